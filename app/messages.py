@@ -78,6 +78,9 @@ MAX_APP_ABSENCE = timedelta(days=1)
 START_TIMEOUT = timedelta(seconds=2)
 """A worker may only start the runs of a batch within this time after it claimed the batch."""
 
+PRELOAD_WINDOW = timedelta(seconds=2.5)
+"""Time after a preloaded slot during which the beats leave its tasks to the workers."""
+
 
 @lru_cache(maxsize=64)  # runs in a batch often share their slot and time of sending
 def _format(moment: datetime) -> str:
@@ -109,6 +112,23 @@ class InvalidReference(ValueError):
         self.raw = raw
 
 
+class Preload(NamedTuple):
+    """The values with which a worker can fire a slot itself, see `app.dispatch.preloading`."""
+
+    version: int
+    """The version of the task that the message describes."""
+    next_slot: datetime | None
+
+    def encode(self) -> dict[str, Any]:
+        # A worker of an earlier release must not claim the run with these arguments, which may be outdated by then. No
+        # run has attempt 0.
+        return {"attempt": 0, "preload": [self.version, self.next_slot and _format(self.next_slot)]}
+
+    @classmethod
+    def decode(cls, version: int, next_slot: str | None) -> "Preload":
+        return cls(int(version), _parse(next_slot) if next_slot else None)
+
+
 @dataclass(frozen=True, kw_only=True)
 class RunReference:
     """Identifies an attempt of a run in a message."""
@@ -126,6 +146,8 @@ class RunReference:
     """The time zone of the task's schedule."""
     signature: str = field(default="", compare=False)
     """Proves that a report of another app belongs to a message that it received, see `app.broker.run_signatures`."""
+    preload: Preload | None = field(default=None, compare=False)
+    """Set if the message was sent before the slot, so that the claim must first record the run."""
 
     @property
     def counts_for_lateness(self) -> bool:
@@ -145,6 +167,7 @@ class RunReference:
             "sent_at": _format(self.sent_at) if self.sent_at else None,
             "task_name": self.task_name,
             "timezone": self.timezone,
+            **(self.preload.encode() if self.preload else {}),
         } | {name: optional_value for name in ("may_be_late", "signature") if (optional_value := getattr(self, name))}
 
     @classmethod
@@ -153,17 +176,18 @@ class RunReference:
         if not isinstance(raw, Mapping):
             raise InvalidReference(raw)
         try:
-            sent_at = raw.get("sent_at")
+            sent_at, preload = raw.get("sent_at"), raw.get("preload")
             return cls(
                 task=UUID(raw["task"]),
                 run=UUID(raw["run"]),
                 slot=_parse(raw["slot"]),
-                attempt=int(raw["attempt"]),
+                attempt=1 if preload else int(raw["attempt"]),
                 sent_at=_parse(sent_at) if sent_at else None,
                 may_be_late=bool(raw.get("may_be_late")),
                 task_name=raw.get("task_name", ""),
                 timezone=raw.get("timezone", "UTC"),
                 signature=str(raw.get("signature", "")),
+                preload=Preload.decode(*preload) if preload else None,
             )
         except (KeyError, TypeError, ValueError, AttributeError) as exc:
             raise InvalidReference(raw) from exc

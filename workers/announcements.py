@@ -105,6 +105,7 @@ def _details(consumer: Any) -> dict[str, Any]:
         "queues": queues(),
         "processes": processes,
         "event_loops": len(loops.shared),
+        "preloads": len(loops.shared),
         **_capacities(max(processes, autoscaler.capacity) if autoscaler else processes),
         "shortages": shortages.recent(),
         "running": len(requests.in_processes()),

@@ -128,12 +128,12 @@ def combine(messages: Sequence[Message], pace: Throughput) -> list[BrokerMessage
     external = config.external_queues
     grouped: list[BrokerMessage] = []
     quick: dict[tuple[str, str, int], list[Message]] = defaultdict(list)
-    asynchronous: dict[tuple[str, str, int], list[Message]] = defaultdict(list)
+    asynchronous: list[Message] = []
     for message in messages:
         # a queue is unknown until its first worker has started, and the settings decide whether that has event loops
         is_expected = config.PUNCTUAL_ASYNC_PROCESSES > 0 and message.queue not in external
         if pace.uses_loop(message, is_expected=is_expected):
-            asynchronous[batch_key(message)].append(message)
+            asynchronous.append(message)
         elif (
             message.target in pace.durations
             and message.is_batchable
@@ -147,9 +147,15 @@ def combine(messages: Sequence[Message], pace: Throughput) -> list[BrokerMessage
         size = _size(len(group), pace.durations[target], pace.processes.get(queue) or 1)
         may_be_slow = target in pace.unmeasured and len(group) < MIN_UNMEASURED_RUNS
         grouped += split(group, size) if size > 1 and not may_be_slow else group
-    for group in asynchronous.values():
-        grouped += split(group, ASYNC_BATCH_SIZE, is_async=True)
-    return grouped
+    return grouped + for_loops(asynchronous)
+
+
+def for_loops(messages: Sequence[Message]) -> list[BrokerMessage]:
+    """Combine messages into batches for event loops."""
+    groups = defaultdict(list)
+    for message in messages:
+        groups[batch_key(message)].append(message)
+    return [batch for group in groups.values() for batch in split(group, ASYNC_BATCH_SIZE, is_async=True)]
 
 
 def batch_key(message: Message) -> tuple[str, str, int]:

@@ -84,6 +84,7 @@ class Settings(BaseModel):
     )
     PUNCTUAL_ASYNC_RUNS: Annotated[int, Field(ge=1, le=10_000)] = 1_250
     PUNCTUAL_ASYNC_RUNS_PER_HOST: Annotated[int, Field(ge=1, le=10_000)] = 500
+    PUNCTUAL_PRELOAD_LEAD: Annotated[float, Field(ge=0, le=30)] = 5.0
     PUNCTUAL_FAIL_POINT: str = ""
     PUNCTUAL_WORKER_MIN_PROCESSES: Annotated[int, Field(ge=1, le=256)] = 2
     PUNCTUAL_WORKER_MAX_PROCESSES: Annotated[int, Field(ge=1, le=256)] | None = None

@@ -115,8 +115,8 @@ def memory() -> list[Figure]:
 
 
 def slot_ahead(count: int) -> datetime:
-    """Return a whole second that leaves an idle machine enough time to create `count` tasks for it."""
-    return (clock.now() + timedelta(seconds=4 + count / 4_000)).replace(microsecond=0)
+    """Return a whole second that leaves an idle machine enough time to create and preload `count` tasks."""
+    return (clock.now() + timedelta(seconds=8 + count / 4_000)).replace(microsecond=0)
 
 
 def _burst(count: int, path: str, hosts: Sequence[str] = HOSTS[:1], *, is_encrypted: bool = False) -> list[float]:

@@ -50,6 +50,8 @@ class AsyncRequest(RunRequest):
         steps = (partial(consumer.hub.call_soon, step) for step in (self.settled, self.finish))
         self.delivery = Delivery(self.references, self.content, *steps)
         loops.submit(self.delivery)
+        if self.references[0].preload:  # it may be lost, and must not use up the prefetch until its slot
+            self.acknowledge()
 
     def settled(self) -> None:
         """Report the message as started, because all its runs are claimed or need not be executed."""

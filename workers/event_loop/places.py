@@ -29,10 +29,16 @@ class _Resource(Generic[Run]):
     running: dict[Run, float] = field(default_factory=dict)
     """When each run got its place, oldest first."""
     waiting: deque[tuple[Run, float]] = field(default_factory=deque)
+    preloaded: deque[tuple[Run, float]] = field(default_factory=deque)
+    """Preloaded slots that are due, and when they expire. They get the places that no recorded run waits for."""
     last_duration: float | None = None
     last_end: float = -math.inf
     recent_ends: int = 0
     """Runs that have ended since the last call of `wanted`."""
+
+    @property
+    def demand(self) -> int:
+        return len(self.waiting) + len(self.preloaded)
 
     def is_slow(self, now: float) -> bool:
         oldest = min(next(iter(self.running.values()), now), self.waiting[0][1] if self.waiting else now)
@@ -54,6 +60,18 @@ class Places(Generic[Run]):
     def add(self, run: Run, name: str, now: float) -> None:
         self.awaited.setdefault(name, self.resources[name]).waiting.append((run, now))
 
+    def add_preloaded(self, run: Run, name: str, until: float) -> None:
+        self.awaited.setdefault(name, self.resources[name]).preloaded.append((run, until))
+
+    def expire(self, now: float) -> list[Run]:
+        """Remove and return the preloaded slots that got no place in time."""
+        expired = []
+        for resource in self.awaited.values():
+            expired += [run for run, until in resource.preloaded if until <= now]
+            resource.preloaded = deque(each for each in resource.preloaded if each[1] > now)
+        self.awaited = {name: resource for name, resource in self.awaited.items() if resource.demand}
+        return expired
+
     def assign(self, now: float) -> tuple[list[Run], list[Run]]:
         """Return the runs that get a place, and the overflow of slow resources. Others continue to wait here.
 
@@ -62,14 +80,14 @@ class Places(Generic[Run]):
         chosen: list[Run] = []
         overflow: list[Run] = []
         for name, resource in tuple(self.awaited.items()):
-            for _ in range(min(len(resource.waiting), self._places(name, self.free, now))):
-                chosen.append(resource.waiting.popleft()[0])
+            for _ in range(min(resource.demand, self._places(name, self.free, now))):
+                chosen.append((resource.waiting or resource.preloaded).popleft()[0])
                 resource.running[chosen[-1]] = now
                 self.free -= 1
             if resource.is_slow(now):
                 overflow += [run for run, _ in resource.waiting]
                 resource.waiting.clear()
-            if not resource.waiting:
+            if not resource.demand:
                 del self.awaited[name]
         return chosen, overflow
 
@@ -94,7 +112,7 @@ class Places(Generic[Run]):
 
     def forget_unused(self, now: float) -> None:
         for name, resource in tuple(self.resources.items()):
-            if not (resource.running or resource.waiting) and now - resource.last_end > FORGET_AFTER:
+            if not (resource.running or resource.demand) and now - resource.last_end > FORGET_AFTER:
                 del self.resources[name]
 
     def _places(self, name: str, free: int, now: float) -> int:

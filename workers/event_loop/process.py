@@ -16,7 +16,9 @@ import threading
 import time
 from collections.abc import Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime
 from functools import partial
+from itertools import groupby
 from typing import Any
 from uuid import uuid4
 
@@ -24,7 +26,7 @@ from app import db, machine, settings
 from app.broker.celery_app import celery_app
 from app.dispatch import overflow
 from app.enums import Reason
-from app.messages import Batch
+from app.messages import PRELOAD_WINDOW, Batch
 from app.runs import attempts
 from app.telemetry import metrics, tracing
 from workers import outcomes, output
@@ -72,6 +74,7 @@ class EventLoop:
         """Whether a claim is in flight. Further runs are claimed together after it."""
         self.reporting = threading.Lock()
         self.overflow = Writer("overflow", self._overflow, lambda each: self._report(dropped=[each.key]))
+        self.preloads = Writer("preloads", self._hold, self.overflow.give_up)
         self.claims = Writer("claims", self._claim, self._drop)
         self.records = Writer("records", self._record, self._forget, RECORD_INTERVAL)
 
@@ -81,6 +84,7 @@ class EventLoop:
             self.claims,
             self.records,
             self.overflow,
+            self.preloads,
             threading.Thread(target=self._read, name="commands", daemon=True),
         ):
             thread.start()
@@ -115,7 +119,10 @@ class EventLoop:
         if "runs" in command:
             for position, message in enumerate(Batch.decode(command["runs"]).messages):
                 execution = Execution((command["delivery"], position), message, resources.name(message), self._finish)
-                self.places.add(execution, execution.resource, now)
+                if message.reference.preload:
+                    self.preloads.put([execution])
+                else:
+                    self.places.add(execution, execution.resource, now)
             self._schedule_claim()
         for number, position, reason in command.get("interrupt", ()):
             if each := self.running.get((number, position)):
@@ -124,6 +131,25 @@ class EventLoop:
             queues = {name: queue for queue, name in lines}
             if wanted := self.places.wanted(queues, now):
                 self._report(wanted=[[queues[name], name, count] for name, count in wanted.items()])
+
+    def _hold(self, items: Sequence[Execution]) -> None:
+        """Keep preloaded slots until they are due by PostgreSQL's clock. Called on the thread of `preloads`."""
+        # this machine's clock is read second, so that the claim is never too early
+        now, monotonic = db.retry_while_unavailable(_database_time), time.monotonic()
+        for slot, group in groupby(items, lambda each: each.message.reference.slot):
+            due = monotonic + (slot - now).total_seconds()
+            self.loop.call_soon_threadsafe(self.loop.call_at, due, self._admit, list(group), due)
+
+    def _admit(self, items: Sequence[Execution], due: float) -> None:
+        until = due + PRELOAD_WINDOW.total_seconds()
+        for each in items:
+            self.places.add_preloaded(each, each.resource, until)
+        self.loop.call_at(until, self._expire, until)
+        self._schedule_claim()
+
+    def _expire(self, now: float) -> None:
+        if expired := self.places.expire(now):
+            self._report(dropped=[each.key for each in expired])
 
     def _schedule_claim(self) -> None:
         if self.places.awaited and not self.is_claiming and not self.is_stopping:
@@ -147,8 +173,8 @@ class EventLoop:
 
     def _claim(self, items: Sequence[Execution]) -> None:
         """Claim runs, then start the claimed ones. Called on the thread of `claims`."""
-        # a run that was sent again can be here twice, also with an earlier attempt
-        newest = {each.message.id: each for each in sorted(items, key=lambda each: each.message.reference.attempt)}
+        # a run that was sent again can be here twice, also with an earlier attempt or as a preloaded slot
+        newest = {each.message.id: each for each in sorted(items, key=_age)}
         references = [each.message.reference for each in newest.values()]
         claim = db.retry_while_unavailable(partial(attempts.claim, references, self.worker, uuid4()))
         claimed = [each for run, each in newest.items() if run in claim.runs]
@@ -200,6 +226,16 @@ class EventLoop:
             ended=[each.key for each in items],
             failed=[[each.key[0], each.outcome.error["type"]] for each in items if each.outcome.error],
         )
+
+
+def _database_time() -> datetime:
+    with db.lookups() as session:
+        return db.now(session)
+
+
+def _age(each: Execution) -> int:
+    reference = each.message.reference
+    return 0 if reference.preload else reference.attempt
 
 
 def main(connection: socket.socket, other_end: socket.socket, page: wire.Page, worker: str, name: str) -> None:

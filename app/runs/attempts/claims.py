@@ -15,7 +15,7 @@ from app.enums import CLAIMABLE, RunState
 from app.messages import RunReference
 from app.models import Run
 from app.runs import limits
-from app.runs.attempts import leases
+from app.runs.attempts import leases, preloads
 
 MAX_ANSWER_DELAY = leases.MIN_LEASE.total_seconds() / 2
 """Seconds after which the answer to a claim is too old to start its runs."""
@@ -40,15 +40,24 @@ def claim(references: Sequence[RunReference], worker: str, claim_id: UUID, *, st
 
     After Unavailable, repeat the call with the same random `claim_id`: the claim may have succeeded.
     """
-    values = run_conditions.attempts_values(references, sent_at=(reference.sent_at for reference in references))
-    parameters = values | {"worker": worker, "claim_id": claim_id, "starts": starts}
-    claimed = _claim(parameters)
+    claimant = {"worker": worker, "claim_id": claim_id, "starts": starts}
+    claimed = _claim(references, claimant)
     # This machine may have stalled after the claim, and the runs may have been rescued. A repetition finds that out.
-    return _claim(parameters) if time.monotonic() - claimed.monotonic > MAX_ANSWER_DELAY else claimed
+    return _claim(references, claimant) if time.monotonic() - claimed.monotonic > MAX_ANSWER_DELAY else claimed
+
+
+def _claim(references: Sequence[RunReference], claimant: Mapping[str, Any]) -> Claim:
+    recorded = [reference for reference in references if reference.preload is None]
+    if len(recorded) == len(references):
+        values = run_conditions.attempts_values(references, sent_at=(reference.sent_at for reference in references))
+        return _claim_recorded({**values, **claimant})
+    monotonic = time.monotonic()
+    runs, at = preloads.claim([reference for reference in references if reference.preload], claimant)
+    return Claim({*runs, *(_claim(recorded, claimant).runs if recorded else ())}, at, monotonic)
 
 
 @db.relayed
-def _claim(parameters: Mapping[str, Any]) -> Claim:
+def _claim_recorded(parameters: Mapping[str, Any]) -> Claim:
     monotonic = time.monotonic()
     [(runs, at)] = _CLAIM(parameters)
     return Claim(set(runs), at, monotonic)

@@ -1,0 +1,89 @@
+"""The claim of preloaded slots: one statement fires each task and records its run as running."""
+
+from collections.abc import Mapping, Sequence
+from datetime import datetime
+from typing import Any
+from uuid import UUID
+
+from sqlalchemy import text
+
+from app import db
+from app.enums import Trigger
+from app.messages import RunReference
+from app.runs.attempts import leases
+from app.schedules import policies
+from app.telemetry import metrics, tracing
+
+
+def claim(references: Sequence[RunReference], claimant: Mapping[str, Any]) -> tuple[list[UUID], datetime]:
+    """Return the runs that this claim holds, and PostgreSQL's time. The beats fire the other tasks."""
+    preloads = [reference.preload for reference in references if reference.preload]
+    values = db.table_values(
+        "wanted",
+        id=(reference.run for reference in references),
+        task=(reference.task for reference in references),
+        slot=(reference.slot for reference in references),
+        version=(preload.version for preload in preloads),
+        next_slot=(preload.next_slot for preload in preloads),
+    )
+    [(positions, at)] = _FIRE({**values, **claimant})
+    fired = [references[position - 1] for position in positions]
+    metrics.RUNS_FIRED.labels(Trigger.SCHEDULE).inc(len(fired))
+    for reference in fired:
+        tracing.fired(reference.task, reference.run, reference.slot)
+    runs = [reference.run for reference in fired]
+    if len(runs) < len(references):  # the answer to an earlier try of this claim may have been lost
+        runs = [run for (run,) in _CLAIM_AGAIN({**values, **claimant})]
+    return runs, at
+
+
+_LEASE_END = f"statement_timestamp() + {db.interval(leases.MIN_LEASE)}"
+
+# This races with beats and with changes of the task. All of them lock its row, and PostgreSQL checks the conditions
+# again on the locked row. Any open run leaves the slot to a beat, which applies the overlap policy. So does a slot that
+# is old enough for the catch-up policy. For the CASE and the range, see `run_conditions`.
+_FIRE = db.DriverStatement(
+    text(f"""
+        WITH due AS (
+            SELECT wanted.*, name, target, queue
+            FROM unnest(
+                CAST(:wanted_id AS uuid[]), CAST(:wanted_task AS uuid[]), CAST(:wanted_slot AS timestamptz[]),
+                CAST(:wanted_version AS integer[]), CAST(:wanted_next_slot AS timestamptz[])
+            ) WITH ORDINALITY AS wanted (id, task, slot, version, next_slot, position)
+            JOIN tasks ON tasks.id = task
+            WHERE statement_timestamp() - slot BETWEEN '0' AND {db.interval(policies.START_TOLERANCE)} AND CASE
+                WHEN tasks.version <> wanted.version OR state <> 'active' OR next_run_at IS DISTINCT FROM slot THEN false
+                WHEN overlap = 'allow' THEN true
+                ELSE NOT EXISTS (SELECT FROM runs WHERE task_id BETWEEN task AND task AND finished_at IS NULL)
+            END
+            FOR UPDATE OF tasks SKIP LOCKED
+        ), recorded AS (
+            INSERT INTO runs (
+                id, task_id, scheduled_for, task_name, target, queue, trigger, missed, state, attempt, worker, claim_id,
+                lease_until, fired_at, published_at, started_at, attempt_started_at
+            )
+            SELECT id, task, slot, name, target, queue, 'schedule', 0, 'running', 1, :worker, :claim_id,
+                {_LEASE_END}, at, at, at, at
+            FROM due, statement_timestamp() AS at
+            ON CONFLICT ON CONSTRAINT uq_runs_task_slot DO NOTHING
+            RETURNING id
+        ), advanced AS (
+            UPDATE tasks
+            SET next_run_at = next_slot, last_run_at = slot, run_count = run_count + 1,
+                state = CASE WHEN next_slot IS NULL THEN 'completed' ELSE 'active' END
+            FROM due
+            WHERE tasks.id = task AND (due.id IN (SELECT id FROM recorded)) IS TRUE -- a hash instead of a nested loop
+            RETURNING position
+        )
+        SELECT array(SELECT position FROM advanced), statement_timestamp()
+    """)  # noqa: S608 - constants
+)
+_CLAIM_AGAIN = db.DriverStatement(
+    text(f"""
+        UPDATE runs SET lease_until = {_LEASE_END}
+        FROM unnest(CAST(:wanted_id AS uuid[]), CAST(:wanted_slot AS timestamptz[])) AS wanted (id, slot)
+        WHERE runs.id = wanted.id AND scheduled_for = slot
+            AND CASE WHEN claim_id = :claim_id THEN state = 'running' END
+        RETURNING runs.id
+    """)  # noqa: S608 - constants
+)
