@@ -78,7 +78,7 @@ MAX_APP_ABSENCE = timedelta(days=1)
 START_TIMEOUT = timedelta(seconds=2)
 """A worker may only start the runs of a batch within this time after it claimed the batch."""
 
-PRELOAD_WINDOW = timedelta(seconds=2.5)
+PRELOAD_WINDOW = timedelta(seconds=3)
 """Time after a preloaded slot during which the beats leave its tasks to the workers."""
 
 
@@ -148,6 +148,9 @@ class RunReference:
     """Proves that a report of another app belongs to a message that it received, see `app.broker.run_signatures`."""
     preload: Preload | None = field(default=None, compare=False)
     """Set if the message was sent before the slot, so that the claim must first record the run."""
+
+    def __hash__(self) -> int:
+        return hash(self.run.int)  # the generated method takes several times as long
 
     @property
     def counts_for_lateness(self) -> bool:

@@ -47,13 +47,13 @@ class Pinger(threading.Thread):
         return asyncio.run(self._ping())
 
     async def _ping(self) -> bool:
-        from app.outgoing import http_client, safe_http  # noqa: PLC0415 - saves 4 MB without the setting
+        from app.outgoing import exchange, http_client, safe_http  # noqa: PLC0415 - saves 4 MB without the setting
 
         try:
             async with http_client.Client() as client:
                 url = safe_http.parse(self.url)
                 response = await client.send("GET", url, {}, b"", timeout=TIMEOUT, allow_private=True)
-        except (safe_http.UrlRefused, http_client.RequestFailed, TimeoutError) as exc:
+        except (safe_http.UrlRefused, exchange.RequestFailed, TimeoutError) as exc:
             log.warning("PUNCTUAL_PING_URL did not answer, retrying: %s", type(exc).__name__)
             return False
         if not response.is_success:

@@ -39,7 +39,9 @@ class Preloader:
     def _find(self, now: datetime, lead: timedelta) -> None:
         with db.statement() as session:
             self.slot, self.position = preloading.next_burst(session, lead), FIRST_ID
-        self.next_poll_at = clock.monotonic() + (min(self.slot - now, lead).total_seconds() if self.slot else POLL_INTERVAL)
+        self.next_poll_at = clock.monotonic() + (
+            min(self.slot - now, lead).total_seconds() if self.slot else POLL_INTERVAL
+        )
 
     def _send(self, slot: datetime) -> bool:
         """Send a batch, and postpone its entries, so that this beat fires only the tasks that no worker has fired."""

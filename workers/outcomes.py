@@ -4,7 +4,6 @@ import json
 import logging
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, NamedTuple
 from uuid import uuid4
@@ -35,8 +34,7 @@ class ProcessLost(Exception):
     """A process that supervises the run has died. The attempt is lost, and its target has not failed."""
 
 
-@dataclass(frozen=True, kw_only=True)
-class Outcome:
+class Outcome(NamedTuple):
     """The end of a target's call: a result as JSON, or an error."""
 
     result: str | None = None

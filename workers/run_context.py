@@ -1,12 +1,14 @@
 """The surroundings of a target's call, in pool processes and on event loops alike."""
 
+import inspect
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import contextmanager
 from datetime import datetime
-from functools import lru_cache, partial
+from functools import cache, lru_cache, partial
+from operator import attrgetter
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
-from typing import Any
+from typing import Any, cast
 from zoneinfo import ZoneInfo
 
 from billiard.einfo import ExceptionInfo
@@ -21,6 +23,11 @@ from workers import output
 from workers.celery_internals import task_stack
 
 NOT_YET_RUN = (CoroutineType, GeneratorType, AsyncGeneratorType)
+
+FAILURE_HOOKS = ("on_failure", "on_retry", "after_return")
+
+TASK_SIGNALS = (signals.task_prerun, signals.task_success, signals.task_failure, signals.task_postrun)
+_RECEIVERS = attrgetter("receivers")
 
 log = logging.getLogger(__name__)
 
@@ -71,6 +78,34 @@ def enter(task: Any, message: Message, worker: str) -> Iterator[Callable[[Any], 
         logs.context.reset(fields)
 
 
+def prepare(task: Any, message: Message) -> Callable[[], Coroutine[Any, Any, Any]] | None:
+    """Return a call that needs no `enter`, if the target has a `prepared_call` and no other code watches it."""
+    if not hasattr(task, "prepared_call") or _is_watched(task) or tracing.is_traced(message.id):
+        return None
+    try:
+        call = task.prepared_call(_to_current_run(message.reference), *message.args, **message.kwargs)
+    except Exception:  # noqa: BLE001 - the target raises it again at its start
+        return None
+    return cast("Callable[[], Coroutine[Any, Any, Any]]", call.send)
+
+
+def _is_watched(task: Any) -> bool:
+    """Return whether a module of the user has connected a signal, or has wrapped the target or one of its hooks."""
+    return any(map(_RECEIVERS, TASK_SIGNALS)) or _is_customized(task)
+
+
+@cache
+def _is_customized(task: Any) -> bool:
+    is_wrapped = (
+        task.run.__code__.co_filename != inspect.getfile(task.prepared_call) if inspect.ismethod(task.run) else True
+    )
+    return is_wrapped or bool(task.app.annotations) or _has_own(task, ("before_start", "on_success", *FAILURE_HOOKS))
+
+
+def _has_own(task: Any, hooks: Iterable[str]) -> bool:
+    return any(getattr(getattr(task, name), "__func__", None) is not getattr(Task, name) for name in hooks)
+
+
 def _add_result(results: list[Any], result: Any) -> Any:
     if isinstance(result, NOT_YET_RUN):
         raise TypeError(
@@ -82,8 +117,7 @@ def _add_result(results: list[Any], result: Any) -> Any:
 
 def _has_failure_hooks(task: Any) -> bool:
     """Return whether any code receives the details of a failure. Formatting them takes longer than an HTTP call."""
-    hooks = ("on_failure", "on_retry", "after_return")
-    has_own = any(getattr(getattr(task, name), "__func__", None) is not getattr(Task, name) for name in hooks)
+    has_own = _has_own(task, FAILURE_HOOKS)
     return has_own or signals.task_failure.has_listeners(task) or signals.task_retry.has_listeners(task)
 
 

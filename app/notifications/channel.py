@@ -14,7 +14,7 @@ from uuid import UUID
 
 from app import db, errors, settings
 from app.notifications import deliveries, digest, text
-from app.outgoing import http_client, retry_after, route
+from app.outgoing import exchange, retry_after, route
 
 PROGRAM = Path(__file__).with_name("apprise_process.py")
 
@@ -105,5 +105,5 @@ def _error(answer: dict[str, Any], setting: str) -> Exception:
     message = f"The service answered {status}{code}." + ("" if is_temporary else f" Check {setting}.")
     if status == HTTPStatus.GONE:
         return errors.Undeliverable(message)
-    response = http_client.Response(status=status, headers={"retry-after": answer["retry_after"]}, body=b"")
+    response = exchange.Response(status=status, headers={"retry-after": answer["retry_after"]}, body=b"")
     return errors.DeliveryFailed(message, after=retry_after.seconds(response))

@@ -7,7 +7,7 @@ from typing import Any
 
 from app import db, errors, settings
 from app.notifications import digest, sender, text
-from app.outgoing import http_client, retry_after, safe_http
+from app.outgoing import exchange, http_client, retry_after, safe_http
 
 HTTP_GONE = 410
 
@@ -26,14 +26,15 @@ def send(run: str, notice: text.Notice) -> dict[str, Any]:
     if url is None:
         return {"sent": False, "why": "Not sent, because the webhook was removed from these tasks."}
     content = safe_http.encode(text.webhook_body(notice, config.PUNCTUAL_PUBLIC_URL))
-    headers = safe_http.request_headers(run, content, {}, config.notify_keys, is_json=True)
+    headers = safe_http.request_headers(run, {}, is_json=True)
+    headers |= safe_http.signature_headers(run, content, config.notify_keys)
     try:
         # operators may send notifications to a private address; a task's webhook was chosen by a client
         allow_private = is_default or config.PUNCTUAL_HTTP_ALLOW_PRIVATE
         response = http_client.post(safe_http.parse(url), headers, content, TIMEOUT, allow_private=allow_private)
     except safe_http.UrlRefused as exc:
         raise errors.Undeliverable(str(exc)) from None
-    except (http_client.RequestFailed, TimeoutError) as exc:
+    except (exchange.RequestFailed, TimeoutError) as exc:
         raise errors.DeliveryFailed(f"The webhook did not answer: {type(exc).__name__}: {exc}") from None
     if response.status == HTTP_GONE:
         raise errors.Undeliverable("The webhook answered 410 Gone. Correct its URL, or remove it.")

@@ -4,7 +4,7 @@ from datetime import UTC
 from email.utils import parsedate_to_datetime
 
 from app import clock
-from app.outgoing import http_client
+from app.outgoing import exchange
 
 MAX_PAUSE = 3600.0
 """Maximum seconds to wait."""
@@ -12,7 +12,7 @@ MAX_PAUSE = 3600.0
 PAUSE_STATUSES = {429, 503}
 
 
-def seconds(response: http_client.Response) -> float | None:
+def seconds(response: exchange.Response) -> float | None:
     """Return the pause, if any. It has at least a second, so that attempts do not follow each other at once."""
     header = response.headers.get("retry-after", "").strip()
     if response.status not in PAUSE_STATUSES or not header:

@@ -116,20 +116,20 @@ def encode(value: object) -> bytes:
     return _json_encoder.encode(value).encode()
 
 
-def request_headers(
-    run: str, content: bytes, headers: Mapping[str, str], keys: tuple[bytes, ...], *, is_json: bool
-) -> dict[str, str]:
-    """Return the headers of a request: defaults, then `headers`, then the run's id and a signature for each
-    key."""
+def request_headers(run: str, headers: Mapping[str, str], *, is_json: bool) -> dict[str, str]:
+    """Return the headers of a request: defaults, then `headers`, then the run's id."""
     all_headers = {"User-Agent": "Punctual", "Accept-Encoding": "identity"}
     if is_json:
         all_headers["Content-Type"] = "application/json"
     all_headers = with_defaults(headers, all_headers)
     tracing.inject(all_headers)
     all_headers["Idempotency-Key"] = run
-    if keys:
-        all_headers.update(sign(keys, run, int(clock.now().timestamp()), content))
     return all_headers
+
+
+def signature_headers(run: str, content: bytes, keys: tuple[bytes, ...]) -> dict[str, str]:
+    """Return the headers that sign a request at this moment, if there are keys."""
+    return sign(keys, run, int(clock.now().timestamp()), content) if keys else {}
 
 
 def check_method(method: str) -> None:

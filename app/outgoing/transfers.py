@@ -2,7 +2,9 @@
 
 import asyncio
 import math
+import select
 import selectors
+import sys
 
 import pycurl
 
@@ -25,27 +27,16 @@ class Transfers:
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._results: dict[pycurl.Curl, asyncio.Future[None]] = {}
-        self._idle: list[pycurl.Curl] = []
         self._watched: set[int] = set()
         self._unstarted = 0
         self._timer: asyncio.TimerHandle | None = None
         self._continue_at = self._timer_at = math.inf
-        self._sockets = selectors.DefaultSelector()
+        self._sockets = _Poller()
         self._loop.add_reader(self._sockets, self._on_ready)
         self._multi = pycurl.CurlMulti()
         self._multi.setopt(pycurl.M_MAXCONNECTS, MAX_CONNECTIONS)
         self._multi.setopt(pycurl.M_SOCKETFUNCTION, self._watch)
         self._multi.setopt(pycurl.M_TIMERFUNCTION, self._set_timer)
-
-    def take_handle(self) -> pycurl.Curl:
-        """Return a handle without options."""
-        return self._idle.pop() if self._idle else pycurl.Curl()
-
-    def release_handle(self, curl: pycurl.Curl) -> None:
-        """Keep a handle for another request, which may belong to another user. So it loses all its options."""
-        if len(self._idle) < MAX_CONNECTIONS:
-            curl.reset()
-            self._idle.append(curl)
 
     async def perform(self, curl: pycurl.Curl) -> None:
         """Run a transfer until it ends. Raise pycurl.error if it fails."""
@@ -64,7 +55,6 @@ class Transfers:
     def close(self) -> None:
         self._loop.remove_reader(self._sockets)
         self._multi.close()
-        self._idle.clear()
         if self._timer is not None:
             self._timer.cancel()
         self._sockets.close()
@@ -73,7 +63,10 @@ class Transfers:
         """Watch a socket for the events that libcurl waits for. Called by libcurl."""
         if descriptor in self._watched:
             self._watched.remove(descriptor)
-            self._sockets.unregister(descriptor)
+            try:  # noqa: SIM105 - `suppress` takes longer than the call
+                self._sockets.unregister(descriptor)
+            except OSError:  # libcurl has already closed it
+                pass
         if events := _EVENTS.get(action):
             self._sockets.register(descriptor, events)
             self._watched.add(descriptor)
@@ -104,18 +97,18 @@ class Transfers:
 
     def _continue_due(self) -> None:
         self._unstarted = 0
-        self._continue(pycurl.SOCKET_TIMEOUT, 0)
+        self._continue(pycurl.SOCKET_TIMEOUT)
         self._finish()
 
     def _on_ready(self) -> None:
-        for key, events in self._sockets.select(0):
-            self._continue(key.fd, _READY[events])
+        for descriptor, _ in self._sockets.poll(0):
+            self._continue(descriptor)
         self._finish()
 
-    def _continue(self, descriptor: int, events: int) -> None:
+    def _continue(self, descriptor: int) -> None:
         """Let libcurl handle events of a socket. If this fails, libcurl will not report any transfer, so all fail."""
         try:
-            self._multi.socket_action(descriptor, events)
+            self._multi.socket_action(descriptor, 0)
         except pycurl.error as exc:
             for curl in self._results:
                 self._end(curl, exc)
@@ -138,10 +131,15 @@ class Transfers:
             result.set_exception(error)
 
 
-_READ, _WRITE = selectors.EVENT_READ, selectors.EVENT_WRITE
+class PortablePoller(selectors.DefaultSelector):
+    """Takes the place of epoll on other systems than Linux."""
+
+    def poll(self, timeout: float) -> list[tuple[int, int]]:
+        return [(key.fd, events) for key, events in self.select(timeout)]
+
+
+if sys.platform == "linux":
+    _Poller, _READ, _WRITE = select.epoll, select.EPOLLIN, select.EPOLLOUT
+else:
+    _Poller, _READ, _WRITE = PortablePoller, selectors.EVENT_READ, selectors.EVENT_WRITE
 _EVENTS = {pycurl.POLL_IN: _READ, pycurl.POLL_OUT: _WRITE, pycurl.POLL_INOUT: _READ | _WRITE}
-_READY = {
-    _READ: pycurl.CSELECT_IN,
-    _WRITE: pycurl.CSELECT_OUT,
-    _READ | _WRITE: pycurl.CSELECT_IN | pycurl.CSELECT_OUT,
-}

@@ -138,6 +138,11 @@ def _attributes(reference: RunReference) -> dict[str, Any]:
     return {f"punctual.{name}": value for name, value in reference.log_fields().items()}
 
 
+def is_traced(run: UUID) -> bool:
+    """Return whether this process sends the spans of a run."""
+    return _Tracing.tracer is not None and is_sampled(run)
+
+
 def is_sampled(run: UUID) -> bool:
     """Return whether a run is traced. The decision depends only on the run's id, so all processes agree."""
     return run.int >> (128 - RANDOM_BITS) < int(_ratio() * 2**RANDOM_BITS)

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pycurl
 import pytest
 
-from app.outgoing import http_client, safe_http
+from app.outgoing import exchange, handle, http_client, safe_http
 
 pytestmark = pytest.mark.usefixtures("migrated")
 
@@ -165,7 +165,7 @@ def test_a_lookup_that_fails_after_its_request_timed_out_logs_nothing(monkeypatc
 
 
 def test_a_long_body_is_read_to_its_end_but_only_its_start_is_stored():
-    size, received = 3 * http_client.MAX_STORED_BODY, []
+    size, received = 3 * handle.MAX_STORED_BODY, []
 
     async def answer(reader, writer):
         with contextlib.closing(writer):
@@ -178,7 +178,7 @@ def test_a_long_body_is_read_to_its_end_but_only_its_start_is_stored():
             url = safe_http.parse(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/")
             return await client.send("GET", url, {}, timeout=5, allow_private=True, on_body=received.append)
 
-    assert len(asyncio.run(call()).body) == http_client.MAX_STORED_BODY
+    assert len(asyncio.run(call()).body) == handle.MAX_STORED_BODY
     assert sum(map(len, received)) == size
 
 
@@ -187,7 +187,7 @@ def test_a_failed_request_leaves_the_memory_without_the_garbage_collector():
         async with http_client.Client() as client:
             with socket.create_server(("127.0.0.1", 0)) as closed:
                 port = closed.getsockname()[1]
-            with contextlib.suppress(http_client.RequestFailed):  # `pytest.raises` would keep the exception
+            with contextlib.suppress(exchange.RequestFailed):  # `pytest.raises` would keep the exception
                 await get(client, f"http://127.0.0.1:{port}/")
             await asyncio.sleep(0)  # until then, the loop keeps the exception that it has just raised
             return [each for each in gc.get_objects() if isinstance(each, pycurl.Curl)]
@@ -209,4 +209,4 @@ def test_the_client_of_a_closed_loop_is_closed_by_the_next_one():
 
     clients = [asyncio.run(call()) for _ in range(3)]
     assert list(http_client._shared.values()) == clients[-1:]
-    assert clients[0]._transfers._sockets.get_map() is None
+    assert clients[0]._transfers._sockets.closed

@@ -17,7 +17,7 @@ import pycurl
 import pytest
 from stores import ROOT
 
-from app.outgoing import http_client
+from app.outgoing import exchange, http_client
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "127.0.0.50", "::1", "::ffff:127.0.0.1", "localhost"])
@@ -52,7 +52,7 @@ def test_a_foreign_name_does_not_resolve(foreign):
 
 
 def test_libcurl_is_refused_and_reported_even_if_punctual_allows_the_address(foreign):
-    with pytest.raises(http_client.RequestFailed):
+    with pytest.raises(exchange.RequestFailed):
         http_client.post(httpx.URL(f"http://127.0.0.1:{foreign[1]}"), {}, b"", 10, allow_private=True)
     assert set(loopback.take_refusals()) == {f"libcurl '127.0.0.1', port {foreign[1]}"}
 

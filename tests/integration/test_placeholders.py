@@ -15,7 +15,7 @@ from app import db
 from app.dispatch import outbox
 from app.messages import Batch, RunReference
 from app.models import Target
-from app.outgoing import http_client
+from app.outgoing import exchange
 from app.runs.output import split_by_mark
 from workers import output
 from workers.pool import execution
@@ -140,7 +140,7 @@ def test_secret_reaches_its_host_and_no_response_page_log_or_backup(
 def test_secret_at_the_end_of_a_truncated_response_is_masked_as_a_whole(echo):
     for length in range(len(TOKEN)):
         body = "x" * (http.MAX_BODY - length) + TOKEN + "y" * http.MAX_BODY
-        response = http_client.Response(status=200, headers={}, body=body.encode())
+        response = exchange.Response(status=200, headers={}, body=body.encode())
         assert http._text(response) == "x" * (http.MAX_BODY - length) + "***" * bool(length)
 
 

@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 import pytest
 from standardwebhooks import Webhook, WebhookVerificationError
 
-from app.outgoing import http_client, retry_after, route, safe_http
+from app.outgoing import exchange, retry_after, route, safe_http
 from app.outgoing.safe_http import AddressRefused, UrlRefused, check_address, parse
 from workers.targets import http
 
@@ -183,7 +183,7 @@ def test_invalid_arguments_cause_an_error_with_the_reason(arguments, message):
     ],
 )
 def test_a_busy_receiver_is_not_called_again_for_as_long_as_it_asks(status, header, pause):
-    response = http_client.Response(status=status, headers={"retry-after": header} if header else {}, body=b"")
+    response = exchange.Response(status=status, headers={"retry-after": header} if header else {}, body=b"")
     assert retry_after.seconds(response) == pause
 
 

@@ -16,7 +16,6 @@ import threading
 import time
 from collections.abc import Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from datetime import datetime
 from functools import partial
 from itertools import groupby
 from typing import Any
@@ -28,6 +27,7 @@ from app.dispatch import overflow
 from app.enums import Reason
 from app.messages import PRELOAD_WINDOW, Batch
 from app.runs import attempts
+from app.runs.attempts import preloads
 from app.telemetry import metrics, tracing
 from workers import outcomes, output
 from workers.celery_internals import task_stack
@@ -43,6 +43,9 @@ HEARTBEAT_INTERVAL = 0.25
 RECORD_INTERVAL = 0.05
 """Seconds between two statements that record outcomes. If the process is killed, the runs that ended meanwhile are
 executed again, which is a recorded attempt."""
+
+HOLD_INTERVAL = 0.2
+"""Seconds between two readings of PostgreSQL's clock while preloaded slots arrive."""
 
 GC_THRESHOLD = 50_000
 """Python's garbage collector runs after this many new objects. With the default of 700, it would scan the objects of
@@ -74,7 +77,7 @@ class EventLoop:
         """Whether a claim is in flight. Further runs are claimed together after it."""
         self.reporting = threading.Lock()
         self.overflow = Writer("overflow", self._overflow, lambda each: self._report(dropped=[each.key]))
-        self.preloads = Writer("preloads", self._hold, self.overflow.give_up)
+        self.preloads = Writer("preloads", self._hold, self.overflow.give_up, HOLD_INTERVAL)
         self.claims = Writer("claims", self._claim, self._drop)
         self.records = Writer("records", self._record, self._forget, RECORD_INTERVAL)
 
@@ -120,6 +123,7 @@ class EventLoop:
             for position, message in enumerate(Batch.decode(command["runs"]).messages):
                 execution = Execution((command["delivery"], position), message, resources.name(message), self._finish)
                 if message.reference.preload:
+                    execution.prepare()
                     self.preloads.put([execution])
                 else:
                     self.places.add(execution, execution.resource, now)
@@ -135,7 +139,7 @@ class EventLoop:
     def _hold(self, items: Sequence[Execution]) -> None:
         """Keep preloaded slots until they are due by PostgreSQL's clock. Called on the thread of `preloads`."""
         # this machine's clock is read second, so that the claim is never too early
-        now, monotonic = db.retry_while_unavailable(_database_time), time.monotonic()
+        now, monotonic = db.retry_while_unavailable(preloads.warm_up), time.monotonic()
         for slot, group in groupby(items, lambda each: each.message.reference.slot):
             due = monotonic + (slot - now).total_seconds()
             self.loop.call_soon_threadsafe(self.loop.call_at, due, self._admit, list(group), due)
@@ -226,11 +230,6 @@ class EventLoop:
             ended=[each.key for each in items],
             failed=[[each.key[0], each.outcome.error["type"]] for each in items if each.outcome.error],
         )
-
-
-def _database_time() -> datetime:
-    with db.lookups() as session:
-        return db.now(session)
 
 
 def _age(each: Execution) -> int:

@@ -17,7 +17,7 @@ from celery.exceptions import SoftTimeLimitExceeded
 from app.broker.celery_app import celery_app
 from app.enums import Reason
 from app.messages import COMMAND, Message
-from workers import coroutines, outcomes, run_context, task_class
+from workers import coroutines, outcomes, output, run_context, task_class
 from workers.cancellation import Cancelled
 from workers.event_loop import children, wire
 from workers.event_loop.threads import RunThread
@@ -120,6 +120,11 @@ class Execution:
     """Why this process cancelled the target. The exception does not show it, because targets raise TimeoutError too."""
     has_ended: bool = False
     outcome: Outcome = _NO_OUTCOME
+    prepared: Callable[[], Coroutine[Any, Any, Any]] | None = None
+
+    def prepare(self) -> None:
+        """Do the part of the call that has no effects, if the target permits that before the claim."""
+        self.prepared = self.prepared or run_context.prepare(celery_app.tasks.get(self.message.target), self.message)
 
     def start(self, worker: str, page: wire.Page) -> None:
         """Start the target. Called on the loop, which must call `watch_timeout` after QUICK_RUN."""
@@ -150,6 +155,10 @@ class Execution:
 
     async def _execute(self, worker: str) -> Any:
         message = self.message
+        self.prepare()
+        if self.prepared is not None:
+            with output.Output(message.reference):
+                return await self.prepared()
         task = celery_app.tasks[message.target]
         children.started.set(self.programs)
         if task_class.needs_thread(task):

@@ -12,7 +12,7 @@ from urllib.parse import quote
 
 from app import argument_values, placeholders, secrets, settings
 from app.broker.celery_app import celery_app
-from app.outgoing import http_client, retry_after, safe_http
+from app.outgoing import exchange, http_client, retry_after, safe_http
 from punctual import CurrentRun, ReceiverBusy, results
 from workers import run_context
 
@@ -62,7 +62,70 @@ def _host(args: Sequence[Any], kwargs: Mapping[str, Any]) -> str:
     return found[1].lower() if found else ""  # `request` reports the invalid URL
 
 
-@celery_app.task(name="http.request", bind=True, batchable=False, connects_to=staticmethod(_host))  # type: ignore[untyped-decorator]
+class Call:
+    """A call of `request` for a run, or for the id of a Celery call. Only `send` has effects."""
+
+    __slots__ = ("expect", "id", "request", "timeout", "url")
+
+    def __init__(
+        self,
+        run: CurrentRun | str,
+        /,
+        url: str,
+        method: str = "GET",
+        headers: dict[str, str] | None = None,
+        json: Any = None,
+        body: str | None = None,
+        expect: list[int] | None = None,
+        timeout: float = TIMEOUT,
+    ) -> None:
+        for _, problem in argument_values.request_errors(locals()):
+            raise ValueError(problem)
+        headers, content = headers or {}, argument_values.request_content(json, body)
+        if isinstance(run, CurrentRun) and (b"{{" in content or "{{" in url or "{{" in "".join(headers.values())):
+            arguments = {"url": url, "headers": headers, "json": json, "body": body}
+            url, headers, json, body = placeholders.fill("http.request", arguments, run).values()
+            content = argument_values.request_content(json, body)
+        self.id, about = (run.id, _about(run)) if isinstance(run, CurrentRun) else (run, {})
+        headers = safe_http.with_defaults(argument_values.without_length(headers, content), about) if headers else about
+        headers = safe_http.request_headers(self.id, headers, is_json=json is not None)
+        self.request = exchange.Request.build(method.upper(), url, headers, content)
+        self.url, self.expect, self.timeout = url, expect, timeout
+
+    def __str__(self) -> str:
+        return f"{self.request.method} {self.url}"
+
+    async def send(self) -> dict[str, Any]:
+        """Sign and send the request, and return the result of the run."""
+        config, sent = settings.load(), self.request
+        if keys := config.webhook_keys:
+            sent = sent.with_headers(safe_http.signature_headers(self.id, sent.content or b"", keys))
+        try:
+            response = await http_client.shared_client().perform(
+                sent,
+                timeout=self.timeout,
+                allow_private=config.PUNCTUAL_HTTP_ALLOW_PRIVATE,
+                on_body=_ProgressReader().read,
+            )
+        except TimeoutError as exc:
+            raise TimeoutError(f"{self} did not end within {self.timeout:g} s: {exc}") from exc
+        except exchange.RequestFailed as exc:
+            raise type(exc)(f"{exc} ({self})") from exc
+        result = {"status": response.status, "headers": _limit_headers(response.headers), "body": _text(response)}
+        if response.status not in self.expect if self.expect else not response.is_success:
+            raise self._error(response, result)
+        return result
+
+    def _error(self, response: exchange.Response, result: dict[str, Any]) -> Exception:
+        location = response.headers.get("location") if response.status in REDIRECTS else None
+        moved = f" to {location}, which is not followed" if location else ""
+        message = f"{self} answered {response.status}{moved}: {result['body'][:500]}"
+        if (pause := retry_after.seconds(response)) is not None:
+            return ReceiverBusy(message, after=pause)
+        return UnexpectedStatus(message, result | {"body": result["body"][:MAX_ERROR_BODY]})
+
+
+@celery_app.task(name="http.request", bind=True, batchable=False, connects_to=staticmethod(_host), prepared_call=Call)  # type: ignore[untyped-decorator]
 async def request(
     self: Any,
     url: str,
@@ -74,40 +137,9 @@ async def request(
     timeout: float = TIMEOUT,
 ) -> dict[str, Any]:
     """Call a URL. Fail unless the status is one of `expect`, or by default any 2xx."""
-    for _, problem in argument_values.request_errors(locals()):
-        raise ValueError(problem)
-    headers, content = headers or {}, argument_values.request_content(json, body)
-    run = run_context.current()
-    if run and (b"{{" in content or "{{" in url or "{{" in "".join(headers.values())):
-        arguments = {"url": url, "headers": headers, "json": json, "body": body}
-        url, headers, json, body = placeholders.fill("http.request", arguments, run).values()
-        content = argument_values.request_content(json, body)
-    headers = safe_http.with_defaults(argument_values.without_length(headers, content), _about(run) if run else {})
-    config = settings.load()
-    sent = safe_http.request_headers(self.request.id, content, headers, config.webhook_keys, is_json=json is not None)
-    try:
-        response = await http_client.shared_client().send(
-            method.upper(),
-            url,
-            sent,
-            content,
-            timeout=timeout,
-            allow_private=config.PUNCTUAL_HTTP_ALLOW_PRIVATE,
-            on_body=_ProgressReader().read,
-        )
-    except TimeoutError as exc:
-        raise TimeoutError(f"{method} {url} did not end within {timeout:g} s: {exc}") from exc
-    except http_client.RequestFailed as exc:
-        raise type(exc)(f"{exc} ({method} {url})") from exc
-    text = _text(response)
-    if response.status not in expect if expect else not response.is_success:
-        location = response.headers.get("location") if response.status in REDIRECTS else None
-        moved = f" to {location}, which is not followed" if location else ""
-        message = f"{method} {url} answered {response.status}{moved}: {text[:500]}"
-        pause = retry_after.seconds(response)
-        answer = {"status": response.status, "headers": _limit_headers(response.headers), "body": text[:MAX_ERROR_BODY]}
-        raise UnexpectedStatus(message, answer) if pause is None else ReceiverBusy(message, after=pause)
-    return {"status": response.status, "headers": _limit_headers(response.headers), "body": text}
+    return await Call(
+        run_context.current() or self.request.id, url, method, headers, json, body, expect, timeout
+    ).send()
 
 
 def _about(run: CurrentRun) -> dict[str, str]:
@@ -136,11 +168,11 @@ class _ProgressReader:
                 self.context.run(print, line.decode(errors="replace").rstrip())
 
 
-def _text(response: http_client.Response) -> str:
+def _text(response: exchange.Response) -> str:
     """Return the start of the body as text, without secrets."""
     charset = _charset(response.headers.get("content-type", ""))
-    text = response.body.decode(charset, errors="replace")
-    return results.start(secrets.mask(text, MAX_BODY), MAX_BODY_JSON)
+    text = secrets.mask(response.body.decode(charset, errors="replace"), MAX_BODY)
+    return text if len(text) * MAX_JSON_PER_CHARACTER < MAX_BODY_JSON else results.start(text, MAX_BODY_JSON)
 
 
 @lru_cache(maxsize=1024)

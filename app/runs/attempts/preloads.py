@@ -37,6 +37,13 @@ def claim(references: Sequence[RunReference], claimant: Mapping[str, Any]) -> tu
     return runs, at
 
 
+def warm_up() -> datetime:
+    """Open a connection and plan the claim, so that the first calls need not wait. Return PostgreSQL's time."""
+    claimant = {"worker": "", "claim_id": UUID(int=0)}
+    claim([], claimant)
+    return claim([], claimant)[1]  # the time of the first statement is from before its planning
+
+
 _LEASE_END = f"statement_timestamp() + {db.interval(leases.MIN_LEASE)}"
 
 # This races with beats and with changes of the task. All of them lock its row, and PostgreSQL checks the conditions
@@ -52,7 +59,7 @@ _FIRE = db.DriverStatement(
             ) WITH ORDINALITY AS wanted (id, task, slot, version, next_slot, position)
             JOIN tasks ON tasks.id = task
             WHERE statement_timestamp() - slot BETWEEN '0' AND {db.interval(policies.START_TOLERANCE)} AND CASE
-                WHEN tasks.version <> wanted.version OR state <> 'active' OR next_run_at IS DISTINCT FROM slot THEN false
+                WHEN (tasks.version, state, next_run_at) IS DISTINCT FROM (wanted.version, 'active', slot) THEN false
                 WHEN overlap = 'allow' THEN true
                 ELSE NOT EXISTS (SELECT FROM runs WHERE task_id BETWEEN task AND task AND finished_at IS NULL)
             END

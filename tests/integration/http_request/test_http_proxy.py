@@ -10,7 +10,7 @@ from contextlib import suppress
 
 import pytest
 
-from app.outgoing import http_client, route, safe_http
+from app.outgoing import exchange, http_client, route, safe_http
 
 OK = b"HTTP/1.0 200 OK\r\nContent-Length: 2\r\n\r\nok"
 
@@ -58,7 +58,7 @@ def test_the_proxy_gets_its_password_and_the_environment_cannot_bypass_it(proxy,
 
 
 def test_a_tunnel_checks_the_certificate_with_the_authorities_in_ssl_cert_dir(proxy, server, tls, monkeypatch):
-    with pytest.raises(http_client.RequestFailed, match="self-signed"):
+    with pytest.raises(exchange.RequestFailed, match="self-signed"):
         post("https://name.example/")
     name = subprocess.check_output(["openssl", "x509", "-noout", "-hash", "-in", tls], text=True).strip()
     tls.with_name(f"{name}.0").symlink_to(tls)

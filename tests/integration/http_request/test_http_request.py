@@ -13,7 +13,7 @@ import pytest
 from http_calls import call, two_calls
 from standardwebhooks import Webhook, WebhookVerificationError
 
-from app.outgoing import http_client, route
+from app.outgoing import exchange, handle, route
 from app.outgoing.http_client import RequestFailed
 from workers.targets import http
 from workers.targets.http import UnexpectedStatus
@@ -26,7 +26,7 @@ SECRET = "whsec_" + base64.b64encode(bytes(range(32))).decode()
 def test_a_request_is_not_repeated_automatically_if_a_pooled_connection_closes(keeping):
     """libcurl would repeat it."""
     port, requests = keeping
-    with pytest.raises(http_client.Unanswered):
+    with pytest.raises(exchange.Unanswered):
         two_calls(f"http://127.0.0.1:{port}/", second_may_be_private=True)
     assert len([request for request in requests if request]) == 2
 
@@ -46,7 +46,7 @@ def test_a_redirect_is_not_followed_and_the_error_says_so(allowed, server, url):
 
 
 def test_only_the_beginning_of_a_large_body_is_stored(allowed, server, url):
-    server.answers["/large"] = b"HTTP/1.0 200 OK\r\n\r\n" + b"x" * 3 * http_client.MAX_BODY
+    server.answers["/large"] = b"HTTP/1.0 200 OK\r\n\r\n" + b"x" * 3 * handle.MAX_BODY
     assert len(call(f"{url}/large")["body"]) == http.MAX_BODY
 
 

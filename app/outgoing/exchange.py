@@ -1,0 +1,82 @@
+"""An HTTP request that is ready to send, its response, and its errors."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import NamedTuple
+
+import httpx
+
+from app.outgoing import route, safe_http
+
+DEFAULT_HEADERS = (b"Expect", b"Accept", b"User-Agent", b"Content-Type")
+"""Headers that libcurl adds unless a request has them."""
+
+METHODS_WITH_BODY = {"POST", "PUT", "PATCH"}
+"""Methods that send a Content-Length even for an empty body. Some servers answer 411 without it."""
+
+
+class RequestFailed(RuntimeError):
+    """No complete response arrived."""
+
+
+class Unanswered(RequestFailed):
+    """The receiver closed a reused connection before it answered. It may have seen the request."""
+
+
+@dataclass(kw_only=True, slots=True)
+class Response:
+    """Status, headers by their lower-case names, and the start of the decompressed body."""
+
+    status: int
+    headers: Mapping[str, str]
+    body: bytes
+
+    @property
+    def is_success(self) -> bool:
+        return 200 <= self.status < 300  # noqa: PLR2004
+
+
+class Request(NamedTuple):
+    """A request of which everything but the address is checked."""
+
+    method: str
+    receiver: route.Destination
+    proxy: route.Destination | None
+    header_lines: list[bytes]
+    content: bytes | None
+    ends_connection: bool
+
+    @classmethod
+    def build(cls, method: str, url: str | httpx.URL, headers: Mapping[str, str], content: bytes) -> "Request":
+        """Raise ValueError for a malformed method or header, or `safe_http.UrlRefused`."""
+        receiver = route.destination(url)
+        safe_http.check_method(method)
+        safe_http.check_headers(headers)
+        return cls(
+            method,
+            receiver,
+            route.proxy_for(receiver.host),
+            _header_lines(headers) + _removals(tuple(headers)),
+            content if content or method in METHODS_WITH_BODY else None,
+            # `Connection: close` forbids further requests on the connection (RFC 9112, section 9.6), and `Connection:
+            # Upgrade` may change its protocol, but libcurl would reuse it
+            "connection" in map(str.lower, headers),
+        )
+
+    def with_headers(self, headers: Mapping[str, str]) -> "Request":
+        """Return the request with further headers, whose names it must not have."""
+        safe_http.check_headers(headers)
+        return self._replace(header_lines=self.header_lines + _header_lines(headers))
+
+
+def _header_lines(headers: Mapping[str, str]) -> list[bytes]:
+    # libcurl drops a header whose value is empty, unless a semicolon takes the place of the colon
+    return [(f"{name}: {value}" if value.strip() else f"{name};").encode() for name, value in headers.items()]
+
+
+@lru_cache(maxsize=1024)  # most requests have the same headers with other values
+def _removals(names: tuple[str, ...]) -> list[bytes]:
+    """Return lines without a value, such as `Accept:`, which remove libcurl's default headers."""
+    present = {name.lower() for name in names}
+    return [name + b":" for name in DEFAULT_HEADERS if name.decode().lower() not in present]

@@ -1,0 +1,188 @@
+"""A libcurl handle, which sends one request after the other."""
+
+import contextlib
+import os
+import re
+import socket
+import zlib
+from collections.abc import Callable
+from typing import Any
+
+import pycurl
+
+from app.outgoing import route, safe_http
+from app.outgoing.exchange import Request, RequestFailed, Response, Unanswered
+
+MAX_BODY = 1024 * 1024
+"""Maximum number of bytes to read from a response body, unless the caller follows it with `on_body`."""
+
+MAX_STORED_BODY = 128 * 1024
+"""Maximum number of bytes of a body in a response, before and after decompression. The rest only goes to `on_body`."""
+
+IDLE_TIMEOUT = 3
+"""Seconds for which an idle connection is reused. Most servers close idle connections after 5 s or more, and a request
+that arrives at that moment is lost."""
+
+UPLOAD_BUFFER = 16 * 1024
+"""libcurl's smallest upload buffer. Its default of 64 KiB would be most of the memory of a waiting request."""
+
+DURATION = re.compile(r" after \d+ (ms|milliseconds)")
+
+
+class _Descriptor:
+    """An open socket. pycurl duplicates the descriptor, so the original is closed when pycurl drops this object."""
+
+    def __init__(self, number: int) -> None:
+        self.number = number
+
+    def fileno(self) -> int:
+        return self.number
+
+    def __del__(self) -> None:
+        os.close(self.number)
+
+
+class Handle:
+    """A libcurl handle, and the state of its present request, which libcurl's callbacks update.
+
+    Requests may belong to different users. So `begin` sets each option again, unless it has the same value as before.
+    """
+
+    def __init__(self) -> None:
+        self.curl = pycurl.Curl()
+        self.shape: tuple[object, ...] = ()
+        """The arguments of `_configure`, and whether the request has a body."""
+        self.addresses: list[str] = []
+        self.headers: dict[str, str] = {}
+        self.body = bytearray()
+
+    def begin(
+        self,
+        request: Request,
+        addresses: list[str],
+        timeout: float,
+        *,
+        allow_private: bool,
+        on_body: Callable[[bytes], None] | None,
+    ) -> None:
+        """Set the options for a request to one of these addresses."""
+        method, receiver, proxy, header_lines, content, ends_connection = request
+        if self.shape != (shape := (method, proxy, ends_connection, content is None)):
+            self._configure(method, proxy, ends_connection=ends_connection)
+            self.shape, self.addresses = shape, []
+        setopt = self.curl.setopt
+        if self.addresses is not addresses:  # each lookup has its own list, and libcurl keeps it for a minute
+            self.addresses, (_, host, port) = addresses, proxy or receiver
+            # an IPv6 address as host needs no entry, and its colons would make the entry invalid
+            setopt(pycurl.RESOLVE, [] if ":" in host else [f"+{host}:{port}:{','.join(addresses)}"])
+        milliseconds = max(1, int(timeout * 1000))
+        setopt(pycurl.URL, receiver.url)
+        setopt(pycurl.TIMEOUT_MS, milliseconds)
+        setopt(pycurl.CONNECTTIMEOUT_MS, milliseconds)
+        setopt(pycurl.HTTPHEADER, header_lines)
+        if content is not None:
+            setopt(pycurl.POSTFIELDS, content)
+        if method == "HEAD":
+            setopt(pycurl.NOBODY, 1)
+        self.allow_private, self.on_body = allow_private, on_body
+        self.refusal: Exception | None = None
+        self.sent = self.received = 0
+
+    def end(self) -> Response:
+        """Return the response, and remove it from the handle."""
+        body = _decompress(self.body, self.headers.get("content-encoding", ""))
+        response = Response(status=self.curl.getinfo(pycurl.RESPONSE_CODE), headers=self.headers, body=body)
+        self.headers, self.body, self.on_body = {}, bytearray(), None
+        return response
+
+    def close(self) -> None:
+        """Free the handle. Its callbacks refer to it, so it would otherwise wait for the garbage collector."""
+        self.curl.close()
+
+    def _configure(self, method: str, proxy: route.Destination | None, *, ends_connection: bool) -> None:
+        curl = self.curl
+        if self.shape:
+            curl.reset()
+        route.configure(curl, proxy)
+        curl.setopt(pycurl.PROTOCOLS, pycurl.PROTO_HTTP | pycurl.PROTO_HTTPS)
+        curl.setopt(pycurl.NOSIGNAL, 1)
+        curl.setopt(pycurl.HTTP_VERSION, pycurl.CURL_HTTP_VERSION_1_1)
+        curl.setopt(pycurl.MAXAGE_CONN, IDLE_TIMEOUT)
+        curl.setopt(pycurl.UPLOAD_BUFFERSIZE, UPLOAD_BUFFER)
+        curl.setopt(pycurl.OPENSOCKETFUNCTION, self.open_socket)
+        curl.setopt(pycurl.PREREQFUNCTION, self.before_request)
+        curl.setopt(pycurl.HEADERFUNCTION, self.read_header)
+        curl.setopt(pycurl.WRITEFUNCTION, self.read_body)
+        curl.setopt(pycurl.CUSTOMREQUEST, method)
+        curl.setopt(pycurl.FORBID_REUSE, int(ends_connection))
+
+    @property
+    def is_full(self) -> bool:
+        """Whether `read_body` has ended the transfer."""
+        return self.on_body is None and self.received >= MAX_BODY
+
+    def open_socket(self, _purpose: int, peer: Any) -> Any:
+        """Open a socket if its address is permitted.
+
+        It is checked here too, because libcurl also accepts hosts such as `127.1` and `0x7f000001` as addresses.
+        """
+        if not self._is_permitted(peer.addr[0]):
+            return pycurl.SOCKET_BAD
+        return _Descriptor(socket.socket(peer.family, peer.socktype, peer.protocol).detach())
+
+    def before_request(self, address: str, *_: Any) -> int:
+        """Check the address of a reused connection. Abort if libcurl tries to send the same request again."""
+        self.sent += 1
+        is_first = self.sent == 1
+        return int(pycurl.PREREQFUNC_OK if is_first and self._is_permitted(address) else pycurl.PREREQFUNC_ABORT)
+
+    def read_header(self, line: bytes) -> None:
+        name, colon, value = line.decode("latin-1").partition(":")
+        if colon:
+            key = name.strip().lower()
+            self.headers[key] = f"{self.headers[key]}, {value.strip()}" if key in self.headers else value.strip()
+        elif name.startswith("HTTP/"):  # a new status line: drop the headers of an interim response
+            self.headers.clear()
+
+    def read_body(self, chunk: bytes) -> int:
+        """Store the start of the body. Return 0 to end the transfer when MAX_BODY is reached."""
+        if len(self.body) < MAX_STORED_BODY:
+            self.body += chunk
+        self.received += len(chunk)
+        if self.on_body is not None:
+            self.on_body(chunk)
+        return 0 if self.is_full else len(chunk)
+
+    def reason(self, code: int, message: str) -> Exception:
+        """Return the exception for libcurl's error."""
+        if self.refusal is not None:
+            return self.refusal
+        if self.sent > 1:
+            return Unanswered("the receiver closed the connection before it answered")
+        if code == pycurl.E_OPERATION_TIMEDOUT:
+            # libcurl's duration excludes the name lookup, so it would contradict the timeout of the request
+            return TimeoutError(DURATION.sub("", message))
+        return RequestFailed(message)
+
+    def _is_permitted(self, address: str) -> bool:
+        if self.allow_private:
+            return True
+        try:
+            safe_http.check_address(address)
+        except safe_http.AddressRefused as exc:
+            self.refusal = exc  # an exception in a callback would only be printed
+        return self.refusal is None
+
+
+def _decompress(raw: bytearray, encoding: str) -> bytes:
+    """Decompress a body to at most MAX_STORED_BODY bytes, because a small body can expand to gigabytes.
+
+    A body with a wrong or unknown encoding, or with several, is returned unchanged, because the status decides.
+    """
+    if encoding.lower() in {"gzip", "x-gzip", "deflate"}:
+        for wbits in (zlib.MAX_WBITS | 32, -zlib.MAX_WBITS):  # some servers send deflate without its header
+            with contextlib.suppress(zlib.error):
+                unpacker = zlib.decompressobj(wbits=wbits)
+                if (body := unpacker.decompress(raw, MAX_STORED_BODY)) or unpacker.eof:
+                    return body
+    return bytes(raw[:MAX_STORED_BODY])
