@@ -1,4 +1,4 @@
-"""Prepares the messages of a burst before its slot. Writes nothing: see docs/decisions/preloading.md."""
+"""Prepares the messages of a burst before its slot. Writes nothing: see docs/decisions/throughput.md."""
 
 from collections.abc import Collection, Sequence
 from dataclasses import replace
@@ -87,7 +87,8 @@ _NEXT_BURST = text("""
     SELECT next_run_at
     FROM (
         SELECT next_run_at FROM tasks
-        WHERE state = 'active' AND next_run_at BETWEEN now() + :min_lead AND now() + :lead
+        WHERE state = 'active'
+            AND next_run_at BETWEEN statement_timestamp() + :min_lead AND statement_timestamp() + :lead
         ORDER BY next_run_at LIMIT 2 * CAST(:most AS integer)
     ) AS upcoming
     GROUP BY next_run_at HAVING count(*) BETWEEN :least AND :most

@@ -28,6 +28,7 @@ BENCHMARKS = {
     "http-burst": "bench.http:burst",
     "http-bare": "bench.peers:bare",
     "http-pg-boss": "bench.peers:pg_boss",
+    "http-no-preload": "bench.http:burst_without_preload",
     "http-100k": "bench.http:burst_100k",
     "http-slow": "bench.http:slow",
     "http-stalled": "bench.http:stalled",

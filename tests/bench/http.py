@@ -71,6 +71,12 @@ def burst() -> list[Figure]:
         return [Figure(name=BURST, value=max(_delays(receiver, slots)), unit="s"), *meter.per_call(CALLS)]
 
 
+def burst_without_preload() -> list[Figure]:
+    with receiving() as receiver, load.running(env={"PUNCTUAL_PRELOAD_LEAD": "0"}):
+        delays = _send(receiver, [slot_ahead(CALLS)] * CALLS, QUICK)
+    return [Figure(name=BURST, value=max(delays), unit="s", system="Punctual without preloading")]
+
+
 def burst_100k() -> list[Figure]:
     count = 100_000
     with _running() as receiver, usage.worker_memory() as samples:

@@ -1,9 +1,12 @@
 """What a fault consists of: its variants, and the limits that the system must keep meanwhile."""
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 from drill.injections import Injection
 from drill.stack import Stores
+
+OUTAGE_SECONDS = 20.0
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -87,3 +90,9 @@ class Fault:
     """Whether it stops RabbitMQ, which must then belong to the drill."""
     in_short_drill: bool = False
     """Whether it is part of the short drill."""
+
+
+def single_variant(
+    name: str, inject: Injection, broken_parts: Sequence[str], hold: float = 0.0, short: float = 0.0
+) -> tuple[Variant]:
+    return (Variant(name=name, inject=inject, broken_parts=frozenset(broken_parts), hold=hold, short_hold=short),)

@@ -20,7 +20,7 @@ from ports import free_port
 from app.messages import async_queue
 from beat import redbeat_entries
 from deploy import supervisor
-from drill import jobs, servers, stack, tcp_proxy
+from drill import servers, stack, tcp_proxy
 from drill.executions import Silence
 from drill.postgres_failover import Pair
 from drill.rabbitmq_cluster import Cluster
@@ -35,23 +35,8 @@ BACKLOG = 1000
 BACKLOG_AHEAD = 6.0
 """Seconds from the creation of a backlog to its slot."""
 
-CALLS = 500
-CALLS_AHEAD = 4.0
-"""Seconds from the registration of the calls to their slot."""
-
-CALL_SECONDS = 8
-"""Seconds until each is answered."""
-
-COMMANDS = 200
-
-FULL_LEASE_AGE = 14.0
-"""Seconds after which an attempt has the longest lease."""
-
 READY_LINES = {"beat": "beat: Starting...", "worker": " ready.", "app": " ready."}
 """The log line of each kind of process when it is ready."""
-
-OVERLAP_SECONDS = 15.0
-"""Seconds for which two releases run at the same time."""
 
 DRAIN_SECONDS = 2.0
 """Seconds in which a web process has answered its last requests."""
@@ -119,46 +104,20 @@ def stop_beats(*, remaining: int) -> Injection:
     return inject
 
 
-# upgrades
+# spare processes
 
 
 @contextmanager
-def replace_each(context: DrillContext) -> Iterator[None]:
-    """Replace each process as an upgrade does: a new process is ready before an old one stops."""
-    for kind in KINDS:
-        for process in context.stack.of(kind):
-            with _spare_process(context, kind) as spare:
-                _replace_process(context, process, spare)
-    yield
-
-
-@contextmanager
-def replace_release(context: DrillContext) -> Iterator[None]:
-    """Run the previous release with the new schema, then beside new processes of each kind, and replace it process by
-    process. Its connected app stays, beside one of this release."""
-    context.stack.migrate()
-    time.sleep(OVERLAP_SECONDS)
-    with ExitStack() as exit_stack:
-        spares = {kind: exit_stack.enter_context(_spare_process(context, kind)) for kind in KINDS}
-        _wait_up(context, context.stack.add("app"))
-        time.sleep(OVERLAP_SECONDS)
-        for process in [process for kind in KINDS for process in context.stack.of(kind)]:
-            _replace_process(context, process, spares[process.kind])
-    context.stack.previous = False
-    yield
-
-
-@contextmanager
-def _spare_process(context: DrillContext, kind: str, **urls: str) -> Iterator[Process]:
+def spare_process(context: DrillContext, kind: str, **urls: str) -> Iterator[Process]:
     """Start one more process of a kind and wait until it is ready. While it runs, the load uses it if it is a web."""
     is_web = kind == "web"
     env = {"PORT": str(free_port())} if is_web else context.stack.own(f"{kind}.spare")
     with context.stack.spare(kind, **env, **urls) as spare:
-        _wait_up(context, spare)
+        wait_up(context, spare)
         if not is_web:
             yield spare
             return
-        context.workload.use_api(stack.api(_port(spare)))
+        context.workload.use_api(stack.api(port_of(spare)))
         try:
             yield spare
         finally:
@@ -166,29 +125,18 @@ def _spare_process(context: DrillContext, kind: str, **urls: str) -> Iterator[Pr
             time.sleep(DRAIN_SECONDS)
 
 
-def _replace_process(context: DrillContext, process: Process, spare: Process) -> None:
-    """Replace a process while a spare one is running. Clients of a web are redirected before it stops."""
-    is_web = process.kind == "web"
-    if is_web:
-        context.stack.port = _port(spare)
-        time.sleep(DRAIN_SECONDS)
-    _wait_up(context, context.stack.renew(process.name))
-    if is_web:
-        context.stack.port = _port(process)
-
-
-def _wait_up(context: DrillContext, process: Process) -> None:
+def wait_up(context: DrillContext, process: Process) -> None:
     servers.poll(lambda: is_up(context.stack, process), within=FAIL_POINT_TIMEOUT, description=process.name)
 
 
 def is_up(stack_: Stack, process: Process) -> bool:
     """Return whether a process is ready since its last start: a web answers; beats and workers have logged so."""
     if process.kind == "web":
-        return stack_.answers(_port(process))
+        return stack_.answers(port_of(process))
     return any(READY_LINES[process.kind] in line for line in process.lines())
 
 
-def _port(web: Process) -> int:
+def port_of(web: Process) -> int:
     return int(web.env["PORT"])
 
 
@@ -286,39 +234,11 @@ def beside_another_worker(inject: Injection) -> Injection:
     @contextmanager
     def beside(context: DrillContext) -> Iterator[None]:
         urls = {"DATABASE_URL": context.stack.database_url, "BROKER_URL": context.stack.broker_url}
-        context.until_checked.enter_context(_spare_process(context, "worker", **urls))
+        context.until_checked.enter_context(spare_process(context, "worker", **urls))
         with inject(context):
             yield
 
     return beside
-
-
-def amid_calls(inject: Injection) -> Injection:
-    """Inject a fault while CALLS asynchronous runs wait for their answers."""
-    return _amid(inject, jobs.request, CALLS, CALL_SECONDS, age=0)
-
-
-def amid_commands(inject: Injection) -> Injection:
-    """Inject a fault while COMMANDS long commands run, and have the longest lease."""
-    return _amid(inject, jobs.command, COMMANDS, jobs.LONG_SECONDS, age=FULL_LEASE_AGE)
-
-
-def _amid(inject: Injection, job: jobs.Job, number: int, seconds: int, age: float) -> Injection:
-    @contextmanager
-    def amid(context: DrillContext) -> Iterator[None]:
-        at = datetime.now(UTC) + timedelta(seconds=CALLS_AHEAD)
-        names = set(context.workload.register_jobs(job, number, at, seconds))
-        _sleep_until(at)
-        servers.poll(
-            lambda: len(names & {start.task for start in context.recorder.starts()}) >= number * 9 // 10,
-            within=FAIL_POINT_TIMEOUT,
-            description=f"{number} running jobs",
-        )
-        time.sleep(age)
-        with inject(context):
-            yield
-
-    return amid
 
 
 # stores
@@ -401,7 +321,7 @@ def queue_loses(operation: Callable[[amqp.Channel, str], object]) -> Injection:
     def inject(context: DrillContext) -> Iterator[None]:
         at = datetime.now(UTC) + timedelta(seconds=BACKLOG_AHEAD)
         context.workload.burst(BACKLOG, at)
-        _sleep_until(at - timedelta(seconds=0.3))
+        sleep_until(at - timedelta(seconds=0.3))
         with link("worker", "RabbitMQ", "silent")(context), context.stack.connect() as connection:
             channel = connection.channel()
             servers.poll(
@@ -450,5 +370,5 @@ def _broken(processes_or_kinds: Collection[str], store: str, mode: str) -> Injec
     return inject
 
 
-def _sleep_until(at: datetime) -> None:
+def sleep_until(at: datetime) -> None:
     time.sleep(max(0.0, (at - datetime.now(UTC)).total_seconds()))

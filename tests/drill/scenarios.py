@@ -7,15 +7,14 @@ from dataclasses import replace
 
 import amqp
 
-from drill import injections, service_faults
-from drill.faults import Bound, Fault, Variant
+from drill import injections, service_faults, upgrades, worker_faults
+from drill.faults import OUTAGE_SECONDS, Bound, Fault, Variant, single_variant
 from drill.injections import DrillContext, Injection
 from drill.stack import KINDS, STORES
 
 FAIL_PAUSE = 6.0
 """Seconds for which a process pauses at a fail point: longer than a lease."""
 
-OUTAGE_SECONDS = 20.0
 MINUTE = 60.0
 PAIR_SECONDS = 10.0
 """Seconds that two simultaneous faults last."""
@@ -68,16 +67,10 @@ def _fail_point_fault(kind: str, point: str, make: Callable[[str, float], Inject
     )
 
 
-def _single_variant(
-    name: str, inject: Injection, broken_parts: Sequence[str], hold: float = 0.0, short: float = 0.0
-) -> tuple[Variant]:
-    return (Variant(name=name, inject=inject, broken_parts=frozenset(broken_parts), hold=hold, short_hold=short),)
-
-
 SINGLE_FAULTS: tuple[Fault, ...] = (
     Fault(
         name="leader killed",
-        variants=_single_variant("leader killed", injections.kill_leader, ["beat"]),
+        variants=single_variant("leader killed", injections.kill_leader, ["beat"]),
         bound=Bound(worst=8),
         hits=20,
         bursts=True,
@@ -112,7 +105,7 @@ SINGLE_FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="Redis emptied",
-        variants=_single_variant("Redis emptied", injections.empty_redis, ["Redis"]),
+        variants=single_variant("Redis emptied", injections.empty_redis, ["Redis"]),
         bound=Bound(worst=8, restarts=False),
         hits=5,
         bursts=True,
@@ -120,14 +113,14 @@ SINGLE_FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="Redis gone",
-        variants=_single_variant("Redis gone", injections.stop_redis(comes_back_empty=False), ["Redis"], 30, 8),
+        variants=single_variant("Redis gone", injections.stop_redis(comes_back_empty=False), ["Redis"], 30, 8),
         bound=Bound(worst=8, restarts=False),
         hits=2,
         in_short_drill=True,
     ),
     Fault(
         name="Redis gone, and back empty",
-        variants=_single_variant(
+        variants=single_variant(
             "Redis gone, and back empty", injections.stop_redis(comes_back_empty=True), ["Redis"], 30, 6
         ),
         bound=Bound(worst=8, restarts=False),
@@ -135,7 +128,7 @@ SINGLE_FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="RabbitMQ gone",
-        variants=_single_variant("RabbitMQ gone", injections.stop_rabbitmq, ["RabbitMQ"], 30, 6),
+        variants=single_variant("RabbitMQ gone", injections.stop_rabbitmq, ["RabbitMQ"], 30, 6),
         bound=Bound(max_after_repair=10, restarts=False),
         hits=2,
         between=15,
@@ -144,7 +137,7 @@ SINGLE_FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="PostgreSQL gone",
-        variants=_single_variant("PostgreSQL gone", injections.stop_database, ["PostgreSQL"], 15, 6),
+        variants=single_variant("PostgreSQL gone", injections.stop_database, ["PostgreSQL"], 15, 6),
         bound=Bound(max_after_repair=10, restarts=False),
         hits=3,
         between=12,
@@ -152,7 +145,7 @@ SINGLE_FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="queue purged",
-        variants=_single_variant("queue purged", injections.queue_loses(amqp.Channel.queue_purge), ["RabbitMQ"]),
+        variants=single_variant("queue purged", injections.queue_loses(amqp.Channel.queue_purge), ["RabbitMQ"]),
         bound=Bound(worst=15, restarts=False),
         hits=3,
         between=15,
@@ -160,7 +153,7 @@ SINGLE_FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="queue deleted",
-        variants=_single_variant("queue deleted", injections.queue_loses(amqp.Channel.queue_delete), ["RabbitMQ"]),
+        variants=single_variant("queue deleted", injections.queue_loses(amqp.Channel.queue_delete), ["RabbitMQ"]),
         bound=Bound(worst=15, restarts=False),
         hits=3,
         between=15,
@@ -169,20 +162,20 @@ SINGLE_FAULTS: tuple[Fault, ...] = (
     _link_fault("one beat", "beat.1", Bound(worst=10, restarts=False)),
     Fault(
         name="all beats but one gone",
-        variants=_single_variant("all beats but one gone", injections.stop_beats(remaining=1), ["beat"], 15, 6),
+        variants=single_variant("all beats but one gone", injections.stop_beats(remaining=1), ["beat"], 15, 6),
         bound=Bound(worst=8),
         hits=3,
     ),
     Fault(
         name="all beats gone",
-        variants=_single_variant("all beats gone", injections.stop_beats(remaining=0), ["beat"], 30, 6),
+        variants=single_variant("all beats gone", injections.stop_beats(remaining=0), ["beat"], 30, 6),
         bound=Bound(max_after_repair=10),
         hits=2,
         between=12,
     ),
     Fault(
         name="Redis failing over",
-        variants=_single_variant("Redis failing over", injections.fail_over_redis, ["Redis"]),
+        variants=single_variant("Redis failing over", injections.fail_over_redis, ["Redis"]),
         bound=Bound(worst=10),
         hits=5,
         between=12,
@@ -192,7 +185,7 @@ SINGLE_FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="Redis failing over at a lease",
-        variants=_single_variant(
+        variants=single_variant(
             "Redis failing over at a lease", injections.redis_fails_over_at_a_lease, ["Redis", "beat"]
         ),
         bound=Bound(worst=10),
@@ -203,7 +196,7 @@ SINGLE_FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="RabbitMQ losing a node",
-        variants=_single_variant("RabbitMQ losing a node", injections.stop_rabbitmq_node, ["RabbitMQ"], 15, 8),
+        variants=single_variant("RabbitMQ losing a node", injections.stop_rabbitmq_node, ["RabbitMQ"], 15, 8),
         bound=Bound(worst=10, restarts=False),
         hits=3,
         between=15,
@@ -212,7 +205,7 @@ SINGLE_FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="PostgreSQL failing over",
-        variants=_single_variant("PostgreSQL failing over", injections.fail_over_database, ["PostgreSQL"]),
+        variants=single_variant("PostgreSQL failing over", injections.fail_over_database, ["PostgreSQL"]),
         bound=Bound(max_after_repair=10, restarts=False),
         hits=4,
         between=20,
@@ -222,101 +215,17 @@ SINGLE_FAULTS: tuple[Fault, ...] = (
 )
 
 
-def _fault_amid_calls(
-    name: str, inject: Injection, broken_parts: str, bound: Bound, hold: float = 0.0, *, needs_rabbitmq: bool = False
-) -> Fault:
-    return Fault(
-        name=f"calls: {name}",
-        variants=_single_variant(f"calls: {name}", inject, [broken_parts], hold, min(hold, 12)),
-        bound=bound,
-        hits=2,
-        between=15,
-        needs_rabbitmq=needs_rabbitmq,
-    )
-
-
-_amid = injections.amid_calls
-AMID_CALLS = (
-    _fault_amid_calls(
-        "event loop killed",
-        _amid(injections.kill_event_loop),
-        "worker",
-        Bound(worst=10, restarts=False, interruptions=True),
-    ),
-    _fault_amid_calls(
-        "worker killed",
-        injections.beside_another_worker(_amid(injections.kill_worker)),
-        "worker",
-        Bound(worst=10, interruptions=True),
-        12,
-    ),
-    _fault_amid_calls(
-        "worker paused", _amid(injections.pause_worker), "worker", Bound(max_after_repair=10, restarts=False), 15
-    ),
-    _fault_amid_calls(
-        "PostgreSQL gone", _amid(injections.stop_database), "PostgreSQL", Bound(max_after_repair=10, restarts=False), 15
-    ),
-    _fault_amid_calls(
-        "RabbitMQ gone",
-        _amid(injections.stop_rabbitmq),
-        "RabbitMQ",
-        Bound(max_after_repair=10, restarts=False),
-        30,
-        needs_rabbitmq=True,
-    ),
-    _fault_amid_calls(
-        "link cut",
-        _amid(injections.link("worker", "PostgreSQL", "cut")),
-        "PostgreSQL",
-        Bound(max_after_repair=10, restarts=False),
-        OUTAGE_SECONDS,
-    ),
-    _fault_amid_calls(
-        "queue purged",
-        _amid(injections.queue_loses(amqp.Channel.queue_purge)),
-        "RabbitMQ",
-        Bound(worst=15, restarts=False),
-    ),
-)
-"""With 500 HTTP calls in flight."""
-
-BEYOND_LEASE_SECONDS = 36.0
-_UNHARMED = Bound(max_after_repair=10, restarts=False)
-_REPEATED = Bound(worst=10, interruptions=True)
-_cut = injections.link("worker", "PostgreSQL", "cut")
-
-
-def _fault_amid_commands(name: str, inject: Injection, bound: Bound, hold: float = 0.0) -> Fault:
-    """Return a fault with a second worker, which would start any run that is wrongly repeated."""
-    name, inject = f"commands: {name}", injections.amid_commands(injections.beside_another_worker(inject))
-    return Fault(name=name, variants=_single_variant(name, inject, ["worker"], hold, hold), bound=bound, hits=1)
-
-
-AMID_COMMANDS = (
-    _fault_amid_commands("worker paused within the lease", injections.pause_worker, _UNHARMED, OUTAGE_SECONDS),
-    _fault_amid_commands("link cut within the lease", _cut, _UNHARMED, OUTAGE_SECONDS),
-    _fault_amid_commands("link cut beyond the lease", _cut, _UNHARMED, BEYOND_LEASE_SECONDS),
-    _fault_amid_commands("PostgreSQL gone", injections.stop_database, _UNHARMED, BEYOND_LEASE_SECONDS),
-    _fault_amid_commands("worker killed", injections.kill_worker, _REPEATED, 12),
-    _fault_amid_commands("worker stopped", injections.restart_worker, _REPEATED, 12),
-    _fault_amid_commands("event loop killed", injections.kill_command_loop, _REPEATED, 6),
-    _fault_amid_commands("reaper killed", injections.kill_reaper, _REPEATED, 6),
-)
-"""With 200 commands of 60 s running."""
-
 UPGRADES = (
     Fault(
         name="every process replaced",
-        variants=_single_variant("every process replaced", injections.replace_each, KINDS),
+        variants=single_variant("every process replaced", upgrades.replace_each, KINDS),
         bound=Bound(worst=8, p99=1, no_failed_requests=True, interruptions=True),
         hits=2,
         between=15,
     ),
     Fault(
         name="upgrade from the previous release",
-        variants=_single_variant(
-            "upgrade from the previous release", injections.replace_release, ["PostgreSQL", *KINDS]
-        ),
+        variants=single_variant("upgrade from the previous release", upgrades.replace_release, ["PostgreSQL", *KINDS]),
         bound=Bound(worst=8, p99=1, no_failed_requests=True, interruptions=True),
         hits=1,
         previous=True,
@@ -383,8 +292,9 @@ def all_faults(seed: int, *, own_rabbitmq: bool) -> list[Fault]:
     adjacent."""
     rows = [
         *SINGLE_FAULTS,
-        *AMID_CALLS,
-        *AMID_COMMANDS,
+        *worker_faults.AMID_CALLS,
+        *worker_faults.AMID_COMMANDS,
+        *worker_faults.AROUND_BURSTS,
         *UPGRADES,
         *service_faults.FAULTS,
         pairs(seed, own_rabbitmq=own_rabbitmq),

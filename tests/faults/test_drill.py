@@ -11,7 +11,7 @@ import pytest
 from stores import BY_HAND, GIVEN, need
 
 from app.db.schema import revision
-from drill import injections, previous_release, report, runner, scenarios, servers, stack
+from drill import injections, previous_release, report, runner, scenarios, servers, stack, worker_faults
 from drill.faults import Bound, Fault
 
 pytestmark = BY_HAND
@@ -79,7 +79,9 @@ def test_a_worker_fails_between_any_two_steps(attack):
     attack(scenarios.combine_faults("worker fails", rows))
 
 
-@pytest.mark.parametrize("fault", scenarios.AMID_COMMANDS, ids=lambda fault: fault.name)
+@pytest.mark.parametrize(
+    "fault", [*worker_faults.AMID_COMMANDS, *worker_faults.AROUND_BURSTS], ids=lambda fault: fault.name
+)
 def test_a_worker_fails_while_commands_run(attack, fault):
     attack(fault)
 

@@ -15,7 +15,7 @@ import receivers
 from stores import BY_HAND, ROOT, fetched, poll
 
 from deploy import supervisor
-from drill import (
+from drill import worker_faults, (
     pgbouncer,
     programs,
     rabbitmq_cluster,
@@ -156,7 +156,7 @@ def test_faults_of_the_broker_on_rabbitmq_4(replicated, monkeypatch, tmp_path):
     monkeypatch.setenv("PATH", path)
     # as docs/services.md requires of a cluster; RabbitMQ 3.10 lacks the setting
     monkeypatch.setattr(rabbitmq_cluster, "PEERS", rabbitmq_cluster.PEERS + "default_queue_type = quorum\n")
-    faults = [*scenarios.SINGLE_FAULTS, *scenarios.AMID_CALLS]
+    faults = [*scenarios.SINGLE_FAULTS, *worker_faults.AMID_CALLS]
     of_broker = [
         replace(fault, variants=variants)
         for fault in faults

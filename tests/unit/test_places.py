@@ -48,3 +48,18 @@ def test_unused_hosts_are_forgotten(places):
     places.release(run, "once", 1.0)
     places.forget_unused(60.0)
     assert list(places.resources) == ["hanging"]
+
+
+def test_recorded_runs_get_places_before_preloaded_slots(places):
+    for number in range(600):
+        places.add_preloaded(number, "host", until=6.0)
+    places.add("recorded", "host", 0.0)
+    assert places.assign(0.0) == (["recorded", *range(499)], [])
+
+
+def test_preloaded_slots_of_a_slow_host_do_not_overflow_but_expire(places):
+    for number in range(502):
+        places.add_preloaded(number, "host", until=6.0)
+    places.assign(0.0)
+    assert (places.assign(5.0), places.expire(5.0)) == (([], []), [])
+    assert (places.expire(6.0), places.awaited) == ([500, 501], {})

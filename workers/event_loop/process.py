@@ -44,6 +44,9 @@ RECORD_INTERVAL = 0.05
 """Seconds between two statements that record outcomes. If the process is killed, the runs that ended meanwhile are
 executed again, which is a recorded attempt."""
 
+PRELOAD_EXPIRY = 2 * PRELOAD_WINDOW.total_seconds()
+"""Seconds for which a due preloaded slot waits for a place. The beats need some time to fire the rest of a burst."""
+
 HOLD_INTERVAL = 0.2
 """Seconds between two readings of PostgreSQL's clock while preloaded slots arrive."""
 
@@ -145,7 +148,7 @@ class EventLoop:
             self.loop.call_soon_threadsafe(self.loop.call_at, due, self._admit, list(group), due)
 
     def _admit(self, items: Sequence[Execution], due: float) -> None:
-        until = due + PRELOAD_WINDOW.total_seconds()
+        until = due + PRELOAD_EXPIRY
         for each in items:
             self.places.add_preloaded(each, each.resource, until)
         self.loop.call_at(until, self._expire, until)

@@ -8,7 +8,7 @@ import pytest
 from http_calls import PUBLIC, call, two_calls
 
 from app.outgoing import http_client
-from app.outgoing.http_client import RequestFailed
+from app.outgoing.exchange import RequestFailed
 from app.outgoing.safe_http import AddressRefused, UrlRefused
 
 HOSTS = (Path(__file__).parent / "loopback_hosts.txt").read_text().split()

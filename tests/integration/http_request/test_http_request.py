@@ -14,7 +14,7 @@ from http_calls import call, two_calls
 from standardwebhooks import Webhook, WebhookVerificationError
 
 from app.outgoing import exchange, handle, route
-from app.outgoing.http_client import RequestFailed
+from app.outgoing.exchange import RequestFailed
 from workers.targets import http
 from workers.targets.http import UnexpectedStatus
 

@@ -19,11 +19,15 @@ def one_handle(monkeypatch):
     assert len(handles) > len(set(handles)) == 1
 
 
-def test_no_header_cookie_body_or_response_reaches_the_next_call(server, url):
+@pytest.mark.parametrize("private_method", ["GET", "POST"])
+@pytest.mark.parametrize("method", ["GET", "POST"])
+def test_no_header_cookie_body_or_response_reaches_the_next_call(server, url, method, private_method):
     server.answers["/private"] = b"HTTP/1.0 200 OK\r\nSet-Cookie: session=1; Path=/\r\n\r\nprivate"
-    fresh = call(url)
-    call(f"{url}/private", method="POST", headers={"Authorization": "Bearer 1", "Cookie": "a=1"}, json={"pin": 1})
-    assert call(url) == fresh
+    fresh = call(url, method=method)
+    call(
+        f"{url}/private", method=private_method, headers={"Authorization": "Bearer 1", "Cookie": "a=1"}, json={"pin": 1}
+    )
+    assert call(url, method=method) == fresh
     assert server.seen[2] == server.seen[0]
 
 

@@ -1,0 +1,81 @@
+"""Injects a fault at a bad moment: amid calls, amid commands, or around the slot of a preloaded burst."""
+
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from datetime import UTC, datetime, timedelta
+
+from app.messages import PRELOAD_WINDOW
+from beat import redbeat_entries
+from drill import jobs, servers
+from drill.injections import (
+    FAIL_POINT_TIMEOUT,
+    DrillContext,
+    Injection,
+    sleep_until,
+)
+from drill.stack import BUCKETS
+
+CALLS = 500
+CALLS_AHEAD = 4.0
+"""Seconds from the registration of the calls to their slot."""
+
+CALL_SECONDS = 8
+"""Seconds until each is answered."""
+
+COMMANDS = 200
+
+FULL_LEASE_AGE = 14.0
+"""Seconds after which an attempt has the longest lease."""
+
+BURST_CALLS = 4_000
+BURST_AHEAD = 16.0
+"""Seconds to register and preload a burst."""
+
+
+def amid_calls(inject: Injection) -> Injection:
+    """Inject a fault while CALLS asynchronous runs wait for their answers."""
+    return _amid(inject, jobs.request, CALLS, CALL_SECONDS, age=0)
+
+
+def amid_commands(inject: Injection) -> Injection:
+    """Inject a fault while COMMANDS long commands run, and have the longest lease."""
+    return _amid(inject, jobs.command, COMMANDS, jobs.LONG_SECONDS, age=FULL_LEASE_AGE)
+
+
+def _amid(inject: Injection, job: jobs.Job, number: int, seconds: int, age: float) -> Injection:
+    @contextmanager
+    def amid(context: DrillContext) -> Iterator[None]:
+        at = datetime.now(UTC) + timedelta(seconds=CALLS_AHEAD)
+        names = set(context.workload.register_jobs(job, number, at, seconds))
+        sleep_until(at)
+        servers.poll(
+            lambda: len(names & {start.task for start in context.recorder.starts()}) >= number * 9 // 10,
+            within=FAIL_POINT_TIMEOUT,
+            description=f"{number} running jobs",
+        )
+        time.sleep(age)
+        with inject(context):
+            yield
+
+    return amid
+
+
+def around_burst(inject: Injection, offset: float) -> Injection:
+    """Inject a fault `offset` seconds after the slot of a burst, which the beats must have preloaded."""
+
+    @contextmanager
+    def around(context: DrillContext) -> Iterator[None]:
+        at = (datetime.now(UTC) + timedelta(seconds=BURST_AHEAD)).replace(microsecond=0)
+        context.workload.register_jobs(jobs.request, BURST_CALLS, at, 0)
+        sleep_until(at + timedelta(seconds=offset))
+        postponed = (at + PRELOAD_WINDOW).timestamp()
+        with context.stack.redis.client() as client:
+            keys = map(redbeat_entries.schedule_key, range(BUCKETS))
+            preloaded = sum(client.zcount(key, postponed, postponed) for key in keys)
+        if preloaded < BURST_CALLS // 2:
+            raise RuntimeError(f"only {preloaded} of {BURST_CALLS} calls were preloaded")
+        with inject(context):
+            yield
+
+    return around
