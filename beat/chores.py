@@ -57,6 +57,8 @@ class TurnResult(NamedTuple):
     """The number of items, such as runs or incidents, that the turn handled."""
     more: bool = False
     """Whether there is more to do, so that the next turn does not wait for the chore's usual interval."""
+    is_urgent: bool = False
+    """Whether the next turn follows after FIND_INTERVAL instead of the chore's usual interval."""
 
 
 @dataclass(kw_only=True)
@@ -181,7 +183,8 @@ class Chores:
             done = chore.step()
         metrics.CHORE_WORK.labels(chore.name).inc(done.work)
         now = clock.monotonic()
-        chore.next_at = now + ((now - started) * (1 / chore.max_share - 1) if done.more else chore.interval)
+        interval = FIND_INTERVAL if done.is_urgent else chore.interval
+        chore.next_at = now + ((now - started) * (1 / chore.max_share - 1) if done.more else interval)
 
     def find_work(self) -> TurnResult:
         """Find out which of the other chores have work."""
@@ -272,17 +275,18 @@ class Chores:
 
         The missing messages may also be in the prefetch buffer of a worker that is about to start their runs. So the
         oldest run must have been the oldest at the previous turn too. If a run waits in a buffer for longer than that,
-        it is sent twice, and the second message is dropped.
+        it is sent twice, and the second message is dropped. If a worker of the queue has stalled, no turn waits,
+        because the broker goes on filling its buffer.
         """
         sent, more = 0, False
         with db.transaction() as session:
-            backlogs = outbox.find_backlogs(session)
+            backlogs, stalled = outbox.find_backlogs(session), nodes.stalled_queues(session)
         previous = self.oldest_sent_at
         self.oldest_sent_at = {queue: backlog.oldest_sent_at for queue, backlog in backlogs.items()}
         if backlogs and not self.publisher.is_connected():
             return TurnResult()
         for queue, (count, oldest_sent_at) in backlogs.items():
-            if queue not in previous or oldest_sent_at > previous[queue]:
+            if queue not in stalled and (queue not in previous or oldest_sent_at > previous[queue]):
                 continue
             depth = celery_app.depth(queue) or 0
             if count > depth:
@@ -292,7 +296,7 @@ class Chores:
                 resent = firing.send(self.publisher.publish, vanished)
                 sent, more = sent + resent, more or resent >= outbox.MAX_RESENT
                 self.oldest_sent_at[queue] = LATEST  # the loss is certain, so the next turn need not wait for the rest
-        return TurnResult(sent, more)
+        return TurnResult(sent, more, is_urgent=bool(stalled))
 
     def close_incidents(self) -> TurnResult:
         """Close incidents whose tasks work again. If there are many, the next turn follows soon."""

@@ -15,6 +15,9 @@ from app.models import Node, Target
 MAX_SILENCE = timedelta(seconds=5)
 """A node without an update for this long counts as gone."""
 
+STALL_AFTER = timedelta(seconds=2.5)
+"""A worker without an update for this long has missed two, and may hold messages that it cannot start."""
+
 DELETE_AFTER = timedelta(minutes=1)
 """If a node has not updated its row for this long, the next update of any other node deletes the row."""
 
@@ -68,6 +71,13 @@ def queues_offering(session: Session, target: str) -> set[str]:
     """
     offers_target = func.coalesce(Node.details["system"].contains([target]), false())
     return {queue for queue, is_offered in _by_queue(session, func.bool_and(offers_target)).items() if is_offered}
+
+
+def stalled_queues(session: Session) -> set[str]:
+    """Return the queues of workers that fell silent within DELETE_AFTER."""
+    is_stalled = (func.statement_timestamp() - Node.seen_at).between(STALL_AFTER, DELETE_AFTER)
+    queues = select(func.jsonb_array_elements_text(Node.details["queues"]))
+    return set(session.scalars(queues.where(Node.kind == NodeKind.WORKER, is_stalled)))
 
 
 def channels(session: Session) -> list[str]:

@@ -82,7 +82,7 @@ def test_a_worker_fails_between_any_two_steps(attack):
 @pytest.mark.parametrize(
     "fault", [*worker_faults.AMID_COMMANDS, *worker_faults.AROUND_BURSTS], ids=lambda fault: fault.name
 )
-def test_a_worker_fails_while_commands_run(attack, fault):
+def test_a_part_fails_while_workers_are_busy(attack, fault):
     attack(fault)
 
 

@@ -15,7 +15,7 @@ import receivers
 from stores import BY_HAND, ROOT, fetched, poll
 
 from deploy import supervisor
-from drill import worker_faults, (
+from drill import (
     pgbouncer,
     programs,
     rabbitmq_cluster,
@@ -27,6 +27,7 @@ from drill import worker_faults, (
     service_faults,
     services,
     stack,
+    worker_faults,
 )
 
 pytestmark = [BY_HAND, pytest.mark.timeout(1800)]

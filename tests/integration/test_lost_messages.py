@@ -9,7 +9,7 @@ from sqlalchemy import update
 
 from app import db
 from app.broker import celery_app
-from app.models import Run
+from app.models import Node, Run
 from app.tasks import lifecycle
 from beat.chores import Chores, TurnResult
 
@@ -57,3 +57,16 @@ def test_runs_are_not_sent_again_while_workers_start_older_ones(send, turn):
     assert turn() == 0
     executor.claim(first, "one@host")
     assert [turn(), turn()] == [0, 1]
+
+
+@pytest.mark.parametrize(
+    ("queue", "silence", "sent"), [("default", 3, 1), ("default", 2, 0), ("default", 61, 0), ("other", 3, 0)]
+)
+def test_runs_are_sent_again_at_once_if_a_worker_of_their_queue_has_stalled(
+    frozen_clock, send, turn, queue, silence, sent
+):
+    make_older(send())
+    with db.transaction() as session:
+        seen_at = db.now(session) - timedelta(seconds=silence)
+        session.add(Node(name="w@h", kind="worker", started_at=seen_at, seen_at=seen_at, details={"queues": [queue]}))
+    assert turn() == sent

@@ -15,7 +15,7 @@ from app.broker.celery_app import celery_app
 from app.dispatch import preloading
 from app.enums import NodeKind
 from app.messages import PRELOAD_WINDOW, Batch, RunReference
-from app.models import Limit, Run, Target, Task
+from app.models import Limit, Target, Task
 from app.monitoring import nodes
 from app.runs import attempts
 from app.tasks import lifecycle
@@ -73,8 +73,8 @@ def claim(messages, claim_id=None):
     return attempts.claim(references, WORKER, claim_id or uuid4()).runs
 
 
-def columns(row, model, *, without):
-    return {column.key: getattr(row, column.key) for column in model.__table__.columns if column.key not in without}
+def columns(row, *, without):
+    return {name: value for name, value in vars(row).items() if name not in without}
 
 
 @pytest.mark.parametrize("changed", [{}, {"max_runs": 1}, {"overlap": "allow"}])
@@ -84,9 +84,9 @@ def test_a_worker_leaves_the_same_rows_as_a_beat_and_a_claim(make, slot, move_to
     move_to(0)
     fire(postbox.publish, [usual.id])
     assert len(claim([*messages, *postbox.sent])) == 2
-    own = {"id", "name", "bucket", "task_id", "task_name", "published_at", "batch_id"}
-    assert columns(reread(early), Task, without=own) == columns(reread(usual), Task, without=own)
-    assert columns(*recorded(early), Run, without=own) == columns(*recorded(usual), Run, without=own)
+    own = {"id", "name", "bucket", "task_id", "task_name", "published_at", "batch_id", "_sa_instance_state"}
+    assert columns(reread(early), without=own) == columns(reread(usual), without=own)
+    assert columns(*recorded(early), without=own) == columns(*recorded(usual), without=own)
 
 
 @pytest.mark.parametrize("seconds", [-0.001, 10.001])
