@@ -8,7 +8,6 @@ of them runs only if the query has found it.
 """
 
 import logging
-import math
 import threading
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
@@ -19,18 +18,19 @@ from uuid import UUID
 from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
-from app import clock, db, errors, settings
+from app import clock, db, settings
 from app.access import audit_log
 from app.broker import celery_app, lost_attempts, publisher
 from app.dispatch import firing, outbox
 from app.enums import CLAIMABLE
-from app.messages import CALLS_QUEUE, Message
+from app.messages import CALLS_QUEUE, BrokerMessage, Message
 from app.monitoring import clocks, durations, incidents, nodes, recovery, rollups
 from app.notifications import clock_incident, sender
 from app.runs import attempts, external, limits, retention
 from app.tasks import canary
 from app.telemetry import logs, metrics, progress
 from beat import work
+from beat.contact import DatabaseContact
 
 SWEEP_LIMIT = 100
 """The most tasks that the overdue sweep fires per second while its beat also fires tasks from Redis."""
@@ -38,9 +38,6 @@ SWEEP_LIMIT = 100
 FIND_INTERVAL, IDLE_INTERVAL = 0.5, 1.0
 """Seconds until the next search for work: FIND_INTERVAL if the last search found work, IDLE_INTERVAL if it found
 none."""
-
-MAX_GAP = 3.0
-"""If PostgreSQL has not answered this beat for so many seconds, workers may have failed to record heartbeats too."""
 
 RECONNECT_TIME = timedelta(seconds=2)
 """Time that workers need to notice that PostgreSQL is available again."""
@@ -76,36 +73,6 @@ class Chore:
     runs."""
     next_at: float = 0.0
     outage: logs.Outage = field(default_factory=lambda: logs.Outage(log))
-
-
-@dataclass(kw_only=True)
-class DatabaseContact:
-    """Measures for how long this beat has been in contact with PostgreSQL without interruption.
-
-    After an outage or a jump of PostgreSQL's clock, the heartbeats of all runs look old. So no run may count as lost
-    until its worker has had time to renew its heartbeat.
-    """
-
-    since: float = field(default_factory=clock.monotonic)
-    last: float = field(default_factory=clock.monotonic)
-    time: datetime | None = None
-    """PostgreSQL's clock at the last check."""
-
-    def check(self) -> timedelta:
-        """Return for how long the contact has lasted. It counts as interrupted unless this is called every few
-        seconds."""
-        started_at = clock.monotonic()
-        try:
-            time = db.ping()
-        except errors.Unavailable:
-            self.since = math.inf
-            raise
-        now = clock.monotonic()
-        has_jumped = self.time is not None and abs((time - self.time).total_seconds() - (now - self.last)) > 1
-        if self.since == math.inf or started_at - self.last > MAX_GAP or now - started_at > MAX_GAP or has_jumped:
-            self.since = now
-        self.last, self.time = now, time
-        return timedelta(seconds=now - self.since)
 
 
 class Chores:
@@ -293,10 +260,15 @@ class Chores:
                 with db.transaction() as session:
                     vanished = outbox.claim_lost(session, queue, depth)
                 log.info("queue %s lacks %d messages: sending %d runs again", queue, count - depth, len(vanished))
-                resent = firing.send(self.publisher.publish, vanished)
+                resent = firing.send(self._publish_twice if queue in stalled else self.publisher.publish, vanished)
                 sent, more = sent + resent, more or resent >= outbox.MAX_RESENT
                 self.oldest_sent_at[queue] = LATEST  # the loss is certain, so the next turn need not wait for the rest
         return TurnResult(sent, more, is_urgent=bool(stalled))
+
+    def _publish_twice(self, batch: Sequence[BrokerMessage]) -> list[BrokerMessage]:
+        """Publish each message twice in a row. Workers receive in turns, so a stalled one does not get both."""
+        confirmed = self.publisher.publish([outgoing for outgoing in batch for _ in range(2)])
+        return list({outgoing.id: outgoing for outgoing in confirmed}.values())
 
     def close_incidents(self) -> TurnResult:
         """Close incidents whose tasks work again. If there are many, the next turn follows soon."""

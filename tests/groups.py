@@ -17,7 +17,7 @@ from deploy import embedded_stores, supervisor
 GROUPS = {
     "shared_stack": "uses the running stack that acceptance tests share",
     "clients": "drives a browser, a fuzzer or another app",
-    "servers": "starts or installs servers of its own",
+    "servers": "starts or installs further servers",
     "acceptance": "the other tests in tests/acceptance",
     "faults": "the other tests in tests/faults",
     "integration": "the other tests in tests/integration",

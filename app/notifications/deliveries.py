@@ -1,4 +1,4 @@
-"""Deliveries: the runs that send one notification to one contact. They show who was notified, and what failed."""
+"""Deliveries: the runs that send one notification to one contact. Their states show the result."""
 
 import secrets
 from collections import defaultdict

@@ -1,4 +1,4 @@
-"""Creates the runs that deliver a notification, and finds those that no worker has claimed."""
+"""Creates the runs that deliver a notification, and finds unclaimed ones."""
 
 from collections.abc import Mapping
 from datetime import datetime, timedelta

@@ -36,7 +36,7 @@ DEFAULT = "default"
 """The key of the audience that the settings name."""
 
 PAGERS = "pagers"
-"""The key of an audience of which only paging services are notified, to resolve their alerts."""
+"""The key of an audience if only its paging services are notified, to resolve their alerts."""
 
 TEST = "test"
 """The type of a test notification, and the key of its audience, so that tests delay no other notification."""

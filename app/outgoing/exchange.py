@@ -38,7 +38,7 @@ class Response:
 
 
 class Request(NamedTuple):
-    """A request of which everything but the address is checked."""
+    """A checked request. Its address is checked later, when it is sent."""
 
     method: str
     receiver: route.Destination

@@ -32,14 +32,14 @@ class Candidates:
     """Their number, at most MAX_CANDIDATES + 1. None if the filter has no terms."""
     terms: Collection[int] = ()
     queues: Collection[int] = ()
-    """The terms of queues, one of which a candidate has."""
+    """The terms of queues. A candidate must have one of them."""
 
     @property
     def are_few(self) -> bool:
         return self.number is not None and self.number <= MAX_CANDIDATES
 
     def include(self, task_id: Any = Task.id) -> ColumnElement[bool]:
-        """Return a condition that all matching tasks meet, even those that have changed since `candidates`."""
+        """Return a condition that all matching tasks meet, even if they have changed since `candidates`."""
         if not self.are_few:
             return true()
         # Subqueries hide the terms and the number of ids from the planner, which then uses the indexes. It cannot

@@ -61,7 +61,7 @@ def _channel_advice(typed: str, known: Sequence[str]) -> str:
 
 
 def _new_channels(fields: Fields, task: Task | None) -> list[str]:
-    """Return the channels that a task does not have yet. It may keep one that was removed from the settings."""
+    """Return the channels that a task does not have yet. It may keep channels that no longer exist."""
     kept = task.notify.get("channels", ()) if task and task.notify else ()
     return [name for name in (fields.get("notify") or {}).get("channels", ()) if name not in kept]
 

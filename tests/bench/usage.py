@@ -28,7 +28,7 @@ class Meter:
         ]
 
     def _seconds(self) -> dict[str, float]:
-        """Return the time of each kind. It includes children that are no kind of their own, also ended ones."""
+        """Return the time of each kind. It includes unlisted child processes, also ended ones."""
         listed = {process.pid for processes in self.kinds.values() for process in processes}
         seconds = dict.fromkeys(self.kinds, 0.0)
         for kind, processes in self.kinds.items():

@@ -14,7 +14,8 @@ from app.enums import NodeKind
 from app.models import Incident, Run, Task
 from app.monitoring import clocks, nodes
 from app.telemetry import metrics
-from beat import chores, retention
+from beat import chores
+from beat.contact import DatabaseContact, retention
 
 YEAR = timedelta(days=400)
 
@@ -126,7 +127,7 @@ def test_old_rows_are_deleted_even_if_the_system_is_stopped_every_night(database
 
 
 def test_a_jump_of_the_clock_does_not_affect_runs_of_live_workers(database, jump):
-    contact = chores.DatabaseContact(since=clock.monotonic() - 100)
+    contact = DatabaseContact(since=clock.monotonic() - 100)
     assert contact.check() > timedelta(seconds=99)
     jump(YEAR)
     assert contact.check() < timedelta(seconds=99)

@@ -32,7 +32,7 @@ from workers.event_loop import handle, process, runs, wire
 from workers.event_loop.writer import Writer
 
 pytestmark = pytest.mark.usefixtures("database")
-loops, start = event_loops.loops, event_loops.start
+loops, start = event_loops.loops, event_loops.start  # fixtures
 
 
 @celery_app.task(name="test.async", bind=True)

@@ -63,10 +63,10 @@ def test_runs_are_not_sent_again_while_workers_start_older_ones(send, turn):
     ("queue", "silence", "sent"), [("default", 3, 1), ("default", 2, 0), ("default", 61, 0), ("other", 3, 0)]
 )
 def test_runs_are_sent_again_at_once_if_a_worker_of_their_queue_has_stalled(
-    frozen_clock, send, turn, queue, silence, sent
+    frozen_clock, send, turn, postbox, queue, silence, sent
 ):
     make_older(send())
     with db.transaction() as session:
         seen_at = db.now(session) - timedelta(seconds=silence)
         session.add(Node(name="w@h", kind="worker", started_at=seen_at, seen_at=seen_at, details={"queues": [queue]}))
-    assert turn() == sent
+    assert (turn(), len(postbox.sent)) == (sent, 1 + 2 * sent)

@@ -17,10 +17,10 @@ from uuid import UUID, uuid4
 
 import pytest
 from billiard import process
+from event_loops import ended, loops, read, start  # noqa: F401 - fixtures
 from past_runs import add, past_run
 from sqlalchemy import update
 from stores import poll
-from test_event_loop import ended, loops, read, start  # noqa: F401 - fixtures
 
 from app import db, models, queries
 from app.broker.celery_app import celery_app

@@ -23,7 +23,7 @@ TIMEOUT = 5.0
 """Seconds to wait for each response of the provider."""
 
 CLOCK_SKEW = 60
-"""Seconds by which the provider's clock may differ from ours."""
+"""Permitted difference between the provider's clock and ours, in seconds."""
 
 MAX_CALLS = 4
 """Threads of a process that may wait for the provider. The others remain free for the API."""
