@@ -54,8 +54,6 @@ class TurnResult(NamedTuple):
     """The number of items, such as runs or incidents, that the turn handled."""
     more: bool = False
     """Whether there is more to do, so that the next turn does not wait for the chore's usual interval."""
-    is_urgent: bool = False
-    """Whether the next turn follows after FIND_INTERVAL instead of the chore's usual interval."""
 
 
 @dataclass(kw_only=True)
@@ -110,6 +108,7 @@ class Chores:
             Chore(name="release_stranded", interval=2, step=self.release_stranded, required_work="limited_runs"),
             Chore(name="rescue_lost", interval=0.5, step=self.rescue_lost, required_work="lost_runs"),
             Chore(name="resend_vanished", interval=2.5, step=self.resend_vanished, required_work="queued_runs"),
+            Chore(name="resend_stalled", interval=0.5, step=self.resend_stalled, required_work="queued_runs"),
             Chore(name="end_unanswered", interval=1, step=self.end_unanswered, required_work="queued_runs"),
             Chore(name="watch_clock", interval=5, step=watch_clock),
             Chore(name="keep_canaries", interval=5, step=keep_canaries),
@@ -150,8 +149,7 @@ class Chores:
             done = chore.step()
         metrics.CHORE_WORK.labels(chore.name).inc(done.work)
         now = clock.monotonic()
-        interval = FIND_INTERVAL if done.is_urgent else chore.interval
-        chore.next_at = now + ((now - started) * (1 / chore.max_share - 1) if done.more else interval)
+        chore.next_at = now + ((now - started) * (1 / chore.max_share - 1) if done.more else chore.interval)
 
     def find_work(self) -> TurnResult:
         """Find out which of the other chores have work."""
@@ -242,28 +240,32 @@ class Chores:
 
         The missing messages may also be in the prefetch buffer of a worker that is about to start their runs. So the
         oldest run must have been the oldest at the previous turn too. If a run waits in a buffer for longer than that,
-        it is sent twice, and the second message is dropped. If a worker of the queue has stalled, no turn waits,
-        because the broker goes on filling its buffer.
+        it is sent twice, and the second message is dropped.
         """
         sent, more = 0, False
         with db.transaction() as session:
-            backlogs, stalled = outbox.find_backlogs(session), nodes.stalled_queues(session)
+            backlogs = outbox.find_backlogs(session)
         previous = self.oldest_sent_at
         self.oldest_sent_at = {queue: backlog.oldest_sent_at for queue, backlog in backlogs.items()}
         if backlogs and not self.publisher.is_connected():
             return TurnResult()
         for queue, (count, oldest_sent_at) in backlogs.items():
-            if queue not in stalled and (queue not in previous or oldest_sent_at > previous[queue]):
+            if queue not in previous or oldest_sent_at > previous[queue]:
                 continue
-            depth = celery_app.depth(queue) or 0
-            if count > depth:
-                with db.transaction() as session:
-                    vanished = outbox.claim_lost(session, queue, depth)
-                log.info("queue %s lacks %d messages: sending %d runs again", queue, count - depth, len(vanished))
-                resent = firing.send(self._publish_twice if queue in stalled else self.publisher.publish, vanished)
+            if count > (depth := celery_app.depth(queue) or 0):
+                resent = _resend(self.publisher.publish, queue, depth)
                 sent, more = sent + resent, more or resent >= outbox.MAX_RESENT
                 self.oldest_sent_at[queue] = LATEST  # the loss is certain, so the next turn need not wait for the rest
-        return TurnResult(sent, more, is_urgent=bool(stalled))
+        return TurnResult(sent, more)
+
+    def resend_stalled(self) -> TurnResult:
+        """Send missing runs again at once if a worker has stalled, because the broker goes on filling its buffer."""
+        with db.transaction() as session:
+            stalled = nodes.stalled_queues(session)
+            queues = stalled and stalled & outbox.find_backlogs(session).keys()
+        if not queues or not self.publisher.is_connected():
+            return TurnResult()
+        return TurnResult(sum(_resend(self._publish_twice, queue, celery_app.depth(queue) or 0) for queue in queues))
 
     def _publish_twice(self, batch: Sequence[BrokerMessage]) -> list[BrokerMessage]:
         """Publish each message twice in a row. Workers receive in turns, so a stalled one does not get both."""
@@ -340,6 +342,15 @@ def update_rollups() -> TurnResult:
     """Update the rollups of minutes whose runs may have changed."""
     with db.transaction() as session:
         return TurnResult(*rollups.update(session, db.now(session)))
+
+
+def _resend(publish: firing.Publish, queue: str, depth: int) -> int:
+    """Send the runs again whose messages a queue of this depth lacks. Return their number."""
+    with db.transaction() as session:
+        vanished = outbox.claim_lost(session, queue, depth)
+    if vanished:
+        log.info("queue %s lacks messages: sending %d runs again", queue, len(vanished))
+    return firing.send(publish, vanished)
 
 
 def _batch_result(work: int, limit: int) -> TurnResult:

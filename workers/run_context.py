@@ -96,9 +96,8 @@ def _is_watched(task: Any) -> bool:
 
 @cache
 def _is_customized(task: Any) -> bool:
-    is_wrapped = (
-        task.run.__code__.co_filename != inspect.getfile(task.prepared_call) if inspect.ismethod(task.run) else True
-    )
+    """Check a target once, because the user's modules are imported before the first run."""
+    is_wrapped = not inspect.ismethod(task.run) or inspect.getfile(task.run) != inspect.getfile(task.prepared_call)
     return is_wrapped or bool(task.app.annotations) or _has_own(task, ("before_start", "on_success", *FAILURE_HOOKS))
 
 

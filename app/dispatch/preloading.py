@@ -32,6 +32,7 @@ MIN_LEAD = timedelta(seconds=0.3)
 """Time before a slot from which nothing more is preloaded."""
 
 BATCH = 1_000
+"""Tasks to preload between two ticks."""
 
 
 def next_burst(session: Session, lead: timedelta) -> datetime | None:

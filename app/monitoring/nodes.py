@@ -16,7 +16,7 @@ MAX_SILENCE = timedelta(seconds=5)
 """A node without an update for this long counts as gone."""
 
 STALL_AFTER = timedelta(seconds=2.5)
-"""A worker without an update for this long has missed two, and may hold messages that it cannot start."""
+"""A worker without an update for this long may hold messages that it cannot start."""
 
 DELETE_AFTER = timedelta(minutes=1)
 """If a node has not updated its row for this long, the next update of any other node deletes the row."""

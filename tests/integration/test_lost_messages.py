@@ -34,7 +34,7 @@ def turn(postbox, monkeypatch):
     """Returns how many runs a beat sends again because their queue is empty."""
     monkeypatch.setattr(celery_app, "depth", lambda _queue: 0)
     beat = Chores(postbox, TurnResult)
-    return lambda: beat.resend_vanished().work
+    return lambda: beat.resend_vanished().work + beat.resend_stalled().work
 
 
 def make_older(reference):

@@ -63,3 +63,11 @@ def test_preloaded_slots_of_a_slow_host_do_not_overflow_but_expire(places):
     places.assign(0.0)
     assert (places.assign(5.0), places.expire(5.0)) == (([], []), [])
     assert (places.expire(6.0), places.awaited) == ([500, 501], {})
+
+
+def test_a_run_that_did_not_start_does_not_make_a_slow_host_quick(places):
+    [slow], _ = arrive(places, "host", 1)
+    places.release(slow, "host", 5.0)
+    [dropped], _ = arrive(places, "host", 1, 5.0)
+    places.withdraw(dropped, "host")
+    assert [len(runs) for runs in arrive(places, "host", 501, 5.0)] == [500, 1]

@@ -50,7 +50,7 @@ class AsyncRequest(RunRequest):
         steps = (partial(consumer.hub.call_soon, step) for step in (self.settled, self.finish))
         self.delivery = Delivery(self.references, self.content, *steps)
         loops.submit(self.delivery)
-        if self.references[0].preload:  # it may be lost, and must not use up the prefetch until its slot
+        if self.references[0].preload:  # losing it is harmless, and it must not occupy the prefetch until its slot
             self.acknowledge()
 
     def settled(self) -> None:

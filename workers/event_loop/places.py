@@ -30,7 +30,7 @@ class _Resource(Generic[Run]):
     """When each run got its place, oldest first."""
     waiting: deque[tuple[Run, float]] = field(default_factory=deque)
     preloaded: deque[tuple[Run, float]] = field(default_factory=deque)
-    """Preloaded slots that are due, and when they expire. They get the places that no recorded run waits for."""
+    """Preloaded slots that are due, and when they expire. They get their places after `waiting`."""
     last_duration: float | None = None
     last_end: float = -math.inf
     recent_ends: int = 0
@@ -95,6 +95,11 @@ class Places(Generic[Run]):
         resource = self.resources[name]
         resource.last_duration, resource.last_end = now - resource.running.pop(run), now
         resource.recent_ends += 1
+        self.free += 1
+
+    def withdraw(self, run: Run, name: str) -> None:
+        """Free the place of a run that did not start, and so does not show how quick its resource is."""
+        del self.resources[name].running[run]
         self.free += 1
 
     def wanted(self, names: Iterable[str], now: float) -> dict[str, int]:

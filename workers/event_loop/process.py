@@ -79,8 +79,8 @@ class EventLoop:
         self.is_claiming = False
         """Whether a claim is in flight. Further runs are claimed together after it."""
         self.reporting = threading.Lock()
-        self.overflow = Writer("overflow", self._overflow, lambda each: self._report(dropped=[each.key]))
-        self.preloads = Writer("preloads", self._hold, self.overflow.give_up, HOLD_INTERVAL)
+        self.overflow = Writer("overflow", self._overflow, self._discard)
+        self.arrivals = Writer("arrivals", self._hold, self._discard, HOLD_INTERVAL)
         self.claims = Writer("claims", self._claim, self._drop)
         self.records = Writer("records", self._record, self._forget, RECORD_INTERVAL)
 
@@ -90,7 +90,7 @@ class EventLoop:
             self.claims,
             self.records,
             self.overflow,
-            self.preloads,
+            self.arrivals,
             threading.Thread(target=self._read, name="commands", daemon=True),
         ):
             thread.start()
@@ -127,7 +127,7 @@ class EventLoop:
                 execution = Execution((command["delivery"], position), message, resources.name(message), self._finish)
                 if message.reference.preload:
                     execution.prepare()
-                    self.preloads.put([execution])
+                    self.arrivals.put([execution])
                 else:
                     self.places.add(execution, execution.resource, now)
             self._schedule_claim()
@@ -140,7 +140,7 @@ class EventLoop:
                 self._report(wanted=[[queues[name], name, count] for name, count in wanted.items()])
 
     def _hold(self, items: Sequence[Execution]) -> None:
-        """Keep preloaded slots until they are due by PostgreSQL's clock. Called on the thread of `preloads`."""
+        """Keep preloaded slots until they are due by PostgreSQL's clock. Called on the thread of `arrivals`."""
         # this machine's clock is read second, so that the claim is never too early
         now, monotonic = db.retry_while_unavailable(preloads.warm_up), time.monotonic()
         for slot, group in groupby(items, lambda each: each.message.reference.slot):
@@ -181,7 +181,7 @@ class EventLoop:
     def _claim(self, items: Sequence[Execution]) -> None:
         """Claim runs, then start the claimed ones. Called on the thread of `claims`."""
         # a run that was sent again can be here twice, also with an earlier attempt or as a preloaded slot
-        newest = {each.message.id: each for each in sorted(items, key=_age)}
+        newest = {each.message.id: each for each in sorted(items, key=_precedence)}
         references = [each.message.reference for each in newest.values()]
         claim = db.retry_while_unavailable(partial(attempts.claim, references, self.worker, uuid4()))
         claimed = [each for run, each in newest.items() if run in claim.runs]
@@ -190,9 +190,13 @@ class EventLoop:
         self.loop.call_soon_threadsafe(self._start, claimed, claim)
         self.loop.call_soon_threadsafe(self._end_claim, dropped)
 
-    def _drop(self, each: Execution) -> None:
-        """Forget a run that cannot be claimed. The beats send it again while it is queued."""
+    def _discard(self, each: Execution) -> None:
+        """Forget a run that has no place. The beats send it again."""
         self._report(dropped=[each.key])
+
+    def _drop(self, each: Execution) -> None:
+        """Forget a run that cannot be claimed, and free its place."""
+        self._discard(each)
         self.loop.call_soon_threadsafe(self._end_claim, [each])
 
     def _forget(self, each: Execution) -> None:
@@ -214,7 +218,7 @@ class EventLoop:
 
     def _end_claim(self, dropped: Iterable[Execution]) -> None:
         for each in dropped:
-            self.places.release(each, each.resource, time.monotonic())
+            self.places.withdraw(each, each.resource)
         self.is_claiming = False
         self._schedule_claim()
 
@@ -235,7 +239,7 @@ class EventLoop:
         )
 
 
-def _age(each: Execution) -> int:
+def _precedence(each: Execution) -> int:
     reference = each.message.reference
     return 0 if reference.preload else reference.attempt
 

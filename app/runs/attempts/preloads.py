@@ -46,9 +46,9 @@ def warm_up() -> datetime:
 
 _LEASE_END = f"statement_timestamp() + {db.interval(leases.MIN_LEASE)}"
 
-# This races with beats and with changes of the task. All of them lock its row, and PostgreSQL checks the conditions
-# again on the locked row. Any open run leaves the slot to a beat, which applies the overlap policy. So does a slot that
-# is old enough for the catch-up policy. For the CASE and the range, see `run_conditions`.
+# This races with beats and with changes of the task. All of them lock its row, and PostgreSQL checks the locked row
+# again. A run that somebody starts during the statement is not seen, and counts as started just after the slot.
+# Slots that need the overlap or catch-up policy are left to a beat. For the CASE and the range, see `run_conditions`.
 _FIRE = db.DriverStatement(
     text(f"""
         WITH due AS (

@@ -2,6 +2,7 @@
 
 from datetime import UTC, datetime, timedelta
 from functools import wraps
+from inspect import signature
 from uuid import uuid4
 
 import pytest
@@ -61,3 +62,10 @@ def test_a_call_is_not_prepared_if_its_function_or_a_hook_is_wrapped(task, url, 
     original = getattr(task, name)
     monkeypatch.setitem(vars(task), name, wraps(original)(lambda *args: original(*args[:])))
     assert run_context.prepare(task, message(url)) is None
+
+
+def test_a_prepared_call_has_the_arguments_and_defaults_of_the_target(task):
+    own, prepared = (
+        [(each.name, each.default) for each in signature(call).parameters.values()] for call in (task.run, http.Call)
+    )
+    assert prepared[1:] == own
