@@ -163,8 +163,8 @@ def test_a_worker_that_stalls_during_its_claim_does_not_start_a_rescued_run(crea
     fire(postbox.publish, [create(schedule={"type": "now"}).id])
     claim = claims._claim
 
-    def stall(parameters):
-        answer = claim(parameters)
+    def stall(*arguments):
+        answer = claim(*arguments)
         after(4)
         return answer._replace(monotonic=time.monotonic() - 4)
 
