@@ -64,6 +64,7 @@ LOOKUP_OPTIONS = _COMMON_OPTIONS | {
     "enable_seqscan": "off",
     "enable_hashjoin": "off",
     "enable_mergejoin": "off",
+    "enable_material": "off",  # if a table was small when it was analyzed, each key would be compared with all rows
 }
 """For statements that find all rows by their keys. They always use indexes, so PostgreSQL plans them only once per
 connection. With a year of partitions, planning takes over twice as long as executing."""

@@ -18,7 +18,7 @@ from app.db import engine
 
 JOIN_BY_INDEX = (
     "SELECT set_config('enable_hashjoin', 'off', true), set_config('enable_mergejoin', 'off', true), "
-    "set_config('enable_seqscan', 'off', true)"
+    "set_config('enable_seqscan', 'off', true), set_config('enable_material', 'off', true)"
 )
 
 

@@ -20,7 +20,7 @@ from app.enums import CLAIMABLE, Reason
 from app.models import Limit, Run, Target
 from app.monitoring import nodes
 from app.runs import attempts, limits
-from app.runs.attempts import claims
+from app.runs.attempts import claims, leases
 from workers import housekeeping
 
 pytestmark = pytest.mark.usefixtures("database", "frozen_clock")
@@ -98,6 +98,14 @@ def test_a_heartbeat_writes_no_run(claimed):
         before = session.execute(versions).all()
         assert list(attempts.renew(WORKER, references).values()) == ["keep"] * 2000
         assert session.execute(versions).all() == before
+
+
+def test_a_heartbeat_finds_runs_by_key_although_their_table_was_analyzed_with_one_row(claimed):
+    values = run_conditions.attempts_values([claimed()] * 10) | {"worker": WORKER}
+    execute(text("ANALYZE runs"))
+    with db.lookups() as session:
+        plan = "\n".join(session.scalars(text(f"EXPLAIN {leases._READ_VERDICTS.statement.text}"), values))
+    assert "Materialize" not in plan
 
 
 def test_lost_attempts_leave_the_task_all_its_attempts(claimed):
