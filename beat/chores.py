@@ -168,7 +168,7 @@ class Chores:
         limit = SWEEP_LIMIT if holds_buckets else firing.BATCH
         fired = firing.fire_overdue(self.publisher.publish, firing.OVERDUE_AFTER, limit)
         if fired.next_run_at:
-            log.warning("the overdue sweep fired %d tasks that no beat had fired in time", len(fired.next_run_at))
+            log.warning("the overdue sweep fired %d late tasks", len(fired.next_run_at))
         done = _batch_result(len(fired.next_run_at), limit)
         return done._replace(more=False) if holds_buckets else done
 

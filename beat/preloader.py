@@ -1,5 +1,6 @@
 """Sends the tasks of the next burst to the workers before its slot, one batch per tick."""
 
+import logging
 from collections import defaultdict
 from datetime import datetime, timedelta
 from uuid import UUID
@@ -14,6 +15,8 @@ POLL_INTERVAL = 0.9
 """Seconds between two searches for a burst."""
 
 FIRST_ID = UUID(int=0)
+
+log = logging.getLogger(__name__)
 
 
 class Preloader:
@@ -53,6 +56,8 @@ class Preloader:
         outgoing = batching.for_loops(preloading.prepare(tasks, slot))
         confirmed = self.publish(outgoing) if outgoing else []
         sent = {message.reference.task for batch in confirmed for message in batch.messages}
+        if sent:
+            log.info("preloaded %d tasks for %s", len(sent), slot.isoformat())
         # A task may have changed since it was read. This thread syncs it afterwards, which restores its entry.
         entries = defaultdict(list)
         for task in tasks:
