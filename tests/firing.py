@@ -64,8 +64,9 @@ def copy_runs(session, copies):
     """Add copies of each run, each 1 ms later than the one before."""
     session.execute(
         text("""
-            INSERT INTO runs SELECT (jsonb_populate_record(r, jsonb_build_object('id', gen_random_uuid(),
-                'scheduled_for', r.scheduled_for + n * interval '1 ms'))).* FROM runs r, generate_series(1, :copies) n
+            INSERT INTO runs SELECT copy.* FROM runs r, generate_series(1, :copies) n, jsonb_populate_record(
+                r, jsonb_build_object('id', gen_random_uuid(), 'scheduled_for', r.scheduled_for + n * interval '1 ms')
+            ) AS copy
         """),
         {"copies": copies},
     )

@@ -6,6 +6,7 @@ fixed, so that tests always run in the same order and a failure can be repeated:
 
 import gc
 import os
+import re
 from contextlib import ExitStack
 from unittest.mock import patch
 
@@ -18,12 +19,15 @@ GROUPS = {
     "shared_stack": "uses the running stack that acceptance tests share",
     "clients": "drives a browser, a fuzzer or another app",
     "servers": "starts or installs further servers",
+    "interfaces": "the tests of the API, the pages and the command line in tests/integration",
     "acceptance": "the other tests in tests/acceptance",
     "faults": "the other tests in tests/faults",
     "integration": "the other tests in tests/integration",
     "unit": "the other tests in tests/unit",
 }
 """A test belongs to the first group whose marker it has, otherwise to that of its folder."""
+
+INTERFACES = re.compile(r"integration/test_(access|api|apply|bulk|cli|hostile|import|oidc|pages|rate|releases|type)")
 
 
 def pytest_configure(config):
@@ -39,7 +43,8 @@ def pytest_configure(config):
 def pytest_collection_modifyitems(items):
     for item in items:
         if item.path.is_relative_to(ROOT / "tests"):
-            folder = item.path.relative_to(ROOT / "tests").parts[0]
+            path = item.path.relative_to(ROOT / "tests")
+            folder = "interfaces" if INTERFACES.match(path.as_posix()) else path.parts[0]
             group = next((name for name in GROUPS if item.get_closest_marker(name)), folder)
             item.add_marker(group)
             item.add_marker(pytest.mark.xdist_group(group))

@@ -120,7 +120,8 @@ def guard_with_children(report, server_urls):
     os.environ.update({REPORT: _report, SERVERS: " ".join(_servers)})
     guard()
     # Python executes this line at its start, also if a test replaces PYTHONPATH. It has no effect outside the tests.
-    load = f"sys.path.append({str(Path(__file__).parent)!r}), __import__('loopback').guard(), sys.path.pop()"
+    calls = "__import__('loopback').guard(), __import__('quick_start').apply()"
+    load = f"sys.path.append({str(Path(__file__).parent)!r}), {calls}, sys.path.pop()"
     line = f"import os, sys; {REPORT!r} in os.environ and ({load})\n"
     if sys.prefix != sys.base_prefix:  # the system's Python is not ours to change
         draft = Path(sysconfig.get_path("purelib"), f"punctual_loopback.{os.getpid()}")

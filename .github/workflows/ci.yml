@@ -87,7 +87,7 @@ jobs:
           ln -s /usr/share/miniconda/bin/conda /usr/local/bin/conda
       - run: .ci/run
       - name: Integration tests on the services above
-        run: .ci/run -m integration
+        run: .ci/run -m "integration or interfaces"
 
   image:
     name: Image

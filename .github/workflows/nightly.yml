@@ -18,7 +18,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        group: [shared_stack, clients, servers, acceptance, faults, integration, unit]
+        group: [shared_stack, clients, servers, interfaces, acceptance, faults, integration, unit]
         celery: [pinned]
         include:
           - {group: shared_stack, celery: newest}

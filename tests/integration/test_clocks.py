@@ -14,8 +14,8 @@ from app.enums import NodeKind
 from app.models import Incident, Run, Task
 from app.monitoring import clocks, nodes
 from app.telemetry import metrics
-from beat import chores
-from beat.contact import DatabaseContact, retention
+from beat import chores, retention
+from beat.contact import DatabaseContact
 
 YEAR = timedelta(days=400)
 

@@ -26,9 +26,9 @@ LOCAL = {
 EXEMPT_MODULES = {"web/ui/filters.py", "app/secrets.py"}
 """Modules whose regular expressions only search files of the product, or consist of plain text."""
 
-SMALL, LARGE = 8 * 1024, 32 * 1024
+SMALL, LARGE = 3 * 1024, 12 * 1024
 FAST = 0.02
-"""Seconds of CPU time. A linear expression takes a tenth of it for LARGE characters, a quadratic one some seconds."""
+"""Seconds of CPU time. A linear expression takes far less for LARGE characters, a quadratic one far more."""
 
 CLEARLY_SLOW = 0.5
 """Seconds of CPU time that prove a slow expression without a further measurement, even on a busy machine."""

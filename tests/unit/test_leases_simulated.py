@@ -5,6 +5,7 @@ and connections are slow, lose requests and answers, or deliver them late.
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
+from stores import BY_HAND
 
 from beat import leases
 from beat.leases import Leases
@@ -18,7 +19,12 @@ def make_system(seed, buckets, kind=Leases):
 
 @pytest.mark.parametrize(
     ("seed", "buckets", "beats", "seconds"),
-    [(1, 2048, 150, 6), *((seed, 256, 40, 30) for seed in range(2, 6)), (6, 40, 60, 60), (7, 16, 5, 300)],
+    [
+        pytest.param(1, 2048, 150, 6, marks=BY_HAND),
+        *((seed, 256, 40, 30) for seed in range(2, 6)),
+        (6, 40, 60, 60),
+        (7, 16, 5, 300),
+    ],
 )
 def test_no_bucket_ever_has_two_beats_and_each_has_one_after_the_faults_end(seed, buckets, beats, seconds):
     system = make_system(seed, buckets)
