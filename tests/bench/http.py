@@ -74,7 +74,7 @@ def burst() -> list[Figure]:
 def burst_without_preload() -> list[Figure]:
     with receiving() as receiver, load.running(env={"PUNCTUAL_PRELOAD_LEAD": "0"}):
         delays = _send(receiver, [slot_ahead(CALLS)] * CALLS, QUICK)
-    return [Figure(name=BURST, value=max(delays), unit="s", system="Punctual without preloading")]
+    return [Figure(name=BURST, value=max(delays), unit="s", system="no preloading")]
 
 
 def burst_100k() -> list[Figure]:
