@@ -29,6 +29,8 @@ _refusals: dict[str, set[str]] = {}
 class Connection(psycopg.Connection[Any]):
     """A connection whose settings also hold behind a pooler."""
 
+    plans_expire_at = 0.0
+    """When a large batch needs new plans, on the monotonic clock."""
     local_settings = ""
     """The statements with which each transaction begins behind a pooler."""
     wraps_statements = True

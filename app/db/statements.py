@@ -1,5 +1,6 @@
 """Fast execution of prebuilt statements, with many rows as parameters."""
 
+import time
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import timedelta
 from functools import cached_property
@@ -20,6 +21,12 @@ JOIN_BY_INDEX = (
     "SELECT set_config('enable_hashjoin', 'off', true), set_config('enable_mergejoin', 'off', true), "
     "set_config('enable_seqscan', 'off', true), set_config('enable_material', 'off', true)"
 )
+
+LARGE_BATCH = 40
+"""Rows from which a bad plan costs more than planning."""
+
+MAX_PLAN_AGE = 1.0
+"""Seconds for which large batches reuse a plan."""
 
 
 def parameter_table(name: str, **columns: TypeEngine[Any]) -> TableValuedAlias:
@@ -44,7 +51,23 @@ def interval(duration: timedelta) -> str:
 def execute(session: Session, statement: Executable, parameters: Mapping[str, Any]) -> CursorResult[Any]:
     """Execute a prebuilt statement without the ORM, whose overhead exceeds the round trip."""
     session.flush()
-    return session.connection().execute(statement, parameters)
+    connection = session.connection()
+    if _needs_new_plans(connection.connection.driver_connection, parameters):
+        connection.exec_driver_sql("DISCARD PLANS")
+    return connection.execute(statement, parameters)
+
+
+def _needs_new_plans(connection: Any, parameters: Mapping[str, Any]) -> bool:
+    """Return whether to plan a statement with many rows again.
+
+    A plan that was made for a nearly empty table compares each key with all rows. PostgreSQL keeps it until the next
+    ANALYZE, which comes too late for a burst.
+    """
+    is_large = any(isinstance(value, list) and len(value) >= LARGE_BATCH for value in parameters.values())
+    if not is_large or time.monotonic() < connection.plans_expire_at:
+        return False
+    connection.plans_expire_at = time.monotonic() + MAX_PLAN_AGE
+    return True
 
 
 def join_by_index(session: Session) -> None:
@@ -107,4 +130,6 @@ class DriverStatement:
             return [tuple(row) for row in execute(session, self.statement, parameters)]
         text, constants = self._compiled
         with engine.driver_connection() as connection:
+            if _needs_new_plans(connection, parameters):
+                connection.execute("DISCARD PLANS")
             return connection.execute(text, {**constants, **parameters}, prepare=True).fetchall()

@@ -108,6 +108,20 @@ def test_a_heartbeat_finds_runs_by_key_although_their_table_was_analyzed_with_on
     assert "Materialize" not in plan
 
 
+def test_a_large_batch_does_not_reuse_the_plan_for_a_table_with_one_row(claimed):
+    execute(text("TRUNCATE runs"))
+    reference = claimed()
+    execute(text("ANALYZE runs"))
+    attempts.finish([attempts.Success(reference)])
+    do(copy_runs, 10_000)
+    attempts.finish([attempts.Success(reference)] * 100)
+    with db.engine.driver_connection() as connection:
+        query = "SELECT name, cardinality(parameter_types) FROM pg_prepared_statements WHERE statement ~ '^UPDATE runs'"
+        name, count = connection.execute(query).fetchone()
+        plan = connection.execute(f"EXPLAIN EXECUTE {name}({', '.join(['NULL'] * count)})").fetchall()
+    assert "Index Cond" in str(plan)
+
+
 def test_lost_attempts_leave_the_task_all_its_attempts(claimed):
     claimed(retry={"max_attempts": 2} | RETRY)
     after(4)

@@ -38,7 +38,7 @@ def claim(references: Sequence[RunReference], claimant: Mapping[str, Any]) -> tu
 
 
 def warm_up() -> datetime:
-    """Open a connection and plan the claim, so that the first calls need not wait. Return PostgreSQL's time."""
+    """Open a connection and fill its caches, so that the first calls need not wait. Return PostgreSQL's time."""
     claimant = {"worker": "", "claim_id": UUID(int=0)}
     claim([], claimant)
     return claim([], claimant)[1]  # the time of the first statement is from before its planning
