@@ -3,7 +3,6 @@
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import timedelta
-from functools import cached_property
 from typing import Any
 
 import psycopg
@@ -117,12 +116,17 @@ class DriverStatement:
 
     def __init__(self, statement: TextClause | Update) -> None:
         self.statement = statement
+        self._cached: tuple[str, Mapping[str, Any]] | None = None
 
-    @cached_property
+    # Not `cached_property`: in Python 3.11 it holds one lock for all statements. If a worker forked meanwhile, the new
+    # process would wait for that lock forever.
+    @property
     def _compiled(self) -> tuple[str, Mapping[str, Any]]:
         """Return the SQL text of the statement, and the values of its constants."""
-        compiled = self.statement.compile(dialect=engine.engines().default.dialect)
-        return str(compiled), compiled.params
+        if self._cached is None:
+            compiled = self.statement.compile(dialect=engine.engines().default.dialect)
+            self._cached = str(compiled), compiled.params
+        return self._cached
 
     def __call__(self, parameters: Mapping[str, Any], session: Session | None = None) -> list[tuple[Any, ...]]:
         """Execute it, in the transaction of `session` if one is given, and return its rows. May raise Unavailable."""
