@@ -29,7 +29,7 @@ FULL_LEASE_AGE = 14.0
 """Seconds after which an attempt has the longest lease."""
 
 BURST_CALLS = 4_000
-BURST_AHEAD = 16.0
+BURST_AHEAD = 18.0
 """Seconds to register and preload a burst."""
 
 
