@@ -200,6 +200,6 @@ def test_firing_many_tasks_needs_as_many_statements_as_firing_one(fields, postbo
     with statements() as many:
         fire(postbox.publish, [task.id for task in tasks[1:]])
     assert any("INSERT INTO runs" in each for each in executed)
-    assert len(many) - many.count("DISCARD PLANS") == len(executed)
+    assert len(many) == len(executed)
     with db.transaction() as session:
         assert session.scalar(select(func.count()).select_from(Run)) == 100

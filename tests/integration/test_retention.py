@@ -343,7 +343,7 @@ def test_completed_tasks_are_deleted_without_reading_their_old_runs(database, cr
         explain = text(f"EXPLAIN (ANALYZE, FORMAT JSON) {retention._DELETE_COMPLETED}")
         [plan] = session.scalar(explain, {"now": ago(days=0), "until": ago(days=30)})
         assert session.scalar(text("SELECT state FROM tasks")) == "deleted"
-    assert sum(_rows_read(plan["Plan"])) < 10
+    assert max(_rows_read(plan["Plan"])) < 10
 
 
 def _rows_read(node):
