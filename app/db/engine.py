@@ -162,12 +162,20 @@ def make_engine(
             finally:
                 guard.end(connection, record)
             on_error.pop_all()
+        record.info["pool"] = engine.pool
         return connection
+
+    def close_if_disposed(connection: connections.Connection | None, record: Any) -> None:
+        # `dispose` races with threads that use a connection. They return it to the old pool, where it would stay open
+        # until the garbage collector runs.
+        if connection is not None and record.info["pool"] is not engine.pool:
+            record.invalidate()
 
     event.listen(engine, "do_connect", connect)
     event.listen(engine, "checkout", _replace_if_closed)
     event.listen(engine, "checkout", guard.begin)
     event.listen(engine, "checkin", guard.end)
+    event.listen(engine, "checkin", close_if_disposed)
     event.listen(engine, "invalidate", guard.end)
     return engine
 

@@ -63,6 +63,17 @@ def test_transactions_of_a_forked_process_have_a_time_limit_too(short_transactio
     db.ping()
 
 
+@pytest.mark.parametrize("open_session", [db.transaction, db.statement, db.lookups])
+def test_a_connection_that_is_in_use_while_the_pools_are_dropped_is_closed_afterwards(open_session):
+    with open_session() as session:
+        old = session.connection().connection.driver_connection
+        db.engines().dispose()
+        assert session.scalar(text("SELECT 1")) == 1
+    with open_session() as session:
+        new = session.connection().connection.driver_connection
+    assert (old.closed, new.closed) == (True, False)
+
+
 def test_a_pause_of_the_process_during_a_transaction_counts_as_an_outage():
     """So a worker repeats the statement, instead of giving up a result."""
 

@@ -158,10 +158,11 @@ def test_nothing_is_preloaded_beside_a_worker_of_an_earlier_release(make, slot):
     assert preload(slot) == []
 
 
-def test_an_event_loop_holds_a_slot_until_it_is_due(make, slot, set_clock, loops):
+def test_an_event_loop_holds_a_slot_until_it_is_due(make, slot, set_clock, request):
     task, messages = make(kwargs={"text": "hello"}), preload(slot)
     set_clock("pg_catalog.clock_timestamp()")
-    loops.submit(delivery_of(Batch.of(messages, is_async=True)))
+    # only now, because the fixture's heartbeats must not open connections while the clock is replaced
+    request.getfixturevalue("loops").submit(delivery_of(Batch.of(messages, is_async=True)))
     poll(lambda: [run.result for run in recorded(task)] == ["hello"], within=15)
     assert recorded(task)[0].started_at >= slot
 
