@@ -1,5 +1,5 @@
-# One image for every process of the Procfile. `--target backup` makes the one that backs up and restores, `--target
-# gateway` the one in front of the webs.
+# One image for every process of the Procfile. `--target backup` builds the image for backup and restore, and
+# `--target gateway` the nginx proxy.
 FROM python:3.13.11-slim-trixie AS build
 COPY requirements/main.txt /tmp/main.txt
 RUN python -m venv /opt/venv \
@@ -31,7 +31,7 @@ USER 10001:10001
 EXPOSE 8000 5555
 CMD ["gunicorn", "--config", "python:web.gunicorn_config", "web.main:app"]
 
-# PostgreSQL's own programs, of the version of compose's server or newer.
+# PostgreSQL's client programs must be at least as new as the server in docker-compose.yml.
 FROM processes AS backup
 USER root
 RUN apt-get update \
@@ -51,5 +51,5 @@ COPY deploy/gateway/punctual.conf.template /etc/nginx/templates/default.conf.tem
 COPY --chmod=0755 deploy/gateway/certificate.sh /docker-entrypoint.d/05-certificate.sh
 USER 101
 
-# The last one is made where no target is named.
+# Docker builds the last stage if no target is named.
 FROM processes

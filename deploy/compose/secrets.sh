@@ -2,7 +2,7 @@
 # Creates the passwords and keys of docker-compose.yml at the first start. Later starts keep them. Each container that
 # mounts the volume can read them. The databases have no ports outside the containers' network.
 set -eu
-# Both stacks use the same volumes, which new passwords would not open.
+# Production uses the same volumes, and its databases would reject new passwords.
 if [ -n "${HAS_PRODUCTION_ENV-}" ]; then
   echo "punctual: .env has the passwords of a production stack, but this is the trial stack." \
     "Add COMPOSE_FILE=docker-compose.yml:docker-compose.production.yml to .env" >&2

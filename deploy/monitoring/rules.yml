@@ -1,9 +1,9 @@
 # Alerts. docs/alerts.md explains each alert and its remedy under its name.
 #
 # The promise: 99.9 % of all runs start within 10 s of their slot. So the error budget of a month is 0.1 % of its runs.
-# The first alerts measure how fast it is used: 14.4 times too fast for an hour takes 2 % of it, 6 times for six hours 5
-# %, and once for three days 10 %. A second, shorter window ends the alert soon after the problem. A single late run
-# does not raise an alert.
+# The first alerts measure its burn rate. A rate of 14.4 uses 2 % of the budget in an hour, 6 uses 5 % in six hours, and
+# 1 uses 10 % in three days. A second, shorter window ends the alert soon after the problem. A single late run does not
+# raise an alert.
 groups:
   - name: promise
     rules:

@@ -68,7 +68,7 @@ BEGIN
         EXECUTE format('ALTER ROLE %I SET statement_timeout = %L', new_role.name, new_role.time_limit);
         EXECUTE format('ALTER ROLE %I SET idle_in_transaction_session_timeout = %L', new_role.name, '60s');
         IF new_role.first_name IS NOT NULL THEN
-            -- INHERIT and SET let the role use the rights of the first one, and make that one the owner of new objects
+            -- INHERIT gives the second role the rights of the first; SET makes the first the owner of new objects
             EXECUTE format('ALTER ROLE %I NOLOGIN INHERIT PASSWORD NULL', new_role.name);
             EXECUTE format('GRANT %I TO %I', new_role.first_name, new_role.name);
             EXECUTE format('ALTER ROLE %I SET role = %L', new_role.name, new_role.first_name);

@@ -63,7 +63,7 @@ allow punctual_worker "${WORKER_PASSWORD:?set it}" "${WORKER_PASSWORD_SECOND-}" 
   "amq\.default|punctual(\.deferred)?|$events|$commands|$answers|$mailbox|$asked$apps" \
   "$queues|punctual(\.deferred)?|$commands|$answers|$mailbox|$asked"
 
-# Other apps declare `punctual` without arguments, and those of `punctual.dead` cannot change, so they get policies.
+# Use policies, because other apps declare `punctual` without arguments, and `punctual.dead` must keep its arguments.
 # Otherwise RabbitMQ 4 drops a message after 20 redeliveries, and before 4.3 it repeats a call that takes 30 minutes.
 policy() { # TYPE DEFINITION
   rabbitmqctl --quiet set_policy --vhost "$vhost" --apply-to "$1_queues" "punctual-$1" '^punctual(\.dead)?$' "$2" ||

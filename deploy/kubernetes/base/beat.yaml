@@ -10,7 +10,7 @@ metadata:
   name: punctual-beat
   labels: {app.kubernetes.io/name: punctual, app.kubernetes.io/component: beat}
 spec:
-  # all three share the buckets; if one fails two remain, so a second failure does no harm either
+  # the beats share the buckets; with three, tasks are still fired after two failures
   replicas: 3
   selector:
     matchLabels: {app.kubernetes.io/name: punctual, app.kubernetes.io/component: beat}

@@ -213,7 +213,7 @@ spec:
         - podSelector:
             matchLabels: {app.kubernetes.io/name: punctual-rabbitmq}
       ports: [{port: 4369}, {port: 25672}]
-    - ports: [{port: 443}, {port: 6443}]  # Kubernetes, which nodes ask for their peers
+    - ports: [{port: 443}, {port: 6443}]  # the Kubernetes API, for peer discovery
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy

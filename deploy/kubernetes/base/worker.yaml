@@ -25,8 +25,8 @@ spec:
       automountServiceAccountToken: false
       enableServiceLinks: false  # they would set variables such as PUNCTUAL_WEB_PORT, which look like settings
       shareProcessNamespace: true  # the pod's first process, not Celery, reaps processes that a run leaves behind
-      # Less than the 120 s of a spot notice: runs have PUNCTUAL_SHUTDOWN_GRACE, the rest is for requeuing unfinished
-      # ones.
+      # Less than the 120 s of a spot notice. Runs get PUNCTUAL_SHUTDOWN_GRACE to finish, and the worker needs the
+      # remaining time to requeue unfinished runs.
       terminationGracePeriodSeconds: 100
       securityContext:
         runAsNonRoot: true
@@ -56,7 +56,7 @@ spec:
           env:
             - {name: HOST, value: 0.0.0.0}  # for Prometheus
             - {name: PUNCTUAL_METRICS_PORT, value: "9540"}
-            - {name: PUNCTUAL_ASYNC_PROCESSES, value: "2"}  # the requested processors; also bounds the connections
+            - {name: PUNCTUAL_ASYNC_PROCESSES, value: "2"}  # one per requested CPU; each needs database connections
             - {name: PUNCTUAL_SHUTDOWN_GRACE, value: "75"}
             - {name: DATABASE_URL_FILE, value: /run/secrets/punctual/DATABASE_URL}
             - {name: REDIS_URL_FILE, value: /run/secrets/punctual/REDIS_URL}
@@ -148,7 +148,7 @@ spec:
         protocol: amqp
         queueName: default.async
         mode: QueueLength
-        value: "40"  # batches of up to 50 runs: as many as a worker executes at once
+        value: "40"  # messages of up to 50 runs; a worker executes 2,000 at once
     # The demand of the next 15 minutes, so that workers are ready before a peak.
     - type: prometheus
       metricType: AverageValue
