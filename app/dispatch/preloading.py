@@ -83,7 +83,8 @@ def _message(plan: planning.Plan, version: int) -> Message:
     return message._replace(reference=replace(message.reference, preload=Preload(version, plan.next_run_at(1))))
 
 
-# The inner limit bounds the cost of a slot with a million tasks.
+# The inner limit bounds the cost of a slot with a million tasks. It may cut the last slot short, so the size is
+# checked again.
 _NEXT_BURST = text("""
     SELECT next_run_at
     FROM (
@@ -92,6 +93,8 @@ _NEXT_BURST = text("""
             AND next_run_at BETWEEN statement_timestamp() + :min_lead AND statement_timestamp() + :lead
         ORDER BY next_run_at LIMIT 2 * CAST(:most AS integer)
     ) AS upcoming
-    GROUP BY next_run_at HAVING count(*) BETWEEN :least AND :most
+    GROUP BY next_run_at
+    HAVING count(*) BETWEEN :least AND :most
+        AND NOT EXISTS (SELECT FROM tasks WHERE state = 'active' AND next_run_at = upcoming.next_run_at OFFSET :most)
     ORDER BY next_run_at LIMIT 1
 """)

@@ -212,3 +212,12 @@ def test_small_huge_and_distant_bursts_are_not_preloaded(
     tasks = [make() for _ in range(count)]
     tick()
     assert (postbox.sent, {due_at(redis_client, task) for task in tasks}) == ([], {slot.timestamp()})
+
+
+def test_a_huge_burst_behind_other_tasks_is_not_preloaded(make, slot, tick, postbox):
+    later = slot + timedelta(seconds=1)
+    for _ in range(5):
+        make()
+        make(schedule={"type": "interval", "every": 60, "anchor": later.isoformat()})
+    tick()
+    assert postbox.sent == []
