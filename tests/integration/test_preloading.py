@@ -7,7 +7,7 @@ import event_loops
 import pytest
 from event_loops import WORKER, delivery_of
 from firing import fire, now, recorded, reread
-from sqlalchemy import select
+from sqlalchemy import select, update
 from stores import poll
 
 from app import db
@@ -15,7 +15,7 @@ from app.broker.celery_app import celery_app
 from app.dispatch import preloading
 from app.enums import NodeKind
 from app.messages import PRELOAD_WINDOW, Batch, RunReference
-from app.models import Limit, Target, Task
+from app.models import Limit, Run, Target, Task
 from app.monitoring import nodes
 from app.runs import attempts
 from app.tasks import lifecycle
@@ -132,6 +132,15 @@ def test_only_the_same_claim_gets_a_run_again(make, slot, move_to, postbox):
         {message.id},
     ]
     assert (fire(postbox.publish, [task.id]).runs, reread(task).run_count) == ([], 1)
+
+
+def test_a_repeated_claim_does_not_get_the_next_attempt_of_an_earlier_release(make, slot, move_to):
+    _, [message], claim_id = make(), preload(slot), uuid4()
+    move_to(0)
+    claim([message], claim_id)
+    with db.transaction() as session:  # that release claims a rescued run without setting `claim_id`
+        session.execute(update(Run).values(attempt=2, worker="old@h", lease_until=None))
+    assert claim([message], claim_id) == set()
 
 
 def test_no_release_claims_a_run_of_a_beat_with_a_preloaded_message(make, slot, move_to, postbox):

@@ -90,7 +90,7 @@ _CLAIM_AGAIN = db.DriverStatement(
         UPDATE runs SET lease_until = {_LEASE_END}
         FROM unnest(CAST(:wanted_id AS uuid[]), CAST(:wanted_slot AS timestamptz[])) AS wanted (id, slot)
         WHERE runs.id = wanted.id AND scheduled_for = slot
-            AND CASE WHEN claim_id = :claim_id THEN state = 'running' END
+            AND CASE WHEN claim_id = :claim_id AND attempt = 1 THEN state = 'running' END
         RETURNING runs.id
     """)  # noqa: S608 - constants
 )
