@@ -6,15 +6,15 @@ from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
 
-from sqlalchemy import Text, cast, func, select, text
+from sqlalchemy import Text, cast, exists, func, select, text
 from sqlalchemy.orm import Session
 
 from app import db
 from app.broker.envelopes import DEFAULT_PRIORITY
 from app.dispatch import firing, outbox, planning
-from app.enums import TaskState, Trigger
+from app.enums import Overlap, TaskState, Trigger
 from app.messages import PRELOAD_WINDOW, Message, Preload
-from app.models import Target, Task
+from app.models import Run, Target, Task
 from app.monitoring import clocks, nodes
 from app.runs import transitions
 from app.schedules import policies
@@ -46,6 +46,9 @@ def read(session: Session, slot: datetime, buckets: Collection[int], after: UUID
     """Return the next batch of a slot's tasks that an event loop could start at once, ordered by id."""
     clocks.require_agreement(session, db.now(session))
     queues = [queue for queue, is_supported in nodes.event_loop_support(session, "preloads").items() if is_supported]
+    # The claim would leave such a slot to a beat, which would apply the overlap policy only after PRELOAD_WINDOW. For
+    # the range, see `run_conditions.open_runs`.
+    has_open_run = exists().where(Run.task_id.between(Task.id, Task.id), Run.finished_at.is_(None))
     query = select(*firing.COLUMNS, Task.version).where(
         Task.state == TaskState.ACTIVE,
         Task.next_run_at == slot,
@@ -54,6 +57,7 @@ def read(session: Session, slot: datetime, buckets: Collection[int], after: UUID
         Task.target.in_(select(Target.name).where(Target.is_async)),
         Task.queue.in_(queues),
         Task.limit.is_(None),
+        (Task.overlap == Overlap.ALLOW) | ~has_open_run,
         Task.priority == DEFAULT_PRIORITY,  # only the broker orders runs by priority
         func.octet_length(cast(Task.args, Text) + cast(Task.kwargs, Text)) <= MAX_ARGUMENTS,
     )

@@ -161,6 +161,14 @@ def test_tasks_that_need_a_beat_or_much_memory_are_not_preloaded(make, slot, cha
     assert [message.reference.task for message in preload(slot)] == [plain.id]
 
 
+@pytest.mark.parametrize(("overlap", "count"), [("skip", 0), ("queue", 0), ("cancel", 0), ("allow", 1)])
+def test_a_task_that_may_overlap_is_not_preloaded(make, slot, overlap, count):
+    task = make(overlap=overlap)
+    with db.transaction() as session:
+        lifecycle.run(session, db.now(session), task.id, None, None)
+    assert len(preload(slot)) == count
+
+
 def test_nothing_is_preloaded_beside_a_worker_of_an_earlier_release(make, slot):
     make()
     announce("old@h", event_loops=1)
