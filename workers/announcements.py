@@ -106,6 +106,7 @@ def _details(consumer: Any) -> dict[str, Any]:
         "processes": processes,
         "event_loops": len(loops.shared),
         "preloads": len(loops.shared),
+        "blocked_loops": sum(each.blocked_for > 0 for each in loops.processes),
         **_capacities(max(processes, autoscaler.capacity) if autoscaler else processes),
         "shortages": shortages.recent(),
         "running": len(requests.in_processes()),

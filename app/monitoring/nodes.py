@@ -74,8 +74,9 @@ def queues_offering(session: Session, target: str) -> set[str]:
 
 
 def stalled_queues(session: Session) -> set[str]:
-    """Return the queues of workers that fell silent within DELETE_AFTER."""
-    is_stalled = (func.statement_timestamp() - Node.seen_at).between(STALL_AFTER, DELETE_AFTER)
+    """Return the queues of workers that fell silent within DELETE_AFTER, or have a blocked event loop."""
+    silence, is_blocked = func.statement_timestamp() - Node.seen_at, Node.details["blocked_loops"].as_integer() > 0
+    is_stalled = ((silence >= STALL_AFTER) | is_blocked) & (silence <= DELETE_AFTER)
     queues = select(func.jsonb_array_elements_text(Node.details["queues"]))
     return set(session.scalars(queues.where(Node.kind == NodeKind.WORKER, is_stalled)))
 

@@ -70,3 +70,12 @@ def test_runs_are_sent_again_at_once_if_a_worker_of_their_queue_has_stalled(
         seen_at = db.now(session) - timedelta(seconds=silence)
         session.add(Node(name="w@h", kind="worker", started_at=seen_at, seen_at=seen_at, details={"queues": [queue]}))
     assert (turn(), len(postbox.sent)) == (sent, 1 + 2 * sent)
+
+
+@pytest.mark.parametrize("blocked", [0, 1])
+def test_runs_are_sent_again_at_once_if_an_event_loop_is_blocked(frozen_clock, send, turn, blocked):
+    make_older(send())
+    with db.transaction() as session:
+        now, details = db.now(session), {"queues": ["default"], "blocked_loops": blocked}
+        session.add(Node(name="w@h", kind="worker", started_at=now, seen_at=now, details=details))
+    assert turn() == blocked
