@@ -122,7 +122,8 @@ _FIND_RESOLUTIONS = text(f"""
     LIMIT :limit
 """).bindparams(reopen_within=REOPEN_WITHIN, tolerance=policies.START_TOLERANCE, expiry=EXPIRY)  # noqa: S608 - constants
 
-# Skip incidents that another transaction is reporting, to avoid deadlocks.
+# Skip incidents that another transaction is reporting, to avoid deadlocks. `IS TRUE` makes PostgreSQL hash the locked
+# rows once. As a join, it would lock them again for each incident if its statistics show few open ones.
 _CLOSE = text("""
     UPDATE incidents
     SET closed_at = statement_timestamp(),
@@ -137,7 +138,7 @@ _CLOSE = text("""
     WHERE incidents.id = ended.id
         AND incidents.occurrences = ended.occurrences
         AND incidents.closed_at IS NULL
-        AND incidents.id IN (
+        AND (incidents.id IN (
             SELECT id FROM incidents WHERE id = ANY (CAST(:ended_id AS uuid[])) FOR UPDATE SKIP LOCKED
-        )
+        )) IS TRUE
 """)

@@ -6,9 +6,9 @@ from sqlalchemy import select, text
 
 from app import db, queries
 from app.access.actors import Actor
-from app.enums import Health, Role, TaskState, Via
+from app.enums import Health, IncidentKind, Role, TaskState, Via
 from app.models import Task
-from app.monitoring import durations
+from app.monitoring import durations, incidents, recovery
 from app.queries import task_counts, task_terms
 from app.tasks import bulk, lifecycle
 
@@ -89,3 +89,18 @@ def test_no_query_reads_a_quarter_of_the_tasks(database, fields, monkeypatch):
         session.rollback()
     assert rows["frequent label"] > 0
     assert {name: number for name, number in rows.items() if number > TASKS / 4} == {}
+
+
+def test_closing_a_sudden_wave_of_incidents_reads_each_only_a_few_times(database, fields):
+    """During a late burst, the statistics still describe a table without open incidents."""
+    with db.transaction() as session:
+        db.set_time_limit(session, db.TimeLimit(seconds=300, advice=""))
+        session.execute(text("TRUNCATE incidents"))
+        for _ in range(2):
+            created = lifecycle.create_many(session, db.now(session), [fields() for _ in range(recovery.BATCH)])
+            incidents.report(session, IncidentKind.PAUSED, [incidents.Problem(task_id=task.id) for task in created])
+            rows = rows_read(session, recovery.close)
+            session.execute(text("ANALYZE incidents"))
+        assert session.scalar(text("SELECT count(closed_at) FROM incidents")) == 2 * recovery.BATCH
+        session.rollback()
+    assert rows < 20 * recovery.BATCH
