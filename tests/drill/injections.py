@@ -8,7 +8,7 @@ import random
 import signal
 import time
 from collections.abc import Callable, Collection, Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 
@@ -199,10 +199,25 @@ def pause_worker(context: DrillContext) -> Iterator[None]:
 
 @contextmanager
 def kill_event_loop(context: DrillContext) -> Iterator[None]:
-    """Kill an event loop process of a worker. It is the child with the most threads and no programs."""
-    worker = psutil.Process(context.stack.of("worker")[0].pid)
-    max((child for child in worker.children() if not child.children()), key=psutil.Process.num_threads).kill()
+    _event_loop(context).kill()
     yield
+
+
+@contextmanager
+def pause_event_loop(context: DrillContext) -> Iterator[None]:
+    loop = _event_loop(context)
+    loop.suspend()
+    try:
+        yield
+    finally:
+        with suppress(psutil.NoSuchProcess):  # its worker kills a loop that stays blocked
+            loop.resume()
+
+
+def _event_loop(context: DrillContext) -> psutil.Process:
+    """Return an event loop process of a worker. It is the child with the most threads and no programs."""
+    worker = psutil.Process(context.stack.of("worker")[0].pid)
+    return max((child for child in worker.children() if not child.children()), key=psutil.Process.num_threads)
 
 
 @contextmanager

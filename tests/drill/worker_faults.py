@@ -103,6 +103,7 @@ AROUND_BURSTS = (
     _fault_around_burst("worker paused", injections.pause_worker, BEFORE),
     _fault_around_burst("link cut", _cut, BEFORE),
     _fault_around_burst("event loop killed", injections.kill_event_loop, DURING),
+    _fault_around_burst("event loop paused", injections.pause_event_loop, BEFORE),
     _fault_around_burst("leader killed", injections.kill_leader, BEFORE, Bound(worst=10)),
     _fault_around_burst("Redis emptied", injections.empty_redis, BEFORE, Bound(worst=10)),
     _fault_around_burst("PostgreSQL gone", injections.stop_database, DURING, _UNHARMED),
