@@ -83,7 +83,10 @@ class Client:
         return task if is_id(task) else self.get_task(task)["id"]
 
     def tasks(self, /, **filters: Any) -> Iterator[Task]:
-        """Yield tasks, newest first. Filters are `q`, `state`, `target` and `label` as `key:value`."""
+        """Yield tasks, newest first. Filters are `q`, `state`, `target` and `label`.
+
+        `label` is `key:value`, or a list of such labels that must all match.
+        """
         return self.items("/tasks", filters)
 
     def change_task(self, task: str, changes: Fields, *, version: int | None = None) -> Task:

@@ -51,7 +51,7 @@ class RecordingClient(Client):
         if (route := f"{request.method} {request.path}") in self.responses:
             return httpx.Response(HTTPStatus.OK, json=self.responses[route])
         try:
-            content = self._memory.respond([request.method, *map(unquote, segments)], request.body, {**sent.url.params})
+            content = self._memory.respond([request.method, *map(unquote, segments)], request.body, sent.url.params)
         except _Refusal as exc:
             return httpx.Response(exc.args[0], json={"message": exc.args[1]})
         except NotImplementedError:
@@ -78,7 +78,7 @@ class _Memory:
         self.tasks: dict[str, Json] = {}
         self.runs: dict[str, Json] = {}
 
-    def respond(self, route: list[str], body: Any, query: Json) -> Any:
+    def respond(self, route: list[str], body: Any, query: httpx.QueryParams) -> Any:
         match route:
             case ["POST", "tasks"]:
                 return self._save(body, {})
@@ -132,12 +132,12 @@ def _found(item: Json | None) -> Json:
     return item
 
 
-def _matches(item: Json, query: Json) -> bool:
+def _matches(item: Json, query: httpx.QueryParams) -> bool:
     if query.keys() - {"limit", "q", "label", "state", "target", "task_id"}:
         raise NotImplementedError
-    key, _, value = query.get("label", "").partition(":")
+    labels = [label.partition(":") for label in query.get_list("label") if label]
     return (
         all(item.get(name) == query[name] for name in query.keys() & {"state", "target", "task_id"})
         and query.get("q", "").lower() in item.get("name", "").lower()
-        and (not key or item.get("labels", {}).get(key) == value)
+        and all(item.get("labels", {}).get(key) == value for key, _, value in labels)
     )

@@ -13,6 +13,7 @@ from werkzeug.exceptions import RequestEntityTooLarge
 
 from app import errors, schemas, settings
 from web import bulk_size
+from web.schemas.common import Labels
 
 
 class Parser(FlaskParser):
@@ -37,10 +38,14 @@ class Parser(FlaskParser):
     def load_querystring(self, req: flask.Request, schema: ma.Schema) -> Any:
         """Parse the query. Empty parameters are ignored, because forms send them for fields that were left empty.
 
-        Of a repeated parameter, the first value counts.
+        Of a repeated parameter, the first value counts. Labels keep all values.
         """
         parameters = {name: [value for value in values if value] for name, values in req.args.lists()}
-        return {name: values[0] for name, values in parameters.items() if values}
+        return {
+            name: values if isinstance(schema.fields.get(name), Labels) else values[0]
+            for name, values in parameters.items()
+            if values
+        }
 
     def load_headers(self, req: flask.Request, schema: ma.Schema) -> Any:
         """Parse only the headers that the schema defines."""

@@ -59,12 +59,12 @@ def candidates(
     q: str | None = None,
     search: str | None = None,
     target: str | None = None,
-    label: tuple[str, str] | None = None,
+    label: Collection[tuple[str, str]] = (),
     **_other_filters: Any,
 ) -> Candidates:
     """Return the candidates for the filters of `task_filter` and the restrictions of the session's actor."""
     actor = actors.current(session)
-    labels = [*([label] if label else []), *(actor.labels.items() if actor else [])]
+    labels = [*label, *(actor.labels.items() if actor else [])]
     words = [
         (word, whole.isascii())
         for whole, parts in ((q or "", [q or ""]), (search or "", task_search.words(search or "")))

@@ -215,12 +215,13 @@ def task_filter(
     cause: str | None = None,
     ids: Collection[UUID] | None = None,
     target: str | None = None,
-    label: tuple[str, str] | None = None,
+    label: Collection[tuple[str, str]] = (),
     note: str | None = None,
 ) -> ColumnElement[bool]:
     """Return the SQL condition for these filters. System tasks are excluded unless `target` is given.
 
-    `due_with` is the name of a task with the same schedule, and `cause` that of an open incident.
+    `due_with` is the name of a task with the same schedule, and `cause` that of an open incident. A task must have
+    every key and value in `label`.
     """
     condition: ColumnElement[bool] = true() if target else ~models.is_system(Task)
     if q:
@@ -242,8 +243,8 @@ def task_filter(
         condition &= Task.id.in_(select(func.unnest(literal(ids, ARRAY(Uuid())))))
     if target:
         condition &= Task.target == target
-    if label:
-        condition &= Task.labels.contains(dict([label]))
+    for key, value in label:  # not as one object, which would keep only the last value of a repeated key
+        condition &= Task.labels.contains({key: value})
     if note:
         condition &= Task.note == note
     return condition

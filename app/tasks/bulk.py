@@ -138,7 +138,7 @@ def import_tasks(
     # a task may be deleted between these two queries, so the second one checks its state again
     condition = Task.id.in_(queries.ids_by_name(session, names).values()) & (Task.state != TaskState.DELETED)
     if owner:
-        candidates = queries.candidates(session, label=(OWNER, owner))
+        candidates = queries.candidates(session, label=[(OWNER, owner)])
         condition |= models.is_in_use(Task) & Task.labels.contains({OWNER: owner}) & candidates.include()
     locked = session.scalars(select(Task).where(condition).order_by(Task.id).with_for_update()).all()
     existing = {task.name: task for task in locked if task.name in names}

@@ -17,22 +17,36 @@ STATES = ("active", "paused", "completed")
 PAST_TENSES = {"pause": "paused", "resume": "resumed", "delete": "deleted"}
 
 
-def task_filters(function: Function) -> Function:
-    """Add the options that select tasks."""
+def task_filters(function: Function, **settings: Any) -> Function:
+    """Add the options that select tasks. `settings` apply to the options that take one value."""
     for option in (
-        click.option("--label", type=param_types.FILTER, metavar="KEY:VALUE", help="Only tasks with this label."),
-        click.option("--target", help="Only tasks that call this target."),
-        click.option("--state", type=click.Choice(STATES)),
-        click.option("--q", metavar="TEXT", help="Only tasks whose name or description contains this text."),
+        click.option(
+            "--label",
+            type=param_types.FILTER,
+            multiple=True,
+            callback=_labels,
+            metavar="KEY:VALUE",
+            help="Only tasks with this label. If it is repeated, all must match.",
+        ),
+        click.option("--target", help="Only tasks that call this target.", **settings),
+        click.option("--state", type=click.Choice(STATES), **settings),
+        click.option(
+            "--q", metavar="TEXT", help="Only tasks whose name or description contains this text.", **settings
+        ),
     ):
         function = option(function)
     return function
 
 
+def _labels(_ctx: click.Context, _param: click.Parameter, labels: tuple[str, ...]) -> str | tuple[str, ...] | None:
+    """Return a single label as a string, because the bulk actions of earlier releases accept no list."""
+    return labels[0] if len(labels) == 1 else labels or None
+
+
 def task_or_filters(function: Function) -> Function:
     """Add an argument for one task, the options that select several, and `--yes`, which skips the confirmation."""
     function = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")(function)
-    return click.argument("task", required=False)(task_filters(function))
+    return click.argument("task", required=False)(task_filters(function, **param_types.ONCE))
 
 
 def apply_action(console: Console, action: str, task: str | None, options: Json, extra: Json) -> None:
@@ -65,7 +79,8 @@ def _apply_to_one(console: Console, action: str, task: str, extra: Json) -> None
 def _question(console: Console, action: str, filters: Json) -> str:
     count = len(list(console.api.items("/tasks", filters, limit=PAGE)))
     number = f"{count} or more" if count == PAGE else str(count)
-    matching = ", ".join(f"{name}={value}" for name, value in filters.items())
+    values = {name: value if isinstance(value, tuple) else (value,) for name, value in filters.items()}
+    matching = ", ".join(f"{name}={value}" for name in values for value in values[name])
     return f"{action} every task with {matching} ({number} now)?"
 
 

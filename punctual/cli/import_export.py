@@ -25,7 +25,7 @@ WITH_TIMEZONE = ("crontab", "django-celery-beat", "redbeat")
 @filters.task_filters
 @click.option("--complete", is_flag=True, help="Include limits, paused states and secrets. For administrators.")
 @pass_console
-def export(console: Console, /, *, complete: bool, **filters_: str | None) -> None:
+def export(console: Console, /, *, complete: bool, **filters_: Any) -> None:
     """Export the matching tasks as JSON lines, which `import` reads."""
     for line in console.api.lines("/tasks/export", filters_ | {"complete": "1" if complete else None}):
         click.echo(clean_json(line))

@@ -75,7 +75,7 @@ def tasks() -> None:
 @filters.task_filters
 @limited
 @pass_console
-def index(console: Console, /, limit: int | None, **options: str | None) -> None:
+def index(console: Console, /, limit: int | None, **options: Any) -> None:
     """List tasks, newest first."""
     console.page("/tasks", options, COLUMNS, limit, count_to=COUNT_LIMIT)
 
@@ -137,7 +137,7 @@ def pause(console: Console, /, task: str | None, note: str | None, *, is_all: bo
             raise click.UsageError(
                 "--all requires --note, so that `tasks resume --note` can resume exactly these tasks."
             )
-        options["state"] = "active"
+        options["state"] = options["state"] or "active"
     filters.apply_action(console, "pause", task, options, {"note": note} if note else {})
 
 
@@ -150,7 +150,7 @@ def pause(console: Console, /, task: str | None, note: str | None, *, is_all: bo
     default="now",
     help="last: also run slots that were missed during the pause.",
 )
-@click.option("--note", metavar="TEXT", help="Only tasks that were paused with this note.")
+@click.option("--note", metavar="TEXT", help="Only tasks that were paused with this note.", **param_types.ONCE)
 @pass_console
 def resume(console: Console, /, task: str | None, since: str, **options: Any) -> None:
     """Resume a paused task, or all that match."""

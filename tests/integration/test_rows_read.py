@@ -38,8 +38,8 @@ ROWS_READ = text("SELECT sum(seq_tup_read + coalesce(idx_tup_fetch, 0)) FROM pg_
 tasks = partial(queries.tasks, limit=10, after=None)
 
 STEPS = {
-    "rare label": partial(tasks, label=("user", "400")),
-    "frequent label": partial(tasks, label=("app", "shop")),
+    "rare label": partial(tasks, label=[("user", "400")]),
+    "frequent label": partial(tasks, label=[("app", "shop")]),
     "unused target": partial(tasks, target="debug.fail"),
     "part of a name": partial(tasks, q="b-14321"),
     "rare word": partial(tasks, search="14321 shop"),
@@ -49,8 +49,8 @@ STEPS = {
     "healthy": partial(tasks, health=Health.HEALTHY),
     "unfinished": partial(tasks, hide_finished=True, order="name"),
     "counts": queries.bounded_health_counts,
-    "counts of a label": partial(queries.bounded_health_counts, label=("app", "shop")),
-    "bulk pause": lambda session: bulk.pause(session, db.now(session), {"label": ("user", "none")}, None),
+    "counts of a label": partial(queries.bounded_health_counts, label=[("app", "shop")]),
+    "bulk pause": lambda session: bulk.pause(session, db.now(session), {"label": [("user", "none")]}, None),
     "import": lambda session: bulk.import_tasks(session, db.now(session), [], owner="shop"),
     "means": lambda session: session.execute(select(durations.TARGET_MEANS)),
     "slow tasks": lambda session: durations.slow_tasks(session, db.now(session)),

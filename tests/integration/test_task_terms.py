@@ -73,7 +73,7 @@ def test_terms_follow_changes_and_are_not_written_by_firing(fields, postbox):
     with db.transaction() as session:
         assert session.execute(row_version).one() == before
         session.execute(update(Task).values(labels={"team": "b"}))
-        assert [queries.candidates(session, label=("team", team)).number for team in "ab"] == [0, 1]
+        assert [queries.candidates(session, label=[("team", team)]).number for team in "ab"] == [0, 1]
         session.execute(delete(Task))
         assert session.scalars(select(TaskTerms)).all() == []
 

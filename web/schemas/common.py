@@ -15,6 +15,7 @@ from app.schemas import (
     TargetSchema,
 )
 from app.schemas.fields import Boolean, Choice, Integer, JsonObject, Number, Text, Time
+from app.schemas.tasks import MAX_LABELS
 from app.tasks import retries
 from web.schemas.notifications import DeliverySchema
 from web.schemas.old_fields import WithOldFields
@@ -51,14 +52,23 @@ class YesNo(fields.Boolean):
         self.error_messages = self.error_messages | {"invalid": "Must be 1 or 0."}
 
 
-class Label(Text):
-    """A label as `key:value`."""
+class Labels(fields.Field[list[tuple[str, str]]]):
+    """One label as `key:value`, or a list of them. An empty list is invalid, because it would match every task."""
 
-    def _deserialize(self, value: Any, attr: str | None, data: Any, **kwargs: Any) -> Any:
-        key, colon, label_value = super()._deserialize(value, attr, data, **kwargs).partition(":")
-        if not (key and colon):
+    def __init__(self) -> None:
+        one = {"type": "string"}
+        several = {"type": "array", "items": one, "minItems": 1, "maxItems": MAX_LABELS}
+        description = "`key:value`. If there are several, all must match."
+        super().__init__(metadata={"description": description, "oneOf": [one, several]})
+
+    def _deserialize(self, value: Any, attr: str | None, data: Any, **kwargs: Any) -> list[tuple[str, str]]:
+        texts = value if isinstance(value, list) else [value]
+        if not 1 <= len(texts) <= MAX_LABELS:
+            raise ma.ValidationError(f"Must have 1 to {MAX_LABELS} labels.")
+        parts = [str(Text().deserialize(text)).partition(":") for text in texts]
+        if not all(key and colon for key, colon, _ in parts):
             raise ma.ValidationError("Must be key:value.")
-        return key, label_value
+        return [(key, label_value) for key, _, label_value in parts]
 
 
 class Tag(fields.String):

@@ -17,7 +17,7 @@ from app.schemas import (
 from app.schemas.fields import Boolean, Choice, Integer, Text
 from app.tasks import near_misses
 from app.tasks.bulk import MAX_BULK
-from web.schemas.common import MAX_BULK_BODY, Label, PageQuerySchema, PageSchema, YesNo
+from web.schemas.common import MAX_BULK_BODY, Labels, PageQuerySchema, PageSchema, YesNo
 from web.schemas.old_fields import WithOldFields
 
 Fields = dict[str, Any]
@@ -29,7 +29,7 @@ class TaskFilterSchema(Schema):
     q = Text(0, 200, metadata={"description": "Part of the name or description."})
     state = Choice(TaskState)
     target = Text(0, 255)
-    label = Label(0, 400, metadata={"description": "`key:value`"})
+    label = Labels()
 
 
 class ExportQuerySchema(TaskFilterSchema):

@@ -16,7 +16,7 @@ from app.forecast.outlook import LatePeriod, Outlook
 from app.models import Task
 from app.schemas.fields import Choice, Text
 from web import auth
-from web.schemas.common import Label
+from web.schemas.common import Labels
 from web.ui import charts, form_values, rendering
 from web.ui.rendering import blp, page
 
@@ -31,7 +31,7 @@ class FilterSchema(schemas.Schema):
     day = Choice(("today", "tomorrow"))
     since = fields.Time(format="%H:%M", error_messages={"invalid": "Must be a time such as 02:00."})
     until = fields.Time(format="%H:%M", error_messages={"invalid": "Must be a time such as 04:00."})
-    label = Label(0, 400)
+    label = Labels()
     queue = Text(0, 255)
 
 
@@ -73,7 +73,7 @@ def week() -> Response:
 def _agenda(outlook: Outlook, chosen: Mapping[str, Any]) -> Agenda:
     if outlook.agenda and not chosen.keys() & {"label", "queue"}:
         return outlook.agenda
-    condition = queries.task_filter(label=chosen.get("label"))
+    condition = queries.task_filter(label=chosen.get("label", ()))
     return forecasting.compute_agenda(
         auth.transaction, condition & (Task.queue == chosen["queue"]) if "queue" in chosen else condition
     )

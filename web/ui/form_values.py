@@ -10,6 +10,7 @@ from uuid import UUID
 from zoneinfo import ZoneInfo
 
 import marshmallow as ma
+from werkzeug.datastructures import MultiDict
 
 from app import errors, json_values, schemas
 from app.schedules import timezones
@@ -29,12 +30,19 @@ MAX_SELECTED = 200
 """Maximum number of selected rows that one action changes."""
 
 
-def filters(schema: ma.Schema, query: Mapping[str, str]) -> tuple[dict[str, Any], list[str]]:
+def filters(schema: ma.Schema, query: Mapping[str, Any]) -> tuple[dict[str, Any], list[str]]:
     """Return the valid filters of a query and the errors of the others. Invalid filters are ignored."""
     known_fields = {name: value for name, value in query.items() if name in schema.fields}
     problems = schema.validate(known_fields)
     loaded_fields = schema.load({name: value for name, value in known_fields.items() if name not in problems})
     return dict(loaded_fields), lines(problems)
+
+
+def reject_repeated(args: MultiDict[str, str]) -> None:
+    """Raise Malformed if a filter other than `label` has several values, because ignoring one could widen an action."""
+    for name, values in args.lists():
+        if name != "label" and len(set(values)) > 1:
+            raise errors.Malformed(f"The filter {name} has several values. Give it only once.")
 
 
 def with_instants(query: Mapping[str, str], zone: str) -> dict[str, str]:

@@ -19,6 +19,7 @@ import jinja2
 from flask_bootstrap import Bootstrap5
 from flask_wtf import CSRFProtect
 from flask_wtf.csrf import CSRFError
+from werkzeug.datastructures import MultiDict
 
 from app import clock, errors, queries
 from app.schedules import timezones
@@ -180,12 +181,14 @@ def zone() -> ZoneInfo:
     return ZoneInfo(name if name in timezones.names() else "UTC")
 
 
-def query_parameters() -> dict[str, str]:
-    """Return the query parameters of this request, without the empty fields of a form.
+def query_parameters(args: MultiDict[str, str] | None = None) -> dict[str, Any]:
+    """Return the query parameters of this request, or those in `args`, without the empty fields of a form.
 
+    `label` is a list. Of any other repeated parameter, the first value counts.
     Names that are options of `flask.url_for` are left out, because links repeat these parameters.
     """
-    parameters = flask.request.args.items()
+    args = flask.request.args if args is None else args
+    parameters = (args.to_dict() | {"label": [label for label in args.getlist("label") if label]}).items()
     return {name: value for name, value in parameters if value and name != "endpoint" and not name.startswith("_")}
 
 

@@ -184,6 +184,7 @@ def cancel_runs() -> flask.Response:
 def _selected() -> dict[str, Any]:
     if not flask.request.args:
         return {"run_ids": form_values.selected_ids(flask.request.form.getlist("run"))}
+    form_values.reject_repeated(flask.request.args)
     filters = schemas.load(FilterSchema(), flask.request.args.to_dict())
     return _filters(_in_tab(filters, filters.get("state"), {}))
 

@@ -10,6 +10,7 @@ from uuid import UUID
 
 import flask
 from sqlalchemy.orm import Session
+from werkzeug.datastructures import MultiDict
 
 from app import db, errors, queries, schemas, settings
 from app.enums import Health, Role, TaskState
@@ -113,7 +114,7 @@ def _address_of_id(text: str) -> str | None:
     return None
 
 
-def _read_filters(query: Mapping[str, str]) -> tuple[dict[str, Any], dict[str, Any], list[str]]:
+def _read_filters(query: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any], list[str]]:
     """Return the options of the list, the filters that also apply to the counts, and the errors of invalid ones."""
     chosen, problems = form_values.filters(FilterSchema(), query)
     filters_ = {name: chosen.pop(name) for name in TASK_FILTERS if name in chosen}
@@ -138,12 +139,12 @@ def _find(session: Session, chosen: dict[str, Any], filters_: dict[str, Any]) ->
 
 def _selected() -> list[UUID]:
     """Return the ticked tasks, those of a cause, or all that match the filters of the list."""
-    form, query = flask.request.form, flask.request.args.to_dict()
-    if "matching" in form:
-        query = dict(parse_qsl(urlsplit(form["matching"]).query))
-    elif not query.get("cause"):
+    form = flask.request.form
+    args = MultiDict(parse_qsl(urlsplit(form["matching"]).query)) if "matching" in form else flask.request.args
+    form_values.reject_repeated(args)
+    if "matching" not in form and not args.get("cause"):
         return form_values.selected_ids(form.getlist("task"))
-    chosen, filters_, problems = _read_filters(query)
+    chosen, filters_, problems = _read_filters(rendering.query_parameters(args))
     options = {"chosen": chosen | {"limit": MAX_FOUND, "after": None}, "filters_": filters_}
     found, _ = lists.read(_find, options, lists.TASKS, fresh=True)
     if problems or found.next:  # an ignored filter would select other tasks
@@ -206,6 +207,7 @@ def pause_all() -> flask.Response:
 @blp.post("/tasks/resume-all")
 def resume_all() -> flask.Response:
     """Resume all tasks that were paused with a note."""
+    form_values.reject_repeated(flask.request.args)
     fields = schemas.load(task_schemas.ResumeManySchema(), {"note": flask.request.args.get("note", "")})
     since = fields.pop("since")
     return _change_all("resumed", lambda session, now: bulk.resume(session, now, fields, since))
