@@ -223,3 +223,20 @@ def test_an_operator_sees_the_changes_of_a_task(browser, visitor, client, task):
     assert log.count("<del>5</del> <ins>9</ins>") == 1
     assert "No entries match these filters" in browser.get("/audit?action=revoke").text
     assert "since: " in browser.get("/audit?since=nonsense").text
+
+
+def test_a_list_of_only_finished_tasks_links_to_them(browser, register):
+    register(name="first", labels={"team": "a"})
+    with db.transaction() as session:
+        session.execute(update(Task).values(state="completed", next_run_at=None))
+    for address in ("/tasks", "/tasks?order=next"):
+        assert 'All tasks have finished. <a href="/tasks?health=finished">' in browser.get(address).text
+    assert ">first</a>" in browser.get("/tasks?health=finished").text
+    assert "All matching tasks have finished." in browser.get("/tasks?label=team:a").text
+    for address in ("/tasks?label=team:b", "/tasks?health=failing", "/tasks?state=paused"):
+        assert "No tasks match these filters." in browser.get(address).text, address
+
+
+def test_a_list_without_filters_does_not_offer_to_clear_them(client, browser, task):
+    client.delete(f"/api/v1/tasks/{task['id']}")
+    assert '<p class="none">No tasks.</p>' in browser.get("/tasks").text

@@ -84,6 +84,8 @@ def all_tasks() -> flask.Response:
         # the counts know neither of these filters
         total=None if "state" in chosen or chosen["order"] == "next" else total,
         unfinished=unfinished,
+        all_finished=chosen["hide_finished"] and not unfinished and counts[Health.FINISHED] > 0,
+        is_filtered=bool(filters_) or not chosen["hide_finished"],
         first=flask.request.args.get("first", 1, int) if chosen["after"] else 1,
         max_selected=0 if isinstance(total, queries.AtLeast) else MAX_FOUND,
         outcomes=outcomes,
