@@ -83,7 +83,7 @@ class Client:
         return task if is_id(task) else self.get_task(task)["id"]
 
     def tasks(self, /, **filters: Any) -> Iterator[Task]:
-        """Yield tasks, newest first. Filters are `q`, `state`, `target` and `label`.
+        """Yield tasks, newest first. Filters are `q`, `search`, `state`, `health`, `note`, `target` and `label`.
 
         `label` is `key:value`, or a list of such labels that must all match.
         """

@@ -13,6 +13,8 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 COUNT_LIMIT = 1000
 """If a list is cut off, count up to this many tasks."""
 
+HEALTH = ("failing", "late", "healthy", "paused", "finished")
+
 COLUMNS: dict[str, output.Column] = {
     "id": "id",
     "name": "name",
@@ -73,6 +75,8 @@ def tasks() -> None:
 
 @tasks.command("list")
 @filters.task_filters
+@click.option("--search", metavar="WORDS", help="Words of the name, description, labels, target, host or program.")
+@click.option("--health", type=click.Choice(HEALTH))
 @limited
 @pass_console
 def index(console: Console, /, limit: int | None, **options: Any) -> None:

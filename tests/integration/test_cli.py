@@ -13,7 +13,7 @@ from past_runs import add, past_run
 from stores import ROOT
 
 from app import db
-from app.enums import IncidentKind, RunState
+from app.enums import Health, IncidentKind, RunState
 from app.monitoring import incidents
 from app.monitoring.incidents import Problem
 
@@ -335,3 +335,12 @@ def test_the_script_resolves_file_names_in_the_current_folder(url, tmp_path):
     )
     assert (result.returncode, result.stderr) == (0, "")
     assert json.loads(result.stdout)["target"] == "debug.echo"
+
+
+def test_tasks_are_listed_by_search_and_health(ask, register):
+    register(name="ledger", labels={"team": "billing"})
+    register(name="other")
+    ask("tasks", "pause", "other")
+    assert [task["name"] for task in ask("tasks", "list", "--search", "billing ledger")] == ["ledger"]
+    found = {each: [task["name"] for task in ask("tasks", "list", "--health", each)] for each in map(str, Health)}
+    assert found == {"failing": [], "late": [], "healthy": ["ledger"], "paused": ["other"], "finished": []}
