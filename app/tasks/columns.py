@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from datetime import datetime, timedelta
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, cast
 from uuid import UUID, uuid4
 
 from sqlalchemy.orm import Session, object_session
@@ -27,17 +27,18 @@ NOTIFY_DEFAULTS: Fields = {"on": [str(kind) for kind in IncidentKind], "webhook"
 """Values for the parts of `notify` that a client omits."""
 
 
-def new(session: Session, now: datetime, fields: Fields) -> Any:
+def new(session: Session, now: datetime, fields: Fields) -> Task:
     """Return the columns of a new task, including its first slot. May raise Invalid or Forbidden."""
     task = build(session, now, fields)
     set_next_slot(task, now)
     return task
 
 
-def build(session: Session, now: datetime, fields: Fields) -> Any:
+def build(session: Session, now: datetime, fields: Fields) -> Task:
     """Return the columns of a new task without its first slot.
 
-    Raise Invalid, or Forbidden if the actor could not see the task.
+    The result is a plain object with the attributes of a `Task`, because an ORM row takes longer to create. Raise
+    Invalid, or Forbidden if the actor could not see the task.
     """
     task_id = fields.get("id") or uuid4()  # only a deferred call brings its own
     actor = actors.current(session)
@@ -47,7 +48,7 @@ def build(session: Session, now: datetime, fields: Fields) -> Any:
     _check_name(columns)
     columns["queue"] = queues.choose(session, fields["target"], columns["queue"], is_given="queue" in fields)
     columns["catchup_window"] = _window(columns["schedule"], columns.get("catchup_window"))
-    task: Any = SimpleNamespace(
+    values = SimpleNamespace(
         id=task_id,
         bucket=bucket(task_id),
         **columns,
@@ -62,6 +63,7 @@ def build(session: Session, now: datetime, fields: Fields) -> Any:
         version=1,
         synced_version=0,
     )
+    task = cast("Task", values)
     actors.require_visible(session, task)
     return task
 

@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 from app import clock, errors, placeholders, redaction, schedules
 from app.enums import Action, Health, RunState
 from app.messages import COMMAND
+from app.models import Task, TaskLike
 from punctual import CurrentRun
 from web.ui import filters, rendering
 from web.ui.fields.calls import REQUEST, REQUEST_TIMEOUT
@@ -34,12 +35,12 @@ class Setting(NamedTuple):
     is_warning: bool = False
 
 
-def _arguments(task: Any) -> dict[str, Any]:
+def _arguments(task: TaskLike) -> dict[str, Any]:
     return dict(zip(placeholders.ARGUMENTS.get(task.target, ()), task.args, strict=False)) | dict(task.kwargs)
 
 
 @blp.app_template_filter()
-def call_line(task: Any) -> str:
+def call_line(task: TaskLike) -> str:
     """Return the call on one line: `POST host/path`, the command, or the function. Evident secrets are masked."""
     arguments = _arguments(task)
     if task.target == REQUEST:
@@ -50,7 +51,7 @@ def call_line(task: Any) -> str:
     return str(task.target)
 
 
-def suggested_name(task: Any) -> str:
+def suggested_name(task: TaskLike) -> str:
     """Return a name for a task. Names appear in logs, so it has no arguments that may be passwords."""
     line = call_line(task)
     if task.target == COMMAND:
@@ -60,7 +61,7 @@ def suggested_name(task: Any) -> str:
 
 
 @blp.app_template_filter()
-def call_text(task: Any, run: CurrentRun | None = None, *, is_masked: bool = True) -> str:
+def call_text(task: TaskLike, run: CurrentRun | None = None, *, is_masked: bool = True) -> str:
     """Return the whole request or command, with the values of `run` if one is given. May raise ValueError for it."""
     arguments = _arguments(task)
     if run and task.target in placeholders.ARGUMENTS:
@@ -93,7 +94,7 @@ def _request_text(arguments: Mapping[str, Any]) -> str:
 
 
 @blp.app_template_filter()
-def schedule_text(task: Any) -> str:
+def schedule_text(task: Task) -> str:
     return describe(task.schedule, task.created_at)
 
 
@@ -109,18 +110,15 @@ def describe(schedule: Mapping[str, Any], now: datetime, zone: str | None = None
         return "unreadable schedule"  # an older release may have accepted it
 
 
-def time_limit(task: Any) -> timedelta:
+def time_limit(task: TaskLike) -> timedelta:
     """Return the time limit that applies first. A request has one of its own."""
     seconds = task.kwargs.get("timeout", REQUEST_TIMEOUT) if task.target == REQUEST else None
-    limit: timedelta = task.timeout
-    return (
-        timedelta(seconds=seconds)
-        if isinstance(seconds, int | float) and 0 < seconds < limit.total_seconds()
-        else limit
-    )
+    if isinstance(seconds, int | float) and 0 < seconds < task.timeout.total_seconds():
+        return timedelta(seconds=seconds)
+    return task.timeout
 
 
-def settings(task: Any, default_contacts: Sequence[str]) -> dict[str, Setting]:
+def settings(task: Task, default_contacts: Sequence[str]) -> dict[str, Setting]:
     """Return the four lines of settings."""
     overlap = f"{OVERLAPS[task.overlap]} if still running. After an outage, {CATCHUPS[task.catchup_policy].lower()}"
     window = f", up to {filters.duration(task.catchup_window)} old" if task.catchup_window is not None else ""
@@ -132,7 +130,7 @@ def settings(task: Any, default_contacts: Sequence[str]) -> dict[str, Setting]:
     }
 
 
-def _failure(task: Any) -> str:
+def _failure(task: Task) -> str:
     waits = f"{filters.duration(task.backoff)} to {filters.duration(task.backoff_max)} apart"
     expect = task.kwargs.get("expect")
     statuses = " or ".join(map(str, expect)) if expect and isinstance(expect, list) else "2xx"
@@ -158,7 +156,7 @@ def _notify(notify: Mapping[str, Any] | None, default_contacts: Sequence[str]) -
     return Setting("Notify", ", ".join(contacts) + (f", if {', '.join(notify['on'])}." if notify else "."))
 
 
-def _more(task: Any) -> str:
+def _more(task: TaskLike) -> str:
     zone = rendering.zone().key
     parts = [
         f"Queue {task.queue}, priority {task.priority}",
@@ -168,10 +166,10 @@ def _more(task: Any) -> str:
         f"until {filters.exact(task.ends_at, zone)}" if task.ends_at else "no end date",
         task.max_runs and f"{task.run_count:,} of {filters.count(task.max_runs, 'run')}",
     ]
-    return ", ".join(filter(None, parts)) + "."
+    return ", ".join(str(part) for part in parts if part) + "."
 
 
-def status(task: Any, health: str, states: Sequence[str], served_queues: Collection[str]) -> str:
+def status(task: TaskLike, health: str, states: Sequence[str], served_queues: Collection[str]) -> str:
     """Return the status on the pages. In the API, `healthy` only means that no incident is open."""
     if health in {Health.HEALTHY, Health.LATE} and task.queue not in served_queues:
         return "no_worker"

@@ -128,5 +128,5 @@ def setting_lines(session: Session, form: forms.TaskForm, now: datetime) -> dict
         loaded = schemas.load(schemas.TaskSchema(), form.settings() | fields)
     except errors.Invalid:
         return {}
-    draft = SimpleNamespace(**columns.from_fields(loaded, now), run_count=form.task.run_count if form.task else 0)
+    draft = Task(**columns.from_fields(loaded, now), run_count=form.task.run_count if form.task else 0)
     return wording.settings(draft, contacts.defaults(session))
