@@ -17,8 +17,8 @@ STATES = ("active", "paused", "completed")
 PAST_TENSES = {"pause": "paused", "resume": "resumed", "delete": "deleted"}
 
 
-def task_filters(function: Function, **settings: Any) -> Function:
-    """Add the options that select tasks. `settings` apply to the options that take one value."""
+def task_filters(function: Function) -> Function:
+    """Add the options that select tasks."""
     for option in (
         click.option(
             "--label",
@@ -28,11 +28,9 @@ def task_filters(function: Function, **settings: Any) -> Function:
             metavar="KEY:VALUE",
             help="Only tasks with this label. If it is repeated, all must match.",
         ),
-        click.option("--target", help="Only tasks that call this target.", **settings),
-        click.option("--state", type=click.Choice(STATES), **settings),
-        click.option(
-            "--q", metavar="TEXT", help="Only tasks whose name or description contains this text.", **settings
-        ),
+        click.option("--target", help="Only tasks that call this target."),
+        click.option("--state", type=click.Choice(STATES)),
+        click.option("--q", metavar="TEXT", help="Only tasks whose name or description contains this text."),
     ):
         function = option(function)
     return function
@@ -46,7 +44,7 @@ def _labels(_ctx: click.Context, _param: click.Parameter, labels: tuple[str, ...
 def task_or_filters(function: Function) -> Function:
     """Add an argument for one task, the options that select several, and `--yes`, which skips the confirmation."""
     function = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")(function)
-    return click.argument("task", required=False)(task_filters(function, **param_types.ONCE))
+    return click.argument("task", required=False)(task_filters(function))
 
 
 def apply_action(console: Console, action: str, task: str | None, options: Json, extra: Json) -> None:

@@ -127,16 +127,6 @@ class Filter(ParamType):
 FILTER = Filter()
 
 
-def _only_value(ctx: click.Context, param: click.Parameter, values: tuple[Any, ...]) -> Any:
-    if len(set(values)) > 1:
-        raise click.UsageError(f"{param.opts[0]} has several values. Give it only once.", ctx)
-    return values[0] if values else None
-
-
-ONCE: dict[str, Any] = {"multiple": True, "callback": _only_value}
-"""Settings for a filter of an action. Click would ignore all values but the last, which could widen the action."""
-
-
 def loads(text: str) -> Any:
     """Parse JSON as strictly as the API. Raise ValueError, also for numbers such as NaN."""
     value = json.loads(text, parse_constant=_reject_constant, object_pairs_hook=_unique_keys)

@@ -56,22 +56,17 @@ def wait_option(function: Function) -> Function:
     )(function)
 
 
-def run_filters(function: Function, **settings: Any) -> Function:
-    """Add the options that select runs, each with these settings."""
+def run_filters(function: Function) -> Function:
+    """Add the options that select runs."""
     ago = "a time, or a duration ago such as 2h."
     for option in (
-        click.option("--until", type=param_types.PAST_TIME, metavar="TIME", help=f"Latest slot: {ago}", **settings),
-        click.option("--since", type=param_types.PAST_TIME, metavar="TIME", help=f"Earliest slot: {ago}", **settings),
-        click.option("--state", type=click.Choice(STATES), **settings),
-        click.option("--task", metavar="TASK", help="ID or name of a task. Deleted tasks need the ID.", **settings),
+        click.option("--until", type=param_types.PAST_TIME, metavar="TIME", help=f"Latest slot: {ago}"),
+        click.option("--since", type=param_types.PAST_TIME, metavar="TIME", help=f"Earliest slot: {ago}"),
+        click.option("--state", type=click.Choice(STATES)),
+        click.option("--task", metavar="TASK", help="ID or name of a task. Deleted tasks need the ID."),
     ):
         function = option(function)
     return function
-
-
-def action_filters(function: Function) -> Function:
-    """Add the options that select runs for an action."""
-    return run_filters(function, **param_types.ONCE)
 
 
 @click.group(cls=Group)
@@ -128,7 +123,7 @@ def cancel(console: Console, /, run: str) -> None:
 
 @runs.command()
 @click.argument("run", required=False)
-@action_filters
+@run_filters
 @click.option("--per-second", type=click.FloatRange(min=0.001), help="How many of them start per second.")
 @click.option("--respect-overlap", is_flag=True, help="One run of a task at a time, unless it allows overlaps.")
 @click.option("--dry-run", is_flag=True, help="Only count them.")

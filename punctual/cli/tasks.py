@@ -154,7 +154,7 @@ def pause(console: Console, /, task: str | None, note: str | None, *, is_all: bo
     default="now",
     help="last: also run slots that were missed during the pause.",
 )
-@click.option("--note", metavar="TEXT", help="Only tasks that were paused with this note.", **param_types.ONCE)
+@click.option("--note", metavar="TEXT", help="Only tasks that were paused with this note.")
 @pass_console
 def resume(console: Console, /, task: str | None, since: str, **options: Any) -> None:
     """Resume a paused task, or all that match."""

@@ -101,22 +101,6 @@ def test_commands_select_only_tasks_with_all_labels(client, punctual, ask):
         assert ask("tasks", action, *OPTIONS, "--yes") == {"tasks": 1}
 
 
-@pytest.mark.parametrize(
-    "line",
-    [
-        "tasks delete --state paused --state active",
-        "tasks delete --q both --q o",
-        "tasks pause --target other --target debug.echo",
-        "tasks resume --note a --note b",
-        "runs retry --task both --task shard",
-        "runs retry --since 1h --since 7d",
-    ],
-)
-def test_a_command_that_changes_data_rejects_a_repeated_filter(client, punctual, line):
-    assert "Give it only once" in punctual(*line.split(), "--yes", code=2).stderr
-    assert names(client, "state=active") == sorted(LABELS)
-
-
 def test_pausing_all_tasks_keeps_a_given_state(ask):
     assert ask("tasks", "pause", "--all", "--note", "why", "--state", "completed", "--yes") == {"tasks": 0}
 
