@@ -100,6 +100,7 @@ class Chores:
         self.all = [
             Chore(name="find_work", interval=FIND_INTERVAL, step=self.find_work),
             Chore(name="make_partitions", interval=3600, step=make_partitions),
+            Chore(name="recount_tables", interval=1, step=recount_tables),
             Chore(name="fire_overdue", interval=1, step=self.fire_overdue, required_work="overdue_tasks"),
             Chore(name="publish_pending", interval=1, step=self.publish_pending, required_work="unsent_runs"),
             Chore(name="publish_retries", interval=0.5, step=self.publish_retries, required_work="retries"),
@@ -307,6 +308,12 @@ def make_partitions() -> TurnResult:
     return TurnResult(
         sum(_make_partition(table, month) for month in months for table in ("runs", "attempts", "output"))
     )
+
+
+def recount_tables() -> TurnResult:
+    """Correct PostgreSQL's row counts of `tasks` and `runs` if they would cause slow plans for a burst."""
+    with db.statement() as session:
+        return TurnResult(session.execute(select(func.recount_tables())).scalar_one())
 
 
 def watch_clock() -> TurnResult:

@@ -231,13 +231,13 @@ BEGIN
     IF to_regclass('punctual_version') IS NOT NULL THEN
         GRANT SELECT ON punctual_version TO punctual_web;
     END IF;
-    -- With these functions, a beat creates the partitions of the coming months and deletes expired data. It cannot
-    -- create or delete anything else.
+    -- With these functions, a beat creates the partitions of the coming months, deletes expired data and corrects row
+    -- counts. It cannot create or delete anything else.
     FOR maintenance_function IN
         SELECT oid::regprocedure AS name FROM pg_proc
         WHERE pronamespace = current_schema()::regnamespace
             AND proname IN ('make_partition', 'detach_month', 'drop_month', 'delete_runs',
-                'delete_task_rows', 'delete_keys', 'delete_audit_entries')
+                'delete_task_rows', 'delete_keys', 'delete_audit_entries', 'recount_tables')
     LOOP
         EXECUTE format('REVOKE ALL ON FUNCTION %s FROM PUBLIC, punctual_web, punctual_worker', maintenance_function.name);
         EXECUTE format('GRANT EXECUTE ON FUNCTION %s TO punctual_beat', maintenance_function.name);
