@@ -6,9 +6,14 @@ import json
 import os
 import re
 import subprocess
+from datetime import UTC, datetime
 
+import receivers
 from alembic.script import ScriptDirectory
+from celery import Celery
+from stores import poll
 
+import punctual.celery
 import releases
 from app import settings
 from app.db import schema
@@ -45,10 +50,14 @@ def record_release(url, name):
     releases.load(last, url)
     restore.migrate(url)
     expected = releases.expected(last)
-    with System(url) as system:
+    with System(url) as system, receivers.sink() as sink:
+        system.env["PUNCTUAL_NOTIFY_WEBHOOK"] = sink.url
         system.start("web")
         with system.start("beat", "worker"):
             use(system, name, expected)
+            expected["deferred_call"] = defer_call(system, name)
+            expected["key_with_limit"] = create_key_with_limit(system, name)
+            expected["delivered_notification"] = deliver_notification(system)
             assert not interface.missing_metrics(system, releases.lines(last, "metrics.txt"))
             metrics = interface.metric_lines(system)
         content = {
@@ -76,6 +85,32 @@ def use(system, name, expected):
         system.api.post(f"/tasks/{id_}/run").raise_for_status()
     for _ in range(2):
         system.wait_for_new_run(expected["recurring_task"], system.items("/runs"))
+
+
+def defer_call(system, name):
+    """Let a connected app defer a call far into the future. Return the id of its task, and the call."""
+    call = {"name": "shop.remind", "args": [name], "kwargs": {"language": "français"}, "queue": "shop"}
+    with Celery(broker=system.env["BROKER_URL"], set_as_current=False) as app:
+        punctual.celery.connect(app, defer_after=60)
+        sent = app.send_task(**call, eta=datetime(2090, 1, 1, tzinfo=UTC))
+    poll(lambda: sent.id in system.items("/tasks"), within=60, every=0.3)
+    return call | {"id": sent.id}
+
+
+def create_key_with_limit(system, name):
+    """Create an editor's key that imposes a limit on its tasks. Return the key and the name of the limit."""
+    limit = f"of-key-{name}"
+    system.api.put(f"/limits/{limit}", json={"concurrency": 3}).raise_for_status()
+    response = system.api.post("/keys", json={"name": f"limited-{name}", "role": "editor", "limit": limit})
+    return {"key": response.raise_for_status().json()["key"], "limit": limit}
+
+
+def deliver_notification(system):
+    """Send a test notification. Return the run that has delivered it."""
+    [delivery] = system.api.post("/notifications/test").raise_for_status().json()["items"]
+    path = f"/runs/{delivery['run_id']}"
+    poll(lambda: system.get(path)["state"] == "succeeded", within=60, every=0.3)
+    return {key: system.get(path)[key] for key in ("id", "state", "target", "finished_at")}
 
 
 def static_files(last):
