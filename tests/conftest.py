@@ -19,12 +19,12 @@ from unittest import mock
 from uuid import UUID
 
 import hypothesis
-import loopback
 import psycopg
 import pytest
 from playwright.sync_api import Browser, expect, sync_playwright
 from sqlalchemy import Engine, event, text
-from stores import DATABASE, GIVEN, ROOT, need, new_database, poll, url_of
+from support import loopback
+from support.stores import DATABASE, GIVEN, ROOT, need, new_database, poll, url_of
 
 pytest_plugins = ["groups"]
 
@@ -60,6 +60,9 @@ TABLES = (
 for _name in ("PUNCTUAL_DATABASE_URL", "PUNCTUAL_DATABASE_READ_URL", "PUNCTUAL_REDIS_URL"):
     os.environ.pop(_name, None)
     os.environ.pop(f"{_name}_FILE", None)
+
+# Child processes import the drill and the targets of the tests.
+os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [str(ROOT / "tests"), os.environ.get("PYTHONPATH")]))
 
 # Punctual's modules read the settings when they are imported, so these must be set before the first import.
 # Unit tests need no servers: without them, the URLs name a closed port.

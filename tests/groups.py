@@ -11,7 +11,7 @@ from contextlib import ExitStack
 from unittest.mock import patch
 
 import pytest
-from stores import GIVEN, ROOT
+from support.stores import GIVEN, ROOT
 
 from deploy import embedded_stores, supervisor
 
@@ -27,7 +27,7 @@ GROUPS = {
 }
 """A test belongs to the first group whose marker it has, otherwise to that of its folder."""
 
-INTERFACES = re.compile(r"integration/test_(access|api|apply|bulk|cli|hostile|import|oidc|pages|rate|releases|type)")
+INTERFACES = re.compile(r"integration/(api|cli|pages)/")
 
 
 def pytest_configure(config):

@@ -3,12 +3,12 @@
 import os
 from urllib.parse import urlsplit
 
-import engines
 import httpx
 import pytest
 import redis
-import stack as stacks
-from stores import GIVEN, need, new_database
+from support import engines
+from support import stack as stacks
+from support.stores import GIVEN, need, new_database
 
 
 def broker_on_redis():

@@ -6,7 +6,8 @@ import signal
 import time
 
 import pytest
-from stores import BROKER, BY_HAND, ROOT, poll
+from support.stack_runs import running
+from support.stores import BROKER, BY_HAND, ROOT, poll
 
 SOURCE = """
 import asyncio
@@ -70,10 +71,6 @@ def worker(start_worker, stack):
 
 def nap(stack, seconds=0.0, **fields):
     return stack.create(target="nap", kwargs={"seconds": seconds}, schedule={"type": "now"}, **fields)
-
-
-def running(stack, task):
-    return [run for run in stack.runs(task) if run["state"] == "running"]
 
 
 def test_the_documented_asynchronous_target_works(stack):

@@ -6,8 +6,8 @@ import time
 
 import psycopg
 import pytest
-from stack import at
-from stores import BY_HAND, ON_ONE_BROKER, poll
+from support.stack import at
+from support.stores import BY_HAND, ON_ONE_BROKER, poll
 
 pytestmark = [BY_HAND, ON_ONE_BROKER]
 

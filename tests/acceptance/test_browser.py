@@ -10,8 +10,8 @@ from zoneinfo import ZoneInfo
 
 import pytest
 from playwright.sync_api import expect
-from stack import KEY
-from stores import BY_HAND, ROOT, poll
+from support.stack import KEY
+from support.stores import BY_HAND, ROOT, poll
 
 pytestmark = [BY_HAND, pytest.mark.clients]
 

@@ -4,7 +4,7 @@ from datetime import UTC, datetime, timedelta
 
 import httpx
 import psycopg
-from stores import BY_HAND, ON_ONE_BROKER, poll
+from support.stores import BY_HAND, ON_ONE_BROKER, poll
 
 pytestmark = [BY_HAND, ON_ONE_BROKER]
 

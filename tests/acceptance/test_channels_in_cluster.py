@@ -2,12 +2,11 @@
 
 import json
 
-import chat_services
 import pytest
-import receivers
 from click.testing import CliRunner
-from stack import at
-from stores import BROKER, BY_HAND, poll
+from support import chat_services, receivers
+from support.stack import at
+from support.stores import BROKER, BY_HAND, poll
 
 from punctual.cli.__main__ import main
 

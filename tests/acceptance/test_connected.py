@@ -1,43 +1,13 @@
 """Workers of another app that report to Punctual with `punctual.celery.connect`."""
 
 import signal
-from contextlib import contextmanager
 
 import pytest
 from celery import Celery
-from nodes import Worker, WorkerContainer
-from stores import BROKER, ROOT, poll
-from test_strangers import STRANGERS
+from support.shop import ended, serving
+from support.stores import poll
 
 pytestmark = pytest.mark.clients
-
-
-@contextmanager
-def serving(stack, *options, broker=None, folder=None):
-    """Run the shop's worker. `folder` is that of another virtual environment, with the client package."""
-    command = [*([f"{folder}/bin/python", "-m"] if folder else []), "celery", "-A", "shop", "worker", "--loglevel=INFO"]
-    env = {"PATH": stack.env["PATH"], "BROKER_URL": broker or stack.env["BROKER_URL"]}
-    env["PYTHONPATH"] = str(STRANGERS) if folder else f"{ROOT}:{STRANGERS}"
-    command += options or ["--concurrency=2"]
-    node = Worker(WorkerContainer(stack.engine.python("shop", command, env, STRANGERS)), stack.app)
-    try:
-        poll(node.ready, within=30)
-        yield node
-    finally:
-        node.kill(signal.SIGTERM)
-        node.container.wait(within=20)
-        node.teardown()
-
-
-@pytest.fixture(scope="module")
-def stack(make_stack):
-    """A stack that knows the shop's targets."""
-    stack = make_stack(BROKER)
-    for name in ("web", "beat", "worker"):
-        stack.start(name, PUNCTUAL_EXTERNAL_TARGETS="shop.*@shop")
-    stack.wait_ready()
-    yield stack
-    stack.stop_all()
 
 
 @pytest.fixture(scope="module")
@@ -45,12 +15,6 @@ def shop(stack):
     with serving(stack) as worker:
         poll(lambda: "shop.sell" in {target["name"] for target in stack.api.get("/targets").json()["items"]})
         yield worker
-
-
-def ended(stack, target, *args, **fields):
-    task = stack.create(target=target, schedule={"type": "now"}, args=list(args), **fields)
-    [run] = stack.ended(task, within=60)  # Celery may take 15 s to report each of three dead processes
-    return stack.api.get(f"/runs/{run['id']}").json()
 
 
 def test_a_cold_shutdown_ends_its_runs_at_once(stack):  # first, while no other worker could take the run

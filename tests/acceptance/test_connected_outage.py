@@ -3,8 +3,8 @@
 import time
 from datetime import UTC, datetime, timedelta
 
-from stores import BROKER, BY_HAND, GIVEN
-from test_connected import serving
+from support.shop import serving
+from support.stores import BROKER, BY_HAND, GIVEN
 
 from drill.tcp_proxy import server
 

@@ -9,8 +9,8 @@ from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime, timedelta
 
 import pytest
-from stores import BY_HAND, ROOT, poll
-from test_connected import ended, serving, stack  # noqa: F401 - a fixture
+from support.shop import ended, serving, stack  # noqa: F401 - a fixture
+from support.stores import BY_HAND, ROOT, poll
 
 from drill.tcp_proxy import server
 

@@ -10,9 +10,9 @@ from collections import Counter
 import pytest
 from celery import Celery
 from kombu import Connection
-from nodes import Worker, WorkerContainer
-from stack import KEY
-from stores import GIVEN, ROOT, need, poll
+from support.nodes import Worker, WorkerContainer
+from support.stack import KEY
+from support.stores import GIVEN, ROOT, need, poll
 
 pytestmark = pytest.mark.clients
 

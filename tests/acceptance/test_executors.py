@@ -8,8 +8,8 @@ from uuid import UUID
 import psutil
 import psycopg
 import pytest
-from nodes import Worker, WorkerContainer
-from stores import BROKER, ROOT, poll
+from support.nodes import Worker, WorkerContainer
+from support.stores import BROKER, ROOT, poll
 
 from drill import tcp_proxy
 

@@ -16,8 +16,8 @@ from pathlib import Path
 
 import httpx
 import pytest
-from stack import KEY
-from stores import BY_HAND, ON_ONE_BROKER, ROOT, need, poll
+from support.stack import KEY
+from support.stores import BY_HAND, ON_ONE_BROKER, ROOT, need, poll
 
 from app.settings import Settings
 from deploy import supervisor

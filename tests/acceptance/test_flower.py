@@ -4,8 +4,8 @@ import re
 
 import httpx
 import pytest
-from ports import free_port
-from stores import BY_HAND, ON_ONE_BROKER, poll
+from support.ports import free_port
+from support.stores import BY_HAND, ON_ONE_BROKER, poll
 
 pytestmark = [BY_HAND, ON_ONE_BROKER]
 LOGIN = ("watcher", "a password for tests")

@@ -6,8 +6,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from stack import KEY
-from stores import BY_HAND
+from support.stack import KEY
+from support.stores import BY_HAND
 
 pytestmark = [BY_HAND, pytest.mark.clients]
 

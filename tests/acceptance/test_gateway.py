@@ -15,9 +15,9 @@ from uuid import uuid4
 
 import httpx
 import pytest
-from ports import free_port
-from stack import KEY
-from stores import BROKER, BY_HAND, ROOT, poll
+from support.ports import free_port
+from support.stack import KEY
+from support.stores import BROKER, BY_HAND, ROOT, poll
 
 pytestmark = BY_HAND
 TEMPLATE = ROOT / "deploy/gateway/punctual.conf.template"

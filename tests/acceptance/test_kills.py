@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 from itertools import pairwise
 
 import pytest
-from stores import BROKER, BY_HAND, poll
+from support.stores import BROKER, BY_HAND, poll
 
 pytestmark = BY_HAND
 

@@ -10,8 +10,8 @@ from itertools import pairwise
 from statistics import mean, median
 
 import pytest
-from stack import parse
-from stores import BROKER, BY_HAND, poll
+from support.stack import parse
+from support.stores import BROKER, BY_HAND, poll
 
 CALL = 0.1
 """Seconds after which the receiver answers."""

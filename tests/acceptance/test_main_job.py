@@ -5,8 +5,8 @@ import time
 from datetime import timedelta
 
 import httpx
-from stack import at, parse
-from stores import ON_ONE_BROKER, poll
+from support.stack import at, parse
+from support.stores import ON_ONE_BROKER, poll
 
 KEPT = {"id", "task_id", "task_name", "target", "trigger", "scheduled_for", "state", "attempt", "worker", "result"}
 

@@ -5,7 +5,7 @@ import re
 import httpx
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
-from stores import ON_ONE_BROKER, ROOT, poll
+from support.stores import ON_ONE_BROKER, ROOT, poll
 
 from app.telemetry import metrics_server
 

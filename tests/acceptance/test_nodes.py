@@ -5,16 +5,16 @@ import os
 import signal
 
 import docker
-import nodes
 import psutil
 import pytest
-import stack as stacks
 from docker.api.build import BuildApiMixin
 from docker.models import containers
-from engines import Docker, Machine, Process, find
 from pytest_celery import CeleryTestNode
 from pytest_docker_tools.exceptions import ContainerFailed
-from stores import ROOT, poll
+from support import nodes
+from support import stack as stacks
+from support.engines import Docker, Machine, Process, find
+from support.stores import ROOT, poll
 
 PATIENT = "sleep 60 & echo begun; trap 'kill $!; echo ended; exit 3' TERM; wait"
 

@@ -6,10 +6,10 @@ import re
 
 import httpx
 import pytest
-import receivers
-from stack import at
 from standardwebhooks import Webhook
-from stores import BROKER, BY_HAND, poll
+from support import receivers
+from support.stack import at
+from support.stores import BROKER, BY_HAND, poll
 
 pytestmark = BY_HAND
 

@@ -9,8 +9,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from threading import Event, Thread, Timer
 
 import pytest
-from stack import KEY, parse
-from stores import BY_HAND, GIVEN, ROOT, need, poll
+from support.stack import KEY, parse
+from support.stores import BY_HAND, GIVEN, ROOT, need, poll
 
 pytestmark = BY_HAND
 

@@ -9,10 +9,10 @@ import zipfile
 from contextlib import contextmanager
 
 import httpx
-import installations
 import pytest
-from ports import free_port
-from stores import BY_HAND, ROOT, need, poll
+from support import installations
+from support.ports import free_port
+from support.stores import BY_HAND, ROOT, need, poll
 
 from deploy import embedded_stores, supervisor
 

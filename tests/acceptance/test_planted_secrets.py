@@ -6,13 +6,12 @@ import os
 from contextlib import contextmanager
 from threading import Thread
 
-import backups
 import httpx
 import pytest
-import receivers
 import redis
-from collector import Collector
-from stores import BROKER, ROOT, poll
+from support import backups, receivers
+from support.collector import Collector
+from support.stores import BROKER, ROOT, poll
 
 from app.telemetry import metrics_server
 

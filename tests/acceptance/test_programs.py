@@ -6,7 +6,7 @@ from pathlib import Path
 
 import psutil
 import pytest
-from stores import poll
+from support.stores import poll
 
 STUBBORN = (
     "trap '' TERM; (trap '' TERM; setsid sh -c 'trap \"\" TERM; while :; do sleep 1; done') & while :; do sleep 1; done"

@@ -8,8 +8,9 @@ from datetime import UTC, datetime, timedelta
 import httpx
 import pytest
 import redis
-from stack import at, parse
-from stores import BY_HAND, GIVEN, ON_ONE_BROKER, poll
+from support.stack import at, parse
+from support.stack_runs import all_runs
+from support.stores import BY_HAND, GIVEN, ON_ONE_BROKER, poll
 
 pytestmark = [BY_HAND, ON_ONE_BROKER]
 
@@ -24,17 +25,6 @@ def bulk(stack, items):
         assert answer.status_code == httpx.codes.CREATED, answer.text
         created += answer.json()["items"]
     return created
-
-
-def all_runs(stack, since):
-    runs, after = [], None
-    while True:
-        query = {"since": since, "limit": 200} | ({"after": after} if after else {})
-        page = stack.api.get("/runs", params=query).json()
-        runs += page["items"]
-        after = page["next"]
-        if not after:
-            return runs
 
 
 def test_20_runs_per_second_of_every_kind_start_once_and_in_time(stack):

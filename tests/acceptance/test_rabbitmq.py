@@ -2,10 +2,10 @@
 
 import time
 
-import nodes
 import pytest
-from stack import at
-from stores import BY_HAND, need, poll
+from support import nodes
+from support.stack import at
+from support.stores import BY_HAND, need, poll
 
 pytestmark = BY_HAND
 

@@ -4,8 +4,8 @@ import http.client
 from contextlib import closing
 
 import pytest
-from stack import KEY
-from stores import ON_ONE_BROKER
+from support.stack import KEY
+from support.stores import ON_ONE_BROKER
 
 
 @ON_ONE_BROKER

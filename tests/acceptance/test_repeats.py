@@ -10,8 +10,8 @@ from datetime import UTC, datetime
 
 import httpx
 import pytest
-from stack import parse
-from stores import poll
+from support.stack import parse
+from support.stores import poll
 
 KILLS = int(os.environ.get("KILLS", "6"))
 """The number of kills. With DRILL it is 200."""

@@ -12,9 +12,9 @@ from itertools import pairwise
 import httpx
 import pytest
 import redis
-from stack import ENDED, at, parse
-from stores import BROKER, BY_HAND, ROOT, poll
-from test_promise import all_runs
+from support.stack import ENDED, at, parse
+from support.stack_runs import all_runs
+from support.stores import BROKER, BY_HAND, ROOT, poll
 
 from beat import redbeat_entries
 from deploy import embedded_postgres, embedded_stores

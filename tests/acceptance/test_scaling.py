@@ -4,9 +4,9 @@ import os
 import re
 import time
 
-import httpx
 import pytest
-from stores import BROKER, BY_HAND, poll
+from support.stack_runs import all_ended, burst, children, states
+from support.stores import BROKER, BY_HAND, poll
 
 pytestmark = BY_HAND
 
@@ -43,35 +43,8 @@ def worker(stack):
     assert logged(stack, "(?m)^.*(?:WorkerLost|exited with|ERROR).*$") == []
 
 
-def children(stack):
-    return stack.nodes["worker", 1].container.process.children()
-
-
 def size(stack):
     return len(children(stack))
-
-
-def burst(stack, count, seconds):
-    """Create this number of tasks that run once, immediately. Return their ids."""
-    body = {"target": "debug.sleep", "kwargs": {"seconds": seconds}, "schedule": {"type": "now"}}
-    answer = stack.api.post("/tasks/bulk", json={"items": [body] * count})
-    assert answer.status_code == httpx.codes.CREATED, answer.text
-    return {task["id"] for task in answer.json()["items"]}
-
-
-def states(stack, tasks):
-    """Return the state and the attempt of each run of these tasks."""
-    run_states, after = [], None
-    while True:
-        page = stack.api.get("/runs", params={"limit": 200} | ({"after": after} if after else {})).json()
-        run_states += [(run["state"], run["attempt"]) for run in page["items"] if run["task_id"] in tasks]
-        after = page["next"]
-        if len(run_states) >= len(tasks) or not after:
-            return run_states
-
-
-def all_ended(stack, tasks):
-    return [state for state, _ in states(stack, tasks)].count("succeeded") == len(tasks)
 
 
 def logged(stack, pattern):

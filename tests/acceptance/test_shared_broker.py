@@ -3,8 +3,8 @@
 import pytest
 from celery import Celery
 from kombu import Queue
-from stores import poll
-from test_workers import is_amqp, take
+from support.raw_messages import is_amqp, take
+from support.stores import poll
 
 
 def test_calls_of_an_app_with_the_same_queue_are_put_back_and_runs_continue(stack, task_of):

@@ -4,9 +4,9 @@ import os
 import re
 import subprocess
 
-import installations
 import pytest
-from stores import BROKER, ROOT, poll
+from support import installations
+from support.stores import BROKER, ROOT, poll
 
 pytestmark = pytest.mark.clients
 

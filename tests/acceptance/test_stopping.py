@@ -8,9 +8,9 @@ from datetime import datetime
 
 import pytest
 from kombu import Queue
-from ports import free_port
-from stores import BROKER, BY_HAND, SLOWDOWN, poll
-from test_scaling import all_ended, burst, states
+from support.ports import free_port
+from support.stack_runs import all_ended, burst, running, states
+from support.stores import BROKER, BY_HAND, SLOWDOWN, poll
 
 from app import deadline
 from drill import tcp_proxy
@@ -46,10 +46,6 @@ def worker(stack):
     yield start
     for number in started:
         stack.stop("worker", number)
-
-
-def running(stack, task):
-    return [run for run in stack.runs(task) if run["state"] == "running"]
 
 
 def sleeper(stack, seconds, **fields):

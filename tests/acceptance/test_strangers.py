@@ -16,11 +16,10 @@ import pytest
 from amqp.exceptions import AccessRefused
 from celery import Celery
 from kombu import Connection, Queue
-from nodes import Worker, WorkerContainer
-from stores import ON_ONE_BROKER, ROOT, need, poll
-from test_workers import channel, headers, is_amqp, send, take
-
-STRANGERS = ROOT / "tests/strangers"
+from support.nodes import Worker, WorkerContainer
+from support.raw_messages import channel, headers, is_amqp, send, take
+from support.shop import STRANGERS
+from support.stores import ON_ONE_BROKER, ROOT, need, poll
 
 
 @pytest.fixture

@@ -3,8 +3,8 @@
 from uuid import UUID
 
 import pytest
-from collector import Collector
-from stores import BROKER, poll
+from support.collector import Collector
+from support.stores import BROKER, poll
 
 CALLER = "4bf92f3577b34da6a3ce929d0e0e4736"
 

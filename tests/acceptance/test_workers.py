@@ -5,51 +5,17 @@ import os
 import re
 import signal
 import uuid
-from contextlib import contextmanager
 from itertools import pairwise
 
 import pytest
-from kombu import Connection
-from stack import at, parse
-from stores import BY_HAND, ON_ONE_BROKER, ROOT, poll
+from support.raw_messages import channel, headers, is_amqp, send, take
+from support.stack import at, parse
+from support.stack_runs import children, running
+from support.stores import BY_HAND, ON_ONE_BROKER, ROOT, poll
 
 from app.runs.transitions import make_run_id
 
 pytestmark = BY_HAND
-
-
-@contextmanager
-def channel(stack):
-    with Connection(stack.env["BROKER_URL"], transport_options=options(stack)) as connection:
-        yield connection.default_channel
-
-
-def options(stack):
-    # Without confirmation, RabbitMQ loses a few of ten thousand messages whose connection closes right afterwards.
-    return {"confirm_publish": True} if is_amqp(stack) else {"priority_steps": [0, 5]}
-
-
-def is_amqp(stack):
-    return stack.env["BROKER_URL"].startswith("amqp")
-
-
-def send(open_channel, body, content_type="application/json", headers=None, queue="default"):
-    properties = {"delivery_mode": 2, "correlation_id": "x", "reply_to": ""}
-    message = open_channel.prepare_message(body, 5, content_type, "utf-8", headers or {}, properties)
-    open_channel.basic_publish(message, exchange="", routing_key=queue)
-
-
-def take(stack, queue):
-    with channel(stack) as from_:
-        return from_.basic_get(queue, no_ack=True)
-
-
-def children(stack):
-    return stack.nodes["worker", 1].container.process.children()
-
-
-def headers(name="debug.echo", **changed):
-    return {"lang": "py", "task": name, "id": str(uuid.uuid4()), "argsrepr": "()", "kwargsrepr": "{}"} | changed
 
 
 def test_unreadable_messages_are_dead_lettered_unchanged_and_workers_continue(stack, task_of):
@@ -178,10 +144,6 @@ def stubborn():
         except BaseException:
             continue
 """
-
-
-def running(stack, task):
-    return [run for run in stack.runs(task) if run["state"] == "running"]
 
 
 def cancelled(stack, task, within):

@@ -15,7 +15,7 @@ from datetime import UTC, datetime, timedelta
 import amqp
 import psutil
 import psycopg
-from ports import free_port
+from support.ports import free_port
 
 from app.messages import async_queue
 from beat import redbeat_entries

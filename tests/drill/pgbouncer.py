@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from ports import free_port
 from sqlalchemy import make_url
+from support.ports import free_port
 
 from deploy import supervisor
 from drill import programs, servers

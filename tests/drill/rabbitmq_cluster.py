@@ -5,7 +5,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from ports import free_port
+from support.ports import free_port
 
 from drill import servers
 

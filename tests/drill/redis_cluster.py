@@ -7,8 +7,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from ports import free_port
 from redis.crc import REDIS_CLUSTER_HASH_SLOTS, key_slot
+from support.ports import free_port
 
 from deploy import embedded_stores
 from drill import servers

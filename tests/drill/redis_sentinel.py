@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import redis
-from ports import free_port
+from support.ports import free_port
 
 from drill import servers as drill_servers
 

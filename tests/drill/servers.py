@@ -15,10 +15,10 @@ from pathlib import Path
 
 import amqp
 import redis
-from ports import free_port
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 from sqlalchemy import make_url
+from support.ports import free_port
 
 from deploy import embedded_postgres, embedded_stores, supervisor
 from deploy.supervisor import Program

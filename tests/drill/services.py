@@ -8,8 +8,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 import psycopg
-from ports import free_port
 from sqlalchemy import make_url
+from support.ports import free_port
 
 from deploy import embedded_postgres, postgres_tools, supervisor
 from deploy.locations import ROOT

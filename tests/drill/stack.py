@@ -19,7 +19,7 @@ from typing import Self
 
 import amqp
 import httpx
-from ports import free_port
+from support.ports import free_port
 
 from app.settings import Settings
 from beat import redbeat_entries

@@ -6,8 +6,8 @@ from contextlib import suppress
 import amqp
 import kombu
 import pytest
-from ports import free_port
-from stores import BY_HAND, ROOT, fetched, poll
+from support.ports import free_port
+from support.stores import BY_HAND, ROOT, fetched, poll
 
 from app import errors, redis_client, settings
 from app.broker import celery_app, tls

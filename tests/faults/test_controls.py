@@ -15,7 +15,7 @@ import psycopg
 import pytest
 import redis
 from kombu import Connection
-from stores import BY_HAND, GIVEN, ROOT, need, new_database, poll
+from support.stores import BY_HAND, GIVEN, ROOT, need, new_database, poll
 
 from drill import checker, expected_slots, recorder, run_records, stock_redbeat, tcp_proxy
 from drill.history import Answer, Call, History, Operation
@@ -96,7 +96,7 @@ class Scene:
             self.calls.append(registered(name, at, requested_at))
 
     def fire(self, courier):
-        from firing import fire  # noqa: PLC0415 - as above
+        from support.firing import fire  # noqa: PLC0415 - as above
 
         assert len(fire(courier.publish, self.ids).runs) == TASKS
 

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import psycopg
 import pytest
-from stores import BY_HAND, GIVEN, need
+from support.stores import BY_HAND, GIVEN, need
 
 from app.db.schema import revision
 from drill import injections, previous_release, report, runner, scenarios, servers, stack, worker_faults

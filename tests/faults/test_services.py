@@ -11,8 +11,8 @@ from functools import partial
 import httpx
 import psycopg
 import pytest
-import receivers
-from stores import BY_HAND, ROOT, fetched, poll
+from support import receivers
+from support.stores import BY_HAND, ROOT, fetched, poll
 
 from deploy import supervisor
 from drill import (

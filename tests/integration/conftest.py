@@ -5,11 +5,11 @@ import threading
 import time
 
 import pytest
-import scripted as script_server
-from browsing import token
-from callers import KEY, Caller, signed_in
 from click.testing import CliRunner
 from sqlalchemy import make_url
+from support import scripted as script_server
+from support.browsing import token
+from support.callers import KEY, Caller, signed_in
 from werkzeug.serving import make_server
 
 from app import db, settings

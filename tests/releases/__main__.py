@@ -8,10 +8,10 @@ import re
 import subprocess
 from datetime import UTC, datetime
 
-import receivers
 from alembic.script import ScriptDirectory
 from celery import Celery
-from stores import poll
+from support import receivers
+from support.stores import poll
 
 import punctual.celery
 import releases

@@ -7,8 +7,8 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import httpx
-from ports import free_port
-from stores import poll
+from support.ports import free_port
+from support.stores import poll
 
 from deploy import supervisor
 from releases import ROOT

@@ -1,6 +1,6 @@
 """A model of Redis that executes the scripts of `beat.leases`.
 
-tests/integration/test_leases.py compares it with a real Redis.
+tests/integration/scheduling/test_leases.py compares it with a real Redis.
 """
 
 from collections.abc import Callable, Sequence

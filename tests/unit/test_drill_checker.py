@@ -1,44 +1,16 @@
 """Verdicts of the checker about slots, runs and starts. Times are seconds after noon. The checks are made at 100 s."""
 
 from collections import Counter
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 
 import pytest
+from support.drill_records import FAULT, UNTIL, at, row, slot, start
 
 from drill import cross_check
-from drill.checker import Fault, check
-from drill.expected_slots import Requirement, Slot
-from drill.recorder import Start
-from drill.run_records import Attempt, Row
+from drill.checker import check
+from drill.expected_slots import Requirement
+from drill.run_records import Attempt
 from drill.violations import Violation
-
-NOON = datetime(2026, 6, 1, 12, tzinfo=UTC)
-UNTIL = 100
-FAULT = Fault(name="fault", began_at=NOON + timedelta(seconds=20), repaired_at=NOON + timedelta(seconds=40))
-
-
-def at(seconds):
-    return NOON + timedelta(seconds=seconds)
-
-
-def slot(seconds, requirement=Requirement.MUST, due=None, cancelled=None, task="t"):
-    return Slot(
-        task=task,
-        at=at(seconds),
-        due=at(seconds if due is None else due),
-        requirement=requirement,
-        kind="interval",
-        cancelled_at=None if cancelled is None else at(cancelled),
-    )
-
-
-def row(seconds, run="r", claimed=True, **fields):
-    claimed_at = at(seconds) if claimed else None
-    return Row(run=run, task="t", slot=at(seconds), attempt_started_at=claimed_at, **fields)
-
-
-def start(seconds, run="r", task="t"):
-    return Start(at=at(seconds), run=run, task=task)
 
 
 def lost_attempt(number):

@@ -7,7 +7,7 @@ import string
 import time
 
 import pytest
-from stores import ROOT
+from support.stores import ROOT
 
 from app.schedules import cron
 

@@ -3,7 +3,7 @@
 import subprocess
 import sys
 
-from stores import ROOT
+from support.stores import ROOT
 
 PROGRAM = """
 import importlib._bootstrap, celery

@@ -5,7 +5,7 @@ and connections are slow, lose requests and answers, or deliver them late.
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
-from stores import BY_HAND
+from support.stores import BY_HAND
 
 from beat import leases
 from beat.leases import Leases

@@ -4,7 +4,7 @@ import os
 import subprocess
 
 import pytest
-from stores import poll
+from support.stores import poll
 
 from app import machine
 from workers.pool import sizing

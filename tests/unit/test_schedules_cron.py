@@ -8,7 +8,7 @@ from uuid import UUID
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
-from stores import BY_HAND
+from support.stores import BY_HAND
 
 from app import errors, schedules
 from tests.unit import reference

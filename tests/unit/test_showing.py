@@ -5,7 +5,7 @@ from types import SimpleNamespace
 from zoneinfo import ZoneInfo
 
 import pytest
-from stores import ROOT
+from support.stores import ROOT
 
 from app import errors
 from app.monitoring import rollups

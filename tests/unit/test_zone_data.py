@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 from importlib import resources
 
 import pytest
-from stores import ROOT
+from support.stores import ROOT
 
 from app import schedules
 

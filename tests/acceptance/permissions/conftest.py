@@ -9,8 +9,8 @@ from urllib.parse import urlsplit
 
 import pytest
 from sqlalchemy import make_url
-from stack import Stack
-from store_users import (
+from support.stack import Stack
+from support.store_users import (
     FILES,
     NEXT_MONTH,
     PASSWORDS,
@@ -25,7 +25,7 @@ from store_users import (
     serving,
     urls_for,
 )
-from stores import DATABASE, GIVEN, need, new_database
+from support.stores import DATABASE, GIVEN, need, new_database
 
 
 @pytest.fixture(scope="module")

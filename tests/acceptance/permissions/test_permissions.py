@@ -4,16 +4,16 @@ import signal
 import sys
 from urllib.parse import urlsplit
 
-import composition
 import httpx
 import pytest
 from amqp.exceptions import AccessRefused, NotAllowed
 from celery import Celery
 from kombu import Connection
-from ports import free_port
-from stack import at
-from store_users import NEXT_MONTH, PREFIX, connect, find_refusals, run
-from stores import BY_HAND, poll
+from support import composition
+from support.ports import free_port
+from support.stack import at
+from support.store_users import NEXT_MONTH, PREFIX, connect, find_refusals, run
+from support.stores import BY_HAND, poll
 
 pytestmark = BY_HAND
 

@@ -3,13 +3,13 @@
 import psycopg
 import pytest
 from sqlalchemy import make_url
-from store_users import (
+from support.store_users import (
     PREFIX,
     connect,
     create_users,
     urls_for,
 )
-from stores import DATABASE, new_database
+from support.stores import DATABASE, new_database
 
 from deploy import backup, restore
 

@@ -6,7 +6,7 @@ import redis
 from limits.storage import RedisStorage
 from redis.backoff import NoBackoff
 from redis.retry import Retry
-from store_users import (
+from support.store_users import (
     PREFIX,
     password,
     redis_url,

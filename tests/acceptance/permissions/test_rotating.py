@@ -25,11 +25,11 @@ import pytest
 import redis
 from amqp.exceptions import AccessRefused
 from kombu import Connection
-from ports import free_port
 from sqlalchemy import make_url
-from stack import ENDED, KEY, Stack, at, parse
-from store_users import PASSWORDS, PREFIX, connect, create_users, find_refusals, password, run, serving
-from stores import BY_HAND, poll
+from support.ports import free_port
+from support.stack import ENDED, KEY, Stack, at, parse
+from support.store_users import PASSWORDS, PREFIX, connect, create_users, find_refusals, password, run, serving
+from support.stores import BY_HAND, poll
 
 from app import db
 from deploy import embedded_postgres, embedded_stores, supervisor

@@ -12,7 +12,7 @@ from types import SimpleNamespace
 import httpx
 import pytest
 from http_calls import PUBLIC
-from stores import need
+from support.stores import need
 
 from app.outgoing import safe_http
 from deploy import supervisor

@@ -1,0 +1,112 @@
+"""Names and features of earlier releases have their effect."""
+
+import os
+import re
+import subprocess
+
+import pytest
+from celery import Celery
+from itsdangerous import URLSafeSerializer
+from support.callers import signed_in
+from support.stores import ROOT
+
+from app import old_settings, settings
+from app.telemetry import metrics, metrics_server
+from web import sessions
+from web.schemas import forecast
+
+
+def test_an_old_setting_applies_unless_the_new_one_is_set():
+    old = os.environ | {"PUNCTUAL_KEEP_RUNS_DAYS": "0", "PUNCTUAL_RETENTION_DAYS": ""}
+    assert settings.Settings.read(old).PUNCTUAL_RETENTION_DAYS == 0
+    assert settings.Settings.read(old | {"PUNCTUAL_RETENTION_DAYS": "7"}).PUNCTUAL_RETENTION_DAYS == 7
+    with pytest.raises(ValueError, match=r"^PUNCTUAL_KEEP_RUNS_DAYS: "):
+        settings.Settings.read(old | {"PUNCTUAL_KEEP_RUNS_DAYS": "long"})
+    assert old_settings.OLD_NAMES.keys() <= settings.Settings.model_fields.keys()
+
+
+def test_removed_settings_and_unsigned_notifications_cause_one_warning_each(configure, capsys):
+    configure(PUNCTUAL_PACKS="off", PUNCTUAL_AUTOSCALE_CPU=50, PUNCTUAL_WEBHOOK_SECRET="whsec_" + "a" * 40)
+    assert settings.load() is settings.load()
+    removed, unsigned = capsys.readouterr().err.splitlines()
+    assert "PUNCTUAL_PACKS, PUNCTUAL_AUTOSCALE_CPU" in removed
+    assert "PUNCTUAL_NOTIFY_SECRET" in unsigned
+
+
+def test_the_trial_stack_refuses_the_env_file_of_a_production_stack(tmp_path):
+    argv, env = ["sh", ROOT / "deploy/compose/secrets.sh", tmp_path], os.environ | {"HAS_PRODUCTION_ENV": "yes"}
+    result = subprocess.run(argv, env=env, capture_output=True, text=True, check=False)
+    assert (result.returncode, list(tmp_path.iterdir())) == (1, [])
+    assert "Add COMPOSE_FILE=" in result.stderr
+
+
+def test_old_fields_repeat_the_new_ones_and_are_deprecated(client):
+    period = {"max_wait": 30, "excess_wait": 20, "processes_needed": 8, "causes": [{"work_seconds": 5}]}
+    late = forecast.LatePeriodSchema().dump(period)
+    assert (late["longest"], late["over"], late["causes"][0]["work"]) == (30, 20, 5)
+    assert late["mends"] == {"processes": 8, "jitter": None, "minutes": None}
+    fields = client.get("/api/v1/openapi.json").json["components"]["schemas"]["Incident"]["properties"]
+    assert {name for name, field in fields.items() if field.get("deprecated")} == {"count", "last_at", "ending"}
+
+
+def test_old_label_values_repeat_the_new_ones():
+    metrics.LEASES.labels("acquired").inc()
+    value = metrics_server.registry("beat").get_sample_value
+    assert value("punctual_leases_total", {"move": "taken"}) == value("punctual_leases_total", {"move": "acquired"}) > 0
+
+
+def test_a_target_that_is_not_packable_is_not_batched():
+    from workers import announcements  # noqa: PLC0415
+
+    task = Celery(set_as_current=False).task(name="charge", packable=False, shared=False)(os.getenv)
+    assert announcements._target_row(task)["is_batchable"] is False
+
+
+def test_the_first_value_of_a_repeated_parameter_counts(client, task):
+    assert len(client.get("/api/v1/tasks?state=active&state=paused").json["items"]) == 1
+
+
+def test_a_task_may_be_named_with_dots(register):
+    assert register(name="..")["name"] == ".."
+
+
+def test_if_match_can_be_required(client, task, run, configure):
+    configure(PUNCTUAL_REQUIRE_IF_MATCH="on")
+    for path in (f"/api/v1/tasks/{task['id']}/pause", f"/api/v1/runs/{run['id']}/cancel"):
+        refused = client.post(path)
+        assert (refused.status_code, refused.json["code"]) == (428, "unconditional")
+        assert client.post(path, headers={"If-Match": "*"}).status_code in {200, 202}
+
+
+def test_only_listed_origins_may_call_the_api_and_they_need_a_key(app_with):
+    origin, allowed = "https://ops.example.com", "Access-Control-Allow-Origin"
+    app = app_with(PUNCTUAL_CORS_ORIGINS=origin)
+    headers = {"Origin": origin, "Access-Control-Request-Method": "POST"}
+    preflight = app.test_client().options("/api/v1/tasks", headers=headers)
+    assert (preflight.status_code, preflight.headers[allowed], preflight.data) == (200, origin, b"")
+    assert app.test_client().get("/api/v1/tasks", headers=headers).status_code == 401
+    assert signed_in(app).get("/api/v1/tasks", headers=headers).headers[allowed] == origin
+    assert allowed not in signed_in(app).get("/api/v1/tasks", headers={"Origin": f"{origin}.example.org"}).headers
+
+
+def test_the_week_redirects(browser):
+    assert browser.get("/week").location == "/forecast"
+
+
+def test_a_calendar_works_without_a_session_until_its_key_is_revoked(register, viewer, anonymous, client):
+    task = register(name="a, b\nEND:VEVENT " + "ё" * 90)
+    [address] = re.findall(r'/calendar/[^"]+', viewer.get(f"/tasks/{task['id']}").text)
+    feed = anonymous.get(address)
+    assert max(map(len, feed.data.splitlines())) <= 75
+    assert feed.text.replace("\r\n ", "").splitlines().count(r"SUMMARY:a\, b\nEND:VEVENT " + "ё" * 90) == 50
+    assert anonymous.get(address.replace("/calendar/", "/calendar/x")).status_code == 404
+    client.delete(f"/api/v1/keys/{client.get('/api/v1/keys').json['items'][0]['id']}")
+    assert anonymous.get(address).status_code == 404
+
+
+def test_a_calendar_of_filters_from_release_46810f7_works(register, anonymous):
+    register(name="mine", labels={"team": "billing"})
+    register(name="other")
+    signer = URLSafeSerializer(os.environ["SECRET_KEY"], salt=f"calendar {sessions.administrator_fingerprints()[0]}")
+    feed = anonymous.get(f"/calendar/{signer.dumps({'label': 'team:billing'})}.ics")
+    assert set(re.findall(r"SUMMARY:(\w+)", feed.text)) == {"mine"}

@@ -1,0 +1,173 @@
+"""Calls that an app defers, from `apply_async` to the message that Punctual sends when they are due."""
+
+import json
+import os
+from datetime import UTC, datetime, timedelta
+from decimal import Decimal
+from unittest.mock import Mock
+from uuid import UUID, uuid4
+
+import pytest
+from celery import Celery
+from kombu import Exchange, Queue
+from support.firing import fire
+from support.stores import GIVEN
+
+from app import errors
+from app.broker import celery_app, deferred_inbox
+from app.broker.publisher import Publisher
+from app.messages import DEAD_LETTERS
+from punctual.celery import deferred_queue
+from punctual.celery.deferral import Deferral
+from workers import app_reports
+from workers.deferred_calls import DeferredCalls
+
+
+@pytest.fixture
+def connection(database, configure):
+    configure(PUNCTUAL_EXTERNAL_TARGETS="later.*@later,later.*@mail")
+    with deferred_inbox.connect() as connection:
+        for name in ("later", deferred_queue.NAME, DEAD_LETTERS):
+            channel = connection.default_channel
+            channel.queue_delete(name) if celery_app.is_amqp() else channel.client.delete(name)
+        celery_app.declare_queues()
+        yield connection
+
+
+@pytest.fixture
+def remind(connection):
+    with Celery(broker=GIVEN["BROKER_URL"], set_as_current=False, task_default_queue="later") as app:
+        # kombu shares connections with equal options, and each remembers the queues that it has declared
+        app.conf.broker_transport_options = {"test": uuid4().hex}
+        Deferral(app, 60).install()
+
+        @app.task(name="later.remind", shared=False)
+        def remind(*args, **kwargs):
+            return args, kwargs
+
+        yield remind
+        for each in app.send_task.outbox.idle[os.getpid()]:
+            each.release()
+        app.pool.force_close_all()
+
+
+@pytest.fixture
+def store(connection, eventually):
+    """Return a function that stores the waiting messages twice, as after the death of a worker."""
+
+    def call():
+        batches = deferred_inbox.batches(connection)
+        batch = eventually(lambda: next(batches))
+        for _ in range(2):
+            DeferredCalls().store(connection, batch)
+        next(batches)
+
+    return call
+
+
+@pytest.fixture
+def take(connection, eventually):
+    return lambda name: eventually(lambda: Queue(name)(connection.default_channel).get(no_ack=True))
+
+
+def tasks(client):
+    return client.get("/api/v1/tasks").json["items"]
+
+
+def test_an_edit_changes_one_argument_and_the_others_keep_their_types(remind, store, client, take):
+    eta = datetime.now(UTC).replace(microsecond=0) + timedelta(days=400)
+    result = remind.apply_async([Decimal("1.10")], {"at": eta, "user": 1}, eta=eta)
+    store()
+    [task] = tasks(client)
+    assert (task["id"], task["args"], datetime.fromisoformat(task["next_run_at"])) == (result.id, ["1.10"], eta)
+    client.patch(
+        f"/api/v1/tasks/{result.id}", json={"kwargs": task["kwargs"] | {"user": 2}, "schedule": {"type": "now"}}
+    )
+    publisher = Publisher()
+    fire(publisher.publish, [UUID(result.id)])
+    publisher.close()
+    message = take("later")
+    assert message.payload[:2] == [[Decimal("1.10")], {"at": eta, "user": 2}]
+    assert (message.headers["id"], message.headers["eta"]) == (result.id, None)
+    assert "expiration" not in message.properties
+
+
+def test_two_calls_with_one_id_are_two_tasks(remind, store, client):
+    for _ in range(2):
+        remind.apply_async(task_id="same", countdown=3600)
+    store()
+    assert len(tasks(client)) == 2
+
+
+def test_a_call_for_a_quorum_queue_is_deferred_instead_of_delayed(remind, store, client):
+    arguments = {"x-queue-type": "quorum"}
+    remind.app.conf.task_queues = [Queue("later", Exchange("topics", "topic"), "later.x", queue_arguments=arguments)]
+    remind.apply_async(countdown=3600)
+    store()
+    assert [task["queue"] for task in tasks(client)] == ["later"]
+
+
+@pytest.mark.parametrize(
+    ("options", "warnings"),
+    [
+        ({"countdown": 59}, 0),
+        ({"serializer": "pickle"}, 1),
+        ({"args": ["x" * 40_000]}, 1),
+        ({"headers": {"price": Decimal(1)}}, 1),
+    ],
+)
+def test_other_calls_go_celerys_way_with_at_most_one_warning(remind, take, caplog, options, warnings):
+    for _ in range(2):
+        result = remind.apply_async(**{"countdown": 3600} | options)
+        headers = take("later").headers
+        assert (headers["id"], bool(headers["eta"])) == (result.id, True)
+    assert caplog.text.count("left to Celery") == warnings
+
+
+def test_nothing_is_sent_in_eager_mode(remind):
+    remind.app.conf.task_always_eager = True
+    assert remind.apply_async([1], countdown=3600).get() == ((1,), {})
+    assert not remind.app.send_task.outbox.idle
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{"kwargs": {"password": "***"}}, {"args": [float("nan")]}, {"args": ["\udcff"]}, {"countdown": 2e11}],
+)
+def test_a_refused_call_and_an_unreadable_message_do_not_affect_their_batch(remind, store, client, take, options):
+    refused = remind.apply_async(**{"countdown": 3600} | options)
+    remind.app.send_task.outbox.send({"key": "none"})
+    kept = remind.apply_async(countdown=3600)
+    store()
+    assert [task["id"] for task in tasks(client)] == [kept.id]
+    headers = take("later").headers
+    assert (headers["id"], bool(headers["eta"])) == (refused.id, True)
+    assert json.loads(take(DEAD_LETTERS).body) == {"key": "none"}
+
+
+def test_tasks_follow_an_allowed_route_but_deferred_calls_keep_their_queue(remind, store, client, register):
+    def announce(queue):
+        target = {"name": "later.remind", "signature": "()", "parameters": None, "documentation": "", "queue": queue}
+        answer = app_reports.report(reports=[{"kind": "targets", "targets": [target]}], worker="w", sent_at=None)
+        return answer["warning"]
+
+    remind.apply_async(countdown=3600)
+    store()
+    register(target="later.remind")
+    assert "later.remind@other" in announce("other")
+    assert [task["queue"] for task in tasks(client)] == ["later", "later"]
+    assert announce("mail") is None
+    assert [task["queue"] for task in tasks(client)] == ["mail", "later"]
+
+
+def test_a_refused_call_returns_once_although_its_batch_is_repeated(remind, connection, eventually, monkeypatch):
+    remind.apply_async(["\0"], countdown=3600)
+    remind.app.send_task.outbox.send({"revoke": ["another"]})
+    batches, batch = deferred_inbox.batches(connection), []
+    eventually(lambda: batch.extend(next(batches)) or len(batch) == 2)
+    next(batches)
+    monkeypatch.setattr("app.tasks.deferred.revoke", Mock(side_effect=[errors.Unavailable, None]))
+    with pytest.raises(errors.Unavailable):
+        DeferredCalls().store(connection, batch)
+    DeferredCalls().store(connection, batch)
+    assert celery_app.depth("later") == 1

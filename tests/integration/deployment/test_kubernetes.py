@@ -1,0 +1,236 @@
+"""The manifests for Kubernetes: built by kustomize, and compared with schemas, the code and the Compose file."""
+
+import base64
+import re
+import shlex
+from pathlib import Path
+
+import jsonschema
+import kubernetes_validate
+import pytest
+import yaml
+from support import composition
+from support.manifests import (
+    BUILT,
+    CUSTOM_KINDS,
+    OVERLAYS,
+    PROCESSES,
+    ROOT,
+    build,
+    copy_overlay,
+    environment,
+    find,
+    for_each_overlay,
+    make_secrets,
+    own_containers,
+    secret,
+    secret_keys,
+    secrets,
+    walk,
+)
+
+from app.settings import Settings
+
+TYPES = {"int": "integer", "str": "string", "bool": "boolean"}
+PROCFILE = dict(re.findall(r"^(\w+): (.+)$", (ROOT / "Procfile").read_text(), re.MULTILINE))
+VERSIONS = ("1.30", "1.37")
+"""Kubernetes versions: the oldest supported one, and the newest for which a schema is available."""
+
+OPERATORS_SECRETS = {"punctual-postgresql-ca", "punctual-postgresql-superuser", "punctual-rabbitmq-erlang-cookie"}
+PLACEHOLDER = re.compile(r"\$\{(\w+):-([^}]*)\}")
+
+
+def test_the_gateway_api_replaces_ingress_nginx_and_hides_the_metrics(tmp_path):
+    objects = build(copy_overlay("small", tmp_path, gateway=True))
+    assert "nginx" not in str(objects)
+    [route] = [each["spec"] for each in objects if each["kind"] == "HTTPRoute"]
+    jsonschema.validate(route, _schema(CUSTOM_KINDS["HTTPRoute"]["spec"]))
+    [port] = find("small", "Service", "punctual-web")["spec"]["ports"]
+    backends = {rule["matches"][0]["path"]["value"]: rule.get("backendRefs") for rule in route["rules"]}
+    assert backends == {"/metrics": None, "/": [{"name": "punctual-web", "port": port["port"]}]}
+
+
+def test_the_sign_in_component_gives_only_web_its_secret_and_access_to_the_provider(tmp_path):
+    file = copy_overlay("small", tmp_path, gateway=False) / "kustomization.yaml"
+    file.write_text(file.read_text() + "components: [../../sign-in]\n")
+    web, policy = (each for each in build(file.parent) if each not in BUILT["small"])
+    kubernetes_validate.validate(policy, VERSIONS[0], strict=True)
+    pod = web["spec"]["template"]
+    assert {"secretRef": {"name": "punctual-sign-in"}} in pod["spec"]["containers"][0]["envFrom"]
+    assert policy["metadata"]["namespace"] == web["metadata"]["namespace"]
+    assert policy["spec"]["podSelector"]["matchLabels"].items() <= pod["metadata"]["labels"].items()
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+def test_each_manifest_is_valid_for_kubernetes(version):
+    small, production = ([each for each in BUILT[name] if each["kind"] not in CUSTOM_KINDS] for name in OVERLAYS)
+    objects = [*small, *(each for each in production if each not in small), *secrets().values()]
+    assert len(objects) > 40
+    for each in objects:
+        kubernetes_validate.validate(each, version, strict=True)
+
+
+@for_each_overlay
+def test_each_custom_resource_has_only_known_fields(overlay):
+    custom_resources = [each for each in BUILT[overlay] if each["kind"] in CUSTOM_KINDS]
+    assert len(custom_resources) > 5
+    for each in custom_resources:
+        custom_kind = CUSTOM_KINDS[each["kind"]]
+        assert each["apiVersion"] == custom_kind["apiVersion"]
+        jsonschema.validate(each["spec"], _schema(custom_kind["spec"]))
+
+
+def _schema(fields_):
+    if fields_ == "any":
+        return {}
+    if isinstance(fields_, str):
+        return {"type": TYPES[fields_]}
+    if isinstance(fields_, list):
+        return {"type": "array", "items": _schema(fields_[0])}
+    properties = {name: _schema(each) for name, each in fields_.items()}
+    return {"type": "object", "properties": properties, "additionalProperties": False}
+
+
+@for_each_overlay
+def test_all_objects_except_machines_are_in_one_namespace(overlay):
+    namespaces = {each["kind"]: each["metadata"].get("namespace") for each in BUILT[overlay]}
+    cluster_wide = {"Namespace", "NodePool", "EC2NodeClass"}
+    assert {space for kind, space in namespaces.items() if kind not in cluster_wide} == {"punctual"}
+    assert {space for kind, space in namespaces.items() if kind in cluster_wide} == {None}
+
+
+@pytest.mark.parametrize("process", PROCFILE)
+@for_each_overlay
+def test_each_process_runs_its_line_of_the_procfile_except_for_options(overlay, process):
+    _, container = own_containers(overlay)[process]
+    line = PLACEHOLDER.sub(r"\2", PROCFILE[process])
+    assert _without_options(container["command"]) == _without_options(shlex.split(line))
+
+
+def _without_options(words):
+    return [word for word in words if not re.match(r"--[\w-]+=", word)]
+
+
+@for_each_overlay
+def test_processes_get_only_existing_settings_and_each_is_valid(overlay, tmp_path):
+    shared = find(overlay, "ConfigMap", "punctual-settings")["data"]
+    for name, (pod, container) in own_containers(overlay).items():
+        env = shared | environment(container)
+        env.pop("FLOWER_BASIC_AUTH", None)  # a setting of Flower itself
+        for setting, path in list(env.items()):
+            if setting.endswith("_FILE"):
+                env[setting] = str(tmp_path / name / setting)
+                Path(env[setting]).parent.mkdir(exist_ok=True)
+                Path(env[setting]).write_text(_file(pod, container, path))
+        assert {setting.removesuffix("_FILE") for setting in env} <= Settings.model_fields.keys()
+        settings = Settings.read(env)
+        assert not settings.PUNCTUAL_FAIL_POINT
+        assert settings.PUNCTUAL_SMTP_URL is None  # an empty value in .env does not set it
+        if name in ("web", "beat", "worker"):
+            assert f"//punctual_{name}:" in settings.DATABASE_URL.get_secret_value()
+
+
+def _file(pod, container, path):
+    """Return the content of a file that a process reads from a mounted volume."""
+    folder, _, key = path.rpartition("/")
+    mounted = next(each["name"] for each in container["volumeMounts"] if each["mountPath"] == folder)
+    volume = next(each["secret"] for each in pod["volumes"] if each["name"] == mounted)
+    assert key in {each["path"] for each in volume.get("items", [{"path": key}])}
+    return secret(volume["secretName"])[key]
+
+
+def test_each_secret_in_the_manifests_is_created_or_documented():
+    secrets_ = {name: secret(name) for name in secrets()}
+    page = (ROOT / "docs/kubernetes.md").read_text()
+    for overlay in OVERLAYS:
+        for name, key in secret_keys(overlay):
+            if name in secrets_:
+                assert key is None or key in secrets_[name], (name, key)
+            else:
+                assert name in OPERATORS_SECRETS or f"`{name}`" in page, name
+
+
+def test_a_password_that_is_not_valid_in_a_url_is_rejected():
+    result = make_secrets(WEB_PASSWORD="a@b")
+    assert result.returncode == 1
+    assert "WEB_PASSWORD: must contain only" in result.stderr
+
+
+@for_each_overlay
+def test_each_config_map_in_the_manifests_exists_with_the_keys_that_are_read(overlay):
+    maps = {each["metadata"]["name"]: each["data"] for each in BUILT[overlay] if each["kind"] == "ConfigMap"}
+    named = [part["configMap"] for each in BUILT[overlay] for part in walk(each) if "configMap" in part]
+    named += [part["configMapRef"] for each in BUILT[overlay] for part in walk(each) if "configMapRef" in part]
+    assert {each["name"] for each in named} == maps.keys()
+    for each in named:
+        assert {item["key"] for item in each.get("items", ())} <= maps[each["name"]].keys()
+
+
+@pytest.mark.parametrize("process", PROCESSES)
+def test_each_probe_uses_an_endpoint_that_needs_no_key(process):
+    from web import auth, main  # noqa: PLC0415 - they read settings, which must be set first
+
+    _, container = own_containers("small")[process]
+    ports = {each["name"]: each["containerPort"] for each in container["ports"]}
+    assert {"startupProbe", "livenessProbe", "readinessProbe"} <= container.keys()
+    http_probes = [
+        container[name]["httpGet"] for name in container if name.endswith("Probe") and "httpGet" in container[name]
+    ]
+    assert {each["port"] for each in http_probes} <= ports.keys()
+    paths = {each["path"] for each in http_probes}
+    if process == "web":
+        router = main.app.url_map.bind("")
+        assert (
+            {router.match(path.partition("?")[0])[0] for path in paths}
+            == {"health.process", "health.stores"}
+            <= auth.PUBLIC.keys()
+        )
+    else:
+        assert paths == {"beat": set(), "worker": {"/metrics"}, "flower": {"/healthcheck"}}[process]
+
+
+@for_each_overlay
+def test_each_container_port_is_the_port_of_the_process(overlay):
+    defaults = {name: field.default for name, field in Settings.model_fields.items()}
+    for process, setting in {"web": "PORT", "beat": "PUNCTUAL_METRICS_PORT", "worker": "PUNCTUAL_METRICS_PORT"}.items():
+        _, container = own_containers(overlay)[process]
+        env = defaults | environment(container)
+        assert [each["containerPort"] for each in container["ports"]] == [int(env[setting])]
+        assert env["HOST"] == "0.0.0.0"
+    _, flower = own_containers(overlay)["flower"]
+    assert f"--port={flower['ports'][0]['containerPort']}" in flower["command"]
+
+
+@for_each_overlay
+def test_the_probes_are_those_of_the_compose_file(overlay):
+    compose = composition.PRODUCTION["services"]
+    _, beat = own_containers(overlay)["beat"]
+    probes = [beat[name]["exec"]["command"] for name in ("startupProbe", "livenessProbe", "readinessProbe")]
+    assert [["CMD", *probe] for probe in probes] == [compose["beat"]["healthcheck"]["test"]] * 3
+    _, worker = own_containers(overlay)["worker"]
+    assert ["CMD", *worker["readinessProbe"]["exec"]["command"]] == compose["worker"]["healthcheck"]["test"]
+
+
+@for_each_overlay
+def test_the_objects_that_an_upgrade_applies_first_need_no_others(overlay):
+    first = [each for each in BUILT[overlay] if each["metadata"].get("labels", {}).get("punctual/first") == "true"]
+    names = {(each["kind"], each["metadata"]["name"]) for each in first}
+    assert {name for kind, name in names if kind == "Job"} == {"punctual-release", "punctual-broker-users"}
+    for job in (each for each in first if each["kind"] == "Job"):
+        for part in walk(job):
+            named = part.get("configMap") or part.get("configMapRef")
+            assert named is None or ("ConfigMap", named["name"]) in names
+        assert ("ServiceAccount", job["spec"]["template"]["spec"]["serviceAccountName"]) in names
+
+
+def test_while_a_password_is_replaced_the_process_uses_its_second_user():
+    result = make_secrets(WEB_USER="punctual_web_second", WEB_PASSWORD="new", WEB_PASSWORD_SECOND="new")
+    secret_values = {
+        each["metadata"]["name"]: {key: base64.b64decode(value).decode() for key, value in each["data"].items()}
+        for each in yaml.safe_load_all(result.stdout)
+    }
+    assert "//punctual_web_second:new@" in secret_values["punctual-web"]["DATABASE_URL"]
+    assert "//punctual_web_second:new@" in secret_values["punctual-web"]["BROKER_URL"]
+    assert "//punctual_web:new@" in secret_values["punctual-web"]["REDIS_URL"]
+    assert secret_values["punctual-second-passwords"]["WEB_PASSWORD_SECOND"] == "new"
+    assert secret_values.keys() == secrets().keys() - {"punctual-postgresql-web"}

@@ -1,0 +1,130 @@
+"""The workflows in .github use existing scripts, supported databases, and the least permissions."""
+
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import groups
+import pytest
+import yaml
+from support import composition
+from support.stores import ROOT
+
+FILES = sorted((ROOT / ".github/workflows").glob("*.yml"))
+WORKFLOWS = {path.stem: yaml.safe_load(path.read_text()) for path in FILES}
+JOBS = {f"{flow}.{name}": job for flow, each in WORKFLOWS.items() for name, job in each["jobs"].items()}
+STEPS = [step for job in JOBS.values() for step in job.get("steps", ())]
+COMPOSE = composition.PRODUCTION["services"]
+MAY_WRITE = {"release.image": "packages", "release.tags": "packages", "release.notes": "contents"}
+
+
+@pytest.mark.parametrize("name", JOBS)
+def test_each_job_has_a_time_limit_and_the_least_permissions(name):
+    job = JOBS[name]
+    assert "uses" in job or 0 < job["timeout-minutes"] <= 90
+    assert WORKFLOWS[name.partition(".")[0]]["permissions"] == {}
+    writes = {right for right, level in job["permissions"].items() if level != "read"}
+    assert writes == ({MAY_WRITE[name]} if name in MAY_WRITE else set())
+
+
+def test_workflows_run_only_existing_executable_scripts():
+    named = {word for step in STEPS for word in re.findall(r"(?:^|\s)((?:script|\.ci)/\w+)", step.get("run", ""))}
+    assert ".ci/run" in named
+    assert [name for name in named if not (ROOT / name).stat().st_mode & 0o100] == []
+
+
+def test_the_nightly_workflow_runs_every_group_of_tests():
+    assert JOBS["nightly.tests"]["strategy"]["matrix"]["group"] == list(groups.GROUPS)
+
+
+def test_ci_runs_the_test_command_of_the_readme():
+    command = re.search(r"<!-- test -->\n```sh\n(.+)\n```", (ROOT / "README.md").read_text())[1]
+    assert (ROOT / ".ci/run").read_text().endswith(f'\nexec {command} "$@"\n')
+
+
+def test_all_tests_run_with_the_databases_of_the_compose_file_and_with_the_oldest_supported_ones():
+    newest, oldest = JOBS["ci.tests"]["strategy"]["matrix"]["include"]
+    page = (ROOT / "docs/services.md").read_text()
+    for store, name in {"PostgreSQL": "postgres", "Redis": "redis"}.items():
+        assert re.search(rf"\*\*{store}\*\* (\S+) or newer", page)[1] == oldest[name]
+        assert re.search(r":(\d+)", COMPOSE[name]["image"])[1] == newest[name]
+    # Debian 12 has the oldest supported RabbitMQ, Debian 13 the major version of the compose file.
+    assert re.search(r"\*\*RabbitMQ\*\* (\S+) or newer", page)[1] == "3.10"
+    assert COMPOSE["rabbitmq"]["image"].startswith("rabbitmq:4")
+    assert (oldest["python"], newest["python"]) == ("3.11-bookworm", "3.13-trixie")
+
+
+def test_the_job_with_all_tests_fetches_the_whole_history_because_it_needs_the_previous_release():
+    [checkout] = [step for step in JOBS["ci.tests"]["steps"] if step.get("uses", "").startswith("actions/checkout@")]
+    assert checkout["with"]["fetch-depth"] == 0
+
+
+def test_unit_tests_run_on_each_supported_python_version():
+    version = re.search(r'^requires-python = ">=([\d.]+)"', (ROOT / "pyproject.toml").read_text(), re.MULTILINE)[1]
+    image = re.search(r"^FROM python:(\d+\.\d+)", (ROOT / "Dockerfile").read_text(), re.MULTILINE)[1]
+    versions = JOBS["ci.unit"]["strategy"]["matrix"]["python"]
+    assert (versions[0], versions[-1]) == (version, image)
+
+
+def test_a_release_requires_successful_tests_and_scans():
+    jobs = WORKFLOWS["release"]["jobs"]
+    assert jobs["ci"]["uses"] == "./.github/workflows/ci.yml"
+    needs = {name: job["needs"] for name, job in jobs.items() if "needs" in job}
+    assert needs == {"image": ["ci", "compositions"], "scan": "image", "tags": ["image", "scan"], "notes": "tags"}
+    [build] = [step["with"] for step in jobs["image"]["steps"] if step.get("id") == "build"]
+    assert "push-by-digest=true" in build["outputs"]
+    assert "tags" not in build
+    assert (build["platforms"], build["provenance"]) == ("linux/amd64,linux/arm64", "mode=max")
+    assert build["sbom"]
+    assert [step["run"] for step in jobs["scan"]["steps"] if "run" in step][-1] == '.ci/scan "$IMAGE"'
+
+
+def test_the_scanner_has_no_access_to_docker_and_no_write_permission():
+    assert "docker.sock" not in (ROOT / ".ci/scan").read_text()
+    assert re.search(r"aquasec/trivy:\S+@sha256:[0-9a-f]{64}", (ROOT / ".ci/scan").read_text())
+    scanning = {name for name, job in JOBS.items() if ".ci/scan" in str(job.get("steps"))}
+    assert scanning == {"ci.image", "release.scan"}
+    assert not scanning & MAY_WRITE.keys()
+
+
+def test_actions_are_pinned_by_digest():
+    named = {step["uses"] for step in STEPS if "uses" in step}
+    assert [name for name in named if not re.fullmatch(r"[\w/-]+@[0-9a-f]{40}", name)] == []
+
+
+def test_each_image_that_compose_builds_is_built_and_scanned():
+    built = {service["image"]: service["build"] for service in COMPOSE.values() if "build" in service}
+    targets = {f"punctual-{target}": {"context": ".", "target": target} for target in ("backup", "gateway")}
+    assert built == {"punctual": {"context": "."}} | targets
+    commands = [step.get("run") for step in JOBS["ci.image"]["steps"]]
+    for image, build in built.items():
+        target = "" if "target" not in build else f"--target {build['target']} "
+        assert f"docker build {target}--tag {image}:ci ." in commands
+        assert f".ci/scan {image}:ci" in commands
+
+
+def test_zizmor_finds_no_vulnerability_in_the_workflows():
+    zizmor = shutil.which("zizmor", path=Path(sys.executable).parent)
+    command = [zizmor, "--offline", "--no-progress", "--strict-collection", "--min-severity=medium", ROOT / ".github"]
+    result = subprocess.run(command, check=False, capture_output=True, text=True)
+    assert result.returncode == 0, result.stdout + result.stderr
+
+
+def release_notes(version, changelog):
+    result = subprocess.run(
+        [ROOT / ".ci/notes", version], check=False, capture_output=True, text=True, env={"CHANGELOG": str(changelog)}
+    )
+    return result.returncode, result.stdout
+
+
+def test_release_notes_are_the_section_of_the_release_in_the_changelog(tmp_path):
+    changelog = tmp_path / "CHANGELOG.md"
+    changelog.write_text(
+        "# Log\n\n## Unreleased\n\n- c\n\n## 1.10.0\n\n- b\n\n## [1.1.0] - 2026-11-28\n\n### Added\n\n- a\n"
+    )
+    assert release_notes("1.10.0", changelog) == (0, "- b\n")
+    assert release_notes("1.1.0", changelog) == (0, "### Added\n\n- a\n")
+    assert release_notes("1.1", changelog) == (1, "")
+    assert release_notes("Unreleased", ROOT / "CHANGELOG.md")[0] == 0

@@ -1,0 +1,305 @@
+"""The embedded PostgreSQL and Redis, started and killed for real."""
+
+import os
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import time
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+import psutil
+import psycopg
+import pytest
+import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+from sqlalchemy import make_url
+from support.stores import BY_HAND, ROOT
+
+from deploy import embedded_postgres, embedded_stores, postgres_tools, supervisor
+
+pytestmark = pytest.mark.servers
+
+REDIS = Path(embedded_stores.redis_server()).name
+
+
+@pytest.fixture(autouse=True)
+def nothing_given(monkeypatch):
+    """An environment without URLs of databases."""
+    for name in embedded_stores.SERVERS:
+        monkeypatch.delenv(name, raising=False)
+        monkeypatch.delenv(f"{name}_FILE", raising=False)
+
+
+@pytest.fixture
+def data():
+    with embedded_stores.temporary_folder() as folder:
+        yield folder
+        supervisor.stop_leftovers(folder)
+
+
+def ask(urls, statement):
+    address = make_url(urls["DATABASE_URL"]).set(drivername="postgresql").render_as_string(hide_password=False)
+    with closing(psycopg.connect(address, autocommit=True, connect_timeout=3)) as connection:
+        cursor = connection.execute(statement)
+        return cursor.fetchall() if cursor.description else None
+
+
+def connect_redis(urls, name="REDIS_URL"):
+    return closing(redis.Redis.from_url(urls[name], decode_responses=True))
+
+
+def write(urls):
+    ask(urls, "CREATE TABLE kept AS SELECT 42 AS answer")
+    with connect_redis(urls) as client:
+        client.set("kept", "42")
+        # Redis writes this file each second, so the last second may be lost when it is killed.
+        client.config_set("appendfsync", "always")
+
+
+def is_kept(urls):
+    with connect_redis(urls) as client:
+        return ask(urls, "SELECT answer FROM kept") == [(42,)] and client.get("kept") == "42"
+
+
+def running(data):
+    """Return the processes that run for a data folder."""
+    return [process for process in psutil.process_iter() if supervisor._belongs_to(process, data)]
+
+
+@contextmanager
+def command(data, *words):
+    """Run `deploy.embedded_stores` with a command that first prints `up`."""
+    shell = ["sh", "-c", f"echo up; {words[0]}", *words[1:]]
+    started = subprocess.Popen(
+        [sys.executable, "-m", "deploy.embedded_stores", *(["--data", data] if data else []), "--", *shell],
+        cwd=ROOT,
+        stdout=subprocess.PIPE,
+        text=True,
+    )
+    with started as process:
+        try:
+            assert process.stdout.readline() == "up\n"
+            yield process
+        finally:
+            process.kill()
+
+
+def test_a_second_start_finds_the_data_of_the_first(data):
+    with embedded_stores.stores(data) as urls:
+        write(urls)
+        assert len(running(data)) > 1
+    assert running(data) == []
+    with embedded_stores.stores(data) as urls:
+        assert is_kept(urls)
+
+
+def test_a_start_after_sigkill_ends_the_remaining_processes_and_finds_the_data(data, eventually):
+    with command(data, "exec sleep 600") as process:
+        processes = eventually(lambda: running(data))
+        assert {"postgres", REDIS, "sleep"} <= {each.name() for each in processes}
+        process.send_signal(signal.SIGKILL)
+        process.wait()
+    assert running(data) != []
+    with embedded_stores.stores(data) as urls:
+        assert [each for each in processes if supervisor.is_alive(each)] == []
+        write(urls)
+        os.kill(processes_of("postgres", data).pid, signal.SIGKILL)
+    with embedded_stores.stores(data) as urls:
+        assert is_kept(urls)
+
+
+def processes_of(name, data):
+    """Return the first process with this name, which is the parent of the others."""
+    return min((each for each in running(data) if each.name() == name), key=psutil.Process.create_time)
+
+
+@pytest.mark.parametrize("name", ["postgres", REDIS])
+def test_a_server_that_dies_is_restarted_on_the_same_port_with_its_data(data, eventually, name, capfd):
+    with embedded_stores.stores(data) as urls:
+        write(urls)
+        processes_of(name, data).kill()
+
+        def is_back():
+            try:
+                return is_kept(urls)
+            except (psycopg.OperationalError, redis.ConnectionError):
+                return False
+
+        eventually(is_back, within=20)
+    assert "restarting" in capfd.readouterr().err
+
+
+def test_a_second_start_in_the_same_folder_is_rejected_with_the_process_id_of_the_first(data):
+    with (
+        embedded_stores.stores(data, servers=()),
+        pytest.raises(supervisor.StartError, match=f"process {os.getpid()}:"),
+    ):
+        embedded_stores.stores(data).__enter__()
+
+
+def test_servers_of_two_folders_are_independent(data):
+    with embedded_stores.stores(data / "one") as one, embedded_stores.stores(data / "two") as two:
+        write(one)
+        assert ask(two, "SELECT to_regclass('kept')") == [(None,)]
+        with connect_redis(two) as client:
+            assert client.get("kept") is None
+
+
+def test_a_path_that_is_too_long_for_a_socket_is_supported(data):
+    deep_folder = data / ("d" * 80) / ("e" * 80)
+    for _ in range(2):
+        with embedded_stores.stores(deep_folder, servers=["database"]) as urls:
+            assert ask(urls, "SELECT current_database()") == [("punctual",)]
+            sockets = Path(make_url(urls["DATABASE_URL"]).query["host"])
+        assert not sockets.exists()
+
+
+@pytest.fixture
+def no_programs(monkeypatch, tmp_path):
+    """A machine without databases and package managers."""
+    monkeypatch.setenv("PATH", "")
+    monkeypatch.setenv("PUNCTUAL_PROGRAMS", str(tmp_path))
+    monkeypatch.setattr(postgres_tools, "FOLDERS", ())
+
+
+def test_one_line_names_the_packages_that_cannot_be_fetched(data, no_programs):
+    with pytest.raises(supervisor.StartError, match=r"^cannot get PostgreSQL and Redis .*`postgresql redis-tools`.*$"):
+        embedded_stores.stores(data).__enter__()
+
+
+@pytest.mark.parametrize(
+    ("version", "problem"), [("99\n", "opens only with PostgreSQL 99: .*postgresql-99"), ("", "missing or damaged")]
+)
+def test_data_that_cannot_be_opened_is_not_changed(data, no_programs, version, problem):
+    (data / "postgresql").mkdir()
+    (data / "postgresql/PG_VERSION").write_text(version)
+    with pytest.raises(supervisor.StartError, match=problem) as error:
+        embedded_stores.stores(data, servers=["database"]).__enter__()
+    assert "delete" not in str(error.value)
+    assert [file.read_text() for file in (data / "postgresql").iterdir()] == [version]
+
+
+@BY_HAND
+def test_data_of_another_major_version_opens_after_that_version_is_fetched(data, monkeypatch):
+    if not shutil.which("micromamba"):
+        pytest.skip("needs micromamba")
+    monkeypatch.setenv("PUNCTUAL_PROGRAMS", str(data / "old"))
+    with monkeypatch.context() as old_machine:
+        old_machine.setenv("PATH", str(postgres_tools.get("postgres", 18).parent), prepend=os.pathsep)
+        with embedded_stores.stores(data) as urls:
+            write(urls)
+    monkeypatch.setenv("PUNCTUAL_PROGRAMS", str(data / "new"))
+    with embedded_stores.stores(data) as urls:
+        assert ask(urls, "SHOW server_version")[0][0].startswith("18.")
+        assert is_kept(urls)
+
+
+def test_redis_keeps_its_port_unless_another_program_has_taken_it(data, capfd):
+    def port():
+        with embedded_stores.stores(data, servers=["redis"]) as urls:
+            return make_url(urls["BROKER_URL"]).port
+
+    first = port()
+    assert port() == first
+    with socket.create_server(("127.0.0.1", first)):
+        assert f"moves to port {port()}, because {first} is in use" in capfd.readouterr().err
+
+
+def test_incomplete_data_is_created_again(data):
+    (data / "postgresql.new").mkdir()
+    (data / "postgresql.new/PG_VERSION").write_text("18\n")
+    with embedded_stores.stores(data, servers=["database"]) as urls:
+        assert ask(urls, "SELECT 1") == [(1,)]
+
+
+def test_postgresql_syncs_each_commit_to_the_disk_and_opens_no_port(data):
+    with embedded_stores.stores(data, servers=["database"]) as urls:
+        assert ask(urls, "SHOW fsync") == [("on",)]
+        assert ask(urls, "SHOW synchronous_commit") == [("on",)]
+        assert ask(urls, "SHOW max_connections") == [("200",)]
+        assert ask(urls, "SHOW listen_addresses") == [("",)]
+
+
+def test_redis_saves_its_data_and_requires_a_password(data):
+    with embedded_stores.stores(data, servers=["redis"]) as urls:
+        with connect_redis(urls) as client:
+            expected = {"appendonly": "yes", "appendfsync": "everysec", "maxmemory-policy": "noeviction"}
+            assert {name: client.config_get(name)[name] for name in expected} == expected
+        port = make_url(urls["REDIS_URL"]).port
+        with (
+            closing(redis.Redis(port=port, retry=Retry(NoBackoff(), 0))) as anonymous,
+            pytest.raises(redis.AuthenticationError),
+        ):
+            anonymous.ping()
+
+
+def test_the_queues_and_the_entries_have_separate_redis_databases(data):
+    with (
+        embedded_stores.stores(data, servers=["redis"]) as urls,
+        connect_redis(urls) as entries,
+        connect_redis(urls, "BROKER_URL") as queues,
+    ):
+        queues.set("message", "1")
+        assert entries.dbsize() == 0
+
+
+def test_only_missing_servers_are_started(data, monkeypatch, tmp_path):
+    (tmp_path / "url").write_text("postgresql+psycopg://elsewhere/db")
+    monkeypatch.setenv("DATABASE_URL_FILE", str(tmp_path / "url"))
+    monkeypatch.setenv("BROKER_URL", "amqp://elsewhere")
+    with embedded_stores.stores(data) as urls:
+        assert list(urls) == ["REDIS_URL"]
+        assert {process.name() for process in running(data)} == {REDIS}
+
+
+def test_the_exit_code_of_the_command_is_returned_and_sigterm_is_forwarded(data, tmp_path, eventually):
+    ready = tmp_path / "ready"
+    with command(data, f'trap "exit 7" TERM; touch {ready}; while :; do sleep 0.05; done') as process:
+        eventually(ready.exists)
+        process.terminate()
+        assert process.wait(20) == 7
+    assert running(data) == []
+
+
+SIGNAL_AT_START = """
+import os, signal, subprocess, sys, time
+from deploy import embedded_stores
+
+class Popen(subprocess.Popen):
+    def __init__(self, command, **options):
+        super().__init__(command, **options)
+        if command[0] == "sh":
+            time.sleep(0.5)  # until the command has set its trap
+            os.kill(os.getpid(), signal.SIGTERM)
+
+subprocess.Popen = Popen
+sys.exit(embedded_stores.main())
+"""
+
+
+def test_a_signal_that_arrives_while_the_command_starts_is_forwarded(data):
+    shell = ["sh", "-c", 'trap "exit 7" TERM; while :; do sleep 0.05; done']
+    arguments = [sys.executable, "-c", SIGNAL_AT_START, "--data", data, "--", *shell]
+    assert subprocess.run(arguments, cwd=ROOT, timeout=60, check=False).returncode == 7
+
+
+def test_a_temporary_folder_of_a_killed_process_is_deleted_by_a_later_start(tmp_path, monkeypatch, eventually):
+    tmp_path.chmod(0o755)
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    monkeypatch.setattr("tempfile.tempdir", None)  # Python caches TMPDIR there
+    with command(None, "exec sleep 600") as process:
+        folder = eventually(lambda: list(tmp_path.glob("punctual-data-*")))[0]
+        process.kill()
+        process.wait()
+    assert running(folder) != []
+    with embedded_stores.temporary_folder():
+        assert folder.exists()  # it may have just been created
+    os.utime(folder, (time.time() - 3600,) * 2)
+    with embedded_stores.temporary_folder():
+        assert not folder.exists()
+        assert running(folder) == []
+    assert not embedded_postgres._socket_folder_for(folder / "postgresql").exists()

@@ -1,0 +1,151 @@
+"""The pages in Chromium with a believable day of data: accessibility, widths, and live updates."""
+
+import re
+
+import pytest
+from axe_playwright_python.sync_playwright import Axe
+from playwright.sync_api import expect
+from sqlalchemy import select
+from support import sample_day
+from support.browsing import KEY
+from support.stores import BY_HAND, ROOT
+
+from app import db
+from app.models import Run
+
+pytestmark = [BY_HAND, pytest.mark.clients]
+
+SCREENSHOTS = ROOT / ".data" / "screenshots"
+WIDTHS = (1440, 1024, 390)
+PAGES = (
+    "/",
+    "/incidents",
+    "/tasks",
+    "/runs",
+    "/forecast",
+    "/cluster",
+    "/limits",
+    "/tasks/new",
+    "/keys",
+    "/audit",
+    "/notifications",
+)
+SMALLEST = 24
+"""Minimum width and height of a target in pixels, as WCAG 2.5.8 asks."""
+
+SMALL_TARGETS = """(smallest) => [...document.querySelectorAll("a, button, summary")]
+  .filter((each) => each.checkVisibility() && !each.closest("svg, .skip, p, td, dd"))
+  .filter((each) => Math.min(each.getBoundingClientRect().width, each.getBoundingClientRect().height) < smallest)
+  .map((each) => each.outerHTML)"""
+
+
+@pytest.fixture
+def visit(chromium, url):
+    """Return a function that opens a signed-in window."""
+    contexts = []
+
+    def call(width=1440, scheme="light"):
+        context = chromium.new_context(
+            viewport={"width": width, "height": 900}, color_scheme=scheme, timezone_id="Europe/Berlin", base_url=url
+        )
+        contexts.append(context)
+        page = context.new_page()
+        page.goto("/sign-in")
+        page.get_by_label("Your API key").fill(KEY)
+        page.get_by_role("button", name="Sign in").click()
+        expect(page.get_by_role("heading", name="Overview")).to_be_visible()
+        return page
+
+    yield call
+    for context in contexts:
+        context.close()
+
+
+@pytest.mark.parametrize("scheme", ["light", "dark"])
+def test_pages_are_accessible_and_fit_every_width(visit, scheme):
+    sample_day.fill()
+    sample_day.add_outages()
+    with db.transaction() as session:
+        failed = select(Run).where(Run.state == "failed").order_by(Run.scheduled_for.desc())
+        run = session.scalars(failed).first()
+        addresses = [*PAGES, f"/runs/{run.id}", f"/tasks/{run.task_id}"]
+    SCREENSHOTS.mkdir(parents=True, exist_ok=True)
+    axe = Axe()
+    for width in WIDTHS:
+        page = visit(width, scheme)
+        for address in addresses:
+            page.goto(address)
+            name = re.sub(r"s/[\w-]{36}", "", address).strip("/").replace("/", "-") or "overview"
+            page.screenshot(path=SCREENSHOTS / f"{name}-{width}-{scheme}.png", full_page=True)
+            result = axe.run(page)
+            assert result.violations_count == 0, result.generate_report()
+            assert page.evaluate("document.documentElement.scrollWidth <= innerWidth"), f"{address} is too wide"
+            assert page.evaluate(SMALL_TARGETS, SMALLEST) == [], address
+
+
+def test_a_live_update_keeps_the_focus_and_the_check_marks(visit, register):
+    register(name="first")
+    page = visit()
+    page.goto("/tasks")
+    page.get_by_label("Select first").check()
+    page.get_by_role("link", name="first").focus()
+    register(name="second")
+    expect(page.get_by_role("link", name="second")).to_be_visible()
+    expect(page.get_by_role("link", name="first")).to_be_focused()
+    expect(page.get_by_label("Select first")).to_be_checked()
+
+
+def test_every_action_of_a_task_works_with_the_keyboard(visit, task):
+    page = visit()
+    page.goto(f"/tasks/{task['id']}")
+    page.get_by_role("button", name="Pause", exact=True).press("Enter")
+    expect(page.get_by_label("Reason")).to_be_focused()
+    page.keyboard.type("The bank is closed.")
+    page.keyboard.press("Enter")
+    expect(page.locator("q", has_text="The bank is closed.")).to_be_visible()
+    page.get_by_role("button", name="More actions").press("Enter")
+    page.get_by_role("button", name="Delete").press("Enter")
+    page.get_by_role("button", name="Back").press("Enter")
+    expect(page.locator("#ask")).to_be_hidden()
+    page.get_by_role("button", name="More actions").press("Enter")
+    page.get_by_role("button", name="Delete").press("Enter")
+    page.get_by_role("button", name="Delete this task").press("Enter")
+    expect(page.get_by_text("Task deleted.")).to_be_visible()
+
+
+def test_a_page_says_that_its_session_has_expired(visit, task):
+    page = visit()
+    page.goto("/tasks/new")
+    page.locator(".kind:has([value=cron])").click()
+    page.context.clear_cookies()
+    page.get_by_label("Expression").fill("*/5 * * * *")
+    expect(page.get_by_text("Session expired.")).to_be_visible()
+    expect(page.get_by_label("Expression")).to_have_value("*/5 * * * *")
+
+
+def test_a_form_is_filled_in_again_after_the_sign_in(visit, task):
+    page = visit()
+    page.goto("/tasks/new")
+    page.get_by_text("Celery task").click()
+    page.get_by_label("Function", exact=True).select_option("debug.echo")
+    page.locator(".kind:has([value=cron])").click()
+    page.get_by_label("Expression").fill("*/7 * * * *")
+    page.context.clear_cookies()
+    page.get_by_role("button", name="Create task").click()
+    expect(page.get_by_text("nothing was saved")).to_be_visible()
+    page.get_by_label("Your API key").fill(KEY)
+    page.get_by_role("button", name="Sign in").click()
+    expect(page.get_by_text("nothing was saved")).to_be_visible()
+    expect(page.get_by_label("Function", exact=True)).to_have_value("debug.echo")
+    expect(page.get_by_label("Expression")).to_have_value("*/7 * * * *")
+    page.get_by_role("button", name="Create task").click()
+    expect(page.get_by_text("*/7 * * * *").or_(page.get_by_text("7 minutes")).first).to_be_visible()
+    assert "/tasks/new" not in page.url
+
+
+def test_the_navigation_is_a_menu_on_a_phone(visit):
+    page = visit(390)
+    expect(page.get_by_role("link", name="Runs", exact=True)).to_be_hidden()
+    page.get_by_role("button", name="Menu").click()
+    page.get_by_role("link", name="Runs", exact=True).click()
+    expect(page.get_by_role("heading", name="Runs")).to_be_visible()

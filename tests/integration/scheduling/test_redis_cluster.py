@@ -1,0 +1,92 @@
+"""Beats, wake-ups and rate limits on a real Redis Cluster, with the users of deploy/permissions."""
+
+import re
+from contextlib import ExitStack
+from datetime import UTC, datetime
+from uuid import uuid4
+
+import pytest
+import redis
+from support.stores import ROOT, poll
+
+from app import redis_client
+from app.dispatch import wakeup
+from beat import redbeat_entries
+from beat.leases import Leases
+from beat.redbeat_entries import Entries, Entry
+from drill import redis_cluster
+from drill.redis_cluster import ask
+
+BUCKETS = set(range(16))
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    users = re.findall(r"^user (punctual_.+)", (ROOT / "deploy/permissions/users.acl").read_text(), re.MULTILINE)
+    with redis_cluster.running(tmp_path_factory.mktemp("cluster")) as running:
+        for node in running.nodes:
+            for user in users:
+                ask(node, "ACL", "SETUSER", *re.sub(r"#\w+", ">secret", user).split())
+        yield running
+
+
+@pytest.fixture
+def connect(cluster, configure, monkeypatch):
+    """Return a function that connects as the user of a process."""
+    monkeypatch.setattr("beat.leases.TTL", 600.0)
+    for node in cluster.nodes:
+        node.empty()
+    with ExitStack() as clients:
+
+        def as_user(process, hosts=f"127.0.0.1:{cluster.nodes[0].port}"):
+            configure(REDIS_URL=f"redis://punctual_{process}:secret@{hosts}/0")
+            return clients.enter_context(redis_client.connect())
+
+        yield as_user
+
+
+def test_beats_share_the_buckets_and_take_over_those_of_a_beat_that_stops(connect):
+    one, other = (Leases(connect("beat"), len(BUCKETS)) for _ in range(2))
+    for beat in (one, other) * 2:
+        beat.renew()
+    assert len(one.held_buckets()) == 8
+    assert other.held_buckets() == BUCKETS - one.held_buckets()
+    one.release()
+    other.renew()
+    assert other.held_buckets() == BUCKETS
+
+
+def test_entries_are_spread_over_all_nodes_and_found_after_their_slot_moved(connect, cluster):
+    client, now = connect("beat"), datetime.now(UTC)
+    leases, entries = Leases(client, len(BUCKETS)), Entries(client)
+    leases.renew()
+    tasks = {uuid4(): bucket for bucket in BUCKETS}
+    by_bucket = {bucket: [Entry(task_id=task, target="debug.echo", slot=now)] for task, bucket in tasks.items()}
+    assert entries.write(by_bucket, leases.tokens | {3: "lost"}, complete=True) == BUCKETS - {3}
+    assert all(len(ask(node, "KEYS", "*:schedule")) >= 3 for node in cluster.nodes)
+    cluster.move(redbeat_entries.lock_key(5))
+    assert entries.due(BUCKETS, now, 10).tasks == {task: bucket for task, bucket in tasks.items() if bucket != 3}
+    assert entries.buckets_to_rebuild(BUCKETS) == {3}
+
+
+@pytest.mark.parametrize("process", ["web", "worker"])
+def test_a_wake_up_reaches_a_beat_although_the_first_host_of_its_url_is_down(connect, cluster, process):
+    beat, sender = connect("beat", f"127.0.0.1:1,127.0.0.1:{cluster.nodes[1].port}"), connect(process)
+    assert beat.ping()
+    with beat.pubsub() as listener:
+        listener.subscribe(wakeup.CHANNEL)
+        assert poll(listener.get_message)["type"] == "subscribe"
+        sender.publish(wakeup.CHANNEL, "due")
+        assert poll(listener.get_message)["data"] == "due"
+
+
+def test_requests_are_counted_in_the_cluster(connect, cluster, app_with):
+    connect("web")
+    client = app_with(PUNCTUAL_RATE_LIMIT_PER_ADDRESS="2").test_client()
+    assert [client.get("/api/v1/tasks").status_code for _ in range(3)] == [401, 401, 429]
+    assert any(ask(node, "KEYS", "LIMITS:*") for node in cluster.nodes)
+
+
+def test_an_unreachable_cluster_raises_the_error_that_callers_handle(connect):
+    with pytest.raises(redis.RedisError):
+        connect("beat", "127.0.0.1:1,127.0.0.1:1").ping()

@@ -1,0 +1,119 @@
+"""The database of each release opens, and its interface still exists. See `tests/releases/`."""
+
+import json
+import os
+import pkgutil
+from contextlib import closing
+
+import pytest
+import releases
+from releases import interface
+from releases.system import System
+from support.stores import DATABASE, need, new_database
+
+from app import redis_client, settings
+from deploy import restore
+from drill import previous_release
+
+EXCEPTIONS = (".outcome=given_back", "/schedules/preview header Idempotency-Key")
+"""A conflict and a security correction, which docs/upgrading.md lists."""
+
+
+@pytest.fixture(scope="module", params=releases.NAMES)
+def release(request):
+    return request.param
+
+
+@pytest.fixture(scope="module")
+def system(release, template):
+    """Today's code on the migrated database of a release, started by the commands of that release."""
+    procfile = releases.FOLDER / release / "Procfile"
+    with new_database(f"{DATABASE}_release") as url, closing(redis_client.connect()) as redis, System(url) as running:
+        redis.flushdb()
+        running.callback(redis.flushdb)
+        releases.load(release, url)
+        restore.migrate(url)
+        running.start("web", procfile=procfile)
+        running.stored = running.content()  # before a beat continues the open runs
+        running.start("beat", "worker", procfile=procfile)
+        yield running
+
+
+def known_part(actual, expected):
+    """Leave out the fields that were added after a release."""
+    if isinstance(actual, dict) and isinstance(expected, dict):
+        return {name: known_part(actual[name], expected[name]) for name in expected if name in actual}
+    if isinstance(actual, list) and isinstance(expected, list) and len(actual) == len(expected):
+        return list(map(known_part, actual, expected))
+    return actual
+
+
+@pytest.mark.parametrize("kind", ["tasks", "runs", "keys", "audit", "incidents", "limits"])
+def test_the_api_shows_everything_that_was_stored(release, system, kind):
+    expected = releases.expected(release)[kind]
+    assert system.stored[kind].keys() >= expected.keys()  # a slot may have fired between that list and the dump
+    for id_, row in expected.items():
+        assert known_part(system.stored[kind][id_], row) == row
+
+
+def test_deleted_tasks_keep_their_runs_and_keys_their_validity(release, system):
+    expected = releases.expected(release)
+    assert all(system.items(f"/tasks/{id_}/runs") for id_ in expected["deleted_tasks"])
+    for each in expected["throwaway_keys"].values():
+        assert (
+            system.api.get("/tasks", headers={"Authorization": f"Bearer {each['key']}"}).status_code == each["status"]
+        )
+
+
+def test_the_audit_chain_verifies(release, system):
+    verified = json.loads(system.call("punctual.cli", "audit", "verify", "--json"))
+    assert verified["good"] >= sum(bool(entry["hash"]) for entry in releases.expected(release)["audit"].values())
+
+
+def test_a_stored_task_fires_and_no_metric_has_disappeared(release, system):
+    system.wait_for_new_run(releases.expected(release)["recurring_task"], system.stored["runs"])
+    released = releases.lines(release, "metrics.txt")
+    assert interface.missing_metrics(system, released) == set()
+
+
+def test_the_command_line_of_the_release_works(release, system, tmp_path):
+    need("git, and the history of this repository", there=previous_release.is_there())
+    if releases.NAMES.index(release) > releases.NAMES.index(previous_release.previous()):
+        pytest.skip("this commit is the release")
+    root = previous_release.extract(tmp_path / "release", release)
+    module = "cli" if (root / "cli").exists() else "punctual.cli"
+    (root / "new.jsonl").write_text('{"name": "new", "target": "debug.echo", "schedule": {"type": "now"}}')
+    for command, shown in {
+        "cluster": "default",
+        "forecast": "default",
+        "stats": "succeeded",
+        "incidents": "failed",
+        "import new.jsonl": "new",
+        "tasks run new --wait 60": "succeeded",
+    }.items():
+        assert shown in system.call(module, *command.split(), cwd=root)
+
+
+def test_no_route_or_field_has_disappeared(release, client):
+    released = interface.rest_names(json.loads((releases.FOLDER / release / "openapi.json").read_bytes()))
+    missing = released - interface.rest_names(client.get("/api/v1/openapi.json").json)
+    assert sorted(name for name in missing if not name.endswith(EXCEPTIONS)) == []
+
+
+def test_no_flag_has_disappeared(release):
+    assert interface.flags(releases.lines(release, "cli.txt")) - interface.flags(interface.command_lines()) == set()
+
+
+def test_no_setting_has_disappeared(release, tmp_path):
+    values = os.environ | {"address": "127.0.0.1:1", "folder": tmp_path}
+    environ = dict(line.format(**values).split("=", 1) for line in releases.lines(release, "settings.txt"))
+    settings.Settings.read(environ)  # rejects unknown names that begin with PUNCTUAL_
+    for name in (name for name in environ if not name.startswith("PUNCTUAL_")):
+        others = {other: value for other, value in environ.items() if not other.startswith("SECRET_KEY_")}
+        with pytest.raises(ValueError, match=f"{name}_FILE"):  # shows that it is read
+            settings.Settings.read(others | {f"{name}_FILE": str(tmp_path / "missing")})
+
+
+def test_no_import_or_parameter_has_disappeared(release):
+    for name, *parameters in map(str.split, releases.lines(release, "imports.txt")):
+        assert set(parameters) <= set(interface.parameters(pkgutil.resolve_name(name))), name

@@ -1,0 +1,380 @@
+"""Executing a batch: the pool process and the worker's main process, both in this process with a real PostgreSQL."""
+
+import os
+import signal
+import sys
+import time
+from contextlib import contextmanager
+from datetime import timedelta
+from uuid import uuid4
+
+import pytest
+from celery.exceptions import Ignore
+from celery.worker import state
+from kombu.message import Message as Delivery
+from kombu.serialization import dumps
+from sqlalchemy import select, update
+from support import executor
+from support.firing import fire
+
+import punctual
+from app import db, messages
+from app.broker import envelopes
+from app.broker.celery_app import celery_app
+from app.dispatch import batching, firing, outbox
+from app.enums import Reason, RunState
+from app.messages import Batch
+from app.models import Run, Target
+from app.runs import attempts, transitions
+from app.tasks import lifecycle
+from workers import announcements, cancellation, deferred_writes, heartbeat
+from workers.outcomes import EndedAttempt, Outcome
+from workers.pool import batch_progress, execution, requests
+from workers.pool.batch_progress import EndedRun
+from workers.pool.requests import PoolRequest
+from workers.targets import debug  # noqa: F401 - registers debug.echo
+
+pytestmark = pytest.mark.usefixtures("database")
+WORKER = "w@h"
+NO_BACKOFF = {"backoff": timedelta(0), "backoff_max": timedelta(0), "jitter": False}
+
+
+@celery_app.task(name="test.each", bind=True)
+def each(self, behaviour=None, seconds=0):
+    """Behave as the arguments say."""
+    if behaviour == "fail":
+        raise ValueError(self.request.id)
+    if behaviour == "exit":
+        sys.exit(3)
+    if behaviour == "large":
+        return "x" * 60_000
+    time.sleep(seconds)
+    assert punctual.current_run().id == self.request.id
+    return self.request.id
+
+
+@pytest.fixture(autouse=True)
+def restore_signal_handlers():
+    handlers = {number: signal.getsignal(number) for number in (signal.SIGALRM, cancellation.SIGNAL)}
+    yield
+    for number, handler in handlers.items():
+        signal.signal(number, handler)
+
+
+@pytest.fixture
+def batched(fields, postbox):
+    """Return a function that fires one task for each of the given kwargs, and returns the runs as one batch."""
+
+    def make(*arguments, **changed):
+        with db.transaction() as session:
+            target_columns = {"queue": "default", "signature": "", "documentation": "", "last_seen_at": db.now(session)}
+            session.merge(Target(name="test.each", **target_columns))
+        with db.transaction() as session:
+            now = db.now(session)
+            items = [
+                fields(target="test.each", kwargs=kwargs, schedule={"type": "now"}, **changed) for kwargs in arguments
+            ]
+            tasks = lifecycle.create_many(session, now, items)
+        fire(postbox.publish, [task.id for task in tasks])
+        order = {task.id: number for number, task in enumerate(tasks)}
+        return Batch.of(sorted(postbox.sent, key=lambda message: order[message.reference.task]))
+
+    return make
+
+
+def reread(batch):
+    with db.transaction() as session:
+        runs = session.scalars(select(Run).where(Run.id.in_([message.id for message in batch.messages])))
+        by_id = {run.id: run for run in runs}
+    return [by_id[message.id] for message in batch.messages]
+
+
+def states(batch):
+    return [run.state for run in reread(batch)]
+
+
+def request(batch):
+    """Return the batch as the worker's main process sees it."""
+    body, headers = envelopes._batch_envelope(batch, "tests@here")
+    content_type, encoding, body = dumps(body, serializer="json")
+    delivery = Delivery(body=body, headers=headers, content_type=content_type, content_encoding=encoding)
+    delivery.accept = {"application/json"}
+    request = PoolRequest(delivery, app=celery_app, hostname=WORKER)
+    request.claim_id = batch.id
+    request.worker_pid = os.getpid()
+    return request
+
+
+def work(batch, worker=WORKER):
+    """Execute a batch as a pool process does."""
+    return execution.execute(batch.encode(), worker, uuid4())
+
+
+def renew(request):
+    """Renew the lease of the run in a pool process, as the worker does."""
+    state.active_requests.add(request)
+    heartbeat.beat(WORKER)
+    state.active_requests.discard(request)
+
+
+@contextmanager
+def partly_executed(batch, position, lines=()):
+    """Return an execution that has claimed the batch and reached a position, with outcomes that it has not recorded."""
+    started_execution = execution.Execution(batch, WORKER, batch.id)
+    started_execution.claim()
+    started_execution.page.open(batch.id, started_execution.claimed.monotonic)
+    for number, outcome in lines:
+        assert started_execution.page.add(
+            EndedRun(number, started_execution.claimed.at, started_execution.claimed.at, outcome)
+        )
+    if position >= 0:
+        started_execution.page.set_next(position)
+        started_execution.page.begin(position, started_execution.claimed.at)
+    yield started_execution
+    started_execution.page.close()
+
+
+def write_deferred():
+    """Execute the deferred writes now."""
+    while not deferred_writes._deferred.empty():
+        deferred_writes._deferred.get()()
+
+
+def test_each_run_of_a_batch_has_its_own_result_and_times(batched):
+    batch = batched({}, {"seconds": 0.02}, {})
+    work(batch)
+    runs = reread(batch)
+    assert [run.result for run in runs] == [str(run.id) for run in runs]
+    assert {(run.state, run.worker, run.attempt) for run in runs} == {(RunState.SUCCEEDED, WORKER, 1)}
+    timestamps = [
+        (run.fired_at, run.published_at, run.started_at, run.finished_at, run.attempt_started_at) for run in runs
+    ]
+    assert all(list(each[:4]) == sorted(each[:4]) and each[4] == each[2] for each in timestamps)
+    assert timestamps[1][3] <= timestamps[2][2]
+    assert timestamps[1][3] - timestamps[1][2] >= timedelta(seconds=0.02)
+
+
+def test_a_failed_run_does_not_affect_the_others(batched):
+    batch = batched({}, {"behaviour": "fail"}, {})
+    work(batch)
+    first, failed, last = reread(batch)
+    assert (first.state, failed.state, last.state) == ("succeeded", "failed", "succeeded")
+    assert (failed.reason, failed.error["type"], failed.error["message"]) == ("error", "ValueError", str(failed.id))
+    assert failed.started_at is not None
+
+
+def test_a_failed_run_is_retried_by_itself(batched, postbox):
+    batch = batched({"behaviour": "fail"}, {}, retry={"max_attempts": 2, **NO_BACKOFF})
+    work(batch)
+    assert states(batch) == ["retrying", "succeeded"]
+    with db.transaction() as session:
+        [again] = outbox.claim_retries(session)
+    assert again.reference.attempt == 2
+    assert (
+        batching.combine([again] * 50, batching.Throughput(durations={"test.each": 0.001}, processes={}))
+        == [again] * 50
+    )
+
+
+def test_a_batch_that_is_delivered_twice_is_executed_once(batched):
+    batch = batched({}, {})
+    work(batch)
+    before = [run.finished_at for run in reread(batch)]
+    with pytest.raises(Ignore):
+        work(batch, "other@h")
+    assert [run.finished_at for run in reread(batch)] == before
+
+
+def test_a_cancelled_run_is_not_executed(batched):
+    batch = batched({}, {"behaviour": "fail"}, {})
+    with db.transaction() as session:
+        transitions.cancel(session, db.now(session), batch.messages[1].id)
+    work(batch)
+    assert states(batch) == ["succeeded", "cancelled", "succeeded"]
+
+
+def test_only_the_run_that_exceeds_its_time_limit_fails(batched, monkeypatch):
+    monkeypatch.setattr(messages, "START_TIMEOUT", timedelta(minutes=1))
+    batch = batched({}, {"seconds": 30}, {}, timeout=timedelta(seconds=1))
+    started_at = time.monotonic()
+    work(batch)
+    assert time.monotonic() - started_at < 20
+    assert states(batch) == ["succeeded", "failed", "succeeded"]
+    assert reread(batch)[1].reason == Reason.TIMEOUT
+
+
+def test_runs_that_cannot_start_in_time_are_requeued_and_sent_again(batched, postbox):
+    batch = batched({"seconds": 2.1}, {}, {})
+    work(batch)
+    assert states(batch) == ["succeeded", "pending", "pending"]
+    assert {run.attempt for run in reread(batch)} == {1}
+    with db.transaction() as session:
+        session.execute(update(Run).values(published_at=Run.published_at - outbox.SEND_TIMEOUT))
+        again = outbox.claim_pending(session)
+    assert sorted(message.id for message in again) == sorted(message.id for message in batch.messages[1:])
+    work(Batch.of(again))
+    assert states(batch) == ["succeeded"] * 3
+
+
+def test_outcomes_that_do_not_fit_into_the_page_are_recorded_immediately(batched):
+    batch = batched(*[{"behaviour": "large"}] * 5)
+    work(batch)
+    assert [len(run.result) for run in reread(batch)] == [60_000] * 5
+
+
+def test_if_a_pool_process_is_killed_only_its_current_run_is_lost(batched):
+    batch = batched({}, {}, {}, {}, {})
+    error = {"type": "E", "message": "kept too", "traceback": None}
+    outcomes = [(0, Outcome(result='"kept"')), (1, Outcome(reason=Reason.ERROR, error=error))]
+    with partly_executed(batch, 2, outcomes):
+        request(batch)._record(Reason.LOST, attempts.LOST_ERROR)
+    write_deferred()  # after the page was closed, because its content was read before
+    first, second, killed, *others = reread(batch)
+    assert (first.state, first.result) == ("succeeded", "kept")
+    assert (second.state, second.error["message"]) == ("failed", "kept too")
+    assert (killed.state, killed.reason) == ("retrying", "lost")
+    assert killed.started_at is not None
+    assert [run.state for run in others] == ["pending", "pending"]
+
+
+def test_a_hook_that_fails_does_not_hide_that_the_time_limit_was_exceeded(batched, monkeypatch):
+    def on_failure(*_):
+        raise LookupError
+
+    monkeypatch.setattr(each, "on_failure", on_failure)
+    batch = batched({})
+    with partly_executed(batch, 0), pytest.raises(LookupError):
+        request(batch).on_timeout(soft=False, timeout=6)
+    write_deferred()
+    assert [(run.state, run.reason) for run in reread(batch)] == [("failed", "timeout")]
+
+
+def test_the_soft_time_limit_of_a_worker_leaves_the_record_to_the_target(batched):
+    batch = batched({})
+    with partly_executed(batch, 0):
+        request(batch).on_timeout(soft=True, timeout=1)
+        write_deferred()
+    assert states(batch) == ["running"]
+
+
+def test_while_a_run_hangs_its_heartbeat_is_renewed_and_the_other_runs_are_requeued(batched, monkeypatch):
+    monkeypatch.setattr(messages, "START_TIMEOUT", timedelta(seconds=-1))  # as if the batch had been claimed long ago
+    batch = batched({}, {}, {})
+    with partly_executed(batch, 1, [(0, Outcome(result="1"))]) as started_execution:
+        looking = request(batch)
+        renew(looking)
+        looking.requeue_behind_slow_run()
+        [reference] = requests.current_runs([looking])
+        assert reference == batch.messages[1].reference
+        assert states(batch) == ["succeeded", "running", "pending"]
+        assert reread(batch)[1].started_at is not None
+        # When the process continues, its outcomes were already recorded, and the next runs no longer belong to it.
+        assert started_execution.run([2]) == 0
+    assert states(batch) == ["succeeded", "running", "pending"]
+
+
+def test_a_run_that_a_pool_process_was_about_to_start_counts_as_not_started(batched, monkeypatch):
+    monkeypatch.setattr(messages, "START_TIMEOUT", timedelta(seconds=-1))
+    batch = batched({}, {}, {})
+    with partly_executed(batch, 0) as started_execution:
+        # there was no time for the second run, although the page names it as the next one
+        assert started_execution.run([1, 2]) == 0
+        looking = request(batch)
+        looking.requeue_behind_slow_run()
+        assert requests.current_runs([looking]) == {}
+        assert {run.attempt_started_at for run in reread(batch)} == {None}
+        started_execution.requeue([1, 2])
+    assert states(batch) == ["running", "pending", "pending"]
+
+
+def test_if_a_pool_process_dies_before_it_starts_a_run_no_run_fails(batched):
+    batch = batched({}, {}, {})
+    with partly_executed(batch, 0, [(0, Outcome(result="1"))]) as started_execution:
+        started_execution.page.set_next(1)
+        request(batch)._record(Reason.LOST, attempts.LOST_ERROR)
+    write_deferred()
+    assert states(batch) == ["succeeded", "pending", "pending"]
+
+
+def test_a_target_that_calls_exit_fails_and_the_process_continues(batched):
+    batch = batched({}, {"behaviour": "exit"}, {})
+    work(batch)
+    assert states(batch) == ["succeeded", "failed", "succeeded"]
+    assert reread(batch)[1].error["type"] == "SystemExit"
+
+
+def test_a_requeued_run_that_another_worker_has_claimed_is_not_requeued_again(batched):
+    batch = batched({}, {})
+    with partly_executed(batch, 0) as started_execution:
+        started_execution.requeue([1])
+        again = Batch.of(batch.messages[1:])
+        with partly_executed(again, 0):
+            started_execution.requeue([1])
+            assert states(batch) == ["running", "running"]
+
+
+def test_a_late_update_by_a_beat_does_not_mark_requeued_runs_as_queued(batched):
+    """The beat sent the runs one by one, so each is the first run of its message. A worker executed them as a batch."""
+    batch = batched({}, {})
+    with partly_executed(batch, 0) as started_execution:
+        started_execution.requeue([1])
+        firing.mark_unclaimed(batch.messages)
+        assert states(batch) == ["running", "pending"]
+
+
+def test_a_run_of_a_dead_worker_is_repeated_if_it_may_not_have_started_even_with_one_allowed_attempt(batched):
+    batch = batched({}, {}, retry={"max_attempts": 1, "max_lost": 0, **NO_BACKOFF})
+    with partly_executed(batch, 0):
+        renew(request(batch))  # now the first run counts as started
+    with db.transaction() as session:
+        executor.pass_time(session, attempts.MIN_LEASE * 20)
+        assert executor.rescue(session) == (1, 1)
+    assert states(batch) == ["failed", "retrying"]
+    with pytest.raises(Ignore):
+        work(batch)  # the results of the old attempt are ignored
+
+
+def test_the_result_of_a_superseded_attempt_is_ignored(batched):
+    batch = batched({}, {})
+    with partly_executed(batch, 1) as started_execution:
+        with db.transaction() as session:
+            session.execute(update(Run).where(Run.id == batch.messages[0].id).values(attempt=2))
+        timestamps = started_execution.claimed.at, started_execution.claimed.at
+        started_execution.ended = [
+            EndedAttempt(message, *timestamps, Outcome(result="1")) for message in batch.messages
+        ]
+        started_execution.record()
+    assert states(batch) == ["running", "succeeded"]
+
+
+def test_a_page_that_changes_while_it_is_read_is_read_again(batched):
+    batch = batched({}, {})
+    with partly_executed(batch, 1, [(0, Outcome(result="1"))]) as started_execution:
+        assert len(batch_progress.read(batch.id, os.getpid()).ended_runs) == 1
+        started_execution.page.clear()
+        assert batch_progress.read(batch.id, os.getpid()).ended_runs == []
+    assert batch_progress.read(batch.id, os.getpid()) is None
+
+
+def test_runs_of_a_target_that_is_not_batchable_are_sent_one_by_one(monkeypatch, database):
+    monkeypatch.setattr(each, "batchable", False, raising=False)
+    announcements.announce_targets([each])
+    batching._Cached.last = (batching._Cached.last[0], 0.0)
+    assert "test.each" not in batching.throughput().durations
+    monkeypatch.setattr(each, "batchable", True)
+    announcements.announce_targets([each])
+    batching._Cached.last = (batching._Cached.last[0], 0.0)
+    assert batching.throughput().durations["test.each"] == batching.UNKNOWN_DURATION
+
+
+def test_only_unclaimed_batches_are_marked_as_queued(batched):
+    messages = batched({}, {}, {}, {}).messages
+    claimed, waiting = Batch.of(messages[:2]), Batch.of(messages[2:])
+    with db.transaction() as session:
+        session.execute(update(Run).values(state=RunState.PENDING, published_at=None))
+    work(claimed)
+    firing.mark_unclaimed([claimed, waiting])
+    with db.transaction() as session:
+        states = {run.id: (run.state, run.batch_id) for run in session.scalars(select(Run))}
+    assert {states[message.id] for message in claimed.messages} == {(RunState.SUCCEEDED, None)}
+    assert {states[message.id] for message in waiting.messages} == {(RunState.QUEUED, waiting.id)}

@@ -1,0 +1,96 @@
+"""A process ends in time after SIGTERM, even if its threads wait forever."""
+
+import os
+import signal
+import subprocess
+import sys
+import time
+
+import pytest
+from support.stores import ROOT
+
+from app import deadline
+
+pytestmark = pytest.mark.servers
+
+START = """
+import ctypes, os, signal, sys, threading, time
+from app import deadline
+from app.telemetry import logs
+logs.configure()
+signal.signal(signal.SIGTERM, lambda *_: None)
+deadline.watch()
+"""
+
+A_LOCK = """
+lock = threading.Lock()
+lock.acquire()
+print('ready', flush=True)
+lock.acquire()
+"""
+
+A_LOCK_IN_C = """
+lock = ctypes.create_string_buffer(64)
+ctypes.CDLL(None).pthread_mutex_lock(lock)
+print('ready', flush=True)
+ctypes.CDLL(None).pthread_mutex_lock(lock)
+"""
+
+A_THREAD_AT_THE_END = """
+threading.Thread(target=time.sleep, args=(60,)).start()
+signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+print('ready', flush=True)
+time.sleep(60)
+"""
+
+A_LOG_THAT_NOBODY_READS = """
+print('ready', flush=True)
+while True:
+    print('a line' * 100)
+"""
+
+
+@pytest.fixture
+def start():
+    """Start a Python process with a grace period of 0.5 s, and wait until it has printed `ready`."""
+    started = []
+
+    def run(code):
+        env = os.environ | {"PUNCTUAL_SHUTDOWN_GRACE": "0.5"}
+        process = subprocess.Popen([sys.executable, "-c", START + code], cwd=ROOT, env=env, stdout=subprocess.PIPE)
+        started.append(process)
+        assert process.stdout.readline() == b"ready\n"
+        return process
+
+    yield run
+    for process in started:
+        process.kill()
+        process.wait()
+        process.stdout.close()
+
+
+def test_a_process_ends_in_time_whatever_it_waits_for(start):
+    codes = (A_LOCK, A_LOCK_IN_C, A_THREAD_AT_THE_END, A_LOG_THAT_NOBODY_READS)
+    processes = [start(code) for code in codes]
+    started_at = time.monotonic()
+    for process in processes:
+        process.send_signal(signal.SIGTERM)
+    assert [process.wait(timeout=15) for process in processes] == [1] * len(codes)
+    assert time.monotonic() - started_at >= deadline.FORCE_AFTER
+    assert b"ended by force" in processes[0].stdout.read()
+
+
+def test_a_signal_to_a_child_process_does_not_end_its_parent(start):
+    code = """
+child = os.fork()
+if not child:
+    time.sleep(60)
+print('ready', flush=True)
+time.sleep(0.5)
+os.kill(child, signal.SIGTERM)
+time.sleep(6)
+print('alive', flush=True)
+os.kill(child, signal.SIGKILL)
+"""
+    process = start(code)
+    assert process.stdout.readline() == b"alive\n"

@@ -1,0 +1,335 @@
+"""Asynchronous runs in a real event loop process, with a real PostgreSQL."""
+
+import asyncio
+import contextlib
+import gc
+import resource
+import socket
+import subprocess
+import sys
+import threading
+import time
+from datetime import timedelta
+from functools import partial
+from types import SimpleNamespace, TracebackType
+
+import psutil
+import pytest
+from sqlalchemy import select, update
+from support import event_loops
+from support.event_loops import WORKER, delivery_of, ended, read
+from support.firing import fire
+from support.stores import poll
+
+import punctual
+from app import db, errors, machine
+from app.broker.celery_app import celery_app
+from app.dispatch import outbox
+from app.messages import Batch
+from app.models import Attempt, Run
+from app.runs import attempts, transitions
+from workers.event_loop import handle, process, runs, wire
+from workers.event_loop.writer import Writer
+
+pytestmark = pytest.mark.usefixtures("database")
+loops, start = event_loops.loops, event_loops.start  # fixtures
+
+
+@celery_app.task(name="test.async", bind=True)
+async def target(self, behaviour="return", seconds=0.0):
+    """Behave as the arguments say."""
+    if behaviour == "raise TimeoutError":
+        raise TimeoutError("mine")
+    if behaviour == "raise CancelledError":
+        raise asyncio.CancelledError
+    if behaviour == "exit":
+        sys.exit(3)
+    if behaviour == "raise KeyboardInterrupt":
+        raise KeyboardInterrupt
+    if behaviour == "block":
+        time.sleep(seconds)  # noqa: ASYNC251 - the mistake that is tested
+    if behaviour.endswith(" in a subtask"):
+        await asyncio.gather(target.run(behaviour.removesuffix(" in a subtask"), seconds))
+    if behaviour == "ignore cancellation":
+        end = time.monotonic() + seconds
+        while time.monotonic() < end:
+            try:
+                await asyncio.sleep(seconds)
+            except asyncio.CancelledError:
+                continue
+    await asyncio.sleep(seconds)
+    return [self.request.id, punctual.current_run().id]
+
+
+@celery_app.task(name="test.block-later")
+async def block_later():
+    """Return at once, and block the event loop after that."""
+    asyncio.get_running_loop().call_later(0.2, time.sleep, 60)
+
+
+at_once = {"now": 0, "most": 0}
+
+
+@celery_app.task(name="test.placed", connects_to=staticmethod(lambda _, kwargs: kwargs["host"]))
+async def count_concurrent_runs(host, seconds=0.1):
+    """Return the most runs that this target had at once."""
+    at_once["now"] += 1
+    at_once["most"] = max(at_once.values())
+    await asyncio.sleep(seconds)
+    at_once["now"] -= 1
+    return at_once["most"]
+
+
+barrier = threading.Barrier(30)
+
+
+@celery_app.task(name="test.thread")
+async def wait_for_others_in_thread():
+    await asyncio.to_thread(barrier.wait, 20)
+
+
+PROGRAM = (
+    "import signal; print(*(signal.getsignal(each) == signal.SIG_IGN for each in (signal.SIGTERM, signal.SIGINT)))"
+)
+
+
+@celery_app.task(name="test.process")
+async def describe_process():
+    """Return how many files this process may open, and whether a program that it starts ignores SIGTERM and SIGINT."""
+    program = await asyncio.to_thread(subprocess.check_output, [sys.executable, "-c", PROGRAM], text=True)
+    return [resource.getrlimit(resource.RLIMIT_NOFILE)[0], program.strip()]
+
+
+@pytest.fixture
+def few_files():
+    """Lower the soft limit of open files to that of most systems."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (1024, hard))
+    yield
+    resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
+
+
+def test_a_hundred_runs_wait_at_once_and_each_knows_its_own_request_and_run(start):
+    started_at = time.monotonic()
+    ids = start(*[{"seconds": 0.5}] * 100)
+    runs = ended(ids, within=30)
+    assert time.monotonic() - started_at < 25  # one after the other they take 50 s
+    assert [run.result for run in runs] == [[str(run_id)] * 2 for run_id in ids]
+    assert {run.state for run in runs} == {"succeeded"}
+
+
+def test_no_more_runs_than_allowed_occupy_one_host(start):
+    runs = ended(start(*[{"host": "one"}] * 20, target="test.placed"))
+    assert max(run.result for run in runs) == 5
+
+
+def test_runs_that_block_threads_do_not_wait_for_each_other(start):
+    runs = ended(start(*[{}] * barrier.parties, target="test.thread"), within=30)
+    assert {run.state for run in runs} == {"succeeded"}
+
+
+@pytest.mark.parametrize(
+    ("behaviour", "kind"),
+    [
+        ("raise TimeoutError", "TimeoutError"),
+        ("raise CancelledError", "CancelledError"),
+        ("exit", "Exited"),
+        ("raise KeyboardInterrupt", "Exited"),
+        ("exit in a subtask", "Exited"),
+    ],
+)
+def test_how_a_target_ends_is_recorded_and_its_neighbour_goes_on(start, behaviour, kind):
+    failed, neighbour = ended(start({"behaviour": behaviour}, {"seconds": 0.3}))
+    assert (failed.state, failed.reason, failed.error["type"]) == ("failed", "error", kind)
+    assert neighbour.state == "succeeded"
+
+
+@pytest.mark.parametrize("timeout", [runs.QUICK_RUN, runs.QUICK_RUN + 1])
+def test_a_run_that_outlives_its_timeout_fails_and_shows_where_it_waited(start, timeout):
+    [run] = ended(start({"seconds": 60}, timeout=timedelta(seconds=timeout)))
+    assert (run.state, run.reason) == ("failed", "timeout")
+    assert "await asyncio.sleep(seconds)" in run.error["traceback"]
+
+
+def test_the_error_of_a_target_that_exits_names_the_call(start):
+    [run] = ended(start({"behaviour": "exit"}))
+    assert run.error["message"] == "The target raised SystemExit(3)."
+    assert "sys.exit(3)" in run.error["traceback"]
+
+
+def test_a_run_that_ignores_its_cancellation_is_abandoned(start):
+    [run] = ended(start({"behaviour": "ignore cancellation", "seconds": 30}, timeout=timedelta(seconds=1)))
+    assert (run.state, run.reason) == ("failed", "timeout")
+
+
+def test_a_cancelled_run_is_interrupted(start):
+    [run_id] = start({"seconds": 60})
+    poll(lambda: read(run_id).state == "running")
+    with db.transaction() as session:
+        transitions.cancel(session, db.now(session), run_id)
+    [run] = ended([run_id])
+    assert run.state == "cancelled"
+
+
+@pytest.mark.parametrize("behaviour", ["block", "block in a subtask"])
+def test_a_run_that_blocks_the_event_loop_fails_and_its_neighbour_is_requeued(start, monkeypatch, behaviour):
+    monkeypatch.setattr(handle, "KILL_AFTER", 2.0)
+    blocking, neighbour = start({"behaviour": behaviour, "seconds": 30}, {"seconds": 1})
+    [run] = ended([blocking])
+    assert run.error["type"] == "EventLoopBlocked"
+    poll(lambda: read(neighbour).state == "retrying")
+    with db.transaction() as session:
+        assert session.scalars(select(Attempt.outcome).where(Attempt.run_id == neighbour)).all() == ["requeued"]
+
+
+def test_an_event_loop_that_is_blocked_after_the_end_of_its_runs_is_replaced_when_the_next_one_arrives(
+    start, loops, monkeypatch
+):
+    monkeypatch.setattr(handle, "KILL_AFTER", 2.0)
+    ended(start({}, target="test.block-later"))
+    poll(lambda: loops.processes[0].page.age() > 1)
+    [run] = ended(start({}))
+    assert (run.state, run.attempt) == ("succeeded", 1)
+
+
+def test_a_process_may_open_a_socket_per_run_and_its_programs_do_not_ignore_signals(few_files, start):
+    [run] = ended(start({}, target="test.process"))
+    files, program = run.result
+    assert files == min(resource.getrlimit(resource.RLIMIT_NOFILE)[1], machine.MAX_DESCRIPTORS)
+    assert program == "False False"
+
+
+@pytest.mark.parametrize("kwargs", [{"behaviour": "raise TimeoutError"}, {"seconds": 60}])
+def test_a_failed_run_leaves_the_memory_without_the_garbage_collector(start, kwargs):
+    start({})
+    message = start.batch.messages[0]._replace(kwargs=kwargs, timeout=timedelta(seconds=0.1))
+
+    async def execute():
+        has_ended = asyncio.Event()
+        runs.Execution((0, 0), message, None, lambda _: has_ended.set()).start(WORKER, wire.Page())
+        await has_ended.wait()
+
+    gc.collect()
+    gc.disable()
+    try:
+        asyncio.run(execute())
+        tracebacks = [each for each in gc.get_objects() if isinstance(each, TracebackType)]
+    finally:
+        gc.enable()
+    assert [each for each in tracebacks if each.tb_frame.f_code.co_filename == __file__] == []
+
+
+def test_a_message_that_arrives_twice_is_settled_twice_and_executed_once(start, loops):
+    """Its runs are sent again when they seem lost. An unsettled copy would hold a place of the prefetch for ever."""
+    [run_id] = start({"seconds": 2})
+    poll(lambda: read(run_id).state == "running")
+    steps = []
+    callbacks = {name: partial(steps.append, name) for name in ("settled", "ended")}
+    loops.submit(delivery_of(start.batch, **callbacks))
+    poll(lambda: steps == ["settled", "ended"])
+    [run] = ended([run_id])
+    assert (run.state, run.attempt) == ("succeeded", 1)
+    poll(lambda: not loops.processes[0].deliveries)
+
+
+def test_the_message_of_a_run_that_waits_for_a_slow_host_is_acknowledged(start, loops):
+    """Such messages would fill the prefetch, and so one hanging host would stop the calls to all others."""
+    hanging = start(*[{"host": "slow", "seconds": 60}] * 5, target="test.placed")
+    waiting = start({"host": "slow"}, {"host": "slow"}, target="test.placed")
+    poll(lambda: not start.delivery.unclaimed)
+    assert {(read(run_id).state, read(run_id).overflow) for run_id in waiting} == {("queued", "host slow")}
+    with db.transaction() as session:
+        session.execute(update(Run).values(published_at=Run.published_at - outbox.SEND_TIMEOUT))
+        assert outbox.find_backlogs(session) == {}  # so they are not sent again
+        transitions.cancel(session, db.now(session), hanging[0])
+    assert [(run.state, run.attempt) for run in ended(waiting)] == [("succeeded", 1)] * 2
+
+
+def test_runs_that_wait_for_a_free_place_survive_their_process(start, loops):
+    ids = start(*[{"host": "one", "seconds": 1}] * 10, target="test.placed")
+    poll(lambda: sum(read(run_id).state == "running" for run_id in ids) == 5)
+    loops.processes[0].kill()
+    poll(lambda: [read(run_id).state for run_id in ids].count("succeeded") == 5)
+    assert [read(run_id).state for run_id in ids].count("retrying") == 5
+
+
+def test_a_later_attempt_takes_the_place_of_one_that_was_presumed_dead(start, loops):
+    [run_id] = start({"seconds": 60})
+    poll(lambda: read(run_id).state == "running")
+    with db.transaction() as session:
+        attempts.release(session, [start.batch.messages[0].reference])
+    with db.transaction() as session:
+        [message] = outbox.claim_retries(session)
+    loops.submit(delivery_of(Batch.of([message._replace(kwargs={})], is_async=True)))
+    [run] = ended([run_id])
+    assert (run.state, run.attempt) == ("succeeded", 2)
+
+
+def test_a_claim_whose_confirmation_was_lost_costs_no_attempt(create, postbox, monkeypatch):
+    def lose_answer(*arguments):
+        answers.append(claim(*arguments))
+        if len(answers) == 1:
+            raise errors.Unavailable
+        return answers[-1]
+
+    claim, answers = attempts.claim, []
+    fire(postbox.publish, [create(schedule={"type": "now"}).id])
+    [message] = postbox.sent
+    monkeypatch.setattr(attempts, "claim", lose_answer)
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        other = process.EventLoop(ours, wire.Page(), WORKER)
+        other._claim([runs.Execution((number, 0), message, "host", other._finish) for number in (0, 1)])
+        other.loop.close()
+        assert next(wire.frames(theirs)) == {"claimed": [[1, 0]], "dropped": [[0, 0]]}
+    assert (read(message.id).state, read(message.id).attempt) == ("running", 1)
+
+
+def test_one_outcome_that_cannot_be_recorded_does_not_cost_its_neighbours():
+    one, broken, two = (SimpleNamespace(message=SimpleNamespace(id=name)) for name in ("one", "bad", "two"))
+    written, given_up = [], []
+
+    def write(items):
+        if broken in items:
+            raise ValueError("unheard of")
+        written.extend(items)
+
+    writer = Writer("records", write, given_up.append)
+    writer.put([one, broken, two])
+    writer.start()
+    poll(lambda: written == [one, two])
+    assert given_up == [broken]
+
+
+def test_a_machine_that_was_paused_does_not_cost_the_event_loop_its_life(start, loops, monkeypatch):
+    [run_id] = start({"seconds": 3})
+    poll(lambda: read(run_id).state == "running")
+    before = loops.processes[0]
+    monkeypatch.setattr(before.page, "age", lambda: 60.0)
+    before.watch()
+    monkeypatch.undo()
+    [run] = ended([run_id])
+    assert (run.state, run.attempt) == ("succeeded", 1)
+
+
+@celery_app.task(name="test.threaded", threaded=True)
+def run_script(script):
+    subprocess.run(["sh", "-c", script], check=True)
+
+
+def test_a_stopping_worker_ends_the_programs_of_the_runs_that_it_requeues(start, loops, tmp_path):
+    file = tmp_path / "pid"
+    [run_id] = start({"script": f"echo $$ >{file}; exec sleep 30"}, target="test.threaded")
+    program = psutil.Process(int(poll(lambda: file.exists() and file.read_text())))
+    loops.stop()
+    assert read(run_id).state == "retrying"
+    with contextlib.suppress(psutil.NoSuchProcess):
+        poll(lambda: program.status() == psutil.STATUS_ZOMBIE, within=10)
+
+
+def test_a_crash_in_a_thread_does_not_count_for_calls_that_only_wait(start):
+    [call] = start({"seconds": 30})
+    poll(lambda: read(call).state == "running")
+    [crash] = start({"script": "sleep 0.5; kill -9 $PPID"}, target="test.threaded")
+    poll(lambda: read(call).state == read(crash).state == "retrying")
+    assert (read(call).reason, read(crash).reason) == (None, "lost")

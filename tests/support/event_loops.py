@@ -1,0 +1,87 @@
+"""Fixtures that execute runs in a real event loop process."""
+
+import threading
+
+import pytest
+from sqlalchemy import select
+
+from app import db
+from app.dispatch import overflow
+from app.messages import Batch
+from app.models import Run, Target
+from app.runs import attempts
+from app.tasks import lifecycle
+from support.firing import fire
+from support.stores import poll
+from workers import deferred_writes
+from workers.event_loop import handle, process, runs
+from workers.event_loop.pool import Delivery, LoopPool
+
+WORKER = "w@h"
+
+
+@pytest.fixture
+def loops(configure, monkeypatch):
+    """One event loop process, with heartbeats as its worker sends them."""
+    configure(PUNCTUAL_ASYNC_RUNS_PER_HOST="5", PUNCTUAL_ASYNC_PROCESSES="1", PUNCTUAL_SHUTDOWN_GRACE="0.5")
+    monkeypatch.setattr(runs, "CLEANUP_TIMEOUT", 0.5)
+    monkeypatch.setattr(handle, "FIRST_HEARTBEAT_AFTER", 0.0)
+    loop_pool = LoopPool()
+    loop_pool.on_main_thread = lambda step: step()
+    loop_pool.start(WORKER, process.main)
+    ended = threading.Event()
+
+    def beat():
+        while not ended.wait(0.2):
+            loop_pool.watch()
+            if references := loop_pool.in_hand():
+                loop_pool.interrupt(attempts.renew(WORKER, references))
+            loop_pool.offer(overflow.find(["default"]))
+            while not deferred_writes._deferred.empty():
+                deferred_writes._deferred.get()()
+
+    beating = threading.Thread(target=beat)
+    beating.start()
+    yield loop_pool
+    ended.set()
+    beating.join()
+    loop_pool.drain()
+    loop_pool.stop()
+
+
+def delivery_of(batch, *, settled=lambda: None, ended=lambda: None):
+    return Delivery([each.reference for each in batch.messages], batch.encode(), settled, ended)
+
+
+@pytest.fixture
+def start(loops, fields, postbox):
+    """Return a function that fires a task per given kwargs, hands the runs to the event loop, and returns their ids."""
+
+    def call(*arguments, target="test.async", **changed):
+        with db.transaction() as session:
+            target_columns = {"queue": "default", "signature": "", "documentation": "", "last_seen_at": db.now(session)}
+            session.merge(Target(name=target, **target_columns))
+        with db.transaction() as session:
+            items = [fields(target=target, kwargs=kwargs, schedule={"type": "now"}, **changed) for kwargs in arguments]
+            tasks = lifecycle.create_many(session, db.now(session), items)
+        fire(postbox.publish, [task.id for task in tasks])
+        order = {task.id: number for number, task in enumerate(tasks)}
+        sent = [message for message in postbox.sent if message.reference.task in order]
+        messages = sorted(sent, key=lambda message: order[message.reference.task])
+        batch = Batch.of(messages, is_async=True)
+        call.batch, call.delivery = batch, delivery_of(batch)
+        loops.submit(call.delivery)
+        return [each.id for each in messages]
+
+    return call
+
+
+def read(run_id):
+    with db.transaction() as session:
+        return session.scalars(select(Run).where(Run.id == run_id)).one()
+
+
+def ended(run_ids, within=15):
+    """Wait until these runs have ended, and return them."""
+    poll(lambda: all(read(run_id).finished_at for run_id in run_ids), within=within)
+    return [read(run_id) for run_id in run_ids]

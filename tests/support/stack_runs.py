@@ -1,0 +1,45 @@
+"""Creates and lists many runs of a running stack."""
+
+import httpx
+
+
+def all_runs(stack, since):
+    runs, after = [], None
+    while True:
+        query = {"since": since, "limit": 200} | ({"after": after} if after else {})
+        page = stack.api.get("/runs", params=query).json()
+        runs += page["items"]
+        after = page["next"]
+        if not after:
+            return runs
+
+
+def burst(stack, count, seconds):
+    """Create this number of tasks that run once, immediately. Return their ids."""
+    body = {"target": "debug.sleep", "kwargs": {"seconds": seconds}, "schedule": {"type": "now"}}
+    answer = stack.api.post("/tasks/bulk", json={"items": [body] * count})
+    assert answer.status_code == httpx.codes.CREATED, answer.text
+    return {task["id"] for task in answer.json()["items"]}
+
+
+def states(stack, tasks):
+    """Return the state and the attempt of each run of these tasks."""
+    run_states, after = [], None
+    while True:
+        page = stack.api.get("/runs", params={"limit": 200} | ({"after": after} if after else {})).json()
+        run_states += [(run["state"], run["attempt"]) for run in page["items"] if run["task_id"] in tasks]
+        after = page["next"]
+        if len(run_states) >= len(tasks) or not after:
+            return run_states
+
+
+def all_ended(stack, tasks):
+    return [state for state, _ in states(stack, tasks)].count("succeeded") == len(tasks)
+
+
+def children(stack):
+    return stack.nodes["worker", 1].container.process.children()
+
+
+def running(stack, task):
+    return [run for run in stack.runs(task) if run["state"] == "running"]
