@@ -1,12 +1,12 @@
-"""Runs groups of tests at the same time with pytest-xdist (`-n auto`), because tests that start processes mostly wait.
+"""Runs groups of tests at the same time with pytest-xdist (`-n`), because tests that start processes mostly wait.
 
-Each group has one process with its own PostgreSQL, Redis and virtual host, because tests empty them. The groups are
-fixed, so that tests always run in the same order and a failure can be repeated: `script/test -m GROUP`.
+Each process has its own PostgreSQL, Redis and virtual host, because tests empty them. A group runs in one process and
+in a fixed order, so that its fixtures start once and a failure can be repeated.
 """
 
 import gc
 import os
-import re
+from collections import Counter
 from contextlib import ExitStack
 from unittest.mock import patch
 
@@ -15,49 +15,38 @@ from support.stores import GIVEN, ROOT
 
 from deploy import embedded_stores, supervisor
 
-GROUPS = {
-    "shared_stack": "uses the running stack that acceptance tests share",
-    "clients": "drives a browser, a fuzzer or another app",
-    "servers": "starts or installs further servers",
-    "interfaces": "the tests of the API, the pages and the command line in tests/integration",
-    "acceptance": "the other tests in tests/acceptance",
-    "faults": "the other tests in tests/faults",
-    "integration": "the other tests in tests/integration",
-    "unit": "the other tests in tests/unit",
-}
-"""A test belongs to the first group whose marker it has, otherwise to that of its folder."""
-
-INTERFACES = re.compile(r"integration/(api|cli|pages)/")
+_seconds = Counter()
+"""The duration of each group."""
 
 
 def pytest_configure(config):
-    for name, description in GROUPS.items():
-        config.addinivalue_line("markers", f"{name}: {description}")
+    config.addinivalue_line("markers", "shared_stack(broker): set automatically for tests that share a running stack")
     if hasattr(config, "workerinput"):
         # Linux may share the processors equally among sessions, and each server has one. In a common session, the tests
         # would wait for their idle servers.
         os.setsid()
 
 
-@pytest.hookimpl(wrapper=True)  # before `-m` and pytest-xdist read the markers
+def group_of(item):
+    """Return the subject folder of an integration test, and the file or the shared stack of a test of processes."""
+    parts = item.path.relative_to(ROOT / "tests").with_suffix("").parts
+    if shared := item.get_closest_marker("shared_stack"):
+        return f"stack on {shared.args[0]}"
+    if parts[0] == "unit":
+        return "unit"
+    return "/".join(parts[:2])
+
+
+@pytest.hookimpl(wrapper=True)  # before pytest-xdist reads the markers
 def pytest_collection_modifyitems(items):
     for item in items:
         if item.path.is_relative_to(ROOT / "tests"):
-            path = item.path.relative_to(ROOT / "tests")
-            folder = "interfaces" if INTERFACES.match(path.as_posix()) else path.parts[0]
-            group = next((name for name in GROUPS if item.get_closest_marker(name)), folder)
-            item.add_marker(group)
-            item.add_marker(pytest.mark.xdist_group(group))
+            item.add_marker(pytest.mark.xdist_group(group_of(item)))
     return (yield)
 
 
 def pytest_collection_finish():
     gc.freeze()  # each process collects all tests, and scanning them would pause it again and again
-
-
-@pytest.hookimpl(optionalhook=True)
-def pytest_xdist_auto_num_workers():
-    return len(GROUPS)
 
 
 @pytest.hookimpl(optionalhook=True)
@@ -75,3 +64,15 @@ def pytest_xdist_setupnodes(config, specs):
             urls = servers.enter_context(embedded_stores.stores(data, scratch=True))
             broker = {"BROKER_URL": brokers.pop()} if brokers else {}
             spec.env = urls | broker | {supervisor.DATA_VARIABLE: str(data)}
+
+
+def pytest_runtest_logreport(report):
+    if hasattr(report, "node"):  # of pytest-xdist, which adds the group to the name
+        _seconds[report.nodeid.rpartition("@")[2]] += report.duration
+
+
+def pytest_terminal_summary(terminalreporter):
+    if _seconds:
+        terminalreporter.section("seconds per group")
+    for group, seconds in _seconds.most_common():
+        terminalreporter.line(f"{seconds:5.0f} {group}")

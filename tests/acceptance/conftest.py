@@ -8,7 +8,7 @@ import pytest
 import redis
 from support import engines
 from support import stack as stacks
-from support.stores import GIVEN, need, new_database
+from support.stores import BROKERS, GIVEN, need, new_database
 
 
 def broker_on_redis():
@@ -93,7 +93,7 @@ def make_stack(all_stacks):
     return all_stacks.make
 
 
-@pytest.fixture(params=["redis", "rabbitmq"], scope="module")
+@pytest.fixture(params=BROKERS, scope="module")
 def stack(request, all_stacks):
     """The stack that test modules share, with Redis or RabbitMQ as its broker."""
     if request.param == "rabbitmq":
@@ -108,7 +108,18 @@ def broker_of(item):
 
 def pytest_itemcollected(item):
     if broker_of(item):
-        item.add_marker("shared_stack")
+        item.add_marker(pytest.mark.shared_stack(broker_of(item)))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown(item, nextitem):
+    """Stop the shared stack after its last test, because its workers would take the messages of other tests."""
+    stacks_ = (item.funcargs or {}).get("all_stacks")
+    try:
+        return (yield)
+    finally:
+        if stacks_ and nextitem and not broker_of(nextitem):
+            stacks_.stop_shared()
 
 
 @pytest.hookimpl(trylast=True)

@@ -7,7 +7,7 @@ import time
 
 import pytest
 from support.stack_runs import running
-from support.stores import BROKER, BY_HAND, ROOT, poll
+from support.stores import BROKER, ROOT, poll
 
 SOURCE = """
 import asyncio
@@ -118,7 +118,6 @@ def test_celery_shows_an_asynchronous_run_and_can_terminate_it(stack):
     poll(lambda: stack.control("active") == [])
 
 
-@BY_HAND
 def test_a_worker_that_stops_requeues_two_thousand_runs_in_time(stack, start_worker):
     items = [
         {"target": "nap", "kwargs": {"seconds": 25, "stubborn": n % 200 == 0}, "schedule": {"type": "now"}}

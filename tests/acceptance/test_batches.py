@@ -7,9 +7,9 @@ import time
 import psycopg
 import pytest
 from support.stack import at
-from support.stores import BY_HAND, ON_ONE_BROKER, poll
+from support.stores import ON_ONE_BROKER, poll
 
-pytestmark = [BY_HAND, ON_ONE_BROKER]
+pytestmark = ON_ONE_BROKER
 
 MODULE = '''
 import os, signal, time

@@ -11,9 +11,7 @@ from zoneinfo import ZoneInfo
 import pytest
 from playwright.sync_api import expect
 from support.stack import KEY
-from support.stores import BY_HAND, ROOT, poll
-
-pytestmark = [BY_HAND, pytest.mark.clients]
+from support.stores import ROOT, poll
 
 SHOTS = ROOT / ".data" / "screenshots"
 SIZES = {"desk": {"width": 1280, "height": 900}, "telephone": {"width": 360, "height": 740}}

@@ -4,9 +4,10 @@ from datetime import UTC, datetime, timedelta
 
 import httpx
 import psycopg
-from support.stores import BY_HAND, ON_ONE_BROKER, poll
+import pytest
+from support.stores import ON_ONE_BROKER, poll
 
-pytestmark = [BY_HAND, ON_ONE_BROKER]
+pytestmark = [pytest.mark.promise, ON_ONE_BROKER]
 
 FAILED = """
     INSERT INTO runs (

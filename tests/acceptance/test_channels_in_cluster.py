@@ -6,11 +6,11 @@ import pytest
 from click.testing import CliRunner
 from support import chat_services, receivers
 from support.stack import at
-from support.stores import BROKER, BY_HAND, poll
+from support.stores import BROKER, poll
 
 from punctual.cli.__main__ import main
 
-pytestmark = [BY_HAND, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 
 @pytest.fixture(scope="module")

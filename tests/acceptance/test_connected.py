@@ -7,8 +7,6 @@ from celery import Celery
 from support.shop import ended, serving
 from support.stores import poll
 
-pytestmark = pytest.mark.clients
-
 
 @pytest.fixture(scope="module")
 def shop(stack):

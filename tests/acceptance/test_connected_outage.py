@@ -4,11 +4,9 @@ import time
 from datetime import UTC, datetime, timedelta
 
 from support.shop import serving
-from support.stores import BROKER, BY_HAND, GIVEN
+from support.stores import BROKER, GIVEN
 
 from drill.tcp_proxy import server
-
-pytestmark = BY_HAND
 
 
 def test_runs_before_and_during_an_outage_of_the_broker_succeed_once(make_stack, tmp_path):

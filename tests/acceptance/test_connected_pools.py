@@ -10,11 +10,9 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 from support.shop import ended, serving, stack  # noqa: F401 - a fixture
-from support.stores import BY_HAND, ROOT, poll
+from support.stores import ROOT, poll
 
 from drill.tcp_proxy import server
-
-pytestmark = BY_HAND
 
 ALWAYS = {
     "shop.sell": ("tea", "succeeded"),

@@ -1,7 +1,6 @@
 """A Django project whose queue is called `default` follows docs/celery.md, on each broker."""
 
 import json
-import os
 import re
 import subprocess
 import sys
@@ -14,8 +13,6 @@ from support.nodes import Worker, WorkerContainer
 from support.stack import KEY
 from support.stores import GIVEN, ROOT, need, poll
 
-pytestmark = pytest.mark.clients
-
 PROJECT = ROOT / "tests/strangers/django_site"
 GUIDE = (ROOT / "docs/celery.md").read_text()
 QUEUES = ("default", "mail", "unlisted", "punctual.q.default", "punctual.q.default.async", "punctual.deferred")
@@ -24,8 +21,6 @@ import datetime, decimal, json, time, uuid
 from django.db import transaction
 from orders.tasks import *
 """
-
-slow = pytest.mark.skipif("DRILL" not in os.environ, reason="takes minutes: set DRILL=1")
 
 
 def block(name):
@@ -191,7 +186,6 @@ def test_each_of_the_apps_own_calls_runs_once_beside_runs(site):
     assert site.noted("own").total() == 2000
 
 
-@slow
 def test_runs_keep_their_place_in_a_backlog_unless_they_are_cancelled(site):
     site.shell("for _ in range(110): note.delay('place before', 1)")
     kept, deleted = (site.create("note", f"place {name}") for name in ("kept", "deleted"))
@@ -202,7 +196,6 @@ def test_runs_keep_their_place_in_a_backlog_unless_they_are_cancelled(site):
     assert list(site.noted("place").items()) == [("place before", 110), ("place kept", 1), ("place after", 30)]
 
 
-@slow
 def test_a_purged_run_is_sent_again_although_its_queue_never_empties(site):
     site.shell("for _ in range(40): note.delay('filler', 1)")
     task = site.create("note", "purged")

@@ -17,7 +17,7 @@ from pathlib import Path
 import httpx
 import pytest
 from support.stack import KEY
-from support.stores import BY_HAND, ON_ONE_BROKER, ROOT, need, poll
+from support.stores import ON_ONE_BROKER, ROOT, need, poll
 
 from app.settings import Settings
 from deploy import supervisor
@@ -108,7 +108,7 @@ def running(command, cwd, env):
         started.wait(120)
 
 
-@BY_HAND
+@pytest.mark.package
 def test_the_commands_for_script_server_lead_from_an_empty_clone_to_the_first_task(clone):
     env = environment()
     started_at = time.monotonic()
@@ -186,7 +186,7 @@ def assert_survives(compose, api):
     assert slots_left == []
 
 
-@BY_HAND
+@pytest.mark.compose
 def test_the_commands_for_docker_compose_lead_from_an_empty_clone_to_the_first_task(compose):
     started_at = time.monotonic()
     with running(block("compose").strip(), compose.folder, compose.env) as output:
@@ -204,7 +204,7 @@ def test_the_commands_for_docker_compose_lead_from_an_empty_clone_to_the_first_t
         assert_survives(compose, api)
 
 
-@BY_HAND
+@pytest.mark.compose
 def test_the_compose_file_for_production_works_through_its_gateway(compose):
     shell(block("env", "docs/production.md"), cwd=compose.folder)
     started_at = time.monotonic()

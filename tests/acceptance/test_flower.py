@@ -5,9 +5,9 @@ import re
 import httpx
 import pytest
 from support.ports import free_port
-from support.stores import BY_HAND, ON_ONE_BROKER, poll
+from support.stores import ON_ONE_BROKER, poll
 
-pytestmark = [BY_HAND, ON_ONE_BROKER]
+pytestmark = ON_ONE_BROKER
 LOGIN = ("watcher", "a password for tests")
 SECRET = "s3cr3t-that-nobody-may-read"
 

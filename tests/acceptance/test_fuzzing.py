@@ -7,9 +7,8 @@ from pathlib import Path
 
 import pytest
 from support.stack import KEY
-from support.stores import BY_HAND
 
-pytestmark = [BY_HAND, pytest.mark.clients]
+pytestmark = pytest.mark.fuzzing
 
 CHECKS = (
     "not_a_server_error",
@@ -22,7 +21,7 @@ CHECKS = (
     "allow_header_conformance",
     "use_after_free",
 )
-EXAMPLES = os.environ.get("EXAMPLES", "12" if "DRILL" in os.environ else "3")
+EXAMPLES = os.environ.get("EXAMPLES", "12")
 SEED = os.environ.get("SEED", "1")
 """Number of random cases for each call, and their seed. Set both to find more."""
 

@@ -17,9 +17,8 @@ import httpx
 import pytest
 from support.ports import free_port
 from support.stack import KEY
-from support.stores import BROKER, BY_HAND, ROOT, poll
+from support.stores import BROKER, ROOT, poll
 
-pytestmark = BY_HAND
 TEMPLATE = ROOT / "deploy/gateway/punctual.conf.template"
 KILLS = int(os.environ.get("KILLS", "1"))
 BODY = {"target": "debug.echo", "schedule": {"type": "interval", "every": 3600}}

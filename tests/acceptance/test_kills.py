@@ -9,16 +9,16 @@ from datetime import UTC, datetime
 from itertools import pairwise
 
 import pytest
-from support.stores import BROKER, BY_HAND, poll
+from support.stores import BROKER, poll
 
-pytestmark = BY_HAND
+pytestmark = pytest.mark.promise
 
 KILLS = int(os.environ.get("KILLS", "1"))
-"""The number of each kind of kill. With DRILL it is 50, which needs a machine without other work."""
+"""The number of each kind of kill. Set KILLS=50 for a long trial, which needs a machine without other work."""
 
-DRILL = KILLS > 1
-PER_SECOND = 50 if DRILL else 10
-WITHIN = 5.0 if DRILL else 30.0
+IS_LONG = KILLS > 1
+PER_SECOND = 50 if IS_LONG else 10
+WITHIN = 5.0 if IS_LONG else 30.0
 """Seconds after a kill in which interrupted runs must have started again."""
 
 WORKERS = (1, 2)

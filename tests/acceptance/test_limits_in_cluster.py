@@ -11,7 +11,7 @@ from statistics import mean, median
 
 import pytest
 from support.stack import parse
-from support.stores import BROKER, BY_HAND, poll
+from support.stores import BROKER, poll
 
 CALL = 0.1
 """Seconds after which the receiver answers."""
@@ -110,7 +110,7 @@ def test_the_next_run_starts_soon_after_the_limit_has_room(stack):
     assert median(gaps) <= 0.2, "0.1 s, and the delays of a busy machine"
 
 
-@BY_HAND
+@pytest.mark.promise
 def test_a_limit_holds_while_a_beat_and_a_worker_are_killed(stack):
     with receiving() as receiver:
         call(stack, receiver, 2000)

@@ -5,8 +5,11 @@ import time
 from datetime import timedelta
 
 import httpx
+import pytest
 from support.stack import at, parse
 from support.stores import ON_ONE_BROKER, poll
+
+pytestmark = pytest.mark.main_job
 
 KEPT = {"id", "task_id", "task_name", "target", "trigger", "scheduled_for", "state", "attempt", "worker", "result"}
 

@@ -9,9 +9,7 @@ import pytest
 from standardwebhooks import Webhook
 from support import receivers
 from support.stack import at
-from support.stores import BROKER, BY_HAND, poll
-
-pytestmark = BY_HAND
+from support.stores import BROKER, poll
 
 SECRET = "whsec_" + base64.b64encode(bytes(range(32))).decode()
 TOKEN = "T0KEN-that-nobody-may-read"

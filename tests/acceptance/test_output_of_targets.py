@@ -10,9 +10,7 @@ from threading import Event, Thread, Timer
 
 import pytest
 from support.stack import KEY, parse
-from support.stores import BY_HAND, GIVEN, ROOT, need, poll
-
-pytestmark = BY_HAND
+from support.stores import GIVEN, ROOT, need, poll
 
 SLOT = "2026-03-29"
 """The day on which daylight saving time begins in Paris."""

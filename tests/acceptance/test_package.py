@@ -12,11 +12,11 @@ import httpx
 import pytest
 from support import installations
 from support.ports import free_port
-from support.stores import BY_HAND, ROOT, need, poll
+from support.stores import ROOT, need, poll
 
 from deploy import embedded_stores, supervisor
 
-pytestmark = [pytest.mark.servers, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.package, pytest.mark.timeout(900)]
 
 KEY = "the-key-of-the-administrator-in-a-file"
 NOT_OURS = "raise SystemExit(f'Punctual loaded {__file__}')"
@@ -150,7 +150,6 @@ def test_a_task_module_that_punctual_hides_stops_the_start_with_one_line(project
     assert re.search(r"app\.tasks is hidden .* punctual\.celery\.connect", line)
 
 
-@BY_HAND
 def test_an_installation_from_a_git_url_runs_tasks(project, venv, built, tmp_path):
     need("git", there=shutil.which("git"))
     # a repository with the files of the sdist, because the checkout may have changes that are not committed

@@ -10,9 +10,9 @@ import pytest
 import redis
 from support.stack import at, parse
 from support.stack_runs import all_runs
-from support.stores import BY_HAND, GIVEN, ON_ONE_BROKER, poll
+from support.stores import GIVEN, ON_ONE_BROKER, poll
 
-pytestmark = [BY_HAND, ON_ONE_BROKER]
+pytestmark = [pytest.mark.promise, ON_ONE_BROKER]
 
 SECONDS = 20
 PER_SECOND = 20

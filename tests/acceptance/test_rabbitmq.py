@@ -5,9 +5,7 @@ import time
 import pytest
 from support import nodes
 from support.stack import at
-from support.stores import BY_HAND, need, poll
-
-pytestmark = BY_HAND
+from support.stores import need, poll
 
 CONSUMER_TIMEOUT = 4.0
 """Seconds. The default of RabbitMQ is 30 minutes."""

@@ -14,7 +14,7 @@ from support.stack import parse
 from support.stores import poll
 
 KILLS = int(os.environ.get("KILLS", "6"))
-"""The number of kills. With DRILL it is 200."""
+"""The number of kills. Set KILLS=200 for a long trial."""
 
 LATEST = 0.02
 """Maximum seconds from the start of the POST to the kill: the usual duration of a POST."""

@@ -14,12 +14,10 @@ import pytest
 import redis
 from support.stack import ENDED, at, parse
 from support.stack_runs import all_runs
-from support.stores import BROKER, BY_HAND, ROOT, poll
+from support.stores import BROKER, ROOT, poll
 
 from beat import redbeat_entries
 from deploy import embedded_postgres, embedded_stores
-
-pytestmark = BY_HAND
 
 EVERY = 1
 TASKS = 5

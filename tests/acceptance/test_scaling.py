@@ -6,15 +6,13 @@ import time
 
 import pytest
 from support.stack_runs import all_ended, burst, children, states
-from support.stores import BROKER, BY_HAND, poll
-
-pytestmark = BY_HAND
+from support.stores import BROKER, poll
 
 POOL = {"PUNCTUAL_ASYNC_PROCESSES": "0"}
 """Disables event loop processes, so that all children of a worker belong to its pool."""
 
 CYCLES = int(os.environ.get("SCALING_CYCLES", "2"))
-"""How often the worker grows and shrinks. With DRILL it is 200."""
+"""How often the worker grows and shrinks. Set SCALING_CYCLES=200 for a long trial."""
 
 
 @pytest.fixture(scope="module")

@@ -8,8 +8,6 @@ import pytest
 from support import installations
 from support.stores import BROKER, ROOT, poll
 
-pytestmark = pytest.mark.clients
-
 EXAMPLE = ROOT / "examples/shop"
 TARGETS = "shop.*@shop"
 

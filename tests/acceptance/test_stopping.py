@@ -10,12 +10,10 @@ import pytest
 from kombu import Queue
 from support.ports import free_port
 from support.stack_runs import all_ended, burst, running, states
-from support.stores import BROKER, BY_HAND, SLOWDOWN, poll
+from support.stores import BROKER, SLOWDOWN, poll
 
 from app import deadline
 from drill import tcp_proxy
-
-pytestmark = BY_HAND
 
 ROUNDS = 5 if "DRILL" in os.environ else 1
 """Repetitions of the test that sends SIGTERM to three workers and their pool processes."""

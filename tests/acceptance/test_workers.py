@@ -11,11 +11,9 @@ import pytest
 from support.raw_messages import channel, headers, is_amqp, send, take
 from support.stack import at, parse
 from support.stack_runs import children, running
-from support.stores import BY_HAND, ON_ONE_BROKER, ROOT, poll
+from support.stores import ON_ONE_BROKER, ROOT, poll
 
 from app.runs.transitions import make_run_id
-
-pytestmark = BY_HAND
 
 
 def test_unreadable_messages_are_dead_lettered_unchanged_and_workers_continue(stack, task_of):

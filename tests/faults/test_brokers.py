@@ -7,7 +7,7 @@ import amqp
 import kombu
 import pytest
 from support.ports import free_port
-from support.stores import BY_HAND, ROOT, fetched, poll
+from support.stores import ROOT, fetched, poll
 
 from app import errors, redis_client, settings
 from app.broker import celery_app, tls
@@ -16,7 +16,7 @@ from drill import redis_cluster, services
 pytestmark = pytest.mark.timeout(900)
 
 SHORT_TIMEOUT = "consumer_timeout = 2000\n"
-RABBITMQ = [pytest.param(version, marks=BY_HAND) for version in ("4.2", "4.3")]
+RABBITMQ = [pytest.param(version, marks=pytest.mark.matrix) for version in ("4.2", "4.3")]
 on_any_broker = pytest.mark.parametrize("broker", [*RABBITMQ, "redis"], indirect=True)
 on_rabbitmq = pytest.mark.parametrize("broker", RABBITMQ, indirect=True)
 

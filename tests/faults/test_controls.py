@@ -15,7 +15,7 @@ import psycopg
 import pytest
 import redis
 from kombu import Connection
-from support.stores import BY_HAND, GIVEN, ROOT, need, new_database, poll
+from support.stores import GIVEN, ROOT, need, new_database, poll
 
 from drill import checker, expected_slots, recorder, run_records, stock_redbeat, tcp_proxy
 from drill.history import Answer, Call, History, Operation
@@ -313,7 +313,6 @@ def ahead(seconds):
     return now().replace(microsecond=0) + timedelta(seconds=seconds)
 
 
-@BY_HAND
 def test_stock_redbeat_whose_leader_is_paused_is_reported_as_executing_twice(seen, stocked):
     count = 500
     leader = stocked.leader("one", "other")
@@ -331,7 +330,6 @@ def test_stock_redbeat_whose_leader_is_paused_is_reported_as_executing_twice(see
     assert not verdict.valid
 
 
-@BY_HAND
 def test_stock_redbeat_without_rabbitmq_is_reported_as_losing_slots(seen, stocked):
     stocked.leader("alone")
     first = ahead(1)

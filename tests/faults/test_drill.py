@@ -8,13 +8,13 @@ from dataclasses import replace
 
 import psycopg
 import pytest
-from support.stores import BY_HAND, GIVEN, need
+from support.stores import GIVEN, need
 
 from app.db.schema import revision
 from drill import injections, previous_release, report, runner, scenarios, servers, stack, worker_faults
 from drill.faults import Bound, Fault
 
-pytestmark = BY_HAND
+pytestmark = pytest.mark.promise
 
 PLAN = runner.Plan(full=False, lead=3, quiet=2, between=2.5, most=99, per_second=10, promise=30)
 ROWS = {fault.name: fault for fault in (*scenarios.SINGLE_FAULTS, *scenarios.UPGRADES)}

@@ -12,7 +12,7 @@ import httpx
 import psycopg
 import pytest
 from support import receivers
-from support.stores import BY_HAND, ROOT, fetched, poll
+from support.stores import ROOT, fetched, poll
 
 from deploy import supervisor
 from drill import (
@@ -30,7 +30,7 @@ from drill import (
     worker_faults,
 )
 
-pytestmark = [BY_HAND, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.campaign, pytest.mark.timeout(1800)]
 
 CALL = """
 import celery, sys

@@ -29,11 +29,9 @@ def url_of(database: str) -> str:
 
 
 BROKER = "rabbitmq" if (GIVEN["BROKER_URL"] or "").startswith("amqp") else "redis"
+BROKERS = ["redis", pytest.param("rabbitmq", marks=pytest.mark.rabbitmq)]
 ON_ONE_BROKER = pytest.mark.parametrize("stack", [BROKER], indirect=True)
 """Marks tests that do not depend on the broker. They run with one broker only."""
-
-BY_HAND = pytest.mark.skipif("DRILL" not in os.environ, reason="takes minutes of two cores: set DRILL=1")
-"""Marks tests that are too slow for CI. Run them before a release, and before a change of the code that they cover."""
 
 
 def need(what: str, *, there: object) -> None:

@@ -5,7 +5,6 @@ and connections are slow, lose requests and answers, or deliver them late.
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
-from support.stores import BY_HAND
 
 from beat import leases
 from beat.leases import Leases
@@ -20,7 +19,7 @@ def make_system(seed, buckets, kind=Leases):
 @pytest.mark.parametrize(
     ("seed", "buckets", "beats", "seconds"),
     [
-        pytest.param(1, 2048, 150, 6, marks=BY_HAND),
+        pytest.param(1, 2048, 150, 6, marks=pytest.mark.large),
         *((seed, 256, 40, 30) for seed in range(2, 6)),
         (6, 40, 60, 60),
         (7, 16, 5, 300),

@@ -8,7 +8,6 @@ from uuid import UUID
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
-from support.stores import BY_HAND
 
 from app import errors, schedules
 from tests.unit import reference
@@ -139,8 +138,8 @@ def test_common_expressions_equal_the_reference_around_every_clock_change(expres
     ("zone", "year"),
     [
         ("Europe/Paris", 2026),
-        pytest.param("Africa/Casablanca", 2025, marks=BY_HAND),
-        pytest.param("Australia/Lord_Howe", 2027, marks=BY_HAND),
+        pytest.param("Africa/Casablanca", 2025, marks=pytest.mark.large),
+        pytest.param("Australia/Lord_Howe", 2027, marks=pytest.mark.large),
     ],
 )
 def test_slots_over_a_whole_year_equal_those_of_the_reference(zone, year):

@@ -13,9 +13,7 @@ from support import composition
 from support.ports import free_port
 from support.stack import at
 from support.store_users import NEXT_MONTH, PREFIX, connect, find_refusals, run
-from support.stores import BY_HAND, poll
-
-pytestmark = BY_HAND
+from support.stores import poll
 
 
 def test_tasks_of_every_kind_run_without_any_refused_access(stack, stores):

@@ -29,12 +29,12 @@ from sqlalchemy import make_url
 from support.ports import free_port
 from support.stack import ENDED, KEY, Stack, at, parse
 from support.store_users import PASSWORDS, PREFIX, connect, create_users, find_refusals, password, run, serving
-from support.stores import BY_HAND, poll
+from support.stores import poll
 
 from app import db
 from deploy import embedded_postgres, embedded_stores, supervisor
 
-pytestmark = [BY_HAND, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 PROCESSES = ("web", "beat", "worker")
 TASKS = 10
 EVERY = {"overlap": "allow", "catchup": {"policy": "all"}, "schedule": {"type": "interval", "every": 1}}

@@ -5,9 +5,11 @@ import os
 import shutil
 import subprocess
 
+import pytest
 from support.stores import ROOT, need
 
 
+@pytest.mark.package
 def test_a_generated_client_compiles_in_strict_mode_and_creates_a_reminder(client, url, tmp_path):
     need("Node.js with npm", there=shutil.which("npm"))
     folder = shutil.copytree(ROOT / "tests/typescript", tmp_path / "client")

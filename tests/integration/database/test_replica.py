@@ -21,8 +21,6 @@ from app.dispatch import firing, outbox
 from app.runs import transitions
 from app.tasks import lifecycle
 
-pytestmark = pytest.mark.servers
-
 KEY = "punctual-test-key-for-every-test-here"
 
 

@@ -8,12 +8,12 @@ from functools import partial
 import pytest
 from support.manifests import CUSTOM_KINDS, copy_overlay, for_each_overlay, make_secrets
 from support.ports import free_port
-from support.stores import BY_HAND, fetched
+from support.stores import fetched
 
 from deploy.supervisor import Program
 from drill import programs, servers
 
-pytestmark = [BY_HAND, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.kubernetes, pytest.mark.timeout(900)]
 
 
 def definition(kind):

@@ -14,8 +14,6 @@ from support.stores import ROOT, poll
 from app import redis_client, settings
 from deploy import embedded_stores
 
-pytestmark = pytest.mark.servers
-
 SCRIPTS = ROOT / "deploy/kubernetes/base"
 VOLUME = 8 * 1024
 """Size of a pod's volume in KiB. No file can become larger."""

@@ -21,8 +21,6 @@ from app.db import revision_0014, schema
 from deploy import backup, embedded_postgres, postgres_tools, restore
 from deploy.supervisor import StartError
 
-pytestmark = pytest.mark.servers
-
 
 @pytest.fixture
 def folder(tmp_path):

@@ -17,11 +17,9 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 from sqlalchemy import make_url
-from support.stores import BY_HAND, ROOT
+from support.stores import ROOT
 
 from deploy import embedded_postgres, embedded_stores, postgres_tools, supervisor
-
-pytestmark = pytest.mark.servers
 
 REDIS = Path(embedded_stores.redis_server()).name
 
@@ -183,7 +181,7 @@ def test_data_that_cannot_be_opened_is_not_changed(data, no_programs, version, p
     assert [file.read_text() for file in (data / "postgresql").iterdir()] == [version]
 
 
-@BY_HAND
+@pytest.mark.matrix
 def test_data_of_another_major_version_opens_after_that_version_is_fetched(data, monkeypatch):
     if not shutil.which("micromamba"):
         pytest.skip("needs micromamba")

@@ -15,9 +15,6 @@ from support.stores import ROOT
 from app.settings import read_setting
 from deploy import embedded_stores, local_server, supervisor
 
-pytestmark = pytest.mark.servers
-
-
 WEB = """
 import http.server, json, os
 

@@ -6,11 +6,8 @@ import pytest
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import expect
 from support.browsing import KEY, record
-from support.stores import BY_HAND
 
 from app import db
-
-pytestmark = [BY_HAND, pytest.mark.clients]
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from support.browsing import KEY
 from support.openid_provider import DEVELOPER, ROLES, aged
 from support.stores import ROOT, need
 
-pytestmark = [pytest.mark.clients, pytest.mark.timeout(900)]  # the first test includes the installation
+pytestmark = pytest.mark.timeout(900)  # the first test includes the installation
 
 SECRET = "with+signs/that%20need:encoding="
 

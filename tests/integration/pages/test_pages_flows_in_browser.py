@@ -13,8 +13,6 @@ from app.enums import IncidentKind
 from app.models import Duration, Run, Target, Task
 from app.monitoring import incidents
 
-pytestmark = pytest.mark.clients
-
 URL = "https://shop.example/report"
 REQUEST = "(url, method='GET', headers=None, body=None, json=None, timeout=30, expect=None)"
 

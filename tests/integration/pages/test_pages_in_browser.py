@@ -8,12 +8,10 @@ from playwright.sync_api import expect
 from sqlalchemy import select
 from support import sample_day
 from support.browsing import KEY
-from support.stores import BY_HAND, ROOT
+from support.stores import ROOT
 
 from app import db
 from app.models import Run
-
-pytestmark = [BY_HAND, pytest.mark.clients]
 
 SCREENSHOTS = ROOT / ".data" / "screenshots"
 WIDTHS = (1440, 1024, 390)

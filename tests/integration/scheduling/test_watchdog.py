@@ -10,7 +10,7 @@ import threading
 import time
 
 import pytest
-from support.stores import BY_HAND, ROOT
+from support.stores import ROOT
 
 from app.telemetry import progress
 from beat import status
@@ -18,8 +18,6 @@ from beat.leases import Leases
 from beat.status import BeatStatus
 from beat.watchdog import CHECK_INTERVAL, EXIT_CODE, Watchdog
 from drill import tcp_proxy
-
-pytestmark = [BY_HAND, pytest.mark.servers]
 
 HUNG = """
 import time
@@ -131,6 +129,7 @@ def start(database, tmp_path):
 
 
 @pytest.mark.parametrize("where", SABOTAGE)
+@pytest.mark.processes
 def test_a_beat_that_hangs_exits_within_5_s_and_logs_where(start, eventually, where):
     process = start(sys.executable, "-c", HUNG.format(sabotage=SABOTAGE[where]))
     if where != "chores' end":
@@ -166,6 +165,7 @@ def leads(beat):
     return health.get("role") == "leader" and health["last_tick_age"] < 2
 
 
+@pytest.mark.processes
 def test_a_beat_that_was_suspended_continues(beat, eventually):
     eventually(lambda: leads(beat), within=30)
     beat.send_signal(signal.SIGSTOP)
@@ -178,6 +178,7 @@ def test_a_beat_that_was_suspended_continues(beat, eventually):
 
 
 @pytest.mark.parametrize("fault", ["cut", "silent"])
+@pytest.mark.processes
 def test_a_beat_survives_an_outage_of_all_databases(beat, eventually, fault):
     eventually(lambda: leads(beat), within=30)
     database, cache, broker = (getattr(link, fault)() for link in beat.links)

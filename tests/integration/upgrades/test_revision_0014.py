@@ -12,7 +12,7 @@ import releases
 from psycopg.types.json import Jsonb
 from sqlalchemy import NullPool, create_engine
 from sqlalchemy.orm import Session
-from support.stores import BY_HAND, DATABASE, ROOT, new_database, poll
+from support.stores import DATABASE, ROOT, new_database, poll
 
 from app import placeholders
 from app.db import revision_0014, schema
@@ -128,7 +128,7 @@ def test_running_processes_stop_the_migration(old, execute):
     assert schema.revision(execute) == "0014"
 
 
-@BY_HAND
+@pytest.mark.large
 @pytest.mark.timeout(1800)
 def test_a_migration_of_a_million_runs_is_killed_and_repeated(old, execute):
     add_runs(execute, 1_000_000, days=60, seconds=5)

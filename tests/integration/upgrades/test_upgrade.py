@@ -19,8 +19,6 @@ from support.stores import DATABASE, GIVEN, ROOT, need, new_database, poll
 from alembic import command
 from drill import previous_release
 
-pytestmark = pytest.mark.servers
-
 LOOSE = (
     r"^CREATE (OR REPLACE )?FUNCTION\b.*",
     r"^(INSERT INTO|UPDATE|DELETE FROM) punctual_version\b.*",

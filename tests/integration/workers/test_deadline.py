@@ -11,8 +11,6 @@ from support.stores import ROOT
 
 from app import deadline
 
-pytestmark = pytest.mark.servers
-
 START = """
 import ctypes, os, signal, sys, threading, time
 from app import deadline
