@@ -13,14 +13,22 @@ from uuid import UUID
 
 from celery.exceptions import SoftTimeLimitExceeded
 
-from workers import cancellation
+from workers import cancellation, coroutines
 from workers.cancellation import Cancelled
+
+POSTPONEMENT = 0.001
+"""Seconds until the next try, if a signal arrives inside asyncio."""
+
+MAX_POSTPONEMENTS = 500
+"""Tries before the exception is raised anywhere. A loop in C, such as uvloop, always seems to be inside asyncio."""
 
 
 class _Current:
     """The run whose target this process executes, or None while it claims and records runs."""
 
     run: UUID | None = None
+    postponed: type[SoftTimeLimitExceeded] | None = None
+    postponements = 0
 
 
 def call(function: Callable[[], Any], run: UUID, seconds: float) -> Any:
@@ -28,6 +36,8 @@ def call(function: Callable[[], Any], run: UUID, seconds: float) -> Any:
     # each time, because the last target may have changed the handlers
     signal.signal(signal.SIGALRM, _time_out)
     signal.signal(cancellation.SIGNAL, _cancel)
+    _Current.postponed = None
+    _Current.postponements = 0
     _Current.run = run
     try:
         signal.setitimer(signal.ITIMER_REAL, seconds)
@@ -37,13 +47,21 @@ def call(function: Callable[[], Any], run: UUID, seconds: float) -> Any:
         signal.setitimer(signal.ITIMER_REAL, 0)
 
 
-def _time_out(_signum: int, _frame: FrameType | None) -> None:
+def _time_out(_signum: int, frame: FrameType | None) -> None:
     if _Current.run is not None:
-        _Current.run = None
-        raise SoftTimeLimitExceeded
+        _raise(_Current.postponed or SoftTimeLimitExceeded, frame)
 
 
-def _cancel(_signum: int, _frame: FrameType | None) -> None:
+def _cancel(_signum: int, frame: FrameType | None) -> None:
     if _Current.run is not None and cancellation.must_cancel(_Current.run):
+        _raise(Cancelled, frame)
+
+
+def _raise(error: type[SoftTimeLimitExceeded], frame: FrameType | None) -> None:
+    """Raise now, or a moment later if the target has started its own event loop, which would drop the exception."""
+    if coroutines.can_raise(frame) or _Current.postponements >= MAX_POSTPONEMENTS:
         _Current.run = None
-        raise Cancelled
+        raise error
+    _Current.postponed = error
+    _Current.postponements += 1
+    signal.setitimer(signal.ITIMER_REAL, POSTPONEMENT)
