@@ -114,7 +114,7 @@ def upgrade_0014(connection: Connection, revision: str) -> None:
     if revision != revision_0014.REVISION:
         raise SystemExit(
             f"punctual: revision {revision} of this database belongs to no release."
-            " If it is older than 0014, migrate it with release 46810f7 first"
+            " If it is older than 0014, migrate it with release 0.1.0 (commit 46810f7) first"
         )
     check_schema(connection)
     if revision_0014.is_in_use(connection.exec_driver_sql):

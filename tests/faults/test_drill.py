@@ -1,5 +1,6 @@
 """One short hit of each fault of the drill, with the same code and the same checker.
-Other tests use the same processors. So only half as many runs are due, and limits in seconds are three times as high.
+
+The machine of CI may be slow. So only half as many runs are due, and limits in seconds are three times as high.
 No slot may be lost, executed twice, early or without a schedule, and no process may end, as in the full drill.
 """
 
@@ -10,7 +11,7 @@ import psycopg
 import pytest
 from support.stores import GIVEN, need
 
-from app.db.schema import revision
+from app.db.schema import FOLDER, revision
 from drill import injections, previous_release, report, runner, scenarios, servers, stack, worker_faults
 from drill.faults import Bound, Fault
 
@@ -138,7 +139,7 @@ def test_the_previous_release_is_replaced_by_this_one_without_a_failed_request(a
     with stack.running(previous=True) as running:
         before = schema(running)
         run_fault(running, ROWS["upgrade from the previous release"])
-        assert schema(running) > before
+        assert before <= schema(running) == max(path.stem for path in (FOLDER / "schemas").iterdir())
         old = [name for name, process in running.processes.items() if process.supervised.program.cwd != stack.ROOT]
         assert old == ["app.1"]
         assert f"connected by {running.folder}" in running.processes["app.1"].log.read_text()

@@ -5,11 +5,12 @@ import os
 import pkgutil
 from contextlib import closing
 
+import kombu
 import pytest
 import releases
 from releases import interface
 from releases.system import System
-from support.stores import DATABASE, need, new_database
+from support.stores import DATABASE, need, new_database, poll
 
 from app import redis_client, settings
 from deploy import restore
@@ -17,6 +18,8 @@ from drill import previous_release
 
 EXCEPTIONS = (".outcome=given_back", "/schedules/preview header Idempotency-Key")
 """A conflict and a security correction, which docs/upgrading.md lists."""
+
+since_0_3 = pytest.mark.parametrize("release", releases.NAMES[2:], indirect=True)
 
 
 @pytest.fixture(scope="module", params=releases.NAMES)
@@ -74,6 +77,31 @@ def test_a_stored_task_fires_and_no_metric_has_disappeared(release, system):
     system.wait_for_new_run(releases.expected(release)["recurring_task"], system.stored["runs"])
     released = releases.lines(release, "metrics.txt")
     assert interface.missing_metrics(system, released) == set()
+
+
+@since_0_3
+def test_a_deferred_call_is_sent_as_its_app_made_it(release, system):
+    call = releases.expected(release)["deferred_call"]
+    due = system.api.patch(f"/tasks/{call['id']}", json={"schedule": {"type": "now"}})
+    assert due.status_code == 200, due.text
+    with kombu.Connection(system.env["BROKER_URL"]) as connection:
+        message = poll(lambda: connection.default_channel.basic_get(call["queue"], no_ack=True), within=30, every=0.2)
+    assert (message.headers["task"], message.headers["id"]) == (call["name"], call["id"])
+    assert message.decode()[:2] == [call["args"], call["kwargs"]]
+
+
+@since_0_3
+def test_a_key_still_imposes_its_limit(release, system):
+    key = releases.expected(release)["key_with_limit"]
+    task = {"target": "debug.echo", "schedule": {"type": "once", "in": 3600}}
+    created = system.api.post("/tasks", json=task, headers={"Authorization": f"Bearer {key['key']}"})
+    assert created.json()["limit"] == key["limit"]
+
+
+@since_0_3
+def test_a_delivered_notification_is_not_sent_again(release, system):
+    run = releases.expected(release)["delivered_notification"]
+    assert known_part(system.get(f"/runs/{run['id']}"), run) == run
 
 
 def test_the_command_line_of_the_release_works(release, system, tmp_path):

@@ -241,7 +241,7 @@ def test_migrating_a_database_without_a_known_version_fails_with_one_line_of_adv
         assert job.wait(30) == 1
         poll(lambda: lines)
     assert len(lines) == 1
-    assert "release 46810f7" in lines[0]
+    assert "release 0.1.0 (commit 46810f7)" in lines[0]
 
 
 def test_the_migration_of_the_previous_release_accepts_its_database_after_an_upgrade(empty, previous, monkeypatch):
