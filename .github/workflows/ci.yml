@@ -42,12 +42,13 @@ jobs:
       - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8  # v5.0.0
         with:
           persist-credentials: false
-      - run: script/test tests/unit
+      - run: script/setup test
+      - run: .venv/bin/pytest tests/unit
 
   # Runs with the newest and with the oldest supported servers. RabbitMQ is installed from Debian, because the tests
   # call rabbitmqctl, which must run on the same machine.
   tests:
-    name: All tests, ${{ matrix.stores }} stores
+    name: Levels quick and ci, ${{ matrix.stores }} stores
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     permissions:
@@ -60,7 +61,7 @@ jobs:
           - {stores: oldest, python: 3.11-bookworm, postgres: "14", redis: "6.2"}
     container:
       image: python:${{ matrix.python }}
-      options: --shm-size=1g
+      options: --shm-size=1g --init  # without an init process, killed programs stay as zombies
       volumes: ["/usr/share/miniconda:/usr/share/miniconda"]  # the runner's conda fetches kustomize and Compose
     services:
       postgres:
@@ -87,7 +88,7 @@ jobs:
           ln -s /usr/share/miniconda/bin/conda /usr/local/bin/conda
       - run: .ci/run
       - name: Integration tests on the services above
-        run: .ci/run -m "integration or interfaces"
+        run: .ci/run tests/integration -m "quick or rabbitmq"
 
   image:
     name: Image
@@ -99,9 +100,9 @@ jobs:
       - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8  # v5.0.0
         with:
           persist-credentials: false
-      - run: docker build --tag punctual:ci .
+      - run: docker build --pull --tag punctual:ci .
       - run: .ci/scan punctual:ci
-      - run: docker build --target backup --tag punctual-backup:ci .
+      - run: docker build --pull --target backup --tag punctual-backup:ci .
       - run: .ci/scan punctual-backup:ci
-      - run: docker build --target gateway --tag punctual-gateway:ci .
+      - run: docker build --pull --target gateway --tag punctual-gateway:ci .
       - run: .ci/scan punctual-gateway:ci

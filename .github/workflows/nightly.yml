@@ -1,4 +1,4 @@
-# Runs the tests that are too slow for a pull request, and finds out early if a new Celery breaks the workers.
+# Runs the tests that precede a release, and finds out early if a new Celery breaks the workers.
 name: Nightly
 
 on:
@@ -10,7 +10,7 @@ permissions: {}
 
 jobs:
   tests:
-    name: Group ${{ matrix.group }}, ${{ matrix.celery }} Celery
+    name: Tests ${{ matrix.tests }}, ${{ matrix.celery }} Celery
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     permissions:
@@ -18,18 +18,20 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        group: [shared_stack, clients, servers, interfaces, acceptance, faults, integration, unit]
-        celery: [pinned]
         include:
-          - {group: shared_stack, celery: newest}
-          - {group: integration, celery: newest}
+          - {tests: campaign, celery: pinned}
+          - {tests: matrix, celery: pinned}
+          - {tests: fuzzing, celery: pinned}
+          - {tests: quick, celery: newest}
+          - {tests: promise, celery: newest}
+          - {tests: processes, celery: newest}
     container:
       image: python:3.11-bookworm
-      options: --shm-size=1g
+      options: --shm-size=1g --init  # without an init process, killed programs stay as zombies
       volumes: ["/usr/share/miniconda:/usr/share/miniconda"]  # the runner's conda fetches other versions of the servers
     env:
       DRILL: "1"
-      GROUP: ${{ matrix.group }}
+      TESTS: ${{ matrix.tests }}
     steps:
       - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8  # v5.0.0
         with:
@@ -43,7 +45,7 @@ jobs:
           ln -s /usr/share/miniconda/bin/conda /usr/local/bin/conda
       - if: matrix.celery == 'newest'
         run: script/setup test && .venv/bin/pip install --upgrade celery kombu billiard amqp
-      - run: .ci/run -m "$GROUP" --ignore tests/acceptance/test_first_minutes.py
+      - run: .ci/run -m "$TESTS"
 
   # This job has no container, because its tests need the runner's Docker.
   readme:

@@ -29,7 +29,7 @@ jobs:
       - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8  # v5.0.0
         with:
           persist-credentials: false
-      - run: script/test -s tests/acceptance/test_first_minutes.py -k "compose or composition or server"
+      - run: script/test --yes -s tests/acceptance/test_first_minutes.py -k "compose or composition or server"
 
   # Pushes the image without a tag, so that nobody gets it before it is scanned.
   image:
@@ -41,9 +41,9 @@ jobs:
       contents: read
       packages: write
     outputs:
+      name: ${{ steps.name.outputs.name }}
       digest: ${{ steps.build.outputs.digest }}
     env:
-      IMAGE: ghcr.io/${{ github.repository }}
       TAG: ${{ github.ref_name }}
     steps:
       - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8  # v5.0.0
@@ -51,6 +51,10 @@ jobs:
           persist-credentials: false
       - name: The notes are there, before anything is pushed
         run: .ci/notes "${TAG#v}"
+      - id: name
+        name: The name of an image has no capital letters
+        run: echo "name=ghcr.io/${GITHUB_REPOSITORY,,}" >>"$GITHUB_OUTPUT"
+        shell: bash
       - uses: docker/setup-qemu-action@29109295f81e9208d7d86ff1c6c12d2833863392  # v3.6.0
       - uses: docker/setup-buildx-action@e468171a9de216ec08956ac3ada2f0791b6bd435  # v3.11.1
       - uses: docker/login-action@184bdaa0721073962dff0199f1fb9940f07167d1  # v3.5.0
@@ -62,8 +66,9 @@ jobs:
         uses: docker/build-push-action@263435318d21b8e681c14492fe198d362a7d2c83  # v6.18.0
         with:
           context: .
+          pull: true
           platforms: linux/amd64,linux/arm64
-          outputs: type=image,name=${{ env.IMAGE }},push-by-digest=true,name-canonical=true,push=true
+          outputs: type=image,name=${{ steps.name.outputs.name }},push-by-digest=true,name-canonical=true,push=true
           sbom: true
           provenance: mode=max
 
@@ -76,7 +81,7 @@ jobs:
       contents: read
       packages: read
     env:
-      IMAGE: ghcr.io/${{ github.repository }}@${{ needs.image.outputs.digest }}
+      IMAGE: ${{ needs.image.outputs.name }}@${{ needs.image.outputs.digest }}
     steps:
       - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8  # v5.0.0
         with:
@@ -97,7 +102,7 @@ jobs:
     permissions:
       packages: write
     env:
-      IMAGE: ghcr.io/${{ github.repository }}
+      IMAGE: ${{ needs.image.outputs.name }}
       DIGEST: ${{ needs.image.outputs.digest }}
       TAG: ${{ github.ref_name }}
     steps:

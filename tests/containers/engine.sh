@@ -12,13 +12,15 @@ shift
 export DOCKER_HOST=unix://$folder/docker.sock DOCKER_CONFIG=$folder/config PATH=$folder/programs/usr/bin:$PATH
 
 if [[ ! -e $folder/programs ]]; then
+  rm -rf "$folder"/{debian,programs.new,config} # of a run that was interrupted
   debootstrap --variant=minbase trixie "$folder/debian"
   chroot "$folder/debian" sh -c 'cd /tmp && apt-get update && apt-get download docker.io docker-cli docker-compose'
   mkdir -p "$folder/config/cli-plugins"
   for package in "$folder"/debian/tmp/*.deb; do dpkg -x "$package" "$folder/programs.new"; done
   rm "$folder"/debian/tmp/*.deb
   ln -s ../../programs/usr/libexec/docker/cli-plugins/docker-compose "$folder/config/cli-plugins/"
-  ln -s "$(command -v tini-static || command -v tini)" "$folder/programs.new/usr/bin/docker-init"
+  # Debian's package has this link too, but to a path outside this folder.
+  ln -sf "$(command -v tini-static || command -v tini)" "$folder/programs.new/usr/bin/docker-init"
   mv "$folder/programs.new" "$folder/programs"
 fi
 

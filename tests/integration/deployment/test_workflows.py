@@ -6,7 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-import groups
+import levels
 import pytest
 import yaml
 from support import composition
@@ -35,13 +35,25 @@ def test_workflows_run_only_existing_executable_scripts():
     assert [name for name in named if not (ROOT / name).stat().st_mode & 0o100] == []
 
 
-def test_the_nightly_workflow_runs_every_group_of_tests():
-    assert JOBS["nightly.tests"]["strategy"]["matrix"]["group"] == list(groups.GROUPS)
+def test_the_nightly_workflow_runs_all_tests_that_ci_leaves_out():
+    left_out = {purpose for purpose, (level, _) in levels.PURPOSES.items() if level == "release"}
+    selected = {each["tests"] for each in JOBS["nightly.tests"]["strategy"]["matrix"]["include"]}
+    assert selected <= levels.PURPOSES.keys() | levels.LEVELS.keys()
+    assert left_out - selected == {"compose"}
+    assert "test_first_minutes.py" in JOBS["nightly.readme"]["steps"][-1]["run"]
 
 
-def test_ci_runs_the_test_command_of_the_readme():
+def test_ci_runs_the_test_command_of_the_readme_and_then_its_own_level():
     command = re.search(r"<!-- test -->\n```sh\n(.+)\n```", (ROOT / "README.md").read_text())[1]
-    assert (ROOT / ".ci/run").read_text().endswith(f'\nexec {command} "$@"\n')
+    assert f"\n{command} || code=$?\n{command} --level ci || code=$?\n" in (ROOT / ".ci/run").read_text()
+
+
+def test_a_repository_with_capital_letters_gives_a_valid_name_for_the_image(tmp_path):
+    [step] = [step for step in JOBS["release.image"]["steps"] if step.get("id") == "name"]
+    env = {"GITHUB_REPOSITORY": "Some-Team/Punctual", "GITHUB_OUTPUT": str(tmp_path / "output")}
+    subprocess.run([shutil.which(step["shell"]), "-ec", step["run"]], env=env, check=True)
+    assert (tmp_path / "output").read_text() == "name=ghcr.io/some-team/punctual\n"
+    assert "github.repository" not in str(WORKFLOWS["release"])
 
 
 def test_all_tests_run_with_the_databases_of_the_compose_file_and_with_the_oldest_supported_ones():
@@ -101,7 +113,7 @@ def test_each_image_that_compose_builds_is_built_and_scanned():
     commands = [step.get("run") for step in JOBS["ci.image"]["steps"]]
     for image, build in built.items():
         target = "" if "target" not in build else f"--target {build['target']} "
-        assert f"docker build {target}--tag {image}:ci ." in commands
+        assert f"docker build --pull {target}--tag {image}:ci ." in commands
         assert f".ci/scan {image}:ci" in commands
 
 
