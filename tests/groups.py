@@ -28,12 +28,10 @@ def pytest_configure(config):
 
 
 def group_of(item):
-    """Return the subject folder of an integration test, and the file or the shared stack of a test of processes."""
+    """Return the shared stack that a test uses, or else its file or folder on the second level of `tests/`."""
     parts = item.path.relative_to(ROOT / "tests").with_suffix("").parts
     if shared := item.get_closest_marker("shared_stack"):
         return f"stack on {shared.args[0]}"
-    if parts[0] == "unit":
-        return "unit"
     return "/".join(parts[:2])
 
 
@@ -42,6 +40,7 @@ def pytest_collection_modifyitems(items):
     for item in items:
         if item.path.is_relative_to(ROOT / "tests"):
             item.add_marker(pytest.mark.xdist_group(group_of(item)))
+            item.user_properties.append(("group", group_of(item)))
     return (yield)
 
 
@@ -67,8 +66,9 @@ def pytest_xdist_setupnodes(config, specs):
 
 
 def pytest_runtest_logreport(report):
-    if hasattr(report, "node"):  # of pytest-xdist, which adds the group to the name
-        _seconds[report.nodeid.rpartition("@")[2]] += report.duration
+    if hasattr(report, "node"):  # only with pytest-xdist
+        group = dict(report.user_properties).get("group", "crashed")
+        _seconds["unit" if group.startswith("unit/") else group] += report.duration
 
 
 def pytest_terminal_summary(terminalreporter):

@@ -124,8 +124,11 @@ def pytest_runtest_teardown(item, nextitem):
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(items):
-    """Run the tests of each shared stack one after the other, so that it starts only once."""
-    items.sort(key=broker_of)
+    """Run the tests of each shared stack one after the other, so that it starts only once.
+
+    They come first, because the longest groups must not start last.
+    """
+    items.sort(key=broker_of, reverse=True)
 
 
 @pytest.fixture

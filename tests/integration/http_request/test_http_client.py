@@ -190,12 +190,16 @@ def test_a_failed_request_leaves_the_memory_without_the_garbage_collector():
             with contextlib.suppress(exchange.RequestFailed):  # `pytest.raises` would keep the exception
                 await get(client, f"http://127.0.0.1:{port}/")
             await asyncio.sleep(0)  # until then, the loop keeps the exception that it has just raised
-            return [each for each in gc.get_objects() if isinstance(each, pycurl.Curl)]
+            return handles()
+
+    def handles():
+        return {id(each): each for each in gc.get_objects() if isinstance(each, pycurl.Curl)}
 
     gc.collect()
+    of_earlier_tests = handles()
     gc.disable()
     try:
-        assert asyncio.run(call()) == []
+        assert asyncio.run(call()) == of_earlier_tests
     finally:
         gc.enable()
 

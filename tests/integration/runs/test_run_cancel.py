@@ -3,7 +3,7 @@
 import pytest
 from sqlalchemy import update
 from support import executor
-from support.run_rows import ERROR, do, failing, reread
+from support.run_rows import ERROR, do, failing, reference, reread  # noqa: F401 - `reference` is a fixture
 
 from app import db, errors
 from app.enums import Reason, RunState

@@ -9,7 +9,7 @@ import pytest
 from sqlalchemy import event, select, update
 from support import executor
 from support.firing import copy_runs, now
-from support.run_rows import ERROR, do, failing, kept, reread
+from support.run_rows import ERROR, do, failing, kept, reference, reread  # noqa: F401 - `reference` is a fixture
 
 from app import db, errors
 from app.dispatch import outbox

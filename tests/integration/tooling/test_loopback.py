@@ -73,7 +73,7 @@ def test_a_test_fails_if_its_child_process_was_refused_and_nobody_noticed(foreig
     test = f"import subprocess, sys\ndef test_careless(): subprocess.run([sys.executable, '-c', {child!r}])"
     (tmp_path / "test_careless.py").write_text(test)
     env = os.environ | {"PYTHONPATH": f"{ROOT}/tests:{ROOT}", "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-    command = [sys.executable, "-m", "pytest", "-p", "conftest"]
+    command = [sys.executable, "-m", "pytest", "-p", "pytest_timeout", "-p", "conftest"]
     output = subprocess.run(command, cwd=tmp_path, env=env, capture_output=True, text=True, check=False).stdout
     assert "1 passed, 1 error" in output
     assert f"tried to leave this machine: connect '127.0.0.1', port {foreign[1]}" in output
