@@ -60,6 +60,7 @@ def pytest_xdist_setupnodes(config, specs):
     with patch.dict(os.environ, dict.fromkeys(GIVEN, "")):
         for spec in specs:
             data = servers.enter_context(embedded_stores.temporary_folder())
+            servers.callback(supervisor.stop_leftovers, data)  # the stacks of a run that was interrupted
             urls = servers.enter_context(embedded_stores.stores(data, scratch=True))
             broker = {"BROKER_URL": brokers.pop()} if brokers else {}
             spec.env = urls | broker | {supervisor.DATA_VARIABLE: str(data)}

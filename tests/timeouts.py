@@ -22,7 +22,7 @@ class Timekeeper:
         read_end, self.pipe = os.pipe()
         program = Path(__file__).parent / "support/timekeeper.py"
         # It detaches itself, because tests count and kill the children of this process.
-        subprocess.run([sys.executable, "-I", "-S", program, str(os.getpid())], stdin=read_end, check=True)
+        subprocess.run([sys.executable, "-I", program, str(os.getpid())], stdin=read_end, check=True)
         os.close(read_end)
 
     def allow(self, seconds, name):

@@ -4,7 +4,7 @@ import signal
 
 import pytest
 from celery import Celery
-from support.shop import ended, serving
+from support.shop import ended, serving, stack  # noqa: F401 - `stack` is a fixture
 from support.stores import poll
 
 

@@ -1,11 +1,12 @@
-"""A program that ends a process at its deadline. Each line of the input has the seconds until then, and a name."""
+"""A program that ends a process and its descendants at a deadline. Each line of its input has seconds and a name."""
 
 import os
 import select
 import signal
 import sys
-import time
 from contextlib import suppress
+
+import psutil
 
 PRINT_TIMEOUT = 5
 """Seconds that the process has to print its stacks."""
@@ -26,14 +27,18 @@ def wait_for_deadline():
 
 def end(pid, line):
     seconds, name = line.split(" ", 1)
-    with suppress(ProcessLookupError):
-        os.kill(pid, 0)  # a forked child may have kept the pipe open
-        print(f"\nTimeout: {name} did not end within {seconds} s", file=sys.stderr, flush=True)
-        os.kill(pid, signal.SIGABRT)  # pytest has enabled faulthandler, which prints the stacks
-        for _ in range(PRINT_TIMEOUT * 10):
-            time.sleep(0.1)
-            os.kill(pid, 0)
-        os.kill(pid, signal.SIGKILL)
+    try:
+        process = psutil.Process(pid)
+        descendants = process.children(recursive=True)  # they cannot be found once their parent has ended
+    except psutil.NoSuchProcess:  # a forked child has kept the pipe open
+        return
+    print(f"\nTimeout: {name} did not end within {seconds} s", file=sys.stderr, flush=True)
+    with suppress(psutil.Error):
+        process.send_signal(signal.SIGABRT)  # pytest has enabled faulthandler, which prints the stacks
+        process.wait(PRINT_TIMEOUT)
+    for each in (process, *descendants):
+        with suppress(psutil.Error):
+            each.kill()
 
 
 if __name__ == "__main__" and not os.fork():
