@@ -9,7 +9,7 @@ import marshmallow as ma
 from werkzeug.routing import BaseConverter
 
 from app.enums import Role
-from web import auth, idempotency, parser
+from web import auth, idempotency, parser, undeclared
 
 View = TypeVar("View", bound=Callable[..., Any])
 Schema = type[ma.Schema] | ma.Schema
@@ -71,6 +71,8 @@ class Blueprint(flask_smorest.Blueprint):  # type: ignore[misc]
                     if stores_response
                     else idempotency.reject_key(described_view)
                 )
+            if method != "GET":
+                described_view = undeclared.reject(described_view)
             access = {"role": role, "repeats": is_repeatable and stores_response and role != Role.VIEWER}
             described_view.__dict__.setdefault("_apidoc", {})["access"] = access
             self.route(rule, methods=[method])(described_view)
@@ -79,13 +81,16 @@ class Blueprint(flask_smorest.Blueprint):  # type: ignore[misc]
         return decorate
 
     def arguments(self, schema: Schema, *, location: str = "json", **options: Any) -> Decorator:
-        """Add the length that the body may have, which is checked before the view reads it."""
+        """Note the maximum length of the body or the names in the query, which are checked before the view runs."""
         decorator = super().arguments(schema, location=location, **options)
 
         def decorate(view: View) -> View:
             described_view: View = decorator(view)
             if location == "json":
                 described_view.__dict__["max_body"] = getattr(schema, "max_body", 0)
+            if location == "query":
+                fields = (schema() if isinstance(schema, type) else schema).load_fields
+                described_view.__dict__["query_parameters"] = [each.data_key or name for name, each in fields.items()]
             return described_view
 
         return decorate

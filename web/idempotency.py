@@ -13,7 +13,7 @@ import flask
 
 from app import db, errors, idempotency, settings
 from app.enums import Role
-from web import auth, parser
+from web import auth, bulk_size, parser
 from web.schemas import common
 
 View = TypeVar("View", bound=Callable[..., Any])
@@ -44,10 +44,13 @@ def store_response(view: View) -> View:
         key = _key()
         if key is None or not _may_change_data():
             return view(*args, **kwargs)
+        limit = max(settings.load().PUNCTUAL_MAX_BODY, getattr(view, "max_body", 0))
+        content = parser.read(flask.request, limit)
+        if _is_dry_run(content):  # the real request may follow with the same key
+            return view(*args, **kwargs)
         actor = auth.actor()
         route = f"{flask.request.method} {flask.request.full_path} {actor.id if actor else ''}"
-        limit = max(settings.load().PUNCTUAL_MAX_BODY, getattr(view, "max_body", 0))
-        body = hashlib.sha256(parser.read(flask.request, limit)).hexdigest()
+        body = hashlib.sha256(content).hexdigest()
         # the address may be too long for the index
         request = idempotency.Request(route=hashlib.sha256(route.encode()).hexdigest(), key=key, content=body)
         with auth.transaction() as session:
@@ -82,8 +85,16 @@ def _key() -> str | None:
 
 def _may_change_data() -> bool:
     """Whether the request can change data. Other requests can simply be repeated, so their responses are not stored."""
-    is_for_viewers = auth.RULES.get(flask.request.endpoint or "") == Role.VIEWER
-    return not is_for_viewers and flask.request.args.get("dry_run") not in common.YES
+    return auth.RULES.get(flask.request.endpoint or "") != Role.VIEWER
+
+
+def _is_dry_run(body: bytes) -> bool:
+    if flask.request.args.get("dry_run") in common.YES:
+        return True
+    if b'"dry_run"' not in body:  # most bodies need not be parsed twice
+        return False
+    bulk_size.check(body)
+    return parser.parse(body).get("dry_run") is True
 
 
 def _serialize(result: Any) -> dict[str, Any]:

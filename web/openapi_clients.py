@@ -10,7 +10,16 @@ Json = dict[str, Any]
 
 PREFIX = "#/components/schemas/"
 
-OPTIONAL = {("Readiness", "canaries"), ("SavedTask", "warnings"), ("Imported", "warnings")}
+OPTIONAL = {
+    ("Backfilled", "slots"),
+    ("Cancelled", "items"),
+    ("DoneMany", "items"),
+    ("DoneMany", "total"),
+    ("Imported", "warnings"),
+    ("Readiness", "canaries"),
+    ("Retried", "items"),
+    ("SavedTask", "warnings"),
+}
 """The schemas and names of fields that only some responses have."""
 
 

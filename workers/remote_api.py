@@ -21,7 +21,7 @@ from app import db, errors, idempotency, queries, schemas
 from app.access.actors import Actor
 from app.broker.celery_app import celery_app
 from app.enums import Role, Via
-from app.schemas.fields import Text
+from app.schemas.fields import Text, VisibleText
 from app.tasks import lifecycle
 from punctual.errors import by_field
 
@@ -48,7 +48,7 @@ log = logging.getLogger(__name__)
 class KeySchema(schemas.Schema):
     """The idempotency key, with which a repeated call does nothing."""
 
-    idempotency_key = Text(1, 255, allow_none=True, load_default=None)
+    idempotency_key = VisibleText(255, allow_none=True, load_default=None)
 
 
 class RunKeySchema(schemas.Schema):
@@ -61,6 +61,12 @@ class TaskKeySchema(schemas.Schema):
     """Which task."""
 
     task = Text(1, 200, required=True, metadata={"description": "Its id or its name."})
+
+
+class ChangedTaskKeySchema(schemas.Schema):
+    """Which task to change."""
+
+    task = VisibleText(200, required=True)
 
 
 class Call(Task):  # type: ignore[misc]
@@ -151,7 +157,8 @@ def change_task(session: Session, now: datetime, fields: Fields) -> Fields:
 def pause_task(session: Session, now: datetime, fields: Fields) -> Fields:
     """Stop firing a task until it is resumed. `note` can hold the reason."""
     task_id = _pop_task_id(session, fields)
-    return _dump_task(lifecycle.pause(session, now, task_id, schemas.load(schemas.PauseSchema(), fields)["note"]))
+    given = schemas.load(schemas.PauseSchema(), fields)
+    return _dump_task(lifecycle.pause(session, now, task_id, given.get("note"), keep_note="note" not in given))
 
 
 @write_call
@@ -181,7 +188,7 @@ def run_task(session: Session, now: datetime, fields: Fields) -> Fields:
 @read_call
 def get_task(session: Session, fields: Fields) -> Fields:
     """Return a task, and whether its target is available."""
-    task_id = _pop_task_id(session, fields)
+    task_id = _pop_task_id(session, fields, TaskKeySchema)
     schemas.load(schemas.Schema(), fields)
     return dict(schemas.TaskDetailSchema().dump(queries.task_detail(session, task_id)))
 
@@ -218,9 +225,9 @@ def _as_text(value: Any) -> str:
     raise TypeError(type(value).__name__)
 
 
-def _pop_task_id(session: Session, fields: Fields) -> UUID:
+def _pop_task_id(session: Session, fields: Fields, schema: type[ma.Schema] = ChangedTaskKeySchema) -> UUID:
     """Replace the field `task` by the id of the task that it names."""
-    key = schemas.load(TaskKeySchema(), {name: fields.pop(name) for name in ("task",) if name in fields})
+    key = schemas.load(schema(), {name: fields.pop(name) for name in ("task",) if name in fields})
     return queries.id_by_key(session, key["task"])
 
 

@@ -34,6 +34,8 @@ class TaskHealth:
     """The state of the task."""
     labels: dict[str, str]
     """The labels of the task."""
+    note: str | None
+    """The note of the task."""
     since: datetime | None
     """When the failures or delays began."""
     failures: int
@@ -46,6 +48,8 @@ class TaskHealth:
     """The error of that run."""
     paused_by: str | None
     """The name of the actor who paused the task, `Punctual` if it did so by itself, or None if this is unknown."""
+    paused_by_id: str | None
+    """The id of that actor, because names are not unique. None for Punctual."""
     paused_at: datetime | None
 
 
@@ -70,6 +74,7 @@ _HEALTH = text(f"""
         {STATUS} AS status,
         tasks.state,
         tasks.labels,
+        tasks.note,
         (
             SELECT min(opened_at)
             FROM incidents
@@ -93,6 +98,7 @@ _HEALTH = text(f"""
         ) AS last_success_at,
         CASE WHEN auto_pause.last_seen_at > coalesce(pause.at, '-infinity') THEN 'Punctual' ELSE pause.actor_name END
             AS paused_by,
+        CASE WHEN auto_pause.last_seen_at > pause.at THEN NULL ELSE pause.actor END AS paused_by_id,
         greatest(pause.at, auto_pause.last_seen_at) AS paused_at
     FROM tasks
     LEFT JOIN incidents AS failing
@@ -103,7 +109,7 @@ _HEALTH = text(f"""
         ON auto_pause.task_id = tasks.id AND auto_pause.kind = 'paused' AND auto_pause.closed_at IS NULL
             AND tasks.state = 'paused'
     LEFT JOIN LATERAL (
-        SELECT actor_name, at
+        SELECT actor, actor_name, at
         FROM audit
         WHERE tasks.state = 'paused' AND subject_id = CAST(tasks.id AS text) AND action = 'pause'
         ORDER BY id DESC

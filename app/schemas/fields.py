@@ -15,7 +15,7 @@ from marshmallow import fields, validate
 
 from app import errors, schedules
 from app.json_values import check_json, check_text, format_time, seconds_number
-from punctual import durations
+from punctual import blanks, durations
 
 
 class Text(fields.String):
@@ -36,6 +36,21 @@ class Text(fields.String):
         check_text(text)
         if self.pattern and not self.pattern.fullmatch(text):
             raise self.make_error("pattern", pattern=self.pattern.pattern)
+        return text
+
+
+class VisibleText(Text):
+    """A string with a visible character, such as a name or the filter of an action."""
+
+    default_error_messages = {"blank": blanks.RULE}
+
+    def __init__(self, high: int, **options: Any) -> None:
+        super().__init__(1, high, **options)
+
+    def _deserialize(self, value: Any, attr: str | None, data: Any, **kwargs: Any) -> str:
+        text = super()._deserialize(value, attr, data, **kwargs)
+        if blanks.is_blank(text):
+            raise self.make_error("blank")
         return text
 
 

@@ -21,6 +21,7 @@ from app.schemas.fields import (
     ShortList,
     Text,
     Time,
+    VisibleText,
 )
 from app.schemas.schema import Fields, RowSchema, Schema
 
@@ -196,7 +197,7 @@ class TaskSchema(SizedSchema):
     """A task."""
 
     id = fields.UUID(dump_only=True)
-    name = Text(1, 200, pattern=NAME, allow_none=True, load_default=None, error_messages={"pattern": NAME_RULE})
+    name = VisibleText(200, pattern=NAME, allow_none=True, load_default=None, error_messages={"pattern": NAME_RULE})
     description = Text(0, 2000, load_default="")
     labels = ShortDict(
         keys=Text(pattern=LABEL_KEY, error_messages={"pattern": LABEL_KEY_RULE}),
@@ -206,7 +207,7 @@ class TaskSchema(SizedSchema):
         error_messages={"invalid": "Must be an object."},
         metadata={"default": {}, "maxProperties": MAX_LABELS},
     )
-    target = Text(1, 255, required=True, metadata={"example": "http.request"})
+    target = VisibleText(255, required=True, metadata={"example": "http.request"})
     args = JsonArray(load_default=list, metadata={"default": []})
     kwargs = JsonObject(load_default=dict, metadata={"default": {}})
     queue = Text(pattern=QUEUE, load_default="default", error_messages={"pattern": QUEUE_RULE})
@@ -275,7 +276,7 @@ class TaskSchema(SizedSchema):
 class TaskChangeSchema(TaskSchema):
     """A change to a task. Absent fields stay as they are."""
 
-    name = Text(1, 200, pattern=NAME, error_messages={"pattern": NAME_RULE})
+    name = VisibleText(200, pattern=NAME, error_messages={"pattern": NAME_RULE})
 
     def __init__(self, **options: Any) -> None:
         super().__init__(partial=True, **options)
@@ -338,7 +339,7 @@ class PauseSchema(Schema):
     """A request to pause a task."""
 
     empty_body = True
-    note = Text(0, 1000, allow_none=True, load_default=None)
+    note = Text(0, 1000, allow_none=True, metadata={"description": "If it is absent, a paused task keeps its note."})
 
 
 class ResumeSchema(Schema):

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import func, select
+from sqlalchemy import Select, false, func, select
 from sqlalchemy.orm import Session
 
 from app import db, errors, json_values, models, queries, schedules, schemas
@@ -48,6 +48,14 @@ class BulkResult:
 
 
 @dataclass(frozen=True, kw_only=True)
+class DryResult(BulkResult):
+    """The tasks that a call would change. `total` includes those that further calls would change."""
+
+    total: int
+    items: Sequence[Fields]
+
+
+@dataclass(frozen=True, kw_only=True)
 class ChangedTask:
     """The fields of an existing task that an import changes, each with its value before and after."""
 
@@ -65,16 +73,32 @@ class ImportResult:
     deleted: list[str]
 
 
-def pause(session: Session, now: datetime, filters: Fields, note: str | None) -> BulkResult:
-    """Pause active tasks."""
-    tasks, more = _lock_matching(session, filters, TaskState.ACTIVE)
+def create_dry(session: Session, now: datetime, items: Sequence[Fields]) -> DryResult:
+    """Return the tasks that `lifecycle.create_many` would create, or raise its errors."""
+    with db.rolled_back(session):
+        created = lifecycle.create_many(session, now, items)
+    named = [{"id": None, "name": task.name, "note": None} for task in created]
+    return DryResult(tasks=len(named), more=False, total=len(named), items=named)
+
+
+def pause(session: Session, now: datetime, filters: Fields, note: str | None, *, dry_run: bool = False) -> BulkResult:
+    """Pause active tasks. Tasks that are already paused keep their notes."""
+    query = _matching(session, filters, TaskState.ACTIVE)
+    if dry_run:
+        return _dry_result(session, query)
+    tasks, more = _lock(session, query)
     lifecycle.pause_all(session, now, tasks, note)
     return BulkResult(tasks=len(tasks), more=more)
 
 
-def resume(session: Session, now: datetime, filters: Fields, since: lifecycle.Since) -> BulkResult:
+def resume(
+    session: Session, now: datetime, filters: Fields, since: lifecycle.Since, *, dry_run: bool = False
+) -> BulkResult:
     """Resume paused tasks."""
-    tasks, more = _lock_matching(session, filters, TaskState.PAUSED)
+    query = _matching(session, filters, TaskState.PAUSED)
+    if dry_run:
+        return _dry_result(session, query)
+    tasks, more = _lock(session, query)
     deadline = time.monotonic() + TIME_LIMIT
     for count in range(0, len(tasks), RESUME_STEP):
         if time.monotonic() > deadline:  # skipping the slots of a long pause takes long
@@ -83,28 +107,44 @@ def resume(session: Session, now: datetime, filters: Fields, since: lifecycle.Si
     return BulkResult(tasks=len(tasks), more=more)
 
 
-def delete(session: Session, now: datetime, filters: Fields) -> BulkResult:
+def delete(session: Session, now: datetime, filters: Fields, *, dry_run: bool = False) -> BulkResult:
     """Delete tasks in any state."""
-    tasks, more = _lock_matching(session, filters, None)
+    query = _matching(session, filters, None)
+    if dry_run:
+        return _dry_result(session, query)
+    tasks, more = _lock(session, query)
     lifecycle.delete_all(session, now, tasks)
     return BulkResult(tasks=len(tasks), more=more)
 
 
-def _lock_matching(session: Session, filters: Fields, required_state: TaskState | None) -> tuple[Sequence[Task], bool]:
-    """Lock tasks that match the filters and are in the required state. Return them, and whether there are more.
-
-    They are locked in the order of their ids, so that two calls cannot deadlock.
-    """
+def _matching(session: Session, filters: Fields, required_state: TaskState | None) -> Select[Task]:
+    """Return a query for the tasks that match the filters and are in the required state."""
     conditions = dict(filters)
     state = conditions.pop("state", required_state)
     in_state = Task.state == state if state else Task.state != TaskState.DELETED
     if (required_state and state != required_state) or state == TaskState.DELETED:
-        return [], False
+        return select(Task).where(false())
     in_state &= ~models.is_system(Task)
     matches = queries.task_filter(**conditions) & queries.candidates(session, **conditions).include()
-    query = select(Task).where(in_state, matches).order_by(Task.id).limit(MAX_BULK + 1)
-    tasks = session.scalars(query.with_for_update()).all()
+    return select(Task).where(in_state, matches)
+
+
+def _lock(session: Session, query: Select[Task]) -> tuple[Sequence[Task], bool]:
+    """Lock the first tasks of a query. Return them, and whether there are more.
+
+    They are locked in the order of their ids, so that two calls cannot deadlock.
+    """
+    tasks = session.scalars(query.order_by(Task.id).limit(MAX_BULK + 1).with_for_update()).all()
     return tasks[:MAX_BULK], len(tasks) > MAX_BULK
+
+
+def _dry_result(session: Session, query: Select[Task]) -> DryResult:
+    """Name the tasks that `_lock` would return. It takes no locks, because beats skip locked tasks."""
+    named = query.with_only_columns(Task.id, Task.name, Task.note, func.count().over().label("total"))
+    rows = session.execute(named.order_by(Task.id).limit(MAX_BULK)).all()
+    total = rows[0].total if rows else 0
+    items = [{"id": row.id, "name": row.name, "note": row.note} for row in sorted(rows, key=lambda row: row.name)]
+    return DryResult(tasks=len(rows), more=total > len(rows), total=total, items=items)
 
 
 def definition(task: Task) -> dict[str, Any]:

@@ -1,6 +1,6 @@
 """Cancel many open runs at once."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
@@ -26,16 +26,25 @@ class CancelResult:
     more: bool
 
 
+@dataclass(frozen=True, kw_only=True)
+class DryResult(CancelResult):
+    """The runs that a call would cancel."""
+
+    items: Sequence[Run]
+
+
 def cancel(
     session: Session, now: datetime, *, run_ids: Collection[UUID] | None = None, dry_run: bool = False, **filters: Any
 ) -> CancelResult:
-    """Cancel the open runs that match the filters of `queries.runs`. A dry run only counts them."""
+    """Cancel the open runs that match the filters of `queries.runs`. A dry run only names them."""
     query = queries.matching_runs(**filters).where(run_conditions.in_state(*OPEN), Run.cancel_reason.is_(None))
     if run_ids is not None:
         query = query.where(Run.id.in_(run_ids))
     # The lock waits for claims in progress. Failing attempts lock runs in the same order, so the two cannot deadlock.
     query = query.order_by(Run.id).limit(MAX_RUNS + 1)
     runs = session.scalars(query if dry_run else query.with_for_update(of=Run)).all()
-    if not dry_run:
-        transitions.cancel_locked(session, now, runs[:MAX_RUNS])
-    return CancelResult(runs=min(len(runs), MAX_RUNS), more=len(runs) > MAX_RUNS)
+    runs, more = runs[:MAX_RUNS], len(runs) > MAX_RUNS
+    if dry_run:
+        return DryResult(runs=len(runs), more=more, items=runs)
+    transitions.cancel_locked(session, now, runs)
+    return CancelResult(runs=len(runs), more=more)

@@ -122,15 +122,25 @@ def _record_due(session: Session, now: datetime, task: Task) -> None:
     session.refresh(task)
 
 
-def pause(session: Session, now: datetime, task_id: UUID, note: str | None, *, version: int | None = None) -> Task:
+def pause(
+    session: Session,
+    now: datetime,
+    task_id: UUID,
+    note: str | None,
+    *,
+    version: int | None = None,
+    keep_note: bool = False,
+) -> Task:
     """Stop firing the slots of a task until it is resumed. Runs that were already fired continue.
 
+    With `keep_note`, a task that is already paused stays as it is.
     Raise NotFound, PreconditionFailed, Forbidden, or Conflict if the task has completed.
     """
     task = _lock(session, task_id, version)
     if task.state == TaskState.COMPLETED:
         raise errors.Conflict("A completed task cannot be paused: it has no slots left.")
-    pause_all(session, now, [task], note)
+    if task.state == TaskState.ACTIVE or not keep_note:
+        pause_all(session, now, [task], note)
     return task
 
 

@@ -66,6 +66,13 @@ class RetryResult:
     more: bool
 
 
+@dataclass(frozen=True, kw_only=True)
+class DryResult(RetryResult):
+    """The runs that a call would retry."""
+
+    items: list[dict[str, Any]]
+
+
 def retry_one(
     session: Session,
     now: datetime,
@@ -110,7 +117,7 @@ def retry(
     dry_run: bool = False,
     **filters: Any,
 ) -> RetryResult:
-    """Retry the failed runs that match the filters of `queries.runs`, oldest first. A dry run only counts them.
+    """Retry the failed runs that match the filters of `queries.runs`, oldest first. A dry run only names them.
 
     Runs of deleted tasks are left out. `per_second` is the number of runs that start per second. With
     `respect_overlap`, the runs of a task execute one at a time, unless it allows overlaps.
@@ -121,25 +128,35 @@ def retry(
     if only_latest:  # of each task
         latest = query.with_only_columns(Run.task_id, func.max(Run.scheduled_for)).group_by(Run.task_id)
         query = query.where(tuple_(Run.task_id, Run.scheduled_for).in_(latest.correlate(None)))
+    query = query.order_by(Run.scheduled_for, Run.id)
     if dry_run:
-        number = session.scalar(_number(query)) or 0
-    else:
-        # as in `outbox`, a run with its own arguments keeps its target, and others get the present one of their task
-        has_arguments = Run.args.is_not(None) | Run.kwargs.is_not(None)
-        target = case((has_arguments, Run.target), else_=Task.target)
-        queue = case((has_arguments, Run.queue), else_=Task.queue).label("queue")
-        # the maximum of a worker's processes also applies to its commands
-        is_threaded = Target.is_supervised & (Target.name != COMMAND)
-        is_async = func.coalesce(Target.is_async | is_threaded, false()).label("is_async")
-        oldest = query.join(Task, Task.id == Run.task_id).outerjoin(Target, Target.name == target)
-        oldest = oldest.order_by(Run.scheduled_for, Run.id)
-        rows = oldest.with_only_columns(
-            Run.id, Run.task_id, Run.scheduled_for, Run.attempt, Run.task_name, queue, is_async
-        )
-        runs = session.execute(rows.limit(MAX_RUNS + 1).with_for_update(of=Run, skip_locked=True)).all()
-        number = len(runs)
-        if runs:
-            _retry(session, now, runs[:MAX_RUNS], per_second, respect_overlap=respect_overlap)
+        columns = query.with_only_columns(Run.id, Run.task_id, Run.task_name, Run.scheduled_for)
+        named = session.execute(columns.limit(MAX_RUNS + 1)).all()
+        items = [row._asdict() for row in named[:MAX_RUNS]]
+        return DryResult(runs=len(items), more=len(named) > MAX_RUNS, items=items)
+    runs = _lock(session, query)
+    if runs:
+        _retry(session, now, runs[:MAX_RUNS], per_second, respect_overlap=respect_overlap)
+    return RetryResult(runs=min(len(runs), MAX_RUNS), more=len(runs) > MAX_RUNS)
+
+
+def _lock(session: Session, query: Select[Run]) -> Sequence[Any]:
+    """Lock the first runs of a query. Return each with the queue of its retry, and whether it occupies no process."""
+    # as in `outbox`, a run with its own arguments keeps its target, and others get the present one of their task
+    has_arguments = Run.args.is_not(None) | Run.kwargs.is_not(None)
+    target = case((has_arguments, Run.target), else_=Task.target)
+    queue = case((has_arguments, Run.queue), else_=Task.queue).label("queue")
+    # the maximum of a worker's processes also applies to its commands
+    is_threaded = Target.is_supervised & (Target.name != COMMAND)
+    is_async = func.coalesce(Target.is_async | is_threaded, false()).label("is_async")
+    joined = query.join(Task, Task.id == Run.task_id).outerjoin(Target, Target.name == target)
+    rows = joined.with_only_columns(Run.id, Run.task_id, Run.scheduled_for, Run.attempt, Run.task_name, queue, is_async)
+    return session.execute(rows.limit(MAX_RUNS + 1).with_for_update(of=Run, skip_locked=True)).all()
+
+
+def count_matching(session: Session, **filters: Any) -> RetryResult:
+    """Return the number of runs that `retry` would retry. It is quicker than a dry run, which names them."""
+    number = session.scalar(_number(_retriable(**filters))) or 0
     return RetryResult(runs=min(number, MAX_RUNS), more=number > MAX_RUNS)
 
 

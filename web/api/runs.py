@@ -19,6 +19,7 @@ from app.runs import transitions
 from app.tasks import cancellations, retries
 from web import auth, lists
 from web.blueprint import ETAG, Blueprint
+from web.schemas import bulk as bulk_schemas
 from web.schemas import common as web_schemas
 
 Fields = dict[str, Any]
@@ -143,27 +144,31 @@ def retry(query: Fields, fields: Fields, run_id: UUID) -> tuple[models.Run, dict
 
 
 @blp.view("POST", "/runs/bulk/retry")
-@blp.arguments(web_schemas.RetryManySchema)
-@blp.response(200, web_schemas.RetriedSchema)
-def retry_many(fields: Fields) -> retries.RetryResult:
+@blp.arguments(bulk_schemas.DryRunSchema, location="query")
+@blp.arguments(bulk_schemas.RetryManySchema)
+@blp.response(200, bulk_schemas.RetriedSchema)
+def retry_many(query: Fields, fields: Fields) -> retries.RetryResult:
     """Retry up to 10,000 failed runs, oldest first.
 
     Due runs stay on time meanwhile. Repeating the request retries no run twice.
     """
+    is_dry = bulk_schemas.pop_dry_run(query, fields)
     with auth.bulk_transaction() as session:
-        return retries.retry(session, db.now(session), **fields)
+        return retries.retry(session, db.now(session), **fields, dry_run=is_dry)
 
 
 @blp.view("POST", "/runs/bulk/cancel")
-@blp.arguments(web_schemas.CancelManySchema)
-@blp.response(200, web_schemas.CancelledSchema)
-def cancel_many(fields: Fields) -> cancellations.CancelResult:
+@blp.arguments(bulk_schemas.DryRunSchema, location="query")
+@blp.arguments(bulk_schemas.CancelManySchema)
+@blp.response(200, bulk_schemas.CancelledSchema)
+def cancel_many(query: Fields, fields: Fields) -> cancellations.CancelResult:
     """Cancel up to 1,000 runs that have not ended.
 
     At least one filter is required.
     """
+    is_dry = bulk_schemas.pop_dry_run(query, fields)
     with auth.bulk_transaction() as session:
-        return cancellations.cancel(session, db.now(session), **fields)
+        return cancellations.cancel(session, db.now(session), **fields, dry_run=is_dry)
 
 
 def tag(run: models.Run) -> dict[str, str]:

@@ -19,9 +19,11 @@ from app.tasks import export as task_export
 from app.tasks import upcoming as task_upcoming
 from web import auth, lists
 from web.blueprint import ETAG, LOCATION, Blueprint
+from web.schemas import bulk as bulk_schemas
 from web.schemas import common as web_schemas
 from web.schemas import forecast as schema_forecast
 from web.schemas import tasks as task_schemas
+from web.schemas.bulk import pop_dry_run
 
 Fields = dict[str, Any]
 
@@ -32,7 +34,7 @@ blp = Blueprint("tasks", "Tasks and their schedules.")
 
 
 @blp.view("POST", "/tasks")
-@blp.arguments(task_schemas.DryRunSchema, location="query")
+@blp.arguments(bulk_schemas.DryRunSchema, location="query")
 @blp.arguments(schemas.TaskSchema)
 @blp.response(201, task_schemas.SavedTaskSchema, headers=LOCATION | ETAG)
 @blp.alt_response(200, schema=schema_forecast.DryRunResultSchema)
@@ -57,18 +59,23 @@ def _dry_run(change: Callable[..., dry_run.DryRun]) -> flask.Response:
 
 
 @blp.view("POST", "/tasks/bulk")
+@blp.arguments(bulk_schemas.DryRunSchema, location="query")
 @blp.arguments(task_schemas.BulkSchema)
 @blp.response(201, task_schemas.TasksSchema)
+@blp.alt_response(200, schema=bulk_schemas.DoneManySchema)
 @blp.error_responses(409)
-def create_many(fields: Fields) -> Fields:
+def create_many(query: Fields, fields: Fields) -> flask.Response | Fields:
     """Create up to 1,000 tasks, all or none."""
     with auth.bulk_transaction() as session:
+        if pop_dry_run(query, fields):
+            result = bulk.create_dry(session, db.now(session), fields["items"])
+            return flask.jsonify(bulk_schemas.DoneManySchema().dump(result))
         created = lifecycle.create_many(session, db.now(session), fields["items"])
     return {"items": created}
 
 
 @blp.view("POST", "/tasks/import")
-@blp.arguments(task_schemas.DryRunSchema, location="query")
+@blp.arguments(bulk_schemas.DryRunSchema, location="query")
 @blp.arguments(task_schemas.ImportSchema)
 @blp.response(200, task_schemas.ImportedSchema)
 @blp.error_responses(403, 409)
@@ -77,8 +84,9 @@ def import_many(query: Fields, fields: Fields) -> Fields:
 
     With `owner` and `prune`, also delete the tasks of this owner that are not in the list.
     """
+    is_dry = pop_dry_run(query, fields)
     with auth.bulk_transaction() as session:
-        result = bulk.import_tasks(session, db.now(session), **fields, dry_run=query["dry_run"])
+        result = bulk.import_tasks(session, db.now(session), **fields, dry_run=is_dry)
     warnings = {
         item["name"]: found
         for item in fields["items"]
@@ -127,32 +135,36 @@ def _pages(
 
 
 @blp.view("POST", "/tasks/bulk/pause")
-@blp.arguments(task_schemas.PauseManySchema)
-@blp.response(200, task_schemas.DoneManySchema)
-def pause_many(fields: Fields) -> bulk.BulkResult:
+@blp.arguments(bulk_schemas.DryRunSchema, location="query")
+@blp.arguments(bulk_schemas.PauseManySchema)
+@blp.response(200, bulk_schemas.DoneManySchema)
+def pause_many(query: Fields, fields: Fields) -> bulk.BulkResult:
     """Pause up to 1,000 active tasks that match the filters, and report whether there are more."""
-    note = fields.pop("note")
+    is_dry, note = pop_dry_run(query, fields), fields.pop("note", None)
     with auth.bulk_transaction() as session:
-        return bulk.pause(session, db.now(session), fields, note)
+        return bulk.pause(session, db.now(session), fields, note, dry_run=is_dry)
 
 
 @blp.view("POST", "/tasks/bulk/resume")
-@blp.arguments(task_schemas.ResumeManySchema)
-@blp.response(200, task_schemas.DoneManySchema)
-def resume_many(fields: Fields) -> bulk.BulkResult:
+@blp.arguments(bulk_schemas.DryRunSchema, location="query")
+@blp.arguments(bulk_schemas.ResumeManySchema)
+@blp.response(200, bulk_schemas.DoneManySchema)
+def resume_many(query: Fields, fields: Fields) -> bulk.BulkResult:
     """Resume up to 1,000 paused tasks that match the filters, and report whether there are more."""
-    since = fields.pop("since")
+    is_dry, since = pop_dry_run(query, fields), fields.pop("since")
     with auth.bulk_transaction() as session:
-        return bulk.resume(session, db.now(session), fields, since)
+        return bulk.resume(session, db.now(session), fields, since, dry_run=is_dry)
 
 
 @blp.view("POST", "/tasks/bulk/delete")
-@blp.arguments(task_schemas.ManySchema)
-@blp.response(200, task_schemas.DoneManySchema)
-def delete_many(fields: Fields) -> bulk.BulkResult:
+@blp.arguments(bulk_schemas.DryRunSchema, location="query")
+@blp.arguments(bulk_schemas.ManySchema)
+@blp.response(200, bulk_schemas.DoneManySchema)
+def delete_many(query: Fields, fields: Fields) -> bulk.BulkResult:
     """Delete up to 1,000 tasks that match the filters, and report whether there are more."""
+    is_dry = pop_dry_run(query, fields)
     with auth.bulk_transaction() as session:
-        return bulk.delete(session, db.now(session), fields)
+        return bulk.delete(session, db.now(session), fields, dry_run=is_dry)
 
 
 @blp.view("GET", "/tasks")
@@ -213,7 +225,7 @@ def put_named(query: Fields, fields: Fields, name: str) -> tuple[models.Task, in
 
 @blp.view("PATCH", "/tasks/by-name/<name:name>")
 @blp.arguments(web_schemas.IfMatchSchema, location="headers")
-@blp.arguments(task_schemas.DryRunSchema, location="query")
+@blp.arguments(bulk_schemas.DryRunSchema, location="query")
 @blp.arguments(schemas.TaskChangeSchema)
 @blp.response(200, task_schemas.SavedTaskSchema, headers=ETAG)
 @blp.error_responses(404, 409, 412, 428)
@@ -241,7 +253,7 @@ def delete_named(query: Fields, name: str) -> None:
 
 @blp.view("PATCH", "/tasks/<uuid:task_id>")
 @blp.arguments(web_schemas.IfMatchSchema, location="headers")
-@blp.arguments(task_schemas.DryRunSchema, location="query")
+@blp.arguments(bulk_schemas.DryRunSchema, location="query")
 @blp.arguments(schemas.TaskChangeSchema)
 @blp.response(200, task_schemas.SavedTaskSchema, headers=ETAG)
 @blp.error_responses(404, 409, 412, 428)
@@ -285,8 +297,9 @@ def delete(query: Fields, task_id: UUID) -> None:
 @blp.error_responses(404, 409, 412, 428)
 def pause(query: Fields, fields: Fields, task_id: UUID) -> tuple[models.Task, dict[str, str]]:
     """Stop firing the slots of a task until it is resumed."""
+    note, keep_note = fields.get("note"), "note" not in fields
     with auth.transaction() as session:
-        task = lifecycle.pause(session, db.now(session), task_id, fields["note"], version=query["version"])
+        task = lifecycle.pause(session, db.now(session), task_id, note, version=query["version"], keep_note=keep_note)
     return task, tag(task)
 
 
@@ -314,15 +327,22 @@ def run(fields: Fields, task_id: UUID) -> tuple[models.Run, dict[str, str]]:
 
 
 @blp.view("POST", "/tasks/<uuid:task_id>/backfill")
-@blp.arguments(schemas.BackfillSchema)
+@blp.arguments(bulk_schemas.DryRunSchema, location="query")
+@blp.arguments(task_schemas.BackfillRequestSchema)
 @blp.response(202, task_schemas.BackfilledSchema)
+@blp.alt_response(200, schema=task_schemas.BackfilledSchema)
 @blp.error_responses(404)
-def backfill(fields: Fields, task_id: UUID) -> Fields:
+def backfill(query: Fields, fields: Fields, task_id: UUID) -> tuple[Fields, int]:
     """Run a task for past slots that have no run or were skipped."""
+    is_dry = pop_dry_run(query, fields)
     with auth.bulk_transaction() as session:
         now = db.now(session)
         missing = task_upcoming.slots_without_runs(session, now, queries.task(session, task_id), **fields)
-        return {"runs": lifecycle.backfill(session, now, task_id, missing)}
+        if not is_dry:
+            return {"runs": lifecycle.backfill(session, now, task_id, missing)}, 202
+        with db.rolled_back(session):
+            number = lifecycle.backfill(session, now, task_id, missing)
+    return {"runs": number, "slots": missing}, 200
 
 
 @blp.view("GET", "/tasks/<uuid:task_id>/upcoming")

@@ -12,7 +12,7 @@ from app.access.api_keys import NewKey
 from app.enums import Action, Role, Subject, Via
 from app.models import AuditEntry
 from app.schemas import QUEUE, QUEUE_RULE, VISIBLE, VISIBLE_RULE, Schema, TaskSchema
-from app.schemas.fields import Choice, Integer, Text, Time
+from app.schemas.fields import Choice, Integer, Text, Time, VisibleText
 from web.schemas.common import PageQuerySchema, PageSchema
 
 Fields = dict[str, Any]
@@ -25,7 +25,7 @@ MAX_TASKS = 2**31 - 1
 class NewKeySchema(Schema):
     """Fields of a new key."""
 
-    name = Text(1, 200, required=True, pattern=VISIBLE, error_messages={"pattern": VISIBLE_RULE})
+    name = VisibleText(200, required=True, pattern=VISIBLE, error_messages={"pattern": VISIBLE_RULE})
     role = Choice(Role, required=True)
     queues = fields.List(
         Text(pattern=QUEUE, error_messages={"pattern": QUEUE_RULE}),

@@ -8,15 +8,14 @@ import marshmallow as ma
 from marshmallow import fields, validate
 
 from app import errors, schemas, settings
-from app.enums import OPEN, RunState
+from app.enums import RunState
 from app.schemas import (
     RunSchema,
     Schema,
     TargetSchema,
 )
-from app.schemas.fields import Boolean, Choice, Integer, JsonObject, Number, Text, Time
+from app.schemas.fields import Choice, Integer, JsonObject, Text, Time
 from app.schemas.tasks import MAX_LABELS
-from app.tasks import retries
 from web.schemas.notifications import DeliverySchema
 from web.schemas.old_fields import WithOldFields
 
@@ -174,55 +173,6 @@ class CountQuerySchema(Schema):
     """The number of slots."""
 
     count = Digits(1, MAX_COUNT, load_default=5)
-
-
-class RetryManySchema(Schema):
-    """Which failed runs to retry, and how fast."""
-
-    state = Choice((RunState.FAILED,), load_default=str(RunState.FAILED))
-    task_id = fields.UUID(error_messages={"invalid_uuid": "Must be a task ID, a UUID."})
-    since = Time(metadata={"description": "Earliest slot."})
-    until = Time(metadata={"description": "Latest slot."})
-    dry_run = Boolean(load_default=False, metadata={"description": "Only count the runs."})
-    respect_overlap = Boolean(
-        load_default=False,
-        metadata={"description": "Execute the runs of a task one at a time, unless its overlap policy is allow."},
-    )
-    per_second = Number(
-        allow_none=True,
-        load_default=None,
-        validate=validate.Range(min=0.001, max=10_000),
-        metadata={"description": "How many runs start per second. null: as many as half of the processes can execute."},
-    )
-
-
-class CancelManySchema(Schema):
-    """Which open runs to cancel."""
-
-    state = Choice(sorted(OPEN))
-    task_id = fields.UUID(error_messages={"invalid_uuid": "Must be a task ID, a UUID."})
-    since = Time(metadata={"description": "Earliest slot."})
-    until = Time(metadata={"description": "Latest slot."})
-    dry_run = Boolean(load_default=False, metadata={"description": "Only count the runs."})
-
-    @ma.validates_schema
-    def _require_filter(self, data: dict[str, Any], **_: Any) -> None:
-        if not data.keys() - {"dry_run"}:
-            raise ma.ValidationError("Select the runs by state, task_id, since or until.", "state")
-
-
-class CancelledSchema(Schema):
-    """The result of a bulk cancellation."""
-
-    runs = fields.Integer(metadata={"description": "Number of cancelled runs, or of matching runs for a dry run."})
-    more = fields.Boolean(metadata={"description": "Whether more runs match. Repeat the request for these."})
-
-
-class RetriedSchema(Schema):
-    """The result of a bulk retry."""
-
-    runs = fields.Integer(metadata={"description": "Number of retried runs, or of matching runs for a dry run."})
-    more = fields.Boolean(metadata={"description": f"Whether there are more than these {retries.MAX_RUNS:,} runs."})
 
 
 class PreviewSchema(Schema):

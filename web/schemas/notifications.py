@@ -5,7 +5,7 @@ from marshmallow import fields
 
 from app.notifications import deliveries
 from app.schemas import Schema
-from app.schemas.fields import Text, Time
+from app.schemas.fields import Time, VisibleText
 
 
 class DeliverySchema(ma.Schema):
@@ -36,5 +36,5 @@ class NotificationTestSchema(Schema):
     """The contacts to test. Without a field, these are the default contacts."""
 
     empty_body = True
-    channel = Text(1, 64, load_default=None, allow_none=True, metadata={"description": "Only this channel."})
+    channel = VisibleText(64, load_default=None, allow_none=True, metadata={"description": "Only this channel."})
     task_id = fields.UUID(load_default=None, allow_none=True, metadata={"description": "The contacts of this task."})

@@ -1,4 +1,4 @@
-"""Schemas for lists of tasks, and for requests that change many tasks."""
+"""Schemas for lists of tasks, and for requests that create or import many tasks."""
 
 from typing import Any
 
@@ -8,15 +8,15 @@ from marshmallow import fields, validate
 from app.enums import Health, TaskState
 from app.models import Task
 from app.schemas import (
+    BackfillSchema,
     ListedTaskSchema,
-    PauseSchema,
-    ResumeSchema,
     Schema,
     TaskSchema,
 )
-from app.schemas.fields import Boolean, Choice, Integer, Text
+from app.schemas.fields import Boolean, Choice, Integer, Text, Time, VisibleText
 from app.tasks import near_misses
 from app.tasks.bulk import MAX_BULK
+from web.schemas.bulk import ONLY_DRY, ActionSchema
 from web.schemas.common import MAX_BULK_BODY, Labels, PageQuerySchema, PageSchema, YesNo
 from web.schemas.old_fields import WithOldFields
 
@@ -41,14 +41,11 @@ class ExportQuerySchema(TaskFilterSchema):
     )
 
 
-NOTE = Text(0, 1000, metadata={"description": "Exact note of paused tasks."})
-
-
 class TasksQuerySchema(PageQuerySchema, TaskFilterSchema):
     """Filters and page of a list of tasks."""
 
     search = Text(0, 200, metadata={"description": "Words of the name, description, labels, target, host or program."})
-    note = NOTE
+    note = Text(0, 1000, metadata={"description": "Exact note of paused tasks."})
     health = Choice(Health)
 
 
@@ -70,10 +67,15 @@ class SavedTaskSchema(TaskSchema):
         return data
 
 
+class BackfillRequestSchema(BackfillSchema, ActionSchema):
+    """A request for runs for past slots, from `since` to `until` inclusive."""
+
+
 class BackfilledSchema(Schema):
     """The result of a backfill."""
 
     runs = fields.Integer(metadata={"description": "New runs. They start within seconds."})
+    slots = fields.List(Time(), metadata={"description": ONLY_DRY})
 
 
 def _items(schema: type[TaskSchema]) -> fields.List[Any]:
@@ -85,7 +87,7 @@ def _items(schema: type[TaskSchema]) -> fields.List[Any]:
     )
 
 
-class BulkSchema(Schema):
+class BulkSchema(ActionSchema):
     """Tasks to create together."""
 
     max_body = MAX_BULK_BODY
@@ -117,8 +119,7 @@ class ImportSchema(BulkSchema):
     """Tasks to import, each with a name."""
 
     items = _items(ImportedTaskSchema)
-    owner = Text(
-        1,
+    owner = VisibleText(
         255,
         allow_none=True,
         load_default=None,
@@ -143,12 +144,6 @@ class ImportSchema(BulkSchema):
             earlier_names.add(name)
         if problems:
             raise ma.ValidationError({"items": problems})
-
-
-class DryRunSchema(Schema):
-    """Whether to only report the effect."""
-
-    dry_run = YesNo(load_default=False)
 
 
 class DifferenceSchema(Schema):
@@ -179,38 +174,6 @@ class ImportedSchema(WithOldFields):
         values=fields.List(fields.String()),
         metadata={"description": "Probable mistakes by the name of the task. Absent if there are none."},
     )
-
-
-class ManySchema(TaskFilterSchema):
-    """Filters for a bulk operation. At least one is required, so that nobody changes all tasks by mistake."""
-
-    filters: tuple[str, ...] = ("q", "state", "target", "label")
-
-    @ma.validates_schema(skip_on_field_errors=True)
-    def _check_filters(self, data: Fields, **_: Any) -> None:
-        if not any(data.get(name) for name in self.filters):
-            raise ma.ValidationError(f"Use at least one of {', '.join(self.filters)}.", "q")
-
-
-class PauseManySchema(ManySchema, PauseSchema):
-    """Filters for tasks to pause, and a note."""
-
-    empty_body = False
-
-
-class ResumeManySchema(ManySchema, ResumeSchema):
-    """Filters for tasks to resume, and how to treat missed slots."""
-
-    empty_body = False
-    filters = (*ManySchema.filters, "note")
-    note = NOTE
-
-
-class DoneManySchema(Schema):
-    """Number of affected tasks, and whether there are more."""
-
-    tasks = fields.Integer()
-    more = fields.Boolean()
 
 
 class TasksSchema(Schema):

@@ -2,7 +2,7 @@
 
 import json
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
 from typing import Any
@@ -14,6 +14,7 @@ from werkzeug.datastructures import MultiDict
 
 from app import errors, json_values, schemas
 from app.schedules import timezones
+from punctual import blanks
 from web.ui.rendering import lines
 
 JSON_TYPES: dict[str, tuple[tuple[type, ...], str]] = {
@@ -38,9 +39,13 @@ def filters(schema: ma.Schema, query: Mapping[str, Any]) -> tuple[dict[str, Any]
     return dict(loaded_fields), lines(problems)
 
 
-def reject_repeated(args: MultiDict[str, str]) -> None:
-    """Raise Malformed if a filter other than `label` has several values, because ignoring one could widen an action."""
+def check_action_filters(args: MultiDict[str, str], known: Collection[str]) -> None:
+    """Raise Malformed for an unknown, blank or repeated filter, because ignoring it could widen an action."""
     for name, values in args.lists():
+        if name not in known:
+            raise errors.Malformed(f"There is no filter {name}. Remove it from the address. Nothing was changed.")
+        if any(map(blanks.has_blank_key if name == "label" else blanks.is_blank, values)):
+            raise errors.Malformed(f"The filter {name} is blank. Fill it in or remove it. Nothing was changed.")
         if name != "label" and len(set(values)) > 1:
             raise errors.Malformed(f"The filter {name} has several values. Give it only once.")
 

@@ -4,7 +4,6 @@ from datetime import datetime, timedelta
 from typing import Any
 
 import flask
-import marshmallow as ma
 from sqlalchemy.orm import Session
 
 from app import db, schemas
@@ -12,7 +11,7 @@ from app.monitoring import nodes
 from app.notifications import contacts, deliveries
 from web import auth
 from web.schemas.notifications import NotificationTestSchema
-from web.ui import rendering
+from web.ui import form_values
 from web.ui.filters import count
 from web.ui.rendering import blp, page, redirect
 
@@ -32,7 +31,9 @@ def notifications() -> flask.Response:
 @blp.post("/notifications/test")
 def send_test() -> flask.Response:
     """Send a test to a channel, to the contacts of a task, or to the default contacts."""
-    fields = schemas.load(NotificationTestSchema(unknown=ma.EXCLUDE), rendering.query_parameters())
+    schema = NotificationTestSchema()
+    form_values.check_action_filters(flask.request.args, schema.fields)
+    fields = schemas.load(schema, flask.request.args.to_dict())
     with auth.transaction() as session:
         started = contacts.send_test(session, db.now(session), **fields)
     return redirect(f"Sending a test to {count(len(started), 'contact')}.", flask.url_for("ui.notifications"))

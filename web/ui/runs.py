@@ -89,7 +89,7 @@ def all_runs() -> flask.Response:
             for name in COUNTED_TABS
         }
         if tab == "failed" and auth.may(Role.OPERATOR):
-            matching = retries.retry(session, db.now(session), dry_run=True, **_filters(run_filters))
+            matching = retries.count_matching(session, **_filters(run_filters))
     periods = [(name, format_time(now - period)) for name, period in PERIODS.items()]
     return page(
         "runs",
@@ -184,8 +184,11 @@ def cancel_runs() -> flask.Response:
 def _selected() -> dict[str, Any]:
     if not flask.request.args:
         return {"run_ids": form_values.selected_ids(flask.request.form.getlist("run"))}
-    form_values.reject_repeated(flask.request.args)
-    filters = schemas.load(FilterSchema(), flask.request.args.to_dict())
+    schema = FilterSchema()
+    form_values.check_action_filters(flask.request.args, schema.fields)
+    filters = schemas.load(schema, flask.request.args.to_dict())
+    if filters.keys().isdisjoint({"state", *FILTERS}):
+        raise errors.Malformed("Select runs, or filter the list. Nothing was changed.")
     return _filters(_in_tab(filters, filters.get("state"), {}))
 
 
@@ -198,6 +201,8 @@ def _done(verb: str, result: retries.RetryResult | cancellations.CancelResult) -
 def retry_runs() -> flask.Response:
     """Retry the selected runs, or all failed runs that match the filters in the address."""
     filters: dict[str, Any] = flask.request.args.to_dict()
+    if filters.get("state", RunState.FAILED) != RunState.FAILED:  # `retries` would replace this filter
+        raise errors.Malformed("Only failed runs can be retried together. Nothing was changed.")
     pace = flask.request.form.get("per_second")
     options = {"per_second": float(pace) if pace in PACES else None, "only_latest": "latest" in flask.request.form}
     with auth.bulk_transaction() as session:

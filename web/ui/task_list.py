@@ -1,9 +1,7 @@
-"""The list of tasks, and actions on many tasks."""
+"""The list of tasks, and the selection of tasks in it."""
 
-import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
-from datetime import datetime
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
 from uuid import UUID
@@ -12,17 +10,16 @@ import flask
 from sqlalchemy.orm import Session
 from werkzeug.datastructures import MultiDict
 
-from app import db, errors, queries, schemas, settings
-from app.enums import Health, Role, TaskState
+from app import errors, queries, settings
+from app.enums import Health
 from app.models import Task
 from app.monitoring import nodes
 from app.queries import Page
 from app.schemas.fields import Choice, Text
-from app.tasks import bulk, lifecycle
 from web import auth, lists
 from web.schemas import tasks as task_schemas
-from web.ui import filters, form_values, once, rendering, wording
-from web.ui.rendering import blp, page, redirect_back
+from web.ui import form_values, rendering, wording
+from web.ui.rendering import blp, page
 
 LIMIT = 50
 
@@ -31,9 +28,6 @@ MAX_PROBLEMS = 40
 
 MAX_FOUND = 1_000
 """If a search finds more tasks, the list and the counts search again, which is quicker than to pass all ids."""
-
-ALL_SECONDS = 20.0
-"""Time limit of a request that pauses or resumes all tasks."""
 
 PAST_OUTCOMES = 12
 """Number of past outcomes that the list shows for each task."""
@@ -139,12 +133,17 @@ def _find(session: Session, chosen: dict[str, Any], filters_: dict[str, Any]) ->
     return Page(items=[*first, *others.items], next=others.next), filters_
 
 
-def _selected() -> list[UUID]:
+def selected() -> list[UUID]:
     """Return the ticked tasks, those of a cause, or all that match the filters of the list."""
-    form = flask.request.form
-    args = MultiDict(parse_qsl(urlsplit(form["matching"]).query)) if "matching" in form else flask.request.args
-    form_values.reject_repeated(args)
-    if "matching" not in form and not args.get("cause"):
+    form, args = flask.request.form, flask.request.args
+    form_values.check_action_filters(args, ("action", "cause", "state"))
+    if "matching" in form:
+        address = urlsplit(form["matching"])
+        if address.path != flask.url_for("ui.all_tasks"):
+            raise errors.Malformed("The selection is not a list of tasks. Select the tasks again.")
+        args = MultiDict(parse_qsl(address.query, keep_blank_values=True))
+        form_values.check_action_filters(args, {"first", *FilterSchema().fields})
+    elif "cause" not in args:
         return form_values.selected_ids(form.getlist("task"))
     chosen, filters_, problems = _read_filters(rendering.query_parameters(args))
     options = {"chosen": chosen | {"limit": MAX_FOUND, "after": None}, "filters_": filters_}
@@ -152,82 +151,3 @@ def _selected() -> list[UUID]:
     if problems or found.next:  # an ignored filter would select other tasks
         raise errors.Malformed(" ".join(problems) or f"Select at most {MAX_FOUND:,} tasks. {lists.TASKS}")
     return [task.id for task in found.items]
-
-
-def _run(session: Session, now: datetime, task_id: UUID) -> None:
-    once.act(lambda: str(lifecycle.run(session, now, task_id, None, None).id), str(task_id))
-
-
-def pause(session: Session, now: datetime, task_id: UUID) -> Task:
-    """Pause a task with the note of the form."""
-    fields = schemas.load(schemas.PauseSchema(), {"note": flask.request.form.get("note", "").strip() or None})
-    return lifecycle.pause(session, now, task_id, fields["note"])
-
-
-Act = Callable[[Session, datetime, UUID], Any]
-
-ACTIONS: dict[str, tuple[Role, str, Act]] = {
-    "run": (Role.OPERATOR, "started", _run),
-    "pause": (Role.OPERATOR, "paused", pause),
-    "resume": (Role.OPERATOR, "resumed", lambda session, now, task_id: lifecycle.resume(session, now, task_id, "now")),
-    "delete": (Role.EDITOR, "deleted", lifecycle.delete),
-}
-"""Actions on selected tasks: the required role, the verb in the message, and the function."""
-
-
-@blp.post("/tasks/selection")
-def change_selected_tasks() -> flask.Response:
-    """Apply an action to each selected task. A task that rejects it is reported and does not stop the others."""
-    role, verb, action = ACTIONS.get(flask.request.values.get("action", ""), (None, "", None))
-    if role is None or action is None:
-        raise errors.Malformed("Choose an action for the selected tasks.")
-    auth.require_role(role)
-    task_ids = _selected()
-    failures: list[str] = []
-    for task_id in task_ids:
-        try:
-            with auth.transaction() as session:
-                action(session, db.now(session), task_id)
-        except (errors.Conflict, errors.NotFound, errors.Unavailable) as exc:
-            failures.append(exc.message)
-    if failures:
-        flask.flash(f"{filters.count(len(failures), 'task')} not changed: {failures[0]}", "lasting")
-    return redirect_back(
-        f"{filters.count(len(task_ids) - len(failures), 'task')} {verb}.", flask.url_for("ui.all_tasks")
-    )
-
-
-@blp.post("/tasks/pause-all")
-def pause_all() -> flask.Response:
-    """Pause all active tasks with a note, so that `resume_all` finds exactly these."""
-    texts = {"state": str(TaskState.ACTIVE), "note": flask.request.form.get("note", "").strip() or None}
-    fields = schemas.load(task_schemas.PauseManySchema(), texts)
-    note = fields.pop("note")
-    return _change_all("paused", lambda session, now: bulk.pause(session, now, fields, note))
-
-
-@blp.post("/tasks/resume-all")
-def resume_all() -> flask.Response:
-    """Resume all tasks that were paused with a note."""
-    form_values.reject_repeated(flask.request.args)
-    fields = schemas.load(task_schemas.ResumeManySchema(), {"note": flask.request.args.get("note", "")})
-    since = fields.pop("since")
-    return _change_all("resumed", lambda session, now: bulk.resume(session, now, fields, since))
-
-
-def _change_all(verb: str, step: Callable[[Session, datetime], bulk.BulkResult]) -> flask.Response:
-    """Repeat a step, each in its own transaction, until all tasks are done or the time is up."""
-    total, end = 0, time.monotonic() + ALL_SECONDS
-    while True:
-        try:
-            with auth.transaction() as session:
-                done_now = step(session, db.now(session))
-        except errors.Unavailable:
-            if not total:
-                raise
-            break  # the earlier batches are committed, and the last of them reported that there are more
-        total += done_now.tasks
-        if not done_now.more or time.monotonic() > end:
-            break
-    rest = " There are more. Repeat this for the rest." if done_now.more else ""
-    return redirect_back(f"{filters.count(total, 'task')} {verb}.{rest}", flask.url_for("ui.all_tasks"))

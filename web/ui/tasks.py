@@ -15,7 +15,7 @@ from app.notifications import contacts, deliveries
 from app.tasks import lifecycle, upcoming
 from app.tasks.retries import Selection
 from web import auth
-from web.ui import charts, filters, form_values, once, rendering, task_list, wording
+from web.ui import charts, filters, form_values, once, rendering, task_actions, task_list, wording
 from web.ui.incidents import failed_runs
 from web.ui.rendering import blp, page, redirect, redirect_back
 
@@ -88,7 +88,10 @@ def show_task(task_id: UUID) -> flask.Response:
 def pause_task(task_id: UUID) -> flask.Response:
     """Pause a task with an optional note."""
     with auth.transaction() as session:
-        task = task_list.pause(session, db.now(session), task_id)
+        has_changed = task_actions.pause(session, db.now(session), task_id)
+        task = queries.task(session, task_id)
+    if not has_changed:  # without Undo, which would end somebody else's pause
+        return redirect_back(f"{task.name} is already paused, and keeps its note.", _address(task_id))
     undo = flask.url_for("ui.resume_task", task_id=task_id)
     message = Markup('{} paused. <button form="act" formaction="{}">Undo</button>').format(task.name, undo)
     return redirect_back(message, _address(task_id))

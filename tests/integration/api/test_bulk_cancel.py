@@ -12,7 +12,8 @@ def test_only_the_selected_runs_are_cancelled(client, send, register):
     for task in (first, first, second):
         client.post(f"/api/v1/tasks/{task['id']}/run")
     assert client.post(ADDRESS, json={}).status_code == 422
-    assert client.post(ADDRESS, json={"state": "pending", "dry_run": True}).json == {"runs": 3, "more": False}
+    dry = client.post(ADDRESS, json={"state": "pending", "dry_run": True}).json
+    assert (dry["runs"], dry["more"], len(dry["items"])) == (3, False, 3)
     assert client.post(ADDRESS, json={"task_id": first["id"]}).json == {"runs": 2, "more": False}
     assert states(client, first) + states(client, second) == ["cancelled", "cancelled", "pending"]
     send("/runs/cancel?state=waiting")

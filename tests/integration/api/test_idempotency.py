@@ -63,11 +63,12 @@ def test_keys_are_separate_for_each_route_and_each_client(client, app, task):
     assert [answer.status_code for answer in answers] == [201, 201, 200]
 
 
-def test_a_key_works_with_an_address_that_does_not_fit_into_an_index(client, task):
-    address = f"{TASKS}/{task['id']}/run?trace={''.join(str(uuid4()) for _ in range(200))}"
-    first = repeat(client, "one", {}, address)
-    assert first.status_code == 202
-    assert content_of(repeat(client, "one", {}, address)) == content_of(first)
+def test_a_key_works_with_an_address_that_does_not_fit_into_an_index(client):
+    # empty parts of a query mean nothing, and their random lengths keep PostgreSQL from compressing the address
+    address = f"{TASKS}?" + "".join("dry_run=0" + "&" * (1 + uuid4().int % 16) for _ in range(3000))
+    first = repeat(client, "one", BODY, address)
+    assert first.status_code == 201
+    assert content_of(repeat(client, "one", BODY, address)) == content_of(first)
 
 
 def test_an_error_is_not_stored(client):

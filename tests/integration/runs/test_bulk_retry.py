@@ -40,7 +40,8 @@ def test_a_dry_run_counts_and_a_repeated_request_retries_no_run_twice(client, cr
     task, other = create(), create()
     fail_runs(task, 5)
     fail_runs(other, 2)
-    assert client.post(URL, json={"dry_run": True}).json == {"runs": 7, "more": False}
+    dry = client.post(URL, json={"dry_run": True}).json
+    assert (dry["runs"], dry["more"], len(dry["items"])) == (7, False, 7)
     assert states() == {"failed": 7}
     body = {"task_id": str(task.id), "state": "failed"}
     assert client.post(URL, json=body).json == {"runs": 5, "more": False}

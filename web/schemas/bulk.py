@@ -1,0 +1,148 @@
+"""Schemas of the actions on all tasks or runs that match a filter, and of their dry runs."""
+
+from typing import Any
+
+import marshmallow as ma
+from marshmallow import fields, validate
+
+from app.enums import OPEN, RunState, TaskState
+from app.schemas import PauseSchema, ResumeSchema, Schema
+from app.schemas.fields import Boolean, Choice, Number, Time, VisibleText
+from app.tasks import retries
+from punctual import blanks
+from web.schemas.common import Labels, YesNo
+
+Fields = dict[str, Any]
+
+ONLY_DRY = "Only for a dry run."
+
+
+class DryRunSchema(Schema):
+    """Whether to only report the effect."""
+
+    dry_run = YesNo(load_default=False, metadata={"description": "1: report the effect, and change nothing."})
+
+
+class ActionSchema(Schema):
+    """The base of all bulk actions."""
+
+    dry_run = Boolean(
+        load_default=False, metadata={"description": "Count and name what would change, and change nothing."}
+    )
+
+
+def pop_dry_run(query: Fields, body: Fields) -> bool:
+    """Remove `dry_run` from the body of a bulk action. Return whether the body or the query asks for a dry run."""
+    return bool(body.pop("dry_run") or query["dry_run"])
+
+
+class ManySchema(ActionSchema):
+    """Filters for a bulk operation. At least one is required, and none may be blank."""
+
+    filters: tuple[str, ...] = ("q", "state", "target", "label")
+
+    q = VisibleText(200, metadata={"description": "Part of the name or description."})
+    state = Choice(TaskState)
+    target = VisibleText(255)
+    label = Labels()
+
+    @ma.validates("label")
+    def _check_keys(self, labels: list[tuple[str, str]], **_: Any) -> None:
+        if any(blanks.is_blank(key) for key, _value in labels):
+            raise ma.ValidationError("Must be key:value, and the key must not be blank.")
+
+    @ma.validates_schema(skip_on_field_errors=True)
+    def _check_filters(self, data: Fields, **_: Any) -> None:
+        if data.keys().isdisjoint(self.filters):
+            raise ma.ValidationError(f"Use at least one of {', '.join(self.filters)}.", "q")
+
+
+class PauseManySchema(ManySchema, PauseSchema):
+    """Filters for tasks to pause, and a note."""
+
+    empty_body = False
+
+
+class ResumeManySchema(ManySchema, ResumeSchema):
+    """Filters for tasks to resume, and how to treat missed slots."""
+
+    empty_body = False
+    filters = (*ManySchema.filters, "note")
+    note = VisibleText(1000, metadata={"description": "Exact note of paused tasks."})
+
+
+class AffectedTaskSchema(Schema):
+    """A task that an action would change."""
+
+    id = fields.UUID(allow_none=True, metadata={"description": "null if the task would be created."})
+    name = fields.String()
+    note = fields.String(allow_none=True)
+
+
+class DoneManySchema(Schema):
+    """Number of affected tasks, and whether there are more."""
+
+    tasks = fields.Integer()
+    more = fields.Boolean()
+    total = fields.Integer(metadata={"description": f"Number of tasks including those beyond this call. {ONLY_DRY}"})
+    items = fields.List(fields.Nested(AffectedTaskSchema), metadata={"description": ONLY_DRY})
+
+
+class RunFilterSchema(ActionSchema):
+    """Filters for an action on runs."""
+
+    task_id = fields.UUID(error_messages={"invalid_uuid": "Must be a task ID, a UUID."})
+    since = Time(metadata={"description": "Earliest slot."})
+    until = Time(metadata={"description": "Latest slot."})
+
+
+class RetryManySchema(RunFilterSchema):
+    """Which failed runs to retry, and how fast."""
+
+    state = Choice((RunState.FAILED,), load_default=str(RunState.FAILED))
+    respect_overlap = Boolean(
+        load_default=False,
+        metadata={"description": "Execute the runs of a task one at a time, unless its overlap policy is allow."},
+    )
+    per_second = Number(
+        allow_none=True,
+        load_default=None,
+        validate=validate.Range(min=0.001, max=10_000),
+        metadata={"description": "How many runs start per second. null: as many as half of the processes can execute."},
+    )
+
+
+class CancelManySchema(RunFilterSchema):
+    """Which open runs to cancel."""
+
+    state = Choice(sorted(OPEN))
+
+    @ma.validates_schema
+    def _require_filter(self, data: Fields, **_: Any) -> None:
+        if not data.keys() - {"dry_run"}:
+            raise ma.ValidationError("Select the runs by state, task_id, since or until.", "state")
+
+
+class AffectedRunSchema(Schema):
+    """A run that an action would change."""
+
+    id = fields.UUID()
+    task_id = fields.UUID()
+    task_name = fields.String()
+    scheduled_for = Time()
+
+
+class CancelledSchema(Schema):
+    """The result of a bulk cancellation."""
+
+    runs = fields.Integer(metadata={"description": "Number of cancelled runs, or of matching runs for a dry run."})
+    more = fields.Boolean(metadata={"description": "Whether more runs match. Repeat the request for these."})
+    items = fields.List(fields.Nested(AffectedRunSchema), metadata={"description": ONLY_DRY})
+
+
+class RetriedSchema(Schema):
+    """The result of a bulk retry."""
+
+    runs = fields.Integer(metadata={"description": "Number of retried runs, or of matching runs for a dry run."})
+    more = fields.Boolean(metadata={"description": f"Whether there are more than these {retries.MAX_RUNS:,} runs."})
+    items = fields.List(fields.Nested(AffectedRunSchema), metadata={"description": ONLY_DRY})
