@@ -16,8 +16,8 @@ from uuid import UUID, uuid4
 
 import httpx
 
-from punctual import text_files
-from punctual.errors import Misconfigured, PunctualError, Rejected, Unreachable
+from punctual import blanks, text_files
+from punctual.errors import BlankValue, Misconfigured, PunctualError, Rejected, Unreachable
 from punctual.types import Json
 
 BASE = "/api/v1"
@@ -49,6 +49,10 @@ class Request:
     timeout: float = TIMEOUT
     is_repeatable: bool = True
     """Whether it may be repeated even if the server has processed it."""
+
+    def __post_init__(self) -> None:
+        if self.method != "GET":  # `options` would drop an empty parameter, such as `dry_run`
+            require_given(self.query)
 
     @property
     def options(self) -> Json:
@@ -204,6 +208,20 @@ def _is_local(host: str) -> bool:
 def without_missing(values: Mapping[str, Any]) -> Json:
     """Leave out missing values."""
     return {name: value for name, value in values.items() if value not in (None, "")}
+
+
+def require_values(values: Mapping[str, Any]) -> None:
+    """Raise BlankValue for None, a blank text, an empty collection or a label without a key."""
+    for name, value in values.items():
+        items = value if isinstance(value, list | tuple | set | dict) else [value]
+        is_blank = blanks.has_blank_key if name == "label" else blanks.is_blank
+        if not items or any(item is None or is_blank(str(item)) for item in items):
+            raise BlankValue(name)
+
+
+def require_given(values: Mapping[str, Any]) -> None:
+    """Check optional values as `require_values` does. None means that a value is not given."""
+    require_values({name: value for name, value in values.items() if value is not None})
 
 
 def segment(text: object) -> str:

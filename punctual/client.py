@@ -5,7 +5,8 @@
 
 The address and the key come from `PUNCTUAL_URL`, `PUNCTUAL_KEY` and `PUNCTUAL_KEY_FILE` unless they are given. A task
 is found by its name or ID. Requests are repeated while the server is busy. Idempotency keys prevent that a repetition
-changes something twice. All methods raise the errors of `punctual.errors`.
+changes something twice. All methods raise the errors of `punctual.errors`. Methods that change something raise
+`BlankValue`, a ValueError, for an empty name, ID, owner or filter.
 """
 
 # mypy: disable-error-code="no-any-return"
@@ -21,12 +22,11 @@ from concurrent.futures import ThreadPoolExecutor
 from http import HTTPStatus
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
-import httpx
-
 from punctual import _http
+from punctual._connection import Connection
 from punctual._http import PAGE, TIMEOUT, Request, is_id, run_id, segment
-from punctual.errors import Rejected, Unreachable
-from punctual.types import Delivery, Imported, Run, Task
+from punctual.errors import BlankValue, Rejected, Unreachable
+from punctual.types import ChangedRuns, ChangedTasks, Delivery, Imported, Json, Run, Task
 
 ENDED = ("succeeded", "failed", "cancelled", "skipped")
 """The final states of a run."""
@@ -42,22 +42,8 @@ Given = ParamSpec("Given")
 Result = TypeVar("Result")
 
 
-class Client:
+class Client(Connection):
     """A connection to one server. Threads may share it. Close it, or use it in a `with` statement."""
-
-    def __init__(self, url: str | None = None, key: str | None = None) -> None:
-        self.server, options = _http.connection(url, key)
-        self._http = httpx.Client(**options)
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
-
-    def close(self) -> None:
-        """Close all connections."""
-        self._http.close()
 
     def create_task(self, task: Fields) -> Task:
         """Create a task. A second call creates a second task: use `put_task` to avoid that."""
@@ -65,6 +51,7 @@ class Client:
 
     def put_task(self, name: str, task: Fields) -> Task:
         """Create the task with this name, or replace its definition. An equal definition changes nothing."""
+        _http.require_values({"name": name})
         return self.put(f"/tasks/by-name/{segment(name)}", task)
 
     def get_task(self, task: str) -> Task:
@@ -91,26 +78,27 @@ class Client:
 
     def change_task(self, task: str, changes: Fields, *, version: int | None = None) -> Task:
         """Change some fields of a task. If it does not have the given version, raise Rejected with `status` 412."""
-        return self.patch(f"/tasks/{self.task_id(task)}", changes, version=version)
+        return self.patch(self._path_to_change(task), changes, version=version)
 
     def delete_task(self, task: str) -> None:
         """Delete a task. Its runs are kept."""
-        self.delete(f"/tasks/{self.task_id(task)}")
+        self.delete(self._path_to_change(task))
 
     def pause_task(self, task: str, note: str | None = None) -> Task:
-        """Stop firing a task until it is resumed."""
-        return self.post(f"/tasks/{self.task_id(task)}/pause", {"note": note})
+        """Stop firing a task until it is resumed. Without a note, a task that is already paused keeps its note."""
+        return self.post(f"{self._path_to_change(task)}/pause", {} if note is None else {"note": note})
 
     def resume_task(self, task: str, since: str = "now") -> Task:
         """Resume a paused task. With `last`, its catch-up policy also applies to the slots during the pause."""
-        return self.post(f"/tasks/{self.task_id(task)}/resume", {"from": since})
+        return self.post(f"{self._path_to_change(task)}/resume", {"from": since})
 
     def run_task(self, task: str, args: Sequence[Any] | None = None, kwargs: Fields | None = None) -> Run:
         """Start a run now. Arguments replace those of the task for this run."""
-        return self.post(f"/tasks/{self.task_id(task)}/run", {"args": args, "kwargs": kwargs})
+        return self.post(f"{self._path_to_change(task)}/run", {"args": args, "kwargs": kwargs})
 
     def send_test_notification(self, *, channel: str | None = None, task: str | None = None) -> list[Delivery]:
         """Start a test to a channel, a task's contacts or the default contacts. `wait_for_run` returns each outcome."""
+        _http.require_given({"channel": channel, "task": task})
         return self.post("/notifications/test", {"channel": channel, "task_id": task and self.task_id(task)})["items"]
 
     def get_run(self, run: str) -> Run:
@@ -153,76 +141,69 @@ class Client:
 
     def cancel_run(self, run: str) -> Run:
         """Cancel a run. A waiting run never starts, a running one is stopped."""
+        _http.require_values({"run": run})
         return self.post(f"/runs/{run_id(run)}/cancel")
 
     def retry_run(self, run: str) -> Run:
         """Retry a failed run with another attempt."""
+        _http.require_values({"run": run})
         return self.post(f"/runs/{run_id(run)}/retry")
 
     def import_tasks(
         self, tasks: Sequence[Fields], *, owner: str | None = None, prune: bool = False, dry_run: bool = False
     ) -> Imported:
         """Create and update up to 1,000 tasks by name, all or none. See `punctual apply` for `owner` and `prune`."""
+        _http.require_given({"owner": owner})
         body = {"items": tasks} | ({"owner": owner, "prune": prune} if owner else {})
         return self.post("/tasks/import", body, query={"dry_run": 1 if dry_run else None})
 
-    def get(self, path: str, query: Fields | None = None) -> Any:
-        """Return the response of any other GET request, with a path such as `/cluster`."""
-        return self.send(Request(method="GET", path=path, query=query or {}))
+    def create_tasks(self, tasks: Sequence[Fields], *, dry_run: bool = False) -> Json:
+        """Create up to 1,000 tasks, all or none. The result has them in `items`."""
+        return self.post("/tasks/bulk", {"items": tasks} | _dry(dry_run=dry_run))
 
-    def post(self, path: str, body: Any = None, *, query: Fields | None = None, is_repeatable: bool = True) -> Any:
-        """Send a POST request. If it is repeatable, it has an idempotency key, and the server stores its response."""
-        return self.send(_http.post(path, body, query, is_repeatable=is_repeatable))
+    def pause_tasks(self, /, *, note: str | None = None, dry_run: bool = False, **filters: Any) -> ChangedTasks:
+        """Pause up to 1,000 active tasks that match the filters `q`, `state`, `target` and `label`."""
+        return self._bulk("/tasks/bulk/pause", filters, {"note": note} | _dry(dry_run=dry_run))
 
-    def put(self, path: str, body: Any) -> Any:
-        """Send a PUT request with an idempotency key."""
-        return self.send(_http.put(path, body))
+    def resume_tasks(self, /, *, since: str = "now", dry_run: bool = False, **filters: Any) -> ChangedTasks:
+        """Resume up to 1,000 paused tasks that match the filters `note`, `q`, `state`, `target` and `label`."""
+        return self._bulk("/tasks/bulk/resume", filters, {"from": since} | _dry(dry_run=dry_run))
 
-    def patch(self, path: str, body: Any, *, version: int | None = None, query: Fields | None = None) -> Any:
-        """Send a PATCH request. It is not repeated if the server may have processed it."""
-        return self.send(_http.patch(path, body, version, query))
+    def delete_tasks(self, /, *, dry_run: bool = False, **filters: Any) -> ChangedTasks:
+        """Delete up to 1,000 tasks that match the filters `q`, `state`, `target` and `label`."""
+        return self._bulk("/tasks/bulk/delete", filters, _dry(dry_run=dry_run))
 
-    def delete(self, path: str) -> None:
-        """Send a DELETE request."""
-        self.send(Request(method="DELETE", path=path, headers={"If-Match": _http.ANY_VERSION}))
+    def cancel_runs(self, /, *, dry_run: bool = False, **filters: Any) -> ChangedRuns:
+        """Cancel up to 1,000 open runs that match the filters `state`, `task_id`, `since` and `until`."""
+        return self._bulk("/runs/bulk/cancel", filters, _dry(dry_run=dry_run))
 
-    def items(self, path: str, query: Fields, *, limit: int | None = None, is_sized: bool = True) -> Iterator[Any]:
-        """Yield the items of a list, page by page, up to `limit`. `is_sized`: the list accepts a page size."""
-        after = None
-        while limit is None or limit > 0:
-            size = (PAGE if limit is None else min(limit, PAGE)) if is_sized else None
-            items, after = _http.page(self.server, self.get(path, {**query, "limit": size, "after": after}))
-            yield from items[:limit]
-            if not after:
-                return
-            limit = None if limit is None else limit - len(items)
+    def retry_runs(
+        self,
+        /,
+        *,
+        per_second: float | None = None,
+        respect_overlap: bool = False,
+        dry_run: bool = False,
+        **filters: Any,
+    ) -> ChangedRuns:
+        """Retry up to 10,000 failed runs that match the filters `state`, `task_id`, `since` and `until`."""
+        options = {"per_second": per_second, "respect_overlap": respect_overlap}
+        return self._bulk("/runs/bulk/retry", filters, options | _dry(dry_run=dry_run))
 
-    def lines(self, path: str, query: Fields) -> Iterator[str]:
-        """Yield the lines of a streamed response as they arrive."""
-        request = Request(method="GET", path=path, query=query)
-        with _http.translate_errors(self.server), self._http.stream(**request.options) as response:
-            if response.is_error:
-                response.read()
-                _http.parse_response(self.server, response)
-            rest = b""
-            for chunk in response.iter_bytes():  # `iter_lines` also splits at characters such as U+2028
-                *lines, rest = (rest + chunk).split(b"\n")
-                for line in lines:
-                    yield line.decode(errors="replace")
-            if rest:
-                yield rest.decode(errors="replace")
+    def _bulk(self, path: str, filters: Fields, options: Fields) -> Any:
+        if not filters:
+            raise BlankValue("filters")
+        _http.require_values(filters)
+        return self.post(path, {**filters, **options})
 
-    def send(self, request: Request) -> Any:
-        """Send a request until its outcome is final, and return the JSON of the response."""
-        attempt = 0
-        while True:
-            attempt += 1
-            with _http.translate_errors(self.server):
-                response = self._http.request(**request.options)
-            delay = _http.retry_delay(self.server, request, response, attempt)
-            if delay is None:
-                return _http.parse_response(self.server, response)
-            time.sleep(delay)
+    def _path_to_change(self, task: str) -> str:
+        _http.require_values({"task": task})
+        return f"/tasks/{self.task_id(task)}"
+
+
+def _dry(*, dry_run: bool) -> Json:
+    """Return the field for the body. In the query, a server of an earlier release would ignore it and act."""
+    return {"dry_run": True} if dry_run else {}
 
 
 def _awaitable(
@@ -299,6 +280,12 @@ class AsyncClient:
     cancel_run = _awaitable(Client.cancel_run)
     retry_run = _awaitable(Client.retry_run)
     import_tasks = _awaitable(Client.import_tasks)
+    create_tasks = _awaitable(Client.create_tasks)
+    pause_tasks = _awaitable(Client.pause_tasks)
+    resume_tasks = _awaitable(Client.resume_tasks)
+    delete_tasks = _awaitable(Client.delete_tasks)
+    cancel_runs = _awaitable(Client.cancel_runs)
+    retry_runs = _awaitable(Client.retry_runs)
     get = _awaitable(Client.get)
     post = _awaitable(Client.post)
     put = _awaitable(Client.put)

@@ -3,11 +3,15 @@
 PunctualError
 ├── Unreachable    the server did not answer
 ├── Rejected       the server rejected the request: `status`, `errors` for each field
+│   └── BlankValue  the client rejected an empty name or filter of a change; also a ValueError
 └── Misconfigured  the address or the key is unusable
 """
 
 from collections.abc import Iterator, Mapping
+from http import HTTPStatus
 from typing import Any
+
+from punctual import blanks
 
 
 class PunctualError(Exception):
@@ -31,6 +35,13 @@ class Rejected(PunctualError):
         self.errors = errors
         named = "; ".join(f"{field}: {problem}" for field, problem in by_field(errors))
         super().__init__(f"{message} {named}".strip())
+
+
+class BlankValue(Rejected, ValueError):
+    """A name, ID, owner or filter of a change is empty. No request was sent."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__(HTTPStatus.UNPROCESSABLE_ENTITY, "Nothing was changed.", {name: [blanks.RULE]})
 
 
 def by_field(errors: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[str, str]]:

@@ -104,7 +104,8 @@ class _Memory:
                 return self.tasks.pop(task["id"])
             case ["POST", "pause" | "resume" as action]:
                 state = "paused" if action == "pause" else "active"
-                return self._save(task | {"state": state, "note": body.get("note")}, task)
+                note = body.get("note", task["note"]) if action == "pause" else None
+                return self._save(task | {"state": state, "note": note}, task)
             case ["POST", "run"]:
                 run = {"id": str(uuid4()), "task_id": task["id"], "task_name": task["name"], "target": task["target"]}
                 return self.runs.setdefault(run["id"], run | {"state": "pending", "trigger": "manual", "attempt": 1})

@@ -85,6 +85,26 @@ class Delivery(TypedDict):
     error: str | None
 
 
+class ChangedTasks(TypedDict):
+    """The result of a bulk action on tasks. If `more` is true, repeat the call for the rest."""
+
+    tasks: int
+    more: bool
+    total: NotRequired[int]
+    """Only for a dry run: the number of tasks, including the rest."""
+    items: NotRequired[list[dict[str, Any]]]
+    """Only for a dry run: `id`, `name` and `note` of each task."""
+
+
+class ChangedRuns(TypedDict):
+    """The result of a bulk action on runs. If `more` is true, repeat the call for the rest."""
+
+    runs: int
+    more: bool
+    items: NotRequired[list[dict[str, Any]]]
+    """Only for a dry run: `id`, `task_id`, `task_name` and `scheduled_for` of each run."""
+
+
 class Imported(TypedDict):
     """The result of an import. `updated` has the old and new value of each changed field."""
 

@@ -28,8 +28,9 @@ class HasDifferences(CliError):
 @click.option("--owner", required=True, help="Label of these tasks. Only tasks with this label are changed.")
 @click.option("--prune", is_flag=True, help="Delete tasks of this owner that are no longer declared.")
 @click.option("--check", is_flag=True, help="Change nothing. Exit code 3 if there are differences.")
+@click.option("--dry-run", is_flag=True, help="Show the changes without making them.")
 @pass_console
-def apply(console: Console, /, source: str, owner: str, *, prune: bool, check: bool) -> None:
+def apply(console: Console, /, source: str, owner: str, *, prune: bool, check: bool, dry_run: bool) -> None:
     """Create and update the tasks that `@punctual.schedule` declares in MODULE, or YAML files in FOLDER.
 
     If MODULE has a Celery app or a Flask app factory, all task modules of that app are read.
@@ -46,7 +47,7 @@ def apply(console: Console, /, source: str, owner: str, *, prune: bool, check: b
     if not declared_tasks.drafts:
         advice = " Name the module that contains `@punctual.schedule`, such as shop.tasks." if is_code else ""
         raise CliError(f"{source} declares no tasks. Nothing was changed.{advice}")
-    result = upload.send(console, declared_tasks.drafts, dry_run=check, owner=owner, prune=prune)
+    result = upload.send(console, declared_tasks.drafts, dry_run=check or dry_run, owner=owner, prune=prune)
     available_targets = {
         target["name"] for target in console.api.items("/targets", {}, is_sized=False) if target["available"]
     }

@@ -31,7 +31,7 @@ def audit() -> None:
     """Read the audit log (administrators only)."""
 
 
-@audit.command("list")
+@audit.command("list", only_reads=True)
 @click.option("--actor")
 @click.option("--action")
 @click.option("--subject", type=click.Choice(["task", "run", "key", "limit"]))
@@ -45,7 +45,7 @@ def index(console: Console, /, limit: int | None, **filters: str | None) -> None
     console.page("/audit", filters, COLUMNS, limit)
 
 
-@audit.command()
+@audit.command(only_reads=True)
 @pass_console
 def verify(console: Console, /) -> None:
     """Verify the hash chain of all entries. Exit code 1 if it is broken."""

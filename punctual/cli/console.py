@@ -1,14 +1,15 @@
 """The options, output and lists that all commands share."""
 
 import json
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, TypeVar
 
 import click
 
-from punctual.cli import output
+from punctual import blanks
+from punctual.cli import output, param_types
 from punctual.cli.errors import clean, clean_json
 from punctual.client import Client
 from punctual.types import Json
@@ -77,12 +78,41 @@ pass_console = click.make_pass_decorator(Console)
 
 
 class Command(click.Command):
-    """A command with the option --json."""
+    """A command with the option --json.
 
-    def __init__(self, *args: Any, **options: Any) -> None:
+    It rejects blank values, because a variable that is not set must not widen a change. The exceptions are commands
+    with `only_reads`, and the parameters that `may_be_empty` names.
+    """
+
+    def __init__(
+        self, *args: Any, only_reads: bool = False, may_be_empty: Collection[str] = (), **options: Any
+    ) -> None:
         super().__init__(*args, **options)
+        self.only_reads, self.may_be_empty = only_reads, may_be_empty
         option = click.Option(["--json"], is_flag=True, expose_value=False, callback=_as_json, help="Print JSON.")
         self.params.append(option)
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        if not self.only_reads and not ctx.resilient_parsing:
+            self._reject_blanks(ctx, args)
+        return super().parse_args(ctx, args)
+
+    def _reject_blanks(self, ctx: click.Context, args: list[str]) -> None:
+        """Check the values as they were typed, so that neither defaults nor conversions hide a blank one."""
+        message = f"{blanks.RULE} Is a variable not set? Nothing was changed."
+        if ctx.find_root().params.get("url") == "":  # the client would fall back to another server
+            raise click.BadParameter(message, ctx, param_hint="'--url'")
+        typed, _, _ = self.make_parser(ctx).parse_args(list(args))
+        for param in self.params:
+            if param.name not in self.may_be_empty and _has_blank(param, typed.get(param.name or "")):
+                raise click.BadParameter(message, ctx, param)
+
+
+def _has_blank(param: click.Parameter, typed: object) -> bool:
+    values = typed if isinstance(typed, list | tuple) else [typed]
+    is_label = param.type in (param_types.LABEL, param_types.FILTER)
+    is_blank = blanks.has_blank_key if is_label else blanks.is_blank
+    return any(isinstance(value, str) and is_blank(value) for value in values)
 
 
 class Group(click.Group):

@@ -1,20 +1,25 @@
 """Pause, resume or delete one task, or all that match a filter."""
 
+from collections import Counter
 from collections.abc import Callable
 from typing import Any, TypeVar
 
 import click
 
 from punctual._http import PAGE
-from punctual.cli import param_types
+from punctual.cli import output, param_types
 from punctual.cli.console import Console
 from punctual.errors import PunctualError
-from punctual.types import Json
+from punctual.types import Json, Task
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
 STATES = ("active", "paused", "completed")
 PAST_TENSES = {"pause": "paused", "resume": "resumed", "delete": "deleted"}
+REQUIRED_STATES = {"pause": "active", "resume": "paused"}
+"""The state of the tasks that an action changes."""
+
+DRY_COLUMNS: dict[str, output.Column] = {"id": "id", "name": "name", "note": "note"}
 
 
 def task_filters(function: Function) -> Function:
@@ -42,22 +47,26 @@ def _labels(_ctx: click.Context, _param: click.Parameter, labels: tuple[str, ...
 
 
 def task_or_filters(function: Function) -> Function:
-    """Add an argument for one task, the options that select several, and `--yes`, which skips the confirmation."""
+    """Add an argument for one task, the options that select several, `--yes` and `--dry-run`."""
     function = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")(function)
+    function = click.option("--dry-run", is_flag=True, help="List the tasks without changing them.")(function)
     return click.argument("task", required=False)(task_filters(function))
 
 
 def apply_action(console: Console, action: str, task: str | None, options: Json, extra: Json) -> None:
     """Apply an action to one task, or to all that match, after a confirmation."""
-    is_confirmed = options.pop("yes")
-    filters = {name: value for name, value in options.items() if value}
+    is_confirmed, is_dry = options.pop("yes"), options.pop("dry_run")
+    filters = {name: value for name, value in options.items() if value is not None}
     if bool(task) == bool(filters):
         raise click.UsageError("Name one task, or select several with an option such as --label, but not both.")
+    if is_dry:
+        _show_dry_run(console, action, task, filters | extra)
+        return
     if task:
         _apply_to_one(console, action, task, extra)
         return
     if not is_confirmed:
-        click.confirm(_question(console, action, filters), abort=True, err=True)
+        _confirm(console, action, filters)
     total = _apply_to_all(console, action, filters | extra)
     if console.as_json:
         console.json({"tasks": total})
@@ -74,12 +83,40 @@ def _apply_to_one(console: Console, action: str, task: str, extra: Json) -> None
         console.one(console.api.post(f"/tasks/{found_task['id']}/{action}", extra))
 
 
-def _question(console: Console, action: str, filters: Json) -> str:
-    count = len(list(console.api.items("/tasks", filters, limit=PAGE)))
-    number = f"{count} or more" if count == PAGE else str(count)
+def _show_dry_run(console: Console, action: str, task: str | None, body: Json) -> None:
+    if task:
+        result = _dry_result_of_one(console.api.get_task(task), action, body)
+    else:
+        result = console.api.post(f"/tasks/bulk/{action}", body | {"dry_run": True})
+        result["tasks"] = result["total"]  # the command repeats the call until no task is left
+    if console.as_json:
+        console.json(result)
+        return
+    if result["items"]:
+        console.many(result["items"], DRY_COLUMNS)
+    rest = f". The first {len(result['items'])} are listed" if result["more"] else ""
+    click.echo(f"would be {PAST_TENSES[action]}: {result['total']}{rest}")
+
+
+def _dry_result_of_one(task: Task, action: str, body: Json) -> Json:
+    """Return the result that a bulk action would have for one task."""
+    would_change = task["state"] == REQUIRED_STATES.get(action, task["state"])
+    if action == "pause" and task["state"] == "paused":
+        would_change = body.get("note", task["note"]) != task["note"]
+    items = [{"id": task["id"], "name": task["name"], "note": task["note"]}] if would_change else []
+    return {"tasks": len(items), "more": False, "total": len(items), "items": items}
+
+
+def _confirm(console: Console, action: str, filters: Json) -> None:
+    """Ask whether to go on. Before resuming, show the notes, because some pauses may be somebody else's."""
+    tasks = list(console.api.items("/tasks", {"state": REQUIRED_STATES.get(action)} | filters, limit=PAGE))
+    if action == "resume":
+        for note, count in Counter(task["note"] for task in tasks if task["note"]).items():
+            console.say(f"{count} paused with the note: {note}")
+    number = f"{PAGE} or more" if len(tasks) == PAGE else str(len(tasks))
     values = {name: value if isinstance(value, tuple) else (value,) for name, value in filters.items()}
     matching = ", ".join(f"{name}={value}" for name in values for value in values[name])
-    return f"{action} every task with {matching} ({number} now)?"
+    click.confirm(f"{action} every task with {matching} ({number} now)?", abort=True, err=True)
 
 
 def _apply_to_all(console: Console, action: str, body: Json) -> int:

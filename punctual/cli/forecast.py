@@ -28,7 +28,7 @@ LATE: dict[str, output.Column] = {
 }
 
 
-@click.command(cls=Command)
+@click.command(cls=Command, only_reads=True)
 @click.option("--queue", help="Only this queue.")
 @click.option("--minutes", type=click.IntRange(1, 1440), help="Length of the forecast. Default: a day.")
 @pass_console

@@ -30,7 +30,7 @@ def keys() -> None:
     """Manage API keys (administrators only)."""
 
 
-@keys.command("list")
+@keys.command("list", only_reads=True)
 @pass_console
 def index(console: Console, /) -> None:
     """List the keys without their secret part."""

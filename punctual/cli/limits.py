@@ -23,7 +23,7 @@ def limits() -> None:
     """Limit how many runs execute at once and start per second."""
 
 
-@limits.command("list")
+@limits.command("list", only_reads=True)
 @pass_console
 def index(console: Console, /) -> None:
     """List the limits with their running and waiting runs."""

@@ -18,14 +18,14 @@ def notifications() -> None:
     """Check that notifications arrive."""
 
 
-@notifications.command("list")
+@notifications.command("list", only_reads=True)
 @pass_console
 def index(console: Console, /) -> None:
     """List recent deliveries, newest first."""
     console.many(console.api.get("/notifications")["items"], {"created": "created_at", "type": "type", **COLUMNS})
 
 
-@notifications.command()
+@notifications.command(only_reads=True)
 @pass_console
 def contacts(console: Console, /) -> None:
     """Show the channels and the default contacts."""

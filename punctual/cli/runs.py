@@ -37,6 +37,8 @@ COLUMNS: dict[str, output.Column] = {
     "reason": _reason,
 }
 
+DRY_COLUMNS = {name: COLUMNS[name] for name in ("id", "task", "scheduled for")}
+
 
 class Unsuccessful(CliError):
     """The run that the command waited for has not succeeded."""
@@ -74,7 +76,7 @@ def runs() -> None:
     """List, show, cancel and retry runs."""
 
 
-@runs.command("list")
+@runs.command("list", only_reads=True)
 @run_filters
 @limited
 @pass_console
@@ -84,7 +86,7 @@ def index(console: Console, /, task: str | None, limit: int | None, **filters: s
     console.page("/runs", filters | task_filter, COLUMNS, limit)
 
 
-@runs.command()
+@runs.command(only_reads=True)
 @click.argument("run")
 @wait_option
 @pass_console
@@ -96,7 +98,7 @@ def show(console: Console, /, run: str, wait: float | None) -> None:
         print_outcome(console, run, wait)
 
 
-@runs.command("output")
+@runs.command("output", only_reads=True)
 @click.argument("run")
 @click.option("--follow", "-f", is_flag=True, help="Continue until the run has ended.")
 @click.option("--attempt", type=click.IntRange(min=1), help="Number of the attempt. Default: the latest.")
@@ -126,7 +128,7 @@ def cancel(console: Console, /, run: str) -> None:
 @run_filters
 @click.option("--per-second", type=click.FloatRange(min=0.001), help="How many of them start per second.")
 @click.option("--respect-overlap", is_flag=True, help="One run of a task at a time, unless it allows overlaps.")
-@click.option("--dry-run", is_flag=True, help="Only count them.")
+@click.option("--dry-run", is_flag=True, help="List the runs without retrying them.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @pass_console
 def retry(console: Console, /, run: str | None, task: str | None, yes: bool, **options: Any) -> None:  # noqa: FBT001 - click's signature
@@ -135,20 +137,40 @@ def retry(console: Console, /, run: str | None, task: str | None, yes: bool, **o
     filters = {name: value for name, value in options.items() if value and name not in {"per_second", "dry_run"}}
     if bool(run) == bool(task or filters):
         raise click.UsageError("Name one run, or select several with an option such as --since, but not both.")
+    if run and options["dry_run"]:
+        found = console.api.get_run(run)
+        items = [found] if found["state"] in {"failed", "skipped"} else []
+        _print_dry_run(console, {"runs": len(items), "more": False, "items": items})
+        return
     if run:
         console.one(console.api.retry_run(run))
         return
     body = filters | ({"task_id": console.api.task_id(task)} if task else {})
     result = console.api.post("/runs/bulk/retry", body | {"dry_run": True})
-    if not options["dry_run"]:
-        if not yes:
-            click.confirm(f"Retry {result['runs']:,} failed runs?", abort=True, err=True)
-        result = console.api.post("/runs/bulk/retry", body | overlap | {"per_second": options["per_second"]})
+    if options["dry_run"]:
+        _print_dry_run(console, result)
+        return
+    if not yes:
+        click.confirm(f"Retry {result['runs']:,} failed runs?", abort=True, err=True)
+    result = console.api.post("/runs/bulk/retry", body | overlap | {"per_second": options["per_second"]})
     if console.as_json:
         console.json(result)
     else:
-        rest = ". There are more: repeat this for the rest" if result["more"] else ""
-        click.echo(f"{'matching' if options['dry_run'] else 'retried'}: {result['runs']}{rest}")
+        click.echo(f"retried: {_number(result)}")
+
+
+def _print_dry_run(console: Console, result: Json) -> None:
+    if console.as_json:
+        console.json(result)
+        return
+    if result.get("items"):  # not on standard output, from which scripts read the number
+        click.echo(output.table(result["items"], DRY_COLUMNS), err=True)
+    click.echo(f"matching: {_number(result)}")
+
+
+def _number(result: Json) -> str:
+    rest = ". There are more: repeat this for the rest" if result["more"] else ""
+    return f"{result['runs']}{rest}"
 
 
 def print_outcome(console: Console, /, run: str, wait: float) -> None:

@@ -54,7 +54,7 @@ QUEUES: dict[str, output.Column] = {
 }
 
 
-@click.command(cls=Command)
+@click.command(cls=Command, only_reads=True)
 @click.argument("schedule")
 @click.option("--timezone", metavar="ZONE", help="Time zone of a cron expression.")
 @click.option("--count", type=click.IntRange(1, 100), default=5, show_default=True, help="Number of slots.")
@@ -73,21 +73,21 @@ def preview(console: Console, /, schedule: str, timezone: str | None, count: int
         console.say(f"warning: {warning}")
 
 
-@click.command(cls=Command)
+@click.command(cls=Command, only_reads=True)
 @pass_console
 def targets(console: Console, /) -> None:
     """List the targets that tasks can call."""
     console.many(console.api.items("/targets", {}, is_sized=False), TARGETS)
 
 
-@click.command(cls=Command)
+@click.command(cls=Command, only_reads=True)
 @pass_console
 def secrets(console: Console, /) -> None:
     """List the secrets that tasks can use, and who may receive them."""
     console.many(console.api.items("/secrets", {}, is_sized=False), SECRETS)
 
 
-@click.command(cls=Command)
+@click.command(cls=Command, only_reads=True)
 @click.option("--task", metavar="TASK", help="ID or name of a task. Deleted tasks need the ID.")
 @click.option("--closed", "--over", is_flag=True, help="List closed incidents instead of open ones.")
 @limited
@@ -98,7 +98,7 @@ def incidents(console: Console, /, task: str | None, limit: int | None, *, close
     console.page("/incidents", filters | {"open": int(not closed)}, INCIDENTS, limit)
 
 
-@click.command(cls=Command)
+@click.command(cls=Command, only_reads=True)
 @click.option("--task", metavar="TASK", help="ID or name of a task.")
 @click.option("--since", type=param_types.PAST_TIME, metavar="TIME", help="A time, or a duration ago such as 2h.")
 @pass_console
@@ -108,7 +108,7 @@ def stats(console: Console, /, task: str | None, since: str | None) -> None:
     console.one(console.api.get("/stats", filters | {"since": since}))
 
 
-@click.command(cls=Command)
+@click.command(cls=Command, only_reads=True)
 @pass_console
 def cluster(console: Console, /) -> None:
     """Show beats, workers, queues and problems."""

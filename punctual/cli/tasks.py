@@ -5,6 +5,7 @@ from typing import Any, TypeVar
 
 import click
 
+from punctual import blanks
 from punctual.cli import filters, forecast, output, param_types, runs, task_options
 from punctual.cli.console import Console, Group, limited, pass_console
 
@@ -73,7 +74,7 @@ def tasks() -> None:
     """Create and manage tasks."""
 
 
-@tasks.command("list")
+@tasks.command("list", only_reads=True)
 @filters.task_filters
 @click.option("--search", metavar="WORDS", help="Words of the name, description, labels, target, host or program.")
 @click.option("--health", type=click.Choice(HEALTH))
@@ -84,7 +85,7 @@ def index(console: Console, /, limit: int | None, **options: Any) -> None:
     console.page("/tasks", options, COLUMNS, limit, count_to=COUNT_LIMIT)
 
 
-@tasks.command()
+@tasks.command(only_reads=True)
 @click.argument("task")
 @pass_console
 def show(console: Console, /, task: str) -> None:
@@ -92,7 +93,7 @@ def show(console: Console, /, task: str) -> None:
     console.one(console.api.get_task(task))
 
 
-@tasks.command()
+@tasks.command(may_be_empty=["description"])
 @click.option("--file", metavar="FILE", help="A JSON object with the fields of the task. Use - for standard input.")
 @click.option("--label", "labels", type=param_types.LABEL, multiple=True, metavar="KEY:VALUE")
 @field_options
@@ -112,7 +113,7 @@ def create(console: Console, /, *, replace: bool, dry_run: bool, **options: Any)
         console.saved(console.api.create_task(fields))
 
 
-@tasks.command()
+@tasks.command(may_be_empty=["description"])
 @click.argument("task")
 @click.option("--file", metavar="FILE", help="A JSON object with the fields to change. Use - for standard input.")
 @field_options
@@ -129,7 +130,7 @@ def change(console: Console, /, task: str, if_version: int | None, *, dry_run: b
         console.saved(console.api.change_task(task, fields, version=if_version))
 
 
-@tasks.command()
+@tasks.command(may_be_empty=["note"])
 @filters.task_or_filters
 @click.option("--all", "is_all", is_flag=True, help="All active tasks. Requires --note.")
 @click.option("--note", metavar="TEXT", help="Why.")
@@ -137,12 +138,12 @@ def change(console: Console, /, task: str, if_version: int | None, *, dry_run: b
 def pause(console: Console, /, task: str | None, note: str | None, *, is_all: bool, **options: Any) -> None:
     """Pause a task, or all that match, until they are resumed."""
     if is_all:
-        if not note:
+        if blanks.is_blank(note or ""):
             raise click.UsageError(
                 "--all requires --note, so that `tasks resume --note` can resume exactly these tasks."
             )
         options["state"] = options["state"] or "active"
-    filters.apply_action(console, "pause", task, options, {"note": note} if note else {})
+    filters.apply_action(console, "pause", task, options, {} if note is None else {"note": note or None})
 
 
 @tasks.command()
@@ -192,7 +193,9 @@ def run(console: Console, /, task: str, args: Any, kwargs: Any, wait: float | No
 @click.argument("task")
 @click.option("--since", type=param_types.PAST_TIME, required=True, metavar="TIME")
 @click.option("--until", type=param_types.PAST_TIME, default="0s", metavar="TIME", help="Default: now.")
+@click.option("--dry-run", is_flag=True, help="List the slots without running them.")
 @pass_console
-def backfill(console: Console, /, task: str, **span: str) -> None:
+def backfill(console: Console, /, task: str, *, dry_run: bool, **span: str) -> None:
     """Run a task for past slots that have no run or were skipped."""
-    console.one(console.api.post(f"/tasks/{console.api.task_id(task)}/backfill", span))
+    body = {**span, "dry_run": True} if dry_run else span
+    console.one(console.api.post(f"/tasks/{console.api.task_id(task)}/backfill", body))

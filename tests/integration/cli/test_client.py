@@ -18,7 +18,7 @@ from punctual.errors import Misconfigured, Rejected, Unreachable
 from punctual.types import Run, Task
 
 UUID = "0190a6b2-1111-7000-8000-000000000000"
-OPERATIONS = {name for name, value in vars(Client).items() if inspect.isfunction(value) and name[0] != "_"}
+OPERATIONS = {name for name, _ in inspect.getmembers(Client, inspect.isfunction) if name[0] != "_"}
 
 
 @pytest.fixture

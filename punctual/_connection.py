@@ -1,0 +1,88 @@
+"""The base of `Client`: a connection that sends any request to the API."""
+
+import time
+from collections.abc import Iterator, Mapping
+from typing import Any, Self
+
+import httpx
+
+from punctual import _http
+from punctual._http import PAGE, Request
+
+Fields = Mapping[str, Any]
+
+
+class Connection:
+    """Sends requests, repeats them while the server is busy, and reads lists and streams."""
+
+    def __init__(self, url: str | None = None, key: str | None = None) -> None:
+        self.server, options = _http.connection(url, key)
+        self._http = httpx.Client(**options)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Close all connections."""
+        self._http.close()
+
+    def get(self, path: str, query: Fields | None = None) -> Any:
+        """Return the response of any other GET request, with a path such as `/cluster`."""
+        return self.send(Request(method="GET", path=path, query=query or {}))
+
+    def post(self, path: str, body: Any = None, *, query: Fields | None = None, is_repeatable: bool = True) -> Any:
+        """Send a POST request. If it is repeatable, it has an idempotency key, and the server stores its response."""
+        return self.send(_http.post(path, body, query, is_repeatable=is_repeatable))
+
+    def put(self, path: str, body: Any) -> Any:
+        """Send a PUT request with an idempotency key."""
+        return self.send(_http.put(path, body))
+
+    def patch(self, path: str, body: Any, *, version: int | None = None, query: Fields | None = None) -> Any:
+        """Send a PATCH request. It is not repeated if the server may have processed it."""
+        return self.send(_http.patch(path, body, version, query))
+
+    def delete(self, path: str) -> None:
+        """Send a DELETE request."""
+        self.send(Request(method="DELETE", path=path, headers={"If-Match": _http.ANY_VERSION}))
+
+    def items(self, path: str, query: Fields, *, limit: int | None = None, is_sized: bool = True) -> Iterator[Any]:
+        """Yield the items of a list, page by page, up to `limit`. `is_sized`: the list accepts a page size."""
+        after = None
+        while limit is None or limit > 0:
+            size = (PAGE if limit is None else min(limit, PAGE)) if is_sized else None
+            items, after = _http.page(self.server, self.get(path, {**query, "limit": size, "after": after}))
+            yield from items[:limit]
+            if not after:
+                return
+            limit = None if limit is None else limit - len(items)
+
+    def lines(self, path: str, query: Fields) -> Iterator[str]:
+        """Yield the lines of a streamed response as they arrive."""
+        request = Request(method="GET", path=path, query=query)
+        with _http.translate_errors(self.server), self._http.stream(**request.options) as response:
+            if response.is_error:
+                response.read()
+                _http.parse_response(self.server, response)
+            rest = b""
+            for chunk in response.iter_bytes():  # `iter_lines` also splits at characters such as U+2028
+                *lines, rest = (rest + chunk).split(b"\n")
+                for line in lines:
+                    yield line.decode(errors="replace")
+            if rest:
+                yield rest.decode(errors="replace")
+
+    def send(self, request: Request) -> Any:
+        """Send a request until its outcome is final, and return the JSON of the response."""
+        attempt = 0
+        while True:
+            attempt += 1
+            with _http.translate_errors(self.server):
+                response = self._http.request(**request.options)
+            delay = _http.retry_delay(self.server, request, response, attempt)
+            if delay is None:
+                return _http.parse_response(self.server, response)
+            time.sleep(delay)
