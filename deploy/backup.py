@@ -5,12 +5,12 @@ The backup shows one moment, even while Punctual is running. Redis and the broke
 
 import argparse
 import os
-import shutil
+import re
 import subprocess
 import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -25,7 +25,12 @@ from app.db import connections, schema
 from deploy import embedded_postgres, embedded_stores, locations, postgres_tools, supervisor
 from deploy.supervisor import StartError
 
-PARTIAL_SUFFIX = ".partial"
+FILE_NAME = re.compile(r"punctual-\d{8}T\d{6}Z\.dump")
+"""The name of a backup. A renamed one, such as `punctual-before-upgrade.dump`, is the user's and is never deleted."""
+
+FOLDER_NAME = re.compile(r"punctual-\d{8}T\d{6}Z(\.\d+)?")
+"""The name of a backup of release 46810f7."""
+
 CHECK_INTERVAL = 600.0
 """Seconds between two checks whether a backup is due, also after a failed one."""
 
@@ -112,7 +117,7 @@ def make_backup(url: str, folder: Path, keep: int | None = None) -> Path:
     """
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     with supervisor.lock_folder(folder):
-        partial = folder / f"new{PARTIAL_SUFFIX}"
+        partial = folder / f"{supervisor.TEMPORARY_PREFIX}backup"
         with connection(url) as server:
             version = server.info.server_version // 10_000
             selection = _selection(server)
@@ -124,8 +129,11 @@ def make_backup(url: str, folder: Path, keep: int | None = None) -> Path:
             path = partial.rename(folder / f"punctual-{clock.now():%Y%m%dT%H%M%SZ}.dump")
         finally:
             partial.unlink(missing_ok=True)  # it may have filled the disk
-        for old_backup in backups(folder)[:-keep] if keep else ():
-            _delete(old_backup)
+        if keep:
+            # the new backup always stays, even if a wrong clock has made others look newer
+            others = [each for each in reversed(backups(folder)) if each != path]
+            for old_backup in others[keep - 1 :]:
+                _delete(old_backup)
     return path
 
 
@@ -151,15 +159,21 @@ def _selection(server: psycopg.Connection[Any]) -> list[str]:
 
 def backups(folder: Path) -> Sequence[Path]:
     """Return the backups of a folder, the oldest first. Those of release 46810f7 are folders."""
-    folders = [manifest.parent for manifest in folder.glob("punctual-????????T??????Z*/manifest.json")]
-    return sorted([*folder.glob("punctual-*.dump"), *folders], key=lambda path: path.stat().st_mtime)
+    files = [path for path in folder.glob("*.dump") if FILE_NAME.fullmatch(path.name) and path.is_file()]
+    folders = [
+        path.parent for path in folder.glob("punctual-*/manifest.json") if FOLDER_NAME.fullmatch(path.parent.name)
+    ]
+    return sorted([*files, *folders], key=lambda path: path.stat().st_mtime)
 
 
 def _delete(path: Path) -> None:
-    if path.is_dir() and not path.is_symlink():
-        shutil.rmtree(path)
-    else:
+    if path.is_symlink() or not path.is_dir():
         path.unlink()
+        return
+    for name in ("manifest.json", "database.dump"):
+        (path / name).unlink(missing_ok=True)
+    with suppress(OSError):  # the user has added files
+        path.rmdir()
 
 
 def is_due(folder: Path, every: timedelta, now: datetime) -> bool:
@@ -218,12 +232,14 @@ def main() -> int:
     """Parse the command line and run the command."""
     parser = argparse.ArgumentParser(prog=locations.command("backup"), description="Back up Punctual's tables.")
     parser.add_argument(
-        "folder", type=Path, nargs="?", default=locations.DATA / "backups", help="folder for the backups"
+        "folder", type=locations.path, nargs="?", default=locations.DATA / "backups", help="folder for the backups"
     )
     parser.add_argument(
         "--keep", type=_positive_integer, metavar="N", help="afterwards delete all but the N newest backups"
     )
-    parser.add_argument("--data", type=Path, default=locations.DATA, help="data folder of the embedded PostgreSQL")
+    parser.add_argument(
+        "--data", type=locations.path, default=locations.DATA, help="data folder of the embedded PostgreSQL"
+    )
     parser.add_argument(
         "--every", type=_positive_integer, metavar="HOURS", help="keep running, and make a backup this often"
     )

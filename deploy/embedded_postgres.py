@@ -2,13 +2,10 @@
 
 import hashlib
 import os
-import pwd
 import re
 import shutil
 import signal
 import stat
-import subprocess
-import sys
 import tempfile
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -18,12 +15,13 @@ from pathlib import Path
 import psycopg
 from sqlalchemy import URL
 
-from deploy import packages, postgres_tools, supervisor
+from deploy import data_folder, packages, postgres_tools, supervisor
+from deploy.postgres_account import Account
 from deploy.supervisor import StartError
 
 OLDEST_VERSION = 14
 
-FOLDER = "postgresql"
+FOLDER = data_folder.POSTGRESQL
 DATABASE = "punctual"
 SUPERUSER = "postgres"
 PORT = 5432
@@ -39,18 +37,6 @@ SETTINGS = {"listen_addresses": "", "unix_socket_permissions": "0700", "max_conn
 SCRATCH_SETTINGS = {"fsync": "off"}
 """Settings for data that need not survive a crash of the machine. Without them, dropping a database waits until the
 disk has written the files of all databases, which took minutes on a busy machine."""
-
-
-@dataclass(frozen=True, kw_only=True)
-class Account:
-    """The account that PostgreSQL runs as."""
-
-    uid: int
-    gid: int
-
-    @property
-    def is_other(self) -> bool:
-        return self.uid != os.geteuid()
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -79,10 +65,8 @@ def run(data: Path, **settings: str) -> Iterator[str]:
 def prepare(data: Path, **settings: str) -> Iterator[Server]:
     """Create the data if there is none, and yield the server for it. The caller must hold the lock on `data`."""
     folder = data / FOLDER
-    account = _account(folder)
+    account = Account.of(folder)
     programs = _programs(folder)
-    if account.is_other:
-        _grant_access(folder, programs)
     if not folder.exists():
         _initialise(folder, programs, account)
     with _socket_folder(folder, account) as sockets:
@@ -105,23 +89,10 @@ def remove(data: Path) -> None:
     shutil.rmtree(data)
 
 
-def _account(folder: Path) -> Account:
-    """Return the account for PostgreSQL: that of this process, or another one if this process runs as root.
-
-    PostgreSQL refuses to run as root.
-    """
-    if os.geteuid() != 0:
-        return Account(uid=os.geteuid(), gid=os.getegid())
-    if folder.exists() and folder.stat().st_uid != 0:
-        return Account(uid=folder.stat().st_uid, gid=folder.stat().st_gid)
-    nobody = pwd.getpwnam("nobody")
-    return Account(uid=nobody.pw_uid, gid=nobody.pw_gid)
-
-
 def missing_package(data: Path) -> packages.Package | None:
     """Return the package that must be installed before the server can run on `data`."""
-    version = _version(data / FOLDER)
-    return None if _postgres(version) else packages.postgresql(version)
+    folder = data / FOLDER
+    return None if _postgres(folder) else packages.postgresql(_version(folder))
 
 
 def _version(folder: Path) -> int | None:
@@ -139,61 +110,39 @@ def _version(folder: Path) -> int | None:
         ) from None
 
 
-def _postgres(version: int | None) -> Path | None:
+def _postgres(folder: Path) -> Path | None:
+    version = _version(folder)
+    can_run = Account.of(folder).can_run
     if version is None:
-        return postgres_tools.default("postgres", OLDEST_VERSION)
-    return postgres_tools.installed("postgres").get(version)
+        return postgres_tools.default("postgres", OLDEST_VERSION, can_run)
+    return postgres_tools.installed("postgres", can_run).get(version)
 
 
 def _programs(folder: Path) -> Path:
-    version = _version(folder)
-    if postgres := _postgres(version):
+    if postgres := _postgres(folder):
         return postgres.resolve().parent
+    version = _version(folder)
+    for major, path in postgres_tools.installed("postgres").items():
+        if major == version or (version is None and major >= OLDEST_VERSION):
+            raise StartError(
+                f"PostgreSQL refuses to run as root, and other accounts cannot run {path}:"
+                " set PUNCTUAL_PROGRAMS to a folder that they can enter, start as another user, or set DATABASE_URL"
+            )
     wanted = version or f"{OLDEST_VERSION} or newer"
     raise StartError(f"PostgreSQL {wanted} was not found: install it and add its folder to PATH, or set DATABASE_URL")
 
 
-def _grant_access(folder: Path, programs: Path) -> None:
-    """Let the other account pass through the folders above its data and programs, without listing them."""
-    for path in (*folder.parents, *programs.parents):
-        if not path.stat().st_mode & stat.S_IXOTH:
-            try:
-                path.chmod(stat.S_IMODE(path.stat().st_mode) | stat.S_IXOTH)
-            except OSError as exc:
-                raise StartError(
-                    f"PostgreSQL refuses to run as root, and no other account can be given access to {path}"
-                    f" ({exc.strerror}): choose another folder with --data, start as another user, or set DATABASE_URL"
-                ) from exc
-            print(f"punctual: chmod o+x {path}, because PostgreSQL refuses to run as root", file=sys.stderr)
-
-
 def _initialise(folder: Path, programs: Path, account: Account) -> None:
     """Create the data in a temporary folder and rename it, so that incomplete data is never used."""
-    new_folder = folder.with_name("postgresql.new")
+    new_folder = folder.with_name(f"{supervisor.TEMPORARY_PREFIX}{FOLDER}")
     shutil.rmtree(new_folder, ignore_errors=True)
     new_folder.mkdir(mode=0o700)
     if account.is_other:
         os.chown(new_folder, account.uid, account.gid)
-    command = [
-        str(programs / "initdb"),
-        f"--pgdata={new_folder}",
-        f"--username={SUPERUSER}",
-        "--encoding=UTF8",
-        "--no-locale",
-    ]
+    options = [f"--username={SUPERUSER}", "--encoding=UTF8", "--no-locale", "--auth=trust", "--no-instructions"]
+    command = account.command(programs / "initdb", ["-D", str(account.path_to(new_folder)), *options])
     try:
-        result = subprocess.run(
-            [*command, "--auth=trust", "--no-instructions"],
-            check=False,
-            cwd=new_folder,
-            env=_environment(folder),
-            user=account.uid if account.is_other else None,
-            group=account.gid if account.is_other else None,
-            extra_groups=[] if account.is_other else None,
-            capture_output=True,
-            text=True,
-            start_new_session=True,
-        )
+        result = command.run(new_folder, _environment(folder))
     except OSError as exc:
         raise StartError(f"cannot run PostgreSQL's programs: {exc}") from exc
     if result.returncode:
@@ -212,22 +161,20 @@ def _environment(folder: Path) -> dict[str, str]:
 def _program(
     folder: Path, programs: Path, account: Account, sockets: Path, settings: Mapping[str, str]
 ) -> supervisor.Program:
-    log = folder.parent / "postgresql.log"
-    log.unlink(missing_ok=True)
-    options = {**SETTINGS, **settings, "unix_socket_directories": f'"{sockets}"'}
+    path = account.path_to(folder)
+    options = {**SETTINGS, **settings, "unix_socket_directories": f'"{path if sockets == folder else sockets}"'}
+    arguments = ["-D", str(path), "-p", str(PORT)]
+    for name, value in options.items():
+        arguments += ["-c", f"{name}={value}"]
+    command = account.command(programs / "postgres", arguments)
     return supervisor.Program(
         name="PostgreSQL",
-        argv=[
-            str(programs / "postgres"),
-            *("-D", str(folder)),
-            *("-p", str(PORT)),
-            *(word for name, value in options.items() for word in ("-c", f"{name}={value}")),
-        ],
+        argv=command.argv,
         cwd=folder,
         env=_environment(folder),
-        log=log,
-        user=account.uid if account.is_other else None,
-        group=account.gid if account.is_other else None,
+        log=data_folder.start_log(folder.parent / "postgresql.log"),
+        user=command.user,
+        group=command.group,
         stop_signal=signal.SIGINT,  # does not wait for clients, and needs no recovery afterwards
     )
 
@@ -259,7 +206,10 @@ def _socket_folder_for(folder: Path) -> Path:
     it up.
     """
     name = "punctual-socket-" + hashlib.sha256(os.fsencode(folder)).hexdigest()[:16]
-    return next(path for path in (Path(tempfile.gettempdir(), name), Path("/tmp", name)) if _can_hold_socket(path))  # noqa: S108
+    path = Path(tempfile.gettempdir(), name)
+    if _can_hold_socket(path) and Account.of(folder).can_enter(path.parent):
+        return path
+    return Path("/tmp", name)  # noqa: S108
 
 
 def _can_hold_socket(folder: Path) -> bool:

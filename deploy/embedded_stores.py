@@ -21,7 +21,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from app import settings
-from deploy import embedded_postgres, packages, supervisor
+from deploy import data_folder, embedded_postgres, locations, packages, supervisor
 from deploy.supervisor import StartError
 
 SERVERS = {"DATABASE_URL": "database", "REDIS_URL": "redis", "BROKER_URL": "redis"}
@@ -40,6 +40,9 @@ maxmemory-policy noeviction
 """
 
 TEMPORARY_PREFIX = "punctual-data-"
+TEMPORARY_MARK = f"{supervisor.TEMPORARY_PREFIX}temporary"
+"""A file in each temporary folder. The name of the folder proves nothing, because a user may choose it for --data."""
+
 STALE_AFTER = 60.0
 """Seconds after which an unlocked temporary folder counts as abandoned and not as just created."""
 
@@ -55,9 +58,11 @@ def stores(
     """
     data = data.resolve()
     missing = [name for name, store in SERVERS.items() if store in servers and not is_set(name, os.environ)]
+    needed = {SERVERS[name] for name in missing}
+    data_folder.prepare(data, needed)  # before the lock, whose file marks the folder as used by Punctual
     with supervisor.lock_folder(data), ExitStack() as stack:
-        supervisor.stop_leftovers(data)
-        _fetch_programs(data, {SERVERS[name] for name in missing}, yes=yes)
+        supervisor.stop_leftovers(data, data_folder.database_folders(data))
+        _fetch_programs(data, needed, yes=yes)
         urls = {}
         if REDIS_DATABASES.keys() & missing:
             base = stack.enter_context(_redis(data))
@@ -95,7 +100,7 @@ def is_set(name: str, environ: Mapping[str, str]) -> bool:
 
 @contextmanager
 def _redis(data: Path) -> Iterator[str]:
-    folder = data / "redis"
+    folder = data / data_folder.REDIS
     folder.mkdir(mode=0o700, exist_ok=True)
     port, password = _redis_port(folder), supervisor.stored_secret(data / "redis_password")
     # in a file, because every user can read the arguments of a process
@@ -145,14 +150,12 @@ def _find_redis() -> str | None:
 
 
 def _redis_program(folder: Path) -> supervisor.Program:
-    log = folder.with_name("redis.log")
-    log.unlink(missing_ok=True)
     return supervisor.Program(
         name="Redis",
         argv=[redis_server(), "redis.conf"],
         cwd=folder,
         env={"PATH": os.defpath, supervisor.DATA_VARIABLE: str(folder.parent)},
-        log=log,
+        log=data_folder.start_log(folder.with_name("redis.log")),
     )
 
 
@@ -171,8 +174,9 @@ def temporary_folder() -> Iterator[Path]:
         with suppress(OSError, StartError):
             _remove_stale(old_folder)
     folder = Path(tempfile.mkdtemp(prefix=TEMPORARY_PREFIX)).resolve()
-    # If root runs this, PostgreSQL runs as another account and must be able to enter the folder. The folders and files
-    # inside it are private.
+    (folder / TEMPORARY_MARK).touch()
+    # If root runs this, PostgreSQL runs as another account, which can then use the real paths. The folders and files
+    # inside are private.
     folder.chmod(0o711)
     try:
         yield folder
@@ -181,6 +185,8 @@ def temporary_folder() -> Iterator[Path]:
 
 
 def _remove_stale(folder: Path) -> None:
+    if folder.is_symlink() or not (folder / TEMPORARY_MARK).exists():
+        return
     status = folder.lstat()
     if status.st_uid == os.geteuid() and time.time() - status.st_mtime > STALE_AFTER:
         with supervisor.lock_folder(folder):
@@ -215,7 +221,7 @@ def main() -> int:
     """Parse the command line and run the command."""
     usage = "python -m deploy.embedded_stores [--data DIR] [--scratch] [--yes] -- COMMAND…"
     parser = argparse.ArgumentParser(usage=usage, description="Run a command with the databases that it lacks.")
-    parser.add_argument("--data", type=Path, help="folder for the data (default: a temporary folder)")
+    parser.add_argument("--data", type=locations.path, help="folder for the data (default: a temporary folder)")
     parser.add_argument("--scratch", action="store_true", help="faster, but the data may not survive a crash")
     parser.add_argument("--yes", action="store_true", help="use sudo without asking if programs are missing")
     # split here, because argparse would remove a second `--`, which belongs to the command

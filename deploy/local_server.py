@@ -8,7 +8,6 @@ import http.client
 import json
 import os
 import shlex
-import shutil
 import subprocess
 import sys
 import threading
@@ -21,7 +20,7 @@ from pathlib import Path
 from app import old_settings
 from app.access import sign_in_links
 from app.settings import PREFERRED_NAMES, TASK_SECRET_PREFIX, Settings, read_setting
-from deploy import embedded_postgres, embedded_stores, launcher, locations, supervisor
+from deploy import data_folder, embedded_postgres, embedded_stores, launcher, locations, supervisor
 from deploy.locations import ROOT
 from deploy.supervisor import StartError
 
@@ -86,17 +85,20 @@ class ServerAddress:
 def serve(data: Path, procfile: Path | None, announce: Callable[[ServerAddress], None], *, yes: bool = False) -> None:
     """Run everything until KeyboardInterrupt. May raise StartError."""
     _report("starting the databases")
-    _create_data_folder(data)
     with embedded_stores.stores(data, yes=yes) as urls:
-        (data / "client.env").unlink(missing_ok=True)  # from the previous start; a running server holds the lock
+        _warn_of_foreign_files(data)
+        # from the previous start; a running server holds the lock
+        (data / data_folder.CLIENT_SETTINGS).unlink(missing_ok=True)
         env = environment(data.resolve(), urls)
         address = _server_address(env)
         _report_services(data, env, urls)
         _check_task_modules(env)
         commands = _commands(procfile)
-        logs = _empty_folder(data / "logs")
+        logs = data / data_folder.LOGS
         _report("migrating the database")
-        migrate(commands["release"], _without_task_secrets(env), Path.cwd(), log=logs / "release.log")
+        migrate(
+            commands["release"], _without_task_secrets(env), Path.cwd(), log=data_folder.start_log(logs / "release.log")
+        )
         programs = _programs(commands, env, logs)
         _report(f"starting {', '.join(program.name for program in programs)}; their logs are in {logs}")
         processes = [supervisor.SupervisedProcess(program, supervisor.print_event) for program in programs]
@@ -116,10 +118,14 @@ def serve(data: Path, procfile: Path | None, announce: Callable[[ServerAddress],
             supervisor.stop(processes)
 
 
-def _create_data_folder(data: Path) -> None:
-    with suppress(FileExistsError):
-        data.mkdir(parents=True)
-        (data / ".gitignore").write_text("*\n", encoding="ascii")  # it holds secrets, and may be in a user's repository
+def _warn_of_foreign_files(data: Path) -> None:
+    if names := data_folder.foreign_files(data):
+        examples = ", ".join(names[:3]) + (", …" if names[3:] else "")
+        supervisor.print_event(
+            "warning:",
+            f"{data.resolve()} also contains files that Punctual did not create ({examples}). They stay as they are."
+            " A separate folder for --data keeps Punctual's secrets and database apart from them.",
+        )
 
 
 def _commands(procfile: Path | None) -> dict[str, str]:
@@ -157,7 +163,7 @@ def _write_client_settings(data: Path, address: ServerAddress, env: Mapping[str,
     broker = {"PUNCTUAL_BROKER_URL": read_setting("BROKER_URL", env) or ""}
     client = {"PUNCTUAL_URL": address.api, "PUNCTUAL_KEY": address.admin_key} | broker
     lines = [f"export {name}={shlex.quote(value)}\n" for name, value in client.items()]
-    supervisor.write_private_file(data / "client.env", "".join(lines))
+    supervisor.write_private_file(data / data_folder.CLIENT_SETTINGS, "".join(lines))
 
 
 def environment(data: Path, urls: Mapping[str, str]) -> dict[str, str]:
@@ -206,18 +212,12 @@ def _server_address(env: Mapping[str, str]) -> ServerAddress:
 
 def migrate(line: str, env: Mapping[str, str], root: Path = ROOT, log: Path | None = None) -> None:
     """Bring the database up to date with the code at `root`. May raise StartError."""
-    with log.open("wb") if log else nullcontext() as output:
+    with log.open("ab") if log else nullcontext() as output:
         result = subprocess.run(
             shell(line), cwd=root, env=env, check=False, start_new_session=True, stdout=output, stderr=output
         )
     if result.returncode:
         raise StartError(f"the migration failed with code {result.returncode}; see {log or 'its output above'}")
-
-
-def _empty_folder(folder: Path) -> Path:
-    shutil.rmtree(folder, ignore_errors=True)
-    folder.mkdir(mode=0o700)
-    return folder
 
 
 def _programs(lines: Mapping[str, str], env: Mapping[str, str], logs: Path) -> list[supervisor.Program]:
@@ -227,7 +227,7 @@ def _programs(lines: Mapping[str, str], env: Mapping[str, str], logs: Path) -> l
             argv=shell(lines[name]),
             cwd=Path.cwd(),
             env=env if name == "worker" else _without_task_secrets(env),
-            log=logs / f"{name}.{number}.log",
+            log=data_folder.start_log(logs / f"{name}.{number}.log"),
         )
         for name, count in PROCESS_COUNTS.items()
         for number in range(1, count + 1)
@@ -284,8 +284,8 @@ def _announce(address: ServerAddress) -> None:
 def main() -> int:
     """Parse the command line and run the command."""
     parser = argparse.ArgumentParser(prog=locations.command("server"), description="Run everything on this machine.")
-    parser.add_argument("--data", type=Path, default=locations.DATA, help="folder for data and secrets")
-    parser.add_argument("--procfile", type=Path, help="the processes to run")
+    parser.add_argument("--data", type=locations.path, default=locations.DATA, help="folder for data and secrets")
+    parser.add_argument("--procfile", type=locations.path, help="the processes to run")
     parser.add_argument("--yes", action="store_true", help="use sudo without asking if programs are missing")
     options = parser.parse_args()
     supervisor.interrupt_on_signal()

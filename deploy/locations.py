@@ -1,5 +1,6 @@
 """Where the server's code and data are, in a checkout and in an installed package."""
 
+import argparse
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -9,6 +10,13 @@ IS_INSTALLED = ROOT.name == "_server"
 
 DATA = (Path() if IS_INSTALLED else ROOT) / ".data"
 """The default data folder. Nothing is written into an installation."""
+
+
+def path(text: str) -> Path:
+    """Convert an argument. An empty one, as from an unset variable, would otherwise mean the current folder."""
+    if not text.strip():
+        raise argparse.ArgumentTypeError("must not be empty; write . for the current folder")
+    return Path(text)
 
 
 def command(name: str) -> str:

@@ -97,15 +97,25 @@ def install(packages: Sequence[Package], *, yes: bool = False) -> None:
 
 def _with_conda(program: str, packages: Sequence[Package], _yes: bool) -> None:  # noqa: FBT001
     folder().mkdir(parents=True, exist_ok=True)
-    with (folder() / "lock").open("w") as lock:
+    with (folder() / "lock").open("a") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # a second start waits here, and then finds the work done
         for package in packages:
             if not (package.prefix / COMPLETE).exists():
-                _report(f"{package.title} is missing: fetching {package.conda} from conda-forge into {package.prefix}")
-                shutil.rmtree(package.prefix, ignore_errors=True)  # of an interrupted installation
-                channel = ["--override-channels", "--channel", "conda-forge"]
-                _run([program, "create", "--yes", "--prefix", str(package.prefix), *channel, package.conda])
-                (package.prefix / COMPLETE).touch()
+                _create_environment(program, package)
+
+
+def _create_environment(program: str, package: Package) -> None:
+    started = package.prefix.with_name(f".{package.prefix.name}.started")
+    if started.exists():
+        shutil.rmtree(package.prefix, ignore_errors=True)  # of an interrupted installation
+    elif os.path.lexists(package.prefix):
+        raise StartError(f"{package.prefix} is in the way: move it, or set PUNCTUAL_PROGRAMS to another folder")
+    _report(f"{package.title} is missing: fetching {package.conda} from conda-forge into {package.prefix}")
+    started.touch()
+    channel = ["--override-channels", "--channel", "conda-forge"]
+    _run([program, "create", "--yes", "--prefix", str(package.prefix), *channel, package.conda])
+    (package.prefix / COMPLETE).touch()
+    started.unlink()
 
 
 def _with_apt(_program: str, packages: Sequence[Package], yes: bool) -> None:  # noqa: FBT001

@@ -150,9 +150,11 @@ def main() -> int:
     parser = argparse.ArgumentParser(
         prog=locations.command("restore"), description="Restore a backup into an empty database."
     )
-    parser.add_argument("backup", type=Path, help="a file or folder that script/backup has created")
+    parser.add_argument("backup", type=locations.path, help="a file or folder that script/backup has created")
     parser.add_argument("--force", action="store_true", help="replace Punctual's data in a database that has some")
-    parser.add_argument("--data", type=Path, default=locations.DATA, help="data folder of the embedded PostgreSQL")
+    parser.add_argument(
+        "--data", type=locations.path, default=locations.DATA, help="data folder of the embedded PostgreSQL"
+    )
     options = parser.parse_args()
     supervisor.interrupt_on_signal()
     try:

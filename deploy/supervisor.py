@@ -6,9 +6,11 @@ process ids is used, because it could be stale.
 
 import fcntl
 import os
+import re
 import secrets
 import signal
 import socket
+import stat
 import subprocess
 import sys
 import threading
@@ -27,6 +29,11 @@ DATA_VARIABLE = "PUNCTUAL"
 
 DATABASE_PROGRAMS = frozenset({"postgres", "redis-server", "valkey-server"})
 """These programs overwrite their environment, so they are recognised by their working folder."""
+
+LOCK = "lock"
+
+TEMPORARY_PREFIX = ".punctual-new-"
+"""Begins the names of incomplete files and folders, so that they never have the name of a user's file."""
 
 RESTART_DELAY = 0.5
 """Seconds before a process that ended is started again."""
@@ -215,25 +222,42 @@ def lock_folder(data: Path) -> Iterator[None]:
     The kernel releases the lock however the process ends.
     """
     data.mkdir(parents=True, exist_ok=True)
-    lock = os.open(data / "lock", os.O_RDWR | os.O_CREAT, 0o600)
+    path = data / LOCK
+    if os.path.lexists(path) and not is_lock_file(path):
+        raise StartError(f"{path} was not created by Punctual, which needs that name: choose another folder")
+    lock = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
     try:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             holder = os.read(lock, 20).decode() or "?"
             raise AlreadyRunning(f"already running on {data}, as process {holder}: stop that process first") from None
-        os.ftruncate(lock, 0)
-        os.pwrite(lock, str(os.getpid()).encode(), 0)
+        if not os.fstat(lock).st_mode & (stat.S_IRWXG | stat.S_IRWXO):  # otherwise it may be another program's
+            os.ftruncate(lock, 0)
+            os.pwrite(lock, str(os.getpid()).encode(), 0)
         yield
     finally:
         os.close(lock)
 
 
-def stop_leftovers(data: Path) -> None:
-    """Stop processes that an earlier start left running for `data`. The caller must hold the lock on `data`."""
+def is_lock_file(path: Path) -> bool:
+    """Return whether a file holds at most a process id, as that of `lock_folder` does."""
+    if path.is_symlink() or not path.is_file():
+        return False
+    with path.open("rb") as file:
+        return bool(re.fullmatch(rb"\d{0,10}", file.read(11)))
+
+
+def stop_leftovers(data: Path, database_folders: Collection[Path] | None = None) -> None:
+    """Stop processes that an earlier start left running for `data`. The caller must hold the lock on `data`.
+
+    Databases are stopped if they work in one of `database_folders`, by default anywhere in `data`.
+    """
     own_pids = {process.pid for process in (psutil.Process(), *psutil.Process().parents())}
     leftovers = [
-        process for process in psutil.process_iter() if process.pid not in own_pids and _belongs_to(process, data)
+        process
+        for process in psutil.process_iter()
+        if process.pid not in own_pids and _belongs_to(process, data, database_folders)
     ]
     # the databases last, because their clients stop better while they are available
     _end_processes([process for process in leftovers if not _is_database(process)])
@@ -274,10 +298,11 @@ def _is_database(process: psutil.Process) -> bool:
     return False
 
 
-def _belongs_to(process: psutil.Process, data: Path) -> bool:
+def _belongs_to(process: psutil.Process, data: Path, database_folders: Collection[Path] | None = None) -> bool:
     try:
         if _is_database(process):
-            return Path(process.cwd()).is_relative_to(data)
+            folders = [data] if database_folders is None else database_folders
+            return any(Path(process.cwd()).is_relative_to(folder) for folder in folders)
         return process.environ().get(DATA_VARIABLE) == str(data)
     except (psutil.Error, OSError):  # another user's process, or it has ended
         return False
@@ -305,7 +330,7 @@ def stored_secret(path: Path) -> str:
 
 def write_private_file(path: Path, text: str) -> None:
     """Write a file atomically that only its owner may read."""
-    new_path = path.with_name(path.name + ".new")
+    new_path = path.with_name(TEMPORARY_PREFIX + path.name)
     new_path.unlink(missing_ok=True)
     with os.fdopen(os.open(new_path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="utf-8") as file:
         file.write(text)

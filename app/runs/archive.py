@@ -4,6 +4,7 @@ import filecmp
 import gzip
 import itertools
 import os
+import re
 import time
 from collections.abc import Callable
 from datetime import datetime
@@ -26,9 +27,14 @@ A single long statement would prevent PostgreSQL from removing dead rows.
 
 def prepare(folder: Path) -> None:
     """Delete the partial files of interrupted beats. Raise OSError if no file can be created in this folder."""
-    (folder / "check.partial").touch(0o600)
+    _partial_path(folder).touch(0o600)
     for partial in folder.glob("*.partial"):
-        partial.unlink(missing_ok=True)
+        if re.fullmatch(r"[0-9a-f]{32}", partial.stem):  # other programs may write such files to the same folder
+            partial.unlink(missing_ok=True)
+
+
+def _partial_path(folder: Path) -> Path:
+    return folder / f"{uuid4().hex}.partial"
 
 
 def write(connection: psycopg.Connection[Any], table: str, folder: Path, pause: Callable[[float], None]) -> Path:
@@ -49,7 +55,7 @@ def write_runs(session: Session, folder: Path, ids: list[UUID], slots: list[date
 
 def _save(folder: Path, name: str, fill: Callable[[gzip.GzipFile], object]) -> Path:
     """Create an archive whose content `fill` writes. May raise OSError."""
-    partial = folder / f"{uuid4().hex}.partial"
+    partial = _partial_path(folder)
     try:
         with os.fdopen(os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
             with gzip.GzipFile("", "wb", 1, file, mtime=0) as compressed_file:

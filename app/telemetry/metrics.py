@@ -64,9 +64,10 @@ def _is_abandoned(folder: Path) -> bool:
     try:
         with (folder / LOCK).open("rb") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        # a folder with other files is the user's, whatever its name
+        return all(path.name == LOCK or path.suffix == ".db" for path in folder.iterdir())
     except OSError:
         return False
-    return True
 
 
 class _Process:

@@ -16,10 +16,12 @@ is_due() {
 renew() {
   is_due || return 0
   echo "gateway: creating a self-signed certificate, which browsers do not trust, in $GATEWAY_TLS" >&2
-  openssl req -x509 -newkey rsa:2048 -nodes -days 365 -subj "/O=$ORGANISATION/CN=${GATEWAY_NAME:-localhost}" \
-    -addext "subjectAltName=DNS:${GATEWAY_NAME:-localhost},IP:127.0.0.1" \
-    -keyout key.pem.new -out fullchain.pem.new 2>/dev/null
-  mv key.pem.new key.pem
+  if [ ! -e key.pem ]; then # an existing key may be yours, and still wait for its certificate
+    (umask 077 && openssl genrsa -out key.pem.new 2048 2>/dev/null)
+    mv key.pem.new key.pem
+  fi
+  openssl req -x509 -key key.pem -days 365 -subj "/O=$ORGANISATION/CN=${GATEWAY_NAME:-localhost}" \
+    -addext "subjectAltName=DNS:${GATEWAY_NAME:-localhost},IP:127.0.0.1" -out fullchain.pem.new 2>/dev/null
   mv fullchain.pem.new fullchain.pem
 }
 

@@ -118,7 +118,7 @@ def sentinel(folder: Path, program: Path | None = None) -> Iterator[Endpoint]:
 def managed_database(folder: Path, version: int) -> Iterator[tuple[servers.Store, str]]:
     """Run PostgreSQL with a provider's objects, and create the roles without a superuser. Yield the owner's URL."""
     data, binaries = folder / embedded_postgres.FOLDER, postgres_tools.get("postgres", version).parent
-    embedded_postgres._initialise(data, binaries, embedded_postgres._account(data))  # the data selects the version
+    embedded_postgres._initialise(data, binaries, embedded_postgres.Account.of(data))  # it selects the version
     with servers.database(folder) as (store, url):
         with psycopg.connect(as_user(url, "postgres")) as provider:
             provider.execute(f"""
