@@ -13,7 +13,7 @@ from app import db, errors, models
 from app.db import run_conditions
 from app.enums import RunState
 from app.models import Attempt, Incident, Run, Task
-from app.queries import pagination, task_terms
+from app.queries import letter_case, pagination, task_terms
 from app.queries.output import Output, output
 from app.queries.pagination import Order, Page
 from app.queries.tasks import find_task
@@ -108,7 +108,7 @@ def matching_runs(
     if target:
         query = query.where(Run.target == target)
     if q:
-        query = query.where(Run.task_name.icontains(q, autoescape=True))
+        query = query.where(letter_case.contains(Run.task_name, [q]))
     if task_id is None and not target:
         query = query.where(~models.is_system(Run))
     if cause is not None:

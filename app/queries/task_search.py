@@ -2,7 +2,9 @@
 
 import re
 
-from sqlalchemy import ARRAY, ColumnElement, Text, all_, func, literal, literal_column
+from sqlalchemy import ColumnElement, Text, literal_column
+
+from app.queries import letter_case
 
 MAX_WORDS = 10
 
@@ -33,8 +35,4 @@ def words(search: str) -> list[str]:
 
 def matches(search: str) -> ColumnElement[bool]:
     """Match tasks that contain every word."""
-    patterns = ["%" + re.sub(r"[%_\\]", r"\\\g<0>", word) + "%" for word in words(search)]
-    if not search.isascii():
-        return _TEXT.ilike(all_(literal(patterns, ARRAY(Text))))
-    # the rules of other languages make a search two to three times slower, and ASCII text does not need them
-    return func.lower(_TEXT.collate("C")).like(all_(literal([each.lower() for each in patterns], ARRAY(Text))))
+    return letter_case.contains(_TEXT, words(search))

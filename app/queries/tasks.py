@@ -28,7 +28,7 @@ from app.enums import Health, IncidentKind, TaskState
 from app.messages import SYSTEM_PREFIX
 from app.models import Incident, Target, Task
 from app.monitoring.nodes import TARGET_TTL
-from app.queries import pagination, task_search, task_terms
+from app.queries import letter_case, pagination, task_search, task_terms
 from app.queries.health import HEALTH_TABLE, STATUS, TaskHealth, from_row
 from app.queries.pagination import Order, Page
 
@@ -225,10 +225,7 @@ def task_filter(
     """
     condition: ColumnElement[bool] = true() if target else ~models.is_system(Task)
     if q:
-        texts: ColumnElement[str] = Task.name + "\n" + Task.description
-        # the rules of other languages make a search two to three times slower, and ASCII text does not need them
-        texts = texts.collate("C") if q.isascii() else texts
-        condition &= func.strpos(func.lower(texts), func.lower(q)) > 0
+        condition &= _frequent(letter_case.contains(Task.name + "\n" + Task.description, [q]))
     if search:
         condition &= _frequent(task_search.matches(search))
     if due_with:
