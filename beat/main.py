@@ -9,6 +9,7 @@ from celery.signals import beat_init, setup_logging
 
 from app import deadline, settings
 from app.broker.celery_app import celery_app
+from app.notifications import channel_urls
 from app.telemetry import logs
 from beat import status
 
@@ -43,6 +44,11 @@ def _name(sender: Any, **_: Any) -> None:
 @beat_init.connect  # type: ignore[untyped-decorator]
 def _watch_deadline(**_: Any) -> None:
     deadline.watch()
+
+
+@beat_init.connect  # type: ignore[untyped-decorator]
+def _check_channels(**_: Any) -> None:
+    channel_urls.check_in_background()
 
 
 @beat_init.connect  # type: ignore[untyped-decorator]

@@ -19,6 +19,7 @@ from pathlib import Path
 
 from app import old_settings
 from app.access import sign_in_links
+from app.notifications import channel_urls
 from app.settings import PREFERRED_NAMES, TASK_SECRET_PREFIX, Settings, read_setting
 from deploy import data_folder, embedded_postgres, embedded_stores, launcher, locations, supervisor
 from deploy.locations import ROOT
@@ -93,6 +94,8 @@ def serve(data: Path, procfile: Path | None, announce: Callable[[ServerAddress],
         address = _server_address(env)
         _report_services(data, env, urls)
         _check_task_modules(env)
+        for warning in channel_urls.warnings(_settings(env).PUNCTUAL_CHANNEL_NAME):
+            supervisor.print_event("warning:", warning)
         commands = _commands(procfile)
         logs = data / data_folder.LOGS
         _report("migrating the database")

@@ -24,6 +24,7 @@ from app import db, deadline, machine, settings
 from app.broker.celery_app import celery_app, declare_queues
 from app.broker.old_redis_keys import OldRedisKeys
 from app.db import relay
+from app.notifications import channel_urls
 from app.telemetry import logs, metrics, metrics_server, tracing
 from punctual.celery import forks
 from workers import announcements, cancellation, housekeeping, output, task_modules
@@ -86,6 +87,11 @@ def _load_task_modules(**_: Any) -> None:
 def _warn_about_task_modules(**_: Any) -> None:
     for warning in task_modules.warnings():
         logging.getLogger(__name__).warning("%s", warning)
+
+
+@signals.worker_ready.connect  # type: ignore[untyped-decorator]
+def _check_channels(**_: Any) -> None:
+    channel_urls.check_in_background()
 
 
 @signals.celeryd_init.connect  # type: ignore[untyped-decorator]

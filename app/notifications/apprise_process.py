@@ -1,9 +1,10 @@
-"""A program that sends one notification with Apprise. It reads JSON from standard input and prints the outcome.
+"""A program that sends a notification or checks URLs with Apprise. It reads JSON from standard input and prints JSON.
 
 It is a separate process, because Apprise and its libraries log secret URLs, take their proxy only from the
 environment, and would keep hundreds of plugins in memory. It imports nothing of Punctual.
 """
 
+import difflib
 import json
 import re
 import signal
@@ -27,7 +28,7 @@ def send(order: dict[str, Any]) -> dict[str, Any]:
     asset = apprise.AppriseAsset(app_id="Punctual", app_desc="Punctual", image_url_mask="", image_url_logo="")
     service: Any = apprise.Apprise.instantiate(order["url"], asset=asset)
     if service is None:
-        return {"outcome": "invalid"}
+        return {"outcome": "invalid", "similar_scheme": _similar_scheme(order["url"])}
     service.socket_connect_timeout = max(service.socket_connect_timeout, SOCKET_TIMEOUT)
     service.socket_read_timeout = max(service.socket_read_timeout, SOCKET_TIMEOUT)
     service.redirects = False  # a redirect to a sign-in page would count as a delivery
@@ -45,6 +46,27 @@ def send(order: dict[str, Any]) -> dict[str, Any]:
         if not apprise.Apprise(service, asset=asset).notify(body, order["title"], kind, body_format="text"):
             return {"outcome": "failed", **failure}
     return {"outcome": "sent" if alerts else "skipped"}
+
+
+def check(urls: dict[str, str]) -> dict[str, str | None]:
+    """Return the names of the invalid URLs, each with the scheme that was probably meant."""
+    return {name: _similar_scheme(url) for name, url in urls.items() if not _is_valid(url)}
+
+
+def _is_valid(url: str) -> bool:
+    try:
+        return apprise.Apprise.instantiate(url) is not None
+    except Exception:  # noqa: BLE001 - a plugin's parser may raise anything, and the other URLs must still be checked
+        return False
+
+
+def _similar_scheme(url: str) -> str | None:
+    """Return one of Apprise's schemes, never a part of the URL."""
+    scheme = url.partition(":")[0].lower()
+    known = apprise.plugins.N_MGR.schemas()
+    if scheme in known:
+        return None
+    return next(iter(difflib.get_close_matches(scheme, known, cutoff=0.7)), None)
 
 
 def _shorten(service: Any, title: str, body: str) -> str:
@@ -85,7 +107,7 @@ def main() -> None:
     order = json.load(sys.stdin)
     signal.alarm(order["timeout"] + 1)  # ends this process even if its parent was killed
     with redirect_stdout(sys.stderr):
-        outcome = send(order)
+        outcome = check(order["check"]) if "check" in order else send(order)
     json.dump(outcome, sys.stdout)
 
 

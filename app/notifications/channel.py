@@ -8,15 +8,12 @@ import os
 import subprocess
 import sys
 from http import HTTPStatus
-from pathlib import Path
 from typing import Any
 from uuid import UUID
 
 from app import db, errors, settings
-from app.notifications import deliveries, digest, text
+from app.notifications import channel_urls, deliveries, digest, text
 from app.outgoing import exchange, retry_after, route
-
-PROGRAM = Path(__file__).with_name("apprise_process.py")
 
 TIMEOUT = 120
 """Seconds for the program, including its start on a busy machine."""
@@ -46,6 +43,8 @@ def send(notice: text.Notice, channel: str) -> dict[str, Any]:
     answer = _run_program(order)
     if answer["outcome"] == "skipped":
         return {"sent": False, "why": "Not sent, because related incidents are still open."}
+    if answer["outcome"] == "invalid":
+        raise errors.Undeliverable(channel_urls.problem(channel, url.get_secret_value(), answer["similar_scheme"]))
     if answer["outcome"] != "sent":
         raise _error(answer, setting)
     return {"sent": True}
@@ -66,7 +65,7 @@ def _check_order(notice: text.Notice, channel: str) -> None:
 def _run_program(order: dict[str, Any]) -> Any:
     try:
         process = subprocess.run(  # noqa: S603 - our own program
-            [sys.executable, "-P", str(PROGRAM)],
+            [sys.executable, "-P", str(channel_urls.PROGRAM)],
             input=json.dumps(order).encode(),
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,
@@ -94,8 +93,6 @@ def _environment() -> dict[str, str]:
 
 
 def _error(answer: dict[str, Any], setting: str) -> Exception:
-    if answer["outcome"] == "invalid":
-        return errors.Undeliverable(f"{setting} is not a URL that Apprise accepts. See docs/notifications.md.")
     if "exception" in answer:
         return errors.DeliveryFailed(f"The service did not answer: {answer['exception']}.")
     if "status" not in answer:

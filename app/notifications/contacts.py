@@ -16,7 +16,7 @@ from app.enums import Action, NodeKind, TaskState
 from app.messages import CHANNEL
 from app.models import Node, Task
 from app.monitoring import nodes
-from app.notifications import deliveries, delivery_runs, digest
+from app.notifications import channel_urls, deliveries, delivery_runs, digest
 from app.tasks import arguments
 
 MAX_CHECKED = 1_000
@@ -27,7 +27,19 @@ def announcement() -> dict[str, Any]:
     """Return the details that a beat announces about its contacts. They contain no URL."""
     config = settings.load()
     audience = asdict(digest.audience(None, config))
-    return {"contacts": configured(), "audience": audience, "channels": sorted(config.PUNCTUAL_CHANNEL_NAME)}
+    return {
+        "contacts": configured(),
+        "audience": audience,
+        "channels": sorted(config.PUNCTUAL_CHANNEL_NAME),
+        "channel_warnings": channel_urls.found(),
+    }
+
+
+def channel_warnings(session: Session, now: datetime) -> list[str]:
+    """Return the warnings of the running beats about invalid URLs of channels."""
+    is_present = Node.seen_at > now - nodes.MAX_SILENCE
+    by_beat = session.scalars(select(Node.details["channel_warnings"]).where(Node.kind == NodeKind.BEAT, is_present))
+    return sorted({warning for warnings in by_beat for warning in warnings or ()})
 
 
 def configured() -> list[str]:

@@ -44,6 +44,7 @@ def warnings(session: Session, now: datetime) -> dict[str, Any]:
     failing = deliveries.failing(deliveries.recent(session, now))
     channels = nodes.channels(session) if failing else []
     return {
+        "channel_warnings": contacts.channel_warnings(session, now),
         "failing_deliveries": [
             each for each in failing if each.channel in channels or now - each.created_at < WARN_FOR
         ],
