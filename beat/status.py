@@ -39,6 +39,9 @@ class BeatStatus:
     def __init__(self, leases: Leases, health_file: Path | None) -> None:
         self.leases = leases
         self.health_file = health_file
+        if health_file and _is_foreign(health_file):
+            log.error("not writing the health file: %s is another file. Change PUNCTUAL_HEALTH_PATH", health_file)
+            self.health_file = None
         self.publishers: list[publisher.Publisher] = []
         self.unreadable: deque[dict[str, Any]] = deque(maxlen=MAX_QUARANTINED)
         self.started_at = self.ticked_at = time.monotonic()
@@ -116,6 +119,18 @@ class BeatStatus:
             self.has_write_error = True
         else:
             self.has_write_error = False
+
+
+def _is_foreign(path: Path) -> bool:
+    """Return whether a health file would replace something else, such as a log or /dev/null."""
+    try:
+        if not path.is_file():
+            return path.exists()
+        with path.open("rb") as file:
+            head = file.read(4096)
+    except OSError:  # writing reports the cause
+        return False
+    return bool(head) and not (head.startswith(b'{"name": ') and b'"role": ' in head)
 
 
 def _undeclared(publishers: Iterable[publisher.Publisher]) -> list[dict[str, str]]:

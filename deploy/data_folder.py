@@ -32,7 +32,7 @@ PREVIOUS_LOG_SUFFIX = ".previous"
 
 GENERATED_SECRET = re.compile(rb"[\w-]{43}")
 CLIENT_SETTINGS_TEXT = re.compile(rb"(export )?PUNCTUAL_URL=.*\n(export )?PUNCTUAL_KEY=")
-REDIS_SETTINGS_TEXT = re.compile(rb"bind 127\.0\.0\.1\nport \d+\nrequirepass \S+\n")
+REDIS_SETTINGS_TEXT = re.compile(rb"bind 127\.0\.0\.1\nport (?P<port>\d+)\nrequirepass (?P<password>\S+)\n")
 POSTGRESQL_OPTIONS = b'"listen_addresses=" "-c" "unix_socket_permissions=0700"'
 
 

@@ -65,8 +65,8 @@ def stores(
         _fetch_programs(data, needed, yes=yes)
         urls = {}
         if REDIS_DATABASES.keys() & missing:
-            base = stack.enter_context(_redis(data))
-            urls = {name: f"{base}/{number}" for name, number in REDIS_DATABASES.items() if name in missing}
+            stack.enter_context(_redis(data))
+            urls = {name: url for name, url in redis_urls(data).items() if name in missing}
         if "DATABASE_URL" in missing:
             urls["DATABASE_URL"] = stack.enter_context(
                 embedded_postgres.run(data, **(embedded_postgres.SCRATCH_SETTINGS if scratch else {}))
@@ -99,7 +99,7 @@ def is_set(name: str, environ: Mapping[str, str]) -> bool:
 
 
 @contextmanager
-def _redis(data: Path) -> Iterator[str]:
+def _redis(data: Path) -> Iterator[None]:
     folder = data / data_folder.REDIS
     folder.mkdir(mode=0o700, exist_ok=True)
     port, password = _redis_port(folder), supervisor.stored_secret(data / "redis_password")
@@ -109,9 +109,19 @@ def _redis(data: Path) -> Iterator[str]:
     try:
         process.start()
         supervisor.wait_until(lambda: _is_ready(port, password), [process], timeout=REDIS_TIMEOUT, name="Redis")
-        yield f"redis://:{password}@127.0.0.1:{port}"
+        yield
     finally:
         supervisor.stop([process])
+
+
+def redis_urls(data: Path) -> dict[str, str]:
+    """Return the URLs that the embedded Redis has had since its last start, or none if it was never started."""
+    file = data / data_folder.REDIS / "redis.conf"
+    found = data_folder.REDIS_SETTINGS_TEXT.match(file.read_bytes()) if file.exists() else None
+    if found is None:
+        return {}
+    base = f"redis://:{found['password'].decode()}@127.0.0.1:{found['port'].decode()}"
+    return {name: f"{base}/{number}" for name, number in REDIS_DATABASES.items()}
 
 
 def _redis_port(folder: Path) -> int:

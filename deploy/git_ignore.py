@@ -23,8 +23,8 @@ def add(folder: Path, patterns: Sequence[str]) -> None:
             _exclude(folder, missing)
     except (OSError, subprocess.CalledProcessError):  # no git, no repository yet, or another account's
         print(
-            f"punctual: warning: git may not ignore the secrets and data in {folder}. Before you commit, add these lines"
-            f" to {file}: {' '.join(f'/{pattern}' for pattern in patterns)}",
+            f"punctual: warning: git may not ignore the secrets and data in {folder}. Before you commit,"
+            f" add these lines to {file}: {' '.join(f'/{pattern}' for pattern in patterns)}",
             file=sys.stderr,
         )
 

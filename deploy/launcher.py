@@ -19,6 +19,8 @@ MODULES = {
     "server": "deploy.local_server",
     "backup": "deploy.backup",
     "restore": "deploy.restore",
+    "buckets": "deploy.buckets",
+    "move-tasks": "beat.buckets",
     "check-modules": "workers.task_modules",
 }
 """The commands that are the `main` of a module. All others are lines of the Procfile."""

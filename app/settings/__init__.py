@@ -24,7 +24,7 @@ from app.settings.formats import (
     app_queue,
     mail_server,
 )
-from app.settings.model import MAX_DEFAULT_LOOPS, SECRET_LENGTH, Settings, load
+from app.settings.model import MAX_BUCKETS, MAX_DEFAULT_LOOPS, SECRET_LENGTH, Settings, load
 from app.settings.variables import CHANNEL_PREFIX, CLIENT_VARIABLES, PREFERRED_NAMES, TASK_SECRET_PREFIX, read_setting
 
 __all__ = [
@@ -37,6 +37,7 @@ __all__ = [
     "EMAIL_PATTERN",
     "EXTERNAL_TARGET_PATTERN",
     "FAIL_POINT_PATTERN",
+    "MAX_BUCKETS",
     "MAX_DEFAULT_LOOPS",
     "ORIGIN_PATTERN",
     "PREFERRED_NAMES",

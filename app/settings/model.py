@@ -16,6 +16,8 @@ from app import machine, old_settings, redis_url
 from app.enums import IncidentKind
 from app.settings import formats, variables
 
+MAX_BUCKETS = 4096
+
 SECRET_LENGTH = 32
 """Minimum length of secrets that give full access."""
 
@@ -49,7 +51,7 @@ class Settings(BaseModel):
     PUNCTUAL_OIDC_GROUPS_CLAIM: str = "groups"
     PUNCTUAL_OIDC_SESSION_MINUTES: Annotated[int, Field(ge=1, le=720)] = 15
 
-    PUNCTUAL_BUCKETS: Annotated[int, Field(ge=1, le=4096)] = 16
+    PUNCTUAL_BUCKETS: Annotated[int, Field(ge=1, le=MAX_BUCKETS)] = 16
     PUNCTUAL_TASK_MODULES: tuple[str, ...] = ()
     PUNCTUAL_EXTERNAL_TARGETS: tuple[tuple[str, str], ...] = ()
     PUNCTUAL_QUEUE_PREFIX: str = ""

@@ -28,7 +28,7 @@ COMMANDS = {
     "stats": "status",
     "targets": "status",
     "tasks": "tasks",
-    **dict.fromkeys(("server", "web", "beat", "worker", "flower", "migrate", "backup", "restore"), "server"),
+    **dict.fromkeys(("server", "web", "beat", "worker", "flower", "migrate", "backup", "restore", "buckets"), "server"),
 }
 """The module of each command. Only the module of the called command is imported, so that it starts quickly."""
 

@@ -43,3 +43,12 @@ def test_the_gateway_renews_only_its_own_certificate_before_it_expires(tmp_path,
     before = (tmp_path / "fullchain.pem").read_bytes()
     make_certificate(os.environ | {"GATEWAY_TLS": str(tmp_path)})
     assert ((tmp_path / "fullchain.pem").read_bytes() != before) is is_renewed
+
+
+def test_a_key_that_waits_for_its_certificate_is_kept(tmp_path):
+    need("openssl", there=shutil.which("openssl"))
+    subprocess.run(["openssl", "genrsa", "-out", "key.pem", "2048"], cwd=tmp_path, check=True, capture_output=True)
+    key = (tmp_path / "key.pem").read_bytes()
+    make_certificate(os.environ | {"GATEWAY_TLS": str(tmp_path)})
+    assert (tmp_path / "key.pem").read_bytes() == key
+    assert (tmp_path / "fullchain.pem").exists()

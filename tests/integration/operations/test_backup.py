@@ -253,6 +253,14 @@ def test_only_the_newest_backups_are_kept_and_other_files_remain(database, folde
     assert not old[0].exists()
 
 
+def test_the_new_backup_is_kept_even_if_another_one_looks_newer(database, folder):
+    folder.mkdir()
+    future = folder / "punctual-20990101T000000Z.dump"
+    future.touch()
+    os.utime(future, (time.time() + 86_400,) * 2)
+    assert backup.make_backup(database, folder, keep=1).exists()
+
+
 def test_a_backup_is_due_when_the_newest_one_has_the_configured_age(database, folder):
     day = timedelta(days=1)
     assert backup.is_due(folder, day, datetime.now(UTC))

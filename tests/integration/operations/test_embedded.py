@@ -208,8 +208,8 @@ def test_redis_keeps_its_port_unless_another_program_has_taken_it(data, capfd):
 
 
 def test_incomplete_data_is_created_again(data):
-    (data / "postgresql.new").mkdir()
-    (data / "postgresql.new/PG_VERSION").write_text("18\n")
+    (data / ".punctual-new-postgresql").mkdir()
+    (data / ".punctual-new-postgresql/PG_VERSION").write_text("18\n")
     with embedded_stores.stores(data, servers=["database"]) as urls:
         assert ask(urls, "SELECT 1") == [(1,)]
 

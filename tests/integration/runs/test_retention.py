@@ -126,7 +126,7 @@ def test_a_month_is_archived_again_if_a_beat_died_meanwhile(old, register, chang
         with pytest.raises(Died):
             beat_retention.RetentionJob().delete_expired()
     assert is_there(f"runs_{OLD:%Y_%m}")
-    (tmp_path / "of-a-killed-beat.partial").touch()
+    (tmp_path / f"{'a' * 32}.partial").touch()  # of a killed beat
     beat_retention.RetentionJob().delete_expired()
     assert not is_there(f"runs_{OLD:%Y_%m}")
     assert len(read(tmp_path, f"runs_{OLD:%Y_%m}")) == 20

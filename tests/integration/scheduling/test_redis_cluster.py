@@ -3,7 +3,7 @@
 import re
 from contextlib import ExitStack
 from datetime import UTC, datetime
-from uuid import uuid4
+from uuid import UUID, uuid4
 
 import pytest
 import redis
@@ -11,7 +11,7 @@ from support.stores import ROOT, poll
 
 from app import redis_client
 from app.dispatch import wakeup
-from beat import redbeat_entries
+from beat import buckets, redbeat_entries
 from beat.leases import Leases
 from beat.redbeat_entries import Entries, Entry
 from drill import redis_cluster
@@ -90,3 +90,27 @@ def test_requests_are_counted_in_the_cluster(connect, cluster, app_with):
 def test_an_unreachable_cluster_raises_the_error_that_callers_handle(connect):
     with pytest.raises(redis.RedisError):
         connect("beat", "127.0.0.1:1,127.0.0.1:1").ping()
+
+
+def test_changing_the_buckets_deletes_only_our_old_entries(connect, cluster, monkeypatch):
+    monkeypatch.setattr(buckets, "BATCH", 2)
+    monkeypatch.setattr("app.settings.MAX_BUCKETS", 32)
+    client, now = connect("beat"), datetime.now(UTC)
+    leases, entries = Leases(client, len(BUCKETS)), Entries(client)
+    leases.renew()
+    tasks = [UUID(int=number) for number in range(1, 100)]
+    by_bucket = {
+        bucket: [Entry(task_id=task, target="debug.echo", slot=now) for task in tasks if task.int % 16 == bucket]
+        for bucket in BUCKETS
+    }
+    entries.write(by_bucket, leases.tokens, complete=True)
+    foreign = ["redbeat::schedule", "redbeat:nightly", f"redbeat:{tasks[0]}", "redbeat:{9}:nightly"]
+    for key in foreign:
+        client.set(key, "1")
+        client.zadd(redbeat_entries.schedule_key(9), {key: 0})
+    staying = {task: task.int % 16 for task in tasks if task.int % 16 == task.int % 6}
+    assert buckets.delete_old_entries(client, 6) == len(tasks) - len(staying)
+    assert entries.due(BUCKETS, now, 100).tasks == staying
+    assert sum(len(ask(node, "KEYS", "redbeat:{*}:0*")) for node in cluster.nodes) == len(staying)
+    assert all(client.exists(key) for key in foreign)
+    assert entries.buckets_to_rebuild(BUCKETS) == BUCKETS

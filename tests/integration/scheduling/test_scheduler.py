@@ -1,19 +1,17 @@
 """The scheduler of a beat, whose ticks the tests call: syncing entries, firing, rebuilding, and outages."""
 
-import re
 from datetime import timedelta
 
 import pytest
 import redis
-from sqlalchemy import select, text, update
-from support.stores import ROOT
+from sqlalchemy import select, update
 
 from app import clock, db, errors, settings
 from app.dispatch import firing, outbox, planning
 from app.models import Run, Task
 from app.runs import limits
 from app.tasks import lifecycle
-from beat import pacing, redbeat_entries, redbeat_sync, scheduler
+from beat import buckets, pacing, redbeat_entries, redbeat_sync, scheduler
 from beat.chores import Chores, TurnResult
 from beat.main import celery_app
 from beat.scheduler import PunctualScheduler
@@ -355,7 +353,7 @@ def test_a_lost_connection_while_waiting_for_a_wake_up_raises_no_error(redis_cli
     beat.entries.client.close()
 
 
-def test_the_number_of_buckets_can_be_changed_as_documented(start, fields, postbox, redis_client, configure):
+def test_the_number_of_buckets_can_be_changed(start, fields, postbox, redis_client, configure):
     configure(PUNCTUAL_BUCKETS="4")
     tasks = [create(fields, schedule={"type": "interval", "every": 3600}) for _ in range(40)]
     before = start()
@@ -365,8 +363,8 @@ def test_the_number_of_buckets_can_be_changed_as_documented(start, fields, postb
     configure(PUNCTUAL_BUCKETS="16")
     after = start()
     after.tick()
-    spread_tasks(16)
-    redis_client.flushdb()
+    buckets.move_tasks(16)
+    buckets.delete_old_entries(redis_client, 16)
     for _ in range(2):
         after.tick()
     lie_in = {task.id: [b for b in range(16) if lies_in(redis_client, b, task.id)] for task in tasks}
@@ -376,19 +374,6 @@ def test_the_number_of_buckets_can_be_changed_as_documented(start, fields, postb
     for _ in range(2):
         after.tick()
     assert sorted(message.reference.task for message in postbox.sent) == sorted(task.id for task in tasks)
-
-
-def spread_tasks(number):
-    """Execute the documented statement."""
-    page = (ROOT / "docs/scaling.md").read_text()
-    [lines] = re.findall(r"<!-- buckets -->\n```bash\n(.+?)```", page, re.DOTALL)
-    [[bucket, statement]] = re.findall(r'bucket="(.+?)".+?"(UPDATE .+?)"', lines, re.DOTALL)
-    with db.transaction() as session:
-        for first in range(256):
-            statement_ = (
-                statement.replace("$bucket", bucket).replace("$number", str(number)).replace("${first}", f"{first:02x}")
-            )
-            session.execute(text(statement_))
 
 
 def lies_in(client, bucket, task_id):

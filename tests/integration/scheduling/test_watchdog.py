@@ -188,3 +188,10 @@ def test_a_beat_survives_an_outage_of_all_databases(beat, eventually, fault):
         assert beat.health()["role"] == "standby"
     eventually(lambda: leads(beat), within=20)
     assert "hangs in" not in beat.log()
+
+
+def test_the_health_file_replaces_no_other_file(redis_client, tmp_path, caplog):
+    (tmp_path / "app.log").write_text("mine")
+    BeatStatus(Leases(redis_client, 1), tmp_path / "app.log").write_health()
+    assert (tmp_path / "app.log").read_text() == "mine"
+    assert "PUNCTUAL_HEALTH_PATH" in caplog.text
