@@ -51,7 +51,7 @@ def prepare(data: Path, servers: Collection[str]) -> None:
         )
     own = [name for name in _files(SERVER_FILES) if not _is_foreign(data, name)]
     logs = [name + PREVIOUS_LOG_SUFFIX for name in own if name.endswith(".log")]
-    git_ignore.add(data, [*own, *logs, f"{supervisor.TEMPORARY_PREFIX}*"])
+    git_ignore.add(data, [*own, *logs, "backups/punctual-*.dump", f"{supervisor.TEMPORARY_PREFIX}*"])
 
 
 def foreign_files(data: Path) -> list[str]:

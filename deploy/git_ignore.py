@@ -14,7 +14,7 @@ def add(folder: Path, patterns: Sequence[str]) -> None:
     """Make git ignore these paths of a folder. An existing `.gitignore` is never changed."""
     file = folder / ".gitignore"
     if not os.path.lexists(file):
-        file.write_text(_lines("", [".gitignore", *patterns]), encoding="utf-8")
+        file.write_text(_lines("", patterns), encoding="utf-8")
         return
     try:
         present = set(file.read_text(encoding="utf-8", errors="replace").splitlines())

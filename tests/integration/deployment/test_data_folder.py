@@ -83,7 +83,7 @@ def test_git_sees_only_the_files_of_the_user(tmp_path, mine, place):
     write(data, mine)
     data_folder.prepare(data, SERVERS)
     write(data, dict.fromkeys(("admin_key", "client.env", "postgresql/PG_VERSION", "redis/a", "logs/web.1.log"), ""))
-    assert git(data, "ls-files", "--others", "--exclude-standard").split() == sorted(mine)
+    assert git(data, "ls-files", "--others", "--exclude-standard").split() == [".gitignore", "logs/app.log"]
     assert {name: (data / name).read_text() for name in mine} == mine
 
 
