@@ -80,7 +80,7 @@ def _is_misplaced(member: str, bucket: int, number: int) -> bool:
 
 
 def next_step(number: int) -> str | None:
-    """Return what the operator must still do, judging by the buckets that the beats hold."""
+    """Return the operator's next step, according to the buckets that the beats hold."""
     with db.transaction() as session:
         now = db.now(session)
         beats = session.scalars(select(Node).where(Node.kind == NodeKind.BEAT))

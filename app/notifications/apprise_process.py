@@ -63,7 +63,7 @@ def _is_valid(url: str) -> bool:
 def _similar_scheme(url: str) -> str | None:
     """Return one of Apprise's schemes, never a part of the URL."""
     scheme = url.partition(":")[0].lower()
-    known = apprise.plugins.N_MGR.schemas()
+    known = apprise.plugins.N_MGR.schemas()  # type: ignore[no-untyped-call]
     if scheme in known:
         return None
     return next(iter(difflib.get_close_matches(scheme, known, cutoff=0.7)), None)

@@ -76,7 +76,7 @@ def candidates(
     actor = actors.current(session)
     labels = [*label, *(actor.labels.items() if actor else [])]
     words = re.split(r'[\s":,]', " ".join([q or "", *task_search.words(search or "")]))
-    wanted = {(f"label {key} {value}",) for key, value in labels}
+    wanted: set[tuple[str, ...]] = {(f"label {key} {value}",) for key, value in labels}
     wanted |= {trigrams for word in words for trigrams in _trigrams(word)}
     if target:
         wanted.add((f"target {target}",))
