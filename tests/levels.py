@@ -26,7 +26,7 @@ PURPOSES = {
     "rabbitmq": ("ci", "needs RabbitMQ"),
     "kubernetes": ("ci", "applies the manifests to a real API server"),
     "large": ("ci", "checks the same rule as a quick test, with much more data"),
-    "campaign": ("release", "injects faults into servers of other kinds and versions"),
+    "campaign": ("release", "injects the other faults of the drill, such as cut links and failovers"),
     "matrix": ("release", "fetches other versions of the servers"),
     "fuzzing": ("release", "sends random requests"),
     "compose": ("release", "needs Docker Compose"),

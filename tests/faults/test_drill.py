@@ -1,5 +1,7 @@
 """One short hit of each fault of the drill, with the same code and the same checker.
 
+The tests of the promise end each part of the system, and upgrade it. The other faults belong to the campaign.
+
 The machine of CI may be slow. So only half as many runs are due, and limits in seconds are three times as high.
 No slot may be lost, executed twice, early or without a schedule, and no process may end, as in the full drill.
 """
@@ -15,10 +17,9 @@ from app.db.schema import FOLDER, revision
 from drill import injections, previous_release, report, runner, scenarios, servers, stack, worker_faults
 from drill.faults import Bound, Fault
 
-pytestmark = pytest.mark.promise
-
 PLAN = runner.Plan(full=False, lead=3, quiet=2, between=2.5, most=99, per_second=10, promise=30)
 ROWS = {fault.name: fault for fault in (*scenarios.SINGLE_FAULTS, *scenarios.UPGRADES)}
+WHILE_BUSY = (*worker_faults.AMID_COMMANDS, *worker_faults.AROUND_BURSTS)
 
 
 def has_a_broker():
@@ -61,52 +62,64 @@ def some(name, *places):
     return replace(ROWS[name], variants=tuple(ROWS[name].variants[place] for place in places))
 
 
+@pytest.mark.promise
 def test_beats_are_killed_paused_and_stopped(attack):
     rows = [ROWS["leader killed"], some("leader paused", 1), ROWS["all beats but one gone"]]
     attack(scenarios.combine_faults("beats", rows))
 
 
+@pytest.mark.campaign
 def test_all_beats_are_stopped(attack):
     attack(ROWS["all beats gone"])
 
 
+@pytest.mark.promise
 def test_a_beat_fails_between_any_two_steps(attack):
     rows = [some("beat fails at fired", 0), some("beat fails at published", 1), some("beat fails at confirmed", 0)]
     attack(scenarios.combine_faults("beat fails", rows))
 
 
+@pytest.mark.promise
 def test_a_worker_fails_between_any_two_steps(attack):
     rows = [some("worker fails at claimed", 0), some("worker fails at called", 1), some("worker fails at recorded", 0)]
     attack(scenarios.combine_faults("worker fails", rows))
 
 
-@pytest.mark.parametrize(
-    "fault", [*worker_faults.AMID_COMMANDS, *worker_faults.AROUND_BURSTS], ids=lambda fault: fault.name
-)
+def with_purpose(fault):
+    is_death = fault.name in {"commands: worker killed", "burst: worker killed during"}
+    return pytest.param(fault, id=fault.name, marks=pytest.mark.promise if is_death else pytest.mark.campaign)
+
+
+@pytest.mark.parametrize("fault", [with_purpose(each) for each in WHILE_BUSY])
 def test_a_part_fails_while_workers_are_busy(attack, fault):
     attack(fault)
 
 
+@pytest.mark.promise
 def test_redis_is_emptied_stopped_and_restarted_empty(attack):
     rows = [ROWS["Redis emptied"], ROWS["Redis gone"], ROWS["Redis gone, and back empty"]]
     assert attack(scenarios.combine_faults("Redis", rows)).answers.keys() == {"200"}
 
 
+@pytest.mark.promise
 def test_rabbitmq_is_stopped(attack):
     need("a RabbitMQ that can be stopped: install rabbitmq-server", there=servers.has_rabbitmq())
     assert attack(ROWS["RabbitMQ gone"]).answers.keys() == {"200"}
 
 
+@pytest.mark.promise
 def test_postgresql_is_stopped(attack):
     assert attack(ROWS["PostgreSQL gone"]).answers.keys() == {"200", "503"}
 
 
+@pytest.mark.campaign
 def test_a_queue_with_a_backlog_is_purged_or_deleted(attack, monkeypatch):
     # A third of the usual backlog, so that a shared machine can execute it within the limit after the repair.
     monkeypatch.setattr(injections, "BACKLOG", 300)
     attack(scenarios.combine_faults("queue", [ROWS["queue purged"], ROWS["queue deleted"]]))
 
 
+@pytest.mark.campaign
 @pytest.mark.parametrize("store", stack.STORES)
 def test_all_connections_to_a_server_fail(attack, store):
     variants = tuple(scenarios.every_link(store, mode) for mode in ("cut", "silent"))
@@ -116,6 +129,7 @@ def test_all_connections_to_a_server_fail(attack, store):
     assert ("503" in result.answers) == (store == "PostgreSQL")
 
 
+@pytest.mark.campaign
 def test_a_single_connection_is_cut_or_silent(attack):
     # Beat to PostgreSQL: cut. Worker to RabbitMQ: silent. Web to PostgreSQL: silent, to Redis: cut.
     rows = [
@@ -126,14 +140,17 @@ def test_a_single_connection_is_cut_or_silent(attack):
     attack(scenarios.combine_faults("links", rows))
 
 
+@pytest.mark.campaign
 def test_a_connection_of_one_beat_is_cut_or_silent(attack):
     attack(ROWS["link of one beat cut or silent"])
 
 
+@pytest.mark.campaign
 def test_every_process_is_replaced_without_a_failed_request(attack):
     attack(ROWS["every process replaced"])
 
 
+@pytest.mark.promise
 def test_the_previous_release_is_replaced_by_this_one_without_a_failed_request(a_broker):
     need("git, and the history of this repository", there=previous_release.is_there())
     with stack.running(previous=True) as running:
@@ -153,10 +170,12 @@ def schema(running):
         return revision(connection.execute)
 
 
+@pytest.mark.campaign
 def test_two_faults_at_once(attack):
     attack(scenarios.pairs(random.randrange(1000), count=1, own_rabbitmq=servers.has_rabbitmq()))
 
 
+@pytest.mark.campaign
 def test_each_server_fails_over_to_a_replica():
     need("RabbitMQ: install rabbitmq-server", there=servers.has_rabbitmq())
     with stack.running(replicated=True) as running:
