@@ -94,7 +94,7 @@ class _Call:
             self.has_ended = True
             if self.interruption is not None:
                 signal.setitimer(signal.ITIMER_REAL, 0)
-            for number, original in self.originals.items():
+            for number, original in self.handlers.items():
                 signal.signal(number, original)
 
     def _handle(self, number: int, frame: FrameType | None) -> None:
