@@ -53,7 +53,7 @@ def _run(coroutine: Coroutine[Any, Any, Any]) -> Any:
     try:
         result = call.run()
     except BaseException as exc:
-        if call.interruption is None or exc is call.interruption:
+        if call.interruption is None or call.has_raised or exc is call.interruption:
             raise
         raise call.interruption from exc
     finally:
@@ -127,10 +127,14 @@ class _Call:
 
 
 def can_raise(frame: FrameType | None) -> bool:
-    """Return whether an exception in this frame would reach the target's code, instead of getting lost in asyncio."""
+    """Return whether an exception in this frame would reach the target's code, instead of getting lost.
+
+    asyncio logs and drops exceptions. So does Python in finalizers and in the callbacks of weak references.
+    """
     while frame is not None:
         module = str(frame.f_globals.get("__name__"))
-        if module.startswith("asyncio."):
+        is_finalizer = frame.f_code.co_name == "__del__" or module in {"weakref", "_weakrefset"}
+        if is_finalizer or module.startswith("asyncio."):
             return False
         is_waiting_loop = module == "selectors"
         if is_waiting_loop or frame.f_code.co_flags & inspect.CO_COROUTINE:

@@ -17,7 +17,7 @@ from workers import cancellation, coroutines
 from workers.cancellation import Cancelled
 
 POSTPONEMENT = 0.001
-"""Seconds until the next try, if a signal arrives inside asyncio."""
+"""Seconds until the next try, if a signal arrives inside asyncio or a finalizer."""
 
 MAX_POSTPONEMENTS = 500
 """Tries before the exception is raised anywhere. A loop in C, such as uvloop, always seems to be inside asyncio."""
@@ -58,9 +58,10 @@ def _cancel(_signum: int, frame: FrameType | None) -> None:
 
 
 def _raise(error: type[SoftTimeLimitExceeded], frame: FrameType | None) -> None:
-    """Raise now, or a moment later if the target has started its own event loop, which would drop the exception."""
+    """Raise now, or a moment later if a finalizer or the target's own event loop would drop the exception."""
     if coroutines.can_raise(frame) or _Current.postponements >= MAX_POSTPONEMENTS:
         _Current.run = None
+        signal.setitimer(signal.ITIMER_REAL, 0)  # the exception may cut the `finally` of `call` short
         raise error
     _Current.postponed = error
     _Current.postponements += 1

@@ -5,6 +5,7 @@ import signal
 import sys
 import time
 from contextlib import suppress
+from functools import partial
 from itertools import count
 from uuid import uuid4
 
@@ -154,3 +155,51 @@ def test_celerys_own_soft_time_limit_cancels_a_coroutine_and_its_tasks():
         coroutines.finish(target())
     assert tasks[0].cancelled()
     assert signal.getsignal(signal.SIGUSR1) is soft_limit
+
+
+def test_a_coroutine_that_catches_its_timeout_may_raise_its_own_error():
+    async def target():
+        try:
+            signal.raise_signal(signal.SIGALRM)
+            time.sleep(LONG)  # noqa: ASYNC251
+        except SoftTimeLimitExceeded:
+            raise LookupError from None
+
+    with pytest.raises(LookupError):
+        call(target, seconds=2 * LONG)
+
+
+def test_a_cancellation_at_any_line_after_the_target_leaves_no_timer():
+    run = uuid4()
+    cancellation.publish([run])
+
+    def target(sender):
+        sys._getframe(1).f_trace = sender.trace
+        sys.settrace(sender.trace)
+
+    for line in count(1):
+        sender = SignalAtLine(cancellation.SIGNAL, line)
+        try:
+            with suppress(cancellation.Cancelled):
+                time_limits.call(partial(target, sender), run, LONG)
+        finally:
+            place = sender.place
+            sender.stop()
+        assert signal.getitimer(signal.ITIMER_REAL) == (0, 0)
+        if place != "call":
+            break
+    assert line > 1
+
+
+def test_a_timeout_during_a_finalizer_is_not_lost():
+    class Garbage:
+        def __del__(self):
+            signal.raise_signal(signal.SIGALRM)
+
+    def target():
+        Garbage()
+        for _ in range(100 * LONG):
+            time.sleep(0.01)
+
+    with pytest.raises(SoftTimeLimitExceeded):
+        call(target, seconds=2 * LONG)
