@@ -8,6 +8,7 @@ import httpx
 
 from punctual import _http
 from punctual._http import PAGE, Request
+from punctual.errors import BlankValue
 
 Fields = Mapping[str, Any]
 
@@ -15,7 +16,10 @@ Fields = Mapping[str, Any]
 class Connection:
     """Sends requests, repeats them while the server is busy, and reads lists and streams."""
 
+    _has_empty_url = False
+
     def __init__(self, url: str | None = None, key: str | None = None) -> None:
+        self._has_empty_url = url == ""
         self.server, options = _http.connection(url, key)
         self._http = httpx.Client(**options)
 
@@ -77,6 +81,8 @@ class Connection:
 
     def send(self, request: Request) -> Any:
         """Send a request until its outcome is final, and return the JSON of the response."""
+        if self._has_empty_url and request.method != "GET":  # the default server may not be the intended one
+            raise BlankValue("url")
         attempt = 0
         while True:
             attempt += 1

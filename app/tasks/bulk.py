@@ -165,8 +165,8 @@ def import_tasks(
     """Create missing tasks and update existing ones, either all or none.
 
     With an owner, the tasks get its label, and a task of the same name with another owner is a Conflict. `prune` also
-    deletes the owner's tasks that are not in `items`. A dry run changes nothing. Raise Invalid or Conflict with the
-    index of the task.
+    deletes the owner's tasks that are not in `items`. Without an owner, an item that would remove this label is a
+    Conflict. A dry run changes nothing. Raise Invalid or Conflict with the index of the task.
     """
     names = [item["name"] for item in items]
     states = [{name: item[name] for name in STATE_FIELDS if name in item} for item in items]
@@ -185,6 +185,8 @@ def import_tasks(
     undeclared = [task for task in locked if prune and task.name not in names]
     if owner:
         _check_owner(owner, names, existing)
+    else:
+        _check_unowned(items, existing)
     new_indexes = [index for index, name in enumerate(names) if name not in existing]
     old_indexes = [index for index, name in enumerate(names) if name in existing]
     with db.rolled_back(session) if dry_run else session.begin_nested():
@@ -212,6 +214,19 @@ def _check_owner(owner: str, names: Sequence[str], existing: Mapping[str, Task])
         for index, name in enumerate(names)
         if name in existing and existing[name].labels.get(OWNER) != owner
     }
+    if problems:
+        raise errors.Conflict(errors={"items": problems})
+
+
+def _check_unowned(items: Sequence[Fields], existing: Mapping[str, Task]) -> None:
+    """Raise Conflict if an item without an owner would replace a task that has one."""
+    problems = {}
+    for index, item in enumerate(items):
+        task = existing.get(item["name"])
+        if task and task.labels.get(OWNER) and OWNER not in item["labels"]:
+            label = f"{OWNER}:{task.labels[OWNER]}"
+            message = f"This task exists with the label {label}. Add the label to the entry, or use another name."
+            problems[index] = {"name": [message]}
     if problems:
         raise errors.Conflict(errors={"items": problems})
 

@@ -47,6 +47,8 @@ def apply(console: Console, /, source: str, owner: str, *, prune: bool, check: b
     if not declared_tasks.drafts:
         advice = " Name the module that contains `@punctual.schedule`, such as shop.tasks." if is_code else ""
         raise CliError(f"{source} declares no tasks. Nothing was changed.{advice}")
+    if prune and not is_code:
+        _reject_emptied_files(console, path, declared_tasks, owner)
     result = upload.send(console, declared_tasks.drafts, dry_run=check or dry_run, owner=owner, prune=prune)
     available_targets = {
         target["name"] for target in console.api.items("/targets", {}, is_sized=False) if target["available"]
@@ -56,6 +58,21 @@ def apply(console: Console, /, source: str, owner: str, *, prune: bool, check: b
         console.say(f"no worker offers {target!r} yet")
     if check and (unavailable_targets or result.created or result.updated or result.deleted):
         raise HasDifferences(f"{source} and the server differ.")
+
+
+def _reject_emptied_files(console: Console, folder: Path, declared_tasks: Conversion, owner: str) -> None:
+    """Raise CliError if a file is empty and tasks would be deleted, because a failed generator leaves such a file."""
+    files = (file for file in sorted(folder.rglob("*")) if file.suffix.lower() in yaml_tasks.SUFFIXES)
+    empty_file = next((file for file in files if file.is_file() and not file.read_bytes().strip()), None)
+    if empty_file is None:
+        return
+    owned = console.api.tasks(label=f"owner:{owner}")
+    in_use = {task["name"] for task in owned if task["state"] != "completed"}  # `--prune` keeps completed tasks
+    if deleted := sorted(in_use - {draft.fields["name"] for draft in declared_tasks.drafts}):
+        raise CliError(
+            f"{empty_file} is empty, and --prune would delete {len(deleted)} of the tasks, such as {deleted[0]!r}. "
+            "Nothing was changed. If this is intended, delete the file or write [] into it."
+        )
 
 
 def _from_code(source: str) -> Conversion:

@@ -27,7 +27,7 @@ class Console:
 
     @cached_property
     def api(self) -> Client:
-        return Client(self.url)
+        return Client(self.url or None)  # `Command` rejects an empty address unless it only reads
 
     def close(self) -> None:
         if "api" in vars(self):

@@ -4,6 +4,7 @@ import inspect
 from uuid import uuid4
 
 import click
+import httpx
 import pytest
 from click.testing import CliRunner
 
@@ -125,3 +126,19 @@ def test_every_changing_method_of_the_client_rejects_blank_values(name):
 def test_the_client_does_not_drop_an_empty_parameter_of_a_change():
     with pytest.raises(ValueError, match="dry_run"):
         testing.RecordingClient().post("/tasks", {}, query={"dry_run": ""})
+
+
+def test_a_client_with_an_empty_address_reads_from_the_default_server_but_changes_nothing(monkeypatch):
+    methods = []
+
+    def answer(_transport, request):
+        methods.append(request.method)
+        return httpx.Response(200, json={"id": ID})
+
+    monkeypatch.setattr(httpx.HTTPTransport, "handle_request", answer)
+    monkeypatch.setenv("PUNCTUAL_URL", "http://localhost")
+    with Client("") as client:
+        assert client.get_task(ID) == {"id": ID}
+        with pytest.raises(ValueError, match="url: Must not be empty"):
+            client.delete_task(ID)
+    assert set(methods) == {"GET"}
