@@ -94,8 +94,8 @@ class _Call:
             self.has_ended = True
             if self.interruption is not None:
                 signal.setitimer(signal.ITIMER_REAL, 0)
-            for number, original in self.handlers.items():
-                signal.signal(number, original)
+            for replaced, original in self.handlers.items():
+                signal.signal(replaced, original)
 
     def _handle(self, number: int, frame: FrameType | None) -> None:
         if self.has_ended:  # the signal came before its handler was restored

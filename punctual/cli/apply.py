@@ -67,7 +67,8 @@ def _reject_emptied_files(console: Console, folder: Path, declared_tasks: Conver
     if empty_file is None:
         return
     owned = console.api.tasks(label=f"owner:{owner}")
-    in_use = {task["name"] for task in owned if task["state"] != "completed"}  # `--prune` keeps completed tasks
+    # `--prune` keeps completed tasks
+    in_use = {task["name"] or task["id"] for task in owned if task["state"] != "completed"}
     if deleted := sorted(in_use - {draft.fields["name"] for draft in declared_tasks.drafts}):
         raise CliError(
             f"{empty_file} is empty, and --prune would delete {len(deleted)} of the tasks, such as {deleted[0]!r}. "
