@@ -2,8 +2,11 @@
 
 import inspect
 import logging
+import math
+import time
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import contextmanager
+from contextvars import ContextVar
 from datetime import datetime
 from functools import cache, lru_cache, partial
 from operator import attrgetter
@@ -28,6 +31,9 @@ FAILURE_HOOKS = ("on_failure", "on_retry", "after_return")
 
 TASK_SIGNALS = (signals.task_prerun, signals.task_success, signals.task_failure, signals.task_postrun)
 _RECEIVERS = attrgetter("receivers")
+
+deadline: ContextVar[float] = ContextVar("deadline", default=math.inf)
+"""The monotonic time at which the current attempt reaches its timeout."""
 
 log = logging.getLogger(__name__)
 
@@ -54,6 +60,7 @@ def enter(task: Any, message: Message, worker: str) -> Iterator[Callable[[Any], 
     )
     results: list[Any] = []
     fields = logs.context.set(reference.log_fields)
+    earlier_deadline = deadline.set(time.monotonic() + message.timeout.total_seconds())
     task_stack.push(task, request)
     try:
         with (
@@ -75,6 +82,7 @@ def enter(task: Any, message: Message, worker: str) -> Iterator[Callable[[Any], 
             _notify(task, request, states.SUCCESS, results[0], None)
     finally:
         task_stack.pop(task, request)
+        deadline.reset(earlier_deadline)
         logs.context.reset(fields)
 
 

@@ -11,17 +11,30 @@ import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import NamedTuple
 
 from workers.targets import process_reaper
 
 GRACE = 2.0
 """Seconds between SIGTERM and SIGKILL for a program; less than messages.HARD_LIMIT_GRACE."""
 
+LEFTOVER_TIMEOUT = 5.0
+"""Seconds in which the processes that a program leaves behind may end by themselves, as `gzip` in `tee >(gzip)`."""
+
 STOP_TIMEOUT = GRACE + 2.0
 """Seconds in which the reaper must have ended a program."""
 
 Reader = Callable[[bytes], None]
 """Receives the chunks of a stream, and an empty one at its end."""
+
+
+class Ending(NamedTuple):
+    """How a program has ended."""
+
+    code: int | None
+    """Its exit code, or None if the reaper was killed."""
+    killed: Sequence[str] = ()
+    """The names of the leftovers that did not end in time."""
 
 
 class _Reaper:
@@ -35,7 +48,7 @@ class _Reaper:
         self.socket, other_end = socket.socketpair()
         with other_end:
             self.process = subprocess.Popen(  # noqa: S603 - our own program
-                [sys.executable, "-I", "-S", process_reaper.__file__, str(GRACE)],
+                [sys.executable, "-I", "-S", process_reaper.__file__, str(GRACE), str(LEFTOVER_TIMEOUT)],
                 stdin=other_end.fileno(),
                 stdout=subprocess.DEVNULL,
                 start_new_session=True,
@@ -60,24 +73,24 @@ class _Reaper:
                 if not reaper.users:
                     reaper.socket.close()
 
-    async def send(self, descriptors: Sequence[int]) -> None:
+    async def send(self, deadline: float, descriptors: Sequence[int]) -> None:
         while True:
             with contextlib.suppress(BlockingIOError):  # hundreds of programs wait for their start
-                socket.send_fds(self.socket, [b"."], descriptors)
+                socket.send_fds(self.socket, [process_reaper.DEADLINE.pack(deadline)], descriptors)
                 return
             await asyncio.sleep(0.05)
 
 
 async def run(
-    argv: Sequence[str], env: Mapping[str, str], cwd: str | None, stdout: Reader, stderr: Reader
-) -> int | None:
+    argv: Sequence[str], env: Mapping[str, str], cwd: str | None, stdout: Reader, stderr: Reader, *, deadline: float
+) -> Ending:
     """Run a program until it and all its descendants have ended. After any exception, end them first.
 
-    Return its exit code, or None if the reaper was killed. Raise OSError if the program cannot be started.
+    Leftovers are killed at the monotonic time `deadline` at the latest. Raise OSError if the program cannot be started.
     """
     answer = bytearray()
     with _Reaper.use() as reaper, contextlib.ExitStack() as own_ends:
-        line, request, pipes = await _start(reaper, own_ends)
+        line, request, pipes = await _start(reaper, deadline, own_ends)
         streams = _Streams(line.fileno(), {line.fileno(): answer.extend, pipes[0]: stdout, pipes[1]: stderr})
         try:
             with request:
@@ -90,10 +103,12 @@ async def run(
                 async with asyncio.timeout(STOP_TIMEOUT):
                     await streams.read()
             raise
-    return _exit_code(answer.decode(errors="replace"))
+    return _ending(answer.decode(errors="replace"))
 
 
-async def _start(reaper: _Reaper, own_ends: contextlib.ExitStack) -> tuple[socket.socket, socket.socket, list[int]]:
+async def _start(
+    reaper: _Reaper, deadline: float, own_ends: contextlib.ExitStack
+) -> tuple[socket.socket, socket.socket, list[int]]:
     """Pass the sockets and pipes of a new program to the reaper. Return the other ends."""
     sockets, pipes, descriptors = [], [], []
     with contextlib.ExitStack() as other_ends:
@@ -110,7 +125,7 @@ async def _start(reaper: _Reaper, own_ends: contextlib.ExitStack) -> tuple[socke
             os.set_blocking(read_end, False)
             pipes.append(read_end)
             descriptors.append(write_end)
-        await reaper.send(descriptors)
+        await reaper.send(deadline, descriptors)
     return sockets[0], sockets[1], pipes
 
 
@@ -149,13 +164,14 @@ class _Streams:
                 reader(chunk)
 
 
-def _exit_code(answer: str) -> int | None:
-    fields = dict(line.partition(" ")[::2] for line in answer.splitlines())
+def _ending(answer: str) -> Ending:
+    pairs = [line.partition(" ")[::2] for line in answer.splitlines()]
+    fields = dict(pairs)
     if "error" in fields:
         raise OSError(fields["error"])
     if "code" in fields:
-        return int(fields["code"])
+        return Ending(int(fields["code"]), [value for name, value in pairs if name == "killed"])
     if "group" in fields:  # the program died with the reaper, but its children did not
         with contextlib.suppress(OSError):
             os.killpg(int(fields["group"]), signal.SIGKILL)
-    return None
+    return Ending(None)

@@ -16,6 +16,9 @@ from workers.targets.excerpt import Excerpt
 MAX_MESSAGE = 2000
 """Maximum characters of the last line of a program, which the error message contains."""
 
+TIMEOUT_MARGIN = 0.5
+"""Seconds before the timeout at which the wait for leftovers ends, so that it does not fail a finished program."""
+
 INHERITED_VARIABLES = ("PATH", "HOME", "LOGNAME", "LANG", "LC_ALL", "TZ", "TMPDIR")
 """The only variables of the worker's environment that a program gets, because others hold secrets."""
 
@@ -44,6 +47,12 @@ class Stream:
         self.excerpt.add(text)
         self.end = (self.end + text)[-2 * MAX_MESSAGE :]
 
+    def add_notice(self, text: str) -> None:
+        """Print a line that is not from the program, and therefore belongs neither to its result nor to its error."""
+        if self.end and not self.end.endswith("\n"):
+            self.file.write("\n")
+        self.file.write(f"{text}\n")
+
     def last_line(self) -> str:
         """Return the last line with text, shortened only after secrets are masked."""
         return secrets.mask(output.clean(secrets.mask(self.end))).strip().rpartition("\n")[2][-MAX_MESSAGE:]
@@ -65,20 +74,28 @@ def run(argv: list[str], env: dict[str, str] | None = None, cwd: str | None = No
 
 async def _supervise(argv: list[str], env: dict[str, str], cwd: str | None) -> dict[str, Any]:
     stdout, stderr = Stream(sys.stdout), Stream(sys.stderr)
+    deadline = run_context.deadline.get() - TIMEOUT_MARGIN
     try:
-        code = await programs.run(argv, env, cwd, stdout.add, stderr.add)
+        code, killed = await programs.run(argv, env, cwd, stdout.add, stderr.add, deadline=deadline)
     except ConnectionError:  # the reaper was killed before it had started the program
-        code = None
+        code, killed = programs.Ending(None)
     except OSError as exc:
         raise ProgramFailed(f"cannot start {argv[0]}: {exc}") from None
     if code is None:
         raise ProgramLost(f"{argv[0]} was lost, because the process that watches it was killed")
+    if killed:
+        stderr.add_notice(
+            f"Punctual killed {', '.join(killed)}, which still ran after {argv[0]} had ended. Its work may be"
+            " incomplete. Remove the `&`, or end the script with `wait`."
+        )
     if code != 0:
         line, ending = stderr.last_line() or stdout.last_line(), f"{argv[0]} {_ending(code)}"
         raise ProgramFailed(f"{line} ({ending})" if line else ending)
     result: dict[str, Any] = {"code": code}
     result["stdout"], result["stdout_truncated"] = stdout.excerpt.finish()
     result["stderr"], result["stderr_truncated"] = stderr.excerpt.finish()
+    if killed:
+        result["killed"] = list(killed)
     return result
 
 

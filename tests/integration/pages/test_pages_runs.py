@@ -24,6 +24,13 @@ def test_a_failed_run_is_retried_and_a_waiting_run_is_cancelled(client, browser,
     assert client.get(f"/api/v1/runs/{run['id']}").json["state"] == "retrying"
 
 
+def test_a_run_names_the_processes_that_were_killed_after_its_program(browser, task, run):
+    fail_all(state="succeeded", reason=None, target="shell.run", result={"code": 0, "killed": ["<gzip>"]})
+    assert "Processes were killed: &lt;gzip&gt;." in browser.get(f"/runs/{run['id']}").text
+    fail_all(state="succeeded", reason=None, result={"code": 0})
+    assert "were killed" not in browser.get(f"/runs/{run['id']}").text
+
+
 def test_a_late_run_names_the_step_that_delayed_it(client, browser, task, run):
     with db.transaction() as session:
         slot = db.now(session) - timedelta(minutes=5)

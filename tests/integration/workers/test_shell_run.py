@@ -25,7 +25,7 @@ import punctual
 from app.messages import RunReference
 from workers import outcomes, output
 from workers.cancellation import Cancelled
-from workers.targets import shell
+from workers.targets import programs, shell
 from workers.targets.shell import ProgramFailed
 
 SECRETS = ("DATABASE_URL", "REDIS_URL", "BROKER_URL", "SECRET_KEY", "PUNCTUAL_ADMIN_KEY", "PUNCTUAL_WEBHOOK_SECRET")
@@ -227,7 +227,8 @@ def test_fifty_megabytes_of_output_need_little_memory_and_time(monkeypatch, data
     assert duration < 60
 
 
-def test_processes_that_a_program_leaves_running_are_ended(marker):
+def test_processes_that_a_program_leaves_running_are_ended(marker, monkeypatch):
+    monkeypatch.setattr(programs, "LEFTOVER_TIMEOUT", 0.1)
     started_at = time.monotonic()
     assert call(["sh", "-c", "sleep 300 & setsid sleep 300 & echo done"], marker)[0] == "done\n"
     assert marked_processes(marker) == []
@@ -283,7 +284,9 @@ def test_no_process_remains_if_the_reaper_or_the_worker_process_is_killed(marker
         assert "sh was lost, because the process that watches it was killed" in errors
 
 
-def test_programs_share_a_reaper_and_each_loses_only_its_own_orphans(marker, tmp_path):
+def test_programs_share_a_reaper_and_each_loses_only_its_own_orphans(marker, tmp_path, monkeypatch):
+    monkeypatch.setattr(programs, "LEFTOVER_TIMEOUT", 0.1)
+
     def start(name, script):
         argv = ["sh", "-c", f"(setsid sleep 300 & echo $! >{name}); {script}"]
         return asyncio.ensure_future(shell.run.run(argv, env={"PUNCTUAL_RUN": marker}, cwd=str(tmp_path)))

@@ -1,0 +1,84 @@
+"""Processes that outlive the program of `shell.run`."""
+
+import asyncio
+import gzip
+import time
+from datetime import UTC, datetime, timedelta
+from uuid import uuid4
+
+import psutil
+import pytest
+
+from app.messages import Message, RunReference
+from workers import run_context
+from workers.targets import programs, shell
+
+FOREVER = 3600.0
+"""A wait for leftovers that no test could sit out."""
+
+
+@pytest.fixture(autouse=True)
+def long_wait(monkeypatch):
+    monkeypatch.setattr(programs, "LEFTOVER_TIMEOUT", FOREVER)
+
+
+def bash(script, folder):
+    return shell.run.run(["bash", "-c", script], cwd=str(folder))
+
+
+def test_a_slow_helper_finishes_its_archive(tmp_path):
+    result = bash("seq 3 | tee >(sleep 0.3; gzip > out.gz) >/dev/null", tmp_path)
+    assert gzip.decompress((tmp_path / "out.gz").read_bytes()) == b"1\n2\n3\n"
+    assert "killed" not in result
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "exec > >(sleep 0.3; cat); echo last line",
+        "setsid sh -c 'sleep 0.2; (sleep 0.2; echo last line) &' &",
+    ],
+)
+def test_the_output_of_helpers_is_captured(tmp_path, script):
+    assert bash(script, tmp_path)["stdout"] == "last line\n"
+
+
+LEAVES_SLEEP = "setsid sleep 300 & until [ $(cat /proc/$!/comm) = sleep ]; do sleep 0.01; done; echo $! >pid"
+
+
+def test_a_killed_leftover_is_named_in_the_result_and_the_output(tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr(programs, "LEFTOVER_TIMEOUT", 0.1)
+    result = bash(LEAVES_SLEEP, tmp_path)
+    assert (result["code"], result["killed"], result["stderr"]) == (0, ["sleep"], "")
+    assert capsys.readouterr().err.startswith("Punctual killed sleep, which still ran after bash had ended.")
+    assert not psutil.pid_exists(int((tmp_path / "pid").read_text()))
+
+
+def test_a_failed_program_keeps_its_own_error(tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr(programs, "LEFTOVER_TIMEOUT", 0.1)
+    with pytest.raises(shell.ProgramFailed, match=r"^no paper \("):
+        bash(f"{LEAVES_SLEEP}; printf 'no paper' >&2; exit 3", tmp_path)
+    assert capsys.readouterr().err.startswith("no paper\nPunctual killed sleep")
+
+
+def test_the_wait_ends_before_the_timeout(tmp_path, database):
+    reference = RunReference(task=uuid4(), run=uuid4(), slot=datetime.now(UTC), attempt=1)
+    message = Message(reference, "shell.run", "default", 5, [], {}, timedelta(seconds=shell.TIMEOUT_MARGIN))
+    with run_context.enter(shell.run, message, "worker") as finish:
+        assert run_context.deadline.get() <= time.monotonic() + shell.TIMEOUT_MARGIN
+        assert finish(bash(LEAVES_SLEEP, tmp_path))["killed"] == ["sleep"]
+
+
+def test_other_programs_neither_wait_for_a_leftover_nor_end_it_but_a_cancellation_does(tmp_path):
+    async def scenario():
+        leaving = asyncio.ensure_future(bash(f"echo $$ >program; {LEAVES_SLEEP}", tmp_path))
+        others = [bash("until [ -s pid ] && ! kill -0 $(cat program); do :; done", tmp_path) for _ in range(3)]
+        assert not any("killed" in result for result in await asyncio.gather(*others))
+        leftover = int((tmp_path / "pid").read_text())
+        assert psutil.pid_exists(leftover)
+        leaving.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await leaving
+        assert not psutil.pid_exists(leftover)
+
+    asyncio.run(scenario())
