@@ -35,7 +35,7 @@ def read(source: str | BinaryIO, *, max_bytes: int = MAX_BYTES, has_comments: bo
         else:
             raw = _read_bytes(source, max_bytes)
     except OSError as exc:
-        raise Unreadable(exc.strerror) from None
+        raise Unreadable(exc.strerror or str(exc)) from None
     text = _decode(raw, has_comments=has_comments)
     if "\0" in text:
         raise Unreadable("it is binary, or UTF-16 without a byte order mark. Save it as UTF-8")

@@ -1,6 +1,9 @@
 """`punctual export` and `punctual import`: tasks as files, and from other schedulers."""
 
 import os
+import shutil
+import tempfile
+from collections.abc import Iterable
 from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
@@ -12,7 +15,7 @@ from punctual._http import segment
 from punctual.cli import filters, param_types
 from punctual.cli.console import Command, Console, pass_console
 from punctual.cli.errors import CliError, clean_json
-from punctual.cli.importers import conversion, crontab, upload
+from punctual.cli.importers import conversion, crontab, earlier_imports, upload
 from punctual.cli.importers.conversion import Conversion
 from punctual.types import Json
 
@@ -24,11 +27,37 @@ WITH_TIMEZONE = ("crontab", "django-celery-beat", "redbeat")
 @click.command("export")
 @filters.task_filters
 @click.option("--complete", is_flag=True, help="Include limits, paused states and secrets. For administrators.")
+@click.option("--output", metavar="FILE", help="Write to this file. It is replaced only if the export succeeds.")
 @pass_console
-def export(console: Console, /, *, complete: bool, **filters_: Any) -> None:
+def export(console: Console, /, *, complete: bool, output: str | None, **filters_: Any) -> None:
     """Export the matching tasks as JSON lines, which `import` reads."""
-    for line in console.api.lines("/tasks/export", filters_ | {"complete": "1" if complete else None}):
-        click.echo(clean_json(line))
+    if output is not None and not output.strip():
+        raise click.UsageError("--output is empty. Name a file, or leave the option out.")
+    lines = map(clean_json, console.api.lines("/tasks/export", filters_ | {"complete": "1" if complete else None}))
+    if output is None or output == "-":
+        for line in lines:
+            click.echo(line)
+        return
+    try:
+        _replace(Path(output).resolve(), lines)
+    except OSError as exc:
+        raise CliError(f"{output}: cannot be written: {exc.strerror}") from None
+
+
+def _replace(path: Path, lines: Iterable[str]) -> None:
+    """Write a file completely or not at all. A new one is private, because an export may contain secrets."""
+    if path.exists() and not path.is_file():
+        raise CliError(f"{path} is not a regular file. Name a file, or leave --output out.")
+    with tempfile.TemporaryDirectory(prefix=".punctual-", dir=path.parent) as folder:
+        draft = Path(folder, path.name)
+        draft.touch(0o600)
+        with draft.open("w", encoding="utf-8") as file:
+            file.writelines(f"{line}\n" for line in lines)
+            file.flush()
+            os.fsync(file.fileno())
+        if path.exists():
+            shutil.copymode(path, draft)
+        draft.replace(path)
 
 
 @click.command("import", cls=Command)
@@ -59,8 +88,11 @@ def import_(console: Console, /, source: str, format_: str, **options: Any) -> N
     dict in it. With --from redbeat, FILE is such an app or the URL of its Redis.
     """
     conversion_ = _read(source, format_, options)
-    limits = [draft.fields for draft in conversion_.drafts if draft.fields.get("kind") == "limit"]
-    conversion_.drafts = [draft for draft in conversion_.drafts if draft.fields.get("kind") != "limit"]
+    limits = _take_limits(conversion_)
+    if options["skip_unconvertible"] or not conversion_.problems:
+        earlier_imports.keep_names(
+            console.api, conversion_, prefix=options["prefix"], queue=options["queue"], labels=dict(options["labels"])
+        )
     _add_options(conversion_, options)
     conversion.reject_duplicates(conversion_)
     for note in conversion_.notes:
@@ -84,6 +116,15 @@ def import_(console: Console, /, source: str, format_: str, **options: Any) -> N
         _note_removed_lines(console, source, names, options)
 
 
+def _take_limits(conversion_: Conversion) -> list[Json]:
+    """Remove the limits of a complete export from the drafts, and return them."""
+    limits = Conversion(problems=conversion_.problems)
+    limits.drafts = [draft for draft in conversion_.drafts if draft.fields.get("kind") == "limit"]
+    conversion_.drafts = [draft for draft in conversion_.drafts if draft.fields.get("kind") != "limit"]
+    conversion.reject_duplicates(limits)
+    return [draft.fields for draft in limits.drafts]
+
+
 def _note_removed_lines(console: Console, source: str, names: set[str], options: Json) -> None:
     """Name the active tasks of an earlier import with the same source, prefix and labels that have no line now."""
     origin = crontab.origin(source)
@@ -101,6 +142,8 @@ def _import_limits(console: Console, limits: list[Json], conversion_: Conversion
     """Create the missing limits of a complete export, before the tasks that name them."""
     existing = {limit["name"] for limit in console.api.get("/limits")["items"]}
     missing = {limit["name"]: limit for limit in limits if limit["name"] not in existing}
+    for name in sorted(existing & {limit["name"] for limit in limits}):
+        console.say(f"limit {name} exists, and keeps its settings")
     for name, limit in missing.items():
         if not dry_run:
             console.api.put(f"/limits/{segment(name)}", {key: limit[key] for key in limit.keys() - {"kind", "name"}})
@@ -125,11 +168,13 @@ def _read(source: str, format_: str, options: Json) -> Conversion:
         case "json":
             return conversion.from_json(source, param_types.read_text(source))
     try:  # only here, because importing Celery takes half a second
-        from punctual.cli.importers import celery_app, django_celery_beat  # noqa: PLC0415
+        from punctual.cli.importers import celery_app, django_celery_beat, django_fixtures  # noqa: PLC0415
     except ModuleNotFoundError:
         raise CliError(f"{source}: install celery to read this format") from None
     if format_ == "django-celery-beat":
-        return django_celery_beat.convert(_array(source), now=datetime.now(UTC), timezone=options["timezone"])
+        return django_celery_beat.convert(
+            django_fixtures.read(source), now=datetime.now(UTC), timezone=options["timezone"]
+        )
     return celery_app.convert(source)
 
 
@@ -158,21 +203,14 @@ def local_zone() -> str:
     return name if name in conversion.zones() else "UTC"
 
 
-def _array(source: str) -> list[Any]:
-    try:
-        value = param_types.loads(param_types.read_text(source))
-    except (ValueError, RecursionError) as exc:
-        raise CliError(f"{source}: invalid JSON: {exc}") from None
-    if not isinstance(value, list):
-        raise CliError(f"{source}: not a fixture, which is a JSON array of objects")
-    return value
-
-
 def _add_options(conversion_: Conversion, options: Json) -> None:
     """Apply the options for all tasks to each draft."""
     for draft in conversion_.drafts:
         fields = draft.fields
-        fields["name"] = (options["prefix"] + fields["name"])[: conversion.MAX_NAME]
+        name = options["prefix"] + fields["name"]
+        fields["name"] = name[: conversion.MAX_NAME]
+        if fields["name"] != name:
+            conversion_.note(draft.place, f"its name is shortened to {conversion.MAX_NAME} characters")
         if options["queue"]:
             fields.setdefault("queue", options["queue"])
         if options["labels"]:

@@ -103,8 +103,8 @@ def test_a_crontab_without_a_time_zone_gets_the_given_one_or_utc_with_a_note(tim
         ({"interval": 77}, "its interval schedule 77 is not in the file"),
         ({}, "it has no schedule"),
         ({"crontab": 2}, "its fields are not valid"),
-        ({"interval": 1, "kwargs": "nonsense"}, "its fields are not valid: JSONDecodeError"),
-        ({"interval": 1, "expires": "soon"}, "its fields are not valid: ValueError"),
+        ({"interval": 1, "kwargs": "nonsense"}, "its fields are not valid: kwargs must be the text of a JSON object"),
+        ({"interval": 1, "expires": "soon"}, "its fields are not valid: expires must be a time"),
     ],
 )
 def test_a_periodic_task_that_cannot_be_converted_is_reported_as_a_problem(changed_fields, reason):

@@ -1,6 +1,8 @@
 """Find a Celery app, or the dict of its entries, in Python code, and convert its schedule. The code is executed."""
 
+import ast
 import dbm
+import inspect
 import shelve
 import sys
 from collections.abc import Mapping
@@ -34,13 +36,34 @@ def convert(source: str) -> Conversion:
         candidates = [_attribute(module, source)] if ":" in source else map(attributes.get, (*APPS, *SCHEDULES))
         found = next((each for each in candidates if isinstance(each, Celery | Mapping)), None)
         if not isinstance(found, Mapping) and (app := find(module, source)):
-            return _convert_app(app, source)
+            return _note_repeated_keys(_convert_app(app, source), module)
     if found is None and ":" in source:
         raise CliError(f"{source}: this is neither a Celery app nor the dict of a beat_schedule")
     if found is None:
         raise CliError(f"{source}: found no Celery app and no beat_schedule. Name it: {source}:attribute")
     zone = next((attributes[name] for name in ZONES if isinstance(attributes.get(name), str)), "UTC")
-    return celery_beat.convert(found, timezone=zone)
+    return _note_repeated_keys(celery_beat.convert(found, timezone=zone), module)
+
+
+def _note_repeated_keys(conversion: Conversion, module: ModuleType) -> Conversion:
+    """Note the entries of the module that Python has dropped, because their dict has the same key again."""
+    try:
+        tree = ast.parse(inspect.getsource(module))
+    except (OSError, TypeError, SyntaxError):  # it has no source
+        return conversion
+    places = {each.place for each in conversion.drafts} | {each.place for each in conversion.problems}
+    for node in ast.walk(tree):
+        lines: dict[object, int] = {}
+        for key in node.keys if isinstance(node, ast.Dict) else ():
+            if isinstance(key, ast.Constant) and key.value in places:
+                if key.value in lines:
+                    conversion.note(
+                        str(key.value),
+                        f"the entry in line {lines[key.value]} is left out, as in Celery, because line {key.lineno}"
+                        " has the same name. Rename one to keep both",
+                    )
+                lines[key.value] = key.lineno
+    return conversion
 
 
 def find(module: ModuleType, source: str) -> Celery | None:

@@ -1,6 +1,6 @@
 """Convert the `beat_schedule` of a Celery app, or the dict itself, into tasks."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any
 from zoneinfo import ZoneInfo
@@ -13,7 +13,6 @@ from punctual.cli.importers.conversion import (
     EPOCH,
     LENIENT_SETTINGS,
     Conversion,
-    Names,
     Unconvertible,
     interval,
     to_json,
@@ -47,7 +46,7 @@ def convert(
     entries: Mapping[str, Any], *, timezone: Any = "UTC", last_runs: Mapping[str, datetime] | None = None
 ) -> Conversion:
     """Convert a `beat_schedule`. `timezone` is that of the app. Intervals count from their last runs."""
-    conversion, names = Conversion(), Names()
+    conversion = Conversion()
     for name, entry in entries.items():
         place = str(name)
         try:
@@ -59,7 +58,7 @@ def convert(
         except Unconvertible as exc:
             conversion.add_problem(place, str(exc))
             continue
-        conversion.add(place, {"name": names.unique(place)} | fields)
+        conversion.add_entry(place, place, fields)
         for note in notes:
             conversion.note(place, note)
     return conversion
@@ -78,6 +77,13 @@ def task(entry: Mapping[str, Any], converted_schedule: Json) -> tuple[Json, list
     target = getattr(entry["task"], "name", entry["task"])
     if not isinstance(target, str):
         raise Unconvertible("its task has no name")
+    for name, kind, example in (
+        ("args", Iterable, "(1,)"),
+        ("kwargs", Mapping, "{'a': 1}"),
+        ("options", Mapping, "{}"),
+    ):
+        if not isinstance(entry.get(name) or {}, kind):
+            raise Unconvertible(f"its {name} must be a value such as {example}, not a {type(entry[name]).__name__}")
     options, notes = _options(entry.get("options") or {})
     fields = {
         "target": target,
@@ -120,7 +126,7 @@ def schedule(value: Any, timezone: Any, *, relative: bool = False, last_run_at: 
     match value:
         case schedules.crontab():
             if value.nowfun is not None:
-                raise Unconvertible("its crontab uses its own clock (nowfun)")
+                raise Unconvertible(_nowfun_advice(value))
             return crontab(value, zone_name(getattr(value, "tz", None) if _has_zone(value) else timezone))
         case schedules.solar():
             raise Unconvertible("solar schedules are not supported")
@@ -131,6 +137,20 @@ def schedule(value: Any, timezone: Any, *, relative: bool = False, last_run_at: 
         case int() | float() if not isinstance(value, bool):
             return _interval(timedelta(seconds=value), timezone, last_run_at, relative=relative)
     raise Unconvertible(f"schedules of the type {type(value).__name__} are not supported")
+
+
+def _nowfun_advice(value: schedules.crontab) -> str:
+    """Name the task to create instead. Whether Celery follows the zone of `nowfun` depends on its version."""
+    try:
+        zone = zone_name(value.nowfun().tzinfo)
+    except Exception:  # noqa: BLE001 - the app's own code, and only the advice depends on it
+        zone = "ZONE"
+    fields = crontab(value, zone)
+    option = f"--cron '{fields['expression']}'" if fields["type"] == "cron" else f"--rrule '{fields['rule']}'"
+    return (
+        "its crontab uses its own clock (nowfun). Remove nowfun to use the app's time zone,"
+        f" or create this task with `punctual tasks create {option} --timezone {zone}`"
+    )
 
 
 def _has_zone(value: Any) -> bool:

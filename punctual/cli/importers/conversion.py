@@ -31,6 +31,8 @@ class Draft:
 
     place: str
     fields: Json
+    base_name: str = ""
+    """Its name without the number that makes it unique. Empty if the source gives the exact name."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -44,6 +46,22 @@ class Problem:
         return f"{self.place}: {self.reason}"
 
 
+class Names:
+    """Make names unique with numbers that depend only on the order, so that a second import finds the same names."""
+
+    def __init__(self) -> None:
+        self.repetitions: Counter[str] = Counter()
+        self.used: set[str] = set()
+
+    def unique(self, base_name: str) -> str:
+        name = base_name = _tidy(base_name)
+        while name in self.used:
+            self.repetitions[base_name] += 1
+            name = numbered(base_name, self.repetitions[base_name] + 1)
+        self.used.add(name)
+        return name
+
+
 @dataclass(kw_only=True)
 class Conversion:
     """The result of an import file. `problems` are tasks that could not be converted, `notes` are differences."""
@@ -51,9 +69,15 @@ class Conversion:
     drafts: list[Draft] = field(default_factory=list)
     problems: list[Problem] = field(default_factory=list)
     notes: list[Problem] = field(default_factory=list)
+    names: Names = field(default_factory=Names, compare=False)
 
     def add(self, place: str, fields: Json) -> None:
         self.drafts.append(Draft(place=place, fields=fields))
+
+    def add_entry(self, place: str, name: str, fields: Json) -> None:
+        """Add an entry of another scheduler. It gets a number if an earlier one has its name."""
+        fields = {"name": self.names.unique(name)} | fields
+        self.drafts.append(Draft(place=place, fields=fields, base_name=_tidy(name)))
 
     def add_problem(self, place: str, reason: str) -> None:
         self.problems.append(Problem(place=place, reason=reason))
@@ -66,21 +90,13 @@ class Unconvertible(Exception):
     """Raised with a reason for anything that has no equivalent here."""
 
 
-class Names:
-    """Make names unique with numbers that depend only on the order, so that a second import finds the same names."""
+def _tidy(name: str) -> str:
+    return " ".join(name.split())[:MAX_NAME]
 
-    def __init__(self) -> None:
-        self.repetitions: Counter[str] = Counter()
-        self.used: set[str] = set()
 
-    def unique(self, base_name: str) -> str:
-        name = base_name = " ".join(base_name.split())[:MAX_NAME]
-        while name in self.used:
-            self.repetitions[base_name] += 1
-            end = f" {self.repetitions[base_name] + 1}"
-            name = base_name[: MAX_NAME - len(end)] + end
-        self.used.add(name)
-        return name
+def numbered(base_name: str, number: int) -> str:
+    end = f" {number}"
+    return base_name[: MAX_NAME - len(end)] + end
 
 
 def interval(seconds: float, anchor: str = EPOCH) -> Json:

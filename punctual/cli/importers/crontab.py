@@ -7,13 +7,14 @@ input, unless it is escaped with a backslash.
 import hashlib
 import re
 import shutil
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from datetime import datetime
 
 from cronsim import CronSim, CronSimError
 
 from punctual import weekdays
-from punctual.cli.importers.conversion import LENIENT_SETTINGS, Conversion, Names, Unconvertible, zones
+from punctual.cli.importers.conversion import LENIENT_SETTINGS, Conversion, Unconvertible, zones
 from punctual.types import Json
 
 FIELDS = 5
@@ -34,6 +35,10 @@ _WITH_USER = re.compile(rf"^[ \t]*(?!#)(?:@\w+|(?:\S+[ \t]+){{4}}\S+)[ \t]+(?:{_
 """A line with a user before its command. None of these users has the name of a common command."""
 _RELATIVE_PATH = re.compile(r"(?:^|[\s;&|(<>])(?:\.{0,2}[\w-][\w.-]*/|\.\.?/|cd\s+[\w.]|~/)|\$\{?HOME\b")
 """A word such as `bin/backup`, `~/backup` or `$HOME`, or `cd` to a folder below the current one."""
+_TEXT = re.compile(r"""\\.|'[^']*+'|"(?:\\.|[^"\\])*+"|(?<!\S)#.*""")
+"""The parts of a command that are quoted, escaped or a comment."""
+_BACKGROUND = re.compile(r"(?<![&|<>])&(?![&>])(?!.*\bwait\b)")
+_FIRST_PROCESS = re.compile(r"/proc/1/fd/[12]\b")
 _TWO_WORDS = re.compile(r"([a-z_][\w-]{1,31})\s+(\S+)")
 _SHELL_WORDS = {
     "cd",
@@ -73,11 +78,7 @@ class _State:
 def convert(text: str, *, path: str = "crontab", timezone: str = "UTC", system: bool = False) -> Conversion:
     """Convert a crontab. With `system`, each line has a user before its command."""
     has_users = not system and (path.startswith(_SYSTEM_PATHS) or _WITH_USER.search(text) is not None)
-    conversion, names, state = (
-        Conversion(),
-        Names(),
-        _State(origin=origin(path), timezone=timezone, has_users=has_users),
-    )
+    conversion, state = Conversion(), _State(origin=origin(path), timezone=timezone, has_users=has_users)
     for number, line in enumerate(text.split("\n"), 1):
         place, line_text = f"{path}:{number}", line.strip()
         setting = _SETTING.fullmatch(line_text)
@@ -87,7 +88,7 @@ def convert(text: str, *, path: str = "crontab", timezone: str = "UTC", system: 
         if setting:
             _apply_setting(state, setting, place, conversion, timezone)
         elif line_text:
-            _convert_line(state, line_text, place, conversion, names, system=system)
+            _convert_line(state, line_text, place, conversion, system=system)
         state.comment = None
     return conversion
 
@@ -97,13 +98,13 @@ def origin(path: str) -> str:
     return "From a crontab" if path == "-" else f"From the crontab {path}"
 
 
-def _convert_line(state: _State, line: str, place: str, conversion: Conversion, names: Names, *, system: bool) -> None:
+def _convert_line(state: _State, line: str, place: str, conversion: Conversion, *, system: bool) -> None:
     try:
         fields, user = _parse_line(line, state, system=system)
     except Unconvertible as exc:
         conversion.add_problem(place, str(exc))
         return
-    conversion.add(place, fields | {"name": names.unique(fields["name"])})
+    conversion.add_entry(place, fields.pop("name"), fields)
     if (
         not state.has_relative_path
         and "cwd" not in fields["kwargs"]
@@ -114,12 +115,29 @@ def _convert_line(state: _State, line: str, place: str, conversion: Conversion, 
             place, "cron starts commands in the user's home, shell.run in the worker's folder; set HOME above this line"
         )
     command = fields["kwargs"]["argv"][2]
+    for difference in _differences(command, state.shell):
+        conversion.note(place, difference)
     if not system and (word := _possible_user(command)) and word not in state.users:
         state.users.add(word)
         conversion.note(place, f"{word!r} is taken as the command; if it is a user, import the file with --system")
     if user and user not in state.users:
         state.users.add(user)
         conversion.note(place, f"shell.run executes it as the worker's user, not as {user}")
+
+
+def _differences(command: str, shell: str) -> Iterator[str]:
+    """Yield what a command does differently under `shell.run`."""
+    syntax = _TEXT.sub("_", command)
+    consequence = "shell.run kills it 5 s after the rest of the line has ended"
+    if _BACKGROUND.search(syntax):
+        yield f"its & starts a process in the background, and {consequence}. Remove the &, or add `wait`"
+    elif "&>" in syntax and shell.endswith(("/sh", "/dash")):
+        yield f"if sh is dash, its &> starts a process in the background, and {consequence}. Write >FILE 2>&1"
+    if found := _FIRST_PROCESS.search(command):
+        yield (
+            f"{found[0]} is the log of the worker's container, and the worker may not be allowed to write there."
+            " Remove that redirection: the output is stored with each run"
+        )
 
 
 def _possible_user(command: str) -> str | None:

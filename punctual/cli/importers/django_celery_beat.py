@@ -6,28 +6,15 @@ from zoneinfo import ZoneInfo
 
 from celery.schedules import ParseException, crontab
 
-from punctual.cli import param_types
-from punctual.cli.importers import celery_beat
-from punctual.cli.importers.conversion import EPOCH, LENIENT_SETTINGS, Conversion, Names, Unconvertible, interval
+from punctual.cli.importers import celery_beat, django_rows
+from punctual.cli.importers.conversion import EPOCH, LENIENT_SETTINGS, Conversion, Unconvertible, interval
+from punctual.cli.importers.django_rows import APP, DUMP_ADVICE, TASK, Rows
 from punctual.types import Json
 
-APP = "django_celery_beat."
 SCHEDULES = ("interval", "crontab", "clocked", "solar")
 CRONTAB = ("minute", "hour", "day_of_week", "day_of_month", "month_of_year")
 UNSUPPORTED_FIELDS = ("expire_seconds", "exchange", "routing_key", "headers")
-DUMP_ADVICE = "create the file with `manage.py dumpdata django_celery_beat`"
-_ENTRY_ERRORS = (
-    Unconvertible,
-    AttributeError,
-    KeyError,
-    TypeError,
-    ValueError,
-    OverflowError,
-    RecursionError,
-    ParseException,
-)
-
-Rows = dict[tuple[str, Any], Json]
+_ENTRY_ERRORS = (Unconvertible, KeyError, ValueError, OverflowError)
 
 
 def convert(objects: list[Any], *, now: datetime, timezone: str | None = None) -> Conversion:
@@ -35,30 +22,25 @@ def convert(objects: list[Any], *, now: datetime, timezone: str | None = None) -
 
     `timezone` is for crontabs and times without one, as in dumps of old versions and with `USE_TZ=False`.
     """
-    conversion, names = Conversion(), Names()
-    try:
-        rows = {(object_["model"].lower(), object_["pk"]): {**object_["fields"]} for object_ in objects}
-    except (KeyError, TypeError, AttributeError):
-        conversion.add_problem("the file", "it is not a fixture of django-celery-beat")
-        return conversion
-    if rows and not any(model == APP + "periodictask" for model, _ in rows):
-        conversion.add_problem("the file", f"it has no periodic tasks; {DUMP_ADVICE}")
+    conversion = Conversion()
+    rows = django_rows.index(objects, conversion)
     for (model, key), fields in rows.items():
         if model == APP + "crontabschedule" and not (fields.get("timezone") or timezone):
             conversion.note(
                 f"crontab schedule {key}", "it has no time zone, so UTC is used; change this with --timezone"
             )
-        if model != APP + "periodictask":
+        if model != TASK:
             continue
-        place = fields.get("name")
-        if not isinstance(place, str) or not place.strip():
+        place = str(fields["name"]) if isinstance(fields.get("name"), str | int | float) else ""
+        if not place.strip():
             conversion.add_problem(f"periodic task {key}", "it has no name")
             continue
         try:
-            if reason := _reason_to_skip(fields, rows, now, timezone):
+            row = django_rows.typed(fields)
+            if reason := _reason_to_skip(row, rows, now, timezone):
                 conversion.note(place, f"it {reason}, and is left out")
                 continue
-            conversion.add(place, {"name": names.unique(place)} | _task(fields, rows, timezone))
+            conversion.add_entry(place, place, _task(row, rows, timezone))
         except _ENTRY_ERRORS as exc:
             conversion.add_problem(place, _reason(exc))
         _note_unsupported(conversion, place, fields)
@@ -68,7 +50,7 @@ def convert(objects: list[Any], *, now: datetime, timezone: str | None = None) -
 def _reason(exc: Exception) -> str:
     if isinstance(exc, Unconvertible):
         return str(exc)
-    detail = f"{exc} is missing" if isinstance(exc, KeyError) else f"{type(exc).__name__}: {exc}"
+    detail = f"{exc} is missing" if isinstance(exc, KeyError) else str(exc)
     return f"its fields are not valid: {detail}"
 
 
@@ -113,8 +95,8 @@ def _task(fields: Json, rows: Rows, timezone: str | None) -> Json:
     return {
         "target": fields["task"],
         "description": (fields.get("description") or "")[:2000],
-        "args": param_types.loads(fields.get("args") or "[]"),
-        "kwargs": param_types.loads(fields.get("kwargs") or "{}"),
+        "args": fields.get("args", []),
+        "kwargs": fields.get("kwargs", {}),
         "schedule": schedule,
         **{name: value for name, value in optional.items() if value is not None},
         **LENIENT_SETTINGS,
@@ -129,12 +111,21 @@ def _schedule(fields: Json, rows: Rows, timezone: str | None) -> Json:
             return interval(timedelta(**{row["period"]: row["every"]}).total_seconds(), _anchor(fields, timezone))
         case "crontab":
             row = _row(rows, kind, fields)
-            # Django stores lists with spaces, which Celery's crontab rejects
-            celery_crontab = crontab(**{name: row.get(name, "*").replace(" ", "") for name in CRONTAB})
-            return celery_beat.crontab(celery_crontab, celery_beat.zone_name(row.get("timezone") or timezone or "UTC"))
+            return celery_beat.crontab(_crontab(row), celery_beat.zone_name(row.get("timezone") or timezone or "UTC"))
         case "clocked":
             return {"type": "once", "at": _time(_row(rows, kind, fields)["clocked_time"], timezone)}
     raise Unconvertible(f"{kind} schedules are not supported" if kind else "it has no schedule")
+
+
+def _crontab(row: Json) -> crontab:
+    # Django stores lists with spaces, which Celery's crontab rejects
+    parts = {name: row.get(name, "*").replace(" ", "") for name in CRONTAB}
+    for name, text in parts.items():
+        try:
+            crontab(**{name: text})
+        except (ValueError, ParseException) as exc:
+            raise Unconvertible(f"its fields are not valid: {name} is {text!r:.60}: {exc}") from None
+    return crontab(**parts)
 
 
 def _anchor(fields: Json, timezone: str | None) -> str:
@@ -147,4 +138,4 @@ def _row(rows: Rows, kind: str, fields: Json) -> Json:
     row = rows.get((f"{APP}{kind}schedule", fields[kind]))
     if row is None:
         raise Unconvertible(f"its {kind} schedule {fields[kind]} is not in the file; {DUMP_ADVICE}")
-    return row
+    return django_rows.typed(row)

@@ -10,8 +10,8 @@ from celery import schedules
 from dateutil import rrule
 
 from punctual.cli.errors import CliError
-from punctual.cli.importers import celery_app, celery_beat, python_code
-from punctual.cli.importers.conversion import Conversion, Names, Unconvertible, zones
+from punctual.cli.importers import celery_app, celery_beat, fixed_offsets, python_code
+from punctual.cli.importers.conversion import Conversion, Unconvertible
 from punctual.types import Json
 
 DEFAULT_PREFIX = "redbeat:"
@@ -55,8 +55,8 @@ def _settings_of_app(source: str) -> tuple[Any, str, str]:
         return schedulers.get_redis(app), str(app.timezone), schedulers.ensure_conf(app).key_prefix
 
 
-def _entries(client: Any, prefix: str) -> dict[str, list[Any]]:
-    """Return the definition and the state of each entry, by name."""
+def _entries(client: Any, prefix: str) -> list[tuple[str, list[Any]]]:
+    """Return the name of each entry, with its definition and state. Different keys may give the same name."""
     keys = sorted(client.zrange(f"{prefix}:schedule", 0, -1))
     if not keys:
         raise CliError(f"this Redis has no entries in {prefix}:schedule. Check its database number and --key-prefix")
@@ -64,12 +64,12 @@ def _entries(client: Any, prefix: str) -> dict[str, list[Any]]:
         for key in keys:
             pipeline.hmget(key, "definition", "meta")
         names = [key.decode(errors="replace") if isinstance(key, bytes) else key for key in keys]
-        return {name.removeprefix(prefix): entry for name, entry in zip(names, pipeline.execute(), strict=True)}
+        return [(name.removeprefix(prefix), entry) for name, entry in zip(names, pipeline.execute(), strict=True)]
 
 
-def _convert(entries: dict[str, list[Any]], zone: str) -> Conversion:
-    conversion, names = Conversion(), Names()
-    for name, (definition, meta) in entries.items():
+def _convert(entries: list[tuple[str, list[Any]]], zone: str) -> Conversion:
+    conversion = Conversion()
+    for name, (definition, meta) in entries:
         try:
             fields, notes = _task(definition, meta, zone)
         except LeftOut as exc:
@@ -79,7 +79,7 @@ def _convert(entries: dict[str, list[Any]], zone: str) -> Conversion:
         except INVALID as exc:
             conversion.add_problem(name, f"its fields are not valid: {type(exc).__name__}: {exc}")
         else:
-            conversion.add(name, {"name": names.unique(name)} | fields)
+            conversion.add_entry(name, name, fields)
             for note in notes:
                 conversion.note(name, note)
     return conversion
@@ -106,7 +106,7 @@ def _task(definition: Any, meta: Any, zone: str) -> tuple[Json, list[str]]:
         case _:
             raise Unconvertible(f"schedules of the type {kind} are not supported")
     fields, notes = celery_beat.task(entry, schedule)
-    if kind == "rrule" and schedule["timezone"] != "UTC":
+    if kind == "rrule" and parts.get("dtstart_tz"):
         notes.append(f"its zone is {schedule['timezone']}, because RedBeat ignores daylight saving time in rules")
     return fields, notes
 
@@ -137,8 +137,9 @@ def _rule(stored: Json) -> Json:
         del parts["count"]
     if "until" in parts and parts["until"] <= datetime.now(UTC):
         raise LeftOut("has ended")
+    parts, starts, zone = fixed_offsets.in_zone(parts, starts)
     rule = ";".join(_rule_part(name, value) for name, value in parts.items())
-    return {"type": "rrule", "rule": rule, "starts": starts.isoformat(), "timezone": _fixed_zone(offset)}
+    return {"type": "rrule", "rule": rule, "starts": starts.isoformat(), "timezone": zone}
 
 
 def _rule_part(name: str, value: Any) -> str:
@@ -153,14 +154,3 @@ def _rule_part(name: str, value: Any) -> str:
         case "byweekday":
             return f"BYDAY={','.join(WEEKDAYS[day] for day in values)}"
     return f"{name.upper()}={','.join(map(str, values))}"
-
-
-def _fixed_zone(offset: timedelta) -> str:
-    """Return a time zone that has this offset all year."""
-    if not offset:
-        return "UTC"
-    months = [datetime.now(UTC) + timedelta(days=days) for days in range(0, 366, 30)]
-    for name in sorted(zones(), key=lambda name: (not name.startswith("Etc/"), name)):
-        if all(month.astimezone(ZoneInfo(name)).utcoffset() == offset for month in months):
-            return name
-    raise Unconvertible(f"no time zone has the offset {timezone(offset)} all year")

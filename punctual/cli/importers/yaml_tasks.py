@@ -5,7 +5,9 @@ the last of two equal keys.
 """
 
 import json
+import os
 import re
+import unicodedata
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -26,6 +28,8 @@ TEXT_FIELDS = {"name", "description", "target", "queue", "limit", "labels"}
 _TAG = "tag:yaml.org,2002:"
 _AMBIGUOUS = re.compile(r"yes|no|on|off|-?0[\d_]+|\+\d+", re.IGNORECASE)
 """Values that are often meant as text, such as the country NO, a postcode or a phone number."""
+_ODD_SPACE = re.compile(r"""(?:[ -]*|[^#'"]*?[\w"']:)([\xa0\u2000-\u200b\u202f\u3000])""")
+"""A space of a word processor or web page, at a place where YAML needs an ordinary one."""
 
 
 def read(path: Path) -> Conversion:
@@ -40,40 +44,72 @@ def read(path: Path) -> Conversion:
 
 def _files(folder: Path, conversion: Conversion) -> list[Path]:
     files: dict[Path, Path] = {}
-    for file in sorted(folder.rglob("*")):
+    for file in sorted(_paths(folder)):
         if file.suffix.lower() in SUFFIXES and not file.is_dir():
             # a mounted ConfigMap has each file in a hidden folder, and a link to it
             files[file.resolve() if file.exists() else file] = file
+        elif file.is_dir() and file.is_symlink() and not file.resolve().is_relative_to(folder.resolve()):
+            conversion.note(str(file), "ignored, because it is a link to another folder")
         elif file.suffix.lower() in {".json", ".jsonl"}:
             conversion.note(str(file), "ignored, because its name does not end in .yaml or .yml")
     return list(files.values())
 
 
+def _paths(folder: Path) -> Iterator[Path]:
+    """Yield everything below a folder. `rglob` would skip unreadable folders, whose tasks `--prune` then deletes."""
+
+    def fail(exc: OSError) -> None:
+        raise CliError(f"{exc.filename}: cannot be read: {exc.strerror}")
+
+    for parent, folders, files in os.walk(folder, onerror=fail):
+        yield from (Path(parent, name) for name in folders + files)
+
+
 def add_tasks(conversion: Conversion, path: str, text: str) -> None:
     """Add the tasks of a text. Each document is a task, or a list of tasks. May raise CliError."""
-    try:
-        yaml_limits.check(path, text)
-        tasks = list(_Loader(text, path, conversion).tasks())
-    except yaml.MarkedYAMLError as exc:
-        raise CliError(_explain(exc, path, text)) from None
-    except (yaml.YAMLError, ValueError, OverflowError, RecursionError) as exc:
-        raise CliError(f"{path}: cannot be read: {exc}") from None
-    for number, task in enumerate(tasks, 1):
+    for number, task in enumerate(entries(conversion, path, text), 1):
         place = f"{path}, task {number}"
         if isinstance(task, dict) and isinstance(task.get("name"), str) and "target" in task:
             conversion.add(place, task)
+        elif space := _odd_space(text, slice(None)):
+            conversion.add_problem(
+                place, f"it must be an object with name, target and schedule. Line {space[0]}: {space[1]}"
+            )
         else:
             conversion.add_problem(place, "it must be an object with name, target and schedule")
 
 
+def entries(conversion: Conversion, path: str, text: str) -> list[Any]:
+    """Return the documents of a text, or the items of those that are lists. May raise CliError."""
+    try:
+        yaml_limits.check(path, text)
+        return list(_Loader(text, path, conversion).tasks())
+    except yaml.MarkedYAMLError as exc:
+        raise CliError(_explain(exc, path, text)) from None
+    except (yaml.YAMLError, ValueError, OverflowError, RecursionError) as exc:
+        raise CliError(f"{path}: cannot be read: {exc}") from None
+
+
+def _odd_space(text: str, lines: slice) -> tuple[int, str] | None:
+    """Find a character that looks like the space of an indentation, colon or dash. Return its line and advice."""
+    for number, content in list(enumerate(text.split("\n"), 1))[lines]:
+        if found := _ODD_SPACE.match(content):
+            character = f"{unicodedata.name(found[1]).lower()} (U+{ord(found[1]):04X})"
+            return number, f"YAML reads its {character} as text. Replace it with an ordinary space"
+    return None
+
+
 def _explain(exc: yaml.MarkedYAMLError, path: str, text: str) -> str:
     start: Any = exc.context_mark or exc.problem_mark
+    line = (exc.problem_mark or start).line + 1
+    if space := _odd_space(text, slice(max(0, line - 3), line)):
+        return f"{path}:{space[0]}: cannot be read: {space[1]}"
     advice = {
         "*": '. Put quotes around a value that starts with *, as in "*/5 * * * *"',
         "@": '. Put quotes around a value that starts with @, as in "@daily"',
         "\t": ". Use spaces instead of tabs",
     }.get(text[start.index : start.index + 1], "")
-    return f"{path}:{(exc.problem_mark or start).line + 1}: cannot be read: {exc.problem}{advice}"
+    return f"{path}:{line}: cannot be read: {exc.problem}{advice}"
 
 
 class _Loader(yaml.SafeLoader):
@@ -126,6 +162,9 @@ class _Loader(yaml.SafeLoader):
         return merged | own
 
     def _text(self, node: yaml.ScalarNode) -> str:
+        if node.style is None and node not in self.warned and (space := _odd_space(node.value, slice(1))):
+            self.warned.add(node)
+            self.conversion.note(self._place(node), space[1])
         try:  # JSON escapes an emoji as two surrogates, which PyYAML does not join
             return str(node.value).encode("utf-16", "surrogatepass").decode("utf-16")
         except UnicodeDecodeError:
