@@ -1,7 +1,9 @@
 """The only rule for which arguments and texts are secret, and the functions that mask them."""
 
+import json
 import re
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Any
 
 MASK = "***"
@@ -37,7 +39,17 @@ def mask(value: Any, name: str = "", *, text: Callable[[str], str] = str) -> Any
         return {key: mask(inner, str(key), text=text) for key, inner in value.items()}
     if isinstance(value, list | tuple):
         return type(value)([mask(inner, text=text) for inner in value])
+    if _may_be_json_body(value, name):
+        with suppress(ValueError, RecursionError):
+            content = json.loads(value)
+            if (masked := mask(content)) != content:
+                value = json.dumps(masked)
     return text(value) if isinstance(value, str) else value
+
+
+def _may_be_json_body(value: Any, name: str) -> bool:
+    """Whether a value may be JSON as the text of a body. Its secrets are masked as those in the argument `json`."""
+    return name == "body" and isinstance(value, str) and value.lstrip().startswith(("{", "["))
 
 
 def _is_reference(value: Any) -> bool:
@@ -55,6 +67,9 @@ def contains_mask(value: Any, name: str = "") -> bool:
         return any(contains_mask(inner, str(key)) for key, inner in value.items())
     if isinstance(value, list):
         return any(contains_mask(inner) for inner in value)
+    if _may_be_json_body(value, name):
+        with suppress(ValueError, RecursionError):
+            return contains_mask(json.loads(value))
     return bool(value == MASK and SECRET.search(name))
 
 

@@ -88,8 +88,8 @@ def form_values_of(page):
         if tag == "input" and "checked" in attrs:
             several = attrs["type"] == "checkbox"
             form[attrs["name"]] = [*form.get(attrs["name"], []), attrs["value"]] if several else attrs["value"]
-    for name, content in re.findall(r'<textarea[^>]*name="(\w+)"[^>]*>(.*?)</textarea>', page, re.DOTALL):
-        form[name] = html.unescape(content).replace("\n", "\r\n")
+    for name, content in re.findall(r'<textarea[^>]*name="(\w+)"[^>]*>\n?(.*?)</textarea>', page, re.DOTALL):
+        form[name] = re.sub(r"\r\n?|\n", "\r\n", html.unescape(content))
     for name, content in re.findall(r'<select[^>]*name="([\w-]+)"[^>]*>(.*?)</select>', page, re.DOTALL):
         chosen = re.search(r'<option (?:selected value="([^"]*)"|selected>([^<]*)<)', content)
         form[name] = (chosen[1] or chosen[2] or "") if chosen else ""

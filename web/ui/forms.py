@@ -24,7 +24,7 @@ from app.models import Task
 from app.schedules import timezones
 from app.schemas.signatures import Parameter
 from web.ui import form_values, wording
-from web.ui.fields import calls, pickers
+from web.ui.fields import bodies, calls, pickers
 from web.ui.rendering import flat
 
 KINDS = {
@@ -72,7 +72,7 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
     method = SelectField("Method", choices=_choices({each: each for each in calls.METHODS}), default="GET")
     url = StringField("URL")
     headers = TextAreaField("Headers, one per line")
-    body_format = SelectField("Format", choices=_choices({"json": "JSON", "text": "Text"}), default="json")
+    body_format = SelectField("Format", choices=_choices(bodies.FORMATS), default="json")
     body = TextAreaField("Body")
     expect = StringField("Expected status")
     command = TextAreaField("Command")
@@ -205,7 +205,7 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
             args = form_values.parse_json(self.text("args") or "[]", "args")
             return {"target": self.text("target"), "args": args, "kwargs": self.arguments()}
         texts = {field.name: self.text(field.name) for field in self} | {"in_shell": self.in_shell.data}
-        kwargs = calls.arguments(self.card, texts)
+        kwargs = calls.arguments(self.card, texts | {"body": self.exact_text("body")})
         seconds = _number(self.text("timeout"), calls.REQUEST_TIMEOUT)
         if self.card == "url" and seconds != calls.REQUEST_TIMEOUT:
             kwargs["timeout"] = seconds
@@ -281,6 +281,10 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
             return ""
         lines = value.splitlines()
         return ("\n" if isinstance(self[name], TextAreaField) else "").join(lines).strip()
+
+    def exact_text(self, name: str) -> str:
+        """Return the text of a field as it was typed, with its spaces and final line breaks."""
+        return re.sub(r"\r\n?", "\n", self[name].data or "")
 
     def _unit_seconds(self) -> int:
         unit = self.text("unit")

@@ -93,10 +93,11 @@ def _save(task_id: UUID | None) -> flask.Response:
     with auth.transaction() as session:
         form.task = queries.task(session, task_id) if task_id else None
         form.parameters = _parameters_of(session, form.text("target"))
-    pasted = flask.request.form.get("curl") or form.text("url")
+    pasted = flask.request.form.get("curl") or form.exact_text("url")
     is_submitted = PART not in flask.request.headers
     try:
         if is_submitted and form.card == "url" and curl.is_command(pasted):
+            form.url.data = pasted  # if it is refused, the user can correct it there
             for name, text in curl.read(pasted).items():
                 form[name].data = text
         elif is_submitted and "save" in flask.request.form:
@@ -217,6 +218,7 @@ def _show(session: Session, form: forms.TaskForm, effect: Effect | None = None, 
         status=status,
         form=form,
         task=form.task,
+        has_curl=curl.is_command(form.exact_text("url")),
         functions=sorted(functions, key=lambda name: (name.startswith("debug."), name)),
         has_commands=calls.TARGETS["command"] in names,
         patterns=[pattern for pattern, _ in config.PUNCTUAL_EXTERNAL_TARGETS],

@@ -88,7 +88,22 @@ def test_a_pasted_curl_command_fills_the_fields(page, client):
     page.evaluate("text => navigator.clipboard.writeText(text)", f"curl -sX PUT {URL} \\\n  --json '[1]'")
     page.locator("[name=url]").press("Control+V")
     expect(page.locator("[name=url]")).to_have_value(URL)
-    assert create(page, client)["kwargs"] == {"url": URL, "method": "PUT", "json": [1]}
+    headers = {"Accept": "application/json", "Content-Type": "application/json"}
+    assert create(page, client)["kwargs"] == {"url": URL, "method": "PUT", "headers": headers, "json": [1]}
+
+
+def test_a_refused_curl_command_can_be_corrected_and_its_body_keeps_its_line_breaks(page, client):
+    command = f"curl -k {URL} \\\n  --data-binary '\na \n'"
+    page.context.grant_permissions(["clipboard-read", "clipboard-write"])
+    page.evaluate("text => navigator.clipboard.writeText(text)", command)
+    page.locator("[name=url]").press("Control+V")
+    expect(page.locator("#errors")).to_contain_text("the option -k")
+    expect(page.locator("[name=url]")).to_have_value(command)
+    page.locator("[name=url]").fill(command.replace("-k", "--retry 2"))
+    page.get_by_role("button", name="Read the command").click()
+    expect(page.locator("[name=url]")).to_have_value(URL)
+    task = create(page, client)
+    assert (task["kwargs"]["body"], task["retry"]["max_attempts"]) == ("\na \n", 3)
 
 
 def test_broken_json_is_refused_with_its_place(page):

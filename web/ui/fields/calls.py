@@ -9,7 +9,7 @@ from typing import Any
 
 from app import errors, json_values, placeholders
 from app.messages import COMMAND
-from web.ui import form_values
+from web.ui.fields import bodies
 
 Texts = Mapping[str, Any]
 
@@ -41,7 +41,8 @@ def texts_of(target: str, args: list[Any], kwargs: Mapping[str, Any]) -> dict[st
         if what is not None:
             texts = _request_texts(kwargs) if what == "url" else _command_texts(kwargs)
             stored = _without_defaults({name: value for name, value in kwargs.items() if name != "timeout"})
-            is_typable = all(text == "\n".join(text.splitlines()).strip() for text in map(str, texts.values()))
+            stripped = [str(text) for name, text in texts.items() if name != "body"]
+            is_typable = all(text == "\n".join(text.splitlines()).strip() for text in stripped)
             if is_typable and json_values.is_equal(arguments(what, texts), stored):
                 return texts | {"what": what}
     return {}
@@ -67,23 +68,24 @@ def _request(texts: Texts) -> dict[str, Any]:
         raise errors.Invalid(errors={"method": ["Choose one of them."]})
     if not all(re.fullmatch("[1-5][0-9][0-9]", status) for status in statuses):
         raise errors.Invalid(errors={"expect": ["Must be statuses such as 200, 404. Leave it empty for any 2xx."]})
-    is_json = body and texts["body_format"] == "json"
     return {
         "url": url if "://" in url else f"https://{url}",
         "method": texts["method"],
         "headers": _pairs(texts["headers"], ":", "headers", "Accept: text/html"),
         "expect": [int(status) for status in statuses],
-    } | ({"json": form_values.parse_json(body, "body")} if is_json else {"body": body})
+    } | bodies.arguments(texts["body_format"], body)
 
 
 def _request_texts(kwargs: Mapping[str, Any]) -> dict[str, Any]:
     content, text = kwargs.get("json"), kwargs.get("body") or ""
+    if (body_format := bodies.text_format(text)) is None:
+        raise errors.Invalid(errors={"body": ["It mixes line ends."]})
     return {
         "url": kwargs["url"],
         "method": kwargs.get("method", "GET"),
         "headers": "\n".join(f"{name}: {value}" for name, value in (kwargs.get("headers") or {}).items()),
-        "body_format": "text" if text else "json",
-        "body": text if content is None else json.dumps(content, indent=2, ensure_ascii=False),
+        "body_format": body_format if text else "json",
+        "body": text.replace("\r\n", "\n") if content is None else json.dumps(content, indent=2, ensure_ascii=False),
         "expect": ", ".join(map(str, kwargs.get("expect") or ())),
     }
 
@@ -96,7 +98,7 @@ def _command(texts: Texts) -> dict[str, Any]:
     return {"argv": argv, "env": _pairs(texts["env"], "=", "env", "LANG=C"), "cwd": texts["cwd"]}
 
 
-def expansion(command: str) -> re.Match[str] | None:
+def _expansion(command: str) -> re.Match[str] | None:
     """Find a variable or command that a shell would replace, which it also does within double quotes."""
     active = _QUOTED.sub(lambda part: re.sub(r"\\.", "_", part[0]) if part[0][0] == '"' else "_", command)
     return re.search(r"\$[\w({]\w*|`", active)
@@ -114,7 +116,7 @@ def _argv(text: str, *, in_shell: bool) -> list[str]:
         return ["sh", "-c", text]
     text = text.replace("\\\n", "")
     argv = shlex.split(text)
-    if syntax := _SHELL_SYNTAX.search(_QUOTED.sub("_", text)) or expansion(text):
+    if syntax := _SHELL_SYNTAX.search(_QUOTED.sub("_", text)) or _expansion(text):
         raise ValueError(f"Only a shell understands {syntax[0]!r}. Tick “Run in a shell”, or put it in single quotes")
     return argv
 

@@ -16,7 +16,7 @@ from app.notifications import contacts
 from app.tasks import columns, upcoming
 from punctual import CurrentRun
 from web.ui import filters, form_values, forms, wording
-from web.ui.fields import calls, stored
+from web.ui.fields import calls, curl, stored
 from web.ui.rendering import flat
 
 SLOTS = 3
@@ -106,6 +106,8 @@ def call(form: forms.TaskForm, slot: datetime) -> CallPreview:
     """Describe the first call. An empty form has no problems, because nothing was typed yet."""
     if not form.text("target" if form.card == "celery" else form.card):
         return CallPreview()
+    if form.card == "url" and curl.is_command(form.exact_text("url")):
+        return CallPreview(problems=["The URL is still a curl command. Submit the form to read it."])
     try:
         draft = SimpleNamespace(**form.call())
         name = wording.suggested_name(draft)

@@ -47,10 +47,10 @@ function watchButtons(form) {
 function watchPaste(form) {
   form.elements.url.addEventListener("paste", (event) => {
     const text = event.clipboardData.getData("text").trim();
-    if (!/^(\$ )?curl\s/.test(text)) return;
+    if (!/^(\$ )?(\/usr\/bin\/)?curl(\.exe)?\s/.test(text)) return;
     event.preventDefault();
     form.elements.curl.value = text;
-    form.requestSubmit(form.elements.look);
+    form.requestSubmit(form.querySelector("[name=look]"));
     form.elements.curl.value = "";
   });
 }
