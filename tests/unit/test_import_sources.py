@@ -53,7 +53,7 @@ def names(conversion):
     return [draft.fields["name"] for draft in conversion.drafts]
 
 
-OBJECTS = [CRONTAB, periodic("first") | {"pk": None}, periodic("second") | {"pk": None}, periodic("third")]
+OBJECTS = [CRONTAB, periodic("first") | {"pk": None}, periodic("second") | {"pk": None}, periodic("third", crontab=1.0)]
 TEXTS = {
     "json": json.dumps(OBJECTS, indent=2),
     "jsonl": "\n".join(map(json.dumps, OBJECTS)),

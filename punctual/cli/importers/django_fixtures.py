@@ -41,7 +41,9 @@ def read(source: str) -> list[Any]:
     start = text.lstrip()[:1]
     if start == "<":
         return _from_xml(source, text)
-    if start not in {"[", "{"} or yaml_tasks.SUFFIXES.intersection(Path(source).suffixes):
+    suffixes = set(Path(source).suffixes)
+    looks_like_json = start in {"[", "{"} or suffixes & {".json", ".jsonl"}
+    if suffixes & yaml_tasks.SUFFIXES or not looks_like_json:
         objects = yaml_tasks.entries(Conversion(), source, text)
     else:
         objects = _from_json(source, text)

@@ -106,7 +106,9 @@ def _period(value: Any) -> Any:
 
 
 def _reference(value: Any) -> Any:
-    return _key(_text(value))
+    if isinstance(value, dict | list):
+        raise TypeError(value)
+    return _key(value)
 
 
 def _json(kind: type) -> Callable[[Any], Any]:
