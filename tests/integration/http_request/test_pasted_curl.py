@@ -20,7 +20,7 @@ import punctual
 from app import db
 from app.models import Target, Task
 
-COMMANDS = 200 if os.environ.get("DRILL") else 30
+COMMANDS = 400 if os.environ.get("DRILL") else 50
 
 OWN_HEADERS = re.compile(
     r"user-agent: (curl/.*|Punctual)|accept: \*/\*|accept-encoding: identity|content-length: 0|idempotency-key: .*"

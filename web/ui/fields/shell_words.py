@@ -11,7 +11,7 @@ _BASH_PART = re.compile(
     |'(?P<single>[^']*+)'
     |\$'(?P<ansi>(?:\\.|[^'\\])*+)'
     |\$?"(?P<double>(?:\\.|[^"\\])*+)"
-    |(?P<plain>(?:[^ \t\n\\'"$|&;<>()]|\$\(|\$(?!['"]))++)""",
+    |(?P<plain>(?:[^ \t\n\\'"$|&;<>()]|\$(?!['"(]))++)""",
     re.DOTALL | re.VERBOSE,
 )
 _IGNORED = re.compile(r"\#[^\n]*+|[12&]?>>?(?:&[12]|[ \t]*+[\w./~-]++)")
@@ -72,6 +72,8 @@ def _bash_words(command: str) -> list[list[re.Match[str]]]:
 def _check_end(rest: str) -> None:
     if _END.fullmatch(rest):
         return
+    if rest.startswith("$("):
+        raise Refused("only your shell knows the value of $(…). Replace it with its value")
     if rest[0] in "'\"$":
         raise Refused("a quote is not closed. Check that you copied the whole command")
     if rest[0] == "\n":
