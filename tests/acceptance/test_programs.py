@@ -79,3 +79,11 @@ def test_no_process_of_a_program_remains_if_the_workers_process_is_killed(stack)
 
 def is_child(stack, process):
     return process.ppid() == stack.nodes["worker", 1].container.process.pid
+
+
+def test_helpers_may_finish_and_the_wait_for_them_does_not_cause_a_timeout(stack):
+    task = program(stack, "bash", "-c", "sleep 300 & exec > >(sleep 0.3; cat); echo last line", timeout=5)
+    [run] = stack.ended(task)
+    assert (run["state"], run["result"]["stdout"], run["result"]["killed"]) == ("succeeded", "last line\n", ["sleep"])
+    assert "Punctual killed sleep" in stack.api.get(f"/runs/{run['id']}/output").text
+    assert processes(run) == []
