@@ -16,7 +16,7 @@ from workers.targets.excerpt import Excerpt
 MAX_MESSAGE = 2000
 """Maximum characters of the last line of a program, which the error message contains."""
 
-TIMEOUT_MARGIN = 0.5
+TIMEOUT_MARGIN = 1.0
 """Seconds before the timeout at which the wait for leftovers ends, so that it does not fail a finished program."""
 
 INHERITED_VARIABLES = ("PATH", "HOME", "LOGNAME", "LANG", "LC_ALL", "TZ", "TMPDIR")

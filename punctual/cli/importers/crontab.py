@@ -126,7 +126,7 @@ def _convert_line(state: _State, line: str, place: str, conversion: Conversion, 
 
 
 def _differences(command: str, shell: str) -> Iterator[str]:
-    """Yield what a command does differently under `shell.run`."""
+    """Yield the differences of a command under `shell.run`."""
     syntax = _TEXT.sub("_", command)
     consequence = "shell.run kills it 5 s after the rest of the line has ended"
     if _BACKGROUND.search(syntax):
