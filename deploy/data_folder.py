@@ -9,7 +9,7 @@ from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 
-from deploy import git_ignore, supervisor
+from deploy import git_ignore, locations, supervisor
 from deploy.supervisor import StartError
 
 POSTGRESQL = "postgresql"
@@ -22,7 +22,7 @@ COMMON_FILES = (supervisor.LOCK, CLIENT_SETTINGS, "secret_key", "admin_key", "fl
 SERVER_FILES = {"database": (POSTGRESQL, "postgresql.log"), "redis": (REDIS, "redis.log", "redis_password")}
 """The files and folders of each embedded server."""
 
-OPTIONAL_FILES = (".gitignore", "backups", "lost+found")
+OPTIONAL_FILES = (".DS_Store", ".gitignore", "backups", "lost+found", "setup.lock")
 """Names that cause no warning."""
 
 MAX_LOG_BYTES = 10_000_000
@@ -50,16 +50,17 @@ def prepare(data: Path, servers: Collection[str]) -> None:
             f" Nothing was changed. Choose another folder, such as --data {data / '.data'}"
         )
     own = [name for name in _files(SERVER_FILES) if not _is_foreign(data, name)]
-    logs = [name + PREVIOUS_LOG_SUFFIX for name in own if name.endswith(".log")]
-    git_ignore.add(data, [*own, *logs, "backups/punctual-*.dump", f"{supervisor.TEMPORARY_PREFIX}*"])
+    git_ignore.add(data, [*own, "backups/punctual-*.dump", f"{supervisor.TEMPORARY_PREFIX}*"])
 
 
 def foreign_files(data: Path) -> list[str]:
     """Return the names of the user's files and folders."""
+    if not locations.IS_INSTALLED and data.resolve() == locations.DATA.resolve():
+        return []  # in a clone, Punctual's scripts, tests and examples also keep their files there
     own = {name for name in _files(SERVER_FILES) if not _is_foreign(data, name)} | {LOGS, *OPTIONAL_FILES}
     paths = [*data.iterdir(), *data.glob(f"{LOGS}/*")]
     names = [str(path.relative_to(data)) for path in paths if not path.name.startswith(supervisor.TEMPORARY_PREFIX)]
-    return sorted(name for name in names if name.removesuffix(PREVIOUS_LOG_SUFFIX) not in own)
+    return sorted(name for name in names if name not in own)
 
 
 def database_folders(data: Path) -> list[Path]:
@@ -77,7 +78,8 @@ def start_log(log: Path) -> Path:
 
 
 def _files(servers: Collection[str]) -> list[str]:
-    return [*COMMON_FILES, *(name for server in sorted(servers) for name in SERVER_FILES[server])]
+    names = [*COMMON_FILES, *(name for server in sorted(servers) for name in SERVER_FILES[server])]
+    return [*names, *(name + PREVIOUS_LOG_SUFFIX for name in names if name.endswith(".log"))]
 
 
 def _is_foreign(data: Path, name: str) -> bool:
@@ -101,6 +103,8 @@ def _is_own(data: Path, name: str) -> bool:
         return path.is_dir() and _is_own_redis(path)
     if name == CLIENT_SETTINGS:
         return _was_used(data) and bool(CLIENT_SETTINGS_TEXT.match(_head(path)))
+    if _has_secret(path):  # it may have been copied here, to restore a backup on another machine
+        return True
     return path.is_file() and _was_used(data)  # secrets are only read, and logs are appended to
 
 

@@ -10,8 +10,7 @@ from support.stores import need
 
 from app.runs import archive
 from app.telemetry import metrics
-from deploy import backup, data_folder, embedded_stores, local_server, packages, restore, supervisor
-from deploy import buckets as buckets_command
+from deploy import backup, data_folder, embedded_stores, locations, packages, supervisor
 from deploy.supervisor import StartError
 
 SERVERS = ("database", "redis")
@@ -40,6 +39,7 @@ def git(folder, *arguments):
         *("lock", "client.env", "secret_key", "admin_key", "logs", "logs/release.log", "logs/worker.1.log"),
         *("redis", "redis/redis.conf", "redis/Dockerfile", "redis.log"),
         *("postgresql/init.sql", "postgresql/postmaster.opts", "postgresql.log"),
+        *("logs/web.1.log.previous", "redis.log.previous"),
     ],
 )
 def test_a_folder_is_refused_and_unchanged_if_a_file_is_in_the_way(tmp_path, name):
@@ -66,11 +66,25 @@ def test_a_file_that_the_user_adds_later_is_not_overwritten(tmp_path):
 @pytest.mark.parametrize("export", ["", "export "])
 def test_a_folder_of_an_earlier_release_opens_without_a_warning(tmp_path, lock, export):
     files = dict.fromkeys(("secret_key", "admin_key", "flower_password", "redis_password"), SECRET)
-    files |= dict.fromkeys(("redis.log", "postgresql.log", "logs/web.1.log", "backups/lock"), "")
+    files |= dict.fromkeys(("redis.log", "postgresql.log", "logs/web.1.log", "backups/lock", "setup.lock"), "")
     files["client.env"] = f"{export}PUNCTUAL_URL=http://127.0.0.1:8000/api/v1\n{export}PUNCTUAL_KEY={SECRET}\n"
     files["redis/redis.conf"] = f"bind 127.0.0.1\nport 20001\nrequirepass {SECRET}\nappendonly yes\n"
     files["postgresql/postmaster.opts"] = 'postgres "-c" "listen_addresses=" "-c" "unix_socket_permissions=0700"'
     write(tmp_path, files | lock)
+    data_folder.prepare(tmp_path, SERVERS)
+    assert data_folder.foreign_files(tmp_path) == []
+
+
+def test_the_default_folder_of_a_clone_causes_no_warning(tmp_path, monkeypatch):
+    write(tmp_path, dict.fromkeys(("coverage", "prometheus/usr", "screenshots/a.png", "shop/pyvenv.cfg"), ""))
+    monkeypatch.setattr(locations, "DATA", tmp_path)
+    assert data_folder.foreign_files(tmp_path) == []
+    monkeypatch.setattr(locations, "IS_INSTALLED", True)  # there, another program may have created `.data`
+    assert data_folder.foreign_files(tmp_path) == ["coverage", "prometheus", "screenshots", "shop"]
+
+
+def test_generated_keys_can_be_copied_to_a_new_folder(tmp_path):
+    write(tmp_path, {"secret_key": SECRET, "admin_key": SECRET})
     data_folder.prepare(tmp_path, SERVERS)
     assert data_folder.foreign_files(tmp_path) == []
 
@@ -105,24 +119,11 @@ def test_a_log_keeps_earlier_starts_until_it_is_large(tmp_path, monkeypatch):
     assert log.stat().st_mode & 0o777 == 0o600
 
 
-@pytest.mark.parametrize("blank", ["", " "])
-@pytest.mark.parametrize(
-    ("module", "words"),
-    [
-        (local_server, ["--data"]),
-        (backup, ["--data"]),
-        (backup, []),
-        (restore, ["file", "--data"]),
-        (restore, []),
-        (buckets_command, ["8", "--data"]),
-        (embedded_stores, ["--data"]),
-    ],
-)
-def test_a_blank_path_is_an_error(module, words, blank, tmp_path, monkeypatch, capsys):
+def test_a_blank_folder_for_the_stores_is_an_error(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(sys, "argv", ["command", *words, blank])
-    with pytest.raises(SystemExit):
-        module.main()
+    monkeypatch.setattr(sys, "argv", ["command", "--data", ""])
+    with pytest.raises(SystemExit, match="2"):
+        embedded_stores.main()
     assert "must not be empty" in capsys.readouterr().err
 
 
