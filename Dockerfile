@@ -22,8 +22,7 @@ COPY alembic alembic/
 COPY app app/
 COPY beat beat/
 COPY punctual punctual/
-COPY deploy/compose deploy/compose/
-COPY deploy/launcher.py deploy/
+COPY deploy deploy/
 COPY web web/
 COPY workers workers/
 RUN python -m compileall -q . && install --directory --owner=10001 --group=10001 /secrets
@@ -42,8 +41,6 @@ RUN apt-get update \
     && apt-get install --yes --no-install-recommends postgresql-client-17 \
     && rm -rf /var/lib/apt/lists/* \
     && install --directory --owner=10001 --group=10001 --mode=0700 /backups
-COPY deploy deploy/
-RUN python -m compileall -q deploy
 USER 10001:10001
 CMD ["python", "-m", "deploy.backup", "/backups"]
 

@@ -3,6 +3,8 @@
 import argparse
 from pathlib import Path
 
+from punctual.blanks import is_blank
+
 ROOT = Path(__file__).resolve().parent.parent
 """The folder with `app`, `web` and the Procfile."""
 
@@ -14,7 +16,7 @@ DATA = (Path() if IS_INSTALLED else ROOT) / ".data"
 
 def path(text: str) -> Path:
     """Convert an argument. An empty one, as from an unset variable, would otherwise mean the current folder."""
-    if not text.strip():
+    if is_blank(text):
         raise argparse.ArgumentTypeError("must not be empty; write . for the current folder")
     return Path(text)
 
