@@ -103,9 +103,8 @@ def _is_own(data: Path, name: str) -> bool:
         return path.is_dir() and _is_own_redis(path)
     if name == CLIENT_SETTINGS:
         return _was_used(data) and bool(CLIENT_SETTINGS_TEXT.match(_head(path)))
-    if _has_secret(path):  # it may have been copied here, to restore a backup on another machine
-        return True
-    return path.is_file() and _was_used(data)  # secrets are only read, and logs are appended to
+    # Secrets are only read, and logs are appended to. A generated secret may have been copied here for a restore.
+    return _has_secret(path) or (path.is_file() and _was_used(data))
 
 
 def _is_own_postgresql(folder: Path) -> bool:

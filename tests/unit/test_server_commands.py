@@ -16,7 +16,7 @@ from punctual.cli.__main__ import COMMANDS
 BLANKS = ("", " ", "\t\n", "\N{NO-BREAK SPACE}", "\N{ZERO WIDTH SPACE}")
 
 
-class Parsed(Exception):  # noqa: N818 - no error
+class Parsed(Exception):
     """Stops a command before it does anything, and carries its parser."""
 
 
