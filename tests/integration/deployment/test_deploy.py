@@ -69,6 +69,12 @@ def test_the_dockerfile_copies_exactly_the_files_that_dockerignore_allows():
     assert [path for path in copied if not (ROOT / path).exists()] == []
 
 
+def test_files_with_secrets_that_git_ignores_stay_out_of_the_images():
+    secret_files = re.findall(r"^\w*\.env$", (ROOT / ".gitignore").read_text(), re.MULTILINE)
+    assert "secrets.env" in secret_files
+    assert {f"**/{name}" for name in secret_files} <= set((ROOT / ".dockerignore").read_text().splitlines())
+
+
 @pytest.mark.parametrize("name", ["main", "test"])
 def test_every_pinned_package_has_hashes_and_no_url(name):
     text = (ROOT / "requirements" / f"{name}.txt").read_text()
