@@ -31,4 +31,6 @@ def main() -> None:
     for name, url in _embedded_urls(options.data.resolve()).items():
         if not embedded_stores.is_set(name, env):
             env[name] = url
+    if not embedded_stores.is_set("DATABASE_URL", env):
+        parser.error(f"{options.data} has no database. Name the server's folder with --data, or set DATABASE_URL")
     os.execve(sys.executable, [*launcher.argv("move-tasks"), str(options.number)], env)  # noqa: S606

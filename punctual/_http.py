@@ -62,10 +62,14 @@ class Request:
             options: Json = {"ensure_ascii": False, "allow_nan": False, "separators": (",", ":")}
             content = json.dumps(self.body, default=_encode, **options).encode()
         headers = {**self.headers, "Content-Type": content and "application/json"}
+        # httpx would replace a query in the path, such as `?dry_run=1`, even with empty `params`
+        path, _, query_in_path = self.path.partition("?")
+        params = httpx.QueryParams(query_in_path).multi_items()
+        params += httpx.QueryParams(without_missing(self.query)).multi_items()
         return {
             "method": self.method,
-            "url": BASE + self.path,
-            "params": without_missing(self.query),
+            "url": BASE + path,
+            "params": params,
             "headers": without_missing(headers),
             "content": content,
             "timeout": self.timeout,

@@ -27,7 +27,7 @@ def problem(channel: str, url: str, similar_scheme: str | None) -> str:
     cause = f"{settings.CHANNEL_PREFIX}{channel.upper()} is not a URL that Apprise accepts."
     if url.lower().startswith(("http://", "https://")):
         return (
-            f"{cause} Write the webhook https://HOST/PATH as jsons://HOST/PATH, or with json:// for http://."
+            f"{cause} Write the webhook https://HOST/PATH as jsons://HOST/PATH, and http:// as json://."
             " For Mattermost, write mmosts://HOST/TOKEN. See docs/notifications.md."
         )
     if similar_scheme:

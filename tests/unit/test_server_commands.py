@@ -54,3 +54,10 @@ def test_buckets_runs_with_the_files_of_the_image(tmp_path):
     command = [sys.executable, "-m", "punctual.cli", "buckets", "0"]
     result = subprocess.run(command, cwd=tmp_path, env={}, capture_output=True, text=True, check=False)
     assert "the number must be between 1 and 4096" in result.stderr
+
+
+def test_buckets_without_a_database_names_both_ways_to_one(tmp_path):
+    command = [sys.executable, "-m", "punctual.cli", "buckets", "8", "--data", tmp_path]
+    result = subprocess.run(command, cwd=ROOT, env={}, capture_output=True, text=True, check=False)
+    assert result.returncode == 2
+    assert "with --data, or set DATABASE_URL" in result.stderr

@@ -5,6 +5,7 @@ from support.callers import KEY
 from support.slips import populate, stored
 
 from punctual import Client
+from punctual.errors import Rejected
 
 
 @pytest.fixture
@@ -60,3 +61,14 @@ def test_bulk_methods_of_the_client_act_only_without_dry_run(url, ids):
             method(**arguments)
             assert stored()["audit"] != before["audit"]
         assert client.pause_task("night backup")["note"] == "disk is full"
+
+
+def test_the_client_sends_a_query_that_is_written_in_the_path(url, ids):
+    before = stored()
+    with Client(url, KEY) as client:
+        assert client.post("/tasks/bulk/delete?dry_run=1", {"label": "env:prod"})["tasks"] == 2
+        assert client.get("/tasks?limit=1", {"state": "paused"})["items"][0]["name"] == "night backup"
+        assert len(client.get("/tasks?limit=1")["items"]) == 1
+        with pytest.raises(Rejected, match="dry_run"):
+            client.delete("/tasks/by-name/daily report?dry_run=1")
+    assert stored() == before
