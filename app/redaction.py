@@ -26,6 +26,8 @@ REFERENCE = re.compile(r"((Bearer|Basic|Token) )?\{\{secret\.\w+\}\}")
 USER_INFO = re.compile(r"(?<=://)[^/?#\s]+(?=@)")
 PAIR = re.compile(r"(?<![^?&#\s])([^=?&#\s]++)=(?!\*\*\*)[^&#\s]+")
 SCHEME = re.compile(r"\b(Bearer|Basic|Digest)\s++(?!\*\*\*)\S+", re.IGNORECASE)
+JSON_STRING = re.compile(r'"(?P<text>(?:[^"\\]|\\.)*+)"?(?P<colon>\s*+:\s*+)?')
+MASKED_JSON_KEY = re.compile(r'"([^"]*+)"\s*+:\s*+"\*\*\*"')
 
 
 def mask(value: Any, name: str = "", *, text: Callable[[str], str] = str) -> Any:
@@ -39,17 +41,25 @@ def mask(value: Any, name: str = "", *, text: Callable[[str], str] = str) -> Any
         return {key: mask(inner, str(key), text=text) for key, inner in value.items()}
     if isinstance(value, list | tuple):
         return type(value)([mask(inner, text=text) for inner in value])
-    if _may_be_json_body(value, name):
-        with suppress(ValueError, RecursionError):
-            content = json.loads(value)
-            if (masked := mask(content)) != content:
-                value = json.dumps(masked)
+    if name == "body" and isinstance(value, str) and value.lstrip().startswith(("{", "[")):
+        value = _mask_json_text(value)
     return text(value) if isinstance(value, str) else value
 
 
-def _may_be_json_body(value: Any, name: str) -> bool:
-    """Whether a value may be JSON as the text of a body. Its secrets are masked as those in the argument `json`."""
-    return name == "body" and isinstance(value, str) and value.lstrip().startswith(("{", "["))
+def _mask_json_text(body: str) -> str:
+    """Mask the secrets in the text of JSON. All else stays as typed, so that a client can put the secrets back."""
+    pieces: list[str] = []
+    copied = position = 0
+    # a secret that is no JSON ends the search, because further attempts would not take linear time
+    with suppress(ValueError, RecursionError):
+        while string := JSON_STRING.search(body, position):
+            position = string.end()
+            if string["colon"] and SECRET.search(string["text"]):
+                value, position = json.JSONDecoder().raw_decode(body, position)
+                if mask(value, string["text"]) == MASK:
+                    pieces += [body[copied : string.end()], f'"{MASK}"']
+                    copied = position
+    return "".join(pieces) + body[copied:]
 
 
 def _is_reference(value: Any) -> bool:
@@ -67,9 +77,8 @@ def contains_mask(value: Any, name: str = "") -> bool:
         return any(contains_mask(inner, str(key)) for key, inner in value.items())
     if isinstance(value, list):
         return any(contains_mask(inner) for inner in value)
-    if _may_be_json_body(value, name):
-        with suppress(ValueError, RecursionError):
-            return contains_mask(json.loads(value))
+    if name == "body" and isinstance(value, str):  # after an edit, it may no longer be JSON
+        return any(SECRET.search(key) for key in MASKED_JSON_KEY.findall(value))
     return bool(value == MASK and SECRET.search(name))
 
 
