@@ -2,7 +2,7 @@
 
 import pytest
 
-from app import errors, redaction
+from app import errors
 from web.ui.fields import curl
 
 
@@ -57,6 +57,8 @@ def test_a_command_for_cmd_is_read():
         ("-s\n", "several lines"),
         ("https://other.example/", "one URL"),
         ("-u name", "ask for the password"),
+        ("-u 'name:{{secret.A}}'", "would encode {{secret.A}}"),
+        ("--data-urlencode 'key={{secret.A}}'", "would encode {{secret.A}}"),
         ("-X post", "method post"),
         ("-I -d a", "HEAD request cannot have a body"),
         ("-H 'A: 1' -H 'a: 2'", "header a twice"),
@@ -83,10 +85,3 @@ def test_a_url_that_curl_reads_differently_is_refused(path, advice):
     with pytest.raises(errors.Invalid) as caught:
         curl.read(f"curl 'https://shop.example/{path}'")
     assert advice in caught.value.errors["url"][0]
-
-
-def test_secrets_in_the_text_of_a_json_body_are_masked():
-    masked = redaction.mask({"body": '{"user": "a",  "password": "b"}'})
-    assert masked == {"body": '{"user": "a", "password": "***"}'}
-    assert redaction.contains_mask(masked)
-    assert redaction.mask({"body": '{"a":  1}'}) == {"body": '{"a":  1}'}

@@ -21,6 +21,7 @@ _COMMAND = re.compile(r"\s*(\$ )?(/usr/bin/)?curl(\.exe)?\s")
 _URL = re.compile(r"(?:([A-Za-z][\w+.-]*)://)?(?:([^/?#]*)@)?([^/?#]*)([^?#]*)(?:\?([^#]*))?(?:#.*)?", re.DOTALL)
 _GLOB = re.compile(r"\\([\[\]{}])|(\[\]|\[[0-9A-Fa-f.]*:[0-9A-Fa-f:.]*\])|\{([^\[\]{},\\]+)\}|[\[\]{}]")
 """An escaped bracket, brackets that are no range, a list of one item, or any other bracket."""
+_SECRET = re.compile(r"\{\{(?:url:|json:)?secret\.\w*(?:\}\})?")
 
 
 def is_command(text: str) -> bool:
@@ -68,7 +69,7 @@ def _literal(text: str) -> str:
     """Escape text that a run would replace. `{{secret.NAME}}` stays, because it can only be meant as a placeholder."""
 
     def escape(placeholder: re.Match[str]) -> str:
-        if re.match(r"(url:|json:)?secret\.", placeholder[1]):
+        if _SECRET.match(placeholder[0]):
             return placeholder[0]
         return "{{" + placeholders.ESCAPE + placeholder[1] + "}}"
 
@@ -89,7 +90,14 @@ def _data(options: Sequence[Option]) -> str | None:
     return "".join(pieces) if pieces else None
 
 
+def _refuse_secret(text: str, advice: str) -> None:
+    """Refuse a placeholder of a secret in a text that is encoded, because no run would replace it."""
+    if secret := _SECRET.search(text):
+        raise Refused(f"curl would encode {secret[0]} instead of its value. {advice}")
+
+
 def _encoded(text: str) -> str:
+    _refuse_secret(text, "Use --data with {{url:secret.NAME}}")
     if "=" not in text:
         if "@" in text:
             raise Refused(f"an @ without = before it {READS_FILE}")
@@ -210,6 +218,10 @@ def _implied_headers(options: Sequence[Option], body: str | None, credentials: b
     if "oauth2-bearer" in last:
         headers["Authorization"] = f"Bearer {last['oauth2-bearer']}"
     elif credentials is not None:
+        _refuse_secret(
+            credentials.decode(errors="replace"),
+            "Store user:password in Base64 as the secret, and write -H 'Authorization: Basic {{secret.NAME}}'",
+        )
         headers["Authorization"] = f"Basic {base64.b64encode(credentials).decode()}"
     if "range" in last:
         headers["Range"] = _range(last["range"], body)
