@@ -8,13 +8,10 @@ import json
 import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any
 
 from punctual.cli.importers.conversion import Conversion, Draft, Names, numbered
 from punctual.client import Client
 from punctual.types import Json
-
-MASK = "***"
 
 Rule = Callable[[Draft, Json], bool]
 
@@ -48,7 +45,8 @@ def keep_names(api: Client, conversion: Conversion, *, prefix: str, queue: str |
         has_other_comment,
         # the same call with other variables, arguments or times
         lambda draft, task: task["name"] == draft.fields["name"],
-        lambda draft, task: _has_base_name(draft, task["name"]),
+        # only for a command, because a target alone does not show that "Report 2024" is a numbered "Report"
+        lambda draft, task: "argv" in task["kwargs"] and _has_base_name(draft, task["name"]),
     ]
     kept = _match(drafts, earlier, rules)
     names.used.update(kept.values())
@@ -84,22 +82,13 @@ def _is_same_entry(draft: Draft, task: Json) -> bool:
     timing = [name for name in ("type", "expression", "every", "rule", "timezone") if name in fields["schedule"]]
     return (
         all(fields["schedule"][name] == task["schedule"].get(name) for name in timing)
-        and _is_shown_as([fields.get("args", []), fields["kwargs"]], [task["args"], task["kwargs"]])
+        and [fields.get("args", []), fields["kwargs"]] == [task["args"], task["kwargs"]]
         and _user(fields) == _user(task)
     )
 
 
 def _user(task: Json) -> str:
     return str(task.get("description", "")).partition(", where it ran as ")[2]
-
-
-def _is_shown_as(value: Any, shown: Any) -> bool:
-    """Whether a value equals the one that the API shows, which has masks for secrets."""
-    if isinstance(value, dict) and isinstance(shown, dict):
-        return value.keys() == shown.keys() and all(_is_shown_as(value[key], shown[key]) for key in value)
-    if isinstance(value, list) and isinstance(shown, list):
-        return len(value) == len(shown) and all(map(_is_shown_as, value, shown))
-    return shown in (value, MASK)
 
 
 def _has_base_name(draft: Draft, name: str) -> bool:

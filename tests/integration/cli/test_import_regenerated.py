@@ -52,18 +52,29 @@ def test_the_tasks_of_another_prefix_are_left_alone(imported):
     assert imported("@daily a") == [("a", "a (@daily)"), ("a", "web1: a (@daily)")]
 
 
-def test_equal_names_in_a_fixture_survive_another_order_and_new_keys(ask, punctual):
-    def dump(*arguments):
-        schedule = {"every": 1, "period": "days"}
-        objects = [{"model": "django_celery_beat.intervalschedule", "pk": 1, "fields": schedule}]
-        for key, argument in enumerate(arguments, 1):
-            fields = {"name": "a", "task": "debug.echo", "interval": 1, "args": f"[{argument}]"}
-            objects.append({"model": "django_celery_beat.periodictask", "pk": key, "fields": fields})
-        return json.dumps(objects)
+def dump(*arguments):
+    schedule = {"every": 1, "period": "days"}
+    objects = [{"model": "django_celery_beat.intervalschedule", "pk": 1, "fields": schedule}]
+    for key, argument in enumerate(arguments, 1):
+        fields = {"name": "a", "task": "debug.echo", "interval": 1, "args": f"[{argument}]"}
+        objects.append({"model": "django_celery_beat.periodictask", "pk": key, "fields": fields})
+    return json.dumps(objects)
 
+
+def test_equal_names_in_a_fixture_survive_another_order_and_new_keys(ask, punctual):
     words = ("import", "-", "--from", "django-celery-beat")
     assert "named 'a 2', because another entry has its name" in punctual(*words, stdin=dump(1, 2)).stderr
     assert sorted(ask(*words, stdin=dump(2, 1))["unchanged"]) == ["a", "a 2"]
+
+
+def test_another_crontab_does_not_replace_a_job_that_differs_in_a_secret(imported):
+    imported("TOKEN=a\n# Shop A\n@daily sync")
+    assert imported("TOKEN=b\n# Shop B\n@daily sync") == [("sync", "Shop A (@daily)"), ("sync", "Shop B (@daily)")]
+
+
+def test_equal_names_in_a_fixture_leave_a_task_alone_whose_name_ends_with_a_number(ask, register):
+    register(name="a 2024", target="debug.echo")
+    assert sorted(ask("import", "-", "--from", "django-celery-beat", stdin=dump(1, 2))["created"]) == ["a", "a 2"]
 
 
 def test_a_repeated_limit_is_reported(punctual):
