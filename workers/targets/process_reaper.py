@@ -168,7 +168,7 @@ class _Reaper:
         if self._reap():  # a program may have ended just before the list was read, or just after
             self._adopt()
         for pid in new & self.leftovers:
-            origin = self.programs.get(_origin(pid))
+            origin = self.programs.get(_origin(pid)) or self.programs.get(os.getpgid(pid))
             owners = [origin] if origin else [each for each in self.programs.values() if each.code is not None]
             for owner in owners:
                 owner.leftovers.add(pid)
@@ -234,11 +234,11 @@ def _set_origin() -> None:
 
 
 def _origin(pid: int) -> int:
-    """Return the pid of the program that started a process. If that is unknown, return the group of the process."""
+    """Return the pid of the program that started a process. It is 0 or any other number if the mark was lost."""
     if sys.platform == "linux":
         with contextlib.suppress(OSError):  # it may belong to another user
             return resource.prlimit(pid, RLIMIT_LOCKS)[0]
-    return os.getpgid(pid)
+    return 0
 
 
 def _name(pid: int) -> str:

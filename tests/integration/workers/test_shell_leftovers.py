@@ -82,3 +82,22 @@ def test_other_programs_neither_wait_for_a_leftover_nor_end_it_but_a_cancellatio
         assert not psutil.pid_exists(leftover)
 
     asyncio.run(scenario())
+
+
+def test_a_leftover_with_reset_limits_is_not_ended_with_another_program(tmp_path):
+    async def ended(name):
+        await bash(f"until [ -s {name} ] && ! kill -0 $(cat {name}); do sleep 0.01; done", tmp_path)
+
+    async def scenario():
+        first = asyncio.ensure_future(bash(f"echo $$ >first; {LEAVES_SLEEP}", tmp_path))
+        await ended("first")
+        script = "echo $$ >second; ulimit -Sx hard; (until [ -e go ]; do sleep 0.01; done; echo finished) &"
+        second = asyncio.ensure_future(bash(script, tmp_path))
+        await ended("second")
+        first.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await first
+        (tmp_path / "go").touch()
+        assert (await second)["stdout"] == "finished\n"
+
+    asyncio.run(scenario())
