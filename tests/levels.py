@@ -26,8 +26,8 @@ PURPOSES = {
     "rabbitmq": ("ci", "needs RabbitMQ"),
     "kubernetes": ("ci", "applies the manifests to a real API server"),
     "large": ("ci", "checks the same rule as a quick test, with much more data"),
-    "campaign": ("release", "injects the other faults of the drill, such as cut links and failovers"),
-    "matrix": ("release", "fetches other versions of the servers"),
+    "campaign": ("release", "the other events under load, such as cut links, failovers and new passwords"),
+    "matrix": ("release", "fetches other versions of the servers or of Celery"),
     "fuzzing": ("release", "sends random requests"),
     "compose": ("release", "needs Docker Compose"),
 }

@@ -29,7 +29,7 @@ SOON = 60_000
 @pytest.fixture(scope="module")
 def stack(chromium, make_stack):
     stack = make_stack("redis")
-    stack.start_all()
+    stack.start_all(beats=1)
     yield stack
     stack.stop_all()
 

@@ -25,7 +25,7 @@ PREFORK = {"shop.leave": (None, "failed"), "shop.die": (None, "failed")}
 """In other pools, these tasks end the whole worker."""
 
 
-@pytest.fixture(scope="module", params=["5.4", "5.7"])
+@pytest.fixture(scope="module", params=[pytest.param("5.4", marks=pytest.mark.matrix), "5.7"])
 def environment(request, tmp_path_factory):
     """A virtual environment with a version of Celery."""
     folder = tmp_path_factory.mktemp("environment")

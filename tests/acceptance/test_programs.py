@@ -17,7 +17,7 @@ STUBBORN = (
 def stack(make_stack):
     stack = make_stack("redis")
     stack.env["PUNCTUAL_SHELL"] = "on"
-    stack.start_all()
+    stack.start_all(beats=1)
     yield stack
     stack.stop_all()
 

@@ -85,8 +85,8 @@ async def _supervise(argv: list[str], env: dict[str, str], cwd: str | None) -> d
         raise ProgramLost(f"{argv[0]} was lost, because the process that watches it was killed")
     if killed:
         stderr.add_notice(
-            f"Punctual killed {', '.join(killed)}, which still ran after {argv[0]} had ended. Its work may be"
-            " incomplete. Remove the `&`, or end the script with `wait`."
+            f"Punctual killed {', '.join(killed)}, which the program had left running. Its work may be incomplete."
+            " Let the script wait for it: `set -o pipefail; { SCRIPT; } 2>&1 | cat`."
         )
     if code != 0:
         line, ending = stderr.last_line() or stdout.last_line(), f"{argv[0]} {_ending(code)}"

@@ -34,7 +34,7 @@ from support.stores import poll
 from app import db
 from deploy import embedded_postgres, embedded_stores, supervisor
 
-pytestmark = pytest.mark.timeout(900)
+pytestmark = [pytest.mark.campaign, pytest.mark.timeout(900)]
 PROCESSES = ("web", "beat", "worker")
 TASKS = 10
 EVERY = {"overlap": "allow", "catchup": {"policy": "all"}, "schedule": {"type": "interval", "every": 1}}

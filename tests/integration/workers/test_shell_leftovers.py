@@ -50,7 +50,7 @@ def test_a_killed_leftover_is_named_in_the_result_and_the_output(tmp_path, monke
     monkeypatch.setattr(programs, "LEFTOVER_TIMEOUT", 0.1)
     result = bash(LEAVES_SLEEP, tmp_path)
     assert (result["code"], result["killed"], result["stderr"]) == (0, ["sleep"], "")
-    assert capsys.readouterr().err.startswith("Punctual killed sleep, which still ran after bash had ended.")
+    assert capsys.readouterr().err.startswith("Punctual killed sleep, which the program had left running.")
     assert not psutil.pid_exists(int((tmp_path / "pid").read_text()))
 
 
