@@ -81,7 +81,7 @@ def test_each_format_of_loaddata_gives_the_same_tasks(tmp_path, format_, suffix)
     ("name", "content", "reason"),
     [
         ("a.json.gz", b"[]", "Not a gzipped file"),
-        ("a.json.gz", gzip.compress(b"[]")[:-4], "ended before"),
+        ("a.json.gz", gzip.compress(b"[]", mtime=0)[:-4], "ended before"),
         ("a.xml", b"<!DOCTYPE a []><django-objects/>", "DOCTYPE"),
         ("a.json", b"", "not a fixture"),
         ("a.jsonl", b"{}\n{", "a.jsonl:2: invalid JSON"),
