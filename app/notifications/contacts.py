@@ -35,11 +35,10 @@ def announcement() -> dict[str, Any]:
     }
 
 
-def channel_warnings(session: Session, now: datetime) -> list[str]:
-    """Return the warnings of the running beats about invalid URLs of channels."""
-    is_present = Node.seen_at > now - nodes.MAX_SILENCE
-    by_beat = session.scalars(select(Node.details["channel_warnings"]).where(Node.kind == NodeKind.BEAT, is_present))
-    return sorted({warning for warnings in by_beat for warning in warnings or ()})
+def announced(session: Session) -> dict[str, Any]:
+    """Return the details of the beat that was seen last, because web processes need not have its settings."""
+    query = select(Node.details).where(Node.kind == NodeKind.BEAT).order_by(Node.seen_at.desc())
+    return session.scalar(query.limit(1)) or {}
 
 
 def configured() -> list[str]:
@@ -52,14 +51,18 @@ def configured() -> list[str]:
 
 
 def defaults(session: Session) -> list[str]:
-    """Return the contacts that a beat announces, because web processes need not have these settings."""
-    announced: list[str] | None = _announced(session, "contacts")
-    return configured() if announced is None else announced
+    """Return the default contacts."""
+    return _defaults_of(announced(session))
 
 
-def are_missing(session: Session) -> bool:
-    """Return whether tasks rely on the default contacts although there are none."""
-    if defaults(session):
+def _defaults_of(beat: dict[str, Any]) -> list[str]:
+    contacts: list[str] | None = beat.get("contacts")
+    return configured() if contacts is None else contacts
+
+
+def are_missing(session: Session, beat: dict[str, Any]) -> bool:
+    """Return whether tasks rely on the default contacts although the `announced` beat has none."""
+    if _defaults_of(beat):
         return False
     active = select(Task.notify).where(Task.state == TaskState.ACTIVE, ~models.is_system(Task))
     next_due = active.order_by(Task.next_run_at).limit(MAX_CHECKED).subquery()
@@ -105,12 +108,7 @@ def _tested_audience(session: Session, channel: str | None, task_id: UUID | None
     if notify and not notify["on"]:
         raise errors.Conflict("This task notifies nobody. Choose kinds of incidents in `notify.on` first.")
     audience = digest.audience(notify, settings.load())
-    if audience.key == digest.DEFAULT and (announced := _announced(session, "audience")):
-        email, channels = tuple(announced["email"]), tuple(announced["channels"])
-        return digest.Audience(key=digest.DEFAULT, webhook=announced["webhook"], email=email, channels=channels)
+    if audience.key == digest.DEFAULT and (of_beat := announced(session).get("audience")):
+        email, channels = tuple(of_beat["email"]), tuple(of_beat["channels"])
+        return digest.Audience(key=digest.DEFAULT, webhook=of_beat["webhook"], email=email, channels=channels)
     return audience
-
-
-def _announced(session: Session, name: str) -> Any:
-    query = select(Node.details[name]).where(Node.kind == NodeKind.BEAT).order_by(Node.seen_at.desc())
-    return session.scalar(query.limit(1))

@@ -1,6 +1,6 @@
 """One short hit of each fault of the drill, with the same code and the same checker.
 
-The tests of the promise end each part of the system, and upgrade it. The other faults belong to the campaign.
+The tests of the promise end each part of the system. The other faults and the upgrades belong to the campaign.
 
 The machine of CI may be slow. So only half as many runs are due, and limits in seconds are three times as high.
 No slot may be lost, executed twice, early or without a schedule, and no process may end, as in the full drill.
@@ -150,7 +150,7 @@ def test_every_process_is_replaced_without_a_failed_request(attack):
     attack(ROWS["every process replaced"])
 
 
-@pytest.mark.promise
+@pytest.mark.campaign
 def test_the_previous_release_is_replaced_by_this_one_without_a_failed_request(a_broker):
     need("git, and the history of this repository", there=previous_release.is_there())
     with stack.running(previous=True) as running:

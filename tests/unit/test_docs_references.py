@@ -31,7 +31,7 @@ EXTERNAL = {
     *("HTTPS_PROXY", "REQUESTS_CA_BUNDLE", "realm_access.roles"),
     *("CLONE_URL", "db_token", "reports.async", "secrets.env", "channels.env"),
     *("docker-compose.override.yml", "my_tasks.py", "second.py"),
-    *("app.control.enable_events", "app.send_task", "client.get", "requests.get"),
+    *("app.control.enable_events", "app.send_task", "client.get", "client.post", "requests.get"),
     *("idle_transaction_timeout", "max_standby_streaming_delay"),
     *("DatabaseAway", "FailedElsewhere", "NoAnswer", "NotTaken", "TasksSetAside", "too_many"),
 }

@@ -81,7 +81,8 @@ def flags(call):
 def text_of(expression, path):
     """Return the expression as a string."""
     module = importlib.import_module(".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__"))
-    return eval(ast.unparse(expression), vars(module), LOCAL)
+    pattern = eval(ast.unparse(expression), vars(module), LOCAL)
+    return pattern.decode() if isinstance(pattern, bytes) else pattern
 
 
 def attack_texts(pattern):

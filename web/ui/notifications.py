@@ -43,11 +43,12 @@ def warnings(session: Session, now: datetime) -> dict[str, Any]:
     """Return the reasons why people may not learn of an incident, for the overview."""
     failing = deliveries.failing(deliveries.recent(session, now))
     channels = nodes.channels(session) if failing else []
+    beat = contacts.announced(session)
     return {
-        "channel_warnings": contacts.channel_warnings(session, now),
+        "channel_warnings": beat.get("channel_warnings", []),
         "failing_deliveries": [
             each for each in failing if each.channel in channels or now - each.created_at < WARN_FOR
         ],
         # a restricted key cannot set the default contacts, and finding its next tasks may read all others
-        "lacks_contacts": deliveries.may_see_all(session) and contacts.are_missing(session),
+        "lacks_contacts": deliveries.may_see_all(session) and contacts.are_missing(session, beat),
     }
