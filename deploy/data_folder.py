@@ -30,7 +30,7 @@ MAX_LOG_BYTES = 10_000_000
 
 PREVIOUS_LOG_SUFFIX = ".previous"
 
-GENERATED_SECRET = re.compile(rb"[\w-]{43}")
+GENERATED_TOKEN = re.compile(rb"[\w-]{43}")
 CLIENT_SETTINGS_TEXT = re.compile(rb"(export )?PUNCTUAL_URL=.*\n(export )?PUNCTUAL_KEY=")
 REDIS_SETTINGS_TEXT = re.compile(rb"bind 127\.0\.0\.1\nport (?P<port>\d+)\nrequirepass (?P<password>\S+)\n")
 POSTGRESQL_OPTIONS = b'"listen_addresses=" "-c" "unix_socket_permissions=0700"'
@@ -132,7 +132,7 @@ def _was_used(data: Path) -> bool:
 
 
 def _has_secret(path: Path) -> bool:
-    return bool(GENERATED_SECRET.fullmatch(_head(path)))
+    return bool(GENERATED_TOKEN.fullmatch(_head(path)))
 
 
 def _head(path: Path) -> bytes:
