@@ -297,9 +297,9 @@ def test_a_key_can_be_created_used_and_revoked_without_reading_the_documentation
     visit.shoot(f"audit-{size}")
 
 
-def test_refreshing_a_page_causes_no_visible_shift(chromium, stack):
-    for number in range(4):
-        stack.create(name=f"busy-{number}", schedule={"type": "interval", "every": 1 + number}, max_runs=15)
+def test_refreshing_a_page_causes_no_visible_shift(chromium, stack, task_of):
+    for number in range(4):  # without an end, because a task that finishes leaves the list
+        task_of(name=f"busy-{number}", schedule={"type": "interval", "every": 1 + number})
     for size in SIZES.values():
         with visiting(chromium, stack, viewport=size) as visit:
             for address in ("/tasks", "/cluster"):
