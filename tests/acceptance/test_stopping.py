@@ -81,11 +81,15 @@ def test_a_stopping_worker_requeues_waiting_runs_immediately_and_finishes_the_cu
     waiting = burst(stack, 3, seconds=0)
     poll(lambda: {state for state, _ in states(stack, waiting)} == {"queued"})
     poll(lambda: stack.depth() <= 1)  # if the worker has also fetched a canary, one of the others remains
-    stack.nodes["worker", 3].kill(signal.SIGTERM)
-    start = time.monotonic()
-    poll(lambda: stack.depth() >= 3, within=12)  # one of the messages may be a canary
-    print(f"what waited was back after {time.monotonic() - start:.1f} s")
-    assert running(stack, first)
+    stack.stop("beat", sig=signal.SIGKILL)  # it would send the runs again, and hide a worker that keeps them
+    try:
+        stack.nodes["worker", 3].kill(signal.SIGTERM)
+        start = time.monotonic()
+        poll(lambda: stack.depth() >= 3, within=12)  # one of the messages may be a canary
+        print(f"what waited was back after {time.monotonic() - start:.1f} s")
+        assert running(stack, first)
+    finally:
+        stack.start("beat")
     assert stack.nodes["worker", 3].container.wait(within=40) == 0
     [run] = stack.ended(first, within=1)
     assert (run["state"], run["attempt"]) == ("succeeded", 1)

@@ -326,6 +326,7 @@ def test_waiting_reports_are_sent_without_pauses(monkeypatch):
     with celery_app.connection_for_write() as connection:
         calls = queue(CALLS_QUEUE)(connection.default_channel)
         calls.declare()
+        calls.purge()  # earlier tests may have left messages
         try:
             sender.run()
         finally:

@@ -19,6 +19,7 @@ from app.models import Limit, Run, Target
 from app.monitoring import nodes
 from app.runs import attempts, limits
 from app.runs.attempts import claims, leases
+from beat.chores import Chores
 from workers import housekeeping
 
 pytestmark = pytest.mark.usefixtures("database", "frozen_clock")
@@ -70,6 +71,16 @@ def test_the_lease_grows_with_the_age_of_the_attempt(claimed, configure, age, le
     assert after(lease - 0.1) == (0, 0)
     assert after(0.2) == (1, 0)
     assert do(executor.renew, reference) == "lost"
+
+
+@pytest.mark.parametrize(("contact", "outcomes"), [(0, []), (600, ["lost"])])
+def test_a_beat_counts_only_the_silence_since_it_has_reached_postgresql(claimed, postbox, contact, outcomes):
+    reference = claimed()
+    do(executor.pass_time, timedelta(seconds=600))
+    chores = Chores(postbox, lambda: None)
+    chores.contact.since -= contact
+    chores.rescue_lost()
+    assert [attempt.outcome for attempt in kept(reference)] == outcomes
 
 
 def test_the_heartbeats_of_a_worker_without_leases_count(claimed):
