@@ -19,7 +19,7 @@ if [[ ! -e $folder/programs ]]; then
   for package in "$folder"/debian/tmp/*.deb; do dpkg -x "$package" "$folder/programs.new"; done
   rm "$folder"/debian/tmp/*.deb
   ln -s ../../programs/usr/libexec/docker/cli-plugins/docker-compose "$folder/config/cli-plugins/"
-  # Debian's package has this link too, but to a path outside this folder.
+  # Debian's package has this link too, but not its target.
   ln -sf "$(command -v tini-static || command -v tini)" "$folder/programs.new/usr/bin/docker-init"
   mv "$folder/programs.new" "$folder/programs"
 fi
