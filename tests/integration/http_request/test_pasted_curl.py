@@ -58,6 +58,7 @@ class Recorder(BaseHTTPRequestHandler):
         headers = sorted(line for line in lines if not OWN_HEADERS.fullmatch(line))
         # so does the case of the percent codes that it writes
         request_line = re.sub(r"%[0-9a-f]{2}", lambda code: code[0].upper(), self.requestline, flags=re.IGNORECASE)
+        request_line = re.sub(r"^([^?]*)\? HTTP", r"\1 HTTP", request_line)  # and whether it keeps an empty query
         self.server.seen.append((request_line, headers, body))
         self.wfile.write(b"HTTP/1.0 200 OK\r\nContent-Length: 0\r\n\r\n")
 
