@@ -66,7 +66,7 @@ class Wait(StrEnum):
     RUN = "run"
     """The end of another run of its task, see `Overlap`. `publish_held` checks for it."""
     LIMIT = "limit"
-    """A free place in its limit. The releaser of a beat sends the run."""
+    """A free place in its limit. The admitter of a beat sends the run."""
 
 
 class Role(StrEnum):

@@ -146,6 +146,8 @@ class RunReference:
     """The time zone of the task's schedule."""
     signature: str = field(default="", compare=False)
     """Proves that a report of another app belongs to a message that it received, see `app.broker.run_signatures`."""
+    version: int | None = field(default=None, compare=False)
+    """The version of the task that the message describes. Beats of 0.3.0 send none."""
     preload: Preload | None = field(default=None, compare=False)
     """Set if the message was sent before the slot, so that the claim must first record the run."""
 
@@ -162,7 +164,7 @@ class RunReference:
         return {"task": str(self.task), "run": str(self.run), "attempt": self.attempt}
 
     def encode(self) -> dict[str, Any]:
-        return {
+        encoded: dict[str, Any] = {
             "task": str(self.task),
             "run": str(self.run),
             "slot": _format(self.slot),
@@ -170,8 +172,13 @@ class RunReference:
             "sent_at": _format(self.sent_at) if self.sent_at else None,
             "task_name": self.task_name,
             "timezone": self.timezone,
-            **(self.preload.encode() if self.preload else {}),
-        } | {name: optional_value for name in ("may_be_late", "signature") if (optional_value := getattr(self, name))}
+        }
+        if self.preload:
+            encoded |= self.preload.encode()
+        for name in ("may_be_late", "signature", "version"):
+            if value := getattr(self, name):
+                encoded[name] = value
+        return encoded
 
     @classmethod
     def decode(cls, raw: object) -> "RunReference":
@@ -179,7 +186,7 @@ class RunReference:
         if not isinstance(raw, Mapping):
             raise InvalidReference(raw)
         try:
-            sent_at, preload = raw.get("sent_at"), raw.get("preload")
+            sent_at, preload, version = raw.get("sent_at"), raw.get("preload"), raw.get("version")
             return cls(
                 task=UUID(raw["task"]),
                 run=UUID(raw["run"]),
@@ -190,6 +197,7 @@ class RunReference:
                 task_name=raw.get("task_name", ""),
                 timezone=raw.get("timezone", "UTC"),
                 signature=str(raw.get("signature", "")),
+                version=int(version) if version else None,
                 preload=Preload.decode(*preload) if preload else None,
             )
         except (KeyError, TypeError, ValueError, AttributeError) as exc:

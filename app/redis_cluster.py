@@ -13,7 +13,7 @@ from redis.exceptions import RedisClusterException
 from redis.retry import Retry
 
 from app.redis_url import RedisUrl
-from app.telemetry import progress
+from app.telemetry import liveness
 
 WAIT_LIMIT = 15.0
 """Seconds after which a beat's watchdog treats a step as a hang. After an error, a step may ask several nodes."""
@@ -90,7 +90,7 @@ class Client(redis.Redis):
 
     @contextmanager
     def _connected(self) -> Iterator[Any]:
-        progress.mark("Redis Cluster", WAIT_LIMIT)
+        liveness.mark("Redis Cluster", WAIT_LIMIT)
         try:
             if self._cluster is None:  # two threads may both connect; one of their clients is then dropped
                 self._cluster = RedisCluster(

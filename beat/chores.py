@@ -28,7 +28,7 @@ from app.monitoring import clocks, durations, incidents, nodes, recovery, rollup
 from app.notifications import clock_incident, sender
 from app.runs import attempts, external, limits, retention
 from app.tasks import canary
-from app.telemetry import logs, metrics, progress
+from app.telemetry import liveness, logs, metrics
 from beat import work
 from beat.contact import DatabaseContact
 
@@ -105,8 +105,8 @@ class Chores:
             Chore(name="publish_pending", interval=1, step=self.publish_pending, required_work="unsent_runs"),
             Chore(name="publish_retries", interval=0.5, step=self.publish_retries, required_work="retries"),
             Chore(name="publish_held", interval=0.5, step=self.publish_held, required_work="held_runs"),
-            Chore(name="release_limited", interval=0.5, step=self.release_limited, required_work="limited_runs"),
-            Chore(name="release_stranded", interval=2, step=self.release_stranded, required_work="limited_runs"),
+            Chore(name="admit_limited", interval=0.5, step=self.admit_limited, required_work="limited_runs"),
+            Chore(name="requeue_stranded", interval=2, step=self.requeue_stranded, required_work="limited_runs"),
             Chore(name="rescue_lost", interval=0.5, step=self.rescue_lost, required_work="lost_runs"),
             Chore(name="resend_vanished", interval=2.5, step=self.resend_vanished, required_work="queued_runs"),
             Chore(name="resend_stalled", interval=0.5, step=self.resend_stalled, required_work="queued_runs"),
@@ -131,7 +131,7 @@ class Chores:
     def run(self) -> None:
         """Run due chores until stopped."""
         while not self.stopping.is_set():
-            progress.mark("chores")
+            liveness.mark("chores")
             for chore in self.all:
                 if clock.monotonic() >= chore.next_at and self.has_work(chore) and not self.stopping.is_set():
                     self.turn(chore)
@@ -145,7 +145,7 @@ class Chores:
     def turn(self, chore: Chore) -> None:
         """Run a chore once and schedule its next turn: soon if there is more to do, else after its interval."""
         done, started = TurnResult(), clock.monotonic()
-        progress.mark(chore.name)
+        liveness.mark(chore.name)
         with chore.outage.log_errors(f"chore {chore.name}"), metrics.measure_turn(chore.name):
             done = chore.step()
         metrics.CHORE_WORK.labels(chore.name).inc(done.work)
@@ -174,13 +174,13 @@ class Chores:
         return done._replace(more=False) if holds_buckets else done
 
     def publish_pending(self) -> TurnResult:
-        return self._publish(outbox.claim_pending)
+        return self._publish(outbox.reserve_pending)
 
     def publish_retries(self) -> TurnResult:
-        return self._publish(outbox.claim_retries)
+        return self._publish(outbox.reserve_retries)
 
     def publish_held(self) -> TurnResult:
-        return self._publish(outbox.claim_held)
+        return self._publish(outbox.reserve_held)
 
     def rescue_lost(self) -> TurnResult:
         """End attempts whose workers are gone. Runs of connected apps wait until their latest heartbeats were read."""
@@ -196,17 +196,17 @@ class Chores:
             self.publish_retries()  # at once, because these runs are already seconds late
         return _batch_result(retried + failed, attempts.BATCH)
 
-    def release_limited(self) -> TurnResult:
+    def admit_limited(self) -> TurnResult:
         with db.statement() as session:
             self.check_limits(limits.find_waiting(session))
         return TurnResult()
 
-    def release_stranded(self) -> TurnResult:
+    def requeue_stranded(self) -> TurnResult:
         """Free the places in limits of runs that no worker can take. Their messages become invalid."""
         if self.contact.check() <= nodes.MAX_SILENCE:  # after an outage, workers seem to be gone
             return TurnResult()
         with db.transaction() as session:
-            return TurnResult(attempts.release(session, limits.find_stranded(session), states=CLAIMABLE))
+            return TurnResult(attempts.requeue(session, limits.find_stranded(session), states=CLAIMABLE))
 
     def end_unanswered(self) -> TurnResult:
         """End attempts that another app never answered. After an outage of PostgreSQL or the broker, first leave time

@@ -24,8 +24,9 @@ from app.broker import publisher
 from app.dispatch import firing, outbox, wakeup
 from app.messages import BrokerMessage
 from app.runs import limits
-from app.telemetry import logs, metrics, metrics_server, progress, tracing
+from app.telemetry import liveness, logs, metrics, metrics_server, tracing
 from beat import pacing
+from beat.admitter import Admitter
 from beat.chores import Chores
 from beat.forecaster import Forecaster
 from beat.leases import Leases
@@ -34,10 +35,9 @@ from beat.pinger import Pinger
 from beat.preloader import Preloader
 from beat.redbeat_entries import Entries, Entry
 from beat.redbeat_sync import Synchronizer
-from beat.releaser import Releaser
 from beat.retention import RetentionJob
 from beat.status import BeatStatus
-from beat.watchdog import ProgressRetry, Watchdog, mark_statements
+from beat.watchdog import MarkingRetry, Watchdog, mark_statements
 
 MAX_TICK = 0.5
 """Seconds that a tick without a burst takes at most."""
@@ -70,7 +70,7 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
 
     def __init__(self, app: Any, lazy: bool = False, **kwargs: Any) -> None:  # noqa: FBT001, FBT002 - Celery's own
         # RedBeat's get_redis uses this client. Behind Sentinels it would otherwise make a new one for each call.
-        client = redis_client.connect(retry=ProgressRetry(NoBackoff(), retries=1))
+        client = redis_client.connect(retry=MarkingRetry(NoBackoff(), retries=1))
         setattr(app, REDBEAT_REDIS_KEY, client)
         super().__init__(app, lazy=lazy, **kwargs)
         self.lock_key = None  # RedBeat has one lock per process; a Punctual beat has one per bucket
@@ -78,9 +78,9 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
         self.watchdog = Watchdog(self.node)
         if not lazy:
             self.chores = Chores(
-                publisher.Publisher(), self.node.announce, self.leases.held_buckets, self.releaser.check
+                publisher.Publisher(), self.node.announce, self.leases.held_buckets, self.admitter.check
             )
-            self.node.publishers = [self.publisher, self.chores.publisher, self.releaser.publisher]
+            self.node.publishers = [self.publisher, self.chores.publisher, self.admitter.publisher]
             self.chore_thread = threading.Thread(target=self.chores.run, name="chores", daemon=True)
             mark_statements()  # before a second thread can create engines at the same time
             self.chore_thread.start()
@@ -92,7 +92,7 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
                 Pinger(ping_url.get_secret_value(), self.notifier.stopping).start()
             self.forecaster = Forecaster(self.leases.held_buckets)
             self.forecaster.start()
-            self.releaser.start()
+            self.admitter.start()
             for thread in (threading.current_thread(), self.chore_thread):
                 self.watchdog.watch(thread)
             self.watchdog.start()
@@ -106,7 +106,7 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
         self.publisher = run_publisher
         self.synchronizer = Synchronizer(self.entries, leases)
         self.preloader = Preloader(self.synchronizer, run_publisher.publish)
-        self.releaser = Releaser(publisher.Publisher())
+        self.admitter = Admitter(publisher.Publisher())
         self.wakeups = client.pubsub(ignore_subscribe_messages=True)
         self.unavailable: set[str] = set()
         self.outage = logs.Outage(log)
@@ -129,7 +129,7 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
         Return 0, so that Celery calls the next tick at once, because this one has already waited.
         """
         deadline = clock.monotonic() + MAX_TICK
-        progress.mark("tick")
+        liveness.mark("tick")
         try:
             self._fire_and_wait(deadline)
         except redis.RedisError as exc:
@@ -195,7 +195,7 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
         self.retention_job.stopping.set()
         self.notifier.stopping.set()
         self.forecaster.stopping.set()
-        self.releaser.stop()
+        self.admitter.stop()
         with contextlib.suppress(errors.Unavailable):
             self._mark_queued()
         self.leases.release()
@@ -229,7 +229,7 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
         fired = firing.fire(self.publisher.publish, due.tasks)
         self.batch_sizer.record(len(due.tasks), clock.monotonic() - started)
         self.sent.append((started, fired.sent))
-        self.releaser.check(fired.limits)
+        self.admitter.check(fired.limits)
         self._update_entries(due.tasks, fired)
         self._mark_queued_if_due()
         return pacing.after_batch(
@@ -273,10 +273,10 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
         """Send a run that another process recorded. If that fails, the chore publish_pending sends it."""
         with contextlib.suppress(errors.Unavailable):
             with db.transaction() as session:
-                messages = outbox.claim_run(session, run_id)
+                messages = outbox.reserve_run(session, run_id)
                 awaited = [] if messages else limits.awaited_by(session, run_id)
             firing.send(self.publisher.publish, messages)
-            self.releaser.check(awaited)
+            self.admitter.check(awaited)
 
     def _log_unavailable(self, service: str, exc: Exception) -> None:
         """Log the beginning of an outage, once."""

@@ -1,7 +1,7 @@
 """The watchdog ends a beat that hangs, so that its supervisor starts it again.
 
-It measures for how long a watched thread has made no progress (`app.telemetry.progress`). Waiting for an unavailable
-database is not a hang: each such wait is bounded, and marks progress before and after it.
+It measures for how long a watched thread has set no mark (`app.telemetry.liveness`). Waiting for an unavailable
+database is not a hang: each such wait is bounded, and sets a mark before and after it.
 """
 
 import logging
@@ -18,7 +18,7 @@ from redis.retry import Retry
 from sqlalchemy import Engine, event
 
 from app import db
-from app.telemetry import progress
+from app.telemetry import liveness
 from beat.status import BeatStatus
 
 CHECK_INTERVAL = 0.25
@@ -40,10 +40,10 @@ log = logging.getLogger(__name__)
 
 @dataclass(kw_only=True)
 class WatchedThread:
-    """A thread, its latest progress mark, and the seconds that have counted without progress since then."""
+    """A thread, its latest mark, and the seconds that have counted without a mark since then."""
 
     name: str
-    mark: progress.Mark | None = None
+    mark: liveness.Mark | None = None
     idle: float = 0.0
 
 
@@ -62,7 +62,7 @@ class Watchdog(threading.Thread):
         self.watched: dict[int, WatchedThread] = {}
 
     def watch(self, thread: threading.Thread) -> None:
-        """Watch a thread from its first progress mark on. A watched thread that dies counts as hanging."""
+        """Watch a thread from its first mark on. A watched thread that dies counts as hanging."""
         assert thread.ident is not None
         self.watched[thread.ident] = WatchedThread(name=thread.name)
 
@@ -78,10 +78,10 @@ class Watchdog(threading.Thread):
                 written_at = now
 
     def check(self, elapsed: float) -> None:
-        """End the process if a thread has made no progress for too long. `elapsed` is the number of seconds since the
+        """End the process if a thread has set no mark for too long. `elapsed` is the number of seconds since the
         last check."""
         for ident, thread in tuple(self.watched.items()):
-            mark = progress.latest(ident)
+            mark = liveness.latest(ident)
             if mark is not thread.mark:
                 thread.mark, thread.idle = mark, 0.0
             elif mark is not None:
@@ -89,7 +89,7 @@ class Watchdog(threading.Thread):
                 if thread.idle > mark.timeout:
                     self._end(ident, thread, mark)
 
-    def _end(self, ident: int, thread: WatchedThread, mark: progress.Mark) -> None:
+    def _end(self, ident: int, thread: WatchedThread, mark: liveness.Mark) -> None:
         frame = sys._current_frames().get(ident)  # noqa: SLF001 - the one way to another thread's stack
         stack = "".join(traceback.format_stack(frame)) if frame else "the thread has ended"
         text = "thread %s hangs in %r since %.1f s: ending this process, its supervisor starts it again\n%s"
@@ -100,22 +100,22 @@ class Watchdog(threading.Thread):
         self.end(EXIT_CODE)
 
 
-class ProgressRetry(Retry):
-    """Retries Redis calls, and marks progress before and after each try. The client's timeouts limit each try, but not
+class MarkingRetry(Retry):
+    """Retries Redis calls, and sets a mark before and after each try. The client's timeouts limit each try, but not
     the sum of all tries."""
 
     def call_with_retry(self, do: Callable[[], Any], *args: Any, **options: Any) -> Any:
         def marked() -> Any:
-            progress.mark("Redis")
+            liveness.mark("Redis")
             answer = do()
-            progress.mark("Redis answered")
+            liveness.mark("Redis answered")
             return answer
 
         return super().call_with_retry(marked, *args, **options)
 
 
 def mark_statements() -> None:
-    """Mark progress around each wait for PostgreSQL."""
+    """Set a mark around each wait for PostgreSQL."""
     _mark_statements(db.engines().default)
     _mark_statements(db.engines().lookups)
 
@@ -123,15 +123,15 @@ def mark_statements() -> None:
 def _mark_statements(engine: Engine) -> None:
 
     def before(*_: Any) -> None:
-        progress.mark("a statement", POSTGRESQL_TIMEOUT)
+        liveness.mark("a statement", POSTGRESQL_TIMEOUT)
 
     def after(*_: Any) -> None:
-        progress.mark("PostgreSQL answered")
+        liveness.mark("PostgreSQL answered")
 
     hosts = (engine.url.host or "").count(",") + len(engine.url.normalized_query.get("host", ())) + 1
 
     def connecting(*_: Any) -> None:
-        progress.mark("connecting to PostgreSQL", hosts * db.CONNECT_TIMEOUT + POSTGRESQL_TIMEOUT)
+        liveness.mark("connecting to PostgreSQL", hosts * db.CONNECT_TIMEOUT + POSTGRESQL_TIMEOUT)
 
     event.listen(engine, "do_connect", connecting)
     for name in ("before_cursor_execute", "commit", "rollback"):

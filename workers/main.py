@@ -29,12 +29,12 @@ from app.telemetry import logs, metrics, metrics_server, tracing
 from punctual.celery import forks
 from workers import announcements, cancellation, housekeeping, output, task_modules
 from workers.deferred_calls import DeferredCalls
-from workers.deferred_writes import DeferredWrites
 from workers.event_loop import process
 from workers.event_loop.consumer import AsyncRuns
 from workers.event_loop.pool import loops
 from workers.pool import requests, sizing
 from workers.task_class import TargetTask
+from workers.write_queue import WriteQueue
 
 BUILT_IN = (
     "workers.remote_api",
@@ -68,7 +68,7 @@ warnings.filterwarnings("ignore", category=CPendingDeprecationWarning, module="c
 
 celery_app.steps["consumer"].add(AsyncRuns)
 
-_threads: list[Any] = [DeferredWrites(), DeferredCalls(), OldRedisKeys()]
+_threads: list[Any] = [WriteQueue(), DeferredCalls(), OldRedisKeys()]
 
 
 @signals.setup_logging.connect  # type: ignore[untyped-decorator]

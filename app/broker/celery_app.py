@@ -22,7 +22,7 @@ import punctual
 from app import errors, settings
 from app.broker import queue_names, tls
 from app.messages import CALLS_QUEUE, DEAD_LETTERS, DEFAULT_QUEUE, async_queue
-from app.telemetry import progress
+from app.telemetry import liveness
 
 CONNECT_TIMEOUT = 2.0
 """Seconds to wait for a connection to one address of the broker, for publishing, pings and queue depths."""
@@ -291,12 +291,12 @@ def connect(connection: Connection) -> None:
 
 def mark_wait(step: str, waits: int = 1) -> None:
     """Record for the watchdog that this thread begins a step with up to `waits` waits for the broker."""
-    progress.mark(step, waits * WAIT_LIMIT)
+    liveness.mark(step, waits * WAIT_LIMIT)
 
 
 def _mark_connecting(*_: Any) -> None:
     """Record for the watchdog that this thread connects. kombu also calls this before each retry."""
-    progress.mark("connecting to the broker", CONNECT_LIMIT)
+    liveness.mark("connecting to the broker", CONNECT_LIMIT)
 
 
 def close(connection: Connection) -> None:

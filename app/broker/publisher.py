@@ -17,7 +17,7 @@ from kombu.exceptions import EncodeError, OperationalError
 from app import failpoints, messages, settings
 from app.broker import celery_app, envelopes, queue_names
 from app.messages import CALLS_QUEUE, BrokerMessage
-from app.telemetry import metrics, progress
+from app.telemetry import liveness, metrics
 
 CONFIRM_TIMEOUT = 3.0
 """Seconds in which the broker must confirm a batch."""
@@ -96,7 +96,7 @@ class Publisher:
         Unconfirmed messages may have reached the broker or not. Their runs stay pending and are sent again.
         """
         sent: list[BrokerMessage] = []
-        progress.mark("publishing")
+        liveness.mark("publishing")
         try:
             envelopes_ = envelopes.Envelopes(batch, self.origin)
             self._open()

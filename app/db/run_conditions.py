@@ -152,8 +152,8 @@ def start_values(started_at: SQLColumnExpression[Any]) -> dict[str, Any]:
     }
 
 
-def release_values(state: RunState) -> dict[str, Any]:
-    """Return the column values for a run that its worker releases.
+def requeue_values(state: RunState) -> dict[str, Any]:
+    """Return the column values for a run that its worker requeues.
 
     Its new state is `state`, or cancelled if a cancellation was requested in the meantime.
     """

@@ -31,7 +31,7 @@ from app.monitoring import clocks, incidents
 from app.runs import transitions
 from app.schedules import policies
 from app.schedules.policies import SlotDecision
-from app.telemetry import progress
+from app.telemetry import liveness
 
 BATCH = 500
 
@@ -114,12 +114,12 @@ def is_due(until: ColumnElement[datetime]) -> ColumnElement[bool]:
 def _fire_slow(publish: Publish, task: TaskLike, now: datetime) -> None:
     """Plan a task while no row is locked, then fire it. Pause it if planning takes longer than MAX_TIME."""
     # MAX_TIME limits processor time; on a busy machine, much more time passes on the watchdog's clock
-    progress.mark("planning a slow task", timeout=10 * planning.MAX_TIME)
+    liveness.mark("planning a slow task", timeout=10 * planning.MAX_TIME)
     try:
         plan = planning.plan(task, now, planning.MAX_TIME)
     except errors.TooSlow:
         plan = None
-    progress.mark("planned a slow task")
+    liveness.mark("planned a slow task")
     with db.transaction() as session:
         rows = _lock(session, [task.id])
         if not rows or any(getattr(rows[0], column.key) != getattr(task, column.key) for column in COLUMNS):

@@ -74,15 +74,15 @@ _MESSAGE_ID = func.coalesce(Run.batch_id, Run.id)
 """Identifies the message in which a queued run was sent."""
 
 
-def claim_run(session: Session, run_id: UUID) -> list[Message]:
+def reserve_run(session: Session, run_id: UUID) -> list[Message]:
     """Claim a pending run that no process has claimed for sending. Return its message in a list, or an empty list."""
     is_unclaimed = _MUST_BE_SENT & Run.published_at.is_(None)
     return _claim(session, select(Run.id, Run.scheduled_for).where(Run.id == run_id, is_unclaimed))
 
 
-def claim_pending(session: Session) -> list[Message]:
+def reserve_pending(session: Session) -> list[Message]:
     """Claim pending runs that were fired or last sent more than SEND_TIMEOUT ago. Return their messages."""
-    return claim_locked(session, session.execute(_LOCK_PENDING))
+    return reserve_locked(session, session.execute(_LOCK_PENDING))
 
 
 def is_retry_due(until: ColumnElement[datetime]) -> ColumnElement[bool]:
@@ -90,7 +90,7 @@ def is_retry_due(until: ColumnElement[datetime]) -> ColumnElement[bool]:
     return run_conditions.in_state(RunState.RETRYING) & (Run.retry_at <= until)
 
 
-def claim_retries(session: Session, limit: int = BATCH) -> list[Message]:
+def reserve_retries(session: Session, limit: int = BATCH) -> list[Message]:
     """Claim runs whose next attempt is due, and increase their attempt number. Return their messages."""
     due = select(Run.id, Run.scheduled_for).where(is_retry_due(func.statement_timestamp()))
     # the row of a run describes its current attempt; the table `attempts` has the past ones
@@ -99,7 +99,7 @@ def claim_retries(session: Session, limit: int = BATCH) -> list[Message]:
     return _claim(session, due.limit(limit), attempt=Run.attempt + 1, **waits, **reset)
 
 
-def claim_held(session: Session) -> list[Message]:
+def reserve_held(session: Session) -> list[Message]:
     """Claim runs that waited for an earlier run of their task, if that run has ended. Return their messages."""
     other = aliased(Run)
     is_held = run_conditions.waits_for(Wait.RUN)
@@ -121,16 +121,16 @@ def claim_held(session: Session) -> list[Message]:
     return _claim(session, ready.limit(BATCH), **_LIMIT_VALUES)
 
 
-def claim_limited(session: Session, names: Collection[str]) -> tuple[list[Message], set[str]]:
+def reserve_limited(session: Session, names: Collection[str]) -> tuple[list[Message], set[str]]:
     """Claim the runs that these limits now permit. Return their messages, and the limits that other runs wait for."""
     runs, waiting = limits.choose_runs(session, names)
-    return claim_locked(session, runs, waits_for=None, limited_for=_LIMITED_FOR), waiting
+    return reserve_locked(session, runs, waits_for=None, limited_for=_LIMITED_FOR), waiting
 
 
 def update_waiting(session: Session, task: Task) -> None:
     """Let the runs of a task that wait for its limit use its present limit and priority.
 
-    If the task no longer has a limit, `claim_pending` sends them. Runs that were retried together keep their own limit.
+    Without a limit, `publish_pending` sends them. Runs that were retried together keep their own limit.
     """
     values: dict[str, Any] = {"limit": task.limit, "priority": task.priority}
     if task.limit is None:
@@ -197,6 +197,7 @@ def message(task: TaskLike, run: Run | NewRun, sent_at: datetime | None = None) 
             sent_at=sent_at,
             may_be_late=may_be_late,
             task_name=task.name,
+            version=task.version,
             timezone=task.schedule.get("timezone", "UTC"),
         ),
         target=source.target,
@@ -212,10 +213,10 @@ def message(task: TaskLike, run: Run | NewRun, sent_at: datetime | None = None) 
 
 def _claim(session: Session, chosen: Select[UUID, datetime], **values: Any) -> list[Message]:
     """Lock the chosen runs, make them pending and claim them for sending. Return their messages."""
-    return claim_locked(session, session.execute(chosen.with_for_update(skip_locked=True)), **values)
+    return reserve_locked(session, session.execute(chosen.with_for_update(skip_locked=True)), **values)
 
 
-def claim_locked(session: Session, locked: Iterable[Any], **values: Any) -> list[Message]:
+def reserve_locked(session: Session, locked: Iterable[Any], **values: Any) -> list[Message]:
     """Claim runs that are locked. Return their messages, except those of runs that now wait for their limit."""
     keys = [(row[0], row[1]) for row in locked]
     if not keys:

@@ -35,7 +35,7 @@ def fetch(places: Mapping[Line, int]) -> list[Message]:
     queues, resources = zip(*places, strict=True)
     values = db.table_values("free", queue=queues, resource=resources, places=places.values())
     with db.lookups() as session:
-        return outbox.claim_locked(session, db.execute(session, _LOCK_OLDEST, values), overflow=Run.overflow)
+        return outbox.reserve_locked(session, db.execute(session, _LOCK_OLDEST, values), overflow=Run.overflow)
 
 
 # SQL statements, built once at import.

@@ -49,7 +49,7 @@ def read(session: Session, slot: datetime, buckets: Collection[int], after: UUID
     # The claim would leave such a slot to a beat, which would apply the overlap policy only after PRELOAD_WINDOW. For
     # the range, see `run_conditions.open_runs`.
     has_open_run = exists().where(Run.task_id.between(Task.id, Task.id), Run.finished_at.is_(None))
-    query = select(*firing.COLUMNS, Task.version).where(
+    query = select(*firing.COLUMNS).where(
         Task.state == TaskState.ACTIVE,
         Task.next_run_at == slot,
         Task.id > after,
@@ -66,8 +66,7 @@ def read(session: Session, slot: datetime, buckets: Collection[int], after: UUID
 
 def prepare(tasks: Sequence[Any], slot: datetime) -> list[Message]:
     """Return the messages for those tasks from `read` whose slot needs no decision of a beat."""
-    versions = {task.id: task.version for task in tasks}
-    return [_message(plan, versions[plan.task.id]) for plan in planning.plan_all(tasks, slot).ready if _is_plain(plan)]
+    return [_message(plan) for plan in planning.plan_all(tasks, slot).ready if _is_plain(plan)]
 
 
 def _is_plain(plan: planning.Plan) -> bool:
@@ -80,11 +79,12 @@ def _is_plain(plan: planning.Plan) -> bool:
     )
 
 
-def _message(plan: planning.Plan, version: int) -> Message:
+def _message(plan: planning.Plan) -> Message:
     task, slot = plan.task, plan.due[0].slot
     run = transitions.NewRun(id=transitions.make_run_id(task.id, slot), task=task, slot=slot, trigger=Trigger.SCHEDULE)
     message = outbox.message(task, run)
-    return message._replace(reference=replace(message.reference, preload=Preload(version, plan.next_run_at(1))))
+    preload = Preload(task.version, plan.next_run_at(1))
+    return message._replace(reference=replace(message.reference, preload=preload))
 
 
 # The inner limit bounds the cost of a slot with a million tasks. It may cut the last slot short, so the size is

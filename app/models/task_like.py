@@ -34,3 +34,4 @@ class TaskLike(Protocol):
     last_run_at: datetime | None
     state: str
     updated_at: datetime
+    version: int

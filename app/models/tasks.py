@@ -242,6 +242,18 @@ class Run(Base):
             "limit",
             postgresql_where=text('"limit" IS NOT NULL AND waits_for IS NULL AND finished_at IS NULL'),
         ),
+        # for the sweep: the unclaimed runs of each line, in the order in which they were sent
+        Index(
+            "ix_runs_unclaimed",
+            "queue",
+            "target",
+            text("coalesce(overflow, '')"),
+            text("coalesce(priority, 5)"),
+            text("coalesce(published_at, fired_at)"),
+            "scheduled_for",
+            postgresql_where=text("state IN ('pending', 'queued') AND waits_for IS NULL"),
+        ),
+        # for the workers of 0.3.0
         Index(
             "ix_runs_overflow",
             "queue",

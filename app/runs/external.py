@@ -162,7 +162,7 @@ def resend(session: Session, queue: str, sent_before: datetime) -> list[UUID]:
     released = session.scalars(
         update(Run)
         .where(*_is_overdue(queue), Run.published_at < sent_before - MAX_REPORT_DELAY)
-        .values(**run_conditions.release_values(RunState.PENDING), published_at=None)
+        .values(**run_conditions.requeue_values(RunState.PENDING), published_at=None)
         .values(heartbeat_at=None, lease_until=None)
         .returning(Run.id)
         .execution_options(synchronize_session=False)

@@ -63,7 +63,7 @@ class NewRun(NamedTuple):
     missed: int = 0
     skipped: Reason | None = None
     held: bool = False
-    """Whether it waits until another run of its task has ended. `outbox.claim_held` then sends it."""
+    """Whether it waits until another run of its task has ended. `outbox.reserve_held` then sends it."""
     args: list[Any] | None = None
     kwargs: dict[str, Any] | None = None
 
@@ -201,7 +201,7 @@ def supersede(session: Session, now: datetime, task_ids: Collection[UUID]) -> se
     Backfills and runs that were retried in bulk are not cancelled.
 
     This must be a single UPDATE, because an UPDATE sees the latest state of each row that it changes. It therefore does
-    not miss a run that a worker claims or releases at the same moment.
+    not miss a run that a worker claims or requeues at the same moment.
     """
     running = Run.state == RunState.RUNNING
     updated = session.execute(

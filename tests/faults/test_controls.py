@@ -186,7 +186,7 @@ def test_without_the_unique_constraint_a_slot_is_reported_as_recorded_and_execut
         connection.execute("ALTER TABLE runs DROP CONSTRAINT uq_runs_task_slot")
         connection.execute(COPY, [f"{scene.prefix}0"])
         with db.transaction() as session:
-            batch = outbox.claim_pending(session)
+            batch = outbox.reserve_pending(session)
         firing.send(Courier().publish, batch)
         verdict = scene.verdict(until=now() + timedelta(seconds=11))
         connection.execute("DELETE FROM runs WHERE task_name = %s", [f"{scene.prefix}0"])

@@ -13,7 +13,7 @@ from app.runs import attempts
 from app.tasks import lifecycle
 from support.firing import fire
 from support.stores import poll
-from workers import deferred_writes
+from workers import write_queue
 from workers.event_loop import handle, process, runs
 from workers.event_loop.pool import Delivery, LoopPool
 
@@ -37,8 +37,8 @@ def loops(configure, monkeypatch):
             if references := loop_pool.in_hand():
                 loop_pool.interrupt(attempts.renew(WORKER, references))
             loop_pool.offer(overflow.find(["default"]))
-            while not deferred_writes._deferred.empty():
-                deferred_writes._deferred.get()()
+            while not write_queue._writes.empty():
+                write_queue._writes.get()()
 
     beating = threading.Thread(target=beat)
     beating.start()

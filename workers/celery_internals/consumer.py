@@ -22,7 +22,7 @@ from app import messages
 from app.broker import celery_app, queue_names
 from app.messages import CALLS_QUEUE, DEAD_LETTERS
 from punctual.celery.reports import REPORT
-from workers import deferred_writes, outcomes
+from workers import outcomes, write_queue
 from workers.celery_internals import foreign_messages, pool_internals, shutdown
 from workers.event_loop.consumer import AsyncRequest
 from workers.event_loop.pool import loops
@@ -265,7 +265,7 @@ class RunConsumer(Consumer):  # type: ignore[misc]
         )
         if request.revoked():  # by `celery control revoke`; without an end, the runs would be sent again and again
             error = TaskRevokedError("Celery revoked this run.")
-            deferred_writes.defer(partial(outcomes.reject, messages.references(message), self.hostname, error))
+            write_queue.put(partial(outcomes.reject, messages.references(message), self.hostname, error))
             return
         state.task_reserved(request)
         request.send_event("task-received", name=request.name, args=request.argsrepr, kwargs=request.kwargsrepr)
@@ -320,4 +320,4 @@ class RunConsumer(Consumer):  # type: ignore[misc]
             references = messages.references(message)
         except Exception:  # noqa: BLE001 - anybody can send anything
             return
-        deferred_writes.defer(partial(outcomes.reject, references, self.hostname, exc))
+        write_queue.put(partial(outcomes.reject, references, self.hostname, exc))

@@ -53,7 +53,7 @@ class GracePeriod(threading.Thread):
         if remaining:
             log.warning("%d messages not done within the grace period, their runs are requeued", len(remaining))
             children = [child for request in remaining for child in cancellation.descendants(request.worker_pid)]
-            _release(remaining)
+            _requeue(remaining)
             self._end(remaining, signal.SIGTERM)
             cancellation.kill(children)  # otherwise they would run beside the next attempt
             time.sleep(CLEANUP_TIMEOUT)
@@ -77,10 +77,10 @@ def begin(processes: Any) -> list[Any]:
     return [request for request in tuple(state.reserved_requests) if request not in state.active_requests]
 
 
-def _release(remaining: Iterable[Any]) -> None:
-    """Release runs in PostgreSQL before their processes are stopped, so that the stop does not count as a failure."""
+def _requeue(remaining: Iterable[Any]) -> None:
+    """Requeue runs in PostgreSQL before their processes are stopped, so that the stop does not count as a failure."""
     try:
         with db.lookups() as session:
-            attempts.release(session, [*requests.current_runs(remaining)], delay=CLEANUP_TIMEOUT)
+            attempts.requeue(session, [*requests.current_runs(remaining)], delay=CLEANUP_TIMEOUT)
     except errors.Unavailable:
         log.warning("PostgreSQL unavailable: the runs of this worker count as lost, and are retried as such")

@@ -117,8 +117,8 @@ class LoopProcess:
         self.lock = threading.Lock()
         self.has_ended = False
         """Whether the process has ended and accepts no further messages. Guarded by `lock`."""
-        self.is_released = False
-        """Whether the runs of the dead process are released, so that another process can replace it."""
+        self.is_settled = False
+        """Whether the runs of the dead process are settled, so that another process can replace it."""
         self.watched_at = self.used_at = self.started
         self.blocked_for = 0.0
         self.blocking_run: UUID | None = None
@@ -254,16 +254,16 @@ class LoopProcess:
                     del self.deliveries[number]
 
     def requeue(self, others: Collection[RunReference] = ()) -> int:
-        """Release the runs that the process had claimed. Return their number.
+        """Requeue the runs that the process had claimed. Return their number.
 
         The broker may have delivered a run twice. The runs in `others` belong to another process of this worker.
         """
         if not (references := [each for each in self.references() if each not in others]):
             return 0
         with db.lookups() as session:
-            return attempts.release(session, references, self.worker, delay=self.stop_delay)
+            return attempts.requeue(session, references, self.worker, delay=self.stop_delay)
 
-    def release(self, others: Collection[RunReference]) -> None:
+    def settle(self, others: Collection[RunReference]) -> None:
         """Fail the runs that may have caused the death of the process, and requeue the others."""
         culprit = self.page.run
         error = BLOCKING_ERROR if culprit is not None and culprit == self.blocking_run else attempts.LOST_ERROR

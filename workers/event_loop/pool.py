@@ -17,7 +17,7 @@ from app.broker.celery_app import celery_app
 from app.dispatch import batching, overflow
 from app.messages import COMMAND, Batch, RunReference
 from app.runs.attempts import Verdict
-from workers import deferred_writes, shortages
+from workers import shortages, write_queue
 from workers.event_loop import resources, wire
 from workers.event_loop.handle import Delivery, LoopProcess, Main
 
@@ -99,7 +99,7 @@ class LoopPool:
         if "wanted" in report and process not in self.fetching and not self.is_stopping:
             self.fetching.add(process)
             wanted = {(queue, name): count for queue, name, count in report["wanted"]}
-            deferred_writes.defer(partial(self._fetch, process, wanted))
+            write_queue.put(partial(self._fetch, process, wanted))
 
     def _fetch(self, process: LoopProcess, wanted: Mapping[overflow.Line, int]) -> None:
         """Pass runs from the overflow to a process. Those whose task has changed meanwhile are left to the beats."""
@@ -160,25 +160,25 @@ class LoopPool:
             log.warning("PostgreSQL unavailable: these runs count as lost, and are retried as such")
 
     def _replace(self, dead: LoopProcess) -> None:
-        """Release the runs of a dead process, then request its replacement. Called on the thread that read its
+        """Settle the runs of a dead process, then request its replacement. Called on the thread that read its
         reports."""
         others = {
             claim.reference for each in self.processes if each is not dead for claim in tuple(each.claimed.values())
         }
         try:
             if dead.deliveries and not self.is_stopping:
-                db.retry_while_unavailable(partial(dead.release, others))
+                db.retry_while_unavailable(partial(dead.settle, others))
         except Exception:
-            log.exception("cannot release the runs of %s; they count as lost", dead.name)
+            log.exception("cannot settle the runs of %s; they count as lost", dead.name)
             dead.claimed.clear()
         time.sleep(max(0.0, dead.started + MIN_RESTART_INTERVAL - time.monotonic()))
-        dead.is_released = True
+        dead.is_settled = True
         self.on_main_thread(self.replace_dead)
 
     def replace_dead(self) -> None:
         """Fork successors of ended processes, and hand waiting messages over. Called on the main thread."""
         for dead in self.processes:
-            if dead.is_released and not self.is_stopping:
+            if dead.is_settled and not self.is_stopping:
                 if dead.name != wire.COMMANDS:
                     self._fork(dead.name)
                 self.processes = [each for each in self.processes if each is not dead]

@@ -149,7 +149,7 @@ class Execution:
         """Requeue claimed runs that this process did not start."""
         references = [self.batch.messages[position].reference for position in positions]
         count = db.retry_while_unavailable(
-            lambda: attempts.release_unstarted(references, self.claim_id), RECORD_TIMEOUT
+            lambda: attempts.requeue_unstarted(references, self.claim_id), RECORD_TIMEOUT
         )
         log.info("message %s: requeued %d runs that were not started in time", self.batch.id, count)
 

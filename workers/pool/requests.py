@@ -17,7 +17,7 @@ from app.enums import Reason
 from app.messages import RunReference
 from app.runs import attempts
 from app.telemetry import logs
-from workers import deferred_writes, outcomes, output
+from workers import outcomes, output, write_queue
 from workers.celery_internals import pool_internals
 from workers.outcomes import EndedAttempt, Outcome
 from workers.pool import batch_progress, durations, execution, output_memory
@@ -121,8 +121,8 @@ class PoolRequest(RunRequest):
         progress = self._read()
         if progress is not None:
             if current := self.current():
-                deferred_writes.defer(partial(output.store, list(output_memory.read_killed(current[0]))))
-            deferred_writes.defer(lambda: self._end(progress, Outcome(reason=reason, error=error)))
+                write_queue.put(partial(output.store, list(output_memory.read_killed(current[0]))))
+            write_queue.put(lambda: self._end(progress, Outcome(reason=reason, error=error)))
 
     def _end(self, progress: Progress, outcome: Outcome) -> None:
         self._record_and_requeue(progress, progress.started_position + 1)
@@ -148,7 +148,7 @@ class PoolRequest(RunRequest):
         )
         remaining_references = self.references[first:]
         if remaining_references:
-            count = attempts.release_unstarted(remaining_references, self.claim_id)
+            count = attempts.requeue_unstarted(remaining_references, self.claim_id)
             log.warning("message %s: requeued %d runs behind a slow or dead one", self.id, count)
 
 

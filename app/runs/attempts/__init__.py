@@ -3,7 +3,7 @@
 1. `claim` gives an attempt to one worker, with a lease.
 2. `renew` keeps the lease, and answers whether to keep, cancel or stop the attempt.
 3. `finish` records its outcome, and decides whether another attempt follows.
-4. `release` ends it without an outcome, and `rescue_lost` does so after its lease has expired.
+4. `requeue` ends it without an outcome, and `rescue_lost` does so after its lease has expired.
 
 Every statement names the attempt. So a worker that was presumed dead cannot change a later one.
 """
@@ -12,14 +12,14 @@ from app.runs.attempts.claims import Claim as Claim
 from app.runs.attempts.claims import claim as claim
 from app.runs.attempts.claims import claim_reported as claim_reported
 from app.runs.attempts.claims import record_starts as record_starts
-from app.runs.attempts.claims import release_unstarted as release_unstarted
+from app.runs.attempts.claims import requeue_unstarted as requeue_unstarted
 from app.runs.attempts.endings import Success as Success
 from app.runs.attempts.endings import correct_end as correct_end
 from app.runs.attempts.endings import finish as finish
 from app.runs.attempts.endings import finish_in as finish_in
 from app.runs.attempts.failures import archive as archive
 from app.runs.attempts.failures import fail_lost as fail_lost
-from app.runs.attempts.failures import release as release
+from app.runs.attempts.failures import requeue as requeue
 from app.runs.attempts.failures import retry as retry
 from app.runs.attempts.leases import BATCH as BATCH
 from app.runs.attempts.leases import MIN_LEASE as MIN_LEASE

@@ -99,13 +99,13 @@ def record_starts(starts: Mapping[RunReference, datetime]) -> None:
 
 
 @db.relayed
-def release_unstarted(references: Sequence[RunReference], claim_id: UUID) -> int:
+def requeue_unstarted(references: Sequence[RunReference], claim_id: UUID) -> int:
     """Make runs of a claim pending again if they never began. Return their number.
 
     `publish_pending` sends them again as the same attempt. So only the id of the claim shows whether another worker has
     claimed a run since.
     """
-    return len(_RELEASE_UNSTARTED(run_conditions.attempts_values(references) | {"wanted_claim": claim_id}))
+    return len(_REQUEUE_UNSTARTED(run_conditions.attempts_values(references) | {"wanted_claim": claim_id}))
 
 
 # SQL statements, built once at import. For the CASE, see `run_conditions.is_in_with_state`. `heartbeat_at` stays empty,
@@ -150,11 +150,11 @@ _RECORD_STARTS = db.DriverStatement(
     .values(run_conditions.start_values(_unlocked.c.started_at))
     .returning(Run.id)
 )
-_RELEASE_UNSTARTED = db.DriverStatement(
+_REQUEUE_UNSTARTED = db.DriverStatement(
     update(Run)
     .where(run_conditions.is_in_with_state(run_conditions.attempts_table(), {RunState.RUNNING}))
     .where(Run.attempt_started_at.is_(None), Run.claim_id == bindparam("wanted_claim"), Run.heartbeat_at.is_(None))
     # keep `published_at`: it shows `mark_unclaimed` that a worker received this message
-    .values(**run_conditions.release_values(RunState.PENDING), worker=None, lease_until=None)
+    .values(**run_conditions.requeue_values(RunState.PENDING), worker=None, lease_until=None)
     .returning(Run.id)
 )

@@ -1,4 +1,4 @@
-"""Failed, lost and released attempts: retry the run or end it, as `policy` decides.
+"""Failed, lost and requeued attempts: retry the run or end it, as `policy` decides.
 
 Each change first locks the row of the run, and applies only to the attempt that it names. If a worker reports a run
 that was rescued in the meantime, the run has a new attempt number, and the report changes nothing.
@@ -29,7 +29,7 @@ from app.runs import events, limits, pausing
 from app.runs.attempts import policy
 from app.runs.attempts.policy import Decision, Facts, Failure
 
-RELEASED_ERROR = policy.LOST_ERROR | {"message": "Its worker was stopped, and `retry.max_lost` is 0."}
+REQUEUED_ERROR = policy.LOST_ERROR | {"message": "Its worker was stopped, and `retry.max_lost` is 0."}
 
 log = logging.getLogger(__name__)
 
@@ -115,7 +115,7 @@ def fail_lost(session: Session, lost: Sequence[Run], error: dict[str, Any]) -> t
     return states.count(RunState.RETRYING), states.count(RunState.FAILED)
 
 
-def release(
+def requeue(
     session: Session,
     references: Sequence[RunReference],
     worker: str | None = None,
@@ -126,13 +126,13 @@ def release(
 
     Each run gets another attempt after `delay` seconds, which does not count as a retry.
     """
-    released = [
+    requeued = [
         Failure(
-            reference=each, reason=Reason.LOST, error=RELEASED_ERROR, worker=worker, retry_after=delay, is_released=True
+            reference=each, reason=Reason.LOST, error=REQUEUED_ERROR, worker=worker, retry_after=delay, is_requeued=True
         )
         for each in references
     ]
-    return len(fail_all(session, released, states))
+    return len(fail_all(session, requeued, states))
 
 
 def _apply(session: Session, decided: Sequence[_Decided]) -> None:
@@ -143,7 +143,7 @@ def _apply(session: Session, decided: Sequence[_Decided]) -> None:
         reason=(each.decision.reason for each in decided),
         delay=(each.decision.delay for each in decided),
         error=(
-            None if failure.is_released and decision.reason != Reason.LOST else json.dumps(failure.error)
+            None if failure.is_requeued and decision.reason != Reason.LOST else json.dumps(failure.error)
             for failure, _, decision in decided
         ),
         started_at=(each.failure.started_at for each in decided),

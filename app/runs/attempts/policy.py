@@ -13,7 +13,7 @@ from app.runs import backoff
 LOST_ERROR = {"type": "WorkerLost", "message": "The worker stopped responding during this run.", "traceback": None}
 
 REQUEUED = "requeued"
-"""Outcome of an attempt that was released. It does not count toward `max_attempts`."""
+"""Outcome of an attempt that was requeued. It does not count toward `max_attempts`."""
 
 DEFAULT_MAX_LOST = 2
 """Lost attempts that do not count toward `max_attempts`, unless the task or its target chooses otherwise."""
@@ -37,7 +37,7 @@ class Failure:
     """If set, the failure counts only while this worker has the attempt. A failover of PostgreSQL may lose a claim."""
     is_own_fault: bool = False
     """Whether the target itself is known to have caused the loss, so that the attempt counts."""
-    is_released: bool = False
+    is_requeued: bool = False
     """Whether Punctual itself ended the attempt, for example because its worker stops."""
 
 
@@ -61,7 +61,7 @@ class Facts(NamedTuple):
     backoff_jitter: bool
     pause_after_failures: int | None
     past_uncounted: int
-    """Past attempts that were released, met a busy receiver, or were lost before they began."""
+    """Past attempts that were requeued, met a busy receiver, or were lost before they began."""
     past_lost: int
     """Past attempts that were lost after they began."""
 
@@ -80,7 +80,7 @@ def decide(failure: Failure, facts: Facts, random_factor: float) -> Decision:
         return Decision(RunState.CANCELLED, Reason(facts.cancel_reason))
     has_begun = facts.has_begun or failure.started_at is not None
     # with `max_lost` 0, a task must not be repeated for free, not even after a deployment
-    if failure.is_released and (facts.max_lost or not has_begun):
+    if failure.is_requeued and (facts.max_lost or not has_begun):
         return Decision(RunState.RETRYING, None, _delay(failure, facts, random_factor))
     counted = failure.reference.attempt - facts.past_uncounted - min(facts.past_lost, facts.max_lost)
     is_crash = failure.reason == Reason.LOST and not failure.is_own_fault

@@ -123,7 +123,7 @@ def messages_of_all_runs():
     """Return the messages of all waiting runs. Runs that have ended are included as if they were retried."""
     with db.transaction() as session:
         session.execute(text("UPDATE runs SET fired_at = fired_at - interval '1 minute', published_at = NULL"))
-        return outbox.claim_pending(session) + outbox.claim_retries(session) + outbox.claim_held(session)
+        return outbox.reserve_pending(session) + outbox.reserve_retries(session) + outbox.reserve_held(session)
 
 
 @pytest.mark.parametrize("role", [Role.VIEWER, Role.OPERATOR])

@@ -65,7 +65,7 @@ def test_past_attempts_precede_the_current_one_and_each_is_shown_once(client, ru
         executor.fail(session, reference(1), Reason.TIMEOUT, ERROR)
     assert outcomes(client, run) == [(1, "timeout")]
     with db.transaction() as session:
-        outbox.claim_retries(session)
+        outbox.reserve_retries(session)
     assert outcomes(client, run) == [(1, "timeout")]
     claim(reference(2))
     assert outcomes(client, run) == [(1, "timeout"), (2, "running")]
@@ -84,7 +84,7 @@ def test_a_failed_run_shows_the_error_of_each_attempt(client, run, reference):
         claim(reference(attempt))
         with db.transaction() as session:
             executor.fail(session, reference(attempt), Reason.ERROR, ERROR)
-            outbox.claim_retries(session)
+            outbox.reserve_retries(session)
     details = client.get(f"{URL}/{run['id']}").json
     assert (details["state"], details["reason"], details["error"]) == ("failed", "error", ERROR)
     assert [(one["outcome"], one["error"]) for one in details["attempts"]] == [("failed", ERROR)] * 2
@@ -117,7 +117,7 @@ def test_a_retried_run_keeps_its_id(client, run, reference):
     answer = client.post(f"{URL}/{run['id']}/retry")
     assert (answer.status_code, answer.json["state"], answer.json["finished_at"]) == (200, "retrying", None)
     with db.transaction() as session:
-        outbox.claim_retries(session)
+        outbox.reserve_retries(session)
     claim(reference(2))
     assert outcomes(client, run) == [(1, "failed"), (2, "running")]
 

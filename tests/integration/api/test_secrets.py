@@ -62,7 +62,7 @@ def test_only_editors_see_secrets_in_arguments(calling, key, role):
 def test_a_run_that_an_operator_starts_sends_the_secrets(calling, key):
     run = key("operator").post(f"{TASKS}/{calling['id']}/run").json
     with db.transaction() as session:
-        [message] = outbox.claim_run(session, UUID(run["id"]))
+        [message] = outbox.reserve_run(session, UUID(run["id"]))
     assert (str(message.id), message.kwargs) == (run["id"], CALL)
 
 

@@ -105,7 +105,7 @@ def test_a_report_of_an_earlier_attempt_is_ignored(send):
     )
     report("failed", first.encode())
     with db.transaction() as session:
-        [message] = outbox.claim_retries(session)
+        [message] = outbox.reserve_retries(session)
         transitions.mark_queued(session, [message])
     report("succeeded", first.encode())
     report("succeeded", first.encode() | {"attempt": 2})
@@ -150,7 +150,7 @@ def test_a_run_is_sent_again_if_its_queue_is_empty_and_no_worker_holds_it(send, 
     send_heartbeat()
     assert [state(run) for run in (lost, still_held, young)] == [RunState.PENDING, RunState.QUEUED, RunState.QUEUED]
     with db.transaction() as session:
-        assert [message.reference for message in outbox.claim_run(session, lost.run)] == [lost]  # the same attempt
+        assert [message.reference for message in outbox.reserve_run(session, lost.run)] == [lost]  # the same attempt
 
 
 def test_behind_a_backlog_a_run_is_sent_again_only_after_a_later_marker_has_arrived(send, shop_queue, eventually):

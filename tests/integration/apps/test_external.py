@@ -150,7 +150,7 @@ def test_a_reported_failure_is_recorded_and_retried(sent):
     assert fail(reference) == RunState.RETRYING
     assert not succeed(reference)  # the attempt has ended, and the next one has not begun
     with db.transaction() as session:
-        [message] = outbox.claim_retries(session)
+        [message] = outbox.reserve_retries(session)
     assert (message.reference.attempt, message.queue) == (2, "billing")
     assert not succeed(reference)  # a late result of the first attempt
     assert fail(message.reference) == RunState.FAILED
@@ -181,7 +181,7 @@ def test_a_run_without_a_result_fails_after_its_timeout_and_a_grace_period(sent)
     age(reference, external.ANSWER_GRACE)
     assert give_up() == (1, 0)
     with db.transaction() as session:
-        transitions.mark_queued(session, outbox.claim_retries(session))
+        transitions.mark_queued(session, outbox.reserve_retries(session))
     assert not succeed(reference)  # the app may have started the next attempt
     age(reference, TIMEOUT + EXTERNAL_GRACE + external.ANSWER_GRACE)
     assert give_up() == (0, 1)

@@ -189,7 +189,7 @@ DECISIONS = {
     "change": lambda session, task: lifecycle.change(session, NOW, task, {"description": "other"}),
     "run": lambda session, task: lifecycle.run(session, NOW, task, None, None),
     "backfill": lambda session, task: lifecycle.backfill(session, NOW, task, []),
-    "take what is pending": lambda session, _: outbox.claim_pending(session),
+    "take what is pending": lambda session, _: outbox.reserve_pending(session),
     "cancel": lambda session, _: transitions.cancel(session, NOW, UUID(int=1)),
     "rescue": lambda session, _: executor.rescue(session),
 }

@@ -43,7 +43,7 @@ def after(seconds, **options):
 
 
 def next_attempt():
-    [message] = do(outbox.claim_retries)
+    [message] = do(outbox.reserve_retries)
     assert executor.claim(message.reference, "two@host")
     return message.reference
 
@@ -146,7 +146,7 @@ def test_lost_attempts_leave_the_task_all_its_attempts(claimed):
         ("debug.sleep", 0, "failed"),
     ],
 )
-@pytest.mark.parametrize("end", [lambda _: after(4), lambda each: do(attempts.release, [each])], ids=["crash", "stop"])
+@pytest.mark.parametrize("end", [lambda _: after(4), lambda each: do(attempts.requeue, [each])], ids=["crash", "stop"])
 def test_a_users_target_that_is_not_batchable_runs_at_most_once_by_default(claimed, target, max_lost, state, end):
     execute(update(Target).values(is_batchable=False))
     reference = claimed(target=target, retry={"max_attempts": 1, "max_lost": max_lost} | RETRY)
@@ -165,7 +165,7 @@ def test_a_late_success_counts_until_the_next_attempt_starts(claimed, client, st
     reference = claimed(retry={"max_attempts": 1, "max_lost": int(state != "failed")} | RETRY)
     after(4)
     if state == "pending":
-        do(outbox.claim_retries)
+        do(outbox.reserve_retries)
     assert reread(reference).state == state
     assert do(executor.fail, reference, Reason.ERROR, ERROR) is None
     assert executor.succeed(reference, "7")
@@ -185,7 +185,7 @@ def test_a_success_does_not_replace_a_failure_that_was_reported(claimed):
 def test_a_worker_that_gets_the_next_attempt_too_must_stop_the_lost_one(claimed):
     lost = claimed()
     after(4)
-    [message] = do(outbox.claim_retries)
+    [message] = do(outbox.reserve_retries)
     assert executor.claim(message.reference, WORKER)
     assert attempts.renew(WORKER, [lost, message.reference]) == {lost: "lost", message.reference: "keep"}
 
@@ -224,7 +224,7 @@ def released(seconds=0.0):
     """Let time pass, and return the runs that their limits send."""
     execute(update(Limit).values(next_at=Limit.next_at - timedelta(seconds=seconds)))
     execute(update(Run).values(published_at=Run.published_at - timedelta(seconds=seconds)))
-    return [message.reference for message in do(outbox.claim_limited, do(limits.find_waiting))[0]]
+    return [message.reference for message in do(outbox.reserve_limited, do(limits.find_waiting))[0]]
 
 
 def test_workers_that_return_after_an_outage_start_no_more_runs_than_the_rate_permits(create, postbox):
@@ -236,7 +236,7 @@ def test_workers_that_return_after_an_outage_start_no_more_runs_than_the_rate_pe
 
 
 @pytest.mark.parametrize(
-    ("state", "resend"), [("pending", (outbox.claim_pending,)), ("queued", (outbox.claim_lost, "default", 0))]
+    ("state", "resend"), [("pending", (outbox.reserve_pending,)), ("queued", (outbox.claim_lost, "default", 0))]
 )
 def test_runs_that_are_sent_again_count_toward_the_rate(create, postbox, state, resend):
     put(per_second=2)
@@ -261,8 +261,8 @@ def test_a_run_that_no_worker_can_take_does_not_block_a_shared_limit(create, pos
     other = create(schedule={"type": "now"}, limit="crm")
     fire(postbox.publish, [other.id])
     add_worker(2)
-    assert do(attempts.release, do(limits.find_stranded), states=CLAIMABLE) == 1
-    assert do(outbox.claim_retries) == []
+    assert do(attempts.requeue, do(limits.find_stranded), states=CLAIMABLE) == 1
+    assert do(outbox.reserve_retries) == []
     assert [reference.task for reference in released()] == [other.id]
     assert not executor.claim(stranded, WORKER)  # a worker that returns does not exceed the limit
     assert (reread(stranded).waits_for, [past.outcome for past in kept(stranded)]) == ("limit", ["requeued"])
@@ -288,7 +288,7 @@ def test_a_short_pause_of_a_limit_does_not_end_a_longer_one():
 
 
 def retried():
-    assert do(outbox.claim_retries) + do(outbox.claim_held) == []
+    assert do(outbox.reserve_retries) + do(outbox.reserve_held) == []
     return released()
 
 
@@ -311,7 +311,7 @@ def test_retry_all_on_the_pages_takes_turns_with_due_slots(create, send, postbox
     fail_runs(task, 2)
     add_worker(32)
     send(f"/runs/retry?task_id={task.id}")
-    do(outbox.claim_retries)
+    do(outbox.reserve_retries)
     make_due(task, timedelta(seconds=2))
     fire(postbox.publish, [task.id])
     [due] = postbox.sent

@@ -30,9 +30,9 @@ def states():
 def send_due():
     """Let due retries wait for their limit, then send as many as it permits, like a beat."""
     with db.transaction() as session:
-        assert outbox.claim_retries(session, 100_000) == []
+        assert outbox.reserve_retries(session, 100_000) == []
     with db.transaction() as session:
-        messages, _ = outbox.claim_limited(session, limits.find_waiting(session))
+        messages, _ = outbox.reserve_limited(session, limits.find_waiting(session))
     return [message.reference for message in messages]
 
 
@@ -184,7 +184,7 @@ def test_a_task_with_a_limit_keeps_it_and_its_due_runs_go_first(client, create):
     fail_runs(task, 3)
     client.post(URL, json={})
     with db.transaction() as session:
-        outbox.claim_retries(session)
+        outbox.reserve_retries(session)
     due = client.post(f"/api/v1/tasks/{task.id}/run").json
     assert [str(each.run) for each in send_due()] == [due["id"]]
     with db.transaction() as session:
@@ -224,7 +224,7 @@ def test_a_run_that_is_retried_by_itself_no_longer_waits_with_the_others(client,
         executor.fail(session, reference, Reason.ERROR, {"type": "E", "message": "m"})
     client.post(f"/api/v1/runs/{reference.run}/retry")
     with db.transaction() as session:
-        [message] = outbox.claim_retries(session)
+        [message] = outbox.reserve_retries(session)
     assert message.reference.run == reference.run
 
 

@@ -17,7 +17,7 @@ from app.models import Duration, Limit, Node, Run
 from app.monitoring import incidents, rollups
 from app.runs import limits
 from app.tasks import lifecycle
-from beat.releaser import Releaser
+from beat.admitter import Admitter
 
 pytestmark = pytest.mark.usefixtures("database")
 
@@ -42,7 +42,7 @@ def waiting(fields, postbox):
 
 def claim(session):
     """Claim the runs that may start now. Return their messages, and the limits that other runs wait for."""
-    return outbox.claim_limited(session, limits.find_waiting(session))
+    return outbox.reserve_limited(session, limits.find_waiting(session))
 
 
 def release():
@@ -115,7 +115,7 @@ def test_a_retry_waits_for_the_limit_again(waiting):
         executor.fail(session, reference, Reason.ERROR, {"type": "Broken"})
     assert release() == [second.id]
     with db.transaction() as session:
-        assert outbox.claim_retries(session) == []
+        assert outbox.reserve_retries(session) == []
     assert reread(first).waits_for == "limit"
     assert release() == []
     finish(second.id)
@@ -207,7 +207,7 @@ def test_waiting_for_a_limit_is_not_lateness(waiting):
     assert reread(first).limited_for > minute
 
 
-def test_two_releasers_at_once_do_not_exceed_a_limit(waiting):
+def test_two_admitters_at_once_do_not_exceed_a_limit(waiting):
     put(concurrency=1)
     waiting(2)
     with db.transaction() as one, db.transaction() as other:
@@ -219,32 +219,32 @@ def test_two_releasers_at_once_do_not_exceed_a_limit(waiting):
 def test_a_limit_is_checked_again_when_it_permits_the_next_start(waiting, postbox, statements):
     put(per_second=0.1)
     waiting(2)
-    releaser = Releaser(postbox)
-    releaser.check(["crm"])
+    admitter = Admitter(postbox)
+    admitter.check(["crm"])
     began = clock.monotonic()
-    releaser.step()
+    admitter.step()
     assert len(postbox.runs) == 1
-    releaser.step()
-    assert began + 9 < releaser.next_checks["crm"] < clock.monotonic() + 11
+    admitter.step()
+    assert began + 9 < admitter.next_checks["crm"] < clock.monotonic() + 11
     with statements() as executed:
-        releaser.step()
+        admitter.step()
     assert not executed
 
 
 def test_a_full_limit_is_checked_until_a_run_has_ended(waiting, postbox):
     put(concurrency=1)
     waiting(2)
-    releaser = Releaser(postbox)
-    releaser.check(["crm"])
-    releaser.step()
+    admitter = Admitter(postbox)
+    admitter.check(["crm"])
+    admitter.step()
     time.sleep(0.1)
-    releaser.step()
+    admitter.step()
     assert len(postbox.runs) == 1
     finish(*postbox.runs)
     time.sleep(0.1)
-    releaser.step()
+    admitter.step()
     assert len(postbox.runs) == 2
-    assert releaser.next_checks == {}, "no third run waits"
+    assert admitter.next_checks == {}, "no third run waits"
 
 
 def test_a_full_limit_is_not_checked_while_no_run_waits(waiting, postbox):
@@ -252,10 +252,10 @@ def test_a_full_limit_is_not_checked_while_no_run_waits(waiting, postbox):
     put(concurrency=1)
     waiting(1)
     assert len(release()) == 1
-    releaser = Releaser(postbox)
-    releaser.check(["crm"])
-    releaser.step()
-    assert releaser.next_checks == {}
+    admitter = Admitter(postbox)
+    admitter.check(["crm"])
+    admitter.step()
+    assert admitter.next_checks == {}
 
 
 @pytest.mark.usefixtures("frozen_clock")

@@ -65,7 +65,7 @@ def test_a_cancelled_run_of_a_dead_worker_is_not_retried(reference):
 def test_a_cancelled_run_that_is_requeued_is_cancelled(reference):
     executor.claim(reference, "one@host")
     cancel(reference)
-    assert do(attempts.release, [reference]) == 1
+    assert do(attempts.requeue, [reference]) == 1
     run = reread(reference)
     assert (run.state, run.reason, run.finished_at is not None) == (RunState.CANCELLED, Reason.BY_USER, True)
 

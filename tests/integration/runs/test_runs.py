@@ -57,7 +57,7 @@ def test_a_late_confirmation_does_not_change_a_claimed_run(reference, postbox):
 def test_a_failed_attempt_is_stored_and_the_next_one_follows(reference):
     executor.claim(reference, "one@host")
     assert do(executor.fail, reference, Reason.ERROR, ERROR) == RunState.RETRYING
-    [message] = do(outbox.claim_retries)
+    [message] = do(outbox.reserve_retries)
     assert message.reference == again(reference)
     [past] = kept(reference)
     assert (past.attempt, past.worker, past.outcome, past.error) == (1, "one@host", "failed", ERROR)
@@ -72,7 +72,7 @@ def test_a_run_fails_after_its_last_attempt(reference):
         assert executor.claim(reference, "one@host")
         state = do(executor.fail, reference, Reason.ERROR, ERROR)
         if number < 2:
-            [message] = do(outbox.claim_retries)
+            [message] = do(outbox.reserve_retries)
             reference = message.reference
     assert state == RunState.FAILED
     run = reread(reference)
@@ -85,7 +85,7 @@ def test_a_retry_is_sent_when_it_is_due(reference):
     do(executor.fail, reference, Reason.ERROR, ERROR)
     with db.transaction() as session:
         session.execute(update(Run).values(retry_at=db.now(session) + timedelta(seconds=60)))
-    assert do(outbox.claim_retries) == []
+    assert do(outbox.reserve_retries) == []
 
 
 def test_a_superseded_attempt_changes_nothing(reference):
@@ -93,7 +93,7 @@ def test_a_superseded_attempt_changes_nothing(reference):
     with db.transaction() as session:
         executor.pass_time(session, attempts.MIN_LEASE)
     assert do(executor.rescue) == (1, 0)
-    [message] = do(outbox.claim_retries)
+    [message] = do(outbox.reserve_retries)
     executor.claim(message.reference, "two@host")
     assert not executor.succeed(reference, '{"from": "the dead"}')
     assert do(executor.fail, reference, Reason.ERROR, ERROR) is None
@@ -108,7 +108,7 @@ def test_a_run_whose_workers_died_twice_more_than_it_has_attempts_has_failed(ref
         with db.transaction() as session:
             executor.pass_time(session, attempts.MIN_LEASE)
         rescued = do(executor.rescue)
-        reference = next((message.reference for message in do(outbox.claim_retries)), reference)
+        reference = next((message.reference for message in do(outbox.reserve_retries)), reference)
     assert rescued == (0, 1)
     run = reread(reference)
     assert (run.state, run.reason, run.error["type"]) == (RunState.FAILED, Reason.LOST, "WorkerLost")
@@ -136,7 +136,7 @@ def test_all_runs_of_a_dead_worker_are_rescued_with_few_statements(reference):
         (1, "one@host", "lost", "WorkerLost")
     }
     assert {past.run_id for past in pasts} == {run.id for run in runs}
-    assert len(do(outbox.claim_retries)) == 401
+    assert len(do(outbox.reserve_retries)) == 401
 
 
 def test_a_run_with_heartbeats_does_not_count_as_lost(reference):
@@ -151,7 +151,7 @@ def fail_for_good(reference):
     for attempt in (reference, again(reference), again(again(reference))):
         assert executor.claim(attempt, "one@host")
         state = failing(attempt, retry_after=0.0)
-        do(outbox.claim_retries)
+        do(outbox.reserve_retries)
     assert state == RunState.FAILED
 
 
@@ -174,7 +174,7 @@ def test_a_failed_run_can_get_a_further_attempt(reference):
     with db.transaction() as session:
         assert attempts.retry(session, db.now(session), reference.run).state == RunState.RETRYING
     assert [past.attempt for past in kept(reference)] == [1, 2, 3]
-    [message] = do(outbox.claim_retries)
+    [message] = do(outbox.reserve_retries)
     assert (message.reference.run, message.reference.attempt) == (reference.run, 4)
     assert executor.claim(message.reference, "two@host")
     assert executor.succeed(message.reference, "1")
@@ -257,24 +257,24 @@ def test_runs_that_cannot_be_sent_do_not_prevent_others_from_being_sent(referenc
         session.execute(update(Run).values(state=RunState.PENDING, **tried))
         unsent = {"fired_at": moment - timedelta(seconds=10), "published_at": None}
         session.execute(update(Run).where(Run.id == reference.run).values(unsent))
-        assert reference.run in {message.id for message in outbox.claim_pending(session)}
+        assert reference.run in {message.id for message in outbox.reserve_pending(session)}
 
 
 def test_a_manual_run_can_have_its_own_arguments(reference):
     with db.transaction() as session:
         run = lifecycle.run(session, db.now(session), reference.task, ["a"], None)
-    [message] = do(outbox.claim_run, run.id)
+    [message] = do(outbox.reserve_run, run.id)
     assert (message.args, message.kwargs, run.trigger) == (["a"], {}, "manual")
-    assert do(outbox.claim_run, run.id) == []  # it is being sent
+    assert do(outbox.reserve_run, run.id) == []  # it is being sent
 
 
 def test_the_next_attempt_uses_the_present_target_and_arguments_of_the_task(reference):
     executor.claim(reference, "one@host")
-    do(attempts.release, [reference])
+    do(attempts.requeue, [reference])
     sleep = {"target": "debug.sleep", "kwargs": {"seconds": 3}, "queue": "slow"}
     with db.transaction() as session:
         lifecycle.change(session, db.now(session), reference.task, sleep)
-    [message] = do(outbox.claim_retries)
+    [message] = do(outbox.reserve_retries)
     assert (message.target, message.queue, message.kwargs) == ("debug.sleep", "slow", {"seconds": 3})
     run = reread(reference)
     assert (run.target, run.queue) == ("debug.sleep", "slow")
@@ -284,7 +284,7 @@ def test_a_run_with_its_own_arguments_keeps_the_target_that_they_were_meant_for(
     with db.transaction() as session:
         run = lifecycle.run(session, db.now(session), reference.task, ["a"], None)
         lifecycle.change(session, db.now(session), reference.task, {"target": "debug.sleep", "kwargs": {"seconds": 3}})
-    [message] = do(outbox.claim_run, run.id)
+    [message] = do(outbox.reserve_run, run.id)
     assert (message.target, message.args, message.kwargs) == ("debug.echo", ["a"], {})
 
 
@@ -298,9 +298,9 @@ def test_two_manual_runs_in_the_same_microsecond_have_different_slots(reference)
 
 def requeued(reference):
     """Requeue a claimed run and make it claimable again. Return the reference of the next attempt."""
-    assert do(attempts.release, [reference]) == 1
+    assert do(attempts.requeue, [reference]) == 1
     with db.transaction() as session:
-        [message] = outbox.claim_retries(session)
+        [message] = outbox.reserve_retries(session)
     return message.reference
 
 
@@ -315,11 +315,11 @@ def test_a_requeued_run_is_due_immediately_with_a_further_attempt(reference):
 
 
 def test_only_a_running_run_can_be_requeued(reference):
-    assert do(attempts.release, [reference]) == 0
+    assert do(attempts.requeue, [reference]) == 0
     executor.claim(reference, "one@host")
-    assert do(attempts.release, [again(reference)]) == 0
+    assert do(attempts.requeue, [again(reference)]) == 0
     executor.succeed(reference, None)
-    assert do(attempts.release, [reference]) == 0
+    assert do(attempts.requeue, [reference]) == 0
     assert kept(reference) == []
 
 
@@ -334,8 +334,8 @@ def test_a_failed_run_of_a_deleted_task_is_not_retried(reference):
 def test_a_requeued_run_of_a_deleted_task_is_cancelled_and_not_sent(reference):
     executor.claim(reference, "one@host")
     do(lifecycle.delete, now(), reference.task)
-    assert do(attempts.release, [reference]) == 1
-    assert do(outbox.claim_retries) == []
+    assert do(attempts.requeue, [reference]) == 1
+    assert do(outbox.reserve_retries) == []
     assert (reread(reference).state, reread(reference).reason) == (RunState.CANCELLED, Reason.TASK_DELETED)
 
 
@@ -346,6 +346,6 @@ def test_a_requeued_attempt_does_not_count(reference):
         executor.claim(reference, "two@host")
         assert do(executor.fail, reference, Reason.ERROR, ERROR) == state
         with db.transaction() as session:
-            outbox.claim_retries(session)
+            outbox.reserve_retries(session)
         reference = again(reference)
     assert [past.outcome for past in kept(reference)] == ["requeued", "failed", "failed"]

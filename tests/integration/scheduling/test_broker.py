@@ -17,7 +17,7 @@ from app import settings
 from app.broker import celery_app, run_signatures
 from app.broker import publisher as broker_publisher
 from app.messages import DEAD_LETTERS, Message, RunReference
-from app.telemetry import progress
+from app.telemetry import liveness
 from drill import tcp_proxy
 
 RUN_QUEUE_ARGUMENTS = {
@@ -95,7 +95,7 @@ def marks_before_waits(monkeypatch):
     marks = []
 
     def wait(channel, *args, **options):
-        marks.append(progress.latest(threading.get_ident()))
+        marks.append(liveness.latest(threading.get_ident()))
         return usual(channel, *args, **options)
 
     usual = AbstractChannel.wait

@@ -81,11 +81,11 @@ def test_a_run_that_the_broker_rejected_stays_pending_and_is_sent_again(fields, 
     [run] = recorded(task)
     assert run.state == RunState.PENDING
     with db.transaction() as session:
-        assert outbox.claim_pending(session) == []  # the message may still be on its way
+        assert outbox.reserve_pending(session) == []  # the message may still be on its way
         session.execute(update(Run).values(fired_at=Run.fired_at - outbox.SEND_TIMEOUT))
-        [message] = outbox.claim_pending(session)
+        [message] = outbox.reserve_pending(session)
     with db.transaction() as session:
-        assert outbox.claim_pending(session) == []  # another process is sending it now
+        assert outbox.reserve_pending(session) == []  # another process is sending it now
     postbox.takes = True
     firing.send(postbox.publish, [message])
     assert recorded(task)[0].state == RunState.QUEUED

@@ -64,9 +64,9 @@ def held(fields, postbox, overlap, **changed):
     return task, *recorded(task)
 
 
-def claim_held():
+def reserve_held():
     with db.transaction() as session:
-        return [message.reference.run for message in outbox.claim_held(session)]
+        return [message.reference.run for message in outbox.reserve_held(session)]
 
 
 def end(run):
@@ -83,11 +83,11 @@ def test_with_queue_one_slot_waits_for_the_end_of_the_earlier_run(fields, postbo
     assert [run.reason for run in recorded(task)] == [None, None, Reason.OVERLAP]
     with db.transaction() as session:
         session.execute(update(Run).values(fired_at=Run.fired_at - timedelta(minutes=1)))
-        assert second.id not in {message.reference.run for message in outbox.claim_pending(session)}
-    assert claim_held() == []
+        assert second.id not in {message.reference.run for message in outbox.reserve_pending(session)}
+    assert reserve_held() == []
     end(first)
-    assert claim_held() == [second.id]
-    assert claim_held() == []
+    assert reserve_held() == [second.id]
+    assert reserve_held() == []
     assert recorded(task)[1].waits_for is None
 
 
@@ -98,7 +98,7 @@ def test_two_beats_send_a_held_run_once(fields, postbox):
 
     def release():
         barrier.wait()
-        claimed_ids.extend(claim_held())
+        claimed_ids.extend(reserve_held())
 
     threads = [Thread(target=release) for _ in range(4)]
     for thread in threads:
@@ -117,9 +117,9 @@ def test_missed_slots_run_one_after_the_other(fields, postbox, overlap):
     assert postbox.runs == [first.id]
     assert len(others) == 3
     for run, following in zip([first, *others], others, strict=False):
-        assert claim_held() == []
+        assert reserve_held() == []
         end(run)
-        assert claim_held() == [following.id]
+        assert reserve_held() == [following.id]
 
 
 def test_a_held_run_counts_toward_max_runs(fields, postbox):
@@ -158,12 +158,12 @@ def test_with_cancel_the_newest_slot_waits_until_the_running_run_has_ended(field
     assert (first.state, first.cancel_reason) == ("running", Reason.OVERLAP)
     assert (second.state, second.reason, second.waits_for) == ("cancelled", Reason.OVERLAP, None)
     assert (third.state, third.waits_for) == ("pending", "run")
-    assert claim_held() == []
+    assert reserve_held() == []
     with db.transaction() as session:
         executor.fail(session, reference, Reason.ERROR, {"type": "Cancelled"})
     first = recorded(task)[0]
     assert (first.state, first.reason) == ("cancelled", Reason.OVERLAP)
-    assert claim_held() == [third.id]
+    assert reserve_held() == [third.id]
 
 
 @pytest.mark.parametrize("overlap", ["skip", "queue", "cancel"])

@@ -239,12 +239,12 @@ def test_after_recording_a_run_with_a_limit_a_beat_checks_that_limit(beat, field
         limits.save(session, db.now(session), "crm", {"concurrency": 1, "per_second": None})
     task = create(fields, schedule={"type": "now"}, limit="crm")
     beat.tick()
-    assert list(beat.releaser.next_checks) == ["crm"]
-    beat.releaser.next_checks.clear()
+    assert list(beat.admitter.next_checks) == ["crm"]
+    beat.admitter.next_checks.clear()
     with db.transaction() as session:  # a web process does this, and wakes the beat
         run = lifecycle.run(session, db.now(session), task.id, None, None)
     beat._send_run(run.id)
-    assert list(beat.releaser.next_checks) == ["crm"]
+    assert list(beat.admitter.next_checks) == ["crm"]
 
 
 def test_an_invalid_entry_is_quarantined_and_the_others_are_fired(beat, fields, postbox, redis_client):
@@ -326,7 +326,7 @@ def test_a_beat_that_cannot_reach_the_broker_leaves_pending_runs_to_another_one(
         session.execute(update(Run).values(fired_at=Run.fired_at - outbox.SEND_TIMEOUT))
     assert Chores(postbox, TurnResult).publish_pending() == TurnResult()
     with db.transaction() as session:
-        assert len(outbox.claim_pending(session)) == 1  # as another beat would
+        assert len(outbox.reserve_pending(session)) == 1  # as another beat would
 
 
 def test_after_a_tick_with_an_unexpected_error_the_next_one_follows(beat, fields, postbox, monkeypatch):

@@ -12,7 +12,7 @@ import time
 import pytest
 from support.stores import ROOT
 
-from app.telemetry import progress
+from app.telemetry import liveness
 from beat import status
 from beat.leases import Leases
 from beat.status import BeatStatus
@@ -55,8 +55,8 @@ def check_for(watchdog, seconds):
 
 
 def test_a_thread_without_progress_ends_the_process_and_its_stack_is_logged(watchdog, caplog):
-    progress.mark("a long step")
-    assert check_for(watchdog, progress.HANG_TIMEOUT) == []
+    liveness.mark("a long step")
+    assert check_for(watchdog, liveness.HANG_TIMEOUT) == []
     assert check_for(watchdog, 2 * CHECK_INTERVAL)[0] == EXIT_CODE
     assert "'a long step'" in caplog.text
     assert "test_a_thread_without_progress" in caplog.text
@@ -64,12 +64,12 @@ def test_a_thread_without_progress_ends_the_process_and_its_stack_is_logged(watc
 
 def test_a_thread_that_marks_progress_may_take_any_time(watchdog):
     for _ in range(5):
-        progress.mark("the same step")
-        assert check_for(watchdog, progress.HANG_TIMEOUT) == []
+        liveness.mark("the same step")
+        assert check_for(watchdog, liveness.HANG_TIMEOUT) == []
 
 
 def test_a_step_can_have_a_longer_timeout(watchdog):
-    progress.mark("a wait", timeout=8)
+    liveness.mark("a wait", timeout=8)
     assert check_for(watchdog, 8) == []
     assert check_for(watchdog, 2 * CHECK_INTERVAL)[0] == EXIT_CODE
 
@@ -78,7 +78,7 @@ def test_a_thread_is_watched_from_its_first_progress_mark_on(redis_client):
     waiting = threading.Event()
     thread = threading.Thread(target=waiting.wait)
     thread.start()
-    progress._marks.pop(thread.ident, None)  # an earlier thread may have had the same number
+    liveness._marks.pop(thread.ident, None)  # an earlier thread may have had the same number
     watchdog = Watchdog(BeatStatus(Leases(redis_client, 4), None), lambda _: pytest.fail("nothing hangs"))
     watchdog.watch(thread)
     for _ in range(100):
@@ -169,7 +169,7 @@ def leads(beat):
 def test_a_beat_that_was_suspended_continues(beat, eventually):
     eventually(lambda: leads(beat), within=30)
     beat.send_signal(signal.SIGSTOP)
-    time.sleep(progress.HANG_TIMEOUT + 2)
+    time.sleep(liveness.HANG_TIMEOUT + 2)
     beat.send_signal(signal.SIGCONT)
     eventually(lambda: beat.health()["last_tick_age"] < 1 and leads(beat))
     time.sleep(2)  # the watchdog has checked several times since

@@ -48,7 +48,7 @@ def test_all_attempts_that_a_worker_claimed_are_counted(database, fields, postbo
         executor.fail(session, reference, Reason.ERROR, error)
     assert claims() == ("retrying", 1, 1)
     with db.transaction() as session:
-        [message] = outbox.claim_retries(session)
+        [message] = outbox.reserve_retries(session)
     assert claims() == ("pending", 1, 1)
     assert executor.claim(message.reference, "w")
     assert claims() == ("running", 2, 1)

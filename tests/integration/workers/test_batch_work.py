@@ -27,7 +27,7 @@ from app.messages import Batch
 from app.models import Run, Target
 from app.runs import attempts, transitions
 from app.tasks import lifecycle
-from workers import announcements, cancellation, deferred_writes, heartbeat
+from workers import announcements, cancellation, heartbeat, write_queue
 from workers.outcomes import EndedAttempt, Outcome
 from workers.pool import batch_progress, execution, requests
 from workers.pool.batch_progress import EndedRun
@@ -134,10 +134,10 @@ def partly_executed(batch, position, lines=()):
     started_execution.page.close()
 
 
-def write_deferred():
+def write_queued():
     """Execute the deferred writes now."""
-    while not deferred_writes._deferred.empty():
-        deferred_writes._deferred.get()()
+    while not write_queue._writes.empty():
+        write_queue._writes.get()()
 
 
 def test_each_run_of_a_batch_has_its_own_result_and_times(batched):
@@ -168,7 +168,7 @@ def test_a_failed_run_is_retried_by_itself(batched, postbox):
     work(batch)
     assert states(batch) == ["retrying", "succeeded"]
     with db.transaction() as session:
-        [again] = outbox.claim_retries(session)
+        [again] = outbox.reserve_retries(session)
     assert again.reference.attempt == 2
     assert (
         batching.combine([again] * 50, batching.Throughput(durations={"test.each": 0.001}, processes={}))
@@ -210,7 +210,7 @@ def test_runs_that_cannot_start_in_time_are_requeued_and_sent_again(batched, pos
     assert {run.attempt for run in reread(batch)} == {1}
     with db.transaction() as session:
         session.execute(update(Run).values(published_at=Run.published_at - outbox.SEND_TIMEOUT))
-        again = outbox.claim_pending(session)
+        again = outbox.reserve_pending(session)
     assert sorted(message.id for message in again) == sorted(message.id for message in batch.messages[1:])
     work(Batch.of(again))
     assert states(batch) == ["succeeded"] * 3
@@ -228,7 +228,7 @@ def test_if_a_pool_process_is_killed_only_its_current_run_is_lost(batched):
     outcomes = [(0, Outcome(result='"kept"')), (1, Outcome(reason=Reason.ERROR, error=error))]
     with partly_executed(batch, 2, outcomes):
         request(batch)._record(Reason.LOST, attempts.LOST_ERROR)
-    write_deferred()  # after the page was closed, because its content was read before
+    write_queued()  # after the page was closed, because its content was read before
     first, second, killed, *others = reread(batch)
     assert (first.state, first.result) == ("succeeded", "kept")
     assert (second.state, second.error["message"]) == ("failed", "kept too")
@@ -245,7 +245,7 @@ def test_a_hook_that_fails_does_not_hide_that_the_time_limit_was_exceeded(batche
     batch = batched({})
     with partly_executed(batch, 0), pytest.raises(LookupError):
         request(batch).on_timeout(soft=False, timeout=6)
-    write_deferred()
+    write_queued()
     assert [(run.state, run.reason) for run in reread(batch)] == [("failed", "timeout")]
 
 
@@ -253,7 +253,7 @@ def test_the_soft_time_limit_of_a_worker_leaves_the_record_to_the_target(batched
     batch = batched({})
     with partly_executed(batch, 0):
         request(batch).on_timeout(soft=True, timeout=1)
-        write_deferred()
+        write_queued()
     assert states(batch) == ["running"]
 
 
@@ -292,7 +292,7 @@ def test_if_a_pool_process_dies_before_it_starts_a_run_no_run_fails(batched):
     with partly_executed(batch, 0, [(0, Outcome(result="1"))]) as started_execution:
         started_execution.page.set_next(1)
         request(batch)._record(Reason.LOST, attempts.LOST_ERROR)
-    write_deferred()
+    write_queued()
     assert states(batch) == ["succeeded", "pending", "pending"]
 
 

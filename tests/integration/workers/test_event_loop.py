@@ -257,9 +257,9 @@ def test_a_later_attempt_takes_the_place_of_one_that_was_presumed_dead(start, lo
     [run_id] = start({"seconds": 60})
     poll(lambda: read(run_id).state == "running")
     with db.transaction() as session:
-        attempts.release(session, [start.batch.messages[0].reference])
+        attempts.requeue(session, [start.batch.messages[0].reference])
     with db.transaction() as session:
-        [message] = outbox.claim_retries(session)
+        [message] = outbox.reserve_retries(session)
     loops.submit(delivery_of(Batch.of([message._replace(kwargs={})], is_async=True)))
     [run] = ended([run_id])
     assert (run.state, run.attempt) == ("succeeded", 2)

@@ -49,7 +49,7 @@ def execute(client):
         runs = client.get(f"/api/v1/tasks/{task['id']}/runs?limit=100").json["items"][::-1]
         for run in runs:
             with db.transaction() as session:
-                [message] = outbox.claim_run(session, UUID(run["id"]))
+                [message] = outbox.reserve_run(session, UUID(run["id"]))
             execution.execute(Batch.of([message]).encode(), "w@h", uuid4())
         return [client.get(f"/api/v1/runs/{run['id']}").json for run in runs]
 

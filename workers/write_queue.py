@@ -17,32 +17,32 @@ RETRY_INTERVAL = 0.5
 
 log = logging.getLogger(__name__)
 
-_deferred: queue.SimpleQueue[Callable[[], None]] = queue.SimpleQueue()
+_writes: queue.SimpleQueue[Callable[[], None]] = queue.SimpleQueue()
 
 
-def defer(job: Callable[[], None]) -> None:
+def put(job: Callable[[], None]) -> None:
     """Queue a database write."""
-    _deferred.put(job)
+    _writes.put(job)
 
 
-class DeferredWrites(threading.Thread):
+class WriteQueue(threading.Thread):
     """Executes queued database writes in turn, so that no heartbeat waits for them."""
 
     def __init__(self) -> None:
-        super().__init__(name="deferred writes", daemon=True)
+        super().__init__(name="write queue", daemon=True)
         self.stopping = threading.Event()
 
     def run(self) -> None:
-        while not (self.stopping.is_set() and _deferred.empty()):
+        while not (self.stopping.is_set() and _writes.empty()):
             with contextlib.suppress(queue.Empty):
-                self.execute(_deferred.get(timeout=RETRY_INTERVAL / 4))
+                self.execute(_writes.get(timeout=RETRY_INTERVAL / 4))
 
     def execute(self, job: Callable[[], None]) -> None:
         """Execute a write. Queue it again if PostgreSQL is unavailable."""
         try:
             job()
         except errors.Unavailable:
-            _deferred.put(job)
+            _writes.put(job)
             self.stopping.wait(RETRY_INTERVAL)
         except Exception:
             log.exception("cannot record the end of a run whose process died; the chores of the beats will do so")

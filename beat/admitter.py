@@ -18,16 +18,16 @@ that `per_second` does not cause bursts."""
 log = logging.getLogger(__name__)
 
 
-class Releaser(threading.Thread):
+class Admitter(threading.Thread):
     """Checks the limits in a separate thread, because other chores may take longer than a run may wait.
 
     It checks a limit only when it may have room, however many runs wait. The scheduler calls `check` when it has
-    recorded a run with a limit. The chore `release_limited` does so twice per second for all limits that runs wait for,
+    recorded a run with a limit. The chore `admit_limited` does so twice per second for all limits that runs wait for,
     because other processes change limits and record runs too.
     """
 
     def __init__(self, publisher: Publisher) -> None:
-        super().__init__(name="releaser", daemon=True)
+        super().__init__(name="admitter", daemon=True)
         self.publisher = publisher
         self.stopping = threading.Event()
         self.woken = threading.Event()
@@ -64,13 +64,13 @@ class Releaser(threading.Thread):
         # an open connection is not checked again, because each check takes as long as sending
         if not names or (self.publisher.connection is None and not self.publisher.is_connected()):
             return
-        with self.outage.log_errors("releaser"):  # after an error, the chore `release_limited` calls `check` again
+        with self.outage.log_errors("admitter"):  # after an error, the chore `admit_limited` calls `check` again
             with db.statement() as session:
                 delays = limits.read_delays(session, names)
             now = clock.monotonic()
             self.next_checks.update({name: now + delay for name, delay in delays.items() if delay})
             if ready := [name for name, delay in delays.items() if not delay]:
                 with db.transaction() as session:
-                    messages, waiting = outbox.claim_limited(session, ready)
+                    messages, waiting = outbox.reserve_limited(session, ready)
                 self.next_checks.update(dict.fromkeys(waiting, now))
                 firing.send(self.publisher.publish, messages)

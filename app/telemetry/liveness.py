@@ -1,4 +1,4 @@
-"""Progress marks: each thread records its current step before and after each operation that may block.
+"""Liveness marks: each thread records its current step before and after each operation that may block.
 
 A beat's watchdog ends the process if a thread sets no mark for too long. Other processes do not read the marks.
 """
