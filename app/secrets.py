@@ -64,7 +64,7 @@ def safe_end(text: str) -> int:
 
 
 def mask(text: str, length: int | None = None) -> str:
-    """Mask all secrets in a text, also those in base64 and with the escapes of URLs, JSON or HTML.
+    """Mask all secrets in a text, also those in base64 and with the escapes of URLs, JSON, HTML or MIME.
 
     `length` truncates the text. A secret that this would cut in two is masked too.
     """
@@ -86,6 +86,7 @@ def _mask_pattern(*values: str) -> tuple[set[str], re.Pattern[str]]:
     outputs are stored line by line.
     """
     lines = {line for value in values for line in (value, *value.splitlines()) if len(line) >= MIN_SECRET_LENGTH}
+    lines |= {line.encode().decode("latin-1") for line in lines}  # many servers read the bytes of a header like this
     forms = {form for line in lines for form in (line, *_base64(line.encode()))}
     required_texts = {max(re.split("[^A-Za-z0-9]", form), key=len) for form in forms}
     return required_texts, re.compile(
@@ -94,12 +95,13 @@ def _mask_pattern(*values: str) -> tuple[set[str], re.Pattern[str]]:
 
 
 def _escaped(character: str) -> str:
-    """Return an expression for a character as URLs, JSON, HTML and quoted texts write it."""
+    """Return an expression for a character as URLs, JSON, HTML, MIME headers and quoted texts write it."""
     if character.isascii() and character.isalnum():
         return character
     forms = {character, json.dumps(character)[1:-1], html.escape(character), quote(character, safe="")}
     forms.add(quote(json.dumps(character)[1:-1], safe=""))  # `{{json:secret.NAME}}` in a URL
-    forms |= {"+"} if character == " " else set()
+    forms.add(quote(character, safe="").replace("%", "="))  # quoted-printable
+    forms |= {"+", "_"} if character == " " else set()
     return rf"\\{{0,3}}(?i:{'|'.join(map(re.escape, sorted(forms, key=len, reverse=True)))})"
 
 

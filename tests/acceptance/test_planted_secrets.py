@@ -15,7 +15,8 @@ from support.stores import BROKER, ROOT, poll
 
 from app.telemetry import metrics_server
 
-SECRET = "Kx7mQ2vT9-pLw4/Zr8dN6sBq1"
+SECRET = "Kx7mQ2vT9-pLw4hY3cF/Zr8dN6sBq1"
+"""Each part is searched for. A shorter one would occur by chance in CSRF tokens and in backups."""
 SENT = "{{secret.TOKEN}}"
 ARGUMENT = "the-password-of-an-editor"
 """Editors can read it in the API, but it must not be logged."""

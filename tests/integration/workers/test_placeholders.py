@@ -20,7 +20,9 @@ from workers import output
 from workers.pool import execution
 from workers.targets import http, shell  # noqa: F401 - registers the targets
 
-TOKEN = 'kJ8+x/2 "wé&Q%7mW'
+HEAD, TAIL = "kJ8vR3nTq", "7mWp4LzD9"
+"""The ends of TOKEN, which no escaping changes. Shorter ones would occur by chance in CSRF tokens and in backups."""
+TOKEN = f'{HEAD}+x/2 "wé&Q%{TAIL}'
 """Has characters that URLs, JSON and HTML escape."""
 NOW = {"type": "now"}
 
@@ -132,7 +134,7 @@ def test_secret_reaches_its_host_and_no_response_page_log_or_backup(
     pages += [client.get(f"/api/v1{address}").text for address in ("/runs", "/tasks", "/audit", *addresses)]
     pages += [backups.content(database, tmp_path), caplog.text]
     assert sum(text.count("***") for text in pages) >= 8
-    for part in ("kJ8", "7mW", base64.b64encode(TOKEN.encode())[4:12].decode()):
+    for part in (HEAD, TAIL, base64.b64encode(TOKEN.encode())[12:20].decode()):
         assert [text for text in pages if part in text] == []
 
 
