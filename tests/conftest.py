@@ -26,7 +26,7 @@ from sqlalchemy import Engine, event, text
 from support import loopback
 from support.stores import DATABASE, GIVEN, ROOT, need, new_database, poll, url_of
 
-pytest_plugins = ["groups", "levels", "timeouts"]
+pytest_plugins = ["failures", "groups", "levels", "timeouts"]
 
 CHROMIUM_OPTIONS = [
     "--no-sandbox",  # root has none
