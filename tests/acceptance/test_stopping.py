@@ -6,6 +6,7 @@ import time
 from contextlib import ExitStack
 from datetime import datetime
 
+import psutil
 import pytest
 from kombu import Queue
 from support.ports import free_port
@@ -132,9 +133,11 @@ def test_a_second_worker_with_the_same_name_starts_normally_and_both_work(stack)
 @pytest.mark.parametrize("number", range(100, 100 + 10 * ROUNDS, 10))
 def test_a_signal_to_the_whole_process_group_ends_workers_in_time_and_loses_no_run(stack, number):
     """This is the default of systemd: the pool processes end while messages are written to them."""
-    workers = [stack.start("worker", number + n, "--concurrency=2", PUNCTUAL_SHUTDOWN_GRACE="20") for n in range(3)]
+    # the grace period is far longer than the wait below, because no worker may need it
+    workers = [stack.start("worker", number + n, "--concurrency=2", PUNCTUAL_SHUTDOWN_GRACE="120") for n in range(3)]
     for node in workers:
         poll(node.ready, within=60)
+    stack.wait_ready()  # the web process may start more slowly
     large_calls(stack, 40)
     body = {"target": "debug.echo", "schedule": {"type": "now"}, "retry": {"max_attempts": 5}}
     items = [body | {"kwargs": {"text": "x" * 30_000}}] * 100 + [body] * 200
@@ -143,11 +146,48 @@ def test_a_signal_to_the_whole_process_group_ends_workers_in_time_and_loses_no_r
     start = time.monotonic()
     for node in workers:
         os.killpg(node.container.process.pid, signal.SIGTERM)
-    codes = [node.container.wait(within=deadline.FORCE_AFTER + 6) for node in workers]
+    codes = [node.container.wait(within=deadline.FORCE_AFTER + 6 * SLOWDOWN) for node in workers]
     print(f"exit codes {codes} after {time.monotonic() - start:.1f} s; 1 says that the deadline ended it")
     poll(stack.start("worker", number + 3, "--concurrency=2").ready, within=60)
     poll(lambda: all_ended(stack, tasks), within=40, every=0.2)
     stack.stop("worker", number + 3)
+
+
+@pytest.fixture
+def stalled(stack, worker):
+    """A worker with a long grace period, and its only pool process, which is suspended as on an overloaded machine."""
+    node = worker(20, PUNCTUAL_SHUTDOWN_GRACE="120")
+    stack.ended(sleeper(stack, 0))
+    process = psutil.Process(stack.control("stats")["pool"]["processes"][0])
+    stack.stop("beat", sig=signal.SIGKILL)  # a canary would occupy the process
+    poll(lambda: not (stack.depth() or stack.control("reserved") or stack.control("active")))
+    process.suspend()
+    yield node, process
+    stack.start("beat")
+
+
+def stop_without_acknowledgement(stack, node):
+    """Stop a worker that has sent a call to its suspended process. Return when the call is back in its queue."""
+    poll(lambda: stack.control("reserved"))
+    node.kill(signal.SIGTERM)
+    poll(lambda: stack.depth() > 0)
+
+
+def test_a_stopping_worker_does_not_wait_for_a_process_whose_result_nobody_reads(stack, stalled):
+    node, process = stalled
+    stack.app.send_task("debug.echo", queue=Queue("default", no_declare=True), ignore_result=True)
+    stop_without_acknowledgement(stack, node)
+    time.sleep(1)  # Celery forgets the call a moment after it has returned the message
+    process.resume()
+    assert node.container.wait(within=8 * SLOWDOWN) == 0  # billiard's process would wait for 30 s
+
+
+def test_a_stopping_worker_does_not_wait_for_room_in_the_pipe_of_a_dead_process(stack, stalled):
+    node, process = stalled
+    large_calls(stack, 1)
+    stop_without_acknowledgement(stack, node)
+    process.kill()
+    assert node.container.wait(within=8 * SLOWDOWN) == 0  # 1 if it was ended by force
 
 
 @pytest.fixture

@@ -1,10 +1,12 @@
 """Functions that need the private parts of Celery's process pool. No other module uses them.
 
-All of them run in the worker's event loop, which alone writes to the processes and reads from them.
+They run in the worker's event loop, which alone writes to the processes and reads from them. Only the thread of the
+grace period calls `is_alive` and `Unblocker.unblock`.
 """
 
 import contextlib
 import heapq
+import os
 import select
 import time
 import weakref
@@ -13,6 +15,12 @@ from typing import Any
 import psutil
 
 # ruff: noqa: SLF001 - the purpose of this module
+
+ALL_RESULTS = 2**31 - 1
+"""The largest value of billiard's counter of the results that were read from a process."""
+
+PIPE_SIZE = 1024 * 1024
+"""Bytes that a pipe holds at most."""
 
 
 def attach_job(request: Any, job: Any) -> None:
@@ -27,11 +35,39 @@ def pids(pool: Any) -> list[int]:
 def is_alive(pool: Any) -> bool:
     """Return whether any process of the pool is alive. This must not reap dead processes, because the event loop does
     that."""
-    for pid in pids(pool):
-        with contextlib.suppress(psutil.NoSuchProcess):
-            if psutil.Process(pid).status() != psutil.STATUS_ZOMBIE:
-                return True
-    return False
+    return any(_is_running(pid) for pid in pids(pool))
+
+
+def _is_running(pid: int) -> bool:
+    try:
+        return bool(psutil.Process(pid).status() != psutil.STATUS_ZOMBIE)
+    except psutil.NoSuchProcess:
+        return False
+
+
+class Unblocker:
+    """Ends two waits of a stopping pool for something that never happens."""
+
+    def __init__(self, pool: Any) -> None:
+        self.pool = pool
+        self.pipes: dict[int, int] = {}
+        """The pipe to each process. These are copies, because the pool may close its descriptors in another thread."""
+        for process in pool._pool:
+            with contextlib.suppress(OSError):
+                self.pipes[process.pid] = os.dup(process.inq._reader.fileno())
+
+    def unblock(self) -> None:
+        # The main thread writes a request to end to each process, also to one that died with a full pipe.
+        for pid, pipe in self.pipes.items():
+            content = select.poll()
+            content.register(pipe, select.POLLIN)
+            if not _is_running(pid) and content.poll(0):
+                os.read(pipe, PIPE_SIZE)
+        # An ending process waits up to 30 s until its results are read. But the main thread reads only while it knows
+        # of a job, and it forgets jobs that were acknowledged too late.
+        if not self.pool._cache:
+            for counter in tuple(self.pool._on_ready_counters.values()):
+                counter.get_obj().value = ALL_RESULTS  # without the lock, which a killed process may hold
 
 
 def idle_processes(pool: Any) -> list[Any]:

@@ -41,11 +41,14 @@ class GracePeriod(threading.Thread):
         super().__init__(name="grace", daemon=True)
         self.processes = processes
         self.seconds = seconds
+        self.unblocker = pool_internals.Unblocker(processes)
 
     def run(self) -> None:
         end = time.monotonic() + self.seconds
         while (is_alive := pool_internals.is_alive(self.processes) or loops.count > 0) and time.monotonic() < end:
+            self.unblocker.unblock()
             time.sleep(POLL_INTERVAL)
+        self.unblocker.unblock()  # the last process may have died since the previous call
         if not is_alive:
             time.sleep(CLEANUP_TIMEOUT)  # the main thread may still read the results of the last runs
         # only runs in pool processes, because `loops.stop` requeues the asynchronous runs
