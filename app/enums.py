@@ -141,6 +141,8 @@ class Reason(StrEnum):
     TASK_DELETED = "task_deleted"
     MISSED = "missed"
     PAUSED = "paused"
+    EXPIRED = "expired"
+    """The run did not start before its deadline, see `app.runs.expiry`."""
 
 
 class Trigger(StrEnum):
@@ -159,7 +161,7 @@ class IncidentKind(StrEnum):
     LATE = "late"
     """A run did not start in time. Closed when a later run starts in time."""
     MISSED = "missed"
-    """A slot was not fired. Closed when a later slot is fired in time."""
+    """A slot was not fired, or its run expired. Closed when a later slot is fired in time and does not expire."""
     PAUSED = "paused"
     """Punctual paused the task. Closed when the task is resumed."""
 

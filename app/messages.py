@@ -144,6 +144,8 @@ class RunReference:
     task_name: str = field(default="", compare=False)
     timezone: str = field(default="UTC", compare=False)
     """The time zone of the task's schedule."""
+    expires_at: datetime | None = field(default=None, compare=False)
+    """The time after which the attempt must not start."""
     signature: str = field(default="", compare=False)
     """Proves that a report of another app belongs to a message that it received, see `app.broker.run_signatures`."""
     version: int | None = field(default=None, compare=False)
@@ -173,6 +175,8 @@ class RunReference:
             "task_name": self.task_name,
             "timezone": self.timezone,
         }
+        if self.expires_at:
+            encoded["expires_at"] = _format(self.expires_at)
         if self.preload:
             encoded |= self.preload.encode()
         for name in ("may_be_late", "signature", "version"):
@@ -196,6 +200,7 @@ class RunReference:
                 may_be_late=bool(raw.get("may_be_late")),
                 task_name=raw.get("task_name", ""),
                 timezone=raw.get("timezone", "UTC"),
+                expires_at=_parse(raw["expires_at"]) if raw.get("expires_at") else None,
                 signature=str(raw.get("signature", "")),
                 version=int(version) if version else None,
                 preload=Preload.decode(*preload) if preload else None,

@@ -26,7 +26,7 @@ from app.enums import CLAIMABLE
 from app.messages import CALLS_QUEUE, BrokerMessage, Message
 from app.monitoring import clocks, durations, incidents, nodes, recovery, rollups
 from app.notifications import clock_incident, sender
-from app.runs import attempts, external, limits, retention
+from app.runs import attempts, expiry, external, limits, retention
 from app.tasks import canary
 from app.telemetry import liveness, logs, metrics
 from beat import work
@@ -111,6 +111,7 @@ class Chores:
             Chore(name="resend_vanished", interval=2.5, step=self.resend_vanished, required_work="queued_runs"),
             Chore(name="resend_stalled", interval=0.5, step=self.resend_stalled, required_work="queued_runs"),
             Chore(name="end_unanswered", interval=1, step=self.end_unanswered, required_work="queued_runs"),
+            Chore(name="end_expired", interval=0.5, step=self.end_expired, required_work="expired_runs"),
             Chore(name="watch_clock", interval=5, step=watch_clock),
             Chore(name="keep_canaries", interval=5, step=keep_canaries),
             Chore(name="find_late", interval=5, step=find_late, max_share=0.1),
@@ -220,6 +221,11 @@ class Chores:
         if retried or failed:
             log.warning("other apps did not answer: %d runs will be retried, %d have failed", retried, failed)
         return _batch_result(retried + failed, external.BATCH)
+
+    def end_expired(self) -> TurnResult:
+        has_read_reports = bool(settings.load().external_queues) and self._has_read_reports(external.ANSWER_GRACE)
+        with db.transaction() as session:
+            return _batch_result(expiry.end_expired(session, has_read_reports=has_read_reports), expiry.BATCH)
 
     def _has_read_reports(self, age: timedelta) -> bool:
         """Return whether workers have read all reports of other apps that are older than `age`.

@@ -13,6 +13,7 @@ from app.db import run_conditions
 from app.dispatch import firing, outbox
 from app.enums import Wait
 from app.models import Incident, Run, Task
+from app.runs import expiry
 from app.runs.attempts import leases
 
 LOOK_AHEAD = timedelta(seconds=1)
@@ -41,6 +42,7 @@ def _query(expired_runs: str) -> str:
         "retries": exists().where(outbox.is_retry_due(now + LOOK_AHEAD)),
         "lost_runs": literal_column(f"EXISTS (SELECT {expired_runs})"),
         "queued_runs": exists().where(outbox.IS_STILL_QUEUED),
+        "expired_runs": _has_first(Run.expires_at, expiry.IS_EXPIRED),
         "open_incidents": exists().where(Incident.closed_at.is_(None)),
         "new_incidents": exists().where(Incident.notify_pending),
         "unsealed_entries": exists().where(audit_log.IS_UNSEALED),

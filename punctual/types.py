@@ -30,6 +30,7 @@ class Task(TypedDict):
     catchup: dict[str, Any]
     retry: dict[str, Any]
     timeout: float
+    expires: float | None
     pause_after_failures: int | None
     notify: dict[str, Any] | None
     limit: str | None
@@ -65,6 +66,7 @@ class Run(TypedDict):
     started_at: str | None
     finished_at: str | None
     retry_at: str | None
+    expires_at: str | None
     lateness_ms: float | None
     result: Any
     error: dict[str, Any] | None

@@ -233,6 +233,7 @@ def fields():
                 "jitter": False,
             },
             "timeout": timedelta(minutes=5),
+            "expires": None,
         } | changed
 
     return make

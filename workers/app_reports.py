@@ -16,7 +16,7 @@ from app.broker import run_signatures
 from app.broker.celery_app import celery_app
 from app.enums import Reason
 from app.messages import RunReference
-from app.runs import attempts, external, output
+from app.runs import attempts, expiry, external, output
 from app.runs.attempts import Verdict
 from app.tasks import queues
 from punctual.celery import canvas
@@ -129,12 +129,19 @@ def _record(session: Session, reference: RunReference, report: Fields, worker: s
     started_ago = age + report["duration"] if "duration" in report else None
     if kind == "output":
         _store_output(session, reference, report["parts"])
+    elif _is_expiry(report) and expiry.end_dropped(session, reference):
+        log.info("run %s has expired in the queue of its app", reference.run)
     elif external.finish(session, _ending(reference, report), worker, started_ago):
         if age > MAX_TRANSFER:
             attempts.correct_end(session, reference, timedelta(seconds=age))
     else:
         _log_ignored(reference)
     return {}
+
+
+def _is_expiry(report: Fields) -> bool:
+    """Return whether Celery has dropped an expired message. The error of an executed task has a duration."""
+    return report["kind"] == "failed" and "duration" not in report and report["error"].get("type") == "TaskExpired"
 
 
 def _ending(reference: RunReference, report: Fields) -> attempts.Success | attempts.Failure:

@@ -62,6 +62,7 @@ _TASK = {
     "backoff_max": "retry.backoff_max",
     "backoff_jitter": "retry.jitter",
     "timeout": "timeout",
+    "expires": "expires",
     "pause_after_failures": "pause_after_failures",
     "notify": "notify",
     "limit": "limit",

@@ -70,6 +70,8 @@ class DeferredCall(BaseModel):
         }
         if message.timeout != messages.MAX_TIMEOUT:
             own["timelimit"] = headers["timelimit"]
+        if message.reference.expires_at:
+            own["expires"] = headers["expires"]
         arguments = list(by_position.values()), _unchanged(kwargs, shown_kwargs, message.kwargs)
         return (*arguments, embedded | callbacks), self.headers | own
 

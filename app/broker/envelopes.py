@@ -74,6 +74,7 @@ def _envelope(outgoing: BrokerMessage, origin: str) -> tuple[Any, dict[str, Any]
         message.args,
         message.kwargs,
         retries=message.reference.attempt - 1,
+        expires=message.reference.expires_at if is_external else None,
         origin=origin,
         **limits,
         **_callbacks(message) if is_external else {"ignore_result": True},

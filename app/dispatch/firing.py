@@ -28,7 +28,7 @@ from app.enums import IncidentKind, Overlap, Reason, TaskState, Trigger
 from app.messages import BrokerMessage, Message
 from app.models import Run, Task, TaskLike
 from app.monitoring import clocks, incidents
-from app.runs import transitions
+from app.runs import kept_slots, transitions
 from app.schedules import policies
 from app.schedules.policies import SlotDecision
 from app.telemetry import liveness
@@ -185,15 +185,9 @@ def _record(
     """Record the planned runs and set the next slots. Return the runs to execute, and their number per task."""
     planned = _plan_runs(session, now, plans)
     recorded = transitions.record(session, now, planned)
-    missed = [
-        run
-        for run in planned
-        if (run.missed or run.skipped == Reason.MISSED)
-        and run.id in recorded
-        and run.slot >= run.task.updated_at  # earlier slots were due while a person had paused the task
-    ]
-    incidents.report_missed(session, missed)
+    incidents.report_missed(session, [run for run in planned if run.id in recorded and run.missed_slots])
     new_runs = [run for run in planned if run.id in recorded and not run.skipped]
+    kept_slots.skip_oldest(session, now, [run.task for run in new_runs if run.held])
     run_counts = Counter(run.task.id for run in new_runs)
     _advance(session, plans, run_counts, {run.task.id: run.slot for run in planned})
     return new_runs, run_counts
@@ -270,10 +264,12 @@ def _plan_runs(session: Session, now: datetime, plans: Sequence[planning.Plan]) 
     held_tasks = transitions.held_tasks(session, open_by_policy[Overlap.QUEUE])
     if to_cancel := open_by_policy[Overlap.CANCEL]:
         open_tasks = open_tasks - to_cancel | transitions.supersede(session, now, to_cancel)
+    keeping = kept_slots.find_keeping(session, [plan.task for plan in plans if plan.task.id in open_tasks])
     new = []
     for plan in plans:
         is_open, has_held = plan.task.id in open_tasks, plan.task.id in held_tasks
-        decisions = policies.apply_overlap(plan.due, Overlap(plan.task.overlap), is_open=is_open, has_held=has_held)
+        policy, keeps = Overlap(plan.task.overlap), plan.task.id in keeping
+        decisions = policies.apply_overlap(plan.due, policy, is_open=is_open, has_held=has_held, keeps=keeps)
         if plan.task.max_runs is not None:
             decisions = policies.apply_max_runs(decisions, plan.task.max_runs - plan.task.run_count)
         for due, decision in zip(plan.due, decisions, strict=False):
@@ -321,7 +317,7 @@ def _find_deleted(session: Session, unlocked: Collection[UUID]) -> set[UUID]:
     )
 
 
-_SKIPPED = {SlotDecision.MISS: Reason.MISSED, SlotDecision.SKIP: Reason.OVERLAP}
+_SKIPPED = {SlotDecision.MISS: Reason.MISSED, SlotDecision.SKIP: Reason.OVERLAP, SlotDecision.EXPIRE: Reason.EXPIRED}
 
 # SQL statements, built once at import.
 _HAS_ID = Task.id == any_(bindparam("task_ids", type_=ARRAY(Uuid())))

@@ -196,6 +196,7 @@ def message(task: TaskLike, run: Run | NewRun, sent_at: datetime | None = None) 
             attempt=attempt,
             sent_at=sent_at,
             may_be_late=may_be_late,
+            expires_at=run.expires_at,
             task_name=task.name,
             version=task.version,
             timezone=task.schedule.get("timezone", "UTC"),

@@ -102,7 +102,7 @@ def _timing(task: TaskLike) -> Hashable:
     """Return everything that `plan` reads of a task. Most tasks of a burst agree in it, and so share their slots."""
     if task.jitter:  # it depends on the id
         return task.id
-    slot, catchup = task.next_run_at, (task.catchup_policy, task.catchup_window)
+    slot, catchup = task.next_run_at, (task.catchup_policy, task.catchup_window, task.expires)
     return repr(task.schedule), task.starts_at, task.ends_at, catchup, slot, slot and slot < task.updated_at
 
 
@@ -115,7 +115,7 @@ def plan(task: TaskLike, now: datetime, limit: float) -> Plan:
         # the time had passed when the task was created, so this slot was not missed
         window, policy = None, Catchup.LATEST
     due, next_slot = due_slots(slots, task.next_run_at, window, policy, now)
-    return Plan(task=task, due=due, next_slot=next_slot)
+    return Plan(task=task, due=policies.apply_expires(due, task.expires, now), next_slot=next_slot)
 
 
 def due_slots(

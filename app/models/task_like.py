@@ -27,6 +27,7 @@ class TaskLike(Protocol):
     catchup_policy: str
     catchup_window: timedelta | None
     timeout: timedelta
+    expires: timedelta | None
     max_lost: int | None
     limit: str | None
     next_run_at: datetime | None

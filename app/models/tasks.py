@@ -52,6 +52,8 @@ class Task(Base):
     backoff_max: Mapped[timedelta]
     backoff_jitter: Mapped[bool]
     timeout: Mapped[timedelta]
+    expires: Mapped[timedelta | None]
+    """Time after a slot in which an attempt of its run may start. Null means any time."""
     pause_after_failures: Mapped[int | None]
     """Number of consecutive failed runs after which the task is paused. Null means never."""
     notify: Mapped[JSON | None] = mapped_column(JSONB(none_as_null=True))
@@ -211,8 +213,10 @@ class Run(Base):
     """The host or target for which a queued run waits without a message, see `app.dispatch.overflow`. It remains
     after the start, and explains the delay."""
     respects_overlap: Mapped[bool | None]
-    """Whether the run was retried in bulk, and must not execute beside another run of its task."""
+    """Whether a run that a person has retried must not execute beside another run of its task. Null for other runs."""
     retry_at: Mapped[datetime | None]
+    expires_at: Mapped[datetime | None]
+    """No attempt starts after this time, see `app.runs.expiry`. Null if the run has no deadline."""
     result: Mapped[Any | None] = mapped_column(JSONB(none_as_null=True))
     error: Mapped[JSON | None] = mapped_column(JSONB(none_as_null=True))
 
@@ -260,6 +264,11 @@ class Run(Base):
             "overflow",
             "scheduled_for",
             postgresql_where=text("overflow IS NOT NULL AND state = 'queued'"),
+        ),
+        Index(
+            "ix_runs_expiring",
+            "expires_at",
+            postgresql_where=text("expires_at IS NOT NULL AND state IN ('pending', 'queued', 'retrying')"),
         ),
         # for lists of unsuccessful runs, so that they do not scan successful runs, which this index omits
         Index(

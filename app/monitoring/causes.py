@@ -40,9 +40,9 @@ def late_run_cause(stage: str, queue: str, processes: Mapping[str, int]) -> str 
         return "Schedulers were late"
     if stage == "published":
         return "The broker did not accept messages in time"
-    if stage == "held":
-        return None  # see HELD_NOTE
-    return f"Queue {queue} is behind" if processes.get(queue) else f"Queue {queue} has no worker"
+    if not processes.get(queue):
+        return f"Queue {queue} has no worker"
+    return None if stage == "held" else f"Queue {queue} is behind"  # see HELD_NOTE
 
 
 HELD_NOTE = "Its previous run had not ended."

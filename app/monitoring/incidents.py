@@ -15,7 +15,7 @@ from sqlalchemy import DateTime, Text, bindparam, delete, func, or_, select, tex
 from sqlalchemy.orm import Session
 
 from app import db
-from app.enums import IncidentKind, Reason
+from app.enums import IncidentKind
 from app.models import Incident, Rollup
 from app.monitoring import capacities, causes, nodes, rollups
 from app.schedules import policies
@@ -95,7 +95,7 @@ def report_missed(session: Session, missed: Iterable[Any]) -> None:
             run_id=runs[0].id,
             slot=runs[0].slot,
             last_slot=runs[-1].slot,
-            count=sum(run.missed + (run.skipped == Reason.MISSED) for run in runs),
+            count=sum(run.missed_slots for run in runs),
             cause=causes.MISSED_CAUSE,
         )
         for task_id, runs in by_task.items()
@@ -251,13 +251,17 @@ _FIND_LATE_TASKS = text(f"""
                 WHEN fired_at > scheduled_for + CAST(:tolerance AS interval) THEN 'fired'
                 WHEN overflow IS NOT NULL OR state <> 'pending'
                     AND least(published_at, started_at) <= scheduled_for + CAST(:tolerance AS interval) THEN 'started'
-                WHEN (SELECT overlap IN ('queue', 'cancel') FROM tasks WHERE id = runs.task_id) THEN 'held'
+                WHEN (
+                    SELECT overlap IN ('queue', 'cancel') OR overlap = 'skip' AND catchup_policy = 'all'
+                    FROM tasks WHERE id = runs.task_id
+                ) THEN 'held'
                 ELSE 'published'
             END AS stage
         FROM runs
         WHERE scheduled_for >= :minute
             AND scheduled_for < :minute + interval '1 minute'
             AND target NOT LIKE 'punctual.%'
+            AND reason IS DISTINCT FROM 'expired' -- reported as missed
             AND ({rollups.CONDITIONS["late"]} OR ({rollups.STARTED} AND NOT {rollups.CONDITIONS["on_time"]}))
     )
     SELECT

@@ -106,6 +106,9 @@ _FIND_RESOLUTIONS = text(f"""
                             AND trigger = 'schedule'
                             AND missed = 0
                             AND reason IS DISTINCT FROM 'missed'
+                            -- a run with a deadline may still expire
+                            AND (expires_at IS NULL OR started_at IS NOT NULL OR state IN ('succeeded', 'failed'))
+                            AND reason IS DISTINCT FROM 'expired'
                     )
                     WHEN 'paused' THEN tasks.state <> 'paused'
                 END

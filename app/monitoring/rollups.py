@@ -79,7 +79,8 @@ CONDITIONS = {
     "started": STARTED,
     "on_time": f"({STARTED} AND {LATENESS} <= {_START_TOLERANCE})",
     "late": f"""(
-        started_at IS NULL
+        reason = 'expired' AND state = 'skipped'
+        OR started_at IS NULL
         AND trigger <> 'backfill'
         AND {_OPEN}
         AND waits_for IS DISTINCT FROM 'limit'
@@ -95,7 +96,7 @@ class Punctuality:
     """How many runs started on time."""
 
     runs: int
-    """Runs that started, or are overdue."""
+    """Runs that started, are overdue or have expired."""
     on_time: int
     share: float | None
     """The share of runs that started on time, or None without runs."""

@@ -74,7 +74,7 @@ def succeed(session: Session, reference: RunReference, result: str | None, worke
 
 def fail(session: Session, reference: RunReference, worker: str | None) -> RunState | None:
     """Record Celery's callback for a failure, which contains no error: see `finish`."""
-    is_connected = select(Run.id).where(*run_conditions.is_attempt(reference), _connected_target(MAX_SILENCE).exists())
+    is_connected = select(Run.id).where(*run_conditions.is_attempt(reference), connected_target(MAX_SILENCE).exists())
     if session.scalar(is_connected) or _has_reported_start(session, reference):
         # A report with the error follows. Celery 5.4 sends none after its hard time limit: then the run counts as lost.
         return RunState.RUNNING if attempts.claim_reported(session, reference, worker, 0, ERROR_REPORT_DELAY) else None
@@ -103,7 +103,8 @@ def fail_unanswered(session: Session) -> tuple[int, int]:
         .join(Task, Task.id == Run.task_id)
         .where(run_conditions.in_state(RunState.QUEUED), Run.queue.in_(settings.load().external_queues))
         .where(Run.published_at + time_limit < func.statement_timestamp())
-        .where(~_connected_target(MAX_APP_ABSENCE).exists(), Task.call_id.is_(None))
+        .where(~connected_target(MAX_APP_ABSENCE).exists(), Task.call_id.is_(None))
+        .where((Run.expires_at < func.statement_timestamp()).is_not(True))  # see `app.runs.expiry`
         .limit(BATCH)
         .with_for_update(of=Run, skip_locked=True)
     ).all()
@@ -115,7 +116,7 @@ def fail_unanswered(session: Session) -> tuple[int, int]:
     return sum(retried for retried, _ in counts), sum(failed for _, failed in counts)
 
 
-def _connected_target(within: timedelta) -> Select[Any]:
+def connected_target(within: timedelta) -> Select[Any]:
     """Return a subquery for the target of a run, if an app has announced it with `punctual.celery` in this time."""
     is_recent = Target.last_seen_at > func.now() - within
     is_external = Target.queue.in_(settings.load().external_queues)

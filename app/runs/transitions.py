@@ -68,6 +68,21 @@ class NewRun(NamedTuple):
     kwargs: dict[str, Any] | None = None
 
     @property
+    def expires_at(self) -> datetime | None:
+        """The time after which no attempt starts. A backfill has none, because its slot is in the past."""
+        if self.task.expires is None or self.trigger == Trigger.BACKFILL:
+            return None
+        return self.slot + self.task.expires
+
+    @property
+    def missed_slots(self) -> int:
+        """The number of slots that an incident reports as missed. Slots from a pause of the task do not count."""
+        last_start = self.expires_at if self.skipped == Reason.EXPIRED else None
+        if (last_start or self.slot) < self.task.updated_at:
+            return 0
+        return self.missed + (self.skipped in {Reason.MISSED, Reason.EXPIRED})
+
+    @property
     def must_wait(self) -> bool:
         """Whether it must not be sent yet, see `Wait`."""
         return self.held or self.task.limit is not None
@@ -286,13 +301,14 @@ _VALUES = {
     ),
     Run.attempt: literal(1),
     Run.fired_at: _at,
+    Run.expires_at: case((_new.c.trigger != Trigger.BACKFILL, _new.c.slot + Task.expires)),
     Run.finished_at: case((_new.c.skipped.is_not(None), _at)),
 }
 _INSERT = upsert(Run).from_select(
     [column.key for column in _VALUES], select(*_VALUES.values()).join_from(_new, Task, Task.id == _new.c.task_id)
 )
 _RECORD = _INSERT.on_conflict_do_nothing(constraint="uq_runs_task_slot").returning(Run.id)
-_REPLACED = ("trigger", "state", "reason", "limit", "priority", "waits_for", "fired_at", "finished_at")
+_REPLACED = ("trigger", "state", "reason", "limit", "priority", "waits_for", "fired_at", "finished_at", "expires_at")
 _RECORD_OR_REPLACE = _INSERT.on_conflict_do_update(
     constraint="uq_runs_task_slot",
     set_={name: _INSERT.excluded[name] for name in _REPLACED},

@@ -26,6 +26,8 @@ class DueSlot(NamedTuple):
     skipped: bool = False
     must_run: bool = False
     """Whether it waits for earlier runs of its task, even if the overlap policy would skip it."""
+    is_expired: bool = False
+    """Whether it is skipped because of the task's `expires`."""
 
 
 class SlotDecision(Enum):
@@ -38,6 +40,8 @@ class SlotDecision(Enum):
     """The slot is recorded as skipped, because another run of the task is open."""
     MISS = auto()
     """The slot is recorded as missed."""
+    EXPIRE = auto()
+    """The slot is recorded as expired."""
 
 
 class Slots(Protocol):
@@ -73,6 +77,19 @@ def _first_slots(table: Slots, since: datetime, now: datetime) -> tuple[list[dat
     return slots, None
 
 
+def has_expired(slot: datetime, expires: timedelta | None, now: datetime) -> bool:
+    return expires is not None and slot + expires < now
+
+
+def apply_expires(due: Sequence[DueSlot], expires: timedelta | None, now: datetime) -> list[DueSlot]:
+    """Skip the due slots whose deadline has passed. Slots that the catch-up policy has skipped stay missed."""
+    slots = []
+    for due_slot in due:
+        is_expired = not due_slot.skipped and has_expired(due_slot.slot, expires, now)
+        slots.append(due_slot._replace(skipped=True, is_expired=True) if is_expired else due_slot)
+    return slots
+
+
 def apply_max_runs(decisions: list[SlotDecision], runs_left: int) -> list[SlotDecision]:
     """Return the decisions up to the last run that `max_runs` permits. Skipped slots do not count."""
     for position, decision in enumerate(decisions):
@@ -82,11 +99,14 @@ def apply_max_runs(decisions: list[SlotDecision], runs_left: int) -> list[SlotDe
     return decisions
 
 
-def apply_overlap(due: Sequence[DueSlot], policy: Overlap, *, is_open: bool, has_held: bool) -> list[SlotDecision]:
+def apply_overlap(
+    due: Sequence[DueSlot], policy: Overlap, *, is_open: bool, has_held: bool, keeps: bool = False
+) -> list[SlotDecision]:
     """Decide about each due slot of a task, in their order.
 
-    `is_open` means that a run of the task is open. `has_held` means that another run of the task is held. With the
-    policy `cancel`, only the newest of the due slots gets a run, because it would cancel the runs of the others anyway.
+    `is_open` means that a run of the task is open. `has_held` means that another run of the task is held. `keeps`
+    means that its open runs only wait for a worker to return, see `app.runs.kept_slots`. With the policy `cancel`,
+    only the newest of the due slots gets a run, because it would cancel the runs of the others anyway.
     """
     is_cancelling = policy == Overlap.CANCEL
     newest_run = max(
@@ -94,14 +114,16 @@ def apply_overlap(due: Sequence[DueSlot], policy: Overlap, *, is_open: bool, has
     )
     decisions = []
     for position, due_slot in enumerate(due):
-        if due_slot.skipped:
+        if due_slot.is_expired:
+            decisions.append(SlotDecision.EXPIRE)
+        elif due_slot.skipped:
             decisions.append(SlotDecision.MISS)
         elif position < newest_run:
             decisions.append(SlotDecision.SKIP)
         elif policy == Overlap.ALLOW or not is_open:
             decisions.append(SlotDecision.RUN)
             is_open = True
-        elif policy == Overlap.CANCEL or due_slot.must_run or (policy == Overlap.QUEUE and not has_held):
+        elif policy == Overlap.CANCEL or due_slot.must_run or keeps or (policy == Overlap.QUEUE and not has_held):
             decisions.append(SlotDecision.HOLD)
             has_held = True
         else:

@@ -57,6 +57,7 @@ class RunSchema(RowSchema):
     started_at = Time(allow_none=True)
     finished_at = Time(allow_none=True)
     retry_at = Time(allow_none=True)
+    expires_at = Time(allow_none=True, metadata={"description": "No attempt starts later. null: no deadline."})
     lateness_ms = fields.Float(allow_none=True)
     result = fields.Raw(allow_none=True)
     error = fields.Nested(FailureSchema, allow_none=True)

@@ -221,6 +221,13 @@ class TaskSchema(SizedSchema):
     catchup = fields.Nested(CatchupSchema, load_default=lambda: dict(_CATCHUP))
     retry = fields.Nested(RetrySchema, load_default=lambda: dict(_RETRY))
     timeout = Seconds(1, DAY, load_default=timedelta(seconds=300))
+    expires = Seconds(
+        1,
+        YEAR,
+        allow_none=True,
+        load_default=None,
+        metadata={"description": "Seconds after the slot in which an attempt may start; null: at any time."},
+    )
     pause_after_failures = Integer(
         1,
         1000,

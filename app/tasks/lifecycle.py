@@ -23,7 +23,7 @@ from app.dispatch import firing, outbox, planning, wakeup
 from app.enums import IN_USE, Action, Reason, Role, TaskState, Trigger
 from app.messages import SYSTEM_PREFIX
 from app.models import Run, Task
-from app.runs import transitions
+from app.runs import expiry, transitions
 from app.schedules import policies
 from app.tasks import arguments, columns, upcoming
 
@@ -110,6 +110,8 @@ def change(session: Session, now: datetime, task_id: UUID, fields: Fields, *, ve
         raise _name_taken(exc, {"name": [_NAME_TAKEN]}) from exc
     if fields.keys() & {"limit", "priority"}:
         outbox.update_waiting(session, task)
+    if "expires" in fields:
+        expiry.update_deadlines(session, task)
     if was_completed and task.state in IN_USE:
         api_keys.add_tasks(session, task.created_by, 1)
     return task
@@ -229,14 +231,19 @@ def run(session: Session, now: datetime, task_id: UUID, args: list[Any] | None, 
     return session.scalars(select(Run).where(Run.id == new_run.id, Run.scheduled_for == new_run.slot)).one()
 
 
-def backfill(session: Session, now: datetime, task_id: UUID, slots: Sequence[datetime]) -> int:
+def backfill(
+    session: Session, now: datetime, task_id: UUID, slots: Sequence[datetime], run_id: UUID | None = None
+) -> int:
     """Run the given past slots that have not run yet. Return their number.
 
     `publish_pending` sends them. The overlap policy does not apply, because a backfill must fill every slot.
+    `run_id` is the id of the skipped run of a single slot, because that of a manual run cannot be computed.
     """
     task = _lock(session, task_id)
     new = [
-        transitions.NewRun(id=transitions.make_run_id(task.id, slot), task=task, slot=slot, trigger=Trigger.BACKFILL)
+        transitions.NewRun(
+            id=run_id or transitions.make_run_id(task.id, slot), task=task, slot=slot, trigger=Trigger.BACKFILL
+        )
         for slot in slots
     ]
     count = len(transitions.record(session, now, new, replaces_skipped=True))
@@ -260,7 +267,9 @@ def _has_one_slot(task: Task, now: datetime) -> bool:
 def _run_missed_slot(session: Session, now: datetime, task: Task, slot: datetime) -> None:
     """Run the only slot of a paused task. It counts as a backfill, because a run after a pause is not late."""
     run = transitions.NewRun(id=transitions.make_run_id(task.id, slot), task=task, slot=slot, trigger=Trigger.BACKFILL)
-    if transitions.record(session, now, [run]):
+    if policies.has_expired(slot, task.expires, now):
+        transitions.record(session, now, [run._replace(trigger=Trigger.SCHEDULE, skipped=Reason.EXPIRED)])
+    elif transitions.record(session, now, [run]):
         wakeup.send(session, task.bucket, run.id)
         task.run_count += 1
     task.last_run_at, task.next_run_at = slot, None

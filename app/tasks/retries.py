@@ -94,7 +94,7 @@ def retry_one(
     old = queries.run(session, run_id).run
     run_conditions.require_tag(old, tag)
     if not has_arguments:
-        lifecycle.backfill(session, now, old.task_id, [old.scheduled_for])
+        lifecycle.backfill(session, now, old.task_id, [old.scheduled_for], old.id)
         session.refresh(old)
         return old
     return lifecycle.run(
@@ -233,6 +233,7 @@ _RETRY = text("""
     SET state = 'retrying',
         retry_at = chosen.retry_at,
         finished_at = NULL,
+        expires_at = NULL,
         "limit" = chosen."limit",
         priority = :priority,
         respects_overlap = :respect AND (SELECT overlap <> 'allow' FROM tasks WHERE tasks.id = task_id)

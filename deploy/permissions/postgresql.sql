@@ -165,7 +165,7 @@ BEGIN
             ('punctual_web', 'tasks', 'SELECT, INSERT, UPDATE'),
             ('punctual_web', 'task_terms', 'SELECT'),
             ('punctual_web', 'runs', 'SELECT, INSERT, UPDATE (trigger, state, reason, waits_for, cancel_reason,'
-                ' fired_at, finished_at, retry_at, "limit", priority, limited_for, respects_overlap)'),
+                ' fired_at, finished_at, retry_at, expires_at, "limit", priority, limited_for, respects_overlap)'),
             ('punctual_web', 'attempts', 'SELECT, INSERT'),
             ('punctual_web', 'output', 'SELECT'),
             ('punctual_web', 'targets', 'SELECT'),
@@ -205,7 +205,7 @@ BEGIN
             ('punctual_worker', 'task_terms', 'SELECT'),
             ('punctual_worker', 'runs', 'SELECT, INSERT, UPDATE ("limit", priority, state, reason, waits_for, limited_for,'
                 ' cancel_reason, worker, published_at, started_at, attempt_started_at, finished_at, heartbeat_at,'
-                ' attempt, target, queue, claim_id, lease_until, overflow, retry_at, result, error)'),
+                ' attempt, target, queue, claim_id, lease_until, overflow, retry_at, expires_at, result, error)'),
             ('punctual_worker', 'heartbeats', 'SELECT, INSERT, UPDATE (seen_at), DELETE'),
             ('punctual_worker', 'attempts', 'SELECT, INSERT, UPDATE (outcome, error, finished_at)'),
             ('punctual_worker', 'output', 'SELECT, INSERT, UPDATE (start, content)'),

@@ -22,6 +22,7 @@ from zoneinfo import ZoneInfo
 
 from celery import Celery
 from celery.exceptions import Reject, SoftTimeLimitExceeded
+from celery.worker import state as worker_state
 
 from punctual import context, exceptions
 from punctual.celery import canvas, capture, coroutines, forks, interruptions, reports
@@ -138,6 +139,8 @@ class Reporter:
         if isinstance(reference := getattr(request, HEADER, None), Mapping):
             self.references[request.id] = {**reference, "message": request.id}
             self.cancelled_runs.forget(reference["run"], request.id)
+            if expired:  # Celery remembers the id, and would drop the run again if a person executes it after all
+                worker_state.revoked.discard(request.id)
         self._report_failure(request.id, "TaskExpired" if expired else "TaskRevoked", "Celery revoked this task.")
 
     def unknown(self, message: Any, name: str, id: str, **_: Any) -> None:  # noqa: A002 - Celery's own name

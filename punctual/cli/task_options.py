@@ -19,6 +19,7 @@ UNCHANGED_OPTIONS = (
     "priority",
     "limit",
     "timeout",
+    "expires",
     "overlap",
     "max_runs",
     "starts_at",

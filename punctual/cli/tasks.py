@@ -42,6 +42,12 @@ def field_options(function: Function) -> Function:
             click.option("--priority", type=click.IntRange(0, 9)),
             click.option("--limit", metavar="NAME", help="A limit for calls at once or per second."),
             click.option("--timeout", type=param_types.DURATION, metavar="DURATION"),
+            click.option(
+                "--expires",
+                type=param_types.DURATION,
+                metavar="DURATION",
+                help="Skip a run that has not started this long after its slot. To remove it: --set expires=null.",
+            ),
             click.option("--overlap", type=click.Choice(["skip", "allow", "queue", "cancel"])),
             click.option("--max-runs", type=click.IntRange(min=1)),
             click.option("--starts-at", type=param_types.FUTURE_TIME, metavar="TIME"),

@@ -6,7 +6,7 @@ from sqlalchemy import select, text, update
 
 from app import db
 from app.dispatch import firing
-from app.models import Run, Task
+from app.models import Node, Run, Task
 from app.tasks import lifecycle
 from beat import chores
 
@@ -27,6 +27,12 @@ def compute_rollups():
 def now():
     with db.transaction() as session:
         return db.now(session)
+
+
+def trust_clock():
+    """Add a beat that agrees with PostgreSQL's clock, so that tasks still fire after a test has moved it ahead."""
+    with db.transaction() as session:
+        session.add(Node(name="beat", kind="beat", started_at=now(), seen_at=now() + timedelta(days=1), details={}))
 
 
 def make(fields, at=None, **changed):

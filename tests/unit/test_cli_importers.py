@@ -55,7 +55,7 @@ def test_an_entry_of_celery_becomes_a_task():
             "priority": 9,
         }
     ]
-    assert [str(note) for note in result.notes] == ["entry: the option expires is left out: waiting runs do not expire"]
+    assert list(map(str, result.notes)) == ["entry: the option expires is left out: set the task's `expires` instead"]
 
 
 def every(seconds):

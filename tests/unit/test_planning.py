@@ -101,6 +101,7 @@ def test_a_deleted_task_has_no_next_slot_and_a_task_locked_by_another_beat_is_om
         ({}, {"ends_at": NOW}),
         ({}, {"catchup_policy": "all"}),
         ({}, {"catchup_window": HOUR}),
+        ({"catchup_policy": "all"}, {"expires": HOUR}),
         ({}, {"next_run_at": NOW - HOUR}),
         ({"jitter": HOUR}, {}),
         ({"schedule": {"type": "once", "at": (NOW - 3 * HOUR).isoformat()}}, {"updated_at": NOW}),
@@ -115,7 +116,7 @@ def test_tasks_that_are_planned_together_get_their_own_slots(monkeypatch, common
         "catchup_policy": "none",
         "next_run_at": NOW - 3 * HOUR,
         "updated_at": NOW - 4 * HOUR,
-        **dict.fromkeys(["starts_at", "ends_at", "catchup_window"]),
+        **dict.fromkeys(["starts_at", "ends_at", "catchup_window", "expires"]),
         **common,
     }
     tasks = [SimpleNamespace(id=UUID(int=number), **fields | own) for number, own in enumerate([difference, {}, {}])]

@@ -109,6 +109,7 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
     )
     catchup_policy = SelectField("After an outage", choices=_choices(wording.CATCHUPS), default="latest")
     catchup_window = StringField("Maximum age of missed runs")
+    expires = StringField("Skip a run that has not started after")
     max_attempts = StringField("Attempts", default="1")
     max_lost = StringField("Repeats after a crash")
     backoff = StringField("Wait before retry", default="5")
@@ -173,6 +174,7 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
                 "jitter": bool(self.backoff_jitter.data),
             },
             "timeout": self._timeout(),
+            "expires": _number(self.text("expires"), None),
             "pause_after_failures": _number(self.text("pause_after_failures"), None),
             "notify": self.notify_settings(),
         }

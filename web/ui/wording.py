@@ -122,10 +122,11 @@ def settings(task: Task, default_contacts: Sequence[str]) -> dict[str, Setting]:
     """Return the four lines of settings."""
     overlap = f"{OVERLAPS[task.overlap]} if still running. After an outage, {CATCHUPS[task.catchup_policy].lower()}"
     window = f", up to {filters.duration(task.catchup_window)} old" if task.catchup_window is not None else ""
+    expires = f" Runs must start within {filters.duration(task.expires)}." if task.expires is not None else ""
     return {
         "failure": Setting("If it fails", _failure(task)),
         "notify": _notify(task.notify, default_contacts),
-        "overlap": Setting("Overlap, outage", f"{overlap}{window}."),
+        "overlap": Setting("Overlap, outage", f"{overlap}{window}.{expires}"),
         "more": Setting("More", _more(task)),
     }
 

@@ -114,16 +114,20 @@ class Execution:
             # The next position is written before the clock is read, while the worker reads the clock before the
             # position. So a run that the worker requeues because it has not started will not start here.
             self.page.set_next(position)
-            if (
-                not self.is_single
-                and time.monotonic() > self.claimed.monotonic + messages.START_TIMEOUT.total_seconds()
-            ):
+            if not self.is_single and not self._may_start(position):
                 return started
             is_stored = self._run(position)
             if not is_stored or time.monotonic() > recorded + RECORD_INTERVAL:
                 self.record()
                 recorded = time.monotonic()
         return len(positions)
+
+    def _may_start(self, position: int) -> bool:
+        """Return whether a run that has waited behind others is within the time of its claim and its deadline."""
+        if time.monotonic() > self.claimed.monotonic + messages.START_TIMEOUT.total_seconds():
+            return False
+        expires_at = self.batch.messages[position].reference.expires_at
+        return expires_at is None or self.claimed.now() <= expires_at
 
     def _run(self, position: int) -> bool:
         """Execute a run. Return whether its outcome is safe if this process is killed."""

@@ -124,6 +124,7 @@ _CLAIM = db.DriverStatement(
             WHERE runs.id = wanted.id AND scheduled_for = slot AND CASE
                 WHEN runs.attempt <> wanted.attempt THEN false
                 WHEN state = 'running' THEN claim_id = :claim_id
+                WHEN expires_at < statement_timestamp() THEN false
                 ELSE state IN ('pending', 'queued')
             END
             RETURNING runs.id, "limit", published_at

@@ -13,8 +13,8 @@ from datetime import datetime
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from sqlalchemy import DateTime, Interval, Text, case, cast, func, insert, select, text, update
-from sqlalchemy.dialects.postgresql import JSONB
+from sqlalchemy import DateTime, Interval, Text, case, cast, func, select, text, update
+from sqlalchemy.dialects.postgresql import JSONB, insert
 from sqlalchemy.orm import Session
 
 from app import db, errors, settings
@@ -96,8 +96,8 @@ def retry(session: Session, now: datetime, run_id: UUID, *, tag: str | None = No
         raise errors.Conflict("The task of this run was deleted, so the run cannot be retried.")
     archive(session, [run_conditions.reference(run)])
     # without a priority, the run no longer counts as retried together with others
-    values = {"state": RunState.RETRYING, "retry_at": func.statement_timestamp(), "finished_at": None, "priority": None}
-    values["respects_overlap"] = None
+    values: dict[str, Any] = dict.fromkeys(("priority", "finished_at", "expires_at"))
+    values |= {"state": RunState.RETRYING, "retry_at": func.statement_timestamp(), "respects_overlap": False}
     with audit_log.log_changes(session, now, Action.RETRY, [run]):
         session.execute(update(Run).where(*run_conditions.is_attempt(run_conditions.reference(run))).values(values))
         rollups.reopen(session, [run.scheduled_for])  # the rollup of its minute may have been closed
@@ -155,6 +155,15 @@ def _apply(session: Session, decided: Sequence[_Decided]) -> None:
             by_decision[decision.state, decision.reason].append(failure.reference)
     for (state, reason), references in by_decision.items():
         events.report_after(session, references, state, reason)
+
+
+def report_ended(session: Session, failures: Sequence[Failure]) -> None:
+    """Count and report runs that have ended with the failure of a past attempt."""
+    if not failures:
+        return
+    for failure in failures:
+        events.report_after(session, [failure.reference], RunState.FAILED, failure.reason)
+    _report_failures(session, failures, {facts.id: facts for _, facts in _lock(session, failures)})
 
 
 def _report_failures(session: Session, failures: Sequence[Failure], tasks: Mapping[UUID, Facts]) -> None:
@@ -268,7 +277,11 @@ _ATTEMPT_COLUMNS = {
     ),
     Attempt.error: Run.error,
 }
-_ARCHIVE_ATTEMPTS = insert(Attempt).from_select(
-    [column.key for column in _ATTEMPT_COLUMNS],
-    select(*_ATTEMPT_COLUMNS.values()).join_from(_ended, Run, run_conditions.is_in(_ended)),
+_ARCHIVE_ATTEMPTS = (
+    insert(Attempt)
+    .from_select(
+        [column.key for column in _ATTEMPT_COLUMNS],
+        select(*_ATTEMPT_COLUMNS.values()).join_from(_ended, Run, run_conditions.is_in(_ended)),
+    )
+    .on_conflict_do_nothing()  # the last attempt of a run that expired before its retry is already there
 )

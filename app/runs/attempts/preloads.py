@@ -52,7 +52,7 @@ _LEASE_END = f"statement_timestamp() + {db.interval(leases.MIN_LEASE)}"
 _FIRE = db.DriverStatement(
     text(f"""
         WITH due AS (
-            SELECT wanted.*, name, target, queue
+            SELECT wanted.*, name, target, queue, slot + expires AS expires_at
             FROM unnest(
                 CAST(:wanted_id AS uuid[]), CAST(:wanted_task AS uuid[]), CAST(:wanted_slot AS timestamptz[]),
                 CAST(:wanted_version AS integer[]), CAST(:wanted_next_slot AS timestamptz[])
@@ -60,6 +60,7 @@ _FIRE = db.DriverStatement(
             JOIN tasks ON tasks.id = task
             WHERE statement_timestamp() - slot BETWEEN '0' AND {db.interval(policies.START_TOLERANCE)} AND CASE
                 WHEN (tasks.version, state, next_run_at) IS DISTINCT FROM (wanted.version, 'active', slot) THEN false
+                WHEN slot + expires < statement_timestamp() THEN false
                 WHEN overlap = 'allow' THEN true
                 ELSE NOT EXISTS (SELECT FROM runs WHERE task_id BETWEEN task AND task AND finished_at IS NULL)
             END
@@ -67,10 +68,10 @@ _FIRE = db.DriverStatement(
         ), recorded AS (
             INSERT INTO runs (
                 id, task_id, scheduled_for, task_name, target, queue, trigger, missed, state, attempt, worker, claim_id,
-                lease_until, fired_at, published_at, started_at, attempt_started_at
+                lease_until, fired_at, published_at, started_at, attempt_started_at, expires_at
             )
             SELECT id, task, slot, name, target, queue, 'schedule', 0, 'running', 1, :worker, :claim_id,
-                {_LEASE_END}, at, at, at, at
+                {_LEASE_END}, at, at, at, at, expires_at
             FROM due, statement_timestamp() AS at
             ON CONFLICT ON CONSTRAINT uq_runs_task_slot DO NOTHING
             RETURNING id

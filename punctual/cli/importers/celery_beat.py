@@ -28,7 +28,7 @@ CLEANUP_NOTE = "deletes old results (to keep that, schedule a task of your app t
 MAX_PRIORITY = 9
 DELAY_OPTIONS = ("countdown", "eta")
 UNSUPPORTED_OPTIONS = {
-    "expires": "waiting runs do not expire",
+    "expires": "set the task's `expires` instead",
     "exchange": "queues are selected by name",
     "routing_key": "queues are selected by name",
     "headers": "messages contain only Punctual's headers",

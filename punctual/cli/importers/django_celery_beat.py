@@ -57,7 +57,8 @@ def _reason(exc: Exception) -> str:
 def _note_unsupported(conversion: Conversion, place: str, fields: Json) -> None:
     for name in UNSUPPORTED_FIELDS:
         if fields.get(name) not in (None, "", "{}"):
-            conversion.note(place, f"{name} is left out: it has no equivalent")
+            advice = celery_beat.UNSUPPORTED_OPTIONS["expires"] if name == "expire_seconds" else "it has no equivalent"
+            conversion.note(place, f"{name} is left out: {advice}")
 
 
 def _time(text: str, timezone: str | None) -> str:

@@ -104,6 +104,8 @@ BAD_FIELDS = [
     ("ends_at", {"ends_at": "tomorrow"}),
     ("ends_at", {"ends_at": "2090-13-01T00:00:00Z"}),
     ("ends_at", {"starts_at": "2090-01-02T00:00:00Z", "ends_at": "2090-01-01T00:00:00Z"}),
+    ("expires", {"expires": 0}),
+    ("expires", {"expires": "2090-01-01T00:00:00Z"}),
     ("max_runs", {"max_runs": 0}),
     ("max_runs", {"max_runs": 2**31}),
     ("max_runs", {"max_runs": 10**30}),

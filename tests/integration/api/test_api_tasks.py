@@ -41,6 +41,7 @@ FULL = {
     "catchup": {"policy": "all", "window": 86400},
     "retry": {"max_attempts": 3, "max_lost": 1, "backoff": 0.5, "backoff_max": 60, "jitter": False},
     "timeout": 30,
+    "expires": 540,
 }
 GIVEN_TIMES = {"starts_at": "2189-12-31T23:00:00.000Z", "ends_at": "2198-01-01T00:00:00.000Z"}
 
@@ -82,7 +83,7 @@ def test_omitted_fields_get_the_documented_defaults(register):
         "description": "", "labels": {}, "args": [], "kwargs": {}, "queue": "default", "priority": 5,
         "starts_at": None, "ends_at": None, "max_runs": None, "jitter": 0, "overlap": "skip", "timeout": 300,
         "retry": {"max_attempts": 1, "max_lost": None, "backoff": 5, "backoff_max": 600, "jitter": True},
-        "state": "active", "note": None, "last_run_at": None, "version": 1,
+        "state": "active", "note": None, "last_run_at": None, "version": 1, "expires": None,
     }  # fmt: skip
     assert {name: task[name] for name in expected} == expected
     assert task["catchup"]["policy"] == "latest"

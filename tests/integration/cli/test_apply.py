@@ -182,3 +182,18 @@ def test_500_schedules_are_applied_in_one_request(client):
     for expected in ("created", "unchanged"):
         answer = client.post(f"{TASKS}/import", json=body).json
         assert len(answer[expected]) == 500
+
+
+def test_expires_is_set_by_an_option_or_a_file_and_is_exported_and_audited(ask, punctual, client, tmp_path):
+    assert (
+        ask("tasks", "create", "--name", "c", "--target", "debug.echo", "--every", "1h", "--expires", "9m")["expires"]
+        == 540
+    )
+    assert '"expires": 540' in punctual("export").stdout
+    assert ask("tasks", "change", "c", "--set", "expires=null")["expires"] is None
+    entry = client.get("/api/v1/audit").json["items"][0]
+    assert (entry["before"], entry["after"]) == ({"expires": 540}, {"expires": None})
+    for seconds in (30, 60):
+        (tmp_path / "tasks.yaml").write_text(f"{YAML}expires: {seconds}s\n")
+        ask("apply", str(tmp_path / "tasks.yaml"), "--owner", "ops")
+        assert client.get(f"{TASKS}/by-name/b").json["expires"] == seconds

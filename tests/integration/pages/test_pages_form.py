@@ -62,7 +62,7 @@ def test_every_field_of_the_form_reaches_the_task(client, send, browser):
         "kwargs": '{"deep": [true]}', "queue": "reports", "priority": "9", "starts_at": "2090-01-01T00:00",
         "ends_at": "2091-01-01T00:00", "max_runs": "5", "jitter": "2.5", "timeout": "30", "overlap": "allow",
         "catchup_policy": "all", "catchup_window": "60", "max_attempts": "3", "backoff": "0.5", "backoff_max": "60",
-        "max_lost": "0",
+        "max_lost": "0", "expires": "540",
         "pause_after_failures": "4", "timezone": "Europe/Paris", "notify": "own", "notify_on": ["failed", "late"],
         "notify_webhook": "https://example.com/hook",
     }  # fmt: skip
@@ -72,7 +72,7 @@ def test_every_field_of_the_form_reaches_the_task(client, send, browser):
         "name": "all of it", "description": "What it does.", "labels": {"team": "billing", "region": "eu"},
         "args": [1], "kwargs": {"deep": [True]}, "queue": "reports", "priority": 9, "max_runs": 5, "jitter": 2.5,
         "starts_at": "2089-12-31T23:00:00.000Z", "ends_at": "2090-12-31T23:00:00.000Z", "timeout": 30,
-        "overlap": "allow", "catchup": {"policy": "all", "window": 60}, "pause_after_failures": 4,
+        "overlap": "allow", "catchup": {"policy": "all", "window": 60}, "pause_after_failures": 4, "expires": 540,
         "notify": {"on": ["failed", "late"], "webhook": "https://example.com/hook", "email": [], "channels": []},
         "retry": {"max_attempts": 3, "max_lost": 0, "backoff": 0.5, "backoff_max": 60, "jitter": False},
     }  # fmt: skip
@@ -107,6 +107,7 @@ ODD = [
         "timeout": 1.5,
         "overlap": "queue",
         "pause_after_failures": 2,
+        "expires": 90.5,
         "notify": {"on": ["paused"]},
         "queue": "a.b-c",
     },

@@ -14,6 +14,7 @@ SIGNS = {
     "retries": "UPDATE runs SET state = 'retrying', retry_at = now()",
     "lost_runs": "UPDATE runs SET state = 'running', heartbeat_at = now() - interval '3.1 s'",
     "queued_runs": "UPDATE runs SET state = 'queued', published_at = now() - interval '3.1 s'",
+    "expired_runs": "UPDATE runs SET expires_at = now() - interval '0.1 s'",
     "open_incidents": "UPDATE incidents SET closed_at = NULL, notify_pending = false",
     "new_incidents": "UPDATE incidents SET closed_at = now(), notify_pending = true",
     "unsealed_entries": "UPDATE audit SET position = NULL",

@@ -77,7 +77,7 @@ def columns(row, *, without):
     return {name: value for name, value in vars(row).items() if name not in without}
 
 
-@pytest.mark.parametrize("changed", [{}, {"max_runs": 1}, {"overlap": "allow"}])
+@pytest.mark.parametrize("changed", [{}, {"max_runs": 1}, {"overlap": "allow"}, {"expires": timedelta(seconds=5)}])
 def test_a_worker_leaves_the_same_rows_as_a_beat_and_a_claim(make, slot, move_to, postbox, changed):
     early, messages, usual = make(**changed), preload(slot), make(**changed)
     assert recorded(early) == []
@@ -87,6 +87,12 @@ def test_a_worker_leaves_the_same_rows_as_a_beat_and_a_claim(make, slot, move_to
     own = {"id", "name", "bucket", "task_id", "task_name", "published_at", "batch_id", "_sa_instance_state"}
     assert columns(reread(early), without=own) == columns(reread(usual), without=own)
     assert columns(*recorded(early), without=own) == columns(*recorded(usual), without=own)
+
+
+def test_a_slot_is_not_claimed_after_it_has_expired(make, slot, move_to):
+    task, [message] = make(expires=timedelta(seconds=1)), preload(slot)
+    move_to(1.001)
+    assert (claim([message]), recorded(task)) == (set(), [])
 
 
 @pytest.mark.parametrize("seconds", [-0.001, 10.001])

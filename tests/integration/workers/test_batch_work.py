@@ -378,3 +378,9 @@ def test_only_unclaimed_batches_are_marked_as_queued(batched):
         states = {run.id: (run.state, run.batch_id) for run in session.scalars(select(Run))}
     assert {states[message.id] for message in claimed.messages} == {(RunState.SUCCEEDED, None)}
     assert {states[message.id] for message in waiting.messages} == {(RunState.QUEUED, waiting.id)}
+
+
+def test_a_run_that_expires_behind_another_run_of_its_batch_does_not_start(batched, frozen_clock):
+    batch = batched({"seconds": 1.1}, {}, expires=timedelta(seconds=1))
+    assert work(batch).runs <= 1
+    assert (reread(batch)[1].state, reread(batch)[1].started_at) == (RunState.PENDING, None)

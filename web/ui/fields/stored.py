@@ -72,6 +72,7 @@ def _policy_values(task: Task) -> dict[str, Any]:
         "overlap": task.overlap,
         "catchup_policy": task.catchup_policy,
         "catchup_window": "" if task.catchup_window is None else _text(seconds_number(task.catchup_window)),
+        "expires": "" if task.expires is None else _text(seconds_number(task.expires)),
         "max_attempts": _text(task.max_attempts),
         "max_lost": _text(task.max_lost),
         "backoff": _text(seconds_number(task.backoff)),

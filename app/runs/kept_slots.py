@@ -1,0 +1,98 @@
+"""Slots that `catchup: all` keeps while the workers are away. They are held, and start one after the other.
+
+A slot is kept only if no run of its task makes progress or waits its turn at a busy worker. So a task that is slower
+than its schedule follows its overlap policy, and kept slots are executed faster than new ones are kept.
+"""
+
+from collections.abc import Sequence
+from datetime import datetime, timedelta
+from uuid import UUID
+
+from sqlalchemy import Uuid, select, text
+from sqlalchemy.orm import Session
+
+from app import db
+from app.db import run_conditions
+from app.enums import Catchup, Overlap, Reason
+from app.models import Run, TaskLike
+from app.monitoring import nodes
+from app.runs import expiry
+from app.schedules import policies
+
+CLAIM_TIME = timedelta(seconds=0.25)
+"""Time in which a worker with room claims a run. If it takes longer, that worker is busy with other runs."""
+
+
+def find_keeping(session: Session, open_tasks: Sequence[TaskLike]) -> set[UUID]:
+    """Return those of these tasks with open runs that keep a due slot, whatever their overlap policy says."""
+    task_ids = _may_keep(open_tasks)
+    if not task_ids:
+        return set()
+    parameters = db.table_values("wanted", id=task_ids) | {"unconnected_queues": nodes.unconnected_queues(session)}
+    return set(db.execute(session, _FIND_KEEPING, parameters).scalars())
+
+
+def skip_oldest(session: Session, now: datetime, tasks: Sequence[TaskLike]) -> None:
+    """Skip the kept slots that are older than the catch-up window, or not among the newest `policies.MAX_CATCHUP`."""
+    task_ids = _may_keep(tasks)
+    if not task_ids:
+        return
+    skipped = db.execute(session, _SKIP_OLDEST, db.table_values("wanted", id=task_ids) | {"now": now}).all()
+    expiry.report_skipped(session, skipped, Reason.MISSED, "A run waited for longer than its catch-up policy allows.")
+
+
+def _may_keep(tasks: Sequence[TaskLike]) -> set[UUID]:
+    """Return the tasks whose policies keep slots. With `cancel`, each slot replaces the waiting run."""
+    return {
+        task.id
+        for task in tasks
+        if task.catchup_policy == Catchup.ALL and task.overlap in {Overlap.SKIP, Overlap.QUEUE}
+    }
+
+
+# SQL statements, built once at import. Only a worker that executes something sends heartbeats. A worker that started
+# after the run was sent has just ended the outage. The run of an app that is not connected may have started.
+_IS_RECENT = f"> statement_timestamp() - {db.interval(nodes.MAX_SILENCE)}"
+_SERVES_QUEUE = f"kind <> 'beat' AND details -> 'queues' ? runs.queue AND nodes.seen_at {_IS_RECENT}"
+_IS_UNDER_WAY = text(f"""
+    CASE
+        WHEN runs.waits_for = 'run' THEN false
+        WHEN runs.queue = ANY (:unconnected_queues) THEN true
+        WHEN runs.state = 'running' THEN runs.lease_until > statement_timestamp()
+            OR EXISTS (SELECT FROM heartbeats WHERE worker = runs.worker AND seen_at {_IS_RECENT})
+            OR runs.heartbeat_at {_IS_RECENT}
+        WHEN runs.waits_for = 'limit' OR runs.state = 'retrying' THEN EXISTS (SELECT FROM nodes WHERE {_SERVES_QUEUE})
+        ELSE EXISTS (
+            SELECT FROM nodes
+            LEFT JOIN heartbeats ON heartbeats.worker = nodes.name
+            JOIN targets ON targets.name = runs.target,
+            coalesce(runs.published_at, runs.fired_at) AS sent_at
+            WHERE {_SERVES_QUEUE}
+                AND last_seen_at > statement_timestamp() - {db.interval(nodes.TARGET_TTL)}
+                AND nodes.started_at < sent_at
+                AND CASE kind WHEN 'app' THEN nodes.seen_at ELSE heartbeats.seen_at END
+                    > sent_at + {db.interval(CLAIM_TIME)}
+        )
+    END
+""")  # noqa: S608 - constants
+_wanted = db.parameter_table("wanted", id=Uuid())
+_FIND_KEEPING = select(_wanted.c.id).where(~run_conditions.open_runs(Run, _wanted.c.id).where(_IS_UNDER_WAY).exists())
+
+# This races with `publish_held`. The UPDATE checks the locked row again, so a run that was sent meanwhile stays.
+_SKIP_OLDEST = text(f"""
+    UPDATE runs SET state = 'skipped', reason = 'missed', waits_for = NULL, finished_at = :now
+    FROM unnest(CAST(:wanted_id AS uuid[])) AS wanted (id)
+    JOIN tasks ON tasks.id = wanted.id,
+    LATERAL (
+        SELECT id, scheduled_for AS slot, row_number() OVER (ORDER BY scheduled_for DESC) AS position
+        FROM runs
+        WHERE task_id BETWEEN wanted.id AND wanted.id AND waits_for = 'run' AND respects_overlap IS NULL
+    ) AS held
+    WHERE runs.id = held.id AND scheduled_for = slot
+        AND CASE
+            WHEN position > {policies.MAX_CATCHUP}
+                OR slot < :now - catchup_window AND slot < :now - {db.interval(policies.START_TOLERANCE)}
+            THEN waits_for = 'run'
+        END
+    RETURNING runs.id, task_id, scheduled_for, attempt, runs.queue, 'run' AS waits_for
+""")  # noqa: S608 - constants
