@@ -290,7 +290,9 @@ def test_a_key_can_be_created_used_and_revoked_without_reading_the_documentation
         page.get_by_role("button", name="Revoke this key").click()
         expect(page.get_by_text(f"Key {name} revoked.")).to_be_visible()
         assert key not in page.content()
-        poll(lambda: other.open("/tasks").get_by_label("Your API key").count(), within=5)
+        # Not a navigation, because the open page reloads itself when its session ends, which would abort it.
+        poll(lambda: "Your API key" in other.page.request.get(f"{other.base}/tasks").text(), within=5)
+        expect(other.page.get_by_label("Your API key")).to_be_visible()
     page.get_by_role("button", name="Settings").click()
     page.get_by_role("link", name="Audit log").click()
     expect(page.locator("tr", has_text=name).first).to_contain_text("revoke")
