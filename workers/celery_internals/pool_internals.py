@@ -50,24 +50,28 @@ class Unblocker:
 
     def __init__(self, pool: Any) -> None:
         self.pool = pool
-        self.pipes: dict[int, int] = {}
-        """The pipe to each process. These are copies, because the pool may close its descriptors in another thread."""
+        self.pipes: dict[Any, int] = {}
+        """The pipe of each queue to a process. These are copies, because another thread may close the pool's."""
         for process in pool._pool:
             with contextlib.suppress(OSError):
-                self.pipes[process.pid] = os.dup(process.inq._reader.fileno())
+                self.pipes[process.inq] = os.dup(process.inq._reader.fileno())
 
     def unblock(self) -> None:
         # The main thread writes a request to end to each process, also to one that died with a full pipe.
-        for pid, pipe in self.pipes.items():
+        for queue, pipe in self.pipes.items():
             content = select.poll()
             content.register(pipe, select.POLLIN)
-            if not _is_running(pid) and content.poll(0):
+            if content.poll(0) and not self._has_reader(queue):
                 os.read(pipe, PIPE_SIZE)
         # An ending process waits up to 30 s until its results are read. But the main thread reads only while it knows
         # of a job, and it forgets jobs that were acknowledged too late.
         if not self.pool._cache:
             for counter in tuple(self.pool._on_ready_counters.values()):
                 counter.get_obj().value = ALL_RESULTS  # without the lock, which a killed process may hold
+
+    def _has_reader(self, queue: Any) -> bool:
+        """Check the current processes, because the replacement of a dead one may have inherited its queue."""
+        return any(process.inq is queue and _is_running(process.pid) for process in tuple(self.pool._pool))
 
 
 def idle_processes(pool: Any) -> list[Any]:

@@ -46,11 +46,9 @@ class GracePeriod(threading.Thread):
     def run(self) -> None:
         end = time.monotonic() + self.seconds
         while (is_alive := pool_internals.is_alive(self.processes) or loops.count > 0) and time.monotonic() < end:
-            self.unblocker.unblock()
-            time.sleep(POLL_INTERVAL)
-        self.unblocker.unblock()  # the last process may have died since the previous call
+            self._wait(POLL_INTERVAL)
         if not is_alive:
-            time.sleep(CLEANUP_TIMEOUT)  # the main thread may still read the results of the last runs
+            self._wait(CLEANUP_TIMEOUT)  # the main thread may still read the results of the last runs
         # only runs in pool processes, because `loops.stop` requeues the asynchronous runs
         remaining = requests.in_processes()
         if remaining:
@@ -62,6 +60,13 @@ class GracePeriod(threading.Thread):
             time.sleep(CLEANUP_TIMEOUT)
             self._end(remaining, signal.SIGKILL)
         deadline.enforce(deadline.FORCE_AFTER - CLEANUP_TIMEOUT)
+
+    def _wait(self, seconds: float) -> None:
+        """Sleep, and unblock the pool again and again, because the main thread may fill a pipe after it was emptied."""
+        end = time.monotonic() + seconds
+        while time.monotonic() < end:
+            self.unblocker.unblock()
+            time.sleep(POLL_INTERVAL)
 
     def _end(self, remaining: Iterable[Any], number: signal.Signals) -> None:
         """Send a signal to the processes that still execute these requests."""
