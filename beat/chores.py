@@ -11,7 +11,7 @@ import logging
 import threading
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
-from datetime import UTC, date, datetime, timedelta
+from datetime import date, timedelta
 from typing import NamedTuple
 from uuid import UUID
 
@@ -20,10 +20,10 @@ from sqlalchemy.orm import Session
 
 from app import clock, db, settings
 from app.access import audit_log
-from app.broker import celery_app, lost_attempts, publisher
+from app.broker import lost_attempts, publisher
 from app.dispatch import firing, outbox
 from app.enums import CLAIMABLE
-from app.messages import CALLS_QUEUE, BrokerMessage, Message
+from app.messages import CALLS_QUEUE, Message
 from app.monitoring import clocks, durations, incidents, nodes, recovery, rollups
 from app.notifications import clock_incident, sender
 from app.runs import attempts, expiry, external, limits, retention
@@ -41,8 +41,6 @@ none."""
 
 RECONNECT_TIME = timedelta(seconds=2)
 """Time that workers need to notice that PostgreSQL is available again."""
-
-LATEST = datetime.max.replace(tzinfo=UTC)
 
 log = logging.getLogger(__name__)
 
@@ -93,8 +91,6 @@ class Chores:
         self.stopping = threading.Event()
         self.checked_incident: UUID | None = None
         """The open incident that was checked last."""
-        self.oldest_sent_at: dict[str, datetime] = {}
-        """When the oldest queued run of each queue was sent, as of the previous turn of `resend_vanished`."""
         self.work: set[str] = set()
         """The kinds of work that the last search found."""
         self.all = [
@@ -108,8 +104,6 @@ class Chores:
             Chore(name="admit_limited", interval=0.5, step=self.admit_limited, required_work="limited_runs"),
             Chore(name="requeue_stranded", interval=2, step=self.requeue_stranded, required_work="limited_runs"),
             Chore(name="rescue_lost", interval=0.5, step=self.rescue_lost, required_work="lost_runs"),
-            Chore(name="resend_vanished", interval=2.5, step=self.resend_vanished, required_work="queued_runs"),
-            Chore(name="resend_stalled", interval=0.5, step=self.resend_stalled, required_work="queued_runs"),
             Chore(name="end_unanswered", interval=1, step=self.end_unanswered, required_work="queued_runs"),
             Chore(name="end_expired", interval=0.5, step=self.end_expired, required_work="expired_runs"),
             Chore(name="watch_clock", interval=5, step=watch_clock),
@@ -239,46 +233,6 @@ class Chores:
         with db.transaction() as session:
             return canary.has_run(session, CALLS_QUEUE, db.now(session) - age)
 
-    def resend_vanished(self) -> TurnResult:
-        """Send runs again whose messages were lost because a queue was purged or deleted.
-
-        A queue has lost messages if it holds fewer messages than there are queued runs. The remaining messages belong
-        to the newest runs, so the oldest runs are sent again.
-
-        The missing messages may also be in the prefetch buffer of a worker that is about to start their runs. So the
-        oldest run must have been the oldest at the previous turn too. If a run waits in a buffer for longer than that,
-        it is sent twice, and the second message is dropped.
-        """
-        sent, more = 0, False
-        with db.transaction() as session:
-            backlogs = outbox.find_backlogs(session)
-        previous = self.oldest_sent_at
-        self.oldest_sent_at = {queue: backlog.oldest_sent_at for queue, backlog in backlogs.items()}
-        if backlogs and not self.publisher.is_connected():
-            return TurnResult()
-        for queue, (count, oldest_sent_at) in backlogs.items():
-            if queue not in previous or oldest_sent_at > previous[queue]:
-                continue
-            if count > (depth := celery_app.depth(queue) or 0):
-                resent = _resend(self.publisher.publish, queue, depth)
-                sent, more = sent + resent, more or resent >= outbox.MAX_RESENT
-                self.oldest_sent_at[queue] = LATEST  # the loss is certain, so the next turn need not wait for the rest
-        return TurnResult(sent, more)
-
-    def resend_stalled(self) -> TurnResult:
-        """Send missing runs again at once if a worker has stalled, because the broker goes on filling its buffer."""
-        with db.transaction() as session:
-            stalled = nodes.stalled_queues(session)
-            queues = stalled and stalled & outbox.find_backlogs(session).keys()
-        if not queues or not self.publisher.is_connected():
-            return TurnResult()
-        return TurnResult(sum(_resend(self._publish_twice, queue, celery_app.depth(queue) or 0) for queue in queues))
-
-    def _publish_twice(self, batch: Sequence[BrokerMessage]) -> list[BrokerMessage]:
-        """Publish each message twice in a row. Workers receive in turns, so a stalled one does not get both."""
-        confirmed = self.publisher.publish([outgoing for outgoing in batch for _ in range(2)])
-        return list({outgoing.id: outgoing for outgoing in confirmed}.values())
-
     def close_incidents(self) -> TurnResult:
         """Close incidents whose tasks work again. If there are many, the next turn follows soon."""
         with db.transaction() as session:
@@ -355,15 +309,6 @@ def update_rollups() -> TurnResult:
     """Update the rollups of minutes whose runs may have changed."""
     with db.transaction() as session:
         return TurnResult(*rollups.update(session, db.now(session)))
-
-
-def _resend(publish: firing.Publish, queue: str, depth: int) -> int:
-    """Send the runs again whose messages a queue of this depth lacks. Return their number."""
-    with db.transaction() as session:
-        vanished = outbox.claim_lost(session, queue, depth)
-    if vanished:
-        log.info("queue %s lacks messages: sending %d runs again", queue, len(vanished))
-    return firing.send(publish, vanished)
 
 
 def _batch_result(work: int, limit: int) -> TurnResult:

@@ -7,10 +7,8 @@ next slot. A tick never blocks for long, and never raises if a database or the b
 
 import contextlib
 import logging
-import math
 import threading
 from collections import defaultdict
-from collections.abc import Sequence
 from typing import Any
 from uuid import UUID
 
@@ -22,7 +20,6 @@ from redis.backoff import NoBackoff
 from app import clock, db, errors, redis_client, settings
 from app.broker import publisher
 from app.dispatch import firing, outbox, wakeup
-from app.messages import BrokerMessage
 from app.runs import limits
 from app.telemetry import liveness, logs, metrics, metrics_server, tracing
 from beat import pacing
@@ -49,16 +46,6 @@ MAINTENANCE_INTERVAL = 0.1
 """Seconds between two calls of `_maintain`, which renews leases and syncs entries. While many slots are fired one after
 the other, it does not run in every tick, because it costs more than firing a few tasks. A wake-up causes the next call
 at once."""
-
-MARK_AFTER = 1.2
-"""Seconds after which sent runs are marked as queued. Most of them are claimed by then and need no mark."""
-
-MARK_INTERVAL = 0.5
-"""Seconds between two updates that mark sent runs as queued.
-
-MARK_AFTER, MARK_INTERVAL, and the time of a tick and of firing a batch usually add up to less than
-`outbox.SEND_TIMEOUT`. Runs that are not marked by then are sent again, which costs a message but does no harm.
-"""
 
 POSTGRESQL = "PostgreSQL"
 
@@ -110,10 +97,6 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
         self.wakeups = client.pubsub(ignore_subscribe_messages=True)
         self.unavailable: set[str] = set()
         self.outage = logs.Outage(log)
-        self.sent: list[tuple[float, Sequence[BrokerMessage]]] = []
-        """Batches of sent messages whose runs are not marked as queued yet. Each batch has the time at which its firing
-        began, by `clock.monotonic`."""
-        self.next_mark_at = 0.0
         self.batch_sizer = pacing.BatchSizer()
         self.woken = True
         """Whether the next tick syncs entries at once, because a task changed or the last sync was not complete."""
@@ -163,7 +146,7 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
             self.woken = self._wait_for_wakeup(min(deadline, clock.monotonic() + decision.delay))
 
     def _maintain(self) -> None:
-        """Renew leases, sync entries, and mark sent runs.
+        """Renew leases and sync entries.
 
         If PostgreSQL is unavailable, this raises Unavailable before it renews the leases. So they expire, and another
         beat that can reach PostgreSQL acquires them.
@@ -172,20 +155,7 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
             db.ping()
         self.leases.renew()
         self.woken = self.synchronizer.sync_batch(woken=self.woken)
-        self._mark_queued_if_due()
         self.next_maintenance_at = clock.monotonic() + MAINTENANCE_INTERVAL
-
-    def _mark_queued_if_due(self) -> None:
-        now = clock.monotonic()
-        if now >= self.next_mark_at:
-            self._mark_queued(now - MARK_AFTER)
-            self.next_mark_at = now + MARK_INTERVAL
-
-    def _mark_queued(self, until: float = math.inf) -> None:
-        """Mark runs as queued if their firing began by `until` and no worker has claimed them."""
-        old_batches = [messages for started_at, messages in self.sent if started_at <= until]
-        firing.mark_unclaimed([message for messages in old_batches for message in messages])
-        del self.sent[: len(old_batches)]  # after the update, because if it fails, the runs must be marked later
 
     def close(self) -> None:
         """Stop, and release every lease at once, so that other beats need not wait until it expires."""
@@ -196,8 +166,6 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
         self.notifier.stopping.set()
         self.forecaster.stopping.set()
         self.admitter.stop()
-        with contextlib.suppress(errors.Unavailable):
-            self._mark_queued()
         self.leases.release()
         self.publisher.close()
         self.chore_thread.join(timeout=5)
@@ -228,10 +196,8 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
         started = clock.monotonic()
         fired = firing.fire(self.publisher.publish, due.tasks)
         self.batch_sizer.record(len(due.tasks), clock.monotonic() - started)
-        self.sent.append((started, fired.sent))
         self.admitter.check(fired.limits)
         self._update_entries(due.tasks, fired)
-        self._mark_queued_if_due()
         return pacing.after_batch(
             len(due.tasks), fired.next_run_at.values(), clock.monotonic() - started, self.node.now()
         )

@@ -9,19 +9,15 @@ from typing import Any
 
 from app import db
 from app.broker.celery_app import celery_app
-from app.dispatch import overflow
 from app.runs import attempts
 from app.telemetry import logs
-from workers import announcements, heartbeat
+from workers import announcements, heartbeat, sweeper
 from workers.event_loop.pool import loops
 from workers.pool import durations, requests
 from workers.pool.interruptions import interruptions
 
 RETRY_INTERVAL = 0.5
 """Seconds after which a step that has failed is repeated."""
-
-OVERFLOW_INTERVAL, IDLE_OVERFLOW_INTERVAL = 0.2, 2.0
-"""Seconds between two searches for runs that wait for a place: while there are some, and otherwise."""
 
 log = logging.getLogger(__name__)
 
@@ -55,7 +51,7 @@ def routines(consumer: Any) -> list[Routine]:
         Routine("supervision", 0.5, _supervise),
         Routine("batches", 0.5, requests.requeue_behind_slow_runs),
         Routine("forgotten attempts", 2, heartbeat.ForgottenAttempts(worker).check),
-        Routine("overflow", OVERFLOW_INTERVAL, _offer_overflow),
+        Routine("sweep", sweeper.MIN_INTERVAL, consumer.sweeper.step),
         Routine("durations", 0.5, lambda: durations.store(durations.collect())),
         Routine("targets", announcements.TARGETS_INTERVAL, _announce_targets),
         Routine("status", 1, partial(announcements.announce_worker, consumer, time.monotonic())),
@@ -70,12 +66,3 @@ def _supervise() -> None:
 
 def _announce_targets() -> None:
     announcements.announce_targets(tuple(celery_app.tasks.values()))
-
-
-def _offer_overflow() -> None:
-    if loops.processes and not loops.is_stopping:
-        loops.has_overflow.clear()  # first, because an event loop may add runs during the search
-        if lines := overflow.find(announcements.queues()):
-            loops.offer(lines)
-        else:
-            loops.has_overflow.wait(IDLE_OVERFLOW_INTERVAL)

@@ -4,6 +4,7 @@ Celery's own tracer does not execute them, because it cannot record runs. Ordina
 """
 
 import time
+from datetime import datetime
 from functools import cached_property
 from typing import Any
 
@@ -17,10 +18,24 @@ from workers.redaction import MaskedRequest
 class RunRequest(MaskedRequest):
     """A message with one or more runs of a target."""
 
+    is_swept = False
+    """Whether the message comes from the sweep, and not from the broker."""
+
     def __init__(self, message: Any, **options: Any) -> None:
         super().__init__(message, **options)
         self.content = messages.read_content(self.request_dict, self.args, self.kwargs)
         self.received = time.monotonic()
+
+    @property
+    def route(self) -> str:
+        """The queue on the broker, without the prefix."""
+        return str(self.delivery_info["routing_key"])
+
+    @property
+    def sent_at(self) -> datetime | None:
+        """When the message was sent, if it says so. This decodes only one run."""
+        reference = RunReference.read(self.content["runs"][0][0])
+        return reference.sent_at if reference else None
 
     @cached_property
     def batch(self) -> Batch:

@@ -26,7 +26,7 @@ class Envelopes:
 
     def prepare(self, channel: Any, outgoing: BrokerMessage) -> Any:
         """Return the message to publish. Raise EncodeError, TypeError or ValueError if it cannot be encoded."""
-        body, headers = _envelope(outgoing, self.origin)
+        body, headers = envelope(outgoing, self.origin)
         priority, first = _priority(outgoing), outgoing.messages[0]
         properties = {"delivery_mode": 2, "correlation_id": headers["id"], "reply_to": ""}
         call = self.calls.get(first.reference.task)
@@ -54,7 +54,7 @@ def _connected_targets(names: set[str]) -> set[str]:
         return set(session.scalars(select(Target.name).where(Target.name.in_(names), is_recent, is_external)))
 
 
-def _envelope(outgoing: BrokerMessage, origin: str) -> tuple[Any, dict[str, Any]]:
+def envelope(outgoing: BrokerMessage, origin: str) -> tuple[Any, dict[str, Any]]:
     """Return the body and headers of a Celery message. A single run has an ordinary one with a run reference."""
     if len(outgoing.messages) > 1:
         return _batch_envelope(outgoing, origin)

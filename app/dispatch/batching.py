@@ -68,6 +68,12 @@ class Throughput:
     supervisors: Mapping[str, bool] = field(default_factory=dict)
     """Like `event_loops`, but whether these can also supervise threads and programs."""
 
+    def runs_per_batch(self, target: str) -> int:
+        """Return how many runs of a target fit into one message for a pool process."""
+        if target not in self.durations or target in self.unmeasured:
+            return 1
+        return max(1, _max_size(self.durations[target]))
+
     def uses_loop(self, message: Message, *, is_expected: bool) -> bool:
         """Return whether a run goes to an event loop. `is_expected` applies to queues whose workers are unknown."""
         if message.target in self.asynchronous:

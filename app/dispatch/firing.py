@@ -4,8 +4,8 @@ Two paths lead here. The Redis schedule calls `fire` at the time of a slot. The 
 tasks that the schedule missed. Both functions work in two steps:
 
 1. One transaction locks the due tasks, records their runs and sets their next slots.
-2. The runs are published with publisher confirms. Confirmed runs are marked as queued, at once or a moment later.
-   Unconfirmed runs stay pending, and the chore `publish_pending` sends them again.
+2. The runs are published with publisher confirms. Unconfirmed runs are pending, and the chore `publish_pending` sends
+   them again. If a message is lost later, a worker's sweep takes its run.
 
 No transaction is open while the broker is called. Two beats may fire the same task at once. That is harmless, because
 the second one finds no due slot, or a slot whose run is already recorded.
@@ -14,7 +14,7 @@ the second one finds no due slot, or a slot whose run is already recorded.
 import logging
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
@@ -57,8 +57,6 @@ class FiringResult:
     """Runs to send."""
     next_run_at: dict[UUID, datetime | None]
     """When each task is due next, see `planning.next_slots`. Tasks that another process had locked are absent."""
-    sent: list[BrokerMessage] = field(default_factory=list)
-    """Messages that the broker confirmed."""
     limits: Collection[str] = ()
     """The limits that some of the recorded runs wait for."""
     slow: dict[UUID, TaskLike] = field(default_factory=dict)
@@ -71,15 +69,25 @@ class FiringResult:
 def fire(publish: Publish, task_ids: Collection[UUID]) -> FiringResult:
     """Fire the given tasks if they are due and no other process has locked them.
 
-    The confirmed runs are not marked as queued yet: call `mark_unclaimed` later.
+    Runs for Punctual's workers are recorded as queued at once, because a second write would slow down each burst. If
+    this beat dies before it has sent them, the workers' sweep takes them.
     """
     with db.lookups() as session:
         rows, read_at = _lock(session, task_ids), clock.monotonic()
         now = rows[0].now if rows else db.now(session)
         clocks.require_agreement(session, now)
-        fired = _record_due(session, now, task_ids, rows)
+        fired = _record_due(session, now, task_ids, rows, queues_own=True)
     sent_at = now + timedelta(seconds=clock.monotonic() - read_at)
-    return replace(fired, sent=publish_all(publish, fired.messages(sent_at)))
+    messages = fired.messages(sent_at)
+    confirmed = {message.id for message in publish_all(publish, messages)}
+    external_queues = settings.load().external_queues
+    mark_queued([each for each in messages if each.id in confirmed and each.queue in external_queues])
+    if unsent := [
+        each.reference for each in messages if each.id not in confirmed and each.queue not in external_queues
+    ]:
+        with db.lookups() as session:
+            transitions.mark_unsent(session, unsent)
+    return fired
 
 
 def fire_overdue(publish: Publish, overdue: timedelta, limit: int = BATCH) -> FiringResult:
@@ -163,12 +171,12 @@ def _lock(session: Session, task_ids: Collection[UUID]) -> Sequence[Any]:
 
 
 def _record_due(
-    session: Session, now: datetime, task_ids: Collection[UUID], locked: Sequence[TaskLike]
+    session: Session, now: datetime, task_ids: Collection[UUID], locked: Sequence[TaskLike], *, queues_own: bool = False
 ) -> FiringResult:
     due = [task for task in locked if task.state == TaskState.ACTIVE and task.next_run_at and task.next_run_at <= now]
     plans = planning.plan_all(due, now)
     _auto_pause(session, now, plans.invalid)
-    new_runs, run_counts = _record(session, now, plans.ready)
+    new_runs, run_counts = _record(session, now, plans.ready, queues_own=queues_own)
     deleted = _find_deleted(session, {*task_ids}.difference(task.id for task in locked))
     next_run_at = planning.next_slots(locked, plans, run_counts, deleted)
     return FiringResult(
@@ -180,11 +188,11 @@ def _record_due(
 
 
 def _record(
-    session: Session, now: datetime, plans: Sequence[planning.Plan]
+    session: Session, now: datetime, plans: Sequence[planning.Plan], *, queues_own: bool = False
 ) -> tuple[list[transitions.NewRun], Counter[UUID]]:
     """Record the planned runs and set the next slots. Return the runs to execute, and their number per task."""
     planned = _plan_runs(session, now, plans)
-    recorded = transitions.record(session, now, planned)
+    recorded = transitions.record(session, now, planned, queues_own=queues_own)
     incidents.report_missed(session, [run for run in planned if run.id in recorded and run.missed_slots])
     new_runs = [run for run in planned if run.id in recorded and not run.skipped]
     kept_slots.skip_oldest(session, now, [run.task for run in new_runs if run.held])
@@ -197,41 +205,30 @@ def send(publish: Publish, batch: Sequence[Message]) -> int:
     """Publish messages whose runs are committed, and mark the confirmed runs as queued. Return their number."""
     confirmed = publish_all(publish, batch)
     mark_queued(confirmed)
-    return sum(len(sent.messages) for sent in confirmed)
+    return len(confirmed)
 
 
-def publish_all(publish: Publish, batch: Sequence[Message]) -> list[BrokerMessage]:
+def publish_all(publish: Publish, batch: Sequence[Message]) -> list[Message]:
     """Publish messages whose runs are committed, several runs per message if possible. Return the confirmed ones."""
     if not batch:
         return []
     failpoints.check("fired")
     confirmed = publish(batching.combine(batch, batching.throughput()))
     failpoints.check("confirmed")
-    return confirmed
+    return [message for outgoing in confirmed for message in outgoing.messages]
 
 
-def mark_queued(sent: Sequence[BrokerMessage]) -> None:
+def mark_queued(sent: Sequence[Message]) -> None:
     """Mark the runs of confirmed messages as queued, so that `publish_pending` does not send them again."""
     # The first reports of an app may already lock some of its runs. Waiting for them can deadlock and leave all others
     # pending, and an app would execute their second messages too. So the others are committed first.
     external_queues = settings.load().external_queues
-    if to_apps := [message for message in sent if message.queue in external_queues]:
+    if to_apps := [message.reference for message in sent if message.queue in external_queues]:
         with db.transaction() as session:
             transitions.mark_queued(session, transitions.lock_pending(session, to_apps))
     if sent:
         with db.transaction() as session:
-            transitions.mark_queued(session, sent)
-
-
-def mark_unclaimed(sent: Sequence[BrokerMessage]) -> None:
-    """Mark the runs of confirmed messages as queued if no worker has claimed them yet.
-
-    Call this a moment after publishing, when only few runs are still unclaimed.
-    """
-    if sent:
-        with db.transaction() as session:
-            waiting = transitions.unclaimed(session, sent)
-        mark_queued(waiting)
+            transitions.mark_queued(session, [message.reference for message in sent])
 
 
 def _auto_pause(session: Session, now: datetime, reasons: Mapping[UUID, str]) -> None:

@@ -1,16 +1,16 @@
-"""The outbox: claims runs for sending and turns them into messages.
+"""The outbox: reserves runs for sending and turns them into messages.
 
-A claim expires after SEND_TIMEOUT. If the run is still pending then, it is claimed and sent again. A run may therefore
-be sent twice, but only one of the two messages can start it.
+A reservation expires after SEND_TIMEOUT. If the run is still pending then, it is reserved and sent again. A run may
+therefore be sent twice, but only one of the two messages can start it.
 """
 
 from collections.abc import Collection, Iterable, Sequence
 from datetime import datetime, timedelta
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any
 from uuid import UUID
 
-from sqlalchemy import ARRAY, ColumnElement, DateTime, Select, Uuid, any_, case, func, literal, select, tuple_, update
+from sqlalchemy import ColumnElement, DateTime, Select, Uuid, case, func, select, tuple_, update
 from sqlalchemy.orm import Session, aliased
 
 from app import db, settings
@@ -18,38 +18,27 @@ from app.db import run_conditions
 from app.enums import Reason, RunState, TaskState, Trigger, Wait
 from app.messages import Message, RunReference
 from app.models import Limit, Run, Task, TaskLike
-from app.monitoring import nodes
 from app.runs import limits
 from app.runs.transitions import NewRun
 from app.telemetry import metrics
 
 SEND_TIMEOUT = timedelta(seconds=3)
-"""Time that a process has to send a claimed run before another process may claim it.
-
-A beat usually marks a run as queued within this time, if the broker has confirmed its message.
-"""
+"""Time that a process has to send a reserved run before another process may reserve it."""
 
 BATCH = 500
-"""Maximum number of runs that one call claims."""
+"""Maximum number of runs that one call reserves."""
 
-MAX_RESENT = 2_000
-"""Maximum number of runs to send again in one step after a queue lost their messages.
-
-Resent messages are in the queue at once, but `find_backlogs` only counts them after SEND_TIMEOUT. Until then, they hide
-the remaining losses, so many small steps would take long.
-"""
-
-_CLAIM_EXPIRY = func.statement_timestamp() - SEND_TIMEOUT
+_EXPIRY = func.statement_timestamp() - SEND_TIMEOUT
 _MUST_BE_SENT = run_conditions.in_state(RunState.PENDING) & Run.waits_for.is_(None)
 
-IS_UNSENT = _MUST_BE_SENT & (func.coalesce(Run.published_at, Run.fired_at) < _CLAIM_EXPIRY)
+IS_UNSENT = _MUST_BE_SENT & (func.coalesce(Run.published_at, Run.fired_at) < _EXPIRY)
 """Selects pending runs that were fired or last sent more than SEND_TIMEOUT ago."""
 
-IS_STILL_QUEUED = run_conditions.in_state(RunState.QUEUED) & (Run.published_at < _CLAIM_EXPIRY)
+IS_STILL_QUEUED = run_conditions.in_state(RunState.QUEUED) & (Run.published_at < _EXPIRY)
 """Selects queued runs that were sent more than SEND_TIMEOUT ago."""
 
-_claimed = db.parameter_table("claimed", id=Uuid(), slot=DateTime(timezone=True))
-_IS_AMONG_KEYS = (Run.id == _claimed.c.id) & (Run.scheduled_for == _claimed.c.slot)
+_reserved = db.parameter_table("reserved", id=Uuid(), slot=DateTime(timezone=True))
+_IS_AMONG_KEYS = (Run.id == _reserved.c.id) & (Run.scheduled_for == _reserved.c.slot)
 """Selects the runs whose ids and slots are the parameters of the statement."""
 
 _TASK_LIMIT = select(Limit.name).join(Task, Task.limit == Limit.name).where(Task.id == Run.task_id).scalar_subquery()
@@ -70,19 +59,19 @@ _LIMITED_FOR = case(
 )
 """The new `limited_for` of a run that no longer waits for its limit."""
 
-_MESSAGE_ID = func.coalesce(Run.batch_id, Run.id)
-"""Identifies the message in which a queued run was sent."""
-
 
 def reserve_run(session: Session, run_id: UUID) -> list[Message]:
-    """Claim a pending run that no process has claimed for sending. Return its message in a list, or an empty list."""
-    is_unclaimed = _MUST_BE_SENT & Run.published_at.is_(None)
-    return _claim(session, select(Run.id, Run.scheduled_for).where(Run.id == run_id, is_unclaimed))
+    """Reserve a pending run that no process has reserved. Return its message in a list, or an empty list."""
+    is_unreserved = _MUST_BE_SENT & Run.published_at.is_(None)
+    return _reserve(session, select(Run.id, Run.scheduled_for).where(Run.id == run_id, is_unreserved))
 
 
 def reserve_pending(session: Session) -> list[Message]:
-    """Claim pending runs that were fired or last sent more than SEND_TIMEOUT ago. Return their messages."""
-    return reserve_locked(session, session.execute(_LOCK_PENDING))
+    """Reserve pending runs that were fired or last sent more than SEND_TIMEOUT ago. Return their messages."""
+    locked = session.execute(_LOCK_PENDING).all()
+    messages = reserve_locked(session, locked)
+    limits.count_resent(session, {run.limit for run in locked if run.limit})
+    return messages
 
 
 def is_retry_due(until: ColumnElement[datetime]) -> ColumnElement[bool]:
@@ -91,16 +80,16 @@ def is_retry_due(until: ColumnElement[datetime]) -> ColumnElement[bool]:
 
 
 def reserve_retries(session: Session, limit: int = BATCH) -> list[Message]:
-    """Claim runs whose next attempt is due, and increase their attempt number. Return their messages."""
+    """Reserve runs whose next attempt is due, and increase their attempt number. Return their messages."""
     due = select(Run.id, Run.scheduled_for).where(is_retry_due(func.statement_timestamp()))
     # the row of a run describes its current attempt; the table `attempts` has the past ones
     reset = dict.fromkeys(("worker", "attempt_started_at", "error", "reason", "retry_at", "lease_until"))
     waits = _LIMIT_VALUES | {"waits_for": case((_TAKES_TURNS, Wait.RUN), else_=_LIMIT_VALUES["waits_for"])}
-    return _claim(session, due.limit(limit), attempt=Run.attempt + 1, **waits, **reset)
+    return _reserve(session, due.limit(limit), attempt=Run.attempt + 1, **waits, **reset)
 
 
 def reserve_held(session: Session) -> list[Message]:
-    """Claim runs that waited for an earlier run of their task, if that run has ended. Return their messages."""
+    """Reserve runs that waited for an earlier run of their task, if that run has ended. Return their messages."""
     other = aliased(Run)
     is_held = run_conditions.waits_for(Wait.RUN)
     # A retry is invisible to firing until its turn. So its task is locked first, and the next statement sees any run
@@ -118,11 +107,11 @@ def reserve_held(session: Session) -> list[Message]:
     ready = select(Run.id, Run.scheduled_for).where(
         is_held, tuple_(Run.task_id, Run.scheduled_for).in_(oldest), ~blocking.exists()
     )
-    return _claim(session, ready.limit(BATCH), **_LIMIT_VALUES)
+    return _reserve(session, ready.limit(BATCH), **_LIMIT_VALUES)
 
 
 def reserve_limited(session: Session, names: Collection[str]) -> tuple[list[Message], set[str]]:
-    """Claim the runs that these limits now permit. Return their messages, and the limits that other runs wait for."""
+    """Reserve the runs that these limits now permit. Return their messages, and the limits that other runs wait for."""
     runs, waiting = limits.choose_runs(session, names)
     return reserve_locked(session, runs, waits_for=None, limited_for=_LIMITED_FOR), waiting
 
@@ -134,50 +123,19 @@ def update_waiting(session: Session, task: Task) -> None:
     """
     values: dict[str, Any] = {"limit": task.limit, "priority": task.priority}
     if task.limit is None:
-        values = {"limit": None, "priority": None, "waits_for": None, "limited_for": _LIMITED_FOR}
+        values |= {"waits_for": None, "limited_for": _LIMITED_FOR}
     waiting = (Run.task_id == task.id) & Run.finished_at.is_(None) & run_conditions.waits_for(Wait.LIMIT)
     session.execute(update(Run).where(waiting, ~run_conditions.is_bulk_retry(Run)).values(values))
 
 
-class Backlog(NamedTuple):
-    """The unclaimed messages of a queue, according to PostgreSQL."""
+def send_again(session: Session, task: Task) -> None:
+    """Let `publish_pending` send the queued runs of a task to its present target and queue.
 
-    messages: int
-    oldest_sent_at: datetime
-
-
-def find_backlogs(session: Session) -> dict[str, Backlog]:
-    """Return the backlog of each queue. Recently sent messages are left out: they may not have reached the queue."""
-    # runs of other apps stay queued until the app answers, even after their messages have left the queue
-    is_own = Run.queue.not_in(settings.load().external_queues)
-    query = select(
-        Run.queue,
-        func.count(_MESSAGE_ID.distinct()).label("messages"),
-        func.min(Run.published_at).label("oldest_sent_at"),
-    ).where(_must_be_in_broker(session), is_own)
-    return {
-        row.queue: Backlog(messages=row.messages, oldest_sent_at=row.oldest_sent_at)
-        for row in session.execute(query.group_by(Run.queue))
-    }
-
-
-def claim_lost(session: Session, queue: str, queue_length: int) -> list[Message]:
-    """Claim the runs of messages that a queue has lost. Return new messages.
-
-    `queue_length` is the number of messages in the queue according to the broker. If PostgreSQL counts more, the oldest
-    ones are assumed to be lost. A wrong guess is harmless, because only one of two messages can start a run. If two
-    beats notice the same loss, the second one waits for the lock and then finds that the runs were already sent again.
+    Runs of other apps stay, because an app that is not connected would execute both messages.
     """
-    session.execute(select(func.pg_advisory_xact_lock(func.hashtext(f"vanished {queue}"))))
-    backlog = find_backlogs(session).get(queue)
-    if backlog is None or backlog.messages <= queue_length:
-        return []
-    lost_count = backlog.messages - queue_length
-    queued = (Run.queue == queue) & _must_be_in_broker(session)
-    oldest = select(_MESSAGE_ID).where(queued).group_by(_MESSAGE_ID).order_by(func.min(Run.published_at))
-    lost = session.scalars(oldest.limit(min(lost_count, MAX_RESENT))).all()
-    chosen = select(Run.id, Run.scheduled_for).where(queued, any_(literal(lost, ARRAY(Uuid()))) == _MESSAGE_ID)
-    return _claim(session, chosen.limit(MAX_RESENT))
+    is_queued = Run.finished_at.is_(None) & (Run.state == RunState.QUEUED)
+    is_own = Run.queue.not_in(settings.load().external_queues)
+    session.execute(update(Run).where(Run.task_id == task.id, is_queued, is_own).values(state=RunState.PENDING))
 
 
 def message(task: TaskLike, run: Run | NewRun, sent_at: datetime | None = None) -> Message:
@@ -187,6 +145,7 @@ def message(task: TaskLike, run: Run | NewRun, sent_at: datetime | None = None) 
         source, slot, attempt, limit = task, run.slot, 1, None
     else:
         source, slot, attempt, limit = run, run.scheduled_for, run.attempt, run.limit
+        sent_at = run.published_at
     may_be_late = run.trigger == Trigger.BACKFILL or limit is not None
     return Message(
         reference=RunReference(
@@ -212,78 +171,74 @@ def message(task: TaskLike, run: Run | NewRun, sent_at: datetime | None = None) 
     )
 
 
-def _claim(session: Session, chosen: Select[UUID, datetime], **values: Any) -> list[Message]:
-    """Lock the chosen runs, make them pending and claim them for sending. Return their messages."""
+def _reserve(session: Session, chosen: Select[UUID, datetime], **values: Any) -> list[Message]:
+    """Lock the chosen runs, make them pending and reserve them. Return their messages."""
     return reserve_locked(session, session.execute(chosen.with_for_update(skip_locked=True)), **values)
 
 
 def reserve_locked(session: Session, locked: Iterable[Any], **values: Any) -> list[Message]:
-    """Claim runs that are locked. Return their messages, except those of runs that now wait for their limit."""
-    keys = [(row[0], row[1]) for row in locked]
+    """Reserve runs that are locked. Return their messages, except those of runs that now wait for their limit."""
+    keys = list(locked)
     if not keys:
         return []
     db.join_by_index(session)
-    parameters = db.table_values("claimed", id=(run_id for run_id, _ in keys), slot=(slot for _, slot in keys))
     session.execute(
         update(Run)
         .where(_IS_AMONG_KEYS)
         .values({"state": RunState.PENDING, "published_at": func.statement_timestamp(), "overflow": None} | values)
         .execution_options(synchronize_session=False),
-        parameters,
+        _key_values(keys),
     )
-    rows = session.execute(_CLAIMED_RUNS, parameters).all()
+    rows = read_locked(session, keys)
     # A deletion cancels waiting runs, but a worker may requeue or fail a running one at the same moment or later.
     if deleted := [run for run, task in rows if task.state == TaskState.DELETED]:
         _cancel_deleted(session, deleted)
     for run, task in rows:
-        _update_target(run, task)
-    if "waits_for" not in values:  # so their limits released them earlier
-        limits.count_resent(session, {run.limit for run, _ in rows if run.limit})
+        if has_moved(run, task):
+            run.target, run.queue = task.target, task.queue
     return [message(task, run) for run, task in rows if run.waits_for is None and task.state != TaskState.DELETED]
 
 
-def _update_target(run: Run, task: Task) -> None:
-    """Give a run the present target of its task, because it is also sent with the present arguments.
+def read_locked(session: Session, keys: Sequence[Any]) -> Sequence[Any]:
+    """Return each run with its task. A key begins with the id and slot of a run."""
+    return session.execute(_READ_LOCKED, _key_values(keys)).all() if keys else []
+
+
+def _key_values(keys: Sequence[Any]) -> dict[str, list[Any]]:
+    return db.table_values("reserved", id=(key[0] for key in keys), slot=(key[1] for key in keys))
+
+
+def has_moved(run: Run, task: Task) -> bool:
+    """Return whether a run must follow its task to another target or queue.
 
     A run with its own arguments keeps the target that these were meant for.
     """
     has_arguments = run.args is not None or run.kwargs is not None
-    if not has_arguments and (run.target, run.queue) != (task.target, task.queue):
-        run.target, run.queue = task.target, task.queue
+    return not has_arguments and (run.target, run.queue) != (task.target, task.queue)
 
 
-def _cancel_deleted(session: Session, claimed: Sequence[Run]) -> None:
-    """Cancel claimed runs of deleted tasks."""
+def _cancel_deleted(session: Session, runs: Sequence[Run]) -> None:
+    """Cancel reserved runs of deleted tasks."""
     cancelled = {"state": RunState.CANCELLED, "reason": Reason.TASK_DELETED, "waits_for": None}
     session.execute(
         update(Run)
         .where(_IS_AMONG_KEYS)
         .values(cancelled | {"finished_at": func.statement_timestamp()})
         .execution_options(synchronize_session=False),
-        db.table_values("claimed", id=(run.id for run in claimed), slot=(run.scheduled_for for run in claimed)),
+        _key_values([(run.id, run.scheduled_for) for run in runs]),
     )
-    db.after_commit(session, partial(metrics.count_runs, RunState.CANCELLED, Reason.TASK_DELETED, len(claimed)))
-
-
-def _must_be_in_broker(session: Session) -> Any:
-    """Return the condition that a queued run needs a message, and that this was sent more than SEND_TIMEOUT ago.
-
-    Runs in the overflow need none, unless their queue has workers that cannot fetch them.
-    """
-    others = [queue for queue, can_fetch in nodes.event_loop_support(session, "commands").items() if not can_fetch]
-    needs_message = Run.overflow.is_(None) | Run.queue.in_(others)
-    return IS_STILL_QUEUED & needs_message
+    db.after_commit(session, partial(metrics.count_runs, RunState.CANCELLED, Reason.TASK_DELETED, len(runs)))
 
 
 # SQL statements, built once at import.
 _LOCK_PENDING = (
-    select(Run.id, Run.scheduled_for)
+    select(Run.id, Run.scheduled_for, Run.limit)
     .where(IS_UNSENT)
     # by the last try, so that runs that cannot be sent, for example because their queue is missing, do not delay others
     .order_by(func.coalesce(Run.published_at, Run.fired_at))
     .limit(BATCH)
     .with_for_update(skip_locked=True)
 )
-_CLAIMED_RUNS = (
+_READ_LOCKED = (
     select(Run, Task).join(Task, Task.id == Run.task_id).where(_IS_AMONG_KEYS).execution_options(populate_existing=True)
 )

@@ -58,7 +58,7 @@ def read(session: Session, slot: datetime, buckets: Collection[int], after: UUID
         Task.queue.in_(queues),
         Task.limit.is_(None),
         (Task.overlap == Overlap.ALLOW) | ~has_open_run,
-        Task.priority == DEFAULT_PRIORITY,  # only the broker orders runs by priority
+        Task.priority == DEFAULT_PRIORITY,  # an event loop does not order runs by priority
         func.octet_length(cast(Task.args, Text) + cast(Task.kwargs, Text)) <= MAX_ARGUMENTS,
     )
     return db.execute(session, query.order_by(Task.id).limit(BATCH), {}).all()

@@ -181,7 +181,7 @@ class Run(Base):
     limit: Mapped[str | None]
     """The limit of its task, see `app.runs.limits`."""
     priority: Mapped[int | None] = mapped_column(SmallInteger)
-    """The priority of its task. Null if the run has no limit, because only limits need it."""
+    """The priority of its task, for limits and the sweep. Null means the default."""
     waits_for: Mapped[str | None]
     """Why a pending run must not be sent yet, see `Wait`."""
     limited_for: Mapped[timedelta | None]
@@ -196,9 +196,9 @@ class Run(Base):
     worker: Mapped[str | None]
     fired_at: Mapped[datetime]
     published_at: Mapped[datetime | None]
-    """When the run was last sent to the broker. For a pending run, when a process last claimed it for sending."""
+    """When the run was last sent to the broker. For a pending run, when a process last reserved it."""
     batch_id: Mapped[UUID | None]
-    """The batch in which a queued run was sent, to count messages."""
+    """Only beats of 0.3.0 and earlier use it."""
     started_at: Mapped[datetime | None]
     """When the first attempt started. Lateness is measured from this time."""
     attempt_started_at: Mapped[datetime | None]
@@ -206,11 +206,12 @@ class Run(Base):
     claim_id: Mapped[UUID | None]
     """Identifies the latest claim, so that a worker can repeat or undo its own claim and no other."""
     lease_until: Mapped[datetime | None]
-    """The end of the lease, unless a `Heartbeat` of the worker extends it."""
+    """The end of the lease, unless a `Heartbeat` of the worker extends it. An unclaimed run is left to the worker that
+    has taken it until then."""
     heartbeat_at: Mapped[datetime | None]
     """The last sign of life for processes of releases without leases."""
     overflow: Mapped[str | None]
-    """The host or target for which a queued run waits without a message, see `app.dispatch.overflow`. It remains
+    """The host or target for which a queued run waits without a message, see `app.dispatch.sweep`. It remains
     after the start, and explains the delay."""
     respects_overlap: Mapped[bool | None]
     """Whether a run that a person has retried must not execute beside another run of its task. Null for other runs."""

@@ -15,9 +15,6 @@ from app.models import Node, Target
 MAX_SILENCE = timedelta(seconds=5)
 """A node without an update for this long counts as gone."""
 
-STALL_AFTER = timedelta(seconds=2.5)
-"""A worker without an update for this long may hold messages that it cannot start."""
-
 DELETE_AFTER = timedelta(minutes=1)
 """If a node has not updated its row for this long, the next update of any other node deletes the row."""
 
@@ -73,14 +70,6 @@ def queues_offering(session: Session, target: str) -> set[str]:
     return {queue for queue, is_offered in _by_queue(session, func.bool_and(offers_target)).items() if is_offered}
 
 
-def stalled_queues(session: Session) -> set[str]:
-    """Return the queues of workers that fell silent within DELETE_AFTER, or have a blocked event loop."""
-    silence, is_blocked = func.statement_timestamp() - Node.seen_at, Node.details["blocked_loops"].as_integer() > 0
-    is_stalled = ((silence >= STALL_AFTER) | is_blocked) & (silence <= DELETE_AFTER)
-    queues = select(func.jsonb_array_elements_text(Node.details["queues"]))
-    return set(session.scalars(queues.where(Node.kind == NodeKind.WORKER, is_stalled)))
-
-
 def channels(session: Session) -> list[str]:
     """Return the channels that all beats have. A beat of an earlier release has none, and would ignore a task's.
 
@@ -107,6 +96,13 @@ def event_loop_support(session: Session, capacity: str = "event_loops") -> dict[
 def processes(session: Session) -> dict[str, int]:
     """Return the number of live processes that consume each queue."""
     return _by_queue(session, func.sum(Node.details["processes"].as_integer()))
+
+
+def missing_targets(session: Session) -> list[str]:
+    """Return the targets of Punctual's workers that no worker offers any longer."""
+    is_stale = Target.last_seen_at < func.statement_timestamp() - TARGET_TTL
+    is_own = Target.queue.not_in(settings.load().external_queues)
+    return list(session.scalars(select(Target.name).where(is_stale, is_own)))
 
 
 def connected_apps(session: Session) -> dict[str, bool]:

@@ -148,7 +148,7 @@ def choose_runs(session: Session, names: Collection[str]) -> tuple[Sequence[Any]
     places = [min(share, free_places(row, row.now), _spare_places(session, row)) for row in limits.values()]
     if not any(places):
         return [], set(names)
-    values = db.table_values("free", limit=limits, places=places) | {"served": served_queues(session)}
+    values = db.table_values("free", limit=limits, places=places) | _served(session)
     waiting = db.execute(session, _LOCK_WAITING, values).all()
     runs = [run for run in waiting if run.has_place]
     next_starts = [
@@ -170,16 +170,23 @@ def served_queues(session: Session) -> list[str]:
     return [*own_queues, *external_queues] if own_queues else []
 
 
+def _served(session: Session) -> dict[str, list[str]]:
+    """Return the parameters that select runs which can start: their queues, and the targets that no worker has."""
+    queues = served_queues(session)
+    return {"served": queues, "missing": nodes.missing_targets(session) if queues else []}
+
+
 def find_stranded(session: Session) -> list[RunReference]:
-    """Return the runs that occupy a place in a limit, although no worker consumes their queue.
+    """Return the runs that occupy a place in a limit, although no worker has their queue or their target.
 
     Runs of other apps keep their places, because these apps execute a message without a claim.
     """
-    served = served_queues(session)
+    served, missing = _served(session).values()
     stranded = select(Run).where(
         run_conditions.in_state(RunState.PENDING, RunState.QUEUED),
         Run.limit.is_not(None) & Run.waits_for.is_(None) & Run.finished_at.is_(None),
-        Run.queue.not_in([*served, *settings.load().external_queues]),
+        Run.queue.not_in(settings.load().external_queues),
+        Run.queue.not_in(served) | Run.target.in_(missing),
     )
     return [run_conditions.reference(run) for run in session.scalars(stranded.limit(BATCH))] if served else []
 
@@ -310,6 +317,7 @@ _LOCK_WAITING = text("""
         SELECT id, scheduled_for, priority FROM runs
         WHERE "limit" = free."limit" AND waits_for = 'limit'
             AND (queue = ANY(CAST(:served AS text[])) OR cardinality(CAST(:served AS text[])) = 0)
+            AND target <> ALL(CAST(:missing AS text[]))
         ORDER BY priority DESC, scheduled_for
         LIMIT free.places + 1
         FOR UPDATE SKIP LOCKED

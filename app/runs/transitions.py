@@ -33,11 +33,11 @@ from sqlalchemy.dialects.postgresql import JSONB
 from sqlalchemy.dialects.postgresql import insert as upsert
 from sqlalchemy.orm import Session
 
-from app import db, errors
+from app import db, errors, settings
 from app.access import audit_log
 from app.db import run_conditions
 from app.enums import OPEN, WAITING, Action, Reason, RunState, Trigger, Wait
-from app.messages import Batch, BrokerMessage
+from app.messages import RunReference
 from app.models import Run, Task, TaskLike
 from app.monitoring import rollups
 from app.telemetry import metrics, tracing
@@ -87,16 +87,30 @@ class NewRun(NamedTuple):
         """Whether it must not be sent yet, see `Wait`."""
         return self.held or self.task.limit is not None
 
+    @property
+    def is_ready(self) -> bool:
+        return not (self.skipped or self.must_wait)
 
-def record(session: Session, now: datetime, new_runs: Sequence[NewRun], *, replaces_skipped: bool = False) -> set[UUID]:
+
+def record(
+    session: Session,
+    now: datetime,
+    new_runs: Sequence[NewRun],
+    *,
+    replaces_skipped: bool = False,
+    queues_own: bool = False,
+) -> set[UUID]:
     """Record runs. Return the ids of the new ones.
 
     A slot that already has a run is left out, because another beat or a backfill was first. With `replaces_skipped`, a
-    skipped run is executed after all. Name, target and queue are copied from `tasks` in SQL, which is cheaper than
-    sending them as parameters.
+    skipped run is executed after all. With `queues_own`, the caller sends the runs next, and those for Punctual's
+    workers are recorded as queued.
+
+    Name, target and queue are copied from `tasks` in SQL, which is cheaper than sending them as parameters.
     """
     if not new_runs:
         return set()
+    external_queues = settings.load().external_queues
     values = db.table_values(
         "new",
         id=(run.id for run in new_runs),
@@ -106,6 +120,7 @@ def record(session: Session, now: datetime, new_runs: Sequence[NewRun], *, repla
         missed=(run.missed for run in new_runs),
         skipped=(run.skipped for run in new_runs),
         held=(run.held for run in new_runs),
+        queued=(queues_own and run.is_ready and run.task.queue not in external_queues for run in new_runs),
         args=(_json(run.args) for run in new_runs),
         kwargs=(_json(run.kwargs) for run in new_runs),
     )
@@ -144,43 +159,22 @@ def _count_new_runs(recorded: Sequence[NewRun]) -> None:
             tracing.fired(run.task.id, run.id, run.slot)
 
 
-def mark_queued(session: Session, sent: Sequence[BrokerMessage]) -> None:
-    """Mark the runs of confirmed messages as queued, and record their batch ids. Claimed runs are not changed."""
-    batch_ids = [outgoing.id if isinstance(outgoing, Batch) else None for outgoing in sent for _ in outgoing.messages]
-    references = [message.reference for outgoing in sent for message in outgoing.messages]
+def mark_queued(session: Session, sent: Sequence[RunReference]) -> None:
+    """Mark the runs of confirmed messages as queued. Claimed runs are not changed."""
     db.join_by_index(session)
-    db.execute(
-        session,
-        _MARK_QUEUED,
-        run_conditions.attempts_values(
-            references, sent_at=[reference.sent_at for reference in references], batch=batch_ids
-        ),
-    )
+    db.execute(session, _MARK_QUEUED, run_conditions.attempts_values(sent, sent_at=(each.sent_at for each in sent)))
 
 
-def unclaimed(session: Session, sent: Sequence[BrokerMessage]) -> list[BrokerMessage]:
-    """Return the messages that no worker has claimed and no process has marked as queued.
-
-    A run that was claimed and requeued has a `published_at`. Its message is gone, so marking it as queued would hide it
-    from `publish_pending`.
-
-    Workers claim a batch as a whole, so only its first run is checked. If only that run was cancelled, the others are
-    wrongly assumed to be claimed. They are then sent again, which is harmless, because only one of the two messages can
-    claim them.
-    """
-    return _select_messages(session, _UNCLAIMED, sent)
+def mark_unsent(session: Session, unconfirmed: Sequence[RunReference]) -> None:
+    """Make runs pending that were recorded as queued. Claimed runs are not changed."""
+    db.execute(session, _MARK_UNSENT, run_conditions.attempts_values(unconfirmed))
 
 
-def lock_pending(session: Session, sent: Sequence[BrokerMessage]) -> list[BrokerMessage]:
-    """Return the messages whose first run is pending and could be locked without waiting."""
-    return _select_messages(session, _LOCK_PENDING, sent)
-
-
-def _select_messages(session: Session, query: Any, sent: Sequence[BrokerMessage]) -> list[BrokerMessage]:
-    first = [outgoing.messages[0].reference for outgoing in sent]
+def lock_pending(session: Session, sent: Sequence[RunReference]) -> list[RunReference]:
+    """Return the runs that are pending and could be locked without waiting."""
     db.join_by_index(session)
-    waiting = set(db.execute(session, query, run_conditions.attempts_values(first)).scalars())
-    return [outgoing for outgoing, reference in zip(sent, first, strict=True) if reference.run in waiting]
+    locked = set(db.execute(session, _LOCK_PENDING, run_conditions.attempts_values(sent)).scalars())
+    return [reference for reference in sent if reference.run in locked]
 
 
 def cancel(session: Session, now: datetime, run_id: UUID, *, tag: str | None = None) -> Run:
@@ -277,6 +271,7 @@ _new = db.parameter_table(
     missed=Integer(),
     skipped=Text(),
     held=Boolean(),
+    queued=Boolean(),
     args=Text(),
     kwargs=Text(),
 )
@@ -292,16 +287,19 @@ _VALUES = {
     Run.missed: _new.c.missed,
     Run.args: cast(_new.c.args, JSONB),
     Run.kwargs: cast(_new.c.kwargs, JSONB),
-    Run.state: case((_new.c.skipped.is_(None), RunState.PENDING), else_=RunState.SKIPPED),
+    Run.state: case(
+        (_new.c.queued, RunState.QUEUED), (_new.c.skipped.is_(None), RunState.PENDING), else_=RunState.SKIPPED
+    ),
     Run.reason: _new.c.skipped,
     Run.limit: Task.limit,
-    Run.priority: case((Task.limit.is_not(None), Task.priority)),
+    Run.priority: Task.priority,
     Run.waits_for: case(
         (_new.c.skipped.is_not(None), None), (_new.c.held, Wait.RUN), (Task.limit.is_not(None), Wait.LIMIT)
     ),
     Run.attempt: literal(1),
     Run.fired_at: _at,
     Run.expires_at: case((_new.c.trigger != Trigger.BACKFILL, _new.c.slot + Task.expires)),
+    Run.published_at: case((_new.c.queued, _at)),
     Run.finished_at: case((_new.c.skipped.is_not(None), _at)),
 }
 _INSERT = upsert(Run).from_select(
@@ -315,27 +313,23 @@ _RECORD_OR_REPLACE = _INSERT.on_conflict_do_update(
     where=Run.state == RunState.SKIPPED,
 ).returning(Run.id)
 
-_first = run_conditions.attempts_table()
-# the CASE makes PostgreSQL look up each run by its key first, see `run_conditions.is_in_with_state`
-_published_at = case((_first.c.attempt.is_not(None), Run.published_at))
-_UNCLAIMED = select(Run.id).join_from(
-    _first, Run, run_conditions.is_in_with_state(_first, {RunState.PENDING}) & _published_at.is_(None)
-)
+_listed = run_conditions.attempts_table()
 _LOCK_PENDING = (
     select(Run.id)
-    .join_from(_first, Run, run_conditions.is_in_with_state(_first, {RunState.PENDING}))
+    .join_from(_listed, Run, run_conditions.is_in_with_state(_listed, {RunState.PENDING}))
     .with_for_update(of=Run, skip_locked=True)
 )
+_MARK_UNSENT = (
+    update(Run)
+    .where(run_conditions.is_in_with_state(_listed, {RunState.QUEUED}))
+    .values(state=RunState.PENDING, published_at=None)
+)
 
-_sent = run_conditions.attempts_table(sent_at=DateTime(timezone=True), batch=Uuid())
+_sent = run_conditions.attempts_table(sent_at=DateTime(timezone=True))
 _MARK_QUEUED = (
     update(Run)
     .where(run_conditions.is_in_with_state(_sent, {RunState.PENDING}))
-    .values(
-        state=RunState.QUEUED,
-        published_at=func.coalesce(_sent.c.sent_at, func.statement_timestamp()),
-        batch_id=_sent.c.batch,
-    )
+    .values(state=RunState.QUEUED, published_at=func.coalesce(_sent.c.sent_at, func.statement_timestamp()))
 )
 
 _wanted = db.parameter_table("wanted", id=Uuid())

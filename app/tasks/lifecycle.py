@@ -97,6 +97,7 @@ def change(session: Session, now: datetime, task_id: UUID, fields: Fields, *, ve
     has_run_once = was_completed and keeps_schedule and columns.is_one_time(task.schedule)
     must_retime = fields.keys() & TIMING_FIELDS and not has_run_once
     since = upcoming.start_of_unfired(task, now) if must_retime and keeps_schedule else None
+    previous_destination = (task.target, task.queue)
     try:
         with audit_log.log_changes(session, now, Action.CHANGE, [task]), session.begin_nested():
             for column, value in changed.items():
@@ -112,6 +113,8 @@ def change(session: Session, now: datetime, task_id: UUID, fields: Fields, *, ve
         outbox.update_waiting(session, task)
     if "expires" in fields:
         expiry.update_deadlines(session, task)
+    if (task.target, task.queue) != previous_destination:
+        outbox.send_again(session, task)
     if was_completed and task.state in IN_USE:
         api_keys.add_tasks(session, task.created_by, 1)
     return task

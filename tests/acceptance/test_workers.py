@@ -231,7 +231,7 @@ def without_module(stack):
 
 
 @ON_ONE_BROKER
-def test_log_lines_of_a_target_contain_its_run_and_runs_of_a_removed_target_are_rejected(stack, tmp_path, task_of):
+def test_log_lines_of_a_target_contain_its_run_and_runs_of_a_removed_target_wait(stack, tmp_path, task_of):
     with_module(stack, tmp_path, "import logging\n" + module("passing", "logging.getLogger('mine').warning('within')"))
     [run] = stack.ended(task_of(target="passing", schedule={"type": "now"}))
     line = poll(lambda: [each for each in stack.tail("worker", lines=200).splitlines() if "[mine]" in each])[0]
@@ -239,9 +239,9 @@ def test_log_lines_of_a_target_contain_its_run_and_runs_of_a_removed_target_are_
         f"{name}={value}" in line for name, value in [("run", run["id"]), ("task", run["task_id"]), ("attempt", 1)]
     )
     without_module(stack)
-    [run] = stack.ended(task_of(target="passing", schedule={"type": "once", "at": at(0.5)}))
-    assert (run["state"], run["reason"]) == ("failed", "rejected")
-    assert "passing" in run["error"]["message"]
+    task = task_of(target="passing", schedule={"type": "once", "at": at(0.5)})
+    poll(lambda: "no target 'passing' on this worker" in stack.tail("worker"))
+    assert [(run["state"], run["attempt"]) for run in stack.runs(task)] == [("queued", 1)]
 
 
 def delete_queue(stack, name):

@@ -6,7 +6,7 @@ import pytest
 from sqlalchemy import select
 
 from app import db
-from app.dispatch import overflow
+from app.dispatch import sweep
 from app.messages import Batch
 from app.models import Run, Target
 from app.runs import attempts
@@ -36,7 +36,7 @@ def loops(configure, monkeypatch):
             loop_pool.watch()
             if references := loop_pool.in_hand():
                 loop_pool.interrupt(attempts.renew(WORKER, references))
-            loop_pool.offer(overflow.find(["default"]))
+            loop_pool.offer([line for line in sweep.find_lines(["default"]) if line.resource])
             while not write_queue._writes.empty():
                 write_queue._writes.get()()
 

@@ -5,17 +5,18 @@ from datetime import timedelta
 from sqlalchemy import select, text, update
 
 from app import db
-from app.dispatch import firing
+from app.dispatch import firing, sweep
 from app.models import Node, Run, Task
 from app.tasks import lifecycle
 from beat import chores
 
+fire = firing.fire
 
-def fire(publish, task_ids):
-    """Fire tasks and mark the confirmed runs at once."""
-    fired = firing.fire(publish, task_ids)
-    firing.mark_queued(fired.sent)
-    return fired
+
+def sweep_all(queue="default"):
+    """Return the messages that a worker with much room takes, however recently they were sent."""
+    shares = {line: sweep.Share(10_000, line.now) for line in sweep.find_lines([queue])}
+    return sweep.take(shares, sweep.HOLD_TIME)
 
 
 def compute_rollups():

@@ -27,6 +27,7 @@ from workers.celery_internals import foreign_messages, pool_internals, shutdown
 from workers.event_loop.consumer import AsyncRequest
 from workers.event_loop.pool import loops
 from workers.pool.requests import PoolRequest
+from workers.sweeper import Sweeper
 
 CHECK_INTERVAL = 5
 """Seconds between two attempts to consume unavailable queues."""
@@ -53,6 +54,8 @@ EVENTS_PER_MESSAGE = 500
 
 TIMER_CLEANUP_INTERVAL = 1_000
 """Messages between two removals of expired time limits."""
+
+MAX_MISSING_TARGETS = 1_000
 
 MESSAGE_ERRORS = (LookupError, TypeError, ValueError, AttributeError)
 """Exceptions that Celery raises for an invalid message."""
@@ -87,6 +90,9 @@ class RunConsumer(Consumer):  # type: ignore[misc]
         self.unavailable: set[str] = set()
         """Queues that this worker should consume but cannot."""
         self.foreign = foreign_messages.ForeignMessages(self)
+        self.sweeper = Sweeper(self)
+        self.missing_targets: set[str] = set()
+        """The targets that runs have asked for in vain. Each is logged once."""
 
     def connect(self) -> Any:
         """Connect, and consume all available queues even if other queues are unavailable.
@@ -207,6 +213,7 @@ class RunConsumer(Consumer):  # type: ignore[misc]
         """Called by Celery after each connect."""
         super().register_with_event_loop(hub)
         hub.call_repeatedly(PROCESS_CHECK_INTERVAL, self.pool.maintain_pool)
+        self.sweeper.register_with_event_loop(hub)
 
     def loop_args(self) -> Any:
         """Called by Celery before its event loop starts."""
@@ -253,8 +260,14 @@ class RunConsumer(Consumer):  # type: ignore[misc]
             call(message, body, ack, reject, hooks)
             return
         message.delivery_info["routing_key"] = queue_names.plain(message.delivery_info["routing_key"])
+        request = self.make_request(message, ack, reject)
+        self.sweeper.note(request)
+        self.start_request(request)
+
+    def make_request(self, message: Any, ack: Any, reject: Any) -> PoolRequest | AsyncRequest:
         is_async = message.delivery_info["routing_key"].endswith(messages.ASYNC_SUFFIX)
-        request = (AsyncRequest if is_async else PoolRequest)(
+        request_class: type[PoolRequest | AsyncRequest] = AsyncRequest if is_async else PoolRequest
+        return request_class(
             message,
             on_ack=ack,
             on_reject=reject,
@@ -263,9 +276,12 @@ class RunConsumer(Consumer):  # type: ignore[misc]
             eventer=self.event_dispatcher,
             connection_errors=self.connection_errors,
         )
-        if request.revoked():  # by `celery control revoke`; without an end, the runs would be sent again and again
+
+    def start_request(self, request: PoolRequest | AsyncRequest) -> None:
+        """Start the runs of a message from the broker or the sweep."""
+        if request.revoked():  # by `celery control revoke`; without an end, the sweep would take the runs
             error = TaskRevokedError("Celery revoked this run.")
-            write_queue.put(partial(outcomes.reject, messages.references(message), self.hostname, error))
+            write_queue.put(partial(outcomes.reject, request.references, self.hostname, error))
             return
         state.task_reserved(request)
         request.send_event("task-received", name=request.name, args=request.argsrepr, kwargs=request.kwargsrepr)
@@ -300,12 +316,23 @@ class RunConsumer(Consumer):  # type: ignore[misc]
         self.dead_letter(message, ValueError("not a task message"))
 
     def on_unknown_task(self, _body: Any, message: Any, _exc: Exception) -> None:
+        if messages.HEADER in message.headers:
+            self._leave_to_others(message)
+            return
         error = LookupError(f"no target {message.headers.get('task')!r} on this worker")
         self.dead_letter(message, error)
         properties = message.properties
         caller = Context(reply_to=properties.get("reply_to"), correlation_id=properties.get("correlation_id"))
         # sends an answer only if the message has a `reply_to`
         self.app.backend.mark_as_failure(message.headers.get("id"), error, request=caller)
+
+    def _leave_to_others(self, message: Any) -> None:
+        """Drop the message of runs whose target this worker lacks. The sweep of a worker that has it takes them."""
+        target = str(message.headers.get("task"))[:200]
+        if target not in self.missing_targets and len(self.missing_targets) < MAX_MISSING_TARGETS:
+            self.missing_targets.add(target)
+            log.warning("no target %r on this worker; its runs wait for a worker that has it", target)
+        message.ack_log_error(log, self.connection_errors)
 
     def dead_letter(self, message: Any, exc: Exception) -> None:
         """Move a message to the dead letter queue with its original bytes, and fail its run."""

@@ -2,7 +2,7 @@
 
 The runs of a message are claimed at once, and then the message is acknowledged: heartbeats protect them from there on.
 So a slow call never holds up the calls behind it. A run that waits for a slow host is not claimed, but its message is
-acknowledged too: see `app.dispatch.overflow`.
+acknowledged too: see `app.dispatch.sweep`.
 """
 
 import logging
@@ -20,13 +20,8 @@ from app.broker import celery_app
 from app.messages import CALLS_QUEUE, async_queue
 from app.runs.attempts import Verdict
 from workers.event_loop.handle import Delivery
-from workers.event_loop.pool import loops
+from workers.event_loop.pool import PREFETCH_PER_PROCESS, loops
 from workers.requests import RunRequest
-
-PREFETCH_PER_PROCESS = 8
-"""The number of messages with unclaimed runs that the worker fetches for each event loop process. The broker does not
-count fetched messages as part of the queue. If their runs stay unclaimed for a while, the beats consider the messages
-lost and send the runs again."""
 
 RETRY_INTERVAL = 5
 """Seconds between two attempts to consume a queue that the broker refuses."""

@@ -49,8 +49,8 @@ class Delivery:
     `settled` is called once every run is claimed or dropped, and `ended` once every run has ended. Both are called on
     the thread that reads the process's reports.
 
-    A run is identified by its position in the message. Its id would not be unique, because a run that seems lost is
-    sent again and can then be in two messages.
+    A run is identified by its position in the message. Its id would not be unique, because a run can be in a
+    message from the broker and in one from the sweep.
     """
 
     def __init__(
@@ -145,6 +145,12 @@ class LoopProcess:
             self.deliveries[number] = delivery
         self.command(delivery=number, runs=delivery.content)
         return True
+
+    @property
+    def unsettled(self) -> int:
+        """The number of messages whose runs wait for a place or a claim. Preloaded slots wait for their time."""
+        deliveries = tuple(self.deliveries.values())
+        return sum(bool(each.unclaimed) and not each.references[0].preload for each in deliveries)
 
     def retire(self, idle_for: float) -> None:
         """End the process if it has had no message for so many seconds."""

@@ -4,22 +4,22 @@ Commands have a process of their own while there are any. So no function that bl
 """
 
 import logging
-import random
 import threading
 import time
-from collections import defaultdict
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
 from app import db, errors, settings
-from app.broker.celery_app import celery_app
-from app.dispatch import batching, overflow
+from app.dispatch import batching, sweep
 from app.messages import COMMAND, Batch, RunReference
 from app.runs.attempts import Verdict
 from workers import shortages, write_queue
 from workers.event_loop import resources, wire
 from workers.event_loop.handle import Delivery, LoopProcess, Main
+
+PREFETCH_PER_PROCESS = 8
+"""The number of messages with unclaimed runs that the worker fetches for each event loop process."""
 
 MIN_RESTART_INTERVAL = 1.0
 """The least number of seconds between the start of a process and the start of its successor. This limits the number of
@@ -37,7 +37,9 @@ class LoopPool:
         """Messages that arrived while no event loop process could accept them."""
         self.max_commands: int | None = None
         """The operator's maximum of processes, if any."""
-        self.has_overflow = threading.Event()
+        self.wakes_sweep = threading.Event()
+        self.offered: dict[str, sweep.Line] = {}
+        """The line of the overflow from which each host or target gets its next runs."""
         self.fetching: set[LoopProcess] = set()
         """The processes for which runs are being fetched from the overflow."""
         self.is_stopping = False
@@ -65,10 +67,16 @@ class LoopPool:
     def submit(self, delivery: Delivery) -> None:
         """Give a message to the process with the fewest messages. Called on the main thread."""
         suitable = [self._for_commands()] if delivery.content["target"] == COMMAND else self.shared
-        for each in sorted(suitable, key=lambda each: len(each.deliveries)):
+        for each in sorted(suitable, key=lambda each: (each.blocked_for > 0, len(each.deliveries))):
             if each.submit(delivery):
                 return
         self.held.append(delivery)
+
+    def room(self) -> int:
+        """Return how many more messages the processes can claim soon."""
+        working = [each for each in self.shared if not (each.blocked_for or each.has_ended)]
+        waiting = sum(each.unsettled for each in self.processes if each in working or each.name == wire.COMMANDS)
+        return max(0, PREFETCH_PER_PROCESS * len(working) - waiting)
 
     def _for_commands(self) -> LoopProcess:
         process = next((each for each in self.processes if each.name == wire.COMMANDS), None) or self._fork(
@@ -83,33 +91,32 @@ class LoopPool:
         process.listen(self._handle_report, self._replace)
         return process
 
-    def offer(self, lines: list[overflow.Line]) -> None:
-        """Ask the processes how many runs of these lines they can start."""
-        for _, name in lines:
+    def offer(self, lines: Sequence[sweep.Line]) -> None:
+        """Ask the processes how many runs of the overflow they can start. The first line of a resource gets them."""
+        self.offered = {line.resource: line for line in reversed(lines)}
+        for name in self.offered:
             shortages.note(*resources.bottleneck(name, has_maximum=self.max_commands is not None))
-        random.shuffle(lines)  # a process chooses one queue for each host, and each queue must get its turn
-        if (commands := [line for line in lines if line[1] == COMMAND]) and COMMAND in celery_app.tasks:
-            self.on_main_thread(lambda: self._for_commands().command(offer=commands))
-        for each in self.shared:
-            each.command(offer=[line for line in lines if line[1] != COMMAND])
+        if COMMAND in self.offered:
+            self.on_main_thread(lambda: self._for_commands().command(offer=[COMMAND]))
+        if others := [name for name in self.offered if name != COMMAND]:
+            for each in self.shared:
+                each.command(offer=others)
 
     def _handle_report(self, process: LoopProcess, report: dict[str, Any]) -> None:
         if "has_overflow" in report:
-            self.has_overflow.set()
+            self.wakes_sweep.set()
         if "wanted" in report and process not in self.fetching and not self.is_stopping:
             self.fetching.add(process)
-            wanted = {(queue, name): count for queue, name, count in report["wanted"]}
-            write_queue.put(partial(self._fetch, process, wanted))
+            write_queue.put(partial(self._fetch, process, report["wanted"]))
 
-    def _fetch(self, process: LoopProcess, wanted: Mapping[overflow.Line, int]) -> None:
-        """Pass runs from the overflow to a process. Those whose task has changed meanwhile are left to the beats."""
-        groups = defaultdict(list)
+    def _fetch(self, process: LoopProcess, wanted: Mapping[str, int]) -> None:
+        """Pass runs from the overflow to a process."""
+        offered = self.offered  # the sweep may replace it meanwhile
+        shares = {offered[name]: sweep.Share(wanted[name], offered[name].now) for name in wanted.keys() & offered}
         try:
-            for message in overflow.fetch(wanted):
-                if (message.queue, resources.name(message)) in wanted:
-                    groups[batching.batch_key(message)].append(message)
-            for group in groups.values():
-                process.submit(Delivery([message.reference for message in group], Batch.of(group).encode()))
+            for batch in batching.for_loops(sweep.take(shares, sweep.HOLD_TIME)):
+                runs = Batch.of(batch.messages)
+                process.submit(Delivery([message.reference for message in runs.messages], runs.encode()))
         finally:
             self.fetching.discard(process)
 
@@ -146,7 +153,7 @@ class LoopPool:
     def stop(self) -> None:
         """Wait for the runs until the grace period is over, end the processes, and requeue the runs that are left."""
         self.is_stopping = True  # a cold shutdown drains nothing
-        self.has_overflow.set()  # wakes the thread that waits for it
+        self.wakes_sweep.set()  # wakes the thread that waits for it
         while self.count and time.monotonic() < self.stop_at:
             time.sleep(0.05)
         if self.count:

@@ -23,7 +23,7 @@ from uuid import uuid4
 
 from app import db, machine, settings
 from app.broker.celery_app import celery_app
-from app.dispatch import overflow
+from app.dispatch import sweep
 from app.enums import Reason
 from app.messages import PRELOAD_WINDOW, Batch
 from app.runs import attempts
@@ -134,10 +134,8 @@ class EventLoop:
         for number, position, reason in command.get("interrupt", ()):
             if each := self.running.get((number, position)):
                 each.interrupt(Reason(reason))
-        if lines := command.get("offer"):
-            queues = {name: queue for queue, name in lines}
-            if wanted := self.places.wanted(queues, now):
-                self._report(wanted=[[queues[name], name, count] for name, count in wanted.items()])
+        if wanted := self.places.wanted(command.get("offer", ()), now):
+            self._report(wanted=wanted)
 
     def _hold(self, items: Sequence[Execution]) -> None:
         """Keep preloaded slots until they are due by PostgreSQL's clock. Called on the thread of `arrivals`."""
@@ -175,12 +173,13 @@ class EventLoop:
 
     def _overflow(self, items: Sequence[Execution]) -> None:
         """Called on the thread of `overflow`."""
-        db.retry_while_unavailable(partial(overflow.add, {each.message.reference: each.resource for each in items}))
+        resources_by_run = {each.message.reference: each.resource for each in items}
+        db.retry_while_unavailable(partial(sweep.add_overflow, resources_by_run))
         self._report(dropped=[each.key for each in items], has_overflow=True)
 
     def _claim(self, items: Sequence[Execution]) -> None:
         """Claim runs, then start the claimed ones. Called on the thread of `claims`."""
-        # a run that was sent again can be here twice, also with an earlier attempt or as a preloaded slot
+        # a run can be here twice, also with an earlier attempt or version, or as a preloaded slot
         newest = {each.message.id: each for each in sorted(items, key=_precedence)}
         references = [each.message.reference for each in newest.values()]
         claim = db.retry_while_unavailable(partial(attempts.claim, references, self.worker, uuid4()))
@@ -191,7 +190,7 @@ class EventLoop:
         self.loop.call_soon_threadsafe(self._end_claim, dropped)
 
     def _discard(self, each: Execution) -> None:
-        """Forget a run that has no place. The beats send it again."""
+        """Forget a run that has no place. The sweep takes it later."""
         self._report(dropped=[each.key])
 
     def _drop(self, each: Execution) -> None:
@@ -239,9 +238,9 @@ class EventLoop:
         )
 
 
-def _precedence(each: Execution) -> int:
+def _precedence(each: Execution) -> tuple[int, int]:
     reference = each.message.reference
-    return 0 if reference.preload else reference.attempt
+    return (0, 0) if reference.preload else (reference.attempt, reference.version or 0)
 
 
 def main(connection: socket.socket, other_end: socket.socket, page: wire.Page, worker: str, name: str) -> None:

@@ -176,6 +176,14 @@ def in_processes() -> list[Any]:
             return [request for request in state.active_requests if needs_process(request)]
 
 
+def waiting() -> list[Any]:
+    """Return the messages that wait for a pool process."""
+    while True:
+        with contextlib.suppress(RuntimeError):  # see `in_processes`
+            reserved = [request for request in state.reserved_requests if needs_process(request)]
+            return [request for request in reserved if request not in state.active_requests]
+
+
 def active() -> list[PoolRequest]:
     """Return the messages with runs that pool processes execute."""
     return [request for request in in_processes() if isinstance(request, PoolRequest)]

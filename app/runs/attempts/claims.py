@@ -38,6 +38,8 @@ class Claim(NamedTuple):
 def claim(references: Sequence[RunReference], worker: str, claim_id: UUID, *, starts: bool = True) -> Claim:
     """Claim runs for a worker, in a separate transaction. With `starts`, also record that all of them start now.
 
+    A message that is older than the last change of its task claims nothing. The sweep replaces it with a present one.
+
     After Unavailable, repeat the call with the same random `claim_id`: the claim may have succeeded.
     """
     claimant = {"worker": worker, "claim_id": claim_id, "starts": starts}
@@ -49,7 +51,11 @@ def claim(references: Sequence[RunReference], worker: str, claim_id: UUID, *, st
 def _claim(references: Sequence[RunReference], claimant: Mapping[str, Any]) -> Claim:
     recorded = [reference for reference in references if reference.preload is None]
     if len(recorded) == len(references):
-        values = run_conditions.attempts_values(references, sent_at=(reference.sent_at for reference in references))
+        values = run_conditions.attempts_values(
+            references,
+            sent_at=(reference.sent_at for reference in references),
+            version=(reference.version for reference in references),
+        )
         return _claim_recorded({**values, **claimant})
     monotonic = time.monotonic()
     runs, at = preloads.claim([reference for reference in references if reference.preload], claimant)
@@ -116,16 +122,20 @@ _CLAIM = db.DriverStatement(
             UPDATE runs
             SET state = 'running', worker = :worker, claim_id = :claim_id, heartbeat_at = NULL,
                 lease_until = statement_timestamp() + {db.interval(leases.MIN_LEASE)},
-                published_at = coalesce(published_at, sent_at),
+                published_at = greatest(published_at, sent_at),
                 started_at = coalesce(started_at, CASE WHEN :starts THEN statement_timestamp() END),
                 attempt_started_at = CASE WHEN :starts THEN statement_timestamp() END
-            FROM unnest({run_conditions.ATTEMPT_ARRAYS}, CAST(:wanted_sent_at AS timestamptz[]))
-                AS wanted (id, slot, attempt, sent_at)
+            FROM unnest(
+                {run_conditions.ATTEMPT_ARRAYS}, CAST(:wanted_sent_at AS timestamptz[]),
+                CAST(:wanted_version AS integer[])
+            ) AS wanted (id, slot, attempt, sent_at, version)
             WHERE runs.id = wanted.id AND scheduled_for = slot AND CASE
                 WHEN runs.attempt <> wanted.attempt THEN false
                 WHEN state = 'running' THEN claim_id = :claim_id
                 WHEN expires_at < statement_timestamp() THEN false
-                ELSE state IN ('pending', 'queued')
+                WHEN state NOT IN ('pending', 'queued') OR waits_for IS NOT NULL THEN false
+                WHEN wanted.version IS NULL THEN true
+                ELSE wanted.version = coalesce((SELECT version FROM tasks WHERE tasks.id = task_id), wanted.version)
             END
             RETURNING runs.id, "limit", published_at
         ), counted AS ({limits.COUNT_LATE_STARTS})
@@ -155,7 +165,6 @@ _REQUEUE_UNSTARTED = db.DriverStatement(
     update(Run)
     .where(run_conditions.is_in_with_state(run_conditions.attempts_table(), {RunState.RUNNING}))
     .where(Run.attempt_started_at.is_(None), Run.claim_id == bindparam("wanted_claim"), Run.heartbeat_at.is_(None))
-    # keep `published_at`: it shows `mark_unclaimed` that a worker received this message
     .values(**run_conditions.requeue_values(RunState.PENDING), worker=None, lease_until=None)
     .returning(Run.id)
 )

@@ -106,7 +106,7 @@ def test_a_report_of_an_earlier_attempt_is_ignored(send):
     report("failed", first.encode())
     with db.transaction() as session:
         [message] = outbox.reserve_retries(session)
-        transitions.mark_queued(session, [message])
+        transitions.mark_queued(session, [message.reference])
     report("succeeded", first.encode())
     report("succeeded", first.encode() | {"attempt": 2})
     assert state(first) == RunState.QUEUED

@@ -126,7 +126,7 @@ def test_a_result_that_arrives_before_the_confirmation_of_the_broker_is_accepted
     assert reread(reference).state == RunState.PENDING
     assert succeed(reference)
     with db.transaction() as session:
-        transitions.mark_queued(session, postbox.outgoings)
+        transitions.mark_queued(session, [reference])
     run = reread(reference)
     assert (run.state, run.published_at) == (RunState.SUCCEEDED, reference.sent_at)
 
@@ -181,7 +181,7 @@ def test_a_run_without_a_result_fails_after_its_timeout_and_a_grace_period(sent)
     age(reference, external.ANSWER_GRACE)
     assert give_up() == (1, 0)
     with db.transaction() as session:
-        transitions.mark_queued(session, outbox.reserve_retries(session))
+        transitions.mark_queued(session, [message.reference for message in outbox.reserve_retries(session)])
     assert not succeed(reference)  # the app may have started the next attempt
     age(reference, TIMEOUT + EXTERNAL_GRACE + external.ANSWER_GRACE)
     assert give_up() == (0, 1)
@@ -216,12 +216,11 @@ def test_a_run_that_was_never_sent_waits_for_the_queue_of_the_other_app(sent, po
     assert reread(reference).state == RunState.PENDING
 
 
-def test_a_run_that_the_other_app_has_fetched_does_not_count_as_lost(sent, postbox):
-    theirs, ours = sent().reference, sent(target="debug.echo").reference
-    for reference in (theirs, ours):
-        age(reference, timedelta(seconds=10))
+def test_a_run_in_the_queue_of_another_app_is_not_sent_again_if_its_task_moves(sent):
+    reference = sent().reference
     with db.transaction() as session:
-        assert {queue: each.messages for queue, each in outbox.find_backlogs(session).items()} == {"default": 1}
+        lifecycle.change(session, db.now(session), reference.task, {"target": "billing.refund"})
+    assert reread(reference).state == RunState.QUEUED
 
 
 def test_runs_of_an_external_target_are_sent_one_by_one_even_if_our_workers_once_offered_it(create, postbox):

@@ -86,7 +86,7 @@ def test_open_runs_are_found_with_one_index_lookup_per_task(lookups, reference):
 
 @pytest.mark.parametrize(
     "step",
-    [outbox.reserve_pending, outbox.reserve_retries, outbox.reserve_held, outbox.find_backlogs, executor.rescue],
+    [outbox.reserve_pending, outbox.reserve_retries, outbox.reserve_held, executor.rescue],
     ids=lambda step: step.__name__,
 )
 def test_chores_find_their_runs_by_an_index_and_do_not_read_ended_ones(session, step):

@@ -8,7 +8,7 @@ from uuid import uuid4
 import pytest
 from sqlalchemy import func, select, text, update
 from support import executor
-from support.firing import copy_runs, every, fire, make_due, recorded
+from support.firing import copy_runs, every, fire, make_due, recorded, sweep_all
 from support.run_rows import ERROR, RETRY, add_worker, do, fail_runs, kept, put, reread
 
 from app import db, errors
@@ -236,14 +236,14 @@ def test_workers_that_return_after_an_outage_start_no_more_runs_than_the_rate_pe
 
 
 @pytest.mark.parametrize(
-    ("state", "resend"), [("pending", (outbox.reserve_pending,)), ("queued", (outbox.claim_lost, "default", 0))]
+    ("state", "resend"), [("pending", lambda: do(outbox.reserve_pending)), ("queued", sweep_all)], ids=["beat", "sweep"]
 )
 def test_runs_that_are_sent_again_count_toward_the_rate(create, postbox, state, resend):
     put(per_second=2)
     fire(postbox.publish, [create(schedule={"type": "now"}, limit="crm").id for _ in range(8)])
     sent = [reference.run for _ in range(8) for reference in released(5)]
     execute(update(Run).where(Run.id.in_(sent)).values(state=state))
-    assert len(attempts.claim([message.reference for message in do(*resend)], WORKER, uuid4()).runs) == 2
+    assert len(attempts.claim([message.reference for message in resend()], WORKER, uuid4()).runs) == 2
     assert [len(released(seconds)) for seconds in (0, 0.9, 0.1, 0.5)] == [0, 0, 1, 1]
 
 
@@ -266,6 +266,23 @@ def test_a_run_that_no_worker_can_take_does_not_block_a_shared_limit(create, pos
     assert [reference.task for reference in released()] == [other.id]
     assert not executor.claim(stranded, WORKER)  # a worker that returns does not exceed the limit
     assert (reread(stranded).waits_for, [past.outcome for past in kept(stranded)]) == ("limit", ["requeued"])
+
+
+def test_a_run_whose_target_no_worker_has_does_not_block_a_shared_limit(create, postbox):
+    put(concurrency=1)
+    fire(postbox.publish, [create(schedule={"type": "now"}, limit="crm", target="debug.fail", priority=9).id])
+    [stranded] = released()
+    other = create(schedule={"type": "now"}, limit="crm")
+    fire(postbox.publish, [other.id])
+    add_worker(2)
+    assert do(limits.find_stranded) == []
+    with db.transaction() as session:
+        long_ago = db.now(session) - timedelta(minutes=1)
+        session.merge(Target(name="debug.fail", queue="default", signature="", documentation="", last_seen_at=long_ago))
+    assert do(limits.find_stranded) == [stranded]
+    do(attempts.requeue, [stranded], states=CLAIMABLE)
+    do(outbox.reserve_retries)
+    assert [reference.task for reference in released()] == [other.id]
 
 
 def test_a_run_that_was_sent_to_an_absent_app_keeps_its_place_in_a_limit(create, postbox, configure):

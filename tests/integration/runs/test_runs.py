@@ -48,9 +48,10 @@ def test_an_unclaimed_run_cannot_get_a_result(reference):
     assert do(executor.fail, reference, Reason.ERROR, ERROR) is None
 
 
-def test_a_late_confirmation_does_not_change_a_claimed_run(reference, postbox):
+def test_a_late_confirmation_does_not_change_a_claimed_run(reference):
     executor.claim(reference, "one@host")
-    do(transitions.mark_queued, postbox.outgoings)
+    do(transitions.mark_queued, [reference])
+    do(transitions.mark_unsent, [reference])
     assert reread(reference).state == RunState.RUNNING
 
 
@@ -234,18 +235,6 @@ def test_two_simultaneous_failures_pause_their_task(reference):
         list(pool.map(partial(failing, retry_after=math.inf), references))
     with db.transaction() as session:
         assert session.get_one(Task, reference.task).state == "paused"
-
-
-def test_a_queued_run_whose_message_was_lost_is_sent_again_as_the_same_attempt(reference):
-    assert do(outbox.claim_lost, "default", 0) == []  # it was confirmed a moment ago
-    with db.transaction() as session:
-        session.execute(update(Run).values(published_at=Run.published_at - outbox.SEND_TIMEOUT))
-    assert do(outbox.find_backlogs)["default"].messages == 1
-    assert do(outbox.claim_lost, "default", 1) == []  # the message is still in the queue
-    [message] = do(outbox.claim_lost, "default", 0)
-    assert do(outbox.claim_lost, "default", 0) == []  # another beat has claimed it
-    assert message.reference == reference
-    assert reread(reference).state == RunState.PENDING
 
 
 def test_runs_that_cannot_be_sent_do_not_prevent_others_from_being_sent(reference):

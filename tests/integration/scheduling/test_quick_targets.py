@@ -5,10 +5,10 @@ from uuid import uuid4
 
 import pytest
 from sqlalchemy import select, update
-from support.firing import fire
+from support.firing import fire, sweep_all
 
 from app import db
-from app.dispatch import batching, outbox
+from app.dispatch import batching
 from app.enums import NodeKind, RunState
 from app.messages import Batch
 from app.models import Node, Run, Target
@@ -79,12 +79,8 @@ def test_a_burst_of_a_quick_target_is_sent_in_batches(fields, postbox):
         assert set(session.scalars(select(Run.state))) == {RunState.SUCCEEDED}
 
 
-def test_a_lost_batch_counts_as_one_message_and_is_sent_again_as_a_whole(fields, postbox):
+def test_the_sweep_takes_lost_runs_in_batches(fields, postbox):
     fire_burst(fields, postbox, 60)
-    sent = len(postbox.outgoings)
-    assert 1 < sent < 60
-    with db.transaction() as session:
-        session.execute(update(Run).values(published_at=Run.published_at - outbox.SEND_TIMEOUT))
-        assert outbox.find_backlogs(session)["default"].messages == sent
-        assert len(outbox.claim_lost(session, "default", sent - 1)) == len(postbox.outgoings[0].messages)
-        assert outbox.find_backlogs(session)["default"].messages == sent - 1
+    batches = batching.combine(sweep_all(), batching.throughput())
+    assert 1 < len(batches) < 60
+    assert {message.id for batch in batches for message in batch.messages} == set(postbox.runs)

@@ -5,6 +5,7 @@ from datetime import timedelta
 import pytest
 import redis
 from sqlalchemy import select, update
+from support.firing import sweep_all
 
 from app import clock, db, errors, settings
 from app.dispatch import firing, outbox, planning
@@ -82,21 +83,15 @@ def test_between_slots_a_beat_syncs_entries_only_sometimes_or_after_a_wake_up(be
     assert entries(redis_client) == 1
 
 
-def test_sent_runs_are_marked_as_queued_after_a_while(beat, fields, postbox, redis_client, monkeypatch):
-    def states():
-        with db.transaction() as session:
-            return set(session.scalars(select(Run.state)))
-
-    monkeypatch.setattr(scheduler, "MARK_INTERVAL", 0)
-    monkeypatch.setattr(scheduler, "MARK_AFTER", 3600)
+@pytest.mark.parametrize(("is_confirmed", "state"), [(True, "queued"), (False, "pending")])
+def test_a_fired_run_is_queued_only_if_the_broker_confirms_it(beat, fields, postbox, is_confirmed, state):
+    postbox.takes = is_confirmed
     create(fields, schedule={"type": "now"})
     beat.tick()
     beat.tick()
-    assert states() == {"pending"}
-    monkeypatch.setattr(scheduler, "MARK_AFTER", 0)
-    beat.tick()
-    assert states() == {"queued"}
-    assert not beat.sent
+    with db.transaction() as session:
+        run = session.scalars(select(Run)).one()
+    assert (run.state, run.published_at is not None) == (state, is_confirmed)
 
 
 def test_a_beat_whose_clock_is_behind_fires_on_time(beat, fields, postbox, monkeypatch):
@@ -337,7 +332,8 @@ def test_after_a_tick_with_an_unexpected_error_the_next_one_follows(beat, fields
     monkeypatch.setattr(beat, "_wait_for_wakeup", lambda *_: None)
     beat.tick()
     with db.transaction() as session:
-        assert session.scalars(select(Run.state)).all() == ["pending"]  # the chore publish_pending will send it
+        assert session.scalars(select(Run.state)).all() == ["queued"]
+    assert len(sweep_all()) == 1
 
 
 def test_a_lost_connection_while_waiting_for_a_wake_up_raises_no_error(redis_client, monkeypatch):

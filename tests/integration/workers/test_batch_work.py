@@ -15,13 +15,13 @@ from kombu.message import Message as Delivery
 from kombu.serialization import dumps
 from sqlalchemy import select, update
 from support import executor
-from support.firing import fire
+from support.firing import fire, sweep_all
 
 import punctual
 from app import db, messages
 from app.broker import envelopes
 from app.broker.celery_app import celery_app
-from app.dispatch import batching, firing, outbox
+from app.dispatch import batching, outbox
 from app.enums import Reason, RunState
 from app.messages import Batch
 from app.models import Run, Target
@@ -313,13 +313,11 @@ def test_a_requeued_run_that_another_worker_has_claimed_is_not_requeued_again(ba
             assert states(batch) == ["running", "running"]
 
 
-def test_a_late_update_by_a_beat_does_not_mark_requeued_runs_as_queued(batched):
-    """The beat sent the runs one by one, so each is the first run of its message. A worker executed them as a batch."""
+def test_the_sweep_takes_requeued_runs_one_by_one(batched):
     batch = batched({}, {})
     with partly_executed(batch, 0) as started_execution:
         started_execution.requeue([1])
-        firing.mark_unclaimed(batch.messages)
-        assert states(batch) == ["running", "pending"]
+        assert [(message.id, message.is_batchable) for message in sweep_all()] == [(batch.messages[1].id, False)]
 
 
 def test_a_run_of_a_dead_worker_is_repeated_if_it_may_not_have_started_even_with_one_allowed_attempt(batched):
@@ -365,19 +363,6 @@ def test_runs_of_a_target_that_is_not_batchable_are_sent_one_by_one(monkeypatch,
     announcements.announce_targets([each])
     batching._Cached.last = (batching._Cached.last[0], 0.0)
     assert batching.throughput().durations["test.each"] == batching.UNKNOWN_DURATION
-
-
-def test_only_unclaimed_batches_are_marked_as_queued(batched):
-    messages = batched({}, {}, {}, {}).messages
-    claimed, waiting = Batch.of(messages[:2]), Batch.of(messages[2:])
-    with db.transaction() as session:
-        session.execute(update(Run).values(state=RunState.PENDING, published_at=None))
-    work(claimed)
-    firing.mark_unclaimed([claimed, waiting])
-    with db.transaction() as session:
-        states = {run.id: (run.state, run.batch_id) for run in session.scalars(select(Run))}
-    assert {states[message.id] for message in claimed.messages} == {(RunState.SUCCEEDED, None)}
-    assert {states[message.id] for message in waiting.messages} == {(RunState.QUEUED, waiting.id)}
 
 
 def test_a_run_that_expires_behind_another_run_of_its_batch_does_not_start(batched, frozen_clock):

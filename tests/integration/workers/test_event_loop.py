@@ -15,7 +15,7 @@ from types import SimpleNamespace, TracebackType
 
 import psutil
 import pytest
-from sqlalchemy import select, update
+from sqlalchemy import select
 from support import event_loops
 from support.event_loops import WORKER, delivery_of, ended, read
 from support.firing import fire
@@ -26,7 +26,7 @@ from app import db, errors, machine
 from app.broker.celery_app import celery_app
 from app.dispatch import outbox
 from app.messages import Batch
-from app.models import Attempt, Run
+from app.models import Attempt
 from app.runs import attempts, transitions
 from workers.event_loop import handle, process, runs, wire
 from workers.event_loop.writer import Writer
@@ -239,8 +239,6 @@ def test_the_message_of_a_run_that_waits_for_a_slow_host_is_acknowledged(start, 
     poll(lambda: not start.delivery.unclaimed)
     assert {(read(run_id).state, read(run_id).overflow) for run_id in waiting} == {("queued", "host slow")}
     with db.transaction() as session:
-        session.execute(update(Run).values(published_at=Run.published_at - outbox.SEND_TIMEOUT))
-        assert outbox.find_backlogs(session) == {}  # so they are not sent again
         transitions.cancel(session, db.now(session), hanging[0])
     assert [(run.state, run.attempt) for run in ended(waiting)] == [("succeeded", 1)] * 2
 

@@ -1,0 +1,200 @@
+"""The sweep takes unclaimed runs from PostgreSQL, and the claim decides which message starts a run."""
+
+from collections import Counter
+from dataclasses import replace
+from datetime import timedelta
+
+import pytest
+from sqlalchemy import text, update
+from support import executor
+from support.firing import copy_runs, fire, make, now, sweep_all
+from support.run_rows import do, put, reread
+
+from app import db
+from app.dispatch import firing, outbox, sweep
+from app.messages import CANARY
+from app.models import Run
+from app.runs import attempts, transitions
+from app.tasks import lifecycle
+
+pytestmark = pytest.mark.usefixtures("database")
+
+NOW = {"type": "now"}
+
+
+@pytest.fixture
+def send(fields, postbox):
+    """Return a function that sends a run of a new task, and returns its reference."""
+
+    def call(**changed):
+        fire(postbox.publish, [make(fields, schedule=NOW, **changed).id])
+        return postbox.sent[-1].reference
+
+    return call
+
+
+def change_runs(**values):
+    with db.transaction() as session:
+        session.execute(update(Run).values(values))
+
+
+def change_task(reference, **changed):
+    with db.transaction() as session:
+        lifecycle.change(session, db.now(session), reference.task, changed)
+
+
+def publish_pending():
+    change_runs(published_at=Run.published_at - outbox.SEND_TIMEOUT)
+    return do(outbox.reserve_pending)
+
+
+def test_a_run_without_a_message_is_taken_as_the_same_attempt_and_keeps_its_fields(send):
+    reference = send(kwargs={"text": "hello"})
+    before = reread(reference)
+    [message] = sweep_all()
+    assert (message.reference, message.kwargs) == (reference, {"text": "hello"})
+    assert (reread(reference).state, reread(reference).published_at) == ("queued", before.published_at)
+    assert executor.claim(message.reference, "one@host")
+    assert not executor.claim(reference, "two@host")
+
+
+def test_a_run_that_the_broker_refused_is_pending_and_is_taken_too(send, postbox):
+    postbox.takes = False
+    reference = send()
+    assert (reread(reference).state, reread(reference).published_at) == ("pending", None)
+    assert [message.reference for message in sweep_all()] == [reference]
+
+
+def test_the_run_of_a_beat_that_died_before_sending_is_taken(fields):
+    def die(_messages):
+        raise SystemExit
+
+    task = make(fields, schedule=NOW)
+    with pytest.raises(SystemExit):
+        firing.fire(die, [task.id])
+    assert [message.reference.task for message in sweep_all()] == [task.id]
+
+
+def test_other_workers_leave_a_taken_run_alone_for_a_while(send):
+    send()
+    assert [len(sweep_all()), len(sweep_all())] == [1, 0]
+    change_runs(lease_until=Run.lease_until - sweep.HOLD_TIME)
+    assert len(sweep_all()) == 1
+
+
+@pytest.fixture(autouse=True)
+def long_hold(monkeypatch):
+    monkeypatch.setattr(sweep, "HOLD_TIME", timedelta(hours=1))
+
+
+def test_claimed_cancelled_and_limited_runs_and_those_of_other_queues_are_not_taken(send, fields, postbox):
+    executor.claim(send(), "one@host")
+    do(transitions.cancel, now(), send().run)
+    send(queue="other")
+    put(concurrency=1)
+    fire(postbox.publish, [make(fields, schedule=NOW, limit="crm").id])
+    assert sweep.find_lines(["default"]) == []
+
+
+def test_lines_are_ordered_by_priority_and_then_by_their_wait(send):
+    send(priority=0)
+    send(target="debug.sleep")
+    send()
+    send(target="debug.sleep")
+    send(priority=9)
+    lines = [(line.target, line.priority) for line in sweep.find_lines(["default"])]
+    assert lines == [("debug.echo", 9), ("debug.sleep", 5), ("debug.echo", 5), ("debug.echo", 0)]
+
+
+def test_a_share_has_the_oldest_runs_that_were_sent_by_its_time(send):
+    references = [send() for _ in range(4)]
+    [line] = sweep.find_lines(["default"])
+    sent_by = reread(references[2]).published_at
+    taken = [sweep.take({line: sweep.Share(2, sent_by)}, sweep.HOLD_TIME) for _ in range(3)]
+    assert [{message.reference for message in each} for each in taken] == [{*references[:2]}, {references[2]}, set()]
+
+
+def test_a_changed_task_starts_with_its_present_arguments_and_timeout(send):
+    reference = send(kwargs={"text": "old token"})
+    change_task(reference, kwargs={"text": "new token"}, timeout=timedelta(hours=2))
+    assert not executor.claim(reference, "one@host")
+    [message] = sweep_all()
+    assert (message.kwargs, message.timeout) == ({"text": "new token"}, timedelta(hours=2))
+    assert executor.claim(message.reference, "one@host")
+    assert reread(reference).attempt == 1
+
+
+def test_a_manual_run_keeps_its_own_arguments_if_its_task_changes(send):
+    reference = send()
+    change_runs(kwargs={"text": "own"})
+    change_task(reference, kwargs={"text": "new"})
+    assert [message.kwargs for message in sweep_all()] == [{"text": "own"}]
+
+
+def test_the_message_of_an_earlier_beat_names_no_version_and_is_claimed(send):
+    reference = send()
+    change_task(reference, description="changed")
+    assert executor.claim(replace(reference, version=None), "one@host")
+
+
+def test_a_repeated_claim_succeeds_although_the_task_has_changed_meanwhile(send):
+    reference = send()
+    executor.claim(reference, "one@host")
+    change_task(reference, description="changed")
+    assert attempts.claim([reference], "one@host", reread(reference).claim_id).runs == {reference.run}
+
+
+def test_a_run_that_waits_for_its_limit_cannot_be_claimed(send):
+    reference = send()
+    change_runs(state="pending", waits_for="limit")
+    assert not executor.claim(reference, "one@host")
+
+
+@pytest.mark.parametrize("changed", [{"target": "debug.fail"}, {"queue": "other"}], ids=["target", "queue"])
+def test_a_queued_run_follows_its_task_although_no_worker_sees_it(send, changed):
+    reference = send()
+    change_task(reference, **changed)
+    [message] = publish_pending()
+    assert {name: getattr(message, name) for name in changed} == changed
+    assert not executor.claim(reference, "one@host")
+
+
+@pytest.mark.parametrize(
+    ("statement", "state"),
+    [
+        (f"UPDATE runs SET target = '{CANARY}'; UPDATE tasks SET target = '{CANARY}'", "pending"),
+        ("UPDATE tasks SET queue = 'other'", "pending"),
+        ("UPDATE tasks SET state = 'deleted'", "cancelled"),
+    ],
+    ids=["canary", "moved", "deleted"],
+)
+def test_the_sweep_leaves_some_runs_to_the_beats(send, statement, state):
+    reference = send()
+    with db.transaction() as session:
+        for step in statement.split("; "):
+            session.execute(text(step))
+    assert sweep_all() == []
+    assert len(publish_pending()) == (state == "pending")
+    assert reread(reference).state == state
+
+
+@pytest.mark.parametrize("is_analyzed", [False, True])
+def test_the_sweep_reads_few_rows_of_a_long_backlog(send, is_analyzed):
+    with db.transaction() as session:
+        session.execute(text("TRUNCATE runs"))  # the deleted rows of earlier tests would be read once
+    send()
+    with db.lookups() as session:
+        copy_runs(session, 5_000)
+        if is_analyzed:
+            session.execute(text("ANALYZE runs"))
+    with db.lookups() as session:
+        before = rows_read(session)
+        [line] = [sweep.Line(*row) for row in sweep._FIND_LINES({"queues": ["default"]}, session)]
+        assert len(sweep.hold(session, {line: sweep.Share(10, line.now)}, sweep.HOLD_TIME)) == 10
+        read = rows_read(session) - before
+    assert read.total() < 200, read
+
+
+def rows_read(session):
+    query = "SELECT relname, pg_stat_get_xact_tuples_returned(oid) FROM pg_class WHERE starts_with(relname, 'runs_')"
+    return Counter(dict(session.execute(text(query)).all()))
