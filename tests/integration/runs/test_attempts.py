@@ -224,7 +224,8 @@ def released(seconds=0.0):
     """Let time pass, and return the runs that their limits send."""
     execute(update(Limit).values(next_at=Limit.next_at - timedelta(seconds=seconds)))
     execute(update(Run).values(published_at=Run.published_at - timedelta(seconds=seconds)))
-    return [message.reference for message in do(outbox.reserve_limited, do(limits.find_waiting))[0]]
+    messages, _ = do(outbox.reserve_limited, do(limits.find_waiting))
+    return [replace(message.reference, sent_at=None) for message in messages]  # that time would not age
 
 
 def test_workers_that_return_after_an_outage_start_no_more_runs_than_the_rate_permits(create, postbox):

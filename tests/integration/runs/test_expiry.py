@@ -269,7 +269,7 @@ def read_reports_at(move_to, seconds):
 def test_only_other_apps_get_the_deadline_as_a_header_of_celery(sold, fired, postbox, slot):
     sold(is_connected=False)
     fired()
-    headers = [envelopes._envelope(message, "beat")[1]["expires"] for message in postbox.sent]
+    headers = [envelopes.envelope(message, "beat")[1]["expires"] for message in postbox.sent]
     assert headers == [(slot + MINUTE).isoformat(), None]
 
 

@@ -80,7 +80,7 @@ def test_a_run_without_a_limit_is_sent_immediately(waiting, postbox):
     put(concurrency=1)
     (run,) = waiting(1, limit=None)
     assert postbox.runs == [run.id]
-    assert run.priority is None
+    assert (run.limit, run.waits_for) == (None, None)
 
 
 def test_waiting_runs_start_by_priority_and_then_by_slot(waiting):
