@@ -34,7 +34,9 @@ def failure_cause(error: Mapping[str, Any]) -> str | None:
     return next((cause.format(**match.groupdict()) for match, cause in matches if match), None)
 
 
-def late_run_cause(stage: str, queue: str, processes: Mapping[str, int]) -> str | None:
+def late_run_cause(
+    stage: str, queue: str, processes: Mapping[str, int], missing_target: str | None = None
+) -> str | None:
     """Return why a run started late. `stage` is the first step that was late, `processes` has the workers by queue."""
     if stage == "fired":
         return "Schedulers were late"
@@ -42,6 +44,8 @@ def late_run_cause(stage: str, queue: str, processes: Mapping[str, int]) -> str 
         return "The broker did not accept messages in time"
     if not processes.get(queue):
         return f"Queue {queue} has no worker"
+    if missing_target:
+        return f"No worker has the target {missing_target}"
     return None if stage == "held" else f"Queue {queue} is behind"  # see HELD_NOTE
 
 

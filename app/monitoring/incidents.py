@@ -135,6 +135,7 @@ def _report_late(session: Session, now: datetime, minute: datetime) -> int:
     rows = db.execute(session, _FIND_LATE_TASKS, parameters).all()
     processes = nodes.processes(session) | nodes.connected_apps(session) if rows else {}
     shortages = capacities.shortages(session, now) if rows else {}
+    missing = {name: name for name in nodes.missing_targets(session)} if rows else {}
     problems = [
         Problem(
             task_id=row.task_id,
@@ -143,7 +144,7 @@ def _report_late(session: Session, now: datetime, minute: datetime) -> int:
             last_slot=row.last_slot,
             count=row.number,
             note={"held": causes.HELD_NOTE, "started": shortages.get((row.queue, row.target))}.get(row.stage),
-            cause=causes.late_run_cause(row.stage, row.queue, processes),
+            cause=causes.late_run_cause(row.stage, row.queue, processes, missing.get(row.target)),
         )
         for row in rows
     ]

@@ -43,3 +43,8 @@ def test_failures_of_one_host_have_the_same_cause(message, cause):
 )
 def test_late_runs_get_the_cause_of_their_first_late_stage(stage, processes, cause):
     assert causes.late_run_cause(stage, "default", processes) == cause
+
+
+def test_a_target_that_no_worker_has_is_the_cause_only_if_the_queue_has_workers():
+    assert causes.late_run_cause("started", "default", {"default": 2}, "a.b") == "No worker has the target a.b"
+    assert causes.late_run_cause("started", "default", {}, "a.b") == "Queue default has no worker"

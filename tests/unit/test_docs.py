@@ -68,7 +68,7 @@ def definitions(path):
 
 
 def test_state_diagram_shows_every_state_of_a_run():
-    page = (ROOT / "docs/architecture.md").read_text()
+    page = (ROOT / "docs/architecture.md").read_text().partition("stateDiagram")[2]
     assert set(re.findall(r"^ {4}\S+ --> (\w+)", page, re.MULTILINE)) == {*enums.RunState}
 
 
