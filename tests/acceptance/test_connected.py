@@ -1,10 +1,12 @@
 """Workers of another app that report to Punctual with `punctual.celery.connect`."""
 
 import signal
+from datetime import UTC, datetime
 
 import pytest
 from celery import Celery
 from support.shop import ended, serving, stack  # noqa: F401 - `stack` is a fixture
+from support.stack import parse
 from support.stores import poll
 
 
@@ -22,6 +24,17 @@ def test_a_cold_shutdown_ends_its_runs_at_once(stack):  # first, while no other 
         worker.kill(signal.SIGQUIT)
         [run] = stack.ended(task)
         assert run["error"]["message"] == "The worker was stopped during this run."
+
+
+def test_a_run_that_expires_in_the_queue_of_the_app_is_skipped_and_can_be_executed_after_all(stack):
+    task = stack.create(target="shop.sell", schedule={"type": "now"}, args=["tea"], expires=1)
+    [run] = poll(lambda: stack.runs(task), within=60)
+    poll(lambda: datetime.now(UTC) > parse(run["expires_at"]))
+    with serving(stack):
+        [run] = stack.ended(task, within=60)
+        assert (run["state"], run["reason"], run["started_at"]) == ("skipped", "expired", None)
+        assert stack.api.post(f"/runs/{run['id']}/retry").is_success
+        assert [run["state"] for run in stack.ended(task, within=60)] == ["succeeded"]
 
 
 def test_no_report_is_lost_if_each_process_executes_one_task(stack):
