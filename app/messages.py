@@ -150,6 +150,8 @@ class RunReference:
     """Proves that a report of another app belongs to a message that it received, see `app.broker.run_signatures`."""
     version: int | None = field(default=None, compare=False)
     """The version of the task that the message describes. Beats of 0.3.0 send none."""
+    is_copy: bool = field(default=False, compare=False)
+    """Whether another app may have received an earlier message for this attempt, see `app.runs.resends`."""
     preload: Preload | None = field(default=None, compare=False)
     """Set if the message was sent before the slot, so that the claim must first record the run."""
 
@@ -179,7 +181,7 @@ class RunReference:
             encoded["expires_at"] = _format(self.expires_at)
         if self.preload:
             encoded |= self.preload.encode()
-        for name in ("may_be_late", "signature", "version"):
+        for name in ("may_be_late", "signature", "version", "is_copy"):
             if value := getattr(self, name):
                 encoded[name] = value
         return encoded
@@ -203,6 +205,7 @@ class RunReference:
                 expires_at=_parse(raw["expires_at"]) if raw.get("expires_at") else None,
                 signature=str(raw.get("signature", "")),
                 version=int(version) if version else None,
+                is_copy=bool(raw.get("is_copy")),
                 preload=Preload.decode(*preload) if preload else None,
             )
         except (KeyError, TypeError, ValueError, AttributeError) as exc:

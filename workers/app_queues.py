@@ -1,7 +1,6 @@
-"""Finds the runs whose messages the queue of a connected app has lost, however long its backlog is.
+"""Finds the messages that the queue of a connected app has lost, for the runs that its sweep cannot send again.
 
-A message has left its queue if the queue was empty later, or if a worker has received a marker that was sent after it.
-If no worker of the app reports its run after that, the message is lost.
+A message is lost if no worker reports its run after the queue was empty, or after a later marker has arrived.
 """
 
 import json
@@ -19,7 +18,7 @@ from app.broker import celery_app, queue_names
 from app.enums import NodeKind
 from app.models import Node
 from app.monitoring import nodes
-from app.runs import external
+from app.runs import external, resends
 from punctual.celery.reports import MARKER_HEADER
 
 Fields = dict[str, Any]
@@ -33,25 +32,26 @@ log = logging.getLogger(__name__)
 
 
 def check(worker: str, heartbeat: Fields, sent_at: datetime | None) -> None:
-    """List a worker of an app, and release the lost runs of its queues. Call it after the heartbeat is recorded.
+    """List a worker of an app, and resend the lost runs of its queues. Call it after the heartbeat is recorded.
 
     The worker's row in `nodes` keeps the observations until its next heartbeat. All times in it are timestamps.
     """
     consumed = map(settings.app_queue, heartbeat.get("consumes") or heartbeat["queues"])
     if not (queues := sorted(settings.load().external_queues.intersection(consumed))):
         return
-    name = f"{worker} {','.join(queues)}"  # workers on one machine often have the same name
+    support = {"claims": True} if heartbeat.get("claims") else {}
+    name = " ".join([worker, ",".join(queues), *support])  # workers on one machine often have the same name
     with db.transaction() as session:
         now, node = db.now(session), session.get(Node, name)
         details: Fields = dict(node.details) if node else {"reported_at": 0, "marked_at": 0, "drained": {}}
-        overdue = external.overdue_queues(session, queues)
-    details |= {"worker": worker, "queues": queues}
+        overdue = resends.find_overdue(session, queues)
+    details |= {"worker": worker, "queues": queues} | support
     if sent_at and heartbeat["queues"]:  # otherwise it may hold messages that it has not seen
         details["reported_at"] = min(sent_at, now).timestamp()
     _observe(details, overdue, heartbeat.get("markers"), now.timestamp())
     with db.transaction() as session:
         nodes.announce(session, NodeKind.APP, name, timedelta(0), details)
-        lost = [run for queue, times in details["drained"].items() for run in _release(session, queue, *times)]
+        lost = [run for queue, times in details["drained"].items() for run in _resend(session, queue, *times)]
     if lost:
         log.warning("a queue of another app has lost %d runs, sending them again", len(lost))
         _forget_unacknowledged(lost, now)
@@ -85,14 +85,14 @@ def _send_marker(queue: str, now: float) -> None:
         producer.publish(message.body, routing_key=queue_names.on_broker(queue), headers=headers, **message.properties)
 
 
-def _release(session: Session, queue: str, sent_before: float, seen_at: float) -> list[UUID]:
+def _resend(session: Session, queue: str, sent_before: float, seen_at: float) -> list[UUID]:
     workers = session.scalars(
         select(Node.details).where(Node.kind == NodeKind.APP, Node.details["queues"].contains([queue]))
     )
     # a worker may have fetched a message just before the observation, and names it only in a later heartbeat
     if any(worker["reported_at"] < seen_at + external.MAX_REPORT_DELAY.total_seconds() for worker in workers):
         return []
-    return external.resend(session, queue, datetime.fromtimestamp(sent_before, UTC))
+    return resends.resend_lost(session, queue, datetime.fromtimestamp(sent_before, UTC))
 
 
 def _forget_unacknowledged(runs: Collection[UUID], now: datetime) -> None:

@@ -7,6 +7,7 @@ only report results, with Celery's callbacks.
 import logging
 from datetime import datetime, timedelta
 from typing import Any
+from uuid import UUID
 
 from celery import Task
 from sqlalchemy.orm import Session
@@ -16,10 +17,10 @@ from app.broker import run_signatures
 from app.broker.celery_app import celery_app
 from app.enums import Reason
 from app.messages import RunReference
-from app.runs import attempts, expiry, external, output
+from app.runs import app_claims, attempts, expiry, external, output
 from app.runs.attempts import Verdict
 from app.tasks import queues
-from punctual.celery import canvas
+from punctual.celery import canvas, claims
 from punctual.celery.reports import REPORT
 from workers import announcements, app_queues, outcomes, remote_api
 
@@ -85,7 +86,7 @@ def report(_self: Task, *, reports: list[Fields], worker: str, sent_at: str | No
     for report_ in reports:
         if report_["kind"] == "held":
             app_queues.check(worker, report_, app_sent_at)
-    return _orders(verdicts) | {"drop": cancelled, "warning": warning, "at": now.isoformat()}
+    return _orders(verdicts) | {"claims": True, "drop": cancelled, "warning": warning, "at": now.isoformat()}
 
 
 def _orders(verdicts: Verdicts) -> Fields:
@@ -124,19 +125,35 @@ def _record(session: Session, reference: RunReference, report: Fields, worker: s
     if kind == "started":
         # other members may still wait in a queue when this one has ended
         lease = external.MAX_BACKLOG if canvas.LAST in report["run"] else external.lease()
-        is_claimed = attempts.claim_reported(session, reference, worker, age, lease)
+        is_claimed = attempts.claim_reported(session, reference, worker, age, lease, _claim_id(report))
         return {reference: Verdict.KEEP if is_claimed else Verdict.LOST}
-    started_ago = age + report["duration"] if "duration" in report else None
     if kind == "output":
         _store_output(session, reference, report["parts"])
     elif _is_expiry(report) and expiry.end_dropped(session, reference):
         log.info("run %s has expired in the queue of its app", reference.run)
-    elif external.finish(session, _ending(reference, report), worker, started_ago):
+    elif report.get("is_dropped") and external.has_started(session, reference):
+        log.info("an app has dropped a copy of run %s", reference.run)
+    else:
+        _record_end(session, _ending(reference, report), report, worker, age)
+    return {}
+
+
+def _record_end(
+    session: Session, ending: attempts.Success | attempts.Failure, report: Fields, worker: str, age: float
+) -> None:
+    reference, claim_id = ending.reference, _claim_id(report)
+    started_ago = age + report["duration"] if "duration" in report else None
+    if external.finish(session, ending, worker, started_ago, claim_id):
         if age > MAX_TRANSFER:
             attempts.correct_end(session, reference, timedelta(seconds=age))
+    elif claim_id and app_claims.record_repetition(session, ending, claim_id, worker, started_ago or 0.0):
+        log.warning("run %s has executed twice, because a claim got no answer in time", reference.run)
     else:
         _log_ignored(reference)
-    return {}
+
+
+def _claim_id(report: Fields) -> UUID | None:
+    return UUID(report["run"][claims.CLAIM]) if claims.is_exclusive(report["run"]) else None
 
 
 def _is_expiry(report: Fields) -> bool:

@@ -28,6 +28,7 @@ from app.notifications import channel_urls
 from app.telemetry import logs, metrics, metrics_server, tracing
 from punctual.celery import forks
 from workers import announcements, cancellation, housekeeping, output, task_modules
+from workers.app_claims import AppClaims
 from workers.deferred_calls import DeferredCalls
 from workers.event_loop import process
 from workers.event_loop.consumer import AsyncRuns
@@ -68,7 +69,7 @@ warnings.filterwarnings("ignore", category=CPendingDeprecationWarning, module="c
 
 celery_app.steps["consumer"].add(AsyncRuns)
 
-_threads: list[Any] = [WriteQueue(), DeferredCalls(), OldRedisKeys()]
+_threads: list[Any] = [WriteQueue(), DeferredCalls(), AppClaims(), OldRedisKeys()]
 
 
 @signals.setup_logging.connect  # type: ignore[untyped-decorator]

@@ -23,9 +23,9 @@ HEARTBEAT = 10
 
 
 @contextlib.contextmanager
-def connect() -> Iterator[Connection]:
-    """Open a connection whose messages the broker confirms."""
-    options = celery_app.SHORT_TIMEOUTS | {"confirm_publish": True}
+def connect(*, confirms: bool = True) -> Iterator[Connection]:
+    """Open a connection with heartbeats. With `confirms`, the broker confirms the messages that it sends."""
+    options = celery_app.SHORT_TIMEOUTS | {"confirm_publish": confirms}
     connection = celery_app.celery_app.connection_for_read(heartbeat=HEARTBEAT, transport_options=options)
     try:
         celery_app.connect(connection)

@@ -18,7 +18,7 @@ from app.db import run_conditions
 from app.enums import Reason, RunState, TaskState, Trigger, Wait
 from app.messages import Message, RunReference
 from app.models import Limit, Run, Task, TaskLike
-from app.runs import limits
+from app.runs import limits, resends
 from app.runs.transitions import NewRun
 from app.telemetry import metrics
 
@@ -68,8 +68,8 @@ def reserve_run(session: Session, run_id: UUID) -> list[Message]:
 
 def reserve_pending(session: Session) -> list[Message]:
     """Reserve pending runs that were fired or last sent more than SEND_TIMEOUT ago. Return their messages."""
-    locked = session.execute(_LOCK_PENDING).all()
-    messages = reserve_locked(session, locked)
+    locked = resends.hold_back(session, session.execute(_LOCK_PENDING).all())
+    messages = resends.as_copies(reserve_locked(session, locked))
     limits.count_resent(session, {run.limit for run in locked if run.limit})
     return messages
 
@@ -83,7 +83,7 @@ def reserve_retries(session: Session, limit: int = BATCH) -> list[Message]:
     """Reserve runs whose next attempt is due, and increase their attempt number. Return their messages."""
     due = select(Run.id, Run.scheduled_for).where(is_retry_due(func.statement_timestamp()))
     # the row of a run describes its current attempt; the table `attempts` has the past ones
-    reset = dict.fromkeys(("worker", "attempt_started_at", "error", "reason", "retry_at", "lease_until"))
+    reset = dict.fromkeys(("worker", "attempt_started_at", "error", "reason", "retry_at", "lease_until", "resends"))
     waits = _LIMIT_VALUES | {"waits_for": case((_TAKES_TURNS, Wait.RUN), else_=_LIMIT_VALUES["waits_for"])}
     return _reserve(session, due.limit(limit), attempt=Run.attempt + 1, **waits, **reset)
 

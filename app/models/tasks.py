@@ -215,6 +215,8 @@ class Run(Base):
     after the start, and explains the delay."""
     respects_overlap: Mapped[bool | None]
     """Whether a run that a person has retried must not execute beside another run of its task. Null for other runs."""
+    resends: Mapped[int | None] = mapped_column(SmallInteger)
+    """How often the attempt was sent to a connected app again, see `app.runs.resends`."""
     retry_at: Mapped[datetime | None]
     expires_at: Mapped[datetime | None]
     """No attempt starts after this time, see `app.runs.expiry`. Null if the run has no deadline."""

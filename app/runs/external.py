@@ -1,6 +1,6 @@
 """Runs of targets that belong to other apps.
 
-Punctual's workers do not claim these runs. An app that is connected with `punctual.celery` reports their start and
+An app that is connected with `punctual.celery` claims these runs (`app.runs.app_claims`), or reports their start, and
 sends heartbeats. Other apps only answer at the end, through Celery's callbacks. Their runs stay queued until then, or
 until the time limit passes. Reports of earlier attempts are ignored, because their attempt number does not match.
 """
@@ -54,12 +54,16 @@ def drop(session: Session, references: Sequence[RunReference]) -> None:
 
 
 def finish(
-    session: Session, ending: attempts.Success | attempts.Failure, worker: str | None, started_ago: float | None = None
+    session: Session,
+    ending: attempts.Success | attempts.Failure,
+    worker: str | None,
+    started_ago: float | None = None,
+    claim_id: UUID | None = None,
 ) -> RunState | None:
     """Record an outcome from another app. Return None if the run is not external, has ended or was superseded."""
     reference = ending.reference
     # the app may have reported no start, or another process may record that report later
-    if not attempts.claim_reported(session, reference, worker, started_ago, lease()):
+    if not attempts.claim_reported(session, reference, worker, started_ago, lease(), claim_id):
         queue = session.scalar(select(Run.queue).where(Run.id == reference.run, Run.scheduled_for == reference.slot))
         if queue not in settings.load().external_queues:
             return None
@@ -69,13 +73,13 @@ def finish(
 def succeed(session: Session, reference: RunReference, result: str | None, worker: str | None) -> bool:
     """Record Celery's callback for a success, see `finish`."""
     success = attempts.Success(reference, result=result)
-    return not _has_reported_start(session, reference) and finish(session, success, worker) is not None
+    return not has_started(session, reference) and finish(session, success, worker) is not None
 
 
 def fail(session: Session, reference: RunReference, worker: str | None) -> RunState | None:
     """Record Celery's callback for a failure, which contains no error: see `finish`."""
     is_connected = select(Run.id).where(*run_conditions.is_attempt(reference), connected_target(MAX_SILENCE).exists())
-    if session.scalar(is_connected) or _has_reported_start(session, reference):
+    if session.scalar(is_connected) or has_started(session, reference):
         # A report with the error follows. Celery 5.4 sends none after its hard time limit: then the run counts as lost.
         return RunState.RUNNING if attempts.claim_reported(session, reference, worker, 0, ERROR_REPORT_DELAY) else None
     message = (
@@ -86,7 +90,7 @@ def fail(session: Session, reference: RunReference, worker: str | None) -> RunSt
     return finish(session, attempts.Failure(reference=reference, reason=Reason.ERROR, error=error), worker)
 
 
-def _has_reported_start(session: Session, reference: RunReference) -> bool:
+def has_started(session: Session, reference: RunReference) -> bool:
     """Return whether a connected app executes the attempt. Then its own report counts, not a callback."""
     return session.scalar(select(Run.state).where(*run_conditions.is_attempt(reference))) == RunState.RUNNING
 
@@ -95,7 +99,7 @@ def fail_unanswered(session: Session) -> tuple[int, int]:
     """Fail the attempts that were not answered in time. Return how many runs are retried, and how many failed.
 
     The broker has already dropped their messages, so the other app cannot start these attempts later. Runs of a
-    connected app wait until it returns, see `resend`.
+    connected app wait until it returns, see `app.runs.resends`.
     """
     time_limit = Task.timeout + EXTERNAL_GRACE + ANSWER_GRACE
     unanswered_runs = session.scalars(
@@ -128,21 +132,6 @@ def _timeout_error(queue: str) -> dict[str, Any]:
     return {"type": "ExternalTaskTimeout", "message": message, "traceback": None}
 
 
-def overdue_queues(session: Session, queues: Collection[str]) -> list[str]:
-    """Return those queues that have a run which no worker has fetched for a while."""
-    return [queue for queue in queues if session.scalar(select(Run.id).where(*_is_overdue(queue)).limit(1))]
-
-
-def _is_overdue(queue: str) -> tuple[Any, ...]:
-    now = func.statement_timestamp()
-    return (
-        run_conditions.in_state(RunState.QUEUED),
-        Run.queue == queue,
-        Run.published_at < now - EXTERNAL_GRACE - MAX_REPORT_DELAY,
-        func.coalesce(Run.heartbeat_at, Run.published_at) < now,
-    )
-
-
 def cancelled_in_queue(session: Session, queues: Collection[str], since: datetime | None) -> list[UUID]:
     """Return the latest runs that were cancelled while their messages waited in these queues."""
     oldest = func.statement_timestamp() - MAX_APP_ABSENCE
@@ -153,19 +142,3 @@ def cancelled_in_queue(session: Session, queues: Collection[str], since: datetim
         .where(Run.finished_at > (since - ANSWER_GRACE if since else oldest))  # a cancellation may commit late
     )
     return list(session.scalars(query.order_by(Run.scheduled_for.desc()).limit(MAX_CANCELLED)))
-
-
-def resend(session: Session, queue: str, sent_before: datetime) -> list[UUID]:
-    """Release the runs whose messages were lost, so that they are sent again without another attempt.
-
-    The caller knows that all messages from before this time have left the queue: see `workers.app_queues`.
-    """
-    released = session.scalars(
-        update(Run)
-        .where(*_is_overdue(queue), Run.published_at < sent_before - MAX_REPORT_DELAY)
-        .values(**run_conditions.requeue_values(RunState.PENDING), published_at=None)
-        .values(heartbeat_at=None, lease_until=None)
-        .returning(Run.id)
-        .execution_options(synchronize_session=False)
-    )
-    return list(released)

@@ -186,7 +186,7 @@ BEGIN
                 ' last_run_at, run_count, updated_at, version, synced_version)'),
             ('punctual_beat', 'runs', 'SELECT, INSERT, UPDATE (target, queue, "limit", priority, state, reason, waits_for,'
                 ' limited_for, cancel_reason, attempt, worker, published_at, batch_id, started_at, attempt_started_at,'
-                ' finished_at, heartbeat_at, claim_id, lease_until, overflow, retry_at, result, error)'),
+                ' finished_at, heartbeat_at, claim_id, lease_until, overflow, retry_at, result, error, resends)'),
             ('punctual_beat', 'heartbeats', 'SELECT, INSERT, UPDATE (seen_at), DELETE'),
             ('punctual_beat', 'attempts', 'SELECT, INSERT, UPDATE (outcome, error, finished_at)'),
             ('punctual_beat', 'limits', 'SELECT, UPDATE (next_at, paused_until)'),
@@ -205,7 +205,7 @@ BEGIN
             ('punctual_worker', 'task_terms', 'SELECT'),
             ('punctual_worker', 'runs', 'SELECT, INSERT, UPDATE ("limit", priority, state, reason, waits_for, limited_for,'
                 ' cancel_reason, worker, published_at, started_at, attempt_started_at, finished_at, heartbeat_at,'
-                ' attempt, target, queue, claim_id, lease_until, overflow, retry_at, expires_at, result, error)'),
+                ' attempt, target, queue, claim_id, lease_until, overflow, retry_at, expires_at, result, error, resends)'),
             ('punctual_worker', 'heartbeats', 'SELECT, INSERT, UPDATE (seen_at), DELETE'),
             ('punctual_worker', 'attempts', 'SELECT, INSERT, UPDATE (outcome, error, finished_at)'),
             ('punctual_worker', 'output', 'SELECT, INSERT, UPDATE (start, content)'),

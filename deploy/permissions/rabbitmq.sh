@@ -57,11 +57,11 @@ allow punctual_beat "${BEAT_PASSWORD:?set it}" "${BEAT_PASSWORD_SECOND-}" \
   "amq\.default|$answers|$mailbox" \
   "$queues|$commands|$mailbox"
 
-# worker: consumes runs and calls, replies to callers, sends events, and receives commands; its probe sends one
+# worker: consumes runs, calls and claims, replies to callers, sends events, and receives and sends commands
 allow punctual_worker "${WORKER_PASSWORD:?set it}" "${WORKER_PASSWORD_SECOND-}" \
-  "$queues|punctual(\.dead|\.deferred)?|$events|$commands|$answers|$mailbox|$asked" \
-  "amq\.default|punctual(\.deferred)?|$events|$commands|$answers|$mailbox|$asked$apps" \
-  "$queues|punctual(\.deferred)?|$commands|$answers|$mailbox|$asked"
+  "$queues|punctual(\.dead|\.deferred|\.claims)?|$events|$commands|$answers|$mailbox|$asked" \
+  "amq\.default|punctual(\.deferred|\.claims)?|$events|$commands|$answers|$mailbox|$asked$apps" \
+  "$queues|punctual(\.deferred|\.claims)?|$commands|$answers|$mailbox|$asked"
 
 # Use policies, because other apps declare `punctual` without arguments, and `punctual.dead` must keep its arguments.
 # Otherwise RabbitMQ 4 drops a message after 20 redeliveries, and before 4.3 it repeats a call that takes 30 minutes.

@@ -39,6 +39,17 @@ class Orders:
         elif report["kind"] != "waiting" or self.executions.get(key) == report["process"]:
             self.executions.pop(key, None)
 
+    def is_executing(self, report: Mapping[str, Any], message_id: str) -> bool:
+        return bool(self.executions.get((attempt_of(report["run"]), message_id)) == report["process"])
+
+    def dead_processes(self) -> Iterator[tuple[str, int]]:
+        """Yield the message id and the process of each execution whose process no longer exists."""
+        for (_, message_id), process in self.executions.copy().items():
+            try:
+                os.kill(process, 0)
+            except OSError:
+                yield message_id, process
+
     def follow(self, answer: Mapping[str, Any]) -> None:
         """Interrupt the attempts that an answer of Punctual names. Older releases name only their runs."""
         cancelled = [(*attempt, "cancel") for attempt, _ in tuple(self.executions) if attempt[0] in answer["cancel"]]

@@ -25,8 +25,9 @@ from celery.exceptions import Reject, SoftTimeLimitExceeded
 from celery.worker import state as worker_state
 
 from punctual import context, exceptions
-from punctual.celery import canvas, capture, coroutines, forks, interruptions, reports
+from punctual.celery import canvas, capture, claims, coroutines, forks, gate, interruptions, reports
 from punctual.celery.cancelled_runs import CancelledRuns
+from punctual.celery.claimer import Claimer
 from punctual.celery.reports import HEADER, MARKER_HEADER, MAX_TEXT, OUTPUT_HEADER
 from punctual.celery.sender import Sender
 from punctual.output import MAX_LINE_LENGTH
@@ -44,6 +45,9 @@ MAX_REPEATED_LINES, MAX_REPEATED_CHARACTERS = 20, 400
 _PIECE = re.compile(rf".{{1,{MAX_LINE_LENGTH}}}\n?|\n")
 
 MAX_REFERENCES = 10_000
+
+REQUEUE_DELAY = 1.0
+"""Seconds until the next attempt of a task that has rejected its message with `requeue`."""
 
 log = logging.getLogger(__name__)
 
@@ -104,6 +108,9 @@ class Reporter:
         self.inbox.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 8 * MAX_TEXT)
         forks.import_for_connections(self.app)
         self.sender = Sender(self.app, self.worker, self.cancel)
+        self.claimer = Claimer(self.app, self.worker, self.sender.queues_with_room)
+        gate.install(sender.app, self.claimer)
+        self.claimer.start()
         threading.Thread(target=self._read, name="punctual-reader", daemon=True).start()
         self.sender.start()
         atexit.register(self.close)  # a cold shutdown sends no signal
@@ -112,6 +119,7 @@ class Reporter:
         """Announce the app's tasks now, and then regularly."""
         self.sender.is_solo = type(sender.pool).__module__ == "celery.concurrency.solo"
         self.sender.buckets = sender.task_buckets
+        self.sender.pool = sender.pool
         self.sender.announce_at = time.monotonic()
 
     def close(self, **_: Any) -> None:
@@ -119,21 +127,26 @@ class Reporter:
         atexit.unregister(self.close)
         if os.getpid() == self.pid and self.sender.is_alive():
             for _attempt, task_id in tuple(self.orders.executions):
-                if not self.references.get(task_id, {}).get("acks_late"):  # otherwise another worker receives it
+                # without claims, another worker continues the attempt when it receives the message
+                if self.claimer.is_supported() or not self.references.get(task_id, {}).get("acks_late"):
                     self._report_failure(task_id, "WorkerLostError", "The worker was stopped during this run.")
             self._send("closed", {})  # so that all earlier reports are read first
             self.sender.join(STOP_TIMEOUT)
+            self.claimer.stopping.set()
 
     def received(self, request: Any, **_: Any) -> None:
         """Remember the run of a message, because signals of dead processes contain only the message's id."""
         self.sender.markers.update(request.request_dict.get(MARKER_HEADER) or {})
         if isinstance(reference := request.request_dict.get(HEADER), Mapping):
             self.cancelled_runs.revoke(reference["run"], request.id)
-            self.references[request.id] = {**reference, "message": request.id, "acks_late": request.task.acks_late}
+            acks_late = request.task.acks_late
+            is_requeued = acks_late and request.task.reject_on_worker_lost and canvas.LAST not in reference
+            own_fields = {"message": request.id, "acks_late": acks_late, "is_requeued": is_requeued}
+            self.references[request.id] = {**reference, **own_fields}
             if len(self.references) > MAX_REFERENCES:
                 self.references.popitem(last=False)
 
-    def revoked(self, request: Any, *, expired: bool = False, **_: Any) -> None:
+    def revoked(self, request: Any, *, expired: bool = False, terminated: bool = False, **_: Any) -> None:
         """Report a message that Celery dropped, or a process that it terminated."""
         # Celery drops an expired or revoked message before it sends the signal for `received`
         if isinstance(reference := getattr(request, HEADER, None), Mapping):
@@ -141,18 +154,23 @@ class Reporter:
             self.cancelled_runs.forget(reference["run"], request.id)
             if expired:  # Celery remembers the id, and would drop the run again if a person executes it after all
                 worker_state.revoked.discard(request.id)
-        self._report_failure(request.id, "TaskExpired" if expired else "TaskRevoked", "Celery revoked this task.")
+        is_dropped = not terminated and getattr(request, OUTPUT_HEADER, None) is None
+        kind = "TaskExpired" if expired else "TaskRevoked"
+        self._report_failure(request.id, kind, "Celery revoked this task.", is_dropped=is_dropped)
 
     def unknown(self, message: Any, name: str, id: str, **_: Any) -> None:  # noqa: A002 - Celery's own name
         """Report a task that the app does not have. Celery drops its message."""
         if isinstance(reference := message.headers.get(HEADER), Mapping):
             self.references[id] = {**reference, "message": id}
-            self._report_failure(id, "NotRegistered", f"The app has no task {name!r}.")
+            is_dropped = OUTPUT_HEADER not in message.headers
+            self._report_failure(id, "NotRegistered", f"The app has no task {name!r}.", is_dropped=is_dropped)
 
-    def _report_failure(self, task_id: str, kind: str, message: str) -> None:
+    def _report_failure(self, task_id: str, kind: str, message: str, *, is_dropped: bool = False) -> None:
+        """`is_dropped` means that the message would have begun its attempt. A copy of it may be executing."""
         reference = self.references.get(task_id)
         if reference is not None:
-            self._send("failed", reference, error={"type": kind, "message": message, "traceback": None})
+            error = {"type": kind, "message": message, "traceback": None}
+            self._send("failed", reference, error=error, is_dropped=is_dropped)
 
     # Signals in the process that executes a task
 
@@ -194,7 +212,7 @@ class Reporter:
             if not canvas.leads_to(last, headers, body):
                 return
             reference = reference | {canvas.LAST: last}
-        headers |= {HEADER: reference, OUTPUT_HEADER: list(execution.printed)}
+        headers |= {HEADER: claims.next_reference(reference), OUTPUT_HEADER: list(execution.printed)}
         execution.is_continued = True
         if eta := headers.get("eta"):
             execution.delay = max(execution.delay, reports.seconds_until(datetime.fromisoformat(eta)))
@@ -229,7 +247,10 @@ class Reporter:
             is_continued = retval.requeue and task.acks_late
         # with the start, because Punctual may read this report before the one about the start
         send = partial(self._send, reference=execution.reference, duration=time.monotonic() - execution.started_at)
-        if is_continued:
+        if is_continued and isinstance(retval, Reject) and claims.is_exclusive(execution.reference):
+            # the claim refuses the same message a second time, so the next execution needs a new attempt
+            send("failed", error=reports.error(retval), after=REQUEUE_DELAY, is_busy=True)
+        elif is_continued:
             seconds = reports.seconds_until(retval.when) if state == "RETRY" else execution.delay
             send("waiting", seconds=seconds, process=os.getpid())
         elif state == "SUCCESS":
@@ -307,6 +328,13 @@ class Reporter:
                 self.sender.stopping.set()
                 return
             task_id = _message_id(report["run"])
+            if report.get("is_dropped"):  # an execution of its copy keeps its process and output
+                self.sender.waiting.append(report)
+                continue
+            if report["kind"] == "vanished":
+                if not self.orders.is_executing(report, task_id):
+                    continue  # the process reported the end before it left
+                report["kind"] = "failed"
             if report["kind"] != "printed":
                 self.orders.track(report, task_id)
             elif task_id not in self.references:
@@ -314,12 +342,23 @@ class Reporter:
             is_latest = self.references.get(task_id, {}).get("attempt") == report["run"]["attempt"]
             if report["kind"] in {"succeeded", "failed"} and is_latest:
                 self.references.pop(task_id, None)
-            self.sender.add(report)
+            if report["kind"] != "started" or not report["run"].get("is_granted"):  # a claim records the start
+                self.sender.add(report)
 
     def cancel(self, answer: Mapping[str, Any]) -> None:
         """Stop the runs that an answer of Punctual names."""
+        self.claimer.note_support(is_supported="claims" in answer)
         self.cancelled_runs.add(answer.get("drop", ()))
         self.orders.follow(answer)
+        if self.claimer.is_supported():
+            self._report_vanished()
+
+    def _report_vanished(self) -> None:
+        """Report dead processes with `reject_on_worker_lost`. Celery requeues their messages without a signal."""
+        error = {"type": "WorkerLostError", "message": "The process of this run has ended.", "traceback": None}
+        for task_id, process in self.orders.dead_processes():
+            if (reference := self.references.get(task_id)) and reference.get("is_requeued"):
+                self._send("vanished", reference, process=process, error=error)
 
 
 def _current_execution(task_id: str | None) -> _Execution | None:

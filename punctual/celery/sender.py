@@ -59,6 +59,7 @@ class Sender(threading.Thread):
         self.is_failing = False
         self.is_solo = False
         """Whether the tasks block Celery's main thread."""
+        self.pool: Any = None
         self.buckets: Mapping[str, Any] = {}
         """The requests that wait for the `rate_limit` of their task, as Celery keeps them, by task name."""
         self.held_references: dict[str, Json] = {}
@@ -79,6 +80,13 @@ class Sender(threading.Thread):
         if report["kind"] != "started" and (output := self.outputs.pop(run, None)):
             self.waiting.extend(_output_reports([output]))  # before the run ends
         self.waiting.append(report)
+
+    def queues_with_room(self) -> list[str]:
+        """Return the queues of this worker, if it could start another task now."""
+        if self.pool is None or _is_stopping():
+            return []
+        has_room = len(state.reserved_requests) < self.pool.num_processes
+        return list(self.app.amqp.queues.consume_from) if has_room else []
 
     def run(self) -> None:
         while self.waiting or not self.stopping.is_set():
@@ -122,9 +130,11 @@ class Sender(threading.Thread):
     def _heartbeat(self, references: dict[str, Json]) -> Json:
         """Return a report of all runs that this worker holds, and of those that it dropped after a lost connection."""
         is_blocked = self.is_solo and state.active_requests  # then Celery does not see the messages that it fetched
+        is_blocked = is_blocked or _is_stopping()  # then Celery forgets them, but returns them only when it exits
         markers, self.markers = self.markers, {}
         return {
             "kind": "held",
+            "claims": True,
             "markers": markers,
             "since": self.answer and self.answer[0].isoformat(),
             "consumes": list(self.app.amqp.queues.consume_from),
@@ -194,6 +204,10 @@ class Sender(threading.Thread):
             if answer["warning"] and answer["warning"] != self.warning:
                 self.warning = answer["warning"]
                 log.warning("%s", self.warning)
+
+
+def _is_stopping() -> bool:
+    return state.should_stop is not None or state.should_terminate is not None  # the exit code, which may be 0
 
 
 def _output_reports(outputs: Iterable[tuple[Json, Parts]]) -> Iterator[Json]:

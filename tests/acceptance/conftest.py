@@ -28,7 +28,7 @@ def empty(broker):
         from kombu import Connection  # noqa: PLC0415
 
         with Connection(broker) as connection:
-            for name in ("default", "punctual", "punctual.dead"):
+            for name in ("default", "punctual", "punctual.dead", "punctual.claims"):
                 connection.default_channel.queue_delete(name)
 
 
@@ -53,7 +53,7 @@ class Stacks:
         self.stop_shared()
         broker = broker or (GIVEN["BROKER_URL"] if kind == "rabbitmq" else broker_on_redis())
         empty(broker)
-        database = new_database(f"punctual_{kind}_{os.getpid()}_{len(self.made)}", self.template)
+        database = new_database(f"punctual_test_{kind}_{os.getpid()}_{len(self.made)}", self.template)
         stores = {"DATABASE_URL": database.__enter__(), "BROKER_URL": broker}
         stack = stacks.Stack(os.environ | stores, self.engine)
         self.made.append((stack, database))

@@ -6,7 +6,7 @@ from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from sqlalchemy import DateTime, bindparam, func, literal, select, text, update
+from sqlalchemy import DateTime, Uuid, bindparam, case, func, literal, select, text, update
 from sqlalchemy.orm import Session
 
 from app import db, settings
@@ -16,6 +16,7 @@ from app.messages import RunReference
 from app.models import Run
 from app.runs import limits
 from app.runs.attempts import leases, preloads
+from punctual.celery.claims import id_range
 
 MAX_ANSWER_DELAY = leases.MIN_LEASE.total_seconds() / 2
 """Seconds after which the answer to a claim is too old to start its runs."""
@@ -70,13 +71,21 @@ def _claim_recorded(parameters: Mapping[str, Any]) -> Claim:
 
 
 def claim_reported(
-    session: Session, reference: RunReference, worker: str | None, seconds_ago: float | None, lease: timedelta
+    session: Session,
+    reference: RunReference,
+    worker: str | None,
+    seconds_ago: float | None,
+    lease: timedelta,
+    claim_id: UUID | None = None,
 ) -> bool:
     """Record that another app has an attempt. Return False if it has ended, was superseded or is not external.
 
     `seconds_ago` is its start, which only connected apps report. Reports may be repeated, and arrive in any order.
     """
     started_at = None if seconds_ago is None else func.statement_timestamp() - timedelta(seconds=seconds_ago)
+    keeps_claim = Run.state == RunState.RUNNING
+    if claim_id:  # a later message of the attempt may have claimed it already
+        keeps_claim &= Run.claim_id > id_range(claim_id)[1]
     claimed = session.execute(
         update(Run)
         .where(*run_conditions.is_attempt(reference), Run.state.in_(CLAIMABLE | {RunState.RUNNING}))
@@ -84,6 +93,7 @@ def claim_reported(
         .values(
             state=RunState.RUNNING,
             worker=worker,
+            claim_id=case((keeps_claim, Run.claim_id), else_=literal(claim_id, Uuid())),
             # the report may arrive before the run is marked as queued
             published_at=func.coalesce(Run.published_at, literal(reference.sent_at, DateTime(timezone=True))),
             started_at=func.least(Run.started_at, started_at),

@@ -1,0 +1,186 @@
+"""The claims of connected apps. Of all copies of a message, only the one with the first claim executes.
+
+The id of a claim begins with the position of its message in the attempt, see `punctual.celery.claims`. So the message
+of a `self.retry` takes the attempt over from earlier messages, and its copies cannot.
+"""
+
+import json
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+from uuid import UUID
+
+from sqlalchemy import func, select, text, update
+from sqlalchemy.orm import Session
+
+from app import db, settings
+from app.db import run_conditions
+from app.enums import CLAIMABLE, Reason, RunState, TaskState
+from app.messages import RunReference
+from app.models import Run, Task
+from app.runs import attempts, expiry, external, limits, resends
+from punctual.celery import claims
+from punctual.celery.claims import Answer
+
+STOPPED_ERROR = {"type": "Cancelled", "message": "The run was cancelled before its next try.", "traceback": None}
+
+
+class AppClaim(NamedTuple):
+    """The request of an app to execute a message."""
+
+    id: UUID
+    reference: RunReference
+    continues: bool = False
+    """Whether the app sent the message itself, during the attempt."""
+    is_member: bool = False
+    """Whether the message belongs to a canvas, whose members execute beside each other."""
+    has_started: bool = False
+    """Whether the app executes the message already, because it got no answer."""
+
+
+def decide(wanted: Sequence[AppClaim], worker: str) -> dict[UUID, Answer]:
+    """Grant or refuse claims, in separate transactions. Repeating this does no harm."""
+    # Waiting for one run while holding others could deadlock with a report. So locked runs are claimed one by one.
+    granted = _grant(_CLAIM_UNLOCKED, wanted, worker) if len(wanted) > 1 else {}
+    answers = {}
+    for claim in wanted:
+        if claim.id not in granted:
+            granted |= _grant(_CLAIM, [claim], worker)
+        if claim.id not in granted:
+            answers[claim.id] = _refusal(claim)
+        elif granted[claim.id] and not claim.has_started:
+            answers[claim.id] = _cancel(claim.reference)
+        else:
+            answers[claim.id] = Answer.GRANTED
+    return answers
+
+
+def _grant(statement: db.DriverStatement, wanted: Sequence[AppClaim], worker: str) -> dict[UUID, bool]:
+    """Return the ids of the claims that hold their attempts now, and for each whether its run must stop."""
+    values = run_conditions.attempts_values(
+        [claim.reference for claim in wanted],
+        claim=(claim.id for claim in wanted),
+        lowest=(claims.id_range(claim.id)[0] for claim in wanted),
+        version=(claim.reference.version for claim in wanted),
+        sent_at=(claim.reference.sent_at for claim in wanted),
+        continues=(claim.continues for claim in wanted),
+        is_member=(claim.is_member for claim in wanted),
+        has_started=(claim.has_started for claim in wanted),
+        # other members may still wait in a queue when this one has ended
+        lease=(external.MAX_BACKLOG if claim.is_member else external.lease() for claim in wanted),
+    )
+    return dict(statement(values | {"worker": worker, "external_queues": list(settings.load().external_queues)}))
+
+
+def _refusal(claim: AppClaim) -> Answer:
+    reference = claim.reference
+    columns = Run.state, Run.attempt, Task.version, expiry.IS_EXPIRED.label("is_expired")
+    query = select(*columns).outerjoin(Task, Task.id == Run.task_id)
+    with db.statement() as session:
+        run = session.execute(query.where(Run.id == reference.run, Run.scheduled_for == reference.slot)).one_or_none()
+    if run is None or run.is_expired or run.state in {RunState.CANCELLED, RunState.SKIPPED}:
+        return Answer.CANCELLED
+    if claim.is_member:  # the run fails with the first member that fails, but a chord waits for the others
+        return Answer.GRANTED
+    if run.state in CLAIMABLE and run.attempt == reference.attempt and run.version != reference.version:
+        return Answer.OUTDATED
+    return Answer.TAKEN
+
+
+def _cancel(reference: RunReference) -> Answer:
+    """End a run that was cancelled, or whose task was deleted, while its next message waited."""
+    with db.transaction() as session:
+        reason = func.coalesce(Run.cancel_reason, Reason.TASK_DELETED)
+        is_running = (*run_conditions.is_attempt(reference), Run.state == RunState.RUNNING)
+        session.execute(update(Run).where(*is_running).values(cancel_reason=reason))
+        attempts.finish_in(session, [attempts.Failure(reference=reference, reason=Reason.ERROR, error=STOPPED_ERROR)])
+    return Answer.CANCELLED
+
+
+def take_back(session: Session, claim: AppClaim) -> None:
+    """Send a run again whose message the app has dropped, unless another message has started it."""
+    is_attempt = (*run_conditions.is_attempt(claim.reference), Run.queue.in_(settings.load().external_queues))
+    # the claim may have been granted after the app stopped waiting for the answer
+    session.execute(
+        update(Run)
+        .where(*is_attempt, Run.state == RunState.RUNNING, Run.claim_id == claim.id)
+        .values(**run_conditions.requeue_values(RunState.QUEUED), worker=None, attempt_started_at=None)
+        .values(started_at=func.nullif(Run.started_at, Run.attempt_started_at))
+    )
+    # or another worker may still have it, and must refuse it
+    session.execute(update(Run).where(*is_attempt, Run.state.in_(CLAIMABLE)).values(claim_id=claim.id))
+    resends.resend(session, *is_attempt)
+
+
+def record_repetition(
+    session: Session, ending: attempts.Success | attempts.Failure, claim_id: UUID, worker: str, started_ago: float
+) -> bool:
+    """Add an attempt to a run that another execution has ended. Return False if this execution ended it itself.
+
+    A run executes twice only if a message started without an answer to its claim.
+    """
+    reference = ending.reference
+    values: dict[str, Any] = {"run": reference.run, "slot": reference.slot, "attempt": reference.attempt}
+    values |= {"claim": claim_id, "worker": worker, "started_ago": started_ago}
+    if isinstance(ending, attempts.Failure):
+        values |= {"outcome": RunState.FAILED, "error": json.dumps(ending.error)}
+    else:
+        values |= {"outcome": RunState.SUCCEEDED, "error": None}
+    values["external_queues"] = list(settings.load().external_queues)
+    return session.scalar(_RECORD_REPETITION, values) is not None
+
+
+# SQL statements, built once at import. An unclaimed run has the id of a claim that the app has given up, if any. A
+# running one has none if a worker without claims executes it.
+_CLAIM_TEXT = f"""
+    WITH locked AS MATERIALIZED (
+        SELECT wanted.*, tasks.state = '{TaskState.DELETED}' AS is_deleted,
+            coalesce(wanted.version = tasks.version, true) AS is_current
+        FROM unnest(
+            {run_conditions.ATTEMPT_ARRAYS}, CAST(:wanted_claim AS uuid[]), CAST(:wanted_lowest AS uuid[]),
+            CAST(:wanted_version AS bigint[]), CAST(:wanted_sent_at AS timestamptz[]),
+            CAST(:wanted_continues AS boolean[]), CAST(:wanted_is_member AS boolean[]),
+            CAST(:wanted_has_started AS boolean[]), CAST(:wanted_lease AS interval[])
+        ) AS wanted (id, slot, attempt, claim, lowest, version, sent_at, continues, is_member, has_started, lease)
+        JOIN runs ON runs.id = wanted.id AND scheduled_for = slot
+        JOIN tasks ON tasks.id = task_id
+        FOR UPDATE OF runs {{skip}}
+    ), claimed AS (
+        UPDATE runs
+        SET state = 'running', worker = :worker, claim_id = claim, heartbeat_at = NULL,
+            lease_until = greatest(statement_timestamp() + lease, CASE WHEN claim_id = claim THEN lease_until END),
+            published_at = coalesce(published_at, sent_at),
+            started_at = coalesce(started_at, statement_timestamp()),
+            attempt_started_at = coalesce(attempt_started_at, statement_timestamp())
+        FROM locked
+        WHERE runs.id = locked.id AND scheduled_for = slot AND CASE
+            WHEN runs.attempt <> locked.attempt OR queue <> ALL(CAST(:external_queues AS text[])) THEN false
+            WHEN state = 'running'
+                THEN claim_id = claim OR is_member OR continues AND coalesce(claim_id < lowest, true)
+            WHEN state NOT IN ('pending', 'queued') OR waits_for IS NOT NULL THEN false
+            WHEN continues OR has_started THEN true
+            WHEN expires_at < statement_timestamp() THEN false
+            ELSE is_current AND claim_id IS DISTINCT FROM claim
+        END
+        RETURNING claim, cancel_reason IS NOT NULL OR is_deleted AS must_stop,
+            CASE WHEN attempt_started_at = statement_timestamp() THEN "limit" END AS "limit", published_at
+    ), counted AS ({limits.COUNT_LATE_STARTS})
+    SELECT claim, must_stop FROM claimed
+"""  # noqa: S608 - constants
+_CLAIM = db.DriverStatement(text(_CLAIM_TEXT.format(skip="")))
+_CLAIM_UNLOCKED = db.DriverStatement(text(_CLAIM_TEXT.format(skip="SKIP LOCKED")))
+
+# A repeated report finds another attempt number.
+_RECORD_REPETITION = text("""
+    WITH repeated AS (
+        UPDATE runs SET attempt = attempt + 1
+        WHERE id = :run AND scheduled_for = :slot AND attempt = :attempt AND state IN ('succeeded', 'failed')
+            AND claim_id <> :claim AND queue = ANY(CAST(:external_queues AS text[]))
+        RETURNING id, scheduled_for, attempt - 1 AS attempt
+    )
+    INSERT INTO attempts (run_id, scheduled_for, attempt, worker, started_at, finished_at, outcome, error)
+    SELECT id, scheduled_for, attempt, :worker, statement_timestamp() - make_interval(secs => :started_ago),
+        statement_timestamp(), :outcome, CAST(:error AS jsonb)
+    FROM repeated
+    ON CONFLICT DO NOTHING
+    RETURNING attempt
+""")

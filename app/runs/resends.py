@@ -1,0 +1,168 @@
+"""Sends the unclaimed runs of connected apps again, as the same attempt, and a limited number of times.
+
+A copy is harmless if all workers of its queue claim, and if its run may execute more than once. Other runs are sent
+again only if their message is known to be lost, see `workers.app_queues`.
+"""
+
+import math
+from collections.abc import Collection, Sequence
+from dataclasses import replace
+from datetime import datetime, timedelta
+from typing import Any
+from uuid import UUID
+
+from sqlalchemy import ColumnElement, Select, and_, func, select, tuple_, update
+from sqlalchemy.orm import Session
+
+from app import settings
+from app.db import run_conditions
+from app.enums import NodeKind, Reason, RunState
+from app.messages import EXTERNAL_GRACE, MAX_APP_ABSENCE, Message, RunReference
+from app.models import Node, Run, Target, Task
+from app.runs import attempts, expiry, external
+
+OVERDUE_AFTER = timedelta(seconds=3)
+"""Time after which the sweep sends a run again that no worker holds."""
+
+QUICK_RESENDS = 3
+"""Number of resends after which each further one waits twice as long."""
+
+MAX_RESENDS = 10
+"""Number of resends of an attempt after which its run fails."""
+
+MAX_REPORT_AGE = timedelta(seconds=10)
+"""Age of the latest heartbeat from a queue at which the sweep stops, because unread reports may contain starts."""
+
+BATCH = 2_000
+
+UNDELIVERED_ERROR = {
+    "type": "Undeliverable",
+    "message": f"The run was sent {MAX_RESENDS + 1} times, but no worker of its app started it. Check who else reads"
+    " or empties its queue.",
+    "traceback": None,
+}
+
+
+def resend(session: Session, *conditions: Any) -> list[UUID]:
+    """Let the beats send these queued runs again, and return their ids. Fail those that were sent too often."""
+    chosen = select(Run.id, Run.task_id, Run.scheduled_for, Run.attempt, Run.resends)
+    chosen = chosen.where(run_conditions.in_state(RunState.QUEUED), *conditions)
+    chosen = chosen.where(expiry.IS_EXPIRED.is_not(True)).limit(BATCH)
+    again, failures = [], []
+    for run in session.execute(chosen.with_for_update(of=Run, skip_locked=True)):
+        if (run.resends or 0) < MAX_RESENDS:
+            again.append((run.id, run.scheduled_for))
+        else:
+            failures.append(_undelivered(run_conditions.reference(run)))
+    attempts.fail_all(session, failures, [RunState.QUEUED])
+    if again:
+        unsent = dict.fromkeys(("published_at", "heartbeat_at", "lease_until"))
+        _update(session, again, **unsent, state=RunState.PENDING, resends=func.coalesce(Run.resends, 0) + 1)
+    return [run_id for run_id, _ in again]
+
+
+def _undelivered(reference: RunReference) -> attempts.Failure:
+    return attempts.Failure(reference=reference, reason=Reason.LOST, error=UNDELIVERED_ERROR, retry_after=math.inf)
+
+
+def find_sweepable(session: Session, queues: Collection[str]) -> list[str]:
+    """Return those queues that have runs for `sweep`."""
+    return [queue for queue in queues if session.scalar(select(Run.id).where(*_is_sweepable(queue)).limit(1))]
+
+
+def sweep(session: Session, queue: str) -> list[UUID]:
+    """Send the overdue runs of a queue again, because one of its workers has room."""
+    return resend(session, *_is_sweepable(queue))
+
+
+def _is_sweepable(queue: str) -> tuple[Any, ...]:
+    doublings = func.greatest(func.coalesce(Run.resends, 0) - QUICK_RESENDS, 0)
+    delay = func.make_interval(0, 0, 0, 0, 0, 0, OVERDUE_AFTER.total_seconds() * func.power(2, doublings))
+    oldest_report = func.extract("epoch", func.statement_timestamp() - MAX_REPORT_AGE)
+    has_reported = _workers(queue).where(Node.details["reported_at"].as_float() > oldest_report).exists()
+    return (
+        *_is_unheld(queue, delay),
+        has_reported,
+        ~_has_worker_without_claims(queue),
+        external.connected_target(MAX_APP_ABSENCE).exists(),
+        ~_is_at_most_once(),
+    )
+
+
+def find_overdue(session: Session, queues: Collection[str]) -> list[str]:
+    """Return those queues that have a run which no worker has fetched for a while."""
+    return [queue for queue in queues if session.scalar(select(Run.id).where(_is_overdue(queue)).limit(1))]
+
+
+def resend_lost(session: Session, queue: str, sent_before: datetime) -> list[UUID]:
+    """Send the runs again that no worker holds, although all messages from before this time have left the queue."""
+    return resend(session, _is_overdue(queue), Run.published_at < sent_before - external.MAX_REPORT_DELAY)
+
+
+def _is_overdue(queue: str) -> ColumnElement[bool]:
+    """Return the condition for a suspicion. It comes sooner for the runs that the sweep leaves out."""
+    is_old = Run.published_at < func.statement_timestamp() - EXTERNAL_GRACE - external.MAX_REPORT_DELAY
+    is_left_out = _is_at_most_once() & ~_has_worker_without_claims(queue)
+    return and_(*_is_unheld(queue, external.MAX_REPORT_DELAY), is_old | is_left_out)
+
+
+def hold_back(session: Session, pending: Sequence[Any]) -> list[Any]:
+    """Return those locked, unconfirmed runs that may be sent again. Mark the others as queued.
+
+    A beat may have died after the broker's confirm. If it did not send the message, `resend_lost` finds that out.
+    """
+    if not pending or not settings.load().external_queues:
+        return list(pending)
+    held = session.scalars(
+        select(Run.id).where(
+            tuple_(Run.id, Run.scheduled_for).in_([(run.id, run.scheduled_for) for run in pending]),
+            Run.queue.in_(settings.load().external_queues),
+            Run.resends.is_(None) | Run.published_at.is_not(None),  # otherwise `resend` has made it pending
+            _is_at_most_once(),
+            external.connected_target(MAX_APP_ABSENCE).exists(),
+            ~_has_worker_without_claims(Run.queue),
+        )
+    ).all()
+    if keys := [(run.id, run.scheduled_for) for run in pending if run.id in held]:
+        _update(session, keys, state=RunState.QUEUED, published_at=func.statement_timestamp())
+    return [run for run in pending if run.id not in held]
+
+
+def as_copies(messages: Sequence[Message]) -> list[Message]:
+    """Mark the messages for other apps as copies, which a connected app never executes without a claim."""
+    marked = []
+    for message in messages:
+        is_copy = message.queue in settings.load().external_queues
+        marked.append(message._replace(reference=replace(message.reference, is_copy=is_copy)))
+    return marked
+
+
+def _update(session: Session, keys: Sequence[tuple[Any, ...]], **values: Any) -> None:
+    statement = update(Run).where(tuple_(Run.id, Run.scheduled_for).in_(keys)).values(values)
+    session.execute(statement.execution_options(synchronize_session=False))
+
+
+def _is_unheld(queue: str, delay: Any) -> tuple[Any, ...]:
+    now = func.statement_timestamp()
+    return (
+        run_conditions.in_state(RunState.QUEUED),
+        Run.queue == queue,
+        Run.published_at < now - delay,
+        func.coalesce(Run.heartbeat_at, Run.published_at) < now,
+    )
+
+
+def _is_at_most_once() -> ColumnElement[bool]:
+    """Return the condition that `max_lost` is 0, which is the default for targets with `batchable=False`."""
+    is_batchable = select(Target.is_batchable).where(Target.name == Run.target).correlate(Run).scalar_subquery()
+    is_zero = func.coalesce(Task.max_lost == 0, ~is_batchable)
+    return select(Task.id).where(Task.id == Run.task_id, is_zero).correlate(Run).exists()
+
+
+def _workers(queue: Any) -> Select[Any]:
+    """Return a subquery for the workers of a queue. One that is gone stays listed for a minute."""
+    return select(Node.name).where(Node.kind == NodeKind.APP, Node.details["queues"].has_key(queue)).correlate(Run)
+
+
+def _has_worker_without_claims(queue: Any) -> ColumnElement[bool]:
+    return _workers(queue).where(~Node.details.has_key("claims")).exists()

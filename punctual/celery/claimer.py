@@ -1,0 +1,212 @@
+"""The thread in a worker's main process that sends the claims of all its processes to Punctual, in batches.
+
+A process hands over its claim together with a socket, on which it waits for the answer.
+"""
+
+import contextlib
+import json
+import logging
+import math
+import mmap
+import select
+import socket
+import threading
+import time
+from collections.abc import Callable
+from typing import Any, NamedTuple
+from uuid import uuid4
+
+from celery import Celery
+from kombu import Connection, Consumer, Producer, Queue
+
+from punctual.celery import claims
+from punctual.celery.claims import Answer
+from punctual.types import Json
+
+ANSWER_TIMEOUT = 3.0
+"""Seconds after which Punctual counts as silent. Then no process waits for it, until it answers again."""
+
+REPEAT_INTERVAL = 0.5
+"""Seconds after which a claim is sent again, because a worker of Punctual may have stalled with it."""
+
+SWEEP_INTERVAL = 2.0
+"""Seconds between two requests for overdue runs. Their answers also show that Punctual is available."""
+
+SILENT_INTERVAL = 10.0
+"""Seconds between two requests while Punctual is silent."""
+
+SUPPORT_TIME = 30.0
+"""Seconds for which an answer proves that Punctual knows claims, even if some of its workers do not."""
+
+POLL_INTERVAL = 0.2
+RETRY_INTERVAL = 1.0
+BATCH = 500
+MAX_SIZE = 16 * 1024
+
+log = logging.getLogger(__name__)
+
+
+class _Waiting(NamedTuple):
+    claim: Json
+    process: socket.socket
+    until: float
+
+
+class Claimer(threading.Thread):
+    """`ask`, `notify` and `is_supported` work in all processes of the worker."""
+
+    def __init__(self, app: Celery, worker: str, queues_with_room: Callable[[], list[str]]) -> None:
+        super().__init__(name="punctual-claimer", daemon=True)
+        self.app = app
+        self.worker = worker
+        self.queues_with_room = queues_with_room
+        self.inbox, self.outbox = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
+        self.inbox.setblocking(False)  # noqa: FBT003
+        self.outbox.settimeout(REPEAT_INTERVAL)
+        self.unanswered_since = _shared_number(math.inf)
+        """When the oldest message since the last answer was sent, on the monotonic clock."""
+        self.supported = _shared_number(1)
+        self.answered_at = -math.inf
+        self.sweep_at = 0.0
+        self.waiting: dict[str, _Waiting] = {}
+        self.notices: list[Json] = []
+        """Starts without an answer, and dropped messages, until they are sent."""
+        self.stopping = threading.Event()
+        self.replies = Queue(str(uuid4()), exclusive=True, auto_delete=True, durable=False)
+
+    # In the process that executes a task
+
+    def ask(self, claim: Json, timeout: float) -> Answer | None:
+        """Return Punctual's answer to a claim, or None if there is none in time."""
+        if self._is_silent():
+            return None
+        own_end, other_end = socket.socketpair()
+        with own_end, other_end, contextlib.suppress(OSError):  # such as a timeout
+            socket.send_fds(self.outbox, [json.dumps(claim).encode()], [other_end.fileno()])
+            own_end.settimeout(timeout)
+            if answer := own_end.recv(MAX_SIZE):
+                return Answer(answer.decode())
+        return None
+
+    def notify(self, notice: Json) -> None:
+        """Send what became of a claim. If this is lost, a report or the sweep follows."""
+        with contextlib.suppress(OSError):
+            self.outbox.send(json.dumps(notice).encode())
+
+    def is_supported(self) -> bool:
+        """Return False if Punctual is of a release without claims."""
+        return bool(self.supported[0])
+
+    def _is_silent(self) -> bool:
+        return bool(time.monotonic() - self.unanswered_since[0] > ANSWER_TIMEOUT)
+
+    # In the main process
+
+    def note_support(self, *, is_supported: bool) -> None:
+        """Note whether the worker of Punctual that has answered a report knows claims."""
+        self.supported[0] = float(is_supported or time.monotonic() - self.answered_at < SUPPORT_TIME)
+
+    def run(self) -> None:
+        is_failing = False
+        while not self.stopping.is_set():
+            try:
+                with contextlib.ExitStack() as stack:
+                    connection, producer = self._connect(stack)
+                    is_failing = False
+                    while not self.stopping.is_set():
+                        self._step(connection, producer)
+            except Exception as exc:  # noqa: BLE001 - each transport raises other errors
+                if not is_failing:
+                    log.warning("cannot send claims to Punctual, retrying: %r", exc)
+                is_failing = True
+                self._expect_answer()
+                self.stopping.wait(RETRY_INTERVAL)
+                self._collect()
+
+    def _connect(self, stack: contextlib.ExitStack) -> tuple[Connection, Producer]:
+        """Open a connection without confirms, because claims are repeated. Redis has no exchange `punctual`."""
+        self._expect_answer()
+        is_amqp = self.app.connection_for_write().transport.driver_type == "amqp"
+        options = {"confirm_publish": False, "read_timeout": 10, "write_timeout": 10} if is_amqp else {}
+        connection = self.app.connection_for_write(transport_options=options)
+        stack.callback(connection.collect)
+        channel = connection.channel()
+        Consumer(channel, [self.replies], callbacks=[self._handle_answer], no_ack=True, accept=["json"]).consume()
+        self.sweep_at = 0.0
+        return connection, Producer(channel, serializer="json", routing_key=claims.QUEUE)
+
+    def _step(self, connection: Connection, producer: Producer) -> None:
+        """Send all open claims, and wait for their answer. Claims that arrive meanwhile form the next batch."""
+        if not self.waiting and not self.notices:
+            select.select([self.inbox], [], [], POLL_INTERVAL)
+        self._collect()
+        entries = [*self.notices, *(waiting.claim for waiting in self.waiting.values())]
+        if not self.is_supported():
+            self.unanswered_since[0] = math.inf
+        elif entries or self.sweep_at <= time.monotonic():
+            self._publish(producer, entries)
+        self.notices.clear()
+        end = time.monotonic() + REPEAT_INTERVAL
+        with contextlib.suppress(TimeoutError):
+            while self.waiting and (remaining := end - time.monotonic()) > 0:
+                connection.drain_events(timeout=remaining)
+            if self.unanswered_since[0] < math.inf:
+                connection.drain_events(timeout=0.001)
+
+    def _collect(self) -> None:
+        """Read what the processes have handed over, and forget the claims for which they no longer wait."""
+        now = time.monotonic()
+        with contextlib.suppress(BlockingIOError):
+            for _ in range(BATCH):
+                data, descriptors, *_ = socket.recv_fds(self.inbox, MAX_SIZE, 1)
+                entry = json.loads(data)
+                if descriptors:
+                    process = socket.socket(fileno=descriptors[0])
+                    self.waiting[entry["id"]] = _Waiting(entry, process, now + ANSWER_TIMEOUT)
+                else:
+                    self._forget(entry["id"])
+                    self.notices.append(entry)
+        del self.notices[: -10 * BATCH]  # while the broker is unavailable
+        for claim_id in [claim_id for claim_id, waiting in self.waiting.items() if waiting.until < now]:
+            self._forget(claim_id)
+
+    def _forget(self, claim_id: str) -> None:
+        if waiting := self.waiting.pop(claim_id, None):
+            waiting.process.close()
+
+    def _publish(self, producer: Producer, entries: list[Json]) -> None:
+        queues = []
+        if self._is_silent():
+            self.sweep_at = time.monotonic() + SILENT_INTERVAL
+        elif self.sweep_at <= time.monotonic():
+            self.sweep_at = time.monotonic() + SWEEP_INTERVAL
+            queues = self.queues_with_room()
+        self._expect_answer()
+        producer.publish(
+            {"worker": self.worker, "entries": entries, "sweep": queues},
+            exchange="punctual" if producer.connection.transport.driver_type == "amqp" else "",
+            reply_to=self.replies.name,
+            delivery_mode=1,
+            expiration=None if entries else SILENT_INTERVAL,
+        )
+
+    def _expect_answer(self) -> None:
+        self.unanswered_since[0] = min(self.unanswered_since[0], time.monotonic())
+
+    def _handle_answer(self, body: Any, _message: Any) -> None:
+        self.answered_at = time.monotonic()
+        self.sweep_at = min(self.sweep_at, self.answered_at + SWEEP_INTERVAL)
+        self.unanswered_since[0] = math.inf
+        self.supported[0] = 1.0
+        for claim_id, answer in body["answers"].items():
+            if waiting := self.waiting.get(claim_id):
+                with contextlib.suppress(OSError):  # the process no longer waits, and sends a notice
+                    waiting.process.send(answer.encode())
+                self._forget(claim_id)
+
+
+def _shared_number(value: float) -> Any:
+    """Return a list of one number, in memory that the main process shares with its pool."""
+    number = memoryview(mmap.mmap(-1, 8)).cast("d")
+    number[0] = value
+    return number

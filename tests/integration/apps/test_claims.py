@@ -1,0 +1,210 @@
+"""Claims of connected apps, and the runs that are sent to them again."""
+
+from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
+
+import pytest
+from sqlalchemy import func, select, update
+from support.firing import fire, now
+
+from app import db, settings
+from app.broker import run_signatures
+from app.dispatch import outbox
+from app.enums import RunState
+from app.models import Attempt, Incident, Run, Task
+from app.runs import resends, transitions
+from app.tasks import lifecycle
+from punctual.celery import claims
+from workers import app_claims, app_reports
+
+
+@pytest.fixture(autouse=True)
+def _known(database, monkeypatch):
+    monkeypatch.setenv("PUNCTUAL_EXTERNAL_TARGETS", "till.*@till")
+    settings.load.cache_clear()
+    report(
+        {
+            "kind": "targets",
+            "targets": [{"name": "till.sell", "signature": "()", "parameters": [], "documentation": ""}],
+        }
+    )
+    yield
+    monkeypatch.undo()
+    settings.load.cache_clear()
+
+
+@pytest.fixture
+def send(fields, postbox):
+    """Fire a task of the app. Return the reference in the message, as the app has it."""
+
+    def call(max_lost=None):
+        with db.transaction() as session:
+            task = lifecycle.create(session, db.now(session), fields(target="till.sell", schedule={"type": "now"}))
+            task.max_lost = max_lost
+        fire(postbox.publish, [task.id])
+        return run_signatures.sign(postbox.sent[-1].reference).encode()
+
+    return call
+
+
+def report(content, worker="celery@till"):
+    app_reports.report(reports=[content], worker=worker, sent_at=now().isoformat())
+
+
+def heartbeat(*held, worker="celery@till", has_claims=True):
+    content = {"kind": "held", "runs": list(held), "dropped": [], "queues": ["till"], "consumes": ["till"]}
+    report(content | {"claims": has_claims}, worker)
+
+
+def entry(run, retries=0):
+    return {"kind": "claim", "id": str(claims.make_id(0, 0, retries)), "run": run, "continues": retries > 0}
+
+
+def ask(*entries):
+    answers = app_claims.answer(list(entries), "celery@till")
+    return [answers[each["id"]] for each in entries]
+
+
+def row(run):
+    with db.transaction() as session:
+        return session.scalars(select(Run).where(Run.id == run["run"])).one()
+
+
+def change(table, **values):
+    db.run_in_transaction(lambda session: session.execute(update(table).values(values)))
+
+
+def age(seconds):
+    change(Run, published_at=Run.published_at - timedelta(seconds=seconds), fired_at=now() - timedelta(hours=1))
+
+
+def sweep():
+    return len(db.run_in_transaction(lambda session: resends.sweep(session, "till")))
+
+
+def publish_pending():
+    with db.transaction() as session:
+        messages = outbox.reserve_pending(session)
+        transitions.mark_queued(session, [message.reference for message in messages])
+    return messages
+
+
+def test_one_of_many_copies_is_granted_and_its_claim_may_be_repeated(send):
+    run = send()
+    copies = [[entry(run), entry(run)] for _ in range(4)]
+    with ThreadPoolExecutor(len(copies)) as threads:
+        answers = list(threads.map(lambda batch: ask(*batch), copies))
+    assert sorted(answer for batch in answers for answer in batch) == ["granted"] + ["taken"] * 7
+    assert [ask(*batch) for batch in copies] == answers
+
+
+def test_a_retry_takes_the_attempt_over_even_if_earlier_claims_are_missing(send):
+    run = send()
+    assert ask(entry(run)) == ["granted"]
+    assert [ask(entry(run, retries))[0] for retries in (2, 2, 1, 0, 3)] == ["granted", *["taken"] * 3, "granted"]
+
+
+def test_a_run_that_a_worker_without_claims_has_started_accepts_only_its_retry(send):
+    run = send()
+    report({"kind": "started", "run": run, "age": 0})
+    assert ask(entry(run)) + ask(entry(run, 1)) == ["taken", "granted"]
+
+
+def test_a_claim_needs_the_signature_of_its_message(send):
+    run = send()
+    assert ask(entry(run | {"signature": send()["signature"]})) == ["taken"]
+    assert row(run).state == RunState.QUEUED
+
+
+def test_no_attempt_starts_after_its_deadline_but_a_started_one_continues(send):
+    started, late = send(), send()
+    ask(entry(started))
+    change(Run, expires_at=now() - timedelta(seconds=1))
+    assert ask(entry(late), entry(started, 1)) == ["cancelled", "granted"]
+
+
+def test_a_copy_that_celery_drops_does_not_fail_the_run(send):
+    run = send()
+    ask(entry(run))
+    report(
+        {"kind": "failed", "run": run, "age": 0, "is_dropped": True, "error": {"type": "TaskExpired", "message": ""}}
+    )
+    assert row(run).state == RunState.RUNNING
+
+
+def test_an_outdated_message_is_replaced_when_the_app_returns_it(send):
+    claim = entry(send())
+    change(Task, version=Task.version + 1, args=["new"])
+    age(0)
+    assert ask(claim) == ["outdated"]
+    assert not publish_pending(), "the app may have stopped waiting, and execute the message"
+    ask(claim | {"kind": "returned"})
+    [message] = publish_pending()
+    assert (message.args, message.reference.attempt, message.reference.is_copy) == (["new"], 1, True)
+
+
+@pytest.mark.parametrize("kinds", [("claim", "returned"), ("returned", "claim")])
+def test_a_claim_that_the_app_has_given_up_does_not_hold_the_run(send, kinds):
+    claim = entry(send())
+    for kind in kinds:
+        ask(claim | {"kind": kind})
+    run = row(claim["run"])
+    assert (run.state, run.started_at, run.attempt) == (RunState.PENDING, None, 1)
+
+
+def test_a_start_without_an_answer_cancels_the_copies(send):
+    run = send()
+    change(Task, version=Task.version + 1)
+    ask(entry(run) | {"kind": "started"})
+    assert ask(entry(run | {"version": run["version"] + 1})) == ["taken"]
+
+
+def test_a_second_execution_becomes_an_attempt_once(send):
+    run = send()
+    first, second = entry(run), entry(run)
+    ask(first)
+    for claim in (first, first, second, second):
+        report({"kind": "succeeded", "run": run | {"claim": claim["id"]}, "age": 0, "duration": 1, "result": None})
+    with db.transaction() as session:
+        assert session.scalar(select(func.count()).select_from(Attempt)) == 1
+    assert (row(run).state, row(run).attempt) == (RunState.SUCCEEDED, 2)
+
+
+def test_the_sweep_leaves_out_held_runs_and_those_that_must_execute_at_most_once(send):
+    lost, held, precious = send(), send(), send(max_lost=0)
+    heartbeat(held)
+    age(4)
+    sweep()
+    assert [row(run).state for run in (lost, held, precious)] == [RunState.PENDING, RunState.QUEUED, RunState.QUEUED]
+
+
+def test_the_sweep_needs_current_heartbeats_of_workers_that_all_claim(send):
+    send()
+    age(4)
+    assert sweep() == 0
+    heartbeat()
+    with db.transaction() as session:
+        assert resends.find_sweepable(session, ["till"]) == ["till"]
+    heartbeat(has_claims=False)
+    assert sweep() == 0
+
+
+def test_an_unconfirmed_run_that_must_execute_at_most_once_is_not_sent_again(send):
+    ordinary, precious = send(), send(max_lost=0)
+    change(Run, state=RunState.PENDING)
+    age(60)
+    assert [str(message.reference.run) for message in publish_pending()] == [ordinary["run"]]
+    assert row(precious).state == RunState.QUEUED
+
+
+def test_a_run_that_is_lost_again_and_again_fails_with_an_incident(send):
+    run = send()
+    sent = 0
+    for _ in range(resends.MAX_RESENDS + 2):
+        heartbeat()
+        age(3600)
+        sweep()
+        sent += len(publish_pending())
+    assert (sent, row(run).state, row(run).error["type"]) == (resends.MAX_RESENDS, RunState.FAILED, "Undeliverable")
+    with db.transaction() as session:
+        assert session.scalars(select(Incident.kind)).all() == ["failed"]
