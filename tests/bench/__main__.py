@@ -47,6 +47,10 @@ BENCHMARKS = {
     "defaults-waiting": "bench.defaults:waiting",
     "deferred": "bench.deferred:punctual",
     "stock-deferred": "bench.deferred:stock",
+    "app-start": "bench.app_starts:steady",
+    "app-start-released": "bench.app_starts:steady_released",
+    "app-burst": "bench.app_starts:burst",
+    "app-burst-released": "bench.app_starts:burst_released",
     "size-1k": "bench.sizes:size_1k",
     "size-100k": "bench.sizes:size_100k",
     "size-1m": "bench.sizes:size_1m",
@@ -69,6 +73,7 @@ ON_REQUEST = {"size-10m"}
 OLD_NAMES = {"backlog-packed": "backlog-batched"}
 
 GROUPS = {
+    "apps": tuple(name for name in BENCHMARKS if name.startswith("app-")),
     "defaults": tuple(name for name in BENCHMARKS if name.startswith("defaults-")),
     "http": tuple(name for name in BENCHMARKS if name.startswith("http-")),
     "peers": ("http-burst", "http-bare", "http-pg-boss"),

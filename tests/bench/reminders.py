@@ -2,6 +2,7 @@
 
 import os
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -20,6 +21,12 @@ if "DEFER_AFTER" in os.environ:
 def remind(number: int) -> None:
     with Path(os.environ["REMINDED"]).open("a") as file:
         file.write(f"{number}\n")
+
+
+@app.task(name="reminders.note_lateness")  # type: ignore[untyped-decorator]
+def note_lateness(due: float) -> None:
+    with Path(os.environ["REMINDED"]).open("a") as file:
+        file.write(f"{time.time() - due}\n")
 
 
 if __name__ == "__main__":
