@@ -157,9 +157,21 @@ def test_without_a_fault_the_checker_finds_nothing(scene):
     assert verdict.on_time == verdict.slots == TASKS
 
 
-def test_a_dropped_message_is_reported_as_lost(scene):
+def test_with_the_sweep_of_a_worker_a_dropped_message_is_no_violation(scene):
+    from support.firing import sweep_all  # noqa: PLC0415
+
     scene.register(now())
-    scene.fire(Courier(drops=1))  # no chore runs that would send the message again
+    scene.fire(Courier(drops=1))
+    assert len(scene.seen.starts(scene.prefix)) == TASKS - 1
+    Courier().publish(sweep_all())
+    verdict = scene.verdict(until=now() + timedelta(seconds=11))
+    assert verdict.violations == ()
+    assert verdict.on_time == TASKS
+
+
+def test_without_the_sweep_a_dropped_message_is_reported_as_lost(scene):
+    scene.register(now())
+    scene.fire(Courier(drops=1))
     verdict = scene.verdict(until=now() + timedelta(seconds=11))
     assert verdict.counts == {Violation.LOST: 1}
     assert "its run is queued" in verdict.violations[0]
