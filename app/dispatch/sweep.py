@@ -88,6 +88,7 @@ _LINE = "target, coalesce(overflow, ''), coalesce(priority, 5)"
 _SENT_AT = "coalesce(published_at, fired_at)"
 _IS_FREE = """
     state IN ('pending', 'queued') AND waits_for IS NULL AND coalesce(lease_until, '-infinity') <= statement_timestamp()
+    AND coalesce(expires_at, 'infinity') >= statement_timestamp()
 """
 
 # The recursion jumps from one line to the next in the index, because GROUP BY would read all waiting runs.

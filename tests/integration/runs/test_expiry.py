@@ -6,7 +6,7 @@ import pytest
 from prometheus_client import REGISTRY
 from sqlalchemy import select
 from support import executor
-from support.firing import compute_rollups, fire, now, recorded, reread, trust_clock
+from support.firing import compute_rollups, fire, now, recorded, reread, sweep_all, trust_clock
 from support.incident_rows import close, find_incidents, find_late_runs
 from support.past_runs import add_canary_run
 
@@ -93,9 +93,10 @@ def counted():
 
 
 @pytest.mark.parametrize(("seconds", "starts"), [(60, True), (60.001, False)])
-def test_a_run_is_claimed_only_until_its_deadline(fired, move_to, postbox, seconds, starts):
+def test_a_run_is_swept_and_claimed_only_until_its_deadline(fired, move_to, postbox, seconds, starts):
     fired()
     move_to(seconds)
+    assert bool(sweep_all()) is starts
     assert executor.claim(postbox.sent[0].reference, "w@h") is starts
 
 
