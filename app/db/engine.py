@@ -59,13 +59,18 @@ DEFAULT_OPTIONS = _COMMON_OPTIONS | {"plan_cache_mode": "force_custom_plan"}
 """PostgreSQL makes a new plan for each execution, because a cached plan may have been made while the table was
 empty."""
 
-LOOKUP_OPTIONS = _COMMON_OPTIONS | {
-    "plan_cache_mode": "force_generic_plan",
+JOIN_BY_KEY = {
     "enable_seqscan": "off",
     "enable_hashjoin": "off",
     "enable_mergejoin": "off",
     "enable_material": "off",  # if a table was small when it was analyzed, each key would be compared with all rows
 }
+"""Leaves PostgreSQL one way to join a batch to a table: a lookup in an index for each key.
+
+A burst fills a table faster than PostgreSQL collects statistics, so it would read the whole table for each batch.
+"""
+
+LOOKUP_OPTIONS = _COMMON_OPTIONS | JOIN_BY_KEY | {"plan_cache_mode": "force_generic_plan"}
 """For statements that find all rows by their keys. They always use indexes, so PostgreSQL plans them only once per
 connection. With a year of partitions, planning takes over twice as long as executing."""
 

@@ -16,11 +16,6 @@ from sqlalchemy.types import TypeEngine
 
 from app.db import engine
 
-JOIN_BY_INDEX = (
-    "SELECT set_config('enable_hashjoin', 'off', true), set_config('enable_mergejoin', 'off', true), "
-    "set_config('enable_seqscan', 'off', true), set_config('enable_material', 'off', true)"
-)
-
 LARGE_BATCH = 40
 """Rows from which a bad plan costs more than planning."""
 
@@ -47,40 +42,40 @@ def interval(duration: timedelta) -> str:
     return f"interval '{duration.total_seconds()} s'"
 
 
-def execute(session: Session, statement: Executable, parameters: Mapping[str, Any]) -> CursorResult[Any]:
-    """Execute a prebuilt statement without the ORM, whose overhead exceeds the round trip."""
+def execute(
+    session: Session, statement: Executable, parameters: Mapping[str, Any], *, rows: int = 0
+) -> CursorResult[Any]:
+    """Execute a prebuilt statement without the ORM, whose overhead exceeds the round trip.
+
+    `rows` is the size of its batch, if the parameters do not list the rows.
+    """
     session.flush()
     connection = session.connection()
-    if _needs_new_plans(connection.connection.driver_connection, parameters):
+    if _needs_new_plans(connection.connection.driver_connection, parameters, rows):
         connection.exec_driver_sql("DISCARD PLANS")
     return connection.execute(statement, parameters)
 
 
-def _needs_new_plans(connection: Any, parameters: Mapping[str, Any]) -> bool:
+def _needs_new_plans(connection: Any, parameters: Mapping[str, Any], rows: int = 0) -> bool:
     """Return whether to plan a statement with many rows again.
 
     A plan that was made for a nearly empty table compares each key with all rows. PostgreSQL keeps it until the next
     ANALYZE, which comes too late for a burst.
     """
-    is_large = any(isinstance(value, list) and len(value) >= LARGE_BATCH for value in parameters.values())
-    if not is_large or time.monotonic() < connection.plans_expire_at:
+    lengths = [len(value) for value in parameters.values() if isinstance(value, list)]
+    if max([rows, *lengths]) < LARGE_BATCH or time.monotonic() < connection.plans_expire_at:
         return False
     connection.plans_expire_at = time.monotonic() + MAX_PLAN_AGE
     return True
 
 
-def join_by_index(session: Session) -> None:
-    """Disable hash joins, merge joins and sequential scans until the transaction ends.
-
-    Call it before a statement that finds many runs by their keys. A burst fills a table faster than PostgreSQL collects
-    statistics. Without current statistics, PostgreSQL would read the whole table for each batch.
-    """
-    session.connection().exec_driver_sql(JOIN_BY_INDEX)
-
-
-def reuse_plans(session: Session) -> None:
-    """Apply LOOKUP_OPTIONS until the transaction ends. Unlike `lookups`, this needs no second pool."""
-    session.connection().exec_driver_sql(f"{JOIN_BY_INDEX}, set_config('plan_cache_mode', 'force_generic_plan', true)")
+def join_by_key(session: Session, *, reuses_plans: bool = False) -> None:
+    """Apply JOIN_BY_KEY for the rest of a transaction that is not one of `lookups`."""
+    options = dict(engine.JOIN_BY_KEY)
+    if reuses_plans:
+        options["plan_cache_mode"] = "force_generic_plan"
+    calls = ", ".join(f"set_config('{name}', '{value}', true)" for name, value in options.items())
+    session.connection().exec_driver_sql(f"SELECT {calls}")
 
 
 def copy_rows(session: Session, table: Any, rows: Sequence[Mapping[str, Any]]) -> None:

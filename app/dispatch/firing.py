@@ -224,10 +224,10 @@ def mark_queued(sent: Sequence[Message]) -> None:
     # pending, and an app would execute their second messages too. So the others are committed first.
     external_queues = settings.load().external_queues
     if to_apps := [message.reference for message in sent if message.queue in external_queues]:
-        with db.transaction() as session:
+        with db.lookups() as session:
             transitions.mark_queued(session, transitions.lock_pending(session, to_apps))
     if sent:
-        with db.transaction() as session:
+        with db.lookups() as session:
             transitions.mark_queued(session, [message.reference for message in sent])
 
 

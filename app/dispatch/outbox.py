@@ -181,7 +181,7 @@ def reserve_locked(session: Session, locked: Iterable[Any], **values: Any) -> li
     keys = list(locked)
     if not keys:
         return []
-    db.join_by_index(session)
+    db.join_by_key(session)
     session.execute(
         update(Run)
         .where(_IS_AMONG_KEYS)

@@ -73,7 +73,7 @@ def hold(session: Session, shares: Mapping[Line, Share], hold_time: timedelta) -
         runs=(share.runs for share in shares.values()),
         sent_by=(share.sent_by for share in shares.values()),
     )
-    held = db.execute(session, _HOLD_OLDEST, values | {"hold_time": hold_time}).all()
+    held = db.execute(session, _HOLD_OLDEST, values | {"hold_time": hold_time}, rows=sum(values["line_runs"])).all()
     return outbox.read_locked(session, held)
 
 

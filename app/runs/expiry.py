@@ -92,7 +92,7 @@ def _end(session: Session, runs: Sequence[Run]) -> None:
         return
     by_id = {run.id: run for run in runs}
     values = run_conditions.attempts_values([run_conditions.reference(run) for run in runs])
-    db.join_by_index(session)
+    db.join_by_key(session)
     failed = db.execute(session, _FAIL, values | {"stopped": json.dumps(STOPPED_ERROR)}).all()
     skipped = [by_id[run_id] for run_id in db.execute(session, _SKIP, values).scalars()]
     failures.report_ended(

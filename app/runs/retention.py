@@ -133,7 +133,7 @@ def delete_completed_tasks(session: Session, now: datetime) -> int:
     """
     if not expires_history(session):
         return 0
-    db.join_by_index(session)
+    db.join_by_key(session)
     return len(db.execute(session, _DELETE_COMPLETED, {"now": now, "until": now - COMPLETED_RETENTION}).all())
 
 

@@ -161,7 +161,6 @@ def _count_new_runs(recorded: Sequence[NewRun]) -> None:
 
 def mark_queued(session: Session, sent: Sequence[RunReference]) -> None:
     """Mark the runs of confirmed messages as queued. Claimed runs are not changed."""
-    db.join_by_index(session)
     db.execute(session, _MARK_QUEUED, run_conditions.attempts_values(sent, sent_at=(each.sent_at for each in sent)))
 
 
@@ -172,7 +171,6 @@ def mark_unsent(session: Session, unconfirmed: Sequence[RunReference]) -> None:
 
 def lock_pending(session: Session, sent: Sequence[RunReference]) -> list[RunReference]:
     """Return the runs that are pending and could be locked without waiting."""
-    db.join_by_index(session)
     locked = set(db.execute(session, _LOCK_PENDING, run_conditions.attempts_values(sent)).scalars())
     return [reference for reference in sent if reference.run in locked]
 

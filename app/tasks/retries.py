@@ -210,7 +210,7 @@ def _retry(session: Session, now: datetime, runs: Any, per_second: float | None,
         retry_at=(now + index * interval for index in range(len(runs))),
         limit=(limit_names[run.queue, run.is_async] for run in runs),
     )
-    db.join_by_index(session)
+    db.join_by_key(session)
     attempts.archive(session, [run_conditions.reference(run) for run in runs])
     db.execute(session, _RETRY, retried_runs | {"priority": run_conditions.LOWEST_PRIORITY, "respect": respect_overlap})
     rollups.reopen(session, [run.scheduled_for for run in runs])  # the rollups of their minutes may have been closed

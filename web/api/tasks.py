@@ -187,7 +187,7 @@ def index(query: Fields) -> Fields:
 def show(task_id: UUID) -> tuple[queries.TaskDetail, dict[str, str]]:
     """Show a task and whether its target is available."""
     with auth.transaction() as session:
-        db.reuse_plans(session)
+        db.join_by_key(session, reuses_plans=True)
         detail = queries.task_detail(session, task_id)
     return detail, tag(detail.task)
 
@@ -199,7 +199,7 @@ def show_named(name: str) -> tuple[queries.TaskDetail, dict[str, str]]:
     """Show the active or paused task with this name, otherwise the newest completed one."""
     with auth.transaction() as session:
         task_id = queries.id_by_name(session, name)
-        db.reuse_plans(session)
+        db.join_by_key(session, reuses_plans=True)
         detail = queries.task_detail(session, task_id)
     return detail, tag(detail.task)
 

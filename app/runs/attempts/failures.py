@@ -70,7 +70,7 @@ class _Decided(NamedTuple):
 def _lock(session: Session, failures: Sequence[Failure]) -> list[tuple[Failure, Facts]]:
     """Lock the runs. A run that was rescued in the meantime has another attempt number and is not found."""
     if len(failures) > 1:
-        db.join_by_index(session)
+        db.join_by_key(session)
     values = run_conditions.attempts_values([each.reference for each in failures])
     names = {"external_queues": list(settings.load().external_queues), "built_in": list(BUILT_IN_TARGETS)}
     return [

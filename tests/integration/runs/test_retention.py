@@ -339,7 +339,7 @@ def test_completed_tasks_are_deleted_without_reading_their_old_runs(database, cr
     record(task.id, [ago(days=40, seconds=n) for n in range(2_000)])
     with db.transaction() as session:
         session.execute(text("UPDATE tasks SET state = 'completed', next_run_at = NULL, updated_at = :at"), {"at": OLD})
-        db.join_by_index(session)
+        db.join_by_key(session)
         explain = text(f"EXPLAIN (ANALYZE, FORMAT JSON) {retention._DELETE_COMPLETED}")
         [plan] = session.scalar(explain, {"now": ago(days=0), "until": ago(days=30)})
         assert session.scalar(text("SELECT state FROM tasks")) == "deleted"
