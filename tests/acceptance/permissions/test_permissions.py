@@ -50,6 +50,19 @@ def test_tasks_of_every_kind_run_without_any_refused_access(stack, stores):
     assert find_refusals(stack, stores) == []
 
 
+def test_a_held_run_expires_without_any_refused_access(stack, stores):
+    policies = {"overlap": "queue", "catchup": {"policy": "all"}, "max_runs": 2}
+    task = stack.create(
+        target="debug.sleep", kwargs={"seconds": 200}, schedule={"type": "interval", "every": 1}, **policies
+    )
+    poll(lambda: [run["state"] for run in stack.runs(task)] == ["running", "pending"], within=60)
+    assert stack.api.patch(f"/tasks/{task['id']}", json={"expires": 1}).is_success
+    poll(lambda: stack.runs(task)[1]["reason"] == "expired", within=60)
+    assert stack.api.post(f"/runs/{stack.runs(task)[0]['id']}/cancel").is_success
+    assert [run["state"] for run in stack.ended(task, within=60)] == ["cancelled", "skipped"]
+    assert find_refusals(stack, stores) == []
+
+
 def test_a_run_of_a_killed_worker_is_retried(stack, stores):
     task = stack.create(
         target="debug.sleep", kwargs={"seconds": 5}, schedule={"type": "now"}, retry={"max_attempts": 2, "backoff": 0}
