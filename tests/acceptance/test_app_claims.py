@@ -64,6 +64,25 @@ def app_worker(stack, *options, code=ROOT):
         node.teardown()
 
 
+@contextmanager
+def other_worker(stack, **env):
+    """Replace the worker of Punctual by one with a single process and these variables."""
+    stack.stop("worker")
+    try:
+        poll(stack.start("worker", options="--concurrency=1", **env).ready, within=WITHIN, every=0.1)
+        yield
+    finally:
+        stack.stop("worker")
+        poll(stack.start("worker").ready, within=WITHIN, every=0.1)
+
+
+@pytest.fixture(scope="module")
+def previous_code(tmp_path_factory):
+    """The last release without claims."""
+    need("the history of the repository", there=previous_release.is_there())
+    return previous_release.extract(tmp_path_factory.mktemp("release") / "code", "45c3071")
+
+
 class Ledger:
     """The executions of the app's tasks."""
 
@@ -245,13 +264,39 @@ def test_without_an_answer_a_first_message_runs_and_a_copy_waits(system, ledger)
     assert [len(system.api.get(f"/runs/{run['id']}").json()["attempts"]) for run in runs] == [1, 1, 2]
 
 
-def test_a_worker_of_the_previous_release_works_beside_a_new_one(system, ledger, tmp_path):
-    need("the history of the repository", there=previous_release.is_there())
-    code = previous_release.extract(tmp_path / "previous", "45c3071")
+def test_a_worker_of_the_previous_release_works_beside_a_new_one(system, ledger, previous_code):
     names = [f"run{number}" for number in range(8)]
-    with app_worker(system, "-n", "old", code=code) as old, app_worker(system, "-n", "new") as new:
+    with app_worker(system, "-n", "old", code=previous_code) as old, app_worker(system, "-n", "new") as new:
         for task in [ledger.send("retry", name) for name in names]:
             assert ledger.run_of(task, "succeeded")["attempt"] == 1
         ledger.settle()
         assert ["ledger.retry[" in worker.logs() for worker in (old, new)] == [True, True]
     assert ledger.counts() == once(*(f"{name}.{number}" for name in names for number in range(3)))
+
+
+def test_claims_are_answered_while_all_processes_of_punctual_are_busy(system, ledger):
+    with other_worker(system, PYTHONPATH=str(STRANGERS), PUNCTUAL_TASK_MODULES="blocking"):
+        poll(lambda: "blocking.wait" in system.api.get("/targets").text, within=WITHIN, every=0.1)
+        blocker = system.create(target="blocking.wait", args=[str(ledger.path)], schedule=NOW)
+        ledger.run_of(blocker, "running")
+        ledger.send("note", "copy")
+        with queue_of(system, "ledger") as queue:
+            message = take(queue)
+            with app_worker(system):
+                put(queue, message, as_copy(message))  # it executes only with an answer
+                ledger.wait_for("copy")
+        assert system.runs(blocker)[0]["state"] == "running"
+        ledger.release()
+
+
+def test_an_app_needs_no_claims_with_workers_of_the_previous_release(system, ledger, previous_code):
+    with other_worker(system, PYTHONPATH=str(previous_code), PYTHONSAFEPATH="1", CELERY_WORKDIR=str(previous_code)):
+        task = ledger.send("retry", "copy")
+        with queue_of(system, "ledger") as queue:
+            message = take(queue)
+            with app_worker(system):
+                ledger.settle()  # now the app has an answer to its reports
+                put(queue, message, as_copy(message))
+                assert ledger.run_of(task, "succeeded")["attempt"] == 1
+        assert system.nodes["worker", 1].container.process.cwd() == str(previous_code)
+    assert ledger.counts() == once("copy.0", "copy.1", "copy.2")
