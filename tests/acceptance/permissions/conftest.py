@@ -27,6 +27,8 @@ from support.store_users import (
 )
 from support.stores import DATABASE, GIVEN, need, new_database
 
+APP_TARGETS = {"PUNCTUAL_EXTERNAL_TARGETS": "shop.*@shop"}
+
 
 @pytest.fixture(scope="module")
 def files(tmp_path_factory):
@@ -88,7 +90,7 @@ def brokers(files):
         last.callback(run_simultaneously, *[[*ctl, "delete_user", f"{PREFIX}{user}"] for user in users])
         last.callback(run_simultaneously, [*ctl, "delete_vhost", vhost])
         run(*ctl, "set_permissions", "--vhost", vhost, url.username or "guest", ".*", ".*", ".*")
-        run("sh", f"{files}/rabbitmq.sh", **PASSWORDS, VHOST=vhost, QUEUES="default")
+        run("sh", f"{files}/rabbitmq.sh", **PASSWORDS, VHOST=vhost, QUEUES="default", **APP_TARGETS)
         place = f"{url.hostname}:{url.port or 5672}"
         yield {"admin": url._replace(path=f"/{vhost}").geturl()} | {
             user: url._replace(netloc=f"{PREFIX}{user}:{password(user)}@{place}", path=f"/{vhost}").geturl()
@@ -115,7 +117,7 @@ def stack(stores, engine, databases):
     """A complete stack whose processes have their own users. The partitions of one month are missing at its start."""
     with connect(databases["owner"]) as owner:
         owner.execute(f"DROP TABLE runs_{NEXT_MONTH:%Y_%m}, attempts_{NEXT_MONTH:%Y_%m}")
-    stack = Stack(os.environ | stores["admin"], engine)
+    stack = Stack(os.environ | stores["admin"] | APP_TARGETS, engine)
     stack.env["PUNCTUAL_NOTIFY_WEBHOOK"] = "http://127.0.0.1:1/"  # no server listens there
     try:
         for name, number in (("web", 1), ("beat", 1), ("beat", 2), ("worker", 1)):

@@ -11,6 +11,7 @@ from celery import Celery
 from kombu import Connection
 from support import composition
 from support.ports import free_port
+from support.shop import serving
 from support.stack import at
 from support.store_users import NEXT_MONTH, PREFIX, connect, find_refusals, run
 from support.stores import poll
@@ -107,6 +108,16 @@ def test_another_app_can_call_punctual(stack, stores, brokers):
         assert ask("change_task", task=task["id"], priority=9)["priority"] == 9
         assert ask("delete_task", task=task["id"])["state"] == "deleted"
         app.backend.result_consumer.stop()
+    assert find_refusals(stack, stores) == []
+
+
+def test_a_connected_app_gets_its_claim_and_a_run_that_its_queue_has_lost(stack, stores, brokers):
+    with Connection(brokers["admin"]) as connection:
+        connection.default_channel.queue_declare("shop", durable=True, auto_delete=False)
+        task = stack.create(target="shop.retry", schedule={"type": "now"})
+        poll(lambda: connection.default_channel.queue_purge("shop"), within=30)
+    with serving(stack):  # the copy executes only with a claim
+        assert [run["state"] for run in stack.ended(task, within=60)] == ["succeeded"]
     assert find_refusals(stack, stores) == []
 
 
