@@ -10,7 +10,7 @@ from pathlib import Path
 
 from deploy import supervisor
 from deploy.supervisor import StartError
-from drill import previous_release, report, runner, scenarios, servers
+from drill import previous_release, report, runner, scenarios, servers, stack
 from drill.faults import Fault
 from drill.runner import Plan, Result
 
@@ -23,9 +23,9 @@ def main() -> int:
     plan = replace(
         runner.FULL if options.full or options.soak else runner.SHORT, per_second=options.per_second, hits=options.hits
     )
-    own_rabbitmq = servers.has_rabbitmq()
+    own_rabbitmq = options.broker == "rabbitmq" and servers.has_rabbitmq()
     if not own_rabbitmq:
-        _log("RabbitMQ is not installed: skipping the faults that stop it")
+        _log("the drill starts no RabbitMQ: skipping the faults that stop it")
     rows = scenarios.all_faults(options.seed, own_rabbitmq=own_rabbitmq)
     if not previous_release.is_there():
         _log("git or its history is missing: skipping the upgrade from the previous release")
@@ -52,6 +52,7 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--part", type=_fraction, default=(1, 1), metavar="1/2", help="run one of several equal parts")
     parser.add_argument("--per-second", type=float, default=20, metavar="N", help="runs that fall due each second")
+    parser.add_argument("--broker", choices=("rabbitmq", "redis"), default="rabbitmq", help="the broker of the stack")
     parser.add_argument("--list", action="store_true", help="list the faults and exit")
     parser.add_argument("--markdown", action="store_true", help="print the table as Markdown")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write all details to this file, and logs beside it")
@@ -84,6 +85,8 @@ def part_of(rows: Sequence[Fault], plan: Plan, part: tuple[int, int]) -> list[Fa
 
 
 def _drill(rows: Sequence[Fault], plan: Plan, options: argparse.Namespace) -> int:
+    if options.broker == "redis":
+        rows = [replace(row, stores=stack.redis_as_broker) for row in rows]
     minutes = sum(map(plan.seconds, rows)) / 60
     _log(f"{len(rows)} faults, about {minutes:.0f} minutes, --seed {options.seed}")
     results: list[Result] = []

@@ -28,7 +28,7 @@ class Outcome(StrEnum):
     EARLY = "early"
     LATE = "late"
     LIMITED = "started by its limit"
-    """Waiting for a limit is not lateness."""
+    """Waiting for a limit, or on purpose for a free process, is not lateness."""
     SKIPPED = "skipped by its policy"
     MISSED = "recorded as missed"
     LOST = "lost"
@@ -46,6 +46,8 @@ class Fault:
     name: str
     began_at: datetime
     repaired_at: datetime
+    blocks_claims: bool = False
+    """Whether Punctual may have been unable to answer the claims of the connected app."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -216,7 +218,7 @@ class _Checker:
                 Violation.EARLY, f"{_describe_slot(slot)} started {(slot.at - starts[0]).total_seconds():.3f} s early"
             )
             return self._checked(slot, Outcome.EARLY, starts)
-        if self.policies[slot.task].limit:
+        if self.policies[slot.task].limit or self.policies[slot.task].must_wait:
             return CheckedSlot(slot=slot, outcome=Outcome.LIMITED, lateness=None, started_at=None, starts=len(starts))
         if starts[0] - slot.due <= self.bound:
             return self._checked(slot, Outcome.ON_TIME, starts)
@@ -230,15 +232,26 @@ class _Checker:
         if slot.requirement == Requirement.PAUSED:
             self.record(Violation.PHANTOM, f"{_describe_slot(slot)} started while its task was paused")
         claims = max(row.claims for row in rows)
+        is_in_app = self.policies[slot.task].is_in_app
+        if is_in_app and rows[0].state in {"pending", "queued"}:
+            claims = max(claims, 1)  # without a claim, the start is reported later; otherwise the run has no end
         if len(starts) > claims:
             self.record(
                 Violation.EXECUTED_TWICE, f"{_describe_slot(slot)} started {len(starts)} times in {claims} attempts"
             )
+        elif len(starts) > 1 and is_in_app and sum(not self._may_lack_claim(at) for at in starts) > 1:
+            self.record(Violation.EXECUTED_TWICE, f"{_describe_slot(slot)} started {len(starts)} times in its app")
         elif len(starts) > 1:
             self.retried += 1
         unended = [row.state for row in rows if row.state not in ENDED]
         if unended and starts[-1] <= self.until - self.bound:
             self.record(Violation.UNENDED, f"{_describe_slot(slot)} is {unended[0]}")
+
+    def _may_lack_claim(self, at: datetime) -> bool:
+        """Return whether a connected app may have started a run at this time because Punctual did not answer."""
+        return any(
+            fault.blocks_claims and fault.began_at <= at <= fault.repaired_at + self.recovery for fault in self.faults
+        )
 
     def _outcome_without_start(self, slot: Slot, rows: list[Row]) -> Outcome:
         """Return the outcome of a slot that has not started."""

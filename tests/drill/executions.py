@@ -47,6 +47,7 @@ def check(
 ) -> Iterator[Finding]:
     """Yield the violations. An execution whose lease a silence has outlasted may be repeated."""
     yield from _outcomes(rows, starts)
+    yield from ((Violation.OUTDATED, _describe(start)) for start in starts if start.is_outdated)
     expired = {start for silence in silences for start in starts if silence.outlasts_lease(start)}
     leased = [start for start in starts if not any(silence.permits_overlap(start) for silence in silences)]
     yield from _ends({row.run: row for row in rows}, leased, expired)

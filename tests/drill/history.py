@@ -40,6 +40,10 @@ class Policy:
     is_default: bool = False
     """One attempt, `overlap: skip` and `catchup: latest`. Otherwise every slot must start."""
     limit: str | None = None
+    must_wait: bool = False
+    """Whether its runs wait for a free process on purpose."""
+    is_in_app: bool = False
+    """Whether the connected app executes it."""
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -11,8 +11,8 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
+from functools import partial
 
-import amqp
 import psutil
 import psycopg
 from support.ports import free_port
@@ -20,7 +20,7 @@ from support.ports import free_port
 from app.messages import async_queue
 from beat import redbeat_entries
 from deploy import supervisor
-from drill import servers, stack, tcp_proxy
+from drill import jobs, servers, stack, tcp_proxy
 from drill.executions import Silence
 from drill.postgres_failover import Pair
 from drill.rabbitmq_cluster import Cluster
@@ -34,6 +34,12 @@ QUEUE = "default"
 BACKLOG = 1000
 BACKLOG_AHEAD = 6.0
 """Seconds from the creation of a backlog to its slot."""
+
+SENDING_SECONDS = 0.3
+"""Seconds in which beats have sent the runs that they recorded as queued."""
+
+APP_BACKLOG = 60
+"""Deferred calls in a backlog. The app's worker fetches 24."""
 
 READY_LINES = {"beat": "beat: Starting...", "worker": " ready.", "app": " ready."}
 """The log line of each kind of process when it is ready."""
@@ -108,11 +114,11 @@ def stop_beats(*, remaining: int) -> Injection:
 
 
 @contextmanager
-def spare_process(context: DrillContext, kind: str, **urls: str) -> Iterator[Process]:
+def spare_process(context: DrillContext, kind: str, options: str = "", **settings: str) -> Iterator[Process]:
     """Start one more process of a kind and wait until it is ready. While it runs, the load uses it if it is a web."""
     is_web = kind == "web"
     env = {"PORT": str(free_port())} if is_web else context.stack.own(f"{kind}.spare")
-    with context.stack.spare(kind, **env, **urls) as spare:
+    with context.stack.spare(kind, options, **env, **settings) as spare:
         wait_up(context, spare)
         if not is_web:
             yield spare
@@ -329,21 +335,32 @@ def fail_over_database(context: DrillContext) -> Iterator[None]:
         yield
 
 
-def queue_loses(operation: Callable[[amqp.Channel, str], object]) -> Injection:
-    """Delete the messages of a backlog while the worker's link is silent, so that it cannot receive them."""
+def queue_loses(*, is_deleted: bool) -> Injection:
+    """Purge or delete the queues with a backlog while the links of the workers are silent, so that it stays there.
+
+    The queue of the connected app is only purged. On Redis, there is no difference.
+    """
 
     @contextmanager
     def inject(context: DrillContext) -> Iterator[None]:
         at = datetime.now(UTC) + timedelta(seconds=BACKLOG_AHEAD)
         context.workload.burst(BACKLOG, at)
+        if context.stack.has_app:  # earlier, so that they are sent when the others are
+            context.workload.defer(jobs.app_call, APP_BACKLOG, at - timedelta(seconds=0.1))
         sleep_until(at - timedelta(seconds=0.3))
-        with link("worker", "RabbitMQ", "silent")(context), context.stack.connect() as connection:
-            channel = connection.channel()
+        with _broken(["worker", "app"], "RabbitMQ", "silent")(context), context.stack.connect() as connection:
+            channel = connection.default_channel
             servers.poll(
                 lambda: _queued(context.stack) >= BACKLOG * 9 // 10, within=10, description=f"a backlog of {BACKLOG}"
             )
+            time.sleep(SENDING_SECONDS)
+            is_amqp = connection.transport.driver_type == "amqp"
+            empty = channel.queue_delete if is_deleted and is_amqp else channel.queue_purge
             for queue in (QUEUE, async_queue(QUEUE)):
-                operation(channel, queue)
+                empty(queue)
+            if context.stack.has_app:
+                purge = partial(channel.queue_purge, jobs.APP_QUEUE)
+                servers.poll(purge, within=10, description="a backlog of the app")
         yield
 
     return inject
@@ -368,7 +385,7 @@ def link(process_or_kind: str, store: str, mode: str) -> Injection:
 
 def every_link(store: str, mode: str) -> Injection:
     """Disconnect all processes from a server that is running."""
-    return _broken(KINDS, store, mode)
+    return _broken([*KINDS, "app"], store, mode)
 
 
 def _broken(processes_or_kinds: Collection[str], store: str, mode: str) -> Injection:

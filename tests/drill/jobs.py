@@ -11,6 +11,10 @@ Job = Callable[[str, str], dict[str, Any]]
 LONG_SECONDS = 60
 CALL_TIMEOUT = 120
 
+APP_QUEUE = "shop"
+RETRY_SECONDS = 6
+"""The countdown of the connected app's `self.retry`."""
+
 CONCURRENCY, PER_SECOND = "drill-concurrency", "drill-per-second"
 LIMITS = {CONCURRENCY: {"concurrency": 2}, PER_SECOND: {"per_second": 2}}
 
@@ -27,6 +31,13 @@ def request(name: str, url: str) -> dict[str, Any]:
     return {"target": "http.request", "kwargs": kwargs}
 
 
+def outdated_request(name: str, url: str) -> dict[str, Any]:
+    """Return a request with a token that is replaced before any of its runs can start."""
+    call = request(name, url)
+    call["kwargs"]["json"]["is_outdated"] = True
+    return call
+
+
 def command(name: str, url: str) -> dict[str, Any]:
     parts, body = urlsplit(url), json.dumps({"task": name})
     words = (parts.hostname, parts.port, parts.path, len(body), body)
@@ -35,6 +46,9 @@ def command(name: str, url: str) -> dict[str, Any]:
 
 def function(target: str) -> Job:
     return lambda name, url: {"target": target, "kwargs": {"url": url, "body": {"task": name}}}
+
+
+app_call = function("shop.call")
 
 
 class Recurring(NamedTuple):
@@ -53,5 +67,5 @@ def recurring(*, has_app: bool) -> Iterator[Recurring]:
         yield Recurring(job, every=6, seconds=2, limit=CONCURRENCY)
     yield from [Recurring(request, every=8, limit=PER_SECOND)] * 6
     if has_app:
-        yield Recurring(function("shop.call"), every=5, seconds=LONG_SECONDS)
-        yield from [Recurring(function("shop.call"), every=2)] * 3
+        yield Recurring(app_call, every=5, seconds=LONG_SECONDS)
+        yield from [Recurring(app_call, every=2)] * 3

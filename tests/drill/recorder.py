@@ -42,6 +42,8 @@ class Start:
     """For how long its caller has waited."""
     is_interrupted: bool = False
     """Whether the caller closed the connection before the answer."""
+    is_outdated: bool = False
+    """Whether its arguments had been replaced."""
 
     @property
     def end(self) -> datetime:
@@ -59,6 +61,10 @@ class RunningRecorder:
     def stop_delaying(self) -> None:
         """Answer all calls at once from now on, including those that wait."""
         os.kill(self.pid, signal.SIGUSR1)
+
+    def answer_waiting(self) -> None:
+        """Answer the calls that wait now. Later calls wait as usual."""
+        os.kill(self.pid, signal.SIGUSR2)
 
     def starts(self, prefix: str = "") -> list[Start]:
         """Return the starts so far of tasks whose names begin with `prefix`."""
@@ -78,6 +84,7 @@ def read(path: Path) -> list[Start]:
             task=record["task"],
             seconds=(record.get("end", at) or now) - at,
             is_interrupted=record.get("is_interrupted", False),
+            is_outdated=record.get("is_outdated", False),
         )
         for (at, run), record in newest.items()
     ]
@@ -114,6 +121,10 @@ class _Sink:
         self.unsynced = False
         self.no_delays: asyncio.Future[bytes] = asyncio.Future()
 
+    def answer_waiting(self) -> None:
+        self.no_delays.cancel()
+        self.no_delays = asyncio.Future()
+
     async def answer(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Answer the requests of one connection until the client closes it."""
         ended = (asyncio.IncompleteReadError, asyncio.LimitOverrunError, ConnectionError, asyncio.CancelledError)
@@ -145,9 +156,12 @@ class _Sink:
     def _write(self, at: float, headers: dict[str, str], body: bytes, **ending: float | None) -> bool:
         """Write a start. Return False for an invalid request, which is not written."""
         try:
-            start = {"at": at, "run": headers["idempotency-key"], "task": str(json.loads(body)["task"])}
+            fields = json.loads(body)
+            start = {"at": at, "run": headers["idempotency-key"], "task": str(fields["task"])}
         except (KeyError, TypeError, ValueError):
             return False
+        if fields.get("is_outdated"):
+            start["is_outdated"] = True
         os.write(self.file, json.dumps(start | ending).encode() + b"\n")
         self.unsynced = True
         return True
@@ -182,7 +196,8 @@ async def _serve(path: Path, port: int) -> None:
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stopping.set)
-    loop.add_signal_handler(signal.SIGUSR1, sink.no_delays.cancel)
+    loop.add_signal_handler(signal.SIGUSR1, lambda: sink.no_delays.cancel())  # noqa: PLW0108 - it may be replaced
+    loop.add_signal_handler(signal.SIGUSR2, sink.answer_waiting)
     server = await asyncio.start_server(sink.answer, "127.0.0.1", port, backlog=1024)
     syncing = asyncio.create_task(sink.sync())
     print(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/", flush=True)

@@ -9,17 +9,20 @@ from typing import Any
 import psycopg
 from psycopg.rows import dict_row
 
-RUNS = """
-SELECT id::text AS run, task_name AS task, scheduled_for AS slot, trigger, state, reason, missed, attempt,
+NAME = r"substring(task_name FROM '^(?:shop\.\w+ )?(\S+)')"
+"""The name of a run's task. For a deferred call it is the id of the call, which follows the target."""
+
+RUNS = f"""
+SELECT id::text AS run, {NAME} AS task, scheduled_for AS slot, trigger, state, reason, missed, attempt,
        fired_at, published_at, started_at, attempt_started_at, finished_at
-FROM runs WHERE starts_with(task_name, %(prefix)s) ORDER BY scheduled_for, id
+FROM runs WHERE starts_with({NAME}, %(prefix)s) ORDER BY scheduled_for, id
 """
 
-ATTEMPTS = """
+ATTEMPTS = f"""
 SELECT attempts.run_id::text AS run, attempts.attempt, attempts.worker, attempts.started_at, attempts.finished_at,
        attempts.outcome
 FROM attempts JOIN runs ON runs.id = attempts.run_id AND runs.scheduled_for = attempts.scheduled_for
-WHERE starts_with(runs.task_name, %(prefix)s) ORDER BY attempts.attempt
+WHERE starts_with({NAME}, %(prefix)s) ORDER BY attempts.attempt
 """
 
 ENDED = frozenset({"succeeded", "failed", "cancelled", "skipped"})
@@ -62,7 +65,8 @@ class Row:
         A run that waits for its next attempt still shows the last one, which is also among the past ones.
         """
         numbers = {past.attempt for past in self.attempts}
-        if self.attempt_started_at is not None or self.state == "succeeded":  # an app may report its start too late
+        # a batch records its starts later, and an app's report of a start may arrive after that of its success
+        if self.attempt_started_at is not None or self.state in {"running", "succeeded"}:
             numbers.add(self.attempt)
         return len(numbers)
 

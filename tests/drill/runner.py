@@ -9,6 +9,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from drill import checker, expected_slots, recorder, resource_usage, run_records, stack
+from drill.app_client import AppClient
 from drill.checker import CheckedSlot, Outcome, Verdict
 from drill.expected_slots import Requirement
 from drill.faults import Bound, Fault, Variant
@@ -31,6 +32,9 @@ BURST_AHEAD = 3.0
 POLL_INTERVAL = 0.2
 ALLOWED_STATUSES = frozenset({"200", "503"})
 """Answers of the API that are allowed during any fault."""
+
+CLAIM_PARTS = frozenset({"worker", "PostgreSQL", "RabbitMQ"})
+"""The parts that are needed to answer the claim of a connected app."""
 
 Print = Callable[[str], None]
 Key = tuple[str, datetime]
@@ -132,9 +136,14 @@ def run(
                 servers = fault.replicated, fault.stores
                 exit_stack.close()
                 print_line("starting a new stack")
-                current = exit_stack.enter_context(
-                    stack.running(replicated=fault.replicated, previous=fault.previous, stores=fault.stores)
+                # the app has an ordinary queue and one address of the broker, so it cannot fail over
+                started = stack.running(
+                    replicated=fault.replicated,
+                    previous=fault.previous,
+                    has_app=not fault.replicated,
+                    stores=fault.stores,
                 )
+                current = exit_stack.enter_context(started)
             result = run_fault(current, fault, plan, random.Random(f"{seed} {fault.name}"), print_line)
             yield result
             if not result.is_passed:
@@ -155,9 +164,12 @@ def run_fault(current: Stack, fault: Fault, plan: Plan, rng: random.Random, prin
         resource_usage.ResourceMonitor(stack=current) as resource_monitor,
         ExitStack() as until_checked,
     ):
-        workload = Workload(current.api, current.key, start_recorder.url, per_second=plan.per_second, batched=True)
+        app = AppClient(current.broker_url) if current.has_app else None
+        workload = Workload(
+            current.api, current.key, start_recorder.url, per_second=plan.per_second, batched=True, app=app
+        )
         try:
-            workload.start_jobs(has_app=bool(current.of("app")))
+            workload.start_jobs()
             workload.start()
             time.sleep(plan.lead)
             context = DrillContext(
@@ -189,7 +201,10 @@ def _inject_variants(context: DrillContext, fault: Fault, plan: Plan, print_line
         print_line(f"{fault.name}: hit {number} of {len(variants)}: {variant.name}")
         with variant.inject(context):
             time.sleep(plan.hold(variant))
-        result.hits_done.append(checker.Fault(name=variant.name, began_at=begin, repaired_at=_now()))
+        blocks_claims = bool(variant.broken_parts & CLAIM_PARTS)
+        result.hits_done.append(
+            checker.Fault(name=variant.name, began_at=begin, repaired_at=_now(), blocks_claims=blocks_claims)
+        )
         if number < len(variants):
             time.sleep(plan.pause(fault, context.random, (_now() - begin).total_seconds()))
 
@@ -215,14 +230,15 @@ def _check_slots(context: DrillContext, result: Result, promise: float) -> Verdi
             break
         time.sleep(POLL_INTERVAL)
     result.waited_for = open_slots
+    # By then, slots due before `checked_until` have ended or are late. It precedes the reading of the starts, because a
+    # run that starts during the reading would count as lost.
+    until = max(_now(), checked_until + timedelta(seconds=promise))
     result.starts = context.recorder.starts()
     # read after the starts, so that each start finds the row that was claimed before it
     result.rows = run_records.read(current.record_url, workload.prefix)
     result.calls = workload.history.calls
-    # by then, slots due before `asked` have ended or are late
-    until = max(_now(), checked_until + timedelta(seconds=promise))
-    # expect slots further ahead than any row can be, because a row without a slot is an violation
-    slots = expected_slots.slots(workload.history, until + timedelta(seconds=1))
+    # expect slots further ahead than any row can be, because a row without a slot is a violation
+    slots = expected_slots.slots(workload.history, max(_now(), until) + timedelta(seconds=1))
     return checker.check(
         slots,
         result.rows,

@@ -5,9 +5,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 
-import amqp
-
-from drill import injections, service_faults, upgrades, worker_faults
+from drill import injections, service_faults, start_faults, upgrades, worker_faults
 from drill.faults import OUTAGE_SECONDS, Bound, Fault, Variant, single_variant
 from drill.injections import DrillContext, Injection
 from drill.stack import KINDS, STORES
@@ -145,16 +143,16 @@ SINGLE_FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="queue purged",
-        variants=single_variant("queue purged", injections.queue_loses(amqp.Channel.queue_purge), ["RabbitMQ"]),
-        bound=Bound(worst=15, restarts=False),
+        variants=single_variant("queue purged", injections.queue_loses(is_deleted=False), ["RabbitMQ"]),
+        bound=Bound(worst=10, restarts=False),
         hits=3,
         between=15,
         in_short_drill=True,
     ),
     Fault(
         name="queue deleted",
-        variants=single_variant("queue deleted", injections.queue_loses(amqp.Channel.queue_delete), ["RabbitMQ"]),
-        bound=Bound(worst=15, restarts=False),
+        variants=single_variant("queue deleted", injections.queue_loses(is_deleted=True), ["RabbitMQ"]),
+        bound=Bound(worst=10, restarts=False),
         hits=3,
         between=15,
     ),
@@ -292,6 +290,7 @@ def all_faults(seed: int, *, own_rabbitmq: bool) -> list[Fault]:
     adjacent."""
     rows = [
         *SINGLE_FAULTS,
+        *start_faults.FAULTS,
         *worker_faults.AMID_CALLS,
         *worker_faults.AMID_COMMANDS,
         *worker_faults.AROUND_BURSTS,

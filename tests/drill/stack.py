@@ -17,8 +17,8 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Self
 
-import amqp
 import httpx
+import kombu
 from support.ports import free_port
 
 from app.settings import Settings
@@ -33,7 +33,8 @@ KINDS = ("web", "beat", "worker")
 BEATS = 2
 STORES = ("PostgreSQL", "Redis", "RabbitMQ")
 URLS = {"PostgreSQL": "DATABASE_URL", "Redis": "REDIS_URL", "RabbitMQ": "BROKER_URL"}
-APP = "python -m celery -A drill.connected_app worker --hostname=$$ --concurrency=3 --loglevel=INFO"
+APP = "python -m celery -A drill.connected_app worker --hostname=$$ --without-mingle --without-gossip --loglevel=INFO"
+APP_PROCESSES = 3
 
 BUCKETS: int = Settings.model_fields["PUNCTUAL_BUCKETS"].default
 
@@ -48,13 +49,13 @@ STOP_WITHIN = 15.0
 class Process:
     """One process of the stack, which is started again whenever it ends."""
 
-    def __init__(self, name: str, env: Mapping[str, str], logs: Path, root: Path = ROOT) -> None:
+    def __init__(self, name: str, env: Mapping[str, str], logs: Path, root: Path = ROOT, options: str = "") -> None:
         self.name = name
         self.env = dict(env)
         self.ends = 0
         """The number of times that it ended, for any reason."""
         self.log = logs / f"{name}.log"
-        line = APP if self.kind == "app" else _lines(root)[self.kind]
+        line = f"{APP} -c {APP_PROCESSES}" if self.kind == "app" else f"{_lines(root)[self.kind]} {options}"
         # the environment is read again at each start
         program = supervisor.Program(name=name, argv=local_server.shell(line), cwd=root, env=self.env, log=self.log)
         self.supervised = supervisor.SupervisedProcess(program, self._note)
@@ -140,7 +141,7 @@ class Stack:
     database_url: str
     redis: servers.Redis | redis_sentinel.SentinelCluster
     rabbitmq: servers.Store | rabbitmq_cluster.Cluster | None
-    """None if RabbitMQ belongs to the machine. Then it is used through links and never stopped."""
+    """None if the broker is Redis, or the RabbitMQ of the machine. Then it is never stopped."""
     broker_url: str
     links: dict[tuple[str, str], Link]
     processes: dict[str, Process] = field(default_factory=dict)
@@ -150,6 +151,8 @@ class Stack:
     """Whether its servers have a failover."""
     previous: bool = False
     """Whether processes and schema belong to the previous release."""
+    has_app: bool = False
+    """Whether it has the worker of a connected app."""
     key: str = field(default_factory=lambda: secrets.token_urlsafe(24))
 
     @property
@@ -169,11 +172,11 @@ class Stack:
         return {HEALTH_PATH: str(_health_file(self.folder, name))}
 
     @contextmanager
-    def spare(self, kind: str, **env: str) -> Iterator[Process]:
+    def spare(self, kind: str, options: str = "", **env: str) -> Iterator[Process]:
         """Run one more process of this release inside the block. Its end is not counted."""
         first = self.of(kind)[0]
         name = f"{kind}.{len(self.of(kind)) + 1}"
-        process = Process(name, first.env | env, first.log.parent)
+        process = Process(name, first.env | env, first.log.parent, options=options)
         process.start()
         try:
             yield process
@@ -189,8 +192,21 @@ class Stack:
 
     def renew(self, name: str) -> Process:
         """Stop a process, and start one of this release in its place."""
+        supervisor.stop([self.processes[name].supervised], time_limit=STOP_WITHIN)
+        return self._start_successor(name)
+
+    @contextmanager
+    def replacing(self, name: str) -> Iterator[Process]:
+        """Ask a process to stop, and yield its successor at once. It must end soon after the block."""
         old = self.processes[name]
-        supervisor.stop([old.supervised], time_limit=STOP_WITHIN)
+        old.supervised.request_stop()
+        try:
+            yield self._start_successor(name)
+        finally:
+            old.supervised.wait_or_kill(STOP_WITHIN)
+
+    def _start_successor(self, name: str) -> Process:
+        old = self.processes[name]
         new = self.processes[name] = Process(name, old.env, old.log.parent)
         new.ends = old.ends + 1
         new.start()
@@ -206,7 +222,13 @@ class Stack:
 
     def is_ready(self) -> bool:
         """Return whether servers answer through the links, targets are announced, and each beat holds buckets."""
-        return self.answers(self.port) and self._is_shared()
+        return self.answers(self.port) and self._is_shared() and self._knows_app()
+
+    def _knows_app(self) -> bool:
+        if not self.has_app:
+            return True
+        headers = {"Authorization": f"Bearer {self.key}"}
+        return "shop.call" in httpx.get(f"{self.api}/targets", headers=headers, timeout=30, trust_env=False).text
 
     def answers(self, port: int) -> bool:
         """Return whether the web process at this port can use the databases."""
@@ -232,18 +254,10 @@ class Stack:
             _health_file(self.folder, beat.name).unlink(missing_ok=True)
         servers.poll(lambda: all(map(self.buckets, beats)), within=READY_WITHIN, description="all beats")
 
-    def connect(self) -> amqp.Connection:
+    def connect(self) -> kombu.Connection:
         """Connect to the broker without a link, so that no fault affects it."""
-        parts = httpx.URL(self.broker_url.replace("amqp://", "http://", 1))
-        host = f"{parts.host}:{parts.port or tcp_proxy.USUAL_PORTS['amqp']}"
-        return amqp.Connection(
-            host=host,
-            userid=parts.username,
-            password=parts.password,
-            virtual_host=parts.path[1:] or "/",
-            connect_timeout=5,
-            read_timeout=5,
-        )
+        options = {"read_timeout": 5, "priority_steps": [0, 5]}  # Redis has a list for each step
+        return kombu.Connection(self.broker_url, connect_timeout=5, transport_options=options)
 
     def buckets(self, beat: Process) -> int:
         """Return the number of buckets that a beat reported less than HEALTHY seconds ago, or 0."""
@@ -265,15 +279,17 @@ Stores = Callable[[Path, ExitStack], Stack]
 
 
 @contextmanager
-def running(*, replicated: bool = False, previous: bool = False, stores: Stores | None = None) -> Iterator[Stack]:
+def running(
+    *, replicated: bool = False, previous: bool = False, has_app: bool = False, stores: Stores | None = None
+) -> Iterator[Stack]:
     """Run a stack in a temporary folder and yield it when it is ready. May raise StartError."""
     with embedded_stores.temporary_folder() as folder, supervisor.lock_folder(folder), ExitStack() as exit_stack:
         root = previous_release.extract(folder / "previous") if previous else ROOT
         stack = (stores or (_replicated if replicated else _stores))(folder, exit_stack)
-        stack.port, stack.previous = free_port(), previous
+        stack.port, stack.previous, stack.has_app = free_port(), previous, has_app
         (folder / "logs").mkdir()
         _migrate(stack, root)
-        counts = {"web": 1, "beat": BEATS, "worker": 1, "app": int(previous)}
+        counts = {"web": 1, "beat": BEATS, "worker": 1, "app": int(has_app)}
         for kind, count in counts.items():
             for number in range(1, count + 1):
                 name = f"{kind}.{number}"
@@ -334,6 +350,21 @@ def _stores(folder: Path, exit_stack: ExitStack) -> Stack:
     )
 
 
+def redis_as_broker(folder: Path, exit_stack: ExitStack) -> Stack:
+    """Run a second Redis in place of RabbitMQ. The links to it keep the name "RabbitMQ"."""
+    database, database_url = exit_stack.enter_context(servers.database(folder))
+    redis, broker = (exit_stack.enter_context(servers.redis_server(folder, name)) for name in ("redis", "broker"))
+    return Stack(
+        folder=folder,
+        database=database,
+        database_url=database_url,
+        redis=redis,
+        rabbitmq=None,
+        broker_url=broker.url,
+        links={},
+    )
+
+
 def _replicated(folder: Path, exit_stack: ExitStack) -> Stack:
     """Run servers with failover: two of PostgreSQL, three of Redis, three of RabbitMQ."""
     pair = exit_stack.enter_context(postgres_failover.running(folder))
@@ -364,7 +395,7 @@ def _linked(stack: Stack, name: str, direct: Mapping[str, str]) -> dict[str, str
 
 def _environment(stack: Stack, urls: Mapping[str, str]) -> dict[str, str]:
     env = {name: value for name, value in os.environ.items() if not name.startswith("PUNCTUAL_")} | dict(urls)
-    if stack.previous:
+    if stack.has_app:
         env["PUNCTUAL_EXTERNAL_TARGETS"] = "shop.*@shop"
     return env | {
         "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ.get('PATH', os.defpath)}",

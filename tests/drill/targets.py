@@ -11,11 +11,15 @@ from drill import jobs
 
 
 def call_recorder(self: Any, url: str, body: dict[str, Any]) -> int:
+    return report_start(self.request.id, url, body)
+
+
+def report_start(run: str, url: str, body: dict[str, Any]) -> int:
     """Report the start to the recorder."""
     parts = urlsplit(url)
     connection = http.client.HTTPConnection(parts.netloc, timeout=jobs.CALL_TIMEOUT)
     try:
-        headers = {"Content-Type": "application/json", "Idempotency-Key": self.request.id}
+        headers = {"Content-Type": "application/json", "Idempotency-Key": run}
         connection.request("POST", parts.path or "/", json.dumps(body), headers)
         status = connection.getresponse().status
     finally:

@@ -1,7 +1,5 @@
 """Faults while workers are busy with calls, commands or a burst."""
 
-import amqp
-
 from drill import injections, situations
 from drill.faults import OUTAGE_SECONDS, Bound, Fault, single_variant
 from drill.injections import Injection
@@ -58,9 +56,9 @@ AMID_CALLS = (
     ),
     _fault_amid_calls(
         "queue purged",
-        _amid(injections.queue_loses(amqp.Channel.queue_purge)),
+        _amid(injections.queue_loses(is_deleted=False)),
         "RabbitMQ",
-        Bound(worst=15, restarts=False),
+        Bound(worst=10, restarts=False),
     ),
 )
 """With 500 HTTP calls in flight."""

@@ -11,6 +11,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from itertools import count
 from typing import Any
@@ -19,6 +20,7 @@ from uuid import uuid4
 import httpx
 
 from drill import jobs
+from drill.app_client import AppClient
 from drill.history import Answer, Call, History, Operation, Policy, Schedule
 
 TIMEOUT = httpx.Timeout(8.0, connect=2.0)
@@ -44,6 +46,12 @@ DUE_NOW_SHARE = 0.1
 PAST_SHARE = 0.05
 """The shares of one-time tasks that are due at once, and whose slot is up to a minute in the past."""
 
+DEFER_INTERVAL = 0.5
+"""Seconds between two calls that the connected app defers."""
+
+DEFERRED_AHEAD = (3.0, 15.0)
+"""How many seconds before their slot these calls are sent."""
+
 PERIODS = (1, 2, 3, 4, 5)
 MINUTELY = ("* * * * *", "*/1 * * * *", "0-59 */1 * * *")
 CHANGING_PERIOD = 4
@@ -67,12 +75,21 @@ class Workload:
     """Creates about `per_second` runs each second, half of them recurring. The tasks' names begin with `prefix`."""
 
     def __init__(
-        self, api: str, key: str, recorder_url: str, *, per_second: float = 20.0, batched: bool = False
+        self,
+        api: str,
+        key: str,
+        recorder_url: str,
+        *,
+        per_second: float = 20.0,
+        batched: bool = False,
+        app: AppClient | None = None,
     ) -> None:
         """`api` is the base URL of the API with /api/v1; `recorder_url` is the URL that each run calls.
 
-        With `batched`, half of the tasks use a target whose runs may be batched. The workers must offer it.
+        With `batched`, half of the tasks use a target whose runs may be batched. The workers must offer it. With `app`,
+        the connected app has recurring tasks and deferred calls too.
         """
+        self.app = app
         self.batched = batched
         self.prefix = f"drill-{uuid4().hex[:8]}-"
         self.per_second = per_second
@@ -89,6 +106,7 @@ class Workload:
         self._threads = [
             threading.Thread(target=self._keep_registering, name="registering"),
             threading.Thread(target=self._keep_changing, name="changing"),
+            threading.Thread(target=self._keep_deferring, name="deferring"),
         ]
 
     def start(self) -> None:
@@ -97,7 +115,7 @@ class Workload:
         for thread in self._threads:
             thread.start()
 
-    def start_jobs(self, *, has_app: bool) -> None:
+    def start_jobs(self) -> None:
         """Create the long jobs, and the limits with their tasks."""
         for name, limit in jobs.LIMITS.items():
             self.api.put(f"/limits/{name}", json={"concurrency": None, "per_second": None} | limit).raise_for_status()
@@ -105,7 +123,7 @@ class Workload:
         self._register_all(
             [
                 self._task(schedule | {"every": every}, job, Policy(is_default=True, limit=limit), seconds)
-                for job, every, seconds, limit in jobs.recurring(has_app=has_app)
+                for job, every, seconds, limit in jobs.recurring(has_app=self.app is not None)
             ]
         )
 
@@ -116,8 +134,27 @@ class Workload:
 
     def register_jobs(self, job: jobs.Job, number: int, at: datetime, seconds: int) -> list[str]:
         """Register jobs that are due at one instant and take some seconds. Return their names."""
+        return self.register(job, number, {"type": "once", "at": at.isoformat()}, Policy(is_default=True), seconds)
+
+    def register(self, job: jobs.Job, number: int, schedule: Schedule, policy: Policy, seconds: int = 0) -> list[str]:
+        return self._register_all([self._task(schedule, job, policy, seconds) for _ in range(number)])
+
+    def change(self, name: str, job: jobs.Job, schedule: Schedule) -> None:
+        """Replace the arguments and the schedule of a task."""
+        fields = {"kwargs": job(name, self.recorder_url)["kwargs"], "schedule": schedule}
+        if not self._call_for_task(name, Operation.CHANGE, "PATCH", f"/tasks/{self._ids[name]}", fields, schedule):
+            raise RuntimeError(f"the API did not change {name}")
+
+    def defer(self, job: jobs.Job, number: int, at: datetime) -> list[str]:
+        """Let the connected app send calls that are due at one instant. Return their names."""
+        assert self.app is not None
         schedule = {"type": "once", "at": at.isoformat()}
-        return self._register_all([self._task(schedule, job, Policy(is_default=True), seconds) for _ in range(number)])
+        calls = [self._task(schedule, job, Policy(is_default=True)) for _ in range(number)]
+        for call in calls:
+            requested_at = _now()
+            answer = self.app.defer(call["name"], call, at)
+            self._record_call(call["name"], Operation.REGISTER, requested_at, answer, None, schedule)
+        return [call["name"] for call in calls]
 
     def use_api(self, api: str) -> None:
         """Use another web process from now on."""
@@ -157,6 +194,8 @@ class Workload:
             with ThreadPoolExecutor(DELETE_THREADS) as pool:
                 list(pool.map(self._delete, remaining_tasks.keys(), remaining_tasks.values()))
         self.api.close()
+        if self.app is not None:
+            self.app.close()
         return self.history
 
     def _delete(self, name: str, task: str) -> bool:
@@ -188,6 +227,10 @@ class Workload:
             self._register([self._fields(schedule) for schedule in schedules[2:]])
             # the time of an unavailable API is not made up for
             next_at = max(next_at + REGISTER_INTERVAL, time.monotonic())
+
+    def _keep_deferring(self) -> None:
+        while self.app is not None and not self._stopping.wait(DEFER_INTERVAL):
+            self.defer(jobs.app_call, 1, _now() + timedelta(seconds=self._random.uniform(*DEFERRED_AHEAD)))
 
     def _one_time_schedule(self) -> Schedule:
         random_number = self._random.random()
@@ -232,10 +275,10 @@ class Workload:
 
     def _task(self, schedule: Schedule, job: jobs.Job, policy: Policy, seconds: int = 0) -> dict[str, Any]:
         name = f"{self.prefix}{next(self._numbers)}"
-        self.policies[name] = policy
         call = job(name, f"{self.recorder_url}{seconds or ''}")
+        self.policies[name] = replace(policy, is_in_app=call["target"].startswith("shop."))
         fields = call | {"name": name, "schedule": schedule, "limit": policy.limit}
-        return fields if policy.is_default else fields | EVERY_SLOT
+        return fields if policy.is_default else EVERY_SLOT | fields
 
     def _register_all(self, tasks: Sequence[dict[str, Any]]) -> list[str]:
         """Create tasks without which a fault would prove nothing."""

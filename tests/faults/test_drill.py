@@ -14,7 +14,7 @@ import pytest
 from support.stores import GIVEN, need
 
 from app.db.schema import FOLDER, revision
-from drill import injections, previous_release, report, runner, scenarios, servers, stack, worker_faults
+from drill import injections, previous_release, report, runner, scenarios, servers, stack, start_faults, worker_faults
 from drill.faults import Bound, Fault
 
 PLAN = runner.Plan(full=False, lead=3, quiet=2, between=2.5, most=99, per_second=10, promise=30)
@@ -35,6 +35,15 @@ def a_broker():
 def attack(a_broker):
     """Return a function that runs a fault on the stack that all tests share, and returns the result."""
     with stack.running() as running:
+        yield lambda fault: run_fault(running, fault)
+
+
+@pytest.fixture(scope="module", params=["rabbitmq", "redis"])
+def attack_with_app(request):
+    """The same on each broker, and with a connected app."""
+    if request.param == "rabbitmq":
+        request.getfixturevalue("a_broker")
+    with stack.running(has_app=True, stores=stack.redis_as_broker if request.param == "redis" else None) as running:
         yield lambda fault: run_fault(running, fault)
 
 
@@ -113,10 +122,16 @@ def test_postgresql_is_stopped(attack):
 
 
 @pytest.mark.campaign
-def test_a_queue_with_a_backlog_is_purged_or_deleted(attack, monkeypatch):
+def test_a_queue_with_a_backlog_is_purged_or_deleted(attack_with_app, monkeypatch):
     # A third of the usual backlog, so that a shared machine can execute it within the limit after the repair.
     monkeypatch.setattr(injections, "BACKLOG", 300)
-    attack(scenarios.combine_faults("queue", [ROWS["queue purged"], ROWS["queue deleted"]]))
+    attack_with_app(scenarios.combine_faults("queue", [ROWS["queue purged"], ROWS["queue deleted"]]))
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize("fault", start_faults.FAULTS, ids=lambda fault: fault.name)
+def test_an_event_between_sending_and_start_is_harmless(attack_with_app, fault):
+    attack_with_app(fault)
 
 
 @pytest.mark.campaign
@@ -153,7 +168,7 @@ def test_every_process_is_replaced_without_a_failed_request(attack):
 @pytest.mark.campaign
 def test_the_previous_release_is_replaced_by_this_one_without_a_failed_request(a_broker):
     need("git, and the history of this repository", there=previous_release.is_there())
-    with stack.running(previous=True) as running:
+    with stack.running(previous=True, has_app=True) as running:
         before = schema(running)
         run_fault(running, ROWS["upgrade from the previous release"])
         assert before <= schema(running) == max(path.stem for path in (FOLDER / "schemas").iterdir())

@@ -1,6 +1,7 @@
 """Verdicts of the checker about slots, runs and starts. Times are seconds after noon. The checks are made at 100 s."""
 
 from collections import Counter
+from dataclasses import replace
 from datetime import timedelta
 
 import pytest
@@ -9,6 +10,7 @@ from support.drill_records import FAULT, UNTIL, at, row, slot, start
 from drill import cross_check
 from drill.checker import check
 from drill.expected_slots import Requirement
+from drill.history import Policy
 from drill.run_records import Attempt
 from drill.violations import Violation
 
@@ -29,6 +31,11 @@ VALID = {
     "a past slot, started before the answer to its creation": ([slot(10, due=50)], [row(10)], [start(49)]),
     "may still start": ([slot(91)], [row(91, state="queued", claimed=False)], []),
     "started shortly before the check": ([slot(91)], [row(91, state="running")], [start(91)]),
+    "started in a batch, which records that later": (
+        [slot(91)],
+        [row(91, state="running", claimed=False)],
+        [start(91)],
+    ),
     "optional and not started": ([slot(50, Requirement.MAY)], [], []),
     "optional and started": ([slot(50, Requirement.MAY)], [row(50)], [start(50)]),
     "optional and started late": ([slot(50, Requirement.MAY)], [row(50)], [start(70)]),
@@ -108,6 +115,18 @@ INVALID = {
         [Violation.PHANTOM],
     ),
     "still running": ([slot(50)], [row(50, state="running")], [start(50)], [Violation.UNENDED]),
+    "started without a claim": (
+        [slot(91)],
+        [row(91, state="queued", claimed=False)],
+        [start(91)],
+        [Violation.EXECUTED_TWICE],
+    ),
+    "started with a replaced token": (
+        [slot(50)],
+        [row(50)],
+        [replace(start(50), is_outdated=True)],
+        [Violation.OUTDATED],
+    ),
     "optional, but started early": ([slot(50, Requirement.MAY)], [row(50)], [start(49)], [Violation.EARLY]),
     "optional, but started twice": (
         [slot(50, Requirement.MAY)],
@@ -125,6 +144,33 @@ def test_exactly_the_expected_violations_are_found(name):
     assert verdict.counts == Counter(expected)
     assert not verdict.valid
     assert len(verdict.violations) == len(expected)
+
+
+IN_APP = {"t": Policy(is_in_app=True)}
+SILENCE = replace(FAULT, blocks_claims=True)
+
+
+@pytest.mark.parametrize(
+    ("fault", "times", "attempts", "doubled"),
+    [
+        (FAULT, (25, 26), 2, 1),
+        (SILENCE, (25, 60), 2, 0),
+        (SILENCE, (25, 60), 1, 1),
+        (SILENCE, (55, 60), 2, 1),
+    ],
+    ids=["claims are answered", "no answer", "no answer, and not recorded", "after the silence"],
+)
+def test_a_connected_app_may_only_repeat_a_run_while_its_claims_are_not_answered(fault, times, attempts, doubled):
+    rows = [row(times[0], attempt=attempts, attempts=tuple(map(lost_attempt, range(1, attempts))))]
+    starts = [start(time) for time in times]
+    verdict = check([slot(times[0])], rows, starts, faults=[fault], policies=IN_APP, until=at(UNTIL))
+    assert verdict.counts == Counter({Violation.EXECUTED_TWICE: doubled})
+
+
+@pytest.mark.parametrize(("time", "counts"), [(91, {}), (50, {Violation.UNENDED: 1})])
+def test_an_app_without_a_claim_has_time_to_report_a_start(time, counts):
+    rows = [row(time, state="queued", claimed=False)]
+    assert check([slot(time)], rows, [start(time)], policies=IN_APP, until=at(UNTIL)).counts == counts
 
 
 def test_the_description_of_a_violation_names_the_slot():

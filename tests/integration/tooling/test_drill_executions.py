@@ -64,6 +64,23 @@ def test_a_run_may_only_represent_slots_that_a_fault_has_delayed(faults, counts)
     assert checker.check(*records, faults=faults, policies=DEFAULT, until=at(UNTIL)).counts == counts
 
 
+def test_the_recorder_answers_only_the_waiting_calls_and_notes_a_replaced_token(tmp_path):
+    body = b'{"task":"t","is_outdated":true}'
+    request = b"POST /600 HTTP/1.1\r\nIdempotency-Key: r\r\nContent-Length: %d\r\n\r\n%s" % (len(body), body)
+    with (
+        recorder.running(tmp_path / "starts.jsonl") as running,
+        socket.create_connection(("127.0.0.1", urlsplit(running.url).port), timeout=30) as caller,
+    ):
+        caller.sendall(request)
+        assert poll(running.starts)[0].is_outdated
+        running.answer_waiting()
+        assert b"200 OK" in caller.recv(100)
+        caller.sendall(request)
+        caller.settimeout(0.2)
+        with pytest.raises(TimeoutError):
+            caller.recv(100)
+
+
 def test_the_recorder_distinguishes_an_answered_call_from_a_closed_one(tmp_path):
     request = b'POST /600 HTTP/1.1\r\nIdempotency-Key: %s\r\nContent-Length: 12\r\n\r\n{"task":"t"}'
     with recorder.running(tmp_path / "starts.jsonl") as running:
