@@ -210,6 +210,9 @@ class Reporter:
         last = reference.get(canvas.LAST, own_id)
         if headers.get("id") not in {own_id, last}:
             if not canvas.leads_to(last, headers, body):
+                # with `headers=self.request.headers`, another call would count as a copy of this run, and be dropped
+                headers.pop(HEADER, None)
+                headers.pop(OUTPUT_HEADER, None)
                 return
             reference = reference | {canvas.LAST: last}
         headers |= {HEADER: claims.next_reference(reference), OUTPUT_HEADER: list(execution.printed)}

@@ -73,6 +73,14 @@ def test_a_replacement_may_start_before_the_replaced_task_has_ended(reporter, ta
     assert [read(reporter)["kind"] for _ in range(4)] == ["started", "started", "waiting", "succeeded"]
 
 
+def test_a_call_that_inherits_the_headers_of_a_run_is_no_message_of_that_run(reporter, task):
+    """Otherwise its worker would drop it as a copy."""
+    reporter.started(task)
+    headers = {"id": str(uuid4()), "task": "shop.count", "tenant": "a", HEADER: task.request.punctual}
+    reporter.published(headers, ((), {}, {}))
+    assert headers.keys() == {"id", "task", "tenant"}
+
+
 class Unprintable(Exception):
     def __repr__(self):
         raise RuntimeError("no")
