@@ -85,7 +85,9 @@ class Sender(threading.Thread):
         """Return the queues of this worker, if it could start another task now."""
         if self.pool is None or _is_stopping():
             return []
-        has_room = len(state.reserved_requests) < self.pool.num_processes
+        # the gevent pool of older Celery versions counts only busy greenlets, and `--autoscale` may leave no process
+        size = max(self.pool.num_processes, self.pool.limit or 1)
+        has_room = len(state.reserved_requests) < size
         return list(self.app.amqp.queues.consume_from) if has_room else []
 
     def run(self) -> None:

@@ -5,6 +5,7 @@ import logging
 import os
 import socket
 import threading
+from types import SimpleNamespace
 from uuid import uuid4
 
 import pytest
@@ -168,3 +169,11 @@ def test_heartbeats_include_the_runs_that_wait_for_a_rate_limit(task):
     bucket.add((Waiting(task), 1))
     sender.buckets = {"shop.sell": bucket, "shop.count": None}
     assert dict(sender._current_references()) == {task.request.id: task.request.punctual}
+
+
+@pytest.mark.parametrize("limit", [100, 0], ids=["gevent", "autoscale"])
+def test_an_idle_pool_without_processes_has_room(task, limit):
+    task.app.amqp.queues.select(["shop"])
+    sender = Sender(task.app, "w", cancel=print)
+    sender.pool = SimpleNamespace(num_processes=0, limit=limit)
+    assert sender.queues_with_room() == ["shop"]
