@@ -119,9 +119,11 @@ def _record(session: Session, reference: RunReference, report: Fields, worker: s
     """Record a report about one run, from `age` seconds ago."""
     kind = report["kind"]
     if kind == "waiting":
-        return attempts.renew_reported(
-            session, [reference], external.MAX_BACKLOG + timedelta(seconds=report["seconds"])
-        )
+        lease = external.MAX_BACKLOG + timedelta(seconds=report["seconds"])
+        # The claim of the next message races with this report. If it was first, nothing waits in a queue.
+        if (claim_id := _claim_id(report)) and app_claims.is_superseded(session, reference, claim_id):
+            lease = external.lease()
+        return attempts.renew_reported(session, [reference], lease)
     if kind == "started":
         # other members may still wait in a queue when this one has ended
         lease = external.MAX_BACKLOG if canvas.LAST in report["run"] else external.lease()

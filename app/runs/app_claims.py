@@ -111,6 +111,12 @@ def take_back(session: Session, claim: AppClaim) -> None:
     resends.resend(session, *is_attempt)
 
 
+def is_superseded(session: Session, reference: RunReference, claim_id: UUID) -> bool:
+    """Lock an attempt, and return whether a later one of its messages has claimed it."""
+    query = select(Run.claim_id > claims.id_range(claim_id)[1]).where(*run_conditions.is_attempt(reference))
+    return bool(session.scalar(query.with_for_update()))
+
+
 def record_repetition(
     session: Session, ending: attempts.Success | attempts.Failure, claim_id: UUID, worker: str, started_ago: float
 ) -> bool:

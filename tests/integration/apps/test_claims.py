@@ -12,7 +12,7 @@ from app.broker import run_signatures
 from app.dispatch import outbox
 from app.enums import RunState
 from app.models import Attempt, Incident, Run, Task
-from app.runs import resends, transitions
+from app.runs import external, resends, transitions
 from app.tasks import lifecycle
 from punctual.celery import claims
 from workers import app_claims, app_reports
@@ -102,6 +102,18 @@ def test_a_retry_takes_the_attempt_over_even_if_earlier_claims_are_missing(send)
     run = send()
     assert ask(entry(run)) == ["granted"]
     assert [ask(entry(run, retries))[0] for retries in (2, 2, 1, 0, 3)] == ["granted", *["taken"] * 3, "granted"]
+
+
+@pytest.mark.parametrize("has_started", [False, True])
+def test_only_a_retry_that_still_waits_has_the_lease_of_a_backlog(send, has_started):
+    """Otherwise a crash during the retry would be noticed after an hour."""
+    run = send()
+    first = entry(run)
+    ask(first)
+    if has_started:
+        ask(entry(run, 1))
+    report({"kind": "waiting", "run": run | {"claim": first["id"]}, "age": 0, "seconds": 0})
+    assert (row(run).lease_until <= now() + external.lease()) == has_started
 
 
 def test_a_run_that_a_worker_without_claims_has_started_accepts_only_its_retry(send):
