@@ -16,7 +16,7 @@ from sqlalchemy.orm import Session
 
 from app import settings
 from app.db import run_conditions
-from app.enums import NodeKind, Reason, RunState
+from app.enums import NodeKind, Reason, RunState, Trigger
 from app.messages import EXTERNAL_GRACE, MAX_APP_ABSENCE, Message, RunReference
 from app.models import Node, Run, Target, Task
 from app.runs import attempts, expiry, external
@@ -113,11 +113,13 @@ def hold_back(session: Session, pending: Sequence[Any]) -> list[Any]:
     """
     if not pending or not settings.load().external_queues:
         return list(pending)
+    # only firing sends a run without reserving it, and neither a backfill nor a resend comes from there
+    may_be_sent = Run.published_at.is_not(None) | (Run.resends.is_(None) & (Run.trigger != Trigger.BACKFILL))
     held = session.scalars(
         select(Run.id).where(
             tuple_(Run.id, Run.scheduled_for).in_([(run.id, run.scheduled_for) for run in pending]),
             Run.queue.in_(settings.load().external_queues),
-            Run.resends.is_(None) | Run.published_at.is_not(None),  # otherwise `resend` has made it pending
+            may_be_sent,
             _is_at_most_once(),
             external.connected_target(MAX_APP_ABSENCE).exists(),
             ~_has_worker_without_claims(Run.queue),

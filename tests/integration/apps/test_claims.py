@@ -209,6 +209,16 @@ def test_an_unconfirmed_run_that_must_execute_at_most_once_is_not_sent_again(sen
     assert row(precious).state == RunState.QUEUED
 
 
+def test_a_backfill_that_must_execute_at_most_once_is_sent_once(send):
+    task_id = row(send(max_lost=0)).task_id
+    db.run_in_transaction(lambda session: lifecycle.backfill(session, now(), task_id, [now() - timedelta(days=1)]))
+    sent = []
+    for _ in range(2):  # the beat dies before it marks the run as queued
+        age(60)
+        sent.append(len(db.run_in_transaction(outbox.reserve_pending)))
+    assert sent == [1, 0]
+
+
 def test_a_run_that_is_lost_again_and_again_fails_with_an_incident(send):
     run = send()
     sent = 0
