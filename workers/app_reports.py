@@ -132,7 +132,7 @@ def _record(session: Session, reference: RunReference, report: Fields, worker: s
     if kind == "output":
         _store_output(session, reference, report["parts"])
     elif _is_expiry(report) and expiry.end_dropped(session, reference):
-        log.info("run %s has expired in the queue of its app", reference.run)
+        log.info("a message of run %s has expired in the queue of its app", reference.run)
     elif report.get("is_dropped") and external.has_started(session, reference):
         log.info("an app has dropped a copy of run %s", reference.run)
     else:

@@ -63,19 +63,21 @@ def _is_report_overdue() -> ColumnElement[bool]:
 
 
 def end_dropped(session: Session, reference: RunReference) -> bool:
-    """End a run whose message another app has dropped as expired.
+    """End a run whose message another app has dropped as expired, unless its deadline has moved since.
 
     Return False if the attempt has started or ended, or if the deadline was not that of the run.
     """
     query = select(Run).where(
         *run_conditions.is_attempt(reference),
         Run.state.in_(CLAIMABLE),
-        Run.expires_at.is_not(None),
         Run.queue.in_(settings.load().external_queues),
     )
-    runs = session.scalars(query.with_for_update()).all()
-    _end(session, runs)
-    return bool(runs)
+    run = session.scalars(query.with_for_update()).one_or_none()
+    if run is None or reference.expires_at is None:
+        return False
+    if run.expires_at == reference.expires_at:  # otherwise the message counts as lost, see `app.runs.resends`
+        _end(session, [run])
+    return True
 
 
 def update_deadlines(session: Session, task: Task) -> None:

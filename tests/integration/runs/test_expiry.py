@@ -283,6 +283,23 @@ def test_a_message_that_an_app_drops_at_the_deadline_of_its_run_is_no_failure(so
     assert outcomes(task) == [outcome]
 
 
+@pytest.mark.parametrize("expires", [None, 60 * MINUTE], ids=["removed", "extended"])
+def test_a_message_that_is_dropped_at_a_former_deadline_does_not_end_its_run(sold, expires):
+    task, reference = sold(is_connected=True)
+    db.run_in_transaction(lambda session: lifecycle.change(session, now(), task.id, {"expires": expires}))
+    report("failed", reference, error=ERROR | {"type": "TaskExpired"}, is_dropped=True)
+    assert outcomes(task) == [("queued", None)]
+
+
+def test_the_old_message_of_an_expired_run_does_not_fail_its_retry_by_hand(sold, end_at, move_to, slot):
+    task, reference = sold(is_connected=True)
+    read_reports_at(move_to, 105)
+    assert end_at(105) == 1
+    db.run_in_transaction(lambda session: lifecycle.backfill(session, now(), task.id, [slot]))
+    report("failed", reference, error=ERROR | {"type": "TaskExpired"}, is_dropped=True)
+    assert outcomes(task) == [("pending", None)]
+
+
 @pytest.mark.parametrize(("is_connected", "wait"), [(True, 75), (False, 160)])
 def test_a_run_of_another_app_expires_only_when_it_cannot_be_executing(sold, end_at, move_to, is_connected, wait):
     task, _ = sold(is_connected=is_connected)
