@@ -130,9 +130,9 @@ class Sweeper:
         if not lines or any(getattr(request, "is_swept", False) for request in waiting):
             return []
         routes = {line.queue: line.queue for line in lines}
-        free = self.consumer.initial_prefetch_count - len(requests.in_processes())
-        if free > 0 and not waiting:
-            room, hold_time = self._room(free, routes), sweep.HOLD_TIME
+        free = self.consumer.initial_prefetch_count - len(requests.in_processes()) - len(waiting)
+        if free > 0:
+            room, hold_time = self._room(free, routes, waiting), sweep.HOLD_TIME
         else:
             # One message for a run that the broker has passed over, which would otherwise wait as long as the backlog
             # lasts. The run is not held, because another worker may be free sooner.
@@ -144,12 +144,16 @@ class Sweeper:
         pace = replace(batching.throughput(), asynchronous=frozenset(), supervised=frozenset())
         return batching.combine(sweep.take(shares, hold_time), pace)
 
-    def _room(self, free: int, routes: dict[str, str]) -> Room:
+    def _room(self, free: int, routes: dict[str, str], waiting: Sequence[Any] = ()) -> Room:
         delivered_until = {}
         for queue, route in routes.items():
+            # the runs of waiting messages are unclaimed too, and need no second message
+            times = [each.sent_at for each in waiting if isinstance(each, RunRequest) and each.route == route]
             last = self.last_messages.get(route)
             if last and time.monotonic() - last.received < BACKLOG_PAUSE:
-                delivered_until[queue] = last.sent_at
+                times.append(last.sent_at)
+            if known := [sent_at for sent_at in times if sent_at]:
+                delivered_until[queue] = min(known)
         return Room(free, delivered_until)
 
     def _hand_over(self, taken: Sequence[BrokerMessage]) -> None:
