@@ -38,6 +38,7 @@ class AppClaims(threading.Thread):
         self.sweep_outage = logs.Outage(log)
 
     def run(self) -> None:
+        db.reserve_connection()  # in a burst, the pool processes keep the others busy
         while settings.load().external_queues and not self.stopping.is_set():
             try:
                 if messages.CALLS_QUEUE in celery_app.celery_app.amqp.queues.consume_from:

@@ -51,7 +51,7 @@ def routines(consumer: Any) -> list[Routine]:
         Routine("supervision", 0.5, _supervise),
         Routine("batches", 0.5, requests.requeue_behind_slow_runs),
         Routine("forgotten attempts", 2, heartbeat.ForgottenAttempts(worker).check),
-        Routine("sweep", sweeper.MIN_INTERVAL, consumer.sweeper.step),
+        Routine("sweep", sweeper.MIN_INTERVAL, consumer.sweeper.step, has_connection=True),
         Routine("durations", 0.5, lambda: durations.store(durations.collect())),
         Routine("targets", announcements.TARGETS_INTERVAL, _announce_targets),
         Routine("status", 1, partial(announcements.announce_worker, consumer, time.monotonic())),

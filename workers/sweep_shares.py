@@ -1,8 +1,7 @@
 """Decides which unclaimed runs a worker takes from PostgreSQL. Reads no database and no clock."""
 
-from collections.abc import Callable, Mapping, Sequence
-from datetime import datetime, timedelta
-from typing import NamedTuple
+from collections.abc import Callable, Sequence
+from datetime import UTC, datetime, timedelta
 
 from app.dispatch.sweep import Line, Share
 
@@ -17,20 +16,47 @@ MAX_RUNS = 2_000
 """Maximum number of runs to take from a line at once."""
 
 
-class Room(NamedTuple):
-    """What the pool or the event loops of a worker can accept."""
+BACKLOG_PAUSE = 1.0
+"""Seconds without a message after which a worker with room assumes that a queue has no backlog."""
 
-    messages: int
-    delivered_until: Mapping[str, datetime]
-    """For each queue with a backlog, when the message was sent that the broker delivered last.
+_NOTHING = datetime.fromtimestamp(0, UTC)
+_EVERYTHING = datetime.max.replace(tzinfo=UTC)
 
-    A run that was sent later has not had its turn, and is not overdue. Otherwise the sweep would repeat the broker's
-    work for each run of a burst.
+
+class Deliveries:
+    """When the last messages that a worker received from each queue were sent. One thread notes, another one reads."""
+
+    def __init__(self) -> None:
+        self.last: dict[str, tuple[datetime, float]] = {}
+        """By queue: the time of sending, and that of the arrival on the monotonic clock."""
+        self.last_by_rank: dict[tuple[str, int], datetime] = {}
+
+    def note(self, queue: str, rank: int, sent_at: datetime, now: float) -> None:
+        self.last[queue] = sent_at, now
+        self.last_by_rank[queue, rank] = sent_at
+
+    def reached(self, queue: str, now: float) -> datetime:
+        """Return how far the broker has delivered a queue to a worker with room."""
+        sent_at, received = self.last.get(queue, (_EVERYTHING, now))
+        return sent_at if now - received < BACKLOG_PAUSE else _EVERYTHING
+
+    def passed(self, queue: str, rank: int) -> datetime:
+        """Return the same for a full worker, which receives nothing. A more urgent message may pass others by right."""
+        noted = tuple(self.last_by_rank.items())
+        return max((sent_at for (name, other), sent_at in noted if name == queue and other <= rank), default=_NOTHING)
+
+
+def choose(
+    lines: Sequence[Line],
+    messages: int,
+    delivered_until: Callable[[Line], datetime],
+    runs_per_message: Callable[[str], int],
+) -> dict[Line, Share]:
+    """Share a number of messages among the overdue lines. `lines` are in the order of `sweep.find_lines`.
+
+    `delivered_until` returns how far the broker has come in a backlog. A run that was sent later has not had its turn,
+    and is not overdue. Otherwise the sweep would repeat the broker's work for each run of a burst.
     """
-
-
-def choose(lines: Sequence[Line], room: Room, runs_per_message: Callable[[str], int]) -> dict[Line, Share]:
-    """Share the room among the overdue lines. `lines` are in the order of `sweep.find_lines`."""
     top_priorities: dict[str, int] = {}
     overdue: dict[Line, datetime] = {}
     for line in lines:
@@ -38,11 +64,11 @@ def choose(lines: Sequence[Line], room: Room, runs_per_message: Callable[[str], 
             continue
         if line.priority < top_priorities.setdefault(line.queue, line.priority):
             continue
-        sent_by = min(line.now, room.delivered_until.get(line.queue, line.now)) - OVERDUE_AFTER
-        if line.first_sent_at <= sent_by and len(overdue) < room.messages:
+        sent_by = min(line.now, delivered_until(line)) - OVERDUE_AFTER
+        if line.first_sent_at <= sent_by and len(overdue) < messages:
             overdue[line] = sent_by
     shares = {}
     for line, sent_by in overdue.items():
-        messages = room.messages // len(overdue)
-        shares[line] = Share(min(MAX_RUNS, messages * runs_per_message(line.target)), sent_by)
+        runs = messages // len(overdue) * runs_per_message(line.target)
+        shares[line] = Share(min(MAX_RUNS, runs), sent_by)
     return shares

@@ -10,15 +10,15 @@ import time
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import replace
-from datetime import UTC, datetime, timedelta
-from typing import Any, NamedTuple
+from datetime import datetime
+from typing import Any
 
 import kombu
 from kombu.serialization import dumps
 
 from app import messages, settings
 from app.broker import envelopes
-from app.broker.celery_app import celery_app
+from app.broker.celery_app import celery_app, is_amqp
 from app.dispatch import batching, sweep
 from app.dispatch.sweep import Line
 from app.messages import BrokerMessage
@@ -26,7 +26,6 @@ from workers import announcements, sweep_shares, task_class
 from workers.event_loop.pool import loops
 from workers.pool import requests
 from workers.requests import RunRequest
-from workers.sweep_shares import Room
 
 MIN_INTERVAL = 0.05
 """Seconds between two sweeps at least."""
@@ -37,19 +36,10 @@ BUSY_INTERVAL = 0.2
 IDLE_INTERVAL = 1.0
 """Seconds between two sweeps while no run waits."""
 
-BACKLOG_PAUSE = 1.0
-"""Seconds without a message from a queue after which a worker with room assumes that the queue is empty."""
-
-_LONG_AGO = datetime.fromtimestamp(0, UTC)
+MAX_WAIT = 1.0
+"""Seconds for which a swept message may wait for a process before the sweep leaves further runs to other workers."""
 
 log = logging.getLogger(__name__)
-
-
-class LastMessage(NamedTuple):
-    """When a message from the broker was sent, by PostgreSQL's clock, and received, by the monotonic clock."""
-
-    sent_at: datetime
-    received: float
 
 
 class Sweeper:
@@ -57,8 +47,7 @@ class Sweeper:
 
     def __init__(self, consumer: Any) -> None:
         self.consumer = consumer
-        self.last_messages: dict[str, LastMessage] = {}
-        """By the name of the queue on the broker."""
+        self.deliveries = sweep_shares.Deliveries()
         self.taken: deque[kombu.Message] = deque()
         """Messages for the main thread. They stay here while it reconnects to the broker, and the sweep pauses."""
         self.reader, self.writer = socket.socketpair()
@@ -73,7 +62,8 @@ class Sweeper:
     def note(self, request: RunRequest) -> None:
         """Remember how far the broker has delivered a queue."""
         if sent_at := request.sent_at:
-            self.last_messages[request.route] = LastMessage(sent_at, time.monotonic())
+            rank = _rank(request.message.properties.get("priority") or 0)
+            self.deliveries.note(request.route, rank, sent_at, time.monotonic())
 
     def _start_taken(self) -> None:
         with contextlib.suppress(BlockingIOError):
@@ -119,48 +109,53 @@ class Sweeper:
         return bool(overflow) or any(line.now - line.first_sent_at > sweep_shares.OVERDUE_AFTER for line in lines)
 
     def _take_for_loops(self, lines: Sequence[Line]) -> list[BrokerMessage]:
-        if not lines or not (free := loops.room()):
-            return []
-        routes = {line.queue: messages.async_queue(line.queue) for line in lines}
-        shares = sweep_shares.choose(lines, self._room(free, routes), lambda _: messages.ASYNC_BATCH_SIZE)
+        def delivered_until(line: Line) -> datetime:
+            return self.deliveries.reached(messages.async_queue(line.queue), time.monotonic())
+
+        shares = sweep_shares.choose(lines, loops.room(), delivered_until, lambda _: messages.ASYNC_BATCH_SIZE)
         return batching.for_loops(sweep.take(shares, sweep.HOLD_TIME)) if shares else []
 
     def _take_for_pool(self, lines: Sequence[Line]) -> list[BrokerMessage]:
-        waiting = requests.waiting()
-        if not lines or any(getattr(request, "is_swept", False) for request in waiting):
+        """Take up to a prefetch of its own. Otherwise new messages could keep the pool full, and lost runs waiting."""
+        waiting, prefetch = requests.waiting(), self.consumer.initial_prefetch_count
+        if not lines or any(_is_swept(each) and time.monotonic() - each.received > MAX_WAIT for each in waiting):
             return []
-        routes = {line.queue: line.queue for line in lines}
-        free = self.consumer.initial_prefetch_count - len(requests.in_processes()) - len(waiting)
-        if free > 0:
-            room, hold_time = self._room(free, routes, waiting), sweep.HOLD_TIME
-        else:
-            # One message for a run that the broker has passed over, which would otherwise wait as long as the backlog
-            # lasts. The run is not held, because another worker may be free sooner.
-            last_sent = {queue: self.last_messages.get(queue, (_LONG_AGO,))[0] for queue in routes}
-            room, hold_time = Room(1, last_sent), timedelta(0)
-        shares = sweep_shares.choose(lines, room, lambda target: batching.throughput().runs_per_batch(target))
+        held = [*waiting, *requests.in_processes()]
+        fetched = [each for each in waiting if isinstance(each, RunRequest) and not each.is_swept]
+
+        def delivered_until(line: Line) -> datetime:
+            if len(held) < prefetch:
+                until = self.deliveries.reached(line.queue, time.monotonic())
+            else:
+                until = self.deliveries.passed(line.queue, _rank(envelopes.broker_priority(line.priority)))
+            # the runs of waiting messages are unclaimed too, and need no second message
+            return min([until, *(each.sent_at or until for each in fetched if each.route == line.queue)])
+
+        room = prefetch - sum(map(_is_swept, held))
+        shares = sweep_shares.choose(lines, room, delivered_until, _runs_per_batch)
         if not shares:
             return []
         pace = replace(batching.throughput(), asynchronous=frozenset(), supervised=frozenset())
-        return batching.combine(sweep.take(shares, hold_time), pace)
-
-    def _room(self, free: int, routes: dict[str, str], waiting: Sequence[Any] = ()) -> Room:
-        delivered_until = {}
-        for queue, route in routes.items():
-            # the runs of waiting messages are unclaimed too, and need no second message
-            times = [each.sent_at for each in waiting if isinstance(each, RunRequest) and each.route == route]
-            last = self.last_messages.get(route)
-            if last and time.monotonic() - last.received < BACKLOG_PAUSE:
-                times.append(last.sent_at)
-            if known := [sent_at for sent_at in times if sent_at]:
-                delivered_until[queue] = min(known)
-        return Room(free, delivered_until)
+        return batching.combine(sweep.take(shares, sweep.HOLD_TIME), pace)
 
     def _hand_over(self, taken: Sequence[BrokerMessage]) -> None:
         if taken:
             log.info("the sweep took %d overdue runs", sum(len(each.messages) for each in taken))
             self.taken.extend([_as_received(each, self.consumer.hostname) for each in taken])
             self.writer.send(b".")
+
+
+def _rank(broker_priority: int) -> int:
+    """Return a number that is higher for messages which the broker delivers first."""
+    return broker_priority if is_amqp() else -broker_priority
+
+
+def _runs_per_batch(target: str) -> int:
+    return batching.throughput().runs_per_batch(target)
+
+
+def _is_swept(request: Any) -> bool:
+    return isinstance(request, RunRequest) and request.is_swept
 
 
 def _needs_loop(line: Line) -> bool:

@@ -27,7 +27,7 @@ class Envelopes:
     def prepare(self, channel: Any, outgoing: BrokerMessage) -> Any:
         """Return the message to publish. Raise EncodeError, TypeError or ValueError if it cannot be encoded."""
         body, headers = envelope(outgoing, self.origin)
-        priority, first = _priority(outgoing), outgoing.messages[0]
+        priority, first = broker_priority(outgoing.priority, is_external=_is_external(outgoing)), outgoing.messages[0]
         properties = {"delivery_mode": 2, "correlation_id": headers["id"], "reply_to": ""}
         call = self.calls.get(first.reference.task)
         if call and call.headers["task"] == first.target:  # somebody may have given the task another target
@@ -82,17 +82,16 @@ def envelope(outgoing: BrokerMessage, origin: str) -> tuple[Any, dict[str, Any]]
     return task.body, task.headers | {messages.HEADER: message.reference.encode()}
 
 
-def _priority(outgoing: BrokerMessage) -> int:
+def broker_priority(priority: int, *, is_external: bool = False) -> int:
     """Convert a task's priority, from 0 to 9 with 5 as the default, to a message priority of the broker.
 
     Quorum queues of RabbitMQ 4.0 to 4.2 have two priorities: numbers above 4 are high. From 4.3 on, each number is a
     strict priority. On Redis lower numbers are delivered first, and 0 is the only priority that every app reads.
     """
-    priority = outgoing.priority
     high = priority > DEFAULT_PRIORITY
     if celery_app.is_amqp():
         return priority if high else min(priority, 4)
-    return 0 if high or _is_external(outgoing) else 5
+    return 0 if high or is_external else 5
 
 
 def _batch_envelope(batch: Any, origin: str) -> tuple[Any, dict[str, Any]]:

@@ -127,6 +127,10 @@ def engines() -> Engines:
     """Create the pools at their first use. Connections must not cross a fork: call `discard_connections` in the child
     first."""
     default, lookups = _primary(DEFAULT_OPTIONS, _sizes["default"]), _primary(LOOKUP_OPTIONS, _sizes["lookups"])
+    return _variants(default, lookups)
+
+
+def _variants(default: Engine, lookups: Engine) -> Engines:
     return Engines(
         default=default,
         autocommit=default.execution_options(isolation_level="AUTOCOMMIT"),
@@ -296,8 +300,15 @@ def limit_connections(lookups: int) -> None:
 
 
 def reserve_connection() -> None:
-    """Give this thread a connection of its own for `driver_connection`, so that it never waits for other threads."""
-    _this_thread.engine = _primary(LOOKUP_OPTIONS, PoolSize(1))
+    """Give this thread a connection of its own, so that it never waits for other threads. It has LOOKUP_OPTIONS."""
+    own = _primary(LOOKUP_OPTIONS, PoolSize(1))
+    _this_thread.engines = _variants(own, lookups=own)
+
+
+def thread_engines() -> Engines:
+    """Return the engines that this thread has reserved, or else those of the process."""
+    own: Engines | None = getattr(_this_thread, "engines", None)
+    return own or engines()
 
 
 def unavailable(exc: Exception | None = None, message: str | None = None) -> errors.Unavailable:
@@ -308,6 +319,7 @@ def unavailable(exc: Exception | None = None, message: str | None = None) -> err
     """
     if isinstance(exc, READ_ONLY_SERVER):
         engines().dispose()
+        thread_engines().dispose()
     metrics.UNAVAILABLE.inc()
     return errors.Unavailable(message)
 
@@ -332,7 +344,7 @@ def long_connection() -> Iterator[connections.Connection]:
 def driver_connection() -> Iterator[psycopg.Connection[Any]]:
     """Borrow a connection for lookups in autocommit mode. May raise Unavailable."""
     try:
-        pooled = getattr(_this_thread, "engine", engines().lookups).raw_connection()
+        pooled = thread_engines().lookups.raw_connection()
     except (*CONNECTION_ERRORS, *DRIVER_ERRORS) as exc:
         raise unavailable() from exc
     try:

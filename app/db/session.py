@@ -63,17 +63,17 @@ def transaction(actor: object = None) -> AbstractContextManager[Session]:
 
     Raise Unavailable if PostgreSQL is unavailable.
     """
-    return session_on(engine.engines().default, actor)
+    return session_on(engine.thread_engines().default, actor)
 
 
 def lookups() -> AbstractContextManager[Session]:
     """Open a session like `transaction`, for statements that find all rows by their keys: see LOOKUP_OPTIONS."""
-    return session_on(engine.engines().lookups)
+    return session_on(engine.thread_engines().lookups)
 
 
 def statement() -> AbstractContextManager[Session]:
     """Open a session in autocommit mode for a single statement, which takes one round trip instead of three."""
-    return session_on(engine.engines().autocommit)
+    return session_on(engine.thread_engines().autocommit)
 
 
 def run_in_transaction(step: Callable[[Session], Result]) -> Result:

@@ -15,7 +15,7 @@ from sqlalchemy.orm import Session, aliased
 
 from app import db, settings
 from app.db import run_conditions
-from app.enums import Reason, RunState, TaskState, Trigger, Wait
+from app.enums import WAITING, Reason, RunState, TaskState, Trigger, Wait
 from app.messages import Message, RunReference
 from app.models import Limit, Run, Task, TaskLike
 from app.runs import limits, resends
@@ -117,15 +117,16 @@ def reserve_limited(session: Session, names: Collection[str]) -> tuple[list[Mess
 
 
 def update_waiting(session: Session, task: Task) -> None:
-    """Let the runs of a task that wait for its limit use its present limit and priority.
+    """Let the waiting runs of a task use its present limit and priority.
 
     Without a limit, `publish_pending` sends them. Runs that were retried together keep their own limit.
     """
-    values: dict[str, Any] = {"limit": task.limit, "priority": task.priority}
+    values: dict[str, Any] = {"limit": task.limit}
     if task.limit is None:
         values |= {"waits_for": None, "limited_for": _LIMITED_FOR}
-    waiting = (Run.task_id == task.id) & Run.finished_at.is_(None) & run_conditions.waits_for(Wait.LIMIT)
-    session.execute(update(Run).where(waiting, ~run_conditions.is_bulk_retry(Run)).values(values))
+    is_open = (Run.task_id == task.id) & Run.finished_at.is_(None) & ~run_conditions.is_bulk_retry(Run)
+    session.execute(update(Run).where(is_open, Run.state.in_(WAITING)).values(priority=task.priority))
+    session.execute(update(Run).where(is_open, run_conditions.waits_for(Wait.LIMIT)).values(values))
 
 
 def send_again(session: Session, task: Task) -> None:

@@ -3,14 +3,14 @@
 from datetime import datetime, timedelta
 from typing import Any
 
-from sqlalchemy import ColumnElement, delete, false, func, select, true
+from sqlalchemy import ColumnElement, delete, false, func, select, text, true
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.orm import Session
 
-from app import settings
+from app import db, settings
 from app.enums import NodeKind
 from app.messages import CALLS_QUEUE, MAX_APP_ABSENCE
-from app.models import Node, Target
+from app.models import Node
 
 MAX_SILENCE = timedelta(seconds=5)
 """A node without an update for this long counts as gone."""
@@ -100,9 +100,8 @@ def processes(session: Session) -> dict[str, int]:
 
 def missing_targets(session: Session) -> list[str]:
     """Return the targets of Punctual's workers that no worker offers any longer."""
-    is_stale = Target.last_seen_at < func.statement_timestamp() - TARGET_TTL
-    is_own = Target.queue.not_in(settings.load().external_queues)
-    return list(session.scalars(select(Target.name).where(is_stale, is_own)))
+    external_queues = list(settings.load().external_queues)
+    return list(db.execute(session, _MISSING_TARGETS, {"queues": external_queues}).scalars())
 
 
 def connected_apps(session: Session) -> dict[str, bool]:
@@ -110,13 +109,8 @@ def connected_apps(session: Session) -> dict[str, bool]:
     external_queues = settings.load().external_queues
     if not external_queues:
         return {}
-    age = func.statement_timestamp() - func.max(Target.last_seen_at)
-    query = select(Target.queue, (age < TARGET_TTL).label("is_alive")).group_by(Target.queue)
-    rows = session.execute(query.where(Target.queue.in_(external_queues)).having(age < MAX_APP_ABSENCE))
-    # a worker may also consume queues to which no target is routed
-    is_live = (Node.kind == NodeKind.APP) & (Node.seen_at > func.statement_timestamp() - TARGET_TTL)
-    consumed = session.scalars(select(func.jsonb_array_elements_text(Node.details["queues"])).where(is_live))
-    return {row.queue: row.is_alive for row in rows} | dict.fromkeys(consumed, True)
+    rows = db.execute(session, _CONNECTED_APPS, {"queues": list(external_queues)})
+    return {row.queue: row.is_alive for row in rows}
 
 
 def unconnected_queues(session: Session) -> list[str]:
@@ -140,3 +134,24 @@ def _by_queue(session: Session, aggregate: ColumnElement[Any]) -> dict[str, Any]
         .group_by(queues.c.name)
     )
     return {row.name: row.value for row in rows}
+
+
+# SQL statements, built once at import, because each check of a limit reads them.
+_LAST_VALID = f"statement_timestamp() - {db.interval(TARGET_TTL)}"
+_MISSING_TARGETS = text(f"""
+    SELECT name FROM targets WHERE last_seen_at < {_LAST_VALID} AND queue <> ALL(CAST(:queues AS text[]))
+""")  # noqa: S608 - constants
+
+# A worker may also consume queues to which no target is routed.
+_CONNECTED_APPS = text(f"""
+    SELECT queue, bool_or(is_alive) AS is_alive
+    FROM (
+        SELECT queue, last_seen_at > {_LAST_VALID} AS is_alive FROM targets
+        WHERE queue = ANY(CAST(:queues AS text[]))
+            AND last_seen_at > statement_timestamp() - {db.interval(MAX_APP_ABSENCE)}
+        UNION ALL
+        SELECT jsonb_array_elements_text(details -> 'queues'), true FROM nodes
+        WHERE kind = '{NodeKind.APP}' AND seen_at > {_LAST_VALID}
+    ) AS signs
+    GROUP BY queue
+""")  # noqa: S608 - constants

@@ -4,7 +4,7 @@ from datetime import UTC, datetime, timedelta
 
 from app.dispatch.sweep import Line
 from workers import sweep_shares
-from workers.sweep_shares import Room
+from workers.sweep_shares import Deliveries
 
 NOW = datetime(2027, 1, 4, 9, tzinfo=UTC)
 
@@ -18,7 +18,8 @@ def line(target, waited, priority=5, queue="default"):
 
 
 def choose(lines, messages=4, delivered_until=None, batch=1):
-    shares = sweep_shares.choose(lines, Room(messages, delivered_until or {}), lambda _: batch)
+    by_queue = delivered_until or {}
+    shares = sweep_shares.choose(lines, messages, lambda each: by_queue.get(each.queue, NOW), lambda _: batch)
     return {each.target: tuple(share) for each, share in shares.items()}
 
 
@@ -51,3 +52,19 @@ def test_no_run_overtakes_a_waiting_one_of_a_higher_priority():
 def test_urgent_runs_that_start_at_once_or_have_another_queue_hold_up_nothing():
     assert choose([line("urgent", 0.1, priority=9), line("usual", 60)]).keys() == {"usual"}
     assert choose([line("urgent", 1, priority=9, queue="other"), line("usual", 60)]).keys() == {"usual"}
+
+
+def test_a_worker_with_room_sees_a_backlog_only_while_messages_arrive():
+    deliveries = Deliveries()
+    assert deliveries.reached("default", now=100) > NOW
+    deliveries.note("default", 4, ago(30), now=100)
+    assert deliveries.reached("default", now=100.9) == ago(30)
+    assert deliveries.reached("default", now=101) > NOW
+
+
+def test_for_a_full_worker_urgent_messages_do_not_show_that_others_are_lost():
+    deliveries = Deliveries()
+    deliveries.note("default", 9, ago(1), now=100)
+    assert deliveries.passed("default", 4) < ago(10**8)
+    deliveries.note("default", 4, ago(30), now=100)
+    assert (deliveries.passed("default", 4), deliveries.passed("default", 9)) == (ago(30), ago(1))

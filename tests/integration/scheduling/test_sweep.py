@@ -106,6 +106,11 @@ def test_lines_are_ordered_by_priority_and_then_by_their_wait(send):
     assert lines == [("debug.echo", 9), ("debug.sleep", 5), ("debug.echo", 5), ("debug.echo", 0)]
 
 
+def test_a_queued_run_gets_the_changed_priority_of_its_task(send):
+    change_task(send(), priority=8)
+    assert [line.priority for line in sweep.find_lines(["default"])] == [8]
+
+
 def test_a_share_has_the_oldest_runs_that_were_sent_by_its_time(send):
     references = [send() for _ in range(4)]
     [line] = sweep.find_lines(["default"])
