@@ -8,8 +8,7 @@ import logging
 import socket
 import time
 from collections import deque
-from collections.abc import Sequence
-from dataclasses import replace
+from collections.abc import Collection, Sequence
 from datetime import datetime
 from typing import Any
 
@@ -36,6 +35,9 @@ BUSY_INTERVAL = 0.2
 IDLE_INTERVAL = 1.0
 """Seconds between two sweeps while no run waits."""
 
+PACE_TIME = 10.0
+"""Seconds for which the sweep keeps the size of its batches."""
+
 MAX_WAIT = 1.0
 """Seconds for which a swept message may wait for a process before the sweep leaves further runs to other workers."""
 
@@ -48,6 +50,8 @@ class Sweeper:
     def __init__(self, consumer: Any) -> None:
         self.consumer = consumer
         self.deliveries = sweep_shares.Deliveries()
+        self.pace: batching.Throughput | None = None
+        self.pace_read_at = 0.0
         self.taken: deque[kombu.Message] = deque()
         """Messages for the main thread. They stay here while it reconnects to the broker, and the sweep pauses."""
         self.reader, self.writer = socket.socketpair()
@@ -132,11 +136,20 @@ class Sweeper:
             return min([until, *(each.sent_at or until for each in fetched if each.route == line.queue)])
 
         room = prefetch - sum(map(_is_swept, held))
-        shares = sweep_shares.choose(lines, room, delivered_until, _runs_per_batch)
-        if not shares:
-            return []
-        pace = replace(batching.throughput(), asynchronous=frozenset(), supervised=frozenset())
-        return batching.combine(sweep.take(shares, sweep.HOLD_TIME), pace)
+        shares = sweep_shares.choose(
+            lines, room, delivered_until, lambda target: self._pace([target]).runs_per_batch(target)
+        )
+        return batching.for_pool(sweep.take(shares, sweep.HOLD_TIME), self._pace()) if shares else []
+
+    def _pace(self, targets: Collection[str] = ()) -> batching.Throughput:
+        """Return the durations of targets. They stay for a while, as they do for a burst that a beat sends at once.
+
+        Runs take longer while they load the machine. Smaller batches would then add to that load, and shrink further.
+        """
+        is_old = time.monotonic() > self.pace_read_at + PACE_TIME
+        if self.pace is None or is_old or self.pace.unmeasured.intersection(targets):
+            self.pace, self.pace_read_at = batching.throughput(), time.monotonic()
+        return self.pace
 
     def _hand_over(self, taken: Sequence[BrokerMessage]) -> None:
         if taken:
@@ -148,10 +161,6 @@ class Sweeper:
 def _rank(broker_priority: int) -> int:
     """Return a number that is higher for messages which the broker delivers first."""
     return broker_priority if is_amqp() else -broker_priority
-
-
-def _runs_per_batch(target: str) -> int:
-    return batching.throughput().runs_per_batch(target)
 
 
 def _is_swept(request: Any) -> bool:

@@ -156,6 +156,15 @@ def combine(messages: Sequence[Message], pace: Throughput) -> list[BrokerMessage
     return grouped + for_loops(asynchronous)
 
 
+def for_pool(messages: Sequence[Message], pace: Throughput) -> list[BrokerMessage]:
+    """Combine a part of a backlog into full batches for pool processes."""
+    groups = defaultdict(list)
+    for message in messages:
+        is_quick = message.is_batchable and message.reference.attempt == 1
+        groups[batch_key(message), pace.runs_per_batch(message.target) if is_quick else 1].append(message)
+    return [batch for (_, size), group in groups.items() for batch in split(group, size)]
+
+
 def for_loops(messages: Sequence[Message]) -> list[BrokerMessage]:
     """Combine messages into batches for event loops."""
     groups = defaultdict(list)
