@@ -4,6 +4,7 @@ import contextlib
 import json
 import logging
 import threading
+from dataclasses import replace
 from functools import partial
 from typing import Any
 from uuid import UUID
@@ -16,6 +17,8 @@ from app.runs import app_claims, resends
 from app.runs.app_claims import AppClaim
 from app.telemetry import logs
 from punctual.celery import canvas, claims
+from punctual.celery.claims import Answer
+from workers import app_changes
 
 Fields = dict[str, Any]
 
@@ -78,25 +81,43 @@ class AppClaims(threading.Thread):
             message.ack()
 
 
-def answer(entries: list[Fields], worker: str) -> dict[str, str]:
+def answer(entries: list[Fields], worker: str) -> dict[str, Fields]:
     """Record the claims, unanswered starts and dropped messages of an app's worker. Return the answers by claim."""
-    wanted = []
+    wanted, answers = [], {}
     for entry in entries:
-        if reference := run_signatures.verify(entry["run"]):
-            claim = AppClaim(
-                id=UUID(entry["id"]),
-                reference=reference,
-                continues=bool(entry["continues"]),
-                is_member=canvas.LAST in entry["run"],
-                has_started=entry["kind"] == "started",
-            )
-            if entry["kind"] == "returned":
-                db.run_in_transaction(partial(app_claims.take_back, claim=claim))
-            else:
-                wanted.append(claim)
-    # a reference that another installation has signed belongs to none of our runs
-    answers = {entry["id"]: str(claims.Answer.TAKEN) for entry in entries}
-    return answers | {str(claim_id): str(each) for claim_id, each in app_claims.decide(wanted, worker).items()}
+        if not (reference := run_signatures.verify(entry["run"])):
+            # a reference that another installation has signed belongs to none of our runs
+            answers[entry["id"]] = {"answer": Answer.TAKEN}
+            continue
+        claim = AppClaim(
+            id=UUID(entry["id"]),
+            reference=reference,
+            target=entry.get("target"),
+            continues=bool(entry["continues"]),
+            is_member=canvas.LAST in entry["run"],
+            has_started=entry["kind"] == "started",
+        )
+        if entry["kind"] == "returned":
+            is_outdated = bool(entry.get("is_outdated"))
+            db.run_in_transaction(partial(app_claims.take_back, claim=claim, is_outdated=is_outdated))
+        else:
+            wanted.append((claim, entry))
+    decided = app_claims.decide([claim for claim, _ in wanted], worker)
+    for claim, entry in wanted:
+        if decided.get(claim.id) == Answer.OUTDATED:
+            answers[entry["id"]] = _answer_outdated(claim, entry, worker)
+        elif claim.id in decided:
+            answers[entry["id"]] = {"answer": decided[claim.id]}
+    return answers
+
+
+def _answer_outdated(claim: AppClaim, entry: Fields, worker: str) -> Fields:
+    """Grant a claim together with the present arguments, unless its run needs a new message."""
+    if not (changes := app_changes.read(claim.reference, entry)):
+        return {"answer": Answer.OUTDATED}
+    # Any version will do: a change between the reading and the grant is like one just after the start.
+    claim = claim._replace(reference=replace(claim.reference, version=None))
+    return {"answer": app_claims.decide([claim], worker).get(claim.id, Answer.OUTDATED), "changes": changes}
 
 
 def sweep(names: list[str]) -> None:

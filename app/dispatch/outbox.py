@@ -83,7 +83,8 @@ def reserve_retries(session: Session, limit: int = BATCH) -> list[Message]:
     """Reserve runs whose next attempt is due, and increase their attempt number. Return their messages."""
     due = select(Run.id, Run.scheduled_for).where(is_retry_due(func.statement_timestamp()))
     # the row of a run describes its current attempt; the table `attempts` has the past ones
-    reset = dict.fromkeys(("worker", "attempt_started_at", "error", "reason", "retry_at", "lease_until", "resends"))
+    reset = dict.fromkeys(("worker", "attempt_started_at", "error", "reason", "retry_at", "lease_until"))
+    reset |= dict.fromkeys(("resends", "returned_claims"))
     waits = _LIMIT_VALUES | {"waits_for": case((_TAKES_TURNS, Wait.RUN), else_=_LIMIT_VALUES["waits_for"])}
     return _reserve(session, due.limit(limit), attempt=Run.attempt + 1, **waits, **reset)
 
@@ -123,7 +124,7 @@ def update_waiting(session: Session, task: Task) -> None:
     """
     values: dict[str, Any] = {"limit": task.limit}
     if task.limit is None:
-        values |= {"waits_for": None, "limited_for": _LIMITED_FOR}
+        values |= {"waits_for": None, "limited_for": _LIMITED_FOR} | resends.NEVER_SENT
     is_open = (Run.task_id == task.id) & Run.finished_at.is_(None) & ~run_conditions.is_bulk_retry(Run)
     session.execute(update(Run).where(is_open, Run.state.in_(WAITING)).values(priority=task.priority))
     session.execute(update(Run).where(is_open, run_conditions.waits_for(Wait.LIMIT)).values(values))

@@ -11,11 +11,12 @@ from sqlalchemy import (
     PrimaryKeyConstraint,
     SmallInteger,
     UniqueConstraint,
+    Uuid,
     false,
     text,
     true,
 )
-from sqlalchemy.dialects.postgresql import JSONB
+from sqlalchemy.dialects.postgresql import ARRAY, JSONB
 from sqlalchemy.orm import Mapped, mapped_column
 
 from app import enums
@@ -217,6 +218,8 @@ class Run(Base):
     """Whether a run that a person has retried must not execute beside another run of its task. Null for other runs."""
     resends: Mapped[int | None] = mapped_column(SmallInteger)
     """How often the attempt was sent to a connected app again, see `app.runs.resends`."""
+    returned_claims: Mapped[list[UUID] | None] = mapped_column(ARRAY(Uuid))
+    """The claims for this attempt that a connected app has given up. A delayed repetition must not be granted."""
     retry_at: Mapped[datetime | None]
     expires_at: Mapped[datetime | None]
     """No attempt starts after this time, see `app.runs.expiry`. Null if the run has no deadline."""

@@ -29,6 +29,8 @@ class AppClaim(NamedTuple):
 
     id: UUID
     reference: RunReference
+    target: str | None = None
+    """The task that the message calls."""
     continues: bool = False
     """Whether the app sent the message itself, during the attempt."""
     is_member: bool = False
@@ -36,9 +38,22 @@ class AppClaim(NamedTuple):
     has_started: bool = False
     """Whether the app executes the message already, because it got no answer."""
 
+    @property
+    def version(self) -> int | None:
+        """The version that the task must have, if any. A change does not affect an attempt that has begun."""
+        return None if self.continues or self.has_started else self.reference.version
+
+
+class _Grant(NamedTuple):
+    must_stop: bool
+    is_current: bool
+
 
 def decide(wanted: Sequence[AppClaim], worker: str) -> dict[UUID, Answer]:
-    """Grant or refuse claims, in separate transactions. Repeating this does no harm."""
+    """Grant or refuse claims, in separate transactions. Repeating this does no harm.
+
+    A claim gets no answer if the settings of this process lack the queue of its run.
+    """
     # Waiting for one run while holding others could deadlock with a report. So locked runs are claimed one by one.
     granted = _grant(_CLAIM_UNLOCKED, wanted, worker) if len(wanted) > 1 else {}
     answers = {}
@@ -46,21 +61,24 @@ def decide(wanted: Sequence[AppClaim], worker: str) -> dict[UUID, Answer]:
         if claim.id not in granted:
             granted |= _grant(_CLAIM, [claim], worker)
         if claim.id not in granted:
-            answers[claim.id] = _refusal(claim)
-        elif granted[claim.id] and not claim.has_started:
+            if refusal := _refusal(claim):
+                answers[claim.id] = refusal
+        elif granted[claim.id].must_stop and not claim.has_started:
             answers[claim.id] = _cancel(claim.reference)
+        elif not granted[claim.id].is_current:  # a repetition, and the answer with the new arguments may be lost
+            answers[claim.id] = Answer.OUTDATED
         else:
             answers[claim.id] = Answer.GRANTED
     return answers
 
 
-def _grant(statement: db.DriverStatement, wanted: Sequence[AppClaim], worker: str) -> dict[UUID, bool]:
-    """Return the ids of the claims that hold their attempts now, and for each whether its run must stop."""
+def _grant(statement: db.DriverStatement, wanted: Sequence[AppClaim], worker: str) -> dict[UUID, _Grant]:
+    """Return the claims that hold their attempts now, by id."""
     values = run_conditions.attempts_values(
         [claim.reference for claim in wanted],
         claim=(claim.id for claim in wanted),
         lowest=(claims.id_range(claim.id)[0] for claim in wanted),
-        version=(claim.reference.version for claim in wanted),
+        version=(claim.version for claim in wanted),
         sent_at=(claim.reference.sent_at for claim in wanted),
         continues=(claim.continues for claim in wanted),
         is_member=(claim.is_member for claim in wanted),
@@ -68,12 +86,13 @@ def _grant(statement: db.DriverStatement, wanted: Sequence[AppClaim], worker: st
         # other members may still wait in a queue when this one has ended
         lease=(external.MAX_BACKLOG if claim.is_member else external.lease() for claim in wanted),
     )
-    return dict(statement(values | {"worker": worker, "external_queues": list(settings.load().external_queues)}))
+    rows = statement(values | {"worker": worker, "external_queues": list(settings.load().external_queues)})
+    return {claim_id: _Grant(*flags) for claim_id, *flags in rows}
 
 
-def _refusal(claim: AppClaim) -> Answer:
+def _refusal(claim: AppClaim) -> Answer | None:
     reference = claim.reference
-    columns = Run.state, Run.attempt, Task.version, expiry.IS_EXPIRED.label("is_expired")
+    columns = Run.state, Run.attempt, Run.target, Run.queue, Task.version, expiry.IS_EXPIRED.label("is_expired")
     query = select(*columns).outerjoin(Task, Task.id == Run.task_id)
     with db.statement() as session:
         run = session.execute(query.where(Run.id == reference.run, Run.scheduled_for == reference.slot)).one_or_none()
@@ -81,7 +100,12 @@ def _refusal(claim: AppClaim) -> Answer:
         return Answer.CANCELLED
     if claim.is_member:  # the run fails with the first member that fails, but a chord waits for the others
         return Answer.GRANTED
-    if run.state in CLAIMABLE and run.attempt == reference.attempt and run.version != reference.version:
+    if run.attempt != reference.attempt or run.state not in CLAIMABLE | {RunState.RUNNING}:
+        return Answer.TAKEN
+    # a run that has followed its task to Punctual's own workers has another target
+    if run.queue not in settings.load().external_queues and (claim.continues or claim.target == run.target):
+        return None
+    if run.state in CLAIMABLE and claim.version not in {None, run.version}:
         return Answer.OUTDATED
     return Answer.TAKEN
 
@@ -96,7 +120,7 @@ def _cancel(reference: RunReference) -> Answer:
     return Answer.CANCELLED
 
 
-def take_back(session: Session, claim: AppClaim) -> None:
+def take_back(session: Session, claim: AppClaim, *, is_outdated: bool) -> None:
     """Send a run again whose message the app has dropped, unless another message has started it."""
     is_attempt = (*run_conditions.is_attempt(claim.reference), Run.queue.in_(settings.load().external_queues))
     # the claim may have been granted after the app stopped waiting for the answer
@@ -107,8 +131,12 @@ def take_back(session: Session, claim: AppClaim) -> None:
         .values(started_at=func.nullif(Run.started_at, Run.attempt_started_at))
     )
     # or another worker may still have it, and must refuse it
-    session.execute(update(Run).where(*is_attempt, Run.state.in_(CLAIMABLE)).values(claim_id=claim.id))
-    resends.resend(session, *is_attempt)
+    returned_claims = func.array_append(Run.returned_claims, claim.id)
+    session.execute(update(Run).where(*is_attempt, Run.finished_at.is_(None)).values(returned_claims=returned_claims))
+    if is_outdated:
+        resends.replace_outdated(session, *is_attempt)
+    else:
+        resends.resend(session, *is_attempt)
 
 
 def is_superseded(session: Session, reference: RunReference, claim_id: UUID) -> bool:
@@ -135,8 +163,7 @@ def record_repetition(
     return session.scalar(_RECORD_REPETITION, values) is not None
 
 
-# SQL statements, built once at import. An unclaimed run has the id of a claim that the app has given up, if any. A
-# running one has none if a worker without claims executes it.
+# SQL statements, built once at import. A running run has no claim if a worker without claims executes it.
 _CLAIM_TEXT = f"""
     WITH locked AS MATERIALIZED (
         SELECT wanted.*, tasks.state = '{TaskState.DELETED}' AS is_deleted,
@@ -165,12 +192,12 @@ _CLAIM_TEXT = f"""
             WHEN state NOT IN ('pending', 'queued') OR waits_for IS NOT NULL THEN false
             WHEN continues OR has_started THEN true
             WHEN expires_at < statement_timestamp() THEN false
-            ELSE is_current AND claim_id IS DISTINCT FROM claim
+            ELSE is_current AND array_position(returned_claims, claim) IS NULL
         END
-        RETURNING claim, cancel_reason IS NOT NULL OR is_deleted AS must_stop,
+        RETURNING claim, cancel_reason IS NOT NULL OR is_deleted AS must_stop, is_current,
             CASE WHEN attempt_started_at = statement_timestamp() THEN "limit" END AS "limit", published_at
     ), counted AS ({limits.COUNT_LATE_STARTS})
-    SELECT claim, must_stop FROM claimed
+    SELECT claim, must_stop, is_current FROM claimed
 """  # noqa: S608 - constants
 _CLAIM = db.DriverStatement(text(_CLAIM_TEXT.format(skip="")))
 _CLAIM_UNLOCKED = db.DriverStatement(text(_CLAIM_TEXT.format(skip="SKIP LOCKED")))

@@ -35,12 +35,17 @@ MAX_REPORT_AGE = timedelta(seconds=10)
 
 BATCH = 2_000
 
+NEVER_SENT = {"resends": 0}
+"""Values for a pending run that firing has not sent, so that `hold_back` does not wait for proof of a loss."""
+
 UNDELIVERED_ERROR = {
     "type": "Undeliverable",
     "message": f"The run was sent {MAX_RESENDS + 1} times, but no worker of its app started it. Check who else reads"
     " or empties its queue.",
     "traceback": None,
 }
+
+_UNSENT = {"state": RunState.PENDING, "published_at": None, "heartbeat_at": None, "lease_until": None}
 
 
 def resend(session: Session, *conditions: Any) -> list[UUID]:
@@ -56,9 +61,21 @@ def resend(session: Session, *conditions: Any) -> list[UUID]:
             failures.append(_undelivered(run_conditions.reference(run)))
     attempts.fail_all(session, failures, [RunState.QUEUED])
     if again:
-        unsent = dict.fromkeys(("published_at", "heartbeat_at", "lease_until"))
-        _update(session, again, **unsent, state=RunState.PENDING, resends=func.coalesce(Run.resends, 0) + 1)
+        _update(session, again, **_UNSENT, resends=func.coalesce(Run.resends, 0) + 1)
     return [run_id for run_id, _ in again]
+
+
+def replace_outdated(session: Session, *conditions: Any) -> None:
+    """Let the beats send these queued runs again because their task has changed. This does not count as a resend."""
+    is_queued = run_conditions.in_state(RunState.QUEUED), expiry.IS_EXPIRED.is_not(True)
+    statement = update(Run).where(*is_queued, *conditions).values(**_UNSENT, resends=func.coalesce(Run.resends, 0))
+    session.execute(statement.execution_options(synchronize_session=False))
+
+
+def mark_never_sent(session: Session, keys: Sequence[tuple[UUID, datetime]]) -> None:
+    """Record that the process which has fired these runs leaves their sending to the beats."""
+    if keys and settings.load().external_queues:
+        _update(session, keys, **NEVER_SENT)
 
 
 def _undelivered(reference: RunReference) -> attempts.Failure:
@@ -113,7 +130,7 @@ def hold_back(session: Session, pending: Sequence[Any]) -> list[Any]:
     """
     if not pending or not settings.load().external_queues:
         return list(pending)
-    # only firing sends a run without reserving it, and neither a backfill nor a resend comes from there
+    # only firing sends a run without reserving it, and no backfill, resend or NEVER_SENT run comes from there
     may_be_sent = Run.published_at.is_not(None) | (Run.resends.is_(None) & (Run.trigger != Trigger.BACKFILL))
     held = session.scalars(
         select(Run.id).where(

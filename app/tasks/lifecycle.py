@@ -23,7 +23,7 @@ from app.dispatch import firing, outbox, planning, wakeup
 from app.enums import IN_USE, Action, Reason, Role, TaskState, Trigger
 from app.messages import SYSTEM_PREFIX
 from app.models import Run, Task
-from app.runs import expiry, transitions
+from app.runs import expiry, resends, transitions
 from app.schedules import policies
 from app.tasks import arguments, columns, upcoming
 
@@ -122,8 +122,10 @@ def change(session: Session, now: datetime, task_id: UUID, fields: Fields, *, ve
 
 def _record_due(session: Session, now: datetime, task: Task) -> None:
     """Record the slots that are due by the old definition. `publish_pending` sends their runs."""
-    if firing.record_due(session, now, [task.id]).slow:
+    fired = firing.record_due(session, now, [task.id])
+    if fired.slow:
         raise errors.Conflict("The slots that this task missed are still being computed. Try again in a few seconds.")
+    resends.mark_never_sent(session, [(run.id, run.slot) for run in fired.runs])
     session.refresh(task)
 
 

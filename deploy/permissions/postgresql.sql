@@ -165,7 +165,8 @@ BEGIN
             ('punctual_web', 'tasks', 'SELECT, INSERT, UPDATE'),
             ('punctual_web', 'task_terms', 'SELECT'),
             ('punctual_web', 'runs', 'SELECT, INSERT, UPDATE (trigger, state, reason, waits_for, cancel_reason,'
-                ' fired_at, finished_at, retry_at, expires_at, "limit", priority, limited_for, respects_overlap)'),
+                ' fired_at, finished_at, retry_at, expires_at, "limit", priority, limited_for, respects_overlap,'
+                ' resends)'),
             ('punctual_web', 'attempts', 'SELECT, INSERT'),
             ('punctual_web', 'output', 'SELECT'),
             ('punctual_web', 'targets', 'SELECT'),
@@ -186,7 +187,8 @@ BEGIN
                 ' last_run_at, run_count, updated_at, version, synced_version)'),
             ('punctual_beat', 'runs', 'SELECT, INSERT, UPDATE (target, queue, "limit", priority, state, reason, waits_for,'
                 ' limited_for, cancel_reason, attempt, worker, published_at, batch_id, started_at, attempt_started_at,'
-                ' finished_at, heartbeat_at, claim_id, lease_until, overflow, retry_at, result, error, resends)'),
+                ' finished_at, heartbeat_at, claim_id, lease_until, overflow, retry_at, result, error, resends,'
+                ' returned_claims)'),
             ('punctual_beat', 'heartbeats', 'SELECT, INSERT, UPDATE (seen_at), DELETE'),
             ('punctual_beat', 'attempts', 'SELECT, INSERT, UPDATE (outcome, error, finished_at)'),
             ('punctual_beat', 'limits', 'SELECT, UPDATE (next_at, paused_until)'),
@@ -205,7 +207,8 @@ BEGIN
             ('punctual_worker', 'task_terms', 'SELECT'),
             ('punctual_worker', 'runs', 'SELECT, INSERT, UPDATE ("limit", priority, state, reason, waits_for, limited_for,'
                 ' cancel_reason, worker, published_at, started_at, attempt_started_at, finished_at, heartbeat_at,'
-                ' attempt, target, queue, claim_id, lease_until, overflow, retry_at, expires_at, result, error, resends)'),
+                ' attempt, target, queue, claim_id, lease_until, overflow, retry_at, expires_at, result, error, resends,'
+                ' returned_claims)'),
             ('punctual_worker', 'heartbeats', 'SELECT, INSERT, UPDATE (seen_at), DELETE'),
             ('punctual_worker', 'attempts', 'SELECT, INSERT, UPDATE (outcome, error, finished_at)'),
             ('punctual_worker', 'output', 'SELECT, INSERT, UPDATE (start, content)'),

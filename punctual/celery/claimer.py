@@ -20,7 +20,6 @@ from celery import Celery
 from kombu import Connection, Consumer, Producer, Queue
 
 from punctual.celery import claims
-from punctual.celery.claims import Answer
 from punctual.types import Json
 
 ANSWER_TIMEOUT = 3.0
@@ -76,16 +75,17 @@ class Claimer(threading.Thread):
 
     # In the process that executes a task
 
-    def ask(self, claim: Json, timeout: float) -> Answer | None:
-        """Return Punctual's answer to a claim, or None if there is none in time."""
+    def ask(self, claim: Json, timeout: float) -> Json | None:
+        """Return Punctual's `answer` to a claim with any `changes` of its message, or None if there is none in time."""
         if self._is_silent():
             return None
         own_end, other_end = socket.socketpair()
-        with own_end, other_end, contextlib.suppress(OSError):  # such as a timeout
+        # an OSError is usually a timeout
+        with own_end, other_end, own_end.makefile("rb") as answers, contextlib.suppress(OSError):
             socket.send_fds(self.outbox, [json.dumps(claim).encode()], [other_end.fileno()])
             own_end.settimeout(timeout)
-            if answer := own_end.recv(MAX_SIZE):
-                return Answer(answer.decode())
+            if (line := answers.readline()).endswith(b"\n"):
+                return dict(json.loads(line))
         return None
 
     def notify(self, notice: Json) -> None:
@@ -201,7 +201,8 @@ class Claimer(threading.Thread):
         for claim_id, answer in body["answers"].items():
             if waiting := self.waiting.get(claim_id):
                 with contextlib.suppress(OSError):  # the process no longer waits, and sends a notice
-                    waiting.process.send(answer.encode())
+                    waiting.process.settimeout(REPEAT_INTERVAL)  # arguments may exceed the socket's buffer
+                    waiting.process.sendall(f"{json.dumps(answer)}\n".encode())
                 self._forget(claim_id)
 
 

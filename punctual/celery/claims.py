@@ -29,7 +29,7 @@ class Answer(StrEnum):
     CANCELLED = "cancelled"
     """No message may execute the run."""
     OUTDATED = "outdated"
-    """The task has changed. If the app returns the message, Punctual sends a new one."""
+    """The target, queue or time limits have changed. If the app returns the message, Punctual sends a new one."""
 
 
 def is_exclusive(reference: Mapping[str, Any]) -> bool:

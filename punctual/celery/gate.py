@@ -13,7 +13,8 @@ from billiard.einfo import ExceptionInfo
 from celery import Celery, states
 from celery.app.task import Context
 from celery.app.trace import TraceInfo
-from celery.exceptions import Ignore
+from celery.exceptions import Ignore, SoftTimeLimitExceeded
+from kombu.utils import json
 
 from punctual.celery import claims
 from punctual.celery.claimer import ANSWER_TIMEOUT, Claimer
@@ -48,30 +49,56 @@ class _GatedTracer:
     def _trace(self, task: Any, tracer: Tracer, uuid: str, args: Any, kwargs: Any, request: Any = None) -> Any:
         if not request or not isinstance(request.get(HEADER), Mapping) or not self.claimer.is_supported():
             return tracer(uuid, args, kwargs, request)
-        request = dict(request)  # in the pools without processes, heartbeats read the original
+        # a copy, because heartbeats read the original in the pools without processes
+        request = {**request, "args": args, "kwargs": kwargs}
+        claim = None
         try:
-            may_start = _claim(self.claimer, task, request)
+            claim = _make_claim(task, request)
+            may_start = _claim(self.claimer, task, request, claim)
+        except SoftTimeLimitExceeded:
+            # The limit comes only once, so the task must not start. Punctual cannot send a retry again, so that fails.
+            if claim is None or claim["continues"]:
+                raise
+            log.warning("dropping message %s: its time limit has passed during its claim", uuid)
+            self.claimer.notify(claim | {"kind": "returned"})
+            may_start = False
         except Exception:
             log.exception("cannot claim message %s, executing it only if it is no copy", uuid)
             may_start = not request[HEADER].get("is_copy")
-        return tracer(uuid, args, kwargs, request) if may_start else _ignored()
+        return tracer(uuid, request["args"], request["kwargs"], request) if may_start else _ignored()
 
 
-def _claim(claimer: Claimer, task: Any, request: Json) -> bool:
-    """Return whether a message may execute. If so, add the claim to its reference."""
+def _make_claim(task: Any, request: Json) -> Json:
+    """Return a claim. It includes those properties of the message that an answer cannot change."""
     reference = request[HEADER]
     position = reference.get(claims.STEP), request.get("replaced_task_nesting"), request.get("retries")
-    claim_id = str(claims.make_id(*(int(number or 0) for number in position)))
-    claim = {"id": claim_id, "run": reference, "continues": OUTPUT_HEADER in request}
-    answer = claimer.ask(claim | {"kind": "claim"}, _timeout(task, request))
+    return {
+        "id": str(claims.make_id(*(int(number or 0) for number in position))),
+        "run": reference,
+        "continues": OUTPUT_HEADER in request,
+        "target": task.name,
+        "queue": (request.get("delivery_info") or {}).get("routing_key"),
+        "timelimit": [limit for limit in request.get("timelimit") or () if limit],
+    }
+
+
+def _claim(claimer: Claimer, task: Any, request: Json, claim: Json) -> bool:
+    """Return whether a message may execute. If so, add the claim and the present arguments to its request."""
+    reference = request[HEADER]
+    reply = claimer.ask(claim | {"kind": "claim"}, _timeout(task, request)) or {}
+    answer = reply.get("answer")
     if answer == Answer.GRANTED or (answer is None and not _is_copy(task, request)):
         if answer is None:
             claimer.notify(claim | {"kind": "started"})
-        request[HEADER] = {**reference, claims.CLAIM: claim_id, "is_granted": answer is not None}
+        request[HEADER] = {**reference, claims.CLAIM: claim["id"], "is_granted": answer is not None}
+        if "changes" in reply:
+            changes = json.loads(reply["changes"])  # Celery's decoder restores the types of a deferred call
+            request.update(changes["request"])
+            request[HEADER].update(changes["reference"])
         return True
     log.info("dropping a message of run %s: %s", reference["run"], answer or "it is a copy, and Punctual is silent")
     if answer in {None, Answer.OUTDATED}:
-        claimer.notify(claim | {"kind": "returned"})
+        claimer.notify(claim | {"kind": "returned", "is_outdated": answer == Answer.OUTDATED})
     elif answer == Answer.CANCELLED:
         _mark_revoked(task, request)
     return False

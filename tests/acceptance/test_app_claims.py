@@ -152,8 +152,9 @@ def test_runs_survive_a_purge_and_start_with_the_present_arguments(system, ledge
     system.api.post(f"/tasks/{changed['id']}/run", json={}).raise_for_status()
     ledger.run_of(changed, "queued")
     system.api.patch(f"/tasks/{changed['id']}", json={"args": [str(ledger.path), "new"]}).raise_for_status()
-    with app_worker(system):
+    with app_worker(system) as worker:
         assert [ledger.run_of(task, "succeeded")["attempt"] for task in (*purged, changed)] == [1, 1, 1]
+        assert ": outdated" not in worker.logs(), "the changed run keeps its place in the queue"
     assert ledger.counts() == once("purged", "precious", "new")
 
 

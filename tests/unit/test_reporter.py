@@ -10,7 +10,7 @@ from uuid import uuid4
 
 import pytest
 from celery import Celery
-from celery.exceptions import SoftTimeLimitExceeded
+from celery.exceptions import Reject, SoftTimeLimitExceeded
 from kombu.utils.limits import TokenBucket
 
 from punctual.celery.capture import OutputHandler
@@ -80,6 +80,15 @@ def test_a_call_that_inherits_the_headers_of_a_run_is_no_message_of_that_run(rep
     headers = {"id": str(uuid4()), "task": "shop.count", "tenant": "a", HEADER: task.request.punctual}
     reporter.published(headers, ((), {}, {}))
     assert headers.keys() == {"id", "task", "tenant"}
+
+
+def test_a_claimed_task_that_requeues_its_message_asks_for_a_new_attempt(reporter, task):
+    task.acks_late = True
+    task.request.punctual["claim"] = str(uuid4())
+    reporter.started(task)
+    reporter.ended(task.request.id, task, "REJECTED", Reject(requeue=True))
+    _, report = read(reporter), read(reporter)
+    assert (report["kind"], report["after"], report["is_busy"]) == ("failed", 1, True)
 
 
 class Unprintable(Exception):

@@ -1,17 +1,20 @@
 """Claims of connected apps, and the runs that are sent to them again."""
 
+import json
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
+from decimal import Decimal
 
 import pytest
+from kombu.utils import json as celery_json
 from sqlalchemy import func, select, update
-from support.firing import fire, now
+from support.firing import fire, make, make_due, now
 
 from app import db, settings
 from app.broker import run_signatures
 from app.dispatch import outbox
 from app.enums import RunState
-from app.models import Attempt, Incident, Run, Task
+from app.models import Attempt, Incident, Limit, Run, Task
 from app.runs import external, resends, transitions
 from app.tasks import lifecycle
 from punctual.celery import claims
@@ -20,7 +23,7 @@ from workers import app_claims, app_reports
 
 @pytest.fixture(autouse=True)
 def _known(database, monkeypatch):
-    monkeypatch.setenv("PUNCTUAL_EXTERNAL_TARGETS", "till.*@till")
+    monkeypatch.setenv("PUNCTUAL_EXTERNAL_TARGETS", "till.*@till,till.*@slow")
     settings.load.cache_clear()
     report(
         {
@@ -57,12 +60,20 @@ def heartbeat(*held, worker="celery@till", has_claims=True):
 
 
 def entry(run, retries=0):
-    return {"kind": "claim", "id": str(claims.make_id(0, 0, retries)), "run": run, "continues": retries > 0}
+    claim = {"kind": "claim", "id": str(claims.make_id(0, 0, retries)), "run": run, "continues": retries > 0}
+    return claim | {"target": "till.sell", "queue": "till", "timelimit": []}
 
 
 def ask(*entries):
     answers = app_claims.answer(list(entries), "celery@till")
-    return [answers[each["id"]] for each in entries]
+    return [answers.get(each["id"], {}).get("answer") for each in entries]
+
+
+def changed_arguments(claim):
+    answer = app_claims.answer([claim], "celery@till")[claim["id"]]
+    assert answer["answer"] == "granted"
+    request = celery_json.loads(answer["changes"])["request"]
+    return request["args"], request["kwargs"]
 
 
 def row(run):
@@ -144,15 +155,67 @@ def test_a_copy_that_celery_drops_does_not_fail_the_run(send):
     assert row(run).state == RunState.RUNNING
 
 
-def test_an_outdated_message_is_replaced_when_the_app_returns_it(send):
+@pytest.mark.parametrize(("own", "expected"), [(None, ["new"]), (["own"], ["own"])])
+def test_a_changed_task_starts_in_its_place_with_the_present_arguments(send, own, expected):
+    claim = entry(send()) | {"timelimit": [65.0, 60.0]}
+    change(Task, version=Task.version + 1, args=["new"], timeout=timedelta(seconds=60))
+    change(Run, args=own)
+    for _ in range(2):  # the first answer may be lost
+        assert changed_arguments(claim) == (expected, {})
+    assert ask(claim | {"id": entry(claim["run"])["id"]}) == ["taken"]
+
+
+def test_a_changed_deferred_call_keeps_the_types_of_its_other_arguments(send):
+    claim = entry(send()) | {"timelimit": [20]}
+    body = celery_json.dumps([[Decimal("1.50"), "old"], {}, {"callbacks": None, "errbacks": None}])
+    call = json.dumps({"body": body, "headers": {"task": "till.sell", "retries": 0, "timelimit": [20, None]}})
+    change(Task, version=Task.version + 1, args=["1.50", "new"], call=call, timeout=timedelta(days=1))
+    assert changed_arguments(claim) == ([Decimal("1.50"), "new"], {})
+
+
+@pytest.mark.parametrize(
+    "changed", [{"target": "debug.echo", "queue": "default"}, {"queue": "slow"}, {"timeout": timedelta(seconds=7)}]
+)
+def test_an_outdated_message_is_replaced_when_the_app_returns_it(send, changed):
     claim = entry(send())
-    change(Task, version=Task.version + 1, args=["new"])
+    change(Task, version=Task.version + 1, args=["new"], **{"timeout": timedelta(days=1)} | changed)
+    change(Run, resends=resends.MAX_RESENDS)
     age(0)
     assert ask(claim) == ["outdated"]
     assert not publish_pending(), "the app may have stopped waiting, and execute the message"
-    ask(claim | {"kind": "returned"})
+    ask(claim | {"kind": "returned", "is_outdated": True})
     [message] = publish_pending()
-    assert (message.args, message.reference.attempt, message.reference.is_copy) == (["new"], 1, True)
+    assert (message.args, message.reference.attempt, message.reference.is_copy) == (["new"], 1, "target" not in changed)
+    assert row(claim["run"]).resends == resends.MAX_RESENDS
+    assert ask(entry(claim["run"])) == ["outdated"], "without an answer, another old message would execute"
+
+
+def test_no_claim_that_the_app_has_given_up_is_granted_later(send):
+    run = send()
+    first, second = entry(run), entry(run)
+    ask(second)
+    ask(first | {"kind": "returned"}, second | {"kind": "returned"})
+    assert ask(first, second) + ask(entry(run)) == ["taken", "taken", "granted"]
+
+
+def test_a_worker_that_lacks_the_queue_in_its_settings_does_not_answer(send, monkeypatch):
+    started, waiting = send(), send()
+    ask(entry(started))
+    monkeypatch.setenv("PUNCTUAL_EXTERNAL_TARGETS", "mail.*@mail")
+    settings.load.cache_clear()
+    assert ask(entry(started, 1), entry(waiting)) == [None, None]
+
+
+def test_a_task_that_requeues_its_message_gets_a_new_attempt(send):
+    first = entry(send(max_lost=0))
+    ask(first)
+    error = {"type": "Reject", "message": "", "traceback": None}
+    failure = {"kind": "failed", "age": 0, "duration": 1, "error": error}
+    report(failure | {"run": first["run"] | {"claim": first["id"]}, "after": 1, "is_busy": True})
+    change(Run, retry_at=Run.retry_at - timedelta(minutes=1))
+    [message] = db.run_in_transaction(outbox.reserve_retries)
+    assert message.reference.attempt == 2
+    assert ask(entry(first["run"]), entry(run_signatures.sign(message.reference).encode())) == ["taken", "granted"]
 
 
 @pytest.mark.parametrize("kinds", [("claim", "returned"), ("returned", "claim")])
@@ -217,6 +280,20 @@ def test_a_backfill_that_must_execute_at_most_once_is_sent_once(send):
         age(60)
         sent.append(len(db.run_in_transaction(outbox.reserve_pending)))
     assert sent == [1, 0]
+
+
+@pytest.mark.parametrize("limit", [None, "till"])
+def test_a_run_that_a_change_of_its_task_leaves_to_the_beats_is_sent_at_once(fields, postbox, limit):
+    db.run_in_transaction(lambda session: session.add(Limit(name="till", concurrency=1)))
+    task = make(fields, target="till.sell", schedule={"type": "interval", "every": 3600})
+    change(Task, max_lost=0, limit=limit)
+    make_due(task)
+    if limit:
+        fire(postbox.publish, [task.id])
+    changes = {"limit": None} if limit else {"schedule": fields(schedule={"type": "interval", "every": 60})["schedule"]}
+    db.run_in_transaction(lambda session: lifecycle.change(session, now(), task.id, changes))
+    age(60)
+    assert len(publish_pending()) == 1
 
 
 def test_a_run_that_is_lost_again_and_again_fails_with_an_incident(send):
