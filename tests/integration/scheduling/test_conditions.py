@@ -26,7 +26,8 @@ def test_a_worker_logs_once_that_the_database_is_unavailable(no_database, log_me
 
     running = RunReference(task=uuid4(), run=uuid4(), slot=datetime.now(UTC), attempt=1)
     monkeypatch.setattr("workers.heartbeat.loops.in_hand", lambda: [running])
-    heartbeat = housekeeping.routines(SimpleNamespace(hostname="celery-1@a"))[0]
+    consumer = SimpleNamespace(hostname="celery-1@a", sweeper=SimpleNamespace(step=None))
+    heartbeat = housekeeping.routines(consumer)[0]
     stops = iter([False, False, False, True])
     heartbeat.stopping = SimpleNamespace(wait=lambda _: next(stops))
     heartbeat.start()

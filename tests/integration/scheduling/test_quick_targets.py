@@ -80,7 +80,7 @@ def test_a_burst_of_a_quick_target_is_sent_in_batches(fields, postbox):
 
 
 def test_the_sweep_takes_lost_runs_in_batches(fields, postbox):
-    fire_burst(fields, postbox, 60)
+    fire_burst(fields, postbox, 250)
     batches = batching.for_pool(sweep_all(), batching.throughput())
-    assert 1 < len(batches) < 60
+    assert [len(batch.messages) for batch in batches] == [200, 50]
     assert {message.id for batch in batches for message in batch.messages} == set(postbox.runs)

@@ -76,7 +76,11 @@ def test_the_audit_chain_verifies(release, system):
 def test_a_stored_task_fires_and_no_metric_has_disappeared(release, system):
     system.wait_for_new_run(releases.expected(release)["recurring_task"], system.stored["runs"])
     released = releases.lines(release, "metrics.txt")
+    # On Redis, a queue has a length only while it holds a message.
+    waiting = system.api.post("/tasks", json={"target": "debug.echo", "queue": "unserved", "schedule": {"type": "now"}})
+    assert waiting.status_code == 201, waiting.text
     assert interface.missing_metrics(system, released) == set()
+    system.api.delete(f"/tasks/{waiting.json()['id']}")
 
 
 @since_0_3
