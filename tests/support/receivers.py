@@ -4,7 +4,7 @@ import asyncio
 import base64
 import socket
 import threading
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from email import message_from_bytes
 from email.policy import default
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -107,6 +107,30 @@ def echo():
     with _served(_Echo) as server:
         server.seen = []
         yield server
+
+
+class _Slow(BaseHTTPRequestHandler):
+    def do_POST(self):
+        self.server.may_answer.wait()
+        with suppress(OSError):  # the caller may have been killed
+            self.send_response(204)
+            self.end_headers()
+
+    do_GET = do_POST  # noqa: N815
+
+    def log_message(self, *_):
+        pass
+
+
+@contextmanager
+def slow():
+    """Run a server that answers no request until its event `may_answer` is set."""
+    with _served(_Slow) as server:
+        server.may_answer = threading.Event()
+        try:
+            yield server
+        finally:
+            server.may_answer.set()
 
 
 @contextmanager
