@@ -300,7 +300,7 @@ def limit_connections(lookups: int) -> None:
 
 
 def reserve_connection() -> None:
-    """Give this thread a connection of its own, so that it never waits for other threads. It has LOOKUP_OPTIONS."""
+    """Reserve a connection with LOOKUP_OPTIONS for this thread, so that it never waits for other threads."""
     own = _primary(LOOKUP_OPTIONS, PoolSize(1))
     _this_thread.engines = _variants(own, lookups=own)
 

@@ -45,7 +45,7 @@ class Share(NamedTuple):
 
 
 def find_lines(queues: Collection[str]) -> list[Line]:
-    """Return the lines of these queues: highest priority first, then the one that has waited longest."""
+    """Return the lines of these queues: by priority, and then by the longest wait."""
     return [Line(*row) for row in _FIND_LINES({"queues": list(queues)})]
 
 

@@ -1,4 +1,4 @@
-"""Slots that `catchup: all` keeps while the workers are away. They are held, and start one after the other.
+"""Slots that `catchup: all` keeps while the workers are down. They are held, and start one after the other.
 
 A slot is kept only if no run of its task makes progress or waits its turn at a busy worker. So a task that is slower
 than its schedule follows its overlap policy, and kept slots are executed faster than new ones are kept.
@@ -24,7 +24,7 @@ CLAIM_TIME = timedelta(seconds=0.25)
 
 
 def find_keeping(session: Session, open_tasks: Sequence[TaskLike]) -> set[UUID]:
-    """Return those of these tasks with open runs that keep a due slot, whatever their overlap policy says."""
+    """Return those of these tasks with open runs that keep a due slot, despite their overlap policy."""
     task_ids = _may_keep(open_tasks)
     if not task_ids:
         return set()

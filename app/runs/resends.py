@@ -49,7 +49,7 @@ _UNSENT = {"state": RunState.PENDING, "published_at": None, "heartbeat_at": None
 
 
 def resend(session: Session, *conditions: Any) -> list[UUID]:
-    """Let the beats send these queued runs again, and return their ids. Fail those that were sent too often."""
+    """Let the beats send these queued runs again, and return their ids. Fail runs that were sent too often."""
     chosen = select(Run.id, Run.task_id, Run.scheduled_for, Run.attempt, Run.resends)
     chosen = chosen.where(run_conditions.in_state(RunState.QUEUED), *conditions)
     chosen = chosen.where(expiry.IS_EXPIRED.is_not(True)).limit(BATCH)
@@ -179,7 +179,7 @@ def _is_at_most_once() -> ColumnElement[bool]:
 
 
 def _workers(queue: Any) -> Select[Any]:
-    """Return a subquery for the workers of a queue. One that is gone stays listed for a minute."""
+    """Return a subquery for the workers of a queue. A stopped worker stays listed for a minute."""
     return select(Node.name).where(Node.kind == NodeKind.APP, Node.details["queues"].has_key(queue)).correlate(Run)
 
 

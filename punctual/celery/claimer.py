@@ -89,7 +89,7 @@ class Claimer(threading.Thread):
         return None
 
     def notify(self, notice: Json) -> None:
-        """Send what became of a claim. If this is lost, a report or the sweep follows."""
+        """Send the outcome of a claim. If this is lost, a report or the sweep follows."""
         with contextlib.suppress(OSError):
             self.outbox.send(json.dumps(notice).encode())
 
@@ -154,7 +154,7 @@ class Claimer(threading.Thread):
                 connection.drain_events(timeout=0.001)
 
     def _collect(self) -> None:
-        """Read what the processes have handed over, and forget the claims for which they no longer wait."""
+        """Read the claims and notices of the processes, and forget the claims for which they no longer wait."""
         now = time.monotonic()
         with contextlib.suppress(BlockingIOError):
             for _ in range(BATCH):

@@ -33,7 +33,7 @@ class Answer(StrEnum):
 
 
 def is_exclusive(reference: Mapping[str, Any]) -> bool:
-    """Return whether an execution has claimed its attempt alone. The members of a canvas share theirs."""
+    """Return whether an execution has claimed its attempt alone. The members of a canvas share one."""
     return CLAIM in reference and canvas.LAST not in reference
 
 

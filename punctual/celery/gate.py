@@ -129,7 +129,7 @@ def _mark_revoked(task: Any, request: Json) -> None:
 
 
 def _ignored() -> tuple[Any, TraceInfo, None, None]:
-    """Return what the tracer returns for a task that raises `Ignore`. Celery acknowledges it, and stores nothing."""
+    """Return the tracer's result for a task that raises `Ignore`. Celery acknowledges it, and stores nothing."""
     try:
         raise Ignore  # noqa: TRY301 - ExceptionInfo needs a traceback
     except Ignore as exc:

@@ -1,4 +1,4 @@
-"""Whatever happens to its message, a run executes once. A receiver counts the calls."""
+"""A run executes once, even if its message is lost or doubled. A receiver counts the calls."""
 
 import heapq
 import itertools
