@@ -157,6 +157,30 @@ def database(migrated: str) -> Iterator[str]:
 
 
 @pytest.fixture
+def analyze(database):
+    """Return a function that analyzes a table. Until then, tasks and runs have no statistics and no deleted rows.
+
+    A test of query plans needs this, because autovacuum would change them at any moment.
+    """
+    from app import db  # noqa: PLC0415
+
+    def execute(statement):
+        with db.long_connection() as connection:
+            return connection.execute(statement)
+
+    def alter_tables(change):
+        partitions = execute("SELECT relid::text FROM pg_partition_tree('runs') WHERE isleaf").fetchall()
+        for [table] in [*partitions, ["tasks"]]:
+            execute(f"ALTER TABLE {table} {change}")
+
+    db.engines().dispose()  # the connections of earlier tests could still report their changes
+    alter_tables("SET (autovacuum_enabled = false)")
+    execute("TRUNCATE tasks, task_terms, runs")
+    yield lambda table: execute(f"ANALYZE {table}")
+    alter_tables("RESET (autovacuum_enabled)")
+
+
+@pytest.fixture
 def set_clock(database):
     """Return a function that replaces PostgreSQL's clock by an SQL expression, in which `{now}` is the real time."""
     from app import db  # noqa: PLC0415

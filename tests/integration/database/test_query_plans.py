@@ -17,7 +17,7 @@ from app.runs import attempts, transitions
 from app.tasks import lifecycle
 from beat import work
 
-pytestmark = pytest.mark.usefixtures("database")
+pytestmark = pytest.mark.usefixtures("analyze")
 COPIES = 5_000
 
 

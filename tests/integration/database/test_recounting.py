@@ -25,36 +25,19 @@ def counted(table):
         return session.scalar(ROWS, {"table": table})
 
 
-def analyze(table):
-    with db.long_connection() as connection:
-        connection.execute(f"ANALYZE {table}")
-
-
 @pytest.fixture
-def create_burst(database, fields):
-    """Return a function that creates due tasks in a transaction.
-
-    Autovacuum is off, because it would count them too. The tables are truncated, so that the sample covers all pages.
-    """
-
-    def alter(change):
-        with db.transaction() as session:
-            for table in session.scalars(text("SELECT relid::text FROM pg_partition_tree('runs') WHERE isleaf")).all():
-                session.execute(text(f"ALTER TABLE {table} {change}"))
-            session.execute(text(f"ALTER TABLE tasks {change}; TRUNCATE tasks, task_terms, runs"))
+def create_burst(analyze, fields):
+    """Return a function that creates due tasks in a transaction."""
 
     def create(session):
         db.set_time_limit(session, db.TimeLimit(seconds=300, advice=""))
         items = [fields(schedule={"type": "now"}) for _ in range(TASKS)]
         return [task.id for task in lifecycle.create_many(session, db.now(session), items)]
 
-    db.engines().dispose()  # the connections of earlier tests could still report their changes
-    alter("SET (autovacuum_enabled = false)")
-    yield create
-    alter("RESET (autovacuum_enabled)")
+    return create
 
 
-def test_tasks_that_were_uncommitted_during_an_analysis_are_counted(create_burst):
+def test_tasks_that_were_uncommitted_during_an_analysis_are_counted(create_burst, analyze):
     with db.transaction() as session:
         create_burst(session)
         analyze("tasks")
@@ -63,7 +46,7 @@ def test_tasks_that_were_uncommitted_during_an_analysis_are_counted(create_burst
     assert (counted("tasks"), recount()) == (TASKS, 0)
 
 
-def test_runs_that_were_uncommitted_during_an_analysis_are_counted(create_burst):
+def test_runs_that_were_uncommitted_during_an_analysis_are_counted(create_burst, analyze):
     with db.transaction() as session:
         task_ids = create_burst(session)
     analyze("tasks")

@@ -109,18 +109,17 @@ def test_a_heartbeat_writes_no_run(claimed):
         assert session.execute(versions).all() == before
 
 
-def test_a_heartbeat_finds_runs_by_key_although_their_table_was_analyzed_with_one_row(claimed):
+def test_a_heartbeat_finds_runs_by_key_although_their_table_was_analyzed_with_one_row(claimed, analyze):
     values = run_conditions.attempts_values([claimed()] * 10) | {"worker": WORKER}
-    execute(text("ANALYZE runs"))
+    analyze("runs")
     with db.lookups() as session:
         plan = "\n".join(session.scalars(text(f"EXPLAIN {leases._READ_VERDICTS.statement.text}"), values))
     assert "Materialize" not in plan
 
 
-def test_a_large_batch_does_not_reuse_the_plan_for_a_table_with_one_row(claimed):
-    execute(text("TRUNCATE runs"))
+def test_a_large_batch_does_not_reuse_the_plan_for_a_table_with_one_row(claimed, analyze):
     reference = claimed()
-    execute(text("ANALYZE runs"))
+    analyze("runs")
     attempts.finish([attempts.Success(reference)])
     do(copy_runs, 10_000)
     attempts.finish([attempts.Success(reference)] * 100)

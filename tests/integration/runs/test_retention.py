@@ -333,7 +333,7 @@ def test_a_completed_task_is_deleted_30_days_after_its_last_run_but_its_runs_are
     assert count("runs") == len(ages)
 
 
-def test_completed_tasks_are_deleted_without_reading_their_old_runs(database, create):
+def test_completed_tasks_are_deleted_without_reading_their_old_runs(analyze, create):
     """A task that ran every minute has half a million of them."""
     task = create(schedule={"type": "now"})
     record(task.id, [ago(days=40, seconds=n) for n in range(2_000)])

@@ -9,6 +9,7 @@ from sqlalchemy import text, update
 from support import executor
 from support.firing import copy_runs, fire, make, now, sweep_all
 from support.run_rows import do, put, reread
+from support.stores import poll
 
 from app import db
 from app.dispatch import firing, outbox, sweep
@@ -16,6 +17,7 @@ from app.messages import CANARY
 from app.models import Run
 from app.runs import attempts, transitions
 from app.tasks import lifecycle
+from beat import chores
 
 pytestmark = pytest.mark.usefixtures("database")
 
@@ -183,15 +185,17 @@ def test_the_sweep_leaves_some_runs_to_the_beats(send, statement, state):
     assert reread(reference).state == state
 
 
-@pytest.mark.parametrize("is_analyzed", [False, True])
-def test_the_sweep_reads_few_rows_of_a_long_backlog(send, is_analyzed):
-    with db.transaction() as session:
-        session.execute(text("TRUNCATE runs"))  # the deleted rows of earlier tests would be read once
+@pytest.mark.parametrize("analyzed", ["never", "during the burst", "after the burst"])
+def test_the_sweep_reads_few_rows_of_a_long_backlog(send, analyze, analyzed):
     send()
     with db.lookups() as session:
         copy_runs(session, 5_000)
-        if is_analyzed:
-            session.execute(text("ANALYZE runs"))
+        if analyzed == "during the burst":
+            analyze("runs")
+    if analyzed == "during the burst":
+        poll(lambda: chores.recount_tables().work)
+    elif analyzed == "after the burst":
+        analyze("runs")
     with db.lookups() as session:
         before = rows_read(session)
         [line] = [sweep.Line(*row) for row in sweep._FIND_LINES({"queues": ["default"]}, session)]
