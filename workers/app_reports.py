@@ -5,8 +5,10 @@ only report results, with Celery's callbacks.
 """
 
 import logging
+from collections.abc import Iterable
 from datetime import datetime, timedelta
-from typing import Any
+from itertools import groupby
+from typing import Any, NamedTuple
 from uuid import UUID
 
 from celery import Task
@@ -39,6 +41,15 @@ MAX_TRANSFER = 5.0
 """Seconds that a report usually takes at most. A slower one has waited while Punctual was unavailable."""
 
 log = logging.getLogger(__name__)
+
+
+class _RunReport(NamedTuple):
+    """A report about one run, with a valid signature."""
+
+    reference: RunReference
+    fields: Fields
+    age: float
+    """Seconds since the reported event."""
 
 
 @celery_app.task(name=messages.RECORD_SUCCESS, base=remote_api.Call, bind=True, ignore_result=True)  # type: ignore[untyped-decorator]
@@ -74,15 +85,20 @@ def report(_self: Task, *, reports: list[Fields], worker: str, sent_at: str | No
         now = db.now(session)
         app_sent_at = datetime.fromisoformat(sent_at) if sent_at else None
         delay = (now - app_sent_at).total_seconds() if app_sent_at else 0.0
-        for report_ in reports:
-            if report_["kind"] == "targets":
-                warning = _store_targets(session, report_["targets"])
-            elif report_["kind"] == "held":
-                verdicts |= _record_held_runs(session, report_)
-                cancelled = _cancelled_runs(session, report_)
-            elif reference := run_signatures.verify(report_["run"]):
-                age = report_["age"] + (delay if delay > MAX_TRANSFER else 0.0)
-                verdicts |= _record(session, reference, report_, worker, age)
+        for kind, alike in groupby(reports, key=lambda report_: report_["kind"]):
+            if kind == "targets":
+                for report_ in alike:
+                    warning = _store_targets(session, report_["targets"])
+            elif kind == "held":
+                for report_ in alike:
+                    verdicts |= _record_held_runs(session, report_)
+                    cancelled = _cancelled_runs(session, report_)
+            else:
+                run_reports = _verified(alike, delay)
+                if kind == "succeeded":
+                    run_reports = _record_claimed_successes(session, run_reports)
+                for reference, report_, age in run_reports:
+                    verdicts |= _record(session, reference, report_, worker, age)
     for report_ in reports:
         if report_["kind"] == "held":
             app_queues.check(worker, report_, app_sent_at)
@@ -113,6 +129,29 @@ def _record_held_runs(session: Session, report: Fields) -> Verdicts:
     )
     external.drop(session, dropped_runs)
     return attempts.renew_reported(session, held_runs, external.lease())
+
+
+def _verified(reports: Iterable[Fields], delay: float) -> list[_RunReport]:
+    """Return the reports with a valid signature. `delay` is the time that their message took."""
+    waited = delay if delay > MAX_TRANSFER else 0.0
+    verified = []
+    for report in reports:
+        if reference := run_signatures.verify(report["run"]):
+            verified.append(_RunReport(reference, report, report["age"] + waited))
+    return verified
+
+
+def _record_claimed_successes(session: Session, reports: list[_RunReport]) -> list[_RunReport]:
+    """Record the successes together whose claims have recorded their starts. Return the other reports."""
+    by_claim = {}
+    for report in reports:
+        if report.age <= MAX_TRANSFER and (claim_id := _claim_id(report.fields)):
+            by_claim[claim_id] = report
+    if not by_claim:
+        return reports
+    held = app_claims.lock_held(session, {report.reference: claim_id for claim_id, report in by_claim.items()})
+    attempts.finish_in(session, [_ending(by_claim[claim_id].reference, by_claim[claim_id].fields) for claim_id in held])
+    return [report for report in reports if _claim_id(report.fields) not in held]
 
 
 def _record(session: Session, reference: RunReference, report: Fields, worker: str, age: float) -> Verdicts:

@@ -5,7 +5,7 @@ of a `self.retry` takes the attempt over from earlier messages, and its copies c
 """
 
 import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 from uuid import UUID
 
@@ -139,6 +139,14 @@ def take_back(session: Session, claim: AppClaim, *, is_outdated: bool) -> None:
         resends.resend(session, *is_attempt)
 
 
+def lock_held(session: Session, claim_ids: Mapping[RunReference, UUID]) -> set[UUID]:
+    """Lock the attempts that these claims still hold, and return the claims. Skip those that others have locked."""
+    db.join_by_key(session)
+    values = run_conditions.attempts_values(list(claim_ids), claim=claim_ids.values())
+    external_queues = list(settings.load().external_queues)
+    return set(db.execute(session, _LOCK_HELD, values | {"external_queues": external_queues}).scalars())
+
+
 def is_superseded(session: Session, reference: RunReference, claim_id: UUID) -> bool:
     """Lock an attempt, and return whether a later one of its messages has claimed it."""
     query = select(Run.claim_id > claims.id_range(claim_id)[1]).where(*run_conditions.is_attempt(reference))
@@ -201,6 +209,15 @@ _CLAIM_TEXT = f"""
 """  # noqa: S608 - constants
 _CLAIM = db.DriverStatement(text(_CLAIM_TEXT.format(skip="")))
 _CLAIM_UNLOCKED = db.DriverStatement(text(_CLAIM_TEXT.format(skip="SKIP LOCKED")))
+
+_LOCK_HELD = text(f"""
+    SELECT claim
+    FROM unnest({run_conditions.ATTEMPT_ARRAYS}, CAST(:wanted_claim AS uuid[])) AS wanted (id, slot, attempt, claim)
+    JOIN runs ON runs.id = wanted.id AND scheduled_for = slot
+    WHERE CASE WHEN runs.attempt = wanted.attempt AND claim_id = claim
+        THEN state = 'running' AND queue = ANY(CAST(:external_queues AS text[])) END
+    FOR UPDATE OF runs SKIP LOCKED
+""")  # noqa: S608 - constants
 
 # A repeated report finds another attempt number.
 _RECORD_REPETITION = text("""

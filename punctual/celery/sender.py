@@ -28,6 +28,9 @@ RETRY_INTERVAL = 1.0
 BUSY_POLL_INTERVAL = 0.001
 """Seconds to wait for an answer while more reports are waiting to be sent."""
 
+MIN_INTERVAL = 0.1
+"""Seconds between two messages that are not full. Punctual records the successes of a message together."""
+
 HEARTBEAT_EXPIRATION = 60.0
 """Seconds after which RabbitMQ drops a message without new reports, so that these do not pile up."""
 
@@ -128,6 +131,8 @@ class Sender(threading.Thread):
             self.waiting.popleft()
         with contextlib.suppress(TimeoutError):
             connection.drain_events(timeout=BUSY_POLL_INTERVAL if self.waiting else POLL_INTERVAL)
+        if len(self.waiting) < BATCH:
+            self.stopping.wait(now + MIN_INTERVAL - time.monotonic())
 
     def _heartbeat(self, references: dict[str, Json]) -> Json:
         """Return a report of all runs that this worker holds, and of those that it dropped after a lost connection."""

@@ -245,6 +245,37 @@ def test_a_second_execution_becomes_an_attempt_once(send):
     assert (row(run).state, row(run).attempt) == (RunState.SUCCEEDED, 2)
 
 
+def success(claim, result=None):
+    run = claim["run"] | {"claim": claim["id"]}
+    return {"kind": "succeeded", "run": run, "age": 0, "duration": 0, "result": result}
+
+
+def test_more_successes_in_a_message_need_no_more_statements(send, statements):
+    counts = []
+    for size in (1, 20):
+        wanted = [entry(send()) for _ in range(size)]
+        ask(*wanted)
+        reports = [success(claim, number) for number, claim in enumerate(wanted)]
+        with statements() as seen:
+            app_reports.report(reports=reports, worker="celery@till", sent_at=None)
+        counts.append(len(seen))
+        assert [(row(claim["run"]).state, row(claim["run"]).result) for claim in wanted] == [
+            ("succeeded", number) for number in range(size)
+        ]
+    assert counts[0] == counts[1]
+
+
+def test_successes_with_and_without_an_answered_claim_share_a_message(send):
+    granted, unanswered = entry(send()), entry(send())
+    doubled = entry(granted["run"])
+    ask(granted)
+    reports = [success(claim) for claim in (granted, unanswered, doubled)]
+    app_reports.report(reports=reports, worker="celery@till", sent_at=None)
+    runs = [row(granted["run"]), row(unanswered["run"])]
+    assert [(run.state, run.attempt) for run in runs] == [("succeeded", 2), ("succeeded", 1)]
+    assert all(run.started_at for run in runs)
+
+
 def test_the_sweep_leaves_out_held_runs_and_those_that_must_execute_at_most_once(send):
     lost, held, precious = send(), send(), send(max_lost=0)
     heartbeat(held)
