@@ -36,11 +36,11 @@ def connect(app: Celery, *, defer_after: float | timedelta | None = None) -> Non
         (signals.worker_ready, reporter.announce),
         (signals.worker_shutdown, reporter.close),
         (signals.task_received, reporter.received),
-        (signals.task_prerun, reporter.started),
-        (signals.task_postrun, reporter.ended),
+        (signals.task_prerun, reporter.executions.started),
+        (signals.task_postrun, reporter.executions.ended),
         (signals.task_failure, reporter.failed),
         (signals.task_revoked, reporter.revoked),
         (signals.task_unknown, reporter.unknown),
-        (signals.before_task_publish, reporter.published),
+        (signals.before_task_publish, reporter.executions.published),
     ):
         event.connect(receiver, weak=False, dispatch_uid=f"punctual.{receiver.__name__}")

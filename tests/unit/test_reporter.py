@@ -38,12 +38,13 @@ def task():
 @pytest.fixture
 def reporter(task):
     reporter = Reporter(task.app)
-    reporter.pid = reporter.capturing_process = os.getpid()  # so that it leaves the output of the tests alone
-    reporter.inbox, reporter.outbox = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
+    reporter.executions.capturing_process = os.getpid()  # so that it leaves the output of the tests alone
+    reporter.inbox, outbox = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
+    reporter.executions.open(outbox)
     reporter.inbox.setblocking(False)
-    with reporter.inbox, reporter.outbox:
+    with reporter.inbox, outbox:
         yield reporter
-        reporter.ended(task.request.id, task, None, None)  # otherwise later tests would have a current run
+        reporter.executions.ended(task.request.id, task, None, None)  # otherwise later tests would have a current run
 
 
 def read(reporter):
@@ -55,12 +56,12 @@ def test_a_replacement_may_start_before_the_replaced_task_has_ended(reporter, ta
 
     def execute(state, is_replaced, started, may_end):
         task.request_stack.push(request)
-        reporter.started(task)
+        reporter.executions.started(task)
         if is_replaced:
-            reporter.published({"id": request.id})
+            reporter.executions.published({"id": request.id})
         started.set()
         may_end.wait(5)
-        reporter.ended(request.id, task, state, None)
+        reporter.executions.ended(request.id, task, state, None)
 
     first_started, second_started, first_ended = (threading.Event() for _ in range(3))
     first = threading.Thread(target=execute, args=["IGNORED", True, first_started, second_started])
@@ -76,17 +77,17 @@ def test_a_replacement_may_start_before_the_replaced_task_has_ended(reporter, ta
 
 def test_a_call_that_inherits_the_headers_of_a_run_is_no_message_of_that_run(reporter, task):
     """Otherwise its worker would drop it as a copy."""
-    reporter.started(task)
+    reporter.executions.started(task)
     headers = {"id": str(uuid4()), "task": "shop.count", "tenant": "a", HEADER: task.request.punctual}
-    reporter.published(headers, ((), {}, {}))
+    reporter.executions.published(headers, ((), {}, {}))
     assert headers.keys() == {"id", "task", "tenant"}
 
 
 def test_a_claimed_task_that_requeues_its_message_asks_for_a_new_attempt(reporter, task):
     task.acks_late = True
     task.request.punctual["claim"] = str(uuid4())
-    reporter.started(task)
-    reporter.ended(task.request.id, task, "REJECTED", Reject(requeue=True))
+    reporter.executions.started(task)
+    reporter.executions.ended(task.request.id, task, "REJECTED", Reject(requeue=True))
     _, report = read(reporter), read(reporter)
     assert (report["kind"], report["after"], report["is_busy"]) == ("failed", 1, True)
 
@@ -103,40 +104,42 @@ class Unprintable(Exception):
     [({"a": [1]}, {"a": [1]}), ({(2026, 1): 5}, "{(2026, 1): 5}"), ([{1}], ["{1}"])],
 )
 def test_a_task_that_returns_anything_has_succeeded(reporter, task, value, result):
-    reporter.started(task)
-    reporter.ended(task.request.id, task, "SUCCESS", value)
+    reporter.executions.started(task)
+    reporter.executions.ended(task.request.id, task, "SUCCESS", value)
     assert [read(reporter)["kind"], read(reporter)["result"]] == ["started", result]
 
 
 def test_values_that_cannot_be_printed_do_not_prevent_a_report(reporter, task):
     for state, kind in (("SUCCESS", "succeeded"), ("FAILURE", "failed")):
-        reporter.started(task)
-        reporter.ended(task.request.id, task, state, Unprintable())
+        reporter.executions.started(task)
+        reporter.executions.ended(task.request.id, task, state, Unprintable())
         assert [read(reporter)["kind"], read(reporter)["kind"]] == ["started", kind]
 
 
 @pytest.mark.parametrize("character", ["a", "\N{BOMB}", "\0", '"', "\ud800"])
 def test_a_report_with_any_long_text_fits_into_a_datagram(reporter, task, character):
     text = 30_000 * character
-    reporter.outbox.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4 * MAX_TEXT)
-    reporter.started(task)
+    reporter.executions.outbox.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4 * MAX_TEXT)
+    reporter.executions.started(task)
     assert read(reporter)["kind"] == "started"
-    reporter.printed("stdout", f"{text[:10_000]}\n")
+    reporter.executions.printed("stdout", f"{text[:10_000]}\n")
     assert read(reporter)["text"] + read(reporter)["text"] == f"{text[:10_000]}\n"
-    reporter.ended(task.request.id, task, "FAILURE", ValueError(text))
+    reporter.executions.ended(task.request.id, task, "FAILURE", ValueError(text))
     assert read(reporter)["error"]["message"]
-    reporter.started(task)
+    reporter.executions.started(task)
     assert read(reporter)["kind"] == "started"
-    reporter.ended(task.request.id, task, "SUCCESS", text)
+    reporter.executions.ended(task.request.id, task, "SUCCESS", text)
     assert read(reporter)["kind"] == "succeeded"
 
 
 def log(reporter, message, argument):
-    OutputHandler(reporter.printed).handle(logging.makeLogRecord({"name": "shop", "msg": message, "args": (argument,)}))
+    OutputHandler(reporter.executions.printed).handle(
+        logging.makeLogRecord({"name": "shop", "msg": message, "args": (argument,)})
+    )
 
 
 def test_a_task_may_log_a_message_with_wrong_arguments(reporter, task, capsys):
-    reporter.started(task)
+    reporter.executions.started(task)
     log(reporter, "%d orders", "three")
     log(reporter, "%d orders", 3)
     assert "Logging error" in capsys.readouterr().err
@@ -158,7 +161,7 @@ def test_a_line_that_a_thread_prints_while_the_run_ends_does_not_replace_earlier
     reference = task.request.punctual
     reporter.references[task.request.id] = reference
     for kind in ("started", "printed", "succeeded", "printed", "closed"):
-        reporter._send(kind, reference, process=1, seconds=0.1, stream="stdout", text="a line")
+        reporter.executions.send(kind, reference, process=1, seconds=0.1, stream="stdout", text="a line")
     reporter._read()
     assert [report["kind"] for report in reporter.sender.waiting] == ["started", "output", "succeeded"]
     assert reporter.sender.outputs == {}
