@@ -57,7 +57,7 @@ class Connection:
         """Yield the items of a list, page by page, up to `limit`. `is_sized`: the list accepts a page size."""
         after = None
         while limit is None or limit > 0:
-            size = (PAGE if limit is None else min(limit, PAGE)) if is_sized else None
+            size = min(limit or PAGE, PAGE) if is_sized else None
             items, after = _http.page(self.server, self.get(path, {**query, "limit": size, "after": after}))
             yield from items[:limit]
             if not after:

@@ -134,11 +134,11 @@ def _record_held_runs(session: Session, report: Fields) -> Verdicts:
 def _verified(reports: Iterable[Fields], delay: float) -> list[_RunReport]:
     """Return the reports with a valid signature. `delay` is the time that their message took."""
     waited = delay if delay > MAX_TRANSFER else 0.0
-    verified = []
-    for report in reports:
-        if reference := run_signatures.verify(report["run"]):
-            verified.append(_RunReport(reference, report, report["age"] + waited))
-    return verified
+    return [
+        _RunReport(reference, report, report["age"] + waited)
+        for report in reports
+        if (reference := run_signatures.verify(report["run"]))
+    ]
 
 
 def _record_claimed_successes(session: Session, reports: list[_RunReport]) -> list[_RunReport]:

@@ -10,6 +10,7 @@ import time
 from collections import deque
 from collections.abc import Collection, Sequence
 from datetime import datetime
+from functools import partial
 from typing import Any
 
 import kombu
@@ -121,25 +122,34 @@ class Sweeper:
 
     def _take_for_pool(self, lines: Sequence[Line]) -> list[BrokerMessage]:
         """Take up to a prefetch of its own. Otherwise new messages could keep the pool full, and lost runs waiting."""
-        waiting, prefetch = requests.waiting(), self.consumer.initial_prefetch_count
-        if not lines or any(_is_swept(each) and time.monotonic() - each.received > MAX_WAIT for each in waiting):
+        waiting = requests.waiting()
+        stalled = [each for each in waiting if _is_swept(each) and time.monotonic() - each.received > MAX_WAIT]
+        if stalled or not lines:
             return []
         held = [*waiting, *requests.in_processes()]
-        fetched = [each for each in waiting if isinstance(each, RunRequest) and not each.is_swept]
-
-        def delivered_until(line: Line) -> datetime:
-            if len(held) < prefetch:
-                until = self.deliveries.reached(line.queue, time.monotonic())
-            else:
-                until = self.deliveries.passed(line.queue, _rank(envelopes.broker_priority(line.priority)))
-            # the runs of waiting messages are unclaimed too, and need no second message
-            return min([until, *(each.sent_at or until for each in fetched if each.route == line.queue)])
-
+        prefetch = self.consumer.initial_prefetch_count
         room = prefetch - sum(map(_is_swept, held))
-        shares = sweep_shares.choose(
-            lines, room, delivered_until, lambda target: self._pace([target]).runs_per_batch(target)
-        )
-        return batching.for_pool(sweep.take(shares, sweep.HOLD_TIME), self._pace()) if shares else []
+        delivered_until = partial(self._delivered_to_pool, waiting=waiting, is_full=len(held) >= prefetch)
+        shares = sweep_shares.choose(lines, room, delivered_until, self._runs_per_batch)
+        if not shares:
+            return []
+        return batching.for_pool(sweep.take(shares, sweep.HOLD_TIME), self._pace())
+
+    def _delivered_to_pool(self, line: Line, *, waiting: Sequence[Any], is_full: bool) -> datetime:
+        """Return how far the broker has come in the queue of a line."""
+        if is_full:
+            rank = _rank(envelopes.broker_priority(line.priority))
+            until = self.deliveries.passed(line.queue, rank)
+        else:
+            until = self.deliveries.reached(line.queue, time.monotonic())
+        # the runs of waiting messages are unclaimed too, and need no second message
+        for request in waiting:
+            if isinstance(request, RunRequest) and not request.is_swept and request.route == line.queue:
+                until = min(until, request.sent_at or until)
+        return until
+
+    def _runs_per_batch(self, target: str) -> int:
+        return self._pace([target]).runs_per_batch(target)
 
     def _pace(self, targets: Collection[str] = ()) -> batching.Throughput:
         """Return the durations of targets. They stay for a while, as they do for a burst that a beat sends at once.

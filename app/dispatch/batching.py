@@ -140,12 +140,7 @@ def combine(messages: Sequence[Message], pace: Throughput) -> list[BrokerMessage
         is_expected = config.PUNCTUAL_ASYNC_PROCESSES > 0 and message.queue not in external
         if pace.uses_loop(message, is_expected=is_expected):
             asynchronous.append(message)
-        elif (
-            message.target in pace.durations
-            and message.is_batchable
-            and message.reference.attempt == 1
-            and message.queue not in external
-        ):
+        elif message.target in pace.durations and _may_share(message) and message.queue not in external:
             quick[batch_key(message)].append(message)
         else:
             grouped.append(message)
@@ -160,8 +155,8 @@ def for_pool(messages: Sequence[Message], pace: Throughput) -> list[BrokerMessag
     """Combine a part of a backlog into full batches for pool processes."""
     groups = defaultdict(list)
     for message in messages:
-        is_quick = message.is_batchable and message.reference.attempt == 1
-        groups[batch_key(message), pace.runs_per_batch(message.target) if is_quick else 1].append(message)
+        size = pace.runs_per_batch(message.target) if _may_share(message) else 1
+        groups[batch_key(message), size].append(message)
     return [batch for (_, size), group in groups.items() for batch in split(group, size)]
 
 
@@ -176,6 +171,11 @@ def for_loops(messages: Sequence[Message]) -> list[BrokerMessage]:
 def batch_key(message: Message) -> tuple[str, str, int]:
     """Return the properties that all messages of a batch share: target, queue and priority."""
     return message.target, message.queue, message.priority
+
+
+def _may_share(message: Message) -> bool:
+    """Return whether a run may share a pool process with others."""
+    return message.is_batchable and message.reference.attempt == 1
 
 
 def _max_size(duration: float) -> int:
