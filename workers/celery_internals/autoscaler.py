@@ -165,13 +165,14 @@ class Autoscaler(autoscale.Autoscaler):  # type: ignore[misc]
         usage = sizing.measure(list({each.worker_pid for each in active} - self.forked_at.keys()), len(self.forked_at))
         if usage.is_computing or not usage.affordable:
             shortages.note(Capacity.POOL, bottlenecks.PROCESSORS if usage.is_computing else bottlenecks.MEMORY)
-        if not usage.is_computing:
+        waiting = list(filter(requests.needs_process, set(state.reserved_requests) - active))
+        is_urgent = any(now - getattr(request, "received", now) > URGENT_AFTER for request in waiting)
+        if usage.is_computing:
+            computing = {request.name for request in active}
+            is_urgent |= any(request.name not in computing for request in waiting)
+        elif 2 * requests.count_in_targets() >= self.processes:
             return usage.affordable
-        computing = {request.name for request in active}
-        is_urgent = any(
-            request.name not in computing or now - getattr(request, "received", now) > URGENT_AFTER
-            for request in filter(requests.needs_process, set(state.reserved_requests) - active)
-        )
+        # Otherwise most processes wait for this one, which relays their claims and outcomes. Forks would delay these.
         return min(usage.affordable, self.base - int(self.processes)) if is_urgent else 0
 
     def _apply(self, decision: ScalingDecision) -> None:

@@ -55,6 +55,14 @@ class PoolRequest(RunRequest):
     def waits_for_claim(self) -> bool:
         return bool(time.time() - self.time_start > SLOW_CLAIM and self._read() is None)
 
+    @property
+    def is_in_target(self) -> bool:
+        """Whether the process executes a target now, and does not claim or record a run."""
+        progress = self._read()
+        if progress is None or progress.started_position < 0:
+            return False
+        return all(run.position != progress.started_position for run in progress.ended_runs)
+
     def start(self, consumer: Any) -> None:
         """Execute the runs as soon as a process is free."""
         consumer.on_task_request(self)
@@ -187,6 +195,11 @@ def waiting() -> list[Any]:
 def active() -> list[PoolRequest]:
     """Return the messages with runs that pool processes execute."""
     return [request for request in in_processes() if isinstance(request, PoolRequest)]
+
+
+def count_in_targets() -> int:
+    """Return the number of pool processes that execute a target or an ordinary Celery call now."""
+    return sum(not isinstance(request, PoolRequest) or request.is_in_target for request in in_processes())
 
 
 def current_runs(requests: Iterable[Any]) -> dict[RunReference, datetime]:
