@@ -6,6 +6,7 @@ import sys
 import time
 from contextlib import contextmanager
 from datetime import timedelta
+from types import SimpleNamespace
 from uuid import uuid4
 
 import pytest
@@ -28,8 +29,9 @@ from app.models import Run, Target
 from app.runs import attempts, transitions
 from app.tasks import lifecycle
 from workers import announcements, cancellation, heartbeat, write_queue
+from workers.celery_internals import autoscaler
 from workers.outcomes import EndedAttempt, Outcome
-from workers.pool import batch_progress, execution, requests
+from workers.pool import batch_progress, execution, requests, sizing
 from workers.pool.batch_progress import EndedRun
 from workers.pool.requests import PoolRequest
 from workers.targets import debug  # noqa: F401 - registers debug.echo
@@ -235,6 +237,27 @@ def test_if_a_pool_process_is_killed_only_its_current_run_is_lost(batched):
     assert (killed.state, killed.reason) == ("retrying", "lost")
     assert killed.started_at is not None
     assert [run.state for run in others] == ["pending", "pending"]
+
+
+@pytest.mark.parametrize(
+    ("step", "waited", "room"),
+    [("claiming", 0, 0), ("calling", 0, 100), ("recording", 0, 0), ("recording", autoscaler.URGENT_AFTER + 1, 15)],
+)
+def test_the_pool_grows_for_a_process_that_waits_in_its_target(batched, monkeypatch, step, waited, room):
+    batch = batched({})
+    busy, waiting = request(batch), request(batch)
+    busy.time_start = time.time() + 3600  # so that the claim is not slow
+    waiting.received = time.monotonic() - waited if waited else float("inf")
+    monkeypatch.setattr(state, "active_requests", {busy})
+    monkeypatch.setattr(state, "reserved_requests", {busy, waiting})
+    monkeypatch.setattr(sizing.machine, "processors", lambda: 8)
+    monkeypatch.setattr(sizing.machine, "spare_memory", lambda: 100 * sizing.NEW_PROCESS_MEMORY)
+    pool = SimpleNamespace(num_processes=1)
+    worker = SimpleNamespace(options={"max_processes": None})
+    scaler = autoscaler.Autoscaler(pool, sizing.BASE_PROCESSES, worker=worker)
+    outcomes = [(0, Outcome(result="1"))] if step == "recording" else []
+    with partly_executed(batch, -1 if step == "claiming" else 0, outcomes):
+        assert scaler._room() == room
 
 
 def test_a_hook_that_fails_does_not_hide_that_the_time_limit_was_exceeded(batched, monkeypatch):
