@@ -37,35 +37,45 @@ FACTOR = 8
 """LARGE is 4 times SMALL: a linear expression takes 4 times as long, a quadratic one 16 times."""
 
 
-def calls(tree):
-    """Return the calls within a module."""
-    return [node for node in ast.walk(tree) if isinstance(node, ast.Call)]
+def read_module(path):
+    """Return the calls within a module, and the names to which values are assigned."""
+    calls, names = [], {}
+    for node in ast.walk(ast.parse(path.read_text())):
+        if isinstance(node, ast.Call):
+            calls.append(node)
+        elif isinstance(node, ast.Assign):
+            names[node.value] = getattr(node.targets[0], "id", None)
+    return calls, names
 
 
-def methods_by_name(trees):
+def methods_by_name(calls):
     """Return the methods of `re.Pattern` that are called on each constant, by the name of the constant."""
     methods = {}
-    for call in (call for tree in trees for call in calls(tree)):
+    for call in calls:
         if isinstance(call.func, ast.Attribute) and call.func.attr in APPLIED:
             applied = call.func.value
             methods.setdefault(getattr(applied, "id", getattr(applied, "attr", None)), set()).add(call.func.attr)
     return methods
 
 
+def called_method(call):
+    """Return the object and the method of a call such as `re.compile(…)`."""
+    owner = getattr(call.func, "value", None)
+    return getattr(owner, "id", None), getattr(call.func, "attr", None)
+
+
 def expressions():
     """Yield each regular expression of the product with the methods that apply it, its flags and its module."""
-    trees = {path: ast.parse(path.read_text()) for name in PACKAGES for path in sorted((ROOT / name).rglob("*.py"))}
-    applied = methods_by_name(trees.values())
-    for path, tree in trees.items():
-        assigned = [node for node in ast.walk(tree) if isinstance(node, ast.Assign)]
-        names = {node.value: getattr(node.targets[0], "id", None) for node in assigned}
-        for call in calls(tree):
-            called = ast.unparse(call.func)
-            if called == "re.compile":
+    modules = {path: read_module(path) for name in PACKAGES for path in sorted((ROOT / name).rglob("*.py"))}
+    applied = methods_by_name(call for calls, _ in modules.values() for call in calls)
+    for path, (calls, names) in modules.items():
+        for call in calls:
+            owner, method = called_method(call)
+            if (owner, method) == ("re", "compile"):
                 yield call.args[0], applied.get(names.get(call), {"search"}), flags(call), path
-            elif called in {f"re.{method}" for method in APPLIED}:
-                yield call.args[0], {call.func.attr}, flags(call), path
-            elif called != "self.make_error":
+            elif owner == "re" and method in APPLIED:
+                yield call.args[0], {method}, flags(call), path
+            elif (owner, method) != ("self", "make_error"):
                 yield from ((word.value, {"fullmatch"}, 0, path) for word in call.keywords if word.arg == "pattern")
 
 
