@@ -107,7 +107,7 @@ class Sender(threading.Thread):
         self._disconnect()
 
     def _step(self) -> None:
-        """Send a batch of reports. Then wait for an answer, unless more reports are waiting."""
+        """Send a batch of reports, and read the answers."""
         connection = self.connection or self._connect()
         now = time.monotonic()
         is_due = self.heartbeat_at <= now
@@ -129,10 +129,15 @@ class Sender(threading.Thread):
         self.held_references = references
         for _ in reports:
             self.waiting.popleft()
+        self._read_answers(connection, until=now + MIN_INTERVAL)
+
+    def _read_answers(self, connection: Connection, until: float) -> None:
+        """Read answers until the next message is due. After an outage of Punctual, many of them are waiting."""
         with contextlib.suppress(TimeoutError):
             connection.drain_events(timeout=BUSY_POLL_INTERVAL if self.waiting else POLL_INTERVAL)
-        if len(self.waiting) < BATCH:
-            self.stopping.wait(now + MIN_INTERVAL - time.monotonic())
+        with contextlib.suppress(TimeoutError):
+            while len(self.waiting) < BATCH and not self.stopping.is_set() and time.monotonic() < until:
+                connection.drain_events(timeout=max(BUSY_POLL_INTERVAL, until - time.monotonic()))
 
     def _heartbeat(self, references: dict[str, Json]) -> Json:
         """Return a report of all runs that this worker holds, and of those that it dropped after a lost connection."""

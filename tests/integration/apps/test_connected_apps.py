@@ -334,6 +334,30 @@ def test_waiting_reports_are_sent_without_pauses(monkeypatch):
     assert 0 < sum(pauses) < 2 * POLL_INTERVAL
 
 
+def test_a_busy_app_catches_up_with_the_answers_after_an_outage(monkeypatch):
+    """Otherwise each cancellation would arrive as late as the outage was long."""
+    answers = list(range(100))
+
+    def drain_events(_connection, timeout):
+        if not answers:
+            raise TimeoutError
+        answers.pop()
+
+    monkeypatch.setattr("kombu.Connection.drain_events", drain_events)
+    monkeypatch.setattr("punctual.celery.sender.MIN_INTERVAL", 300)  # however slow the machine is
+    sender = Sender(celery_app, "celery@shop", cancel=lambda _runs: None)
+    sender.waiting.append({"kind": "started", "run": {}, "at": 0.0})
+    with celery_app.connection_for_write() as connection:
+        calls = queue(CALLS_QUEUE)(connection.default_channel)
+        calls.declare()
+        try:
+            sender._step()
+        finally:
+            sender._disconnect()
+            calls.purge()
+    assert answers == []
+
+
 def test_a_report_in_progress_does_not_leave_other_sent_runs_to_be_sent_again(send, postbox, eventually):
     reported, other = send(), send()
     with db.transaction() as session:
