@@ -85,17 +85,17 @@ def report(_self: Task, *, reports: list[Fields], worker: str, sent_at: str | No
         now = db.now(session)
         app_sent_at = datetime.fromisoformat(sent_at) if sent_at else None
         delay = (now - app_sent_at).total_seconds() if app_sent_at else 0.0
-        for kind, alike in groupby(reports, key=lambda report_: report_["kind"]):
-            if kind == "targets":
+        for group, alike in groupby(reports, key=_group_of):
+            if group == "targets":
                 for report_ in alike:
                     warning = _store_targets(session, report_["targets"])
-            elif kind == "held":
+            elif group == "held":
                 for report_ in alike:
                     verdicts |= _record_held_runs(session, report_)
                     cancelled = _cancelled_runs(session, report_)
             else:
                 run_reports = _verified(alike, delay)
-                if kind == "succeeded":
+                if group == "succeeded":
                     run_reports = _record_claimed_successes(session, run_reports)
                 for reference, report_, age in run_reports:
                     verdicts |= _record(session, reference, report_, worker, age)
@@ -131,6 +131,11 @@ def _record_held_runs(session: Session, report: Fields) -> Verdicts:
     return attempts.renew_reported(session, held_runs, external.lease())
 
 
+def _group_of(report: Fields) -> str:
+    """Return the kind of a report. Output counts as success, because it precedes the success of each run."""
+    return "succeeded" if report["kind"] == "output" else str(report["kind"])
+
+
 def _verified(reports: Iterable[Fields], delay: float) -> list[_RunReport]:
     """Return the reports with a valid signature. `delay` is the time that their message took."""
     waited = delay if delay > MAX_TRANSFER else 0.0
@@ -145,13 +150,14 @@ def _record_claimed_successes(session: Session, reports: list[_RunReport]) -> li
     """Record the successes together whose claims have recorded their starts. Return the other reports."""
     by_claim = {}
     for report in reports:
-        if report.age <= MAX_TRANSFER and (claim_id := _claim_id(report.fields)):
+        is_recent_success = report.fields["kind"] == "succeeded" and report.age <= MAX_TRANSFER
+        if is_recent_success and (claim_id := _claim_id(report.fields)):
             by_claim[claim_id] = report
     if not by_claim:
         return reports
     held = app_claims.lock_held(session, {report.reference: claim_id for claim_id, report in by_claim.items()})
     attempts.finish_in(session, [_ending(by_claim[claim_id].reference, by_claim[claim_id].fields) for claim_id in held])
-    return [report for report in reports if _claim_id(report.fields) not in held]
+    return [each for each in reports if each.fields["kind"] == "output" or _claim_id(each.fields) not in held]
 
 
 def _record(session: Session, reference: RunReference, report: Fields, worker: str, age: float) -> Verdicts:

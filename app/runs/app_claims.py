@@ -140,7 +140,7 @@ def take_back(session: Session, claim: AppClaim, *, is_outdated: bool) -> None:
 
 
 def lock_held(session: Session, claim_ids: Mapping[RunReference, UUID]) -> set[UUID]:
-    """Lock the attempts that these claims still hold, and return the claims. Skip those that others have locked."""
+    """Lock the attempts that these claims still hold, and return the claims."""
     db.join_by_key(session)
     values = run_conditions.attempts_values(list(claim_ids), claim=claim_ids.values())
     external_queues = list(settings.load().external_queues)
@@ -216,7 +216,7 @@ _LOCK_HELD = text(f"""
     JOIN runs ON runs.id = wanted.id AND scheduled_for = slot
     WHERE CASE WHEN runs.attempt = wanted.attempt AND claim_id = claim
         THEN state = 'running' AND queue = ANY(CAST(:external_queues AS text[])) END
-    FOR UPDATE OF runs SKIP LOCKED
+    FOR UPDATE OF runs
 """)  # noqa: S608 - constants
 
 # A repeated report finds another attempt number.

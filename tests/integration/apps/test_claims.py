@@ -250,15 +250,25 @@ def success(claim, result=None):
     return {"kind": "succeeded", "run": run, "age": 0, "duration": 0, "result": result}
 
 
-def test_more_successes_in_a_message_need_no_more_statements(send, statements):
+def printed(claim):
+    return success(claim) | {"kind": "output", "parts": [[0, 0, "\x1e0.1 stdout\x1fhello\n"]]}
+
+
+@pytest.mark.parametrize("has_output", [False, True])
+def test_more_successes_in_a_message_need_no_more_statements(send, statements, has_output):
     counts = []
     for size in (1, 20):
         wanted = [entry(send()) for _ in range(size)]
         ask(*wanted)
-        reports = [success(claim, number) for number, claim in enumerate(wanted)]
+        reports = []
+        for number, claim in enumerate(wanted):
+            reports += [printed(claim)] * has_output
+            reports.append(success(claim, number))
         with statements() as seen:
             app_reports.report(reports=reports, worker="celery@till", sent_at=None)
-        counts.append(len(seen))
+        outputs = sum("INSERT INTO output" in statement for statement in seen)
+        assert outputs == size * has_output
+        counts.append(len(seen) - outputs)
         assert [(row(claim["run"]).state, row(claim["run"]).result) for claim in wanted] == [
             ("succeeded", number) for number in range(size)
         ]
