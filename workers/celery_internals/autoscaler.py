@@ -172,7 +172,10 @@ class Autoscaler(autoscale.Autoscaler):  # type: ignore[misc]
             is_urgent |= any(request.name not in computing for request in waiting)
         elif 2 * requests.count_in_targets() >= self.processes:
             return usage.affordable
-        # Otherwise most processes wait for this one, which relays their claims and outcomes. Forks would delay these.
+        else:
+            # Most processes claim or record runs, through this process, so forks would delay them. But if the shortage
+            # lasts, PostgreSQL may be far away, and then more processes help.
+            is_urgent |= now - (self.policy.waiting_since or now) > URGENT_AFTER
         return min(usage.affordable, self.base - int(self.processes)) if is_urgent else 0
 
     def _apply(self, decision: ScalingDecision) -> None:

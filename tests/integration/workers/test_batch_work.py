@@ -247,7 +247,7 @@ def test_the_pool_grows_for_a_process_that_waits_in_its_target(batched, monkeypa
     batch = batched({})
     busy, waiting = request(batch), request(batch)
     busy.time_start = time.time() + 3600  # so that the claim is not slow
-    waiting.received = time.monotonic() - waited if waited else float("inf")
+    waiting.received = float("inf")  # so that it is not urgent, however slow the test is
     monkeypatch.setattr(state, "active_requests", {busy})
     monkeypatch.setattr(state, "reserved_requests", {busy, waiting})
     monkeypatch.setattr(sizing.machine, "processors", lambda: 8)
@@ -255,6 +255,7 @@ def test_the_pool_grows_for_a_process_that_waits_in_its_target(batched, monkeypa
     pool = SimpleNamespace(num_processes=1)
     worker = SimpleNamespace(options={"max_processes": None})
     scaler = autoscaler.Autoscaler(pool, sizing.BASE_PROCESSES, worker=worker)
+    scaler.policy.waiting_since = time.monotonic() - waited if waited else None
     outcomes = [(0, Outcome(result="1"))] if step == "recording" else []
     with partly_executed(batch, -1 if step == "claiming" else 0, outcomes):
         assert scaler._room() == room
