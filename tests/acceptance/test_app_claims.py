@@ -284,8 +284,12 @@ def test_claims_are_answered_while_all_processes_of_punctual_are_busy(system, le
         with queue_of(system, "ledger") as queue:
             message = take(queue)
             with app_worker(system):
-                put(queue, message, as_copy(message))  # it executes only with an answer
-                ledger.wait_for("copy")
+
+                def has_executed_a_copy():
+                    put(queue, message, as_copy(message))  # it executes only with an answer, which must come in 3 s
+                    return "copy" in ledger.counts()
+
+                poll(has_executed_a_copy, within=WITHIN, every=1)
         assert system.runs(blocker)[0]["state"] == "running"
         ledger.release()
 

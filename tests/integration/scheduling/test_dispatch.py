@@ -74,7 +74,7 @@ def test_two_simultaneous_firings_record_each_slot_once(fields, postbox):
     assert all(len(recorded(task)) == 1 for task in tasks)
 
 
-def test_a_run_that_the_broker_rejected_stays_pending_and_is_sent_again(fields, postbox):
+def test_a_run_that_the_broker_rejected_stays_pending_and_is_sent_again(fields, postbox, frozen_clock):
     task = make(fields, schedule={"type": "now"})
     postbox.takes = False
     fire(postbox.publish, [task.id])
@@ -82,7 +82,7 @@ def test_a_run_that_the_broker_rejected_stays_pending_and_is_sent_again(fields, 
     assert run.state == RunState.PENDING
     with db.transaction() as session:
         assert outbox.reserve_pending(session) == []  # the message may still be on its way
-        session.execute(update(Run).values(fired_at=Run.fired_at - outbox.SEND_TIMEOUT))
+        session.execute(update(Run).values(fired_at=Run.fired_at - 2 * outbox.SEND_TIMEOUT))
         [message] = outbox.reserve_pending(session)
     with db.transaction() as session:
         assert outbox.reserve_pending(session) == []  # another process is sending it now

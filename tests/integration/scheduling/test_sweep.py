@@ -188,7 +188,8 @@ def test_the_sweep_leaves_some_runs_to_the_beats(send, statement, state):
 @pytest.mark.parametrize("analyzed", ["never", "during the burst", "after the burst"])
 def test_the_sweep_reads_few_rows_of_a_long_backlog(send, analyze, analyzed):
     send()
-    with db.lookups() as session:
+    with db.transaction() as session:
+        db.set_time_limit(session, db.TimeLimit(seconds=300, advice=""))
         copy_runs(session, 5_000)
         if analyzed == "during the burst":
             analyze("runs")
