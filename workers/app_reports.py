@@ -168,7 +168,10 @@ def _record(session: Session, reference: RunReference, report: Fields, worker: s
         # The claim of the next message races with this report. If it was first, nothing waits in a queue.
         if (claim_id := _claim_id(report)) and app_claims.is_superseded(session, reference, claim_id):
             lease = external.lease()
-        return attempts.renew_reported(session, [reference], lease)
+        verdicts = attempts.renew_reported(session, [reference], lease)
+        if claim_id:
+            app_claims.end_claim(session, reference, claim_id)
+        return verdicts
     if kind == "started":
         # other members may still wait in a queue when this one has ended
         lease = external.MAX_BACKLOG if canvas.LAST in report["run"] else external.lease()

@@ -116,8 +116,27 @@ def _cancel(reference: RunReference) -> Answer:
         reason = func.coalesce(Run.cancel_reason, Reason.TASK_DELETED)
         is_running = (*run_conditions.is_attempt(reference), Run.state == RunState.RUNNING)
         session.execute(update(Run).where(*is_running).values(cancel_reason=reason))
-        attempts.finish_in(session, [attempts.Failure(reference=reference, reason=Reason.ERROR, error=STOPPED_ERROR)])
+        _end_cancelled(session, reference)
     return Answer.CANCELLED
+
+
+def _end_cancelled(session: Session, reference: RunReference) -> None:
+    attempts.finish_in(session, [attempts.Failure(reference=reference, reason=Reason.ERROR, error=STOPPED_ERROR)])
+
+
+def end_claim(session: Session, reference: RunReference, claim_id: UUID) -> None:
+    """Record that an execution has ended, and that the next message of its attempt waits, such as a `self.retry`.
+
+    Until that message is claimed, a cancellation ends the run at once. This ends a run that is cancelled already.
+    """
+    cancel_reason = session.scalar(
+        update(Run)
+        .where(*run_conditions.is_attempt(reference), Run.state == RunState.RUNNING, Run.claim_id == claim_id)
+        .values(claim_id=claims.ended_id(claim_id))
+        .returning(Run.cancel_reason)
+    )
+    if cancel_reason is not None:
+        _end_cancelled(session, reference)
 
 
 def take_back(session: Session, claim: AppClaim, *, is_outdated: bool) -> None:

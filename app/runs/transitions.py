@@ -41,6 +41,7 @@ from app.messages import RunReference
 from app.models import Run, Task, TaskLike
 from app.monitoring import rollups
 from app.telemetry import metrics, tracing
+from punctual.celery import claims
 
 
 def make_run_id(task_id: UUID, slot: datetime) -> UUID:
@@ -195,7 +196,9 @@ def cancel_locked(session: Session, now: datetime, runs: Sequence[Run]) -> None:
     """Cancel open runs that this transaction has locked."""
     with audit_log.log_changes(session, now, Action.CANCEL, runs):
         for run in runs:
-            if run.state in WAITING:
+            # an app's next message must claim the run, and the lock makes that claim wait
+            is_between_executions = run.claim_id is not None and run.claim_id == claims.ended_id(run.claim_id)
+            if run.state in WAITING or is_between_executions:
                 run.state, run.reason, run.finished_at, run.waits_for = RunState.CANCELLED, Reason.BY_USER, now, None
                 db.after_commit(session, partial(metrics.count_runs, RunState.CANCELLED, Reason.BY_USER))
             else:

@@ -56,3 +56,8 @@ def id_range(claim_id: UUID) -> tuple[UUID, UUID]:
     """Return the lowest and the highest id that a claim for a copy of the same message can have."""
     random_part = (1 << RANDOM_BITS) - 1
     return UUID(int=claim_id.int & ~random_part), UUID(int=claim_id.int | random_part)
+
+
+def ended_id(claim_id: UUID) -> UUID:
+    """Return the id that a run has between the execution with this claim and the next one of its attempt."""
+    return id_range(claim_id)[1]

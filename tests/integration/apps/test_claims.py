@@ -127,6 +127,31 @@ def test_only_a_retry_that_still_waits_has_the_lease_of_a_backlog(send, has_star
     assert (row(run).lease_until <= now() + external.lease()) == has_started
 
 
+@pytest.mark.parametrize(
+    ("steps", "state"),
+    [
+        ("wait cancel", "cancelled"),
+        ("cancel wait", "cancelled"),
+        ("wait retry cancel", "running"),
+        ("retry wait cancel", "running"),
+    ],
+)
+def test_a_cancellation_does_not_wait_for_the_countdown_of_a_retry(send, steps, state):
+    run = send()
+    first = entry(run)
+    ask(first)
+    for step in steps.split():
+        if step == "wait":
+            report({"kind": "waiting", "run": run | {"claim": first["id"]}, "age": 0, "seconds": 600})
+        elif step == "retry":
+            assert ask(entry(run, 1)) == ["granted"]
+        else:
+            db.run_in_transaction(lambda session: transitions.cancel(session, db.now(session), row(run).id))
+    assert row(run).state == state
+    assert ask(entry(run), entry(run, 2))[1] == "cancelled"
+    assert (row(run).state, row(run).reason) == ("cancelled", "by_user")
+
+
 def test_a_run_that_a_worker_without_claims_has_started_accepts_only_its_retry(send):
     run = send()
     report({"kind": "started", "run": run, "age": 0})
