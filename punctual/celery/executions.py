@@ -172,7 +172,7 @@ class Executions:
             send("failed", error=error, after=after, is_busy=is_busy)
 
     def _capture_output(self) -> None:
-        """Capture what tasks print and log, in addition to the app's own log. This is prepared once in each process."""
+        """Capture the output of tasks, in addition to the app's own log. This is prepared once in each process."""
         if self.capturing_process != os.getpid():
             self.capturing_process = os.getpid()
             capture.install(self.printed)

@@ -1,4 +1,4 @@
-"""Collects reports in the main process of a worker. Pool processes hand theirs over on a socket."""
+"""Collects reports in the main process of a worker. Pool processes send their reports over a socket."""
 
 import atexit
 import json
