@@ -58,8 +58,9 @@ def test_the_example_runs_on_schedule_and_shows_its_output_and_errors(stack, sho
     assert "'orders': 3" in output or '"orders": 3' in output or "result.orders" in output
 
     shop("punctual", "tasks", "run", "shop.send_invoices")
-    failed = r"^(\S+) +shop.send_invoices +.*retrying"
+    failed = r"^(\S+) +shop.send_invoices +.*failed"  # with jitter, it may be retrying for less than a second
     run = poll(lambda: re.search(failed, shop("punctual", "runs", "list"), re.MULTILINE), within=60, every=0.5)[1]
     output = shop("punctual", "runs", "show", run)
     assert 'raise ConnectionError("the mail server is not configured")' in output
     assert "celery/app/trace.py" not in output
+    assert stack.api.get("/runs", params={"state": "failed"}).json()["items"][0]["attempt"] == 3
