@@ -88,7 +88,7 @@ def test_http_request_sends_a_request_and_stores_the_response(stack, task_of):
 
 @ON_ONE_BROKER
 def test_a_cancelled_waiting_run_never_starts(stack, task_of):
-    retry = {"max_attempts": 2, "backoff": 2, "jitter": False}
+    retry = {"max_attempts": 2, "backoff": 6, "jitter": False}  # the cancellation must arrive within this time
     cancelled, other = (task_of(target="debug.fail", schedule={"type": "now"}, retry=retry) for _ in range(2))
     run = poll(lambda: next((r for r in stack.runs(cancelled) if r["state"] == "retrying"), None))
     assert stack.api.post(f"/runs/{run['id']}/cancel").status_code == httpx.codes.OK
