@@ -11,7 +11,12 @@ from app import models, old_settings, settings
 
 ROOT = Path(__file__).parent.parent.parent
 FOLDERS = ("deploy", "docs", "script")
-FILES = [path for folder in FOLDERS for path in sorted((ROOT / folder).rglob("*")) if path.is_file()]
+FILES = [
+    path
+    for folder in FOLDERS
+    for path in sorted((ROOT / folder).rglob("*"))
+    if path.is_file() and "__pycache__" not in path.parts  # it changes while the test processes collect
+]
 FILES += [path for path in sorted(ROOT.iterdir()) if path.is_file() and path.name != ".env"]
 OTHERS = settings.CLIENT_VARIABLES | {"PUNCTUAL_WEB_PORT", "PUNCTUAL_SECRET_BILLING"}
 """Variables of other programs, a variable that Kubernetes sets, and the secret in the examples."""
