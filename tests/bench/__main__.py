@@ -37,6 +37,7 @@ BENCHMARKS = {
     "http-stalled": "bench.http:stalled",
     "http-tls": "bench.http:encrypted",
     "http-steady": "bench.http:steady",
+    "http-steady-released": "bench.http:steady_released",
     "http-memory": "bench.http:memory",
     "peers-instant": "bench.peers:instant",
     "peers-spread": "bench.peers:spread",

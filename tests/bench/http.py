@@ -19,10 +19,12 @@ from app import clock, db, settings
 from app.messages import PRELOAD_WINDOW
 from app.runs import limits
 from bench import environment, lateness, load, shapes, usage
+from bench.app_starts import RELEASE
 from bench.figures import Figure
 from bench.receiver import HOSTS
 from bench.shapes import Shape
 from deploy.local import supervisor
+from drill import previous_release
 
 TARGET = "http.request"
 CALLS = shapes.INSTANT.count
@@ -111,8 +113,21 @@ def encrypted() -> list[Figure]:
 def steady() -> list[Figure]:
     """Calls at random instants."""
     with _running() as receiver:
-        slots = lateness.instants(slot_ahead(lateness.PER_SECOND * lateness.SECONDS))
-        return lateness.spread(STEADY, _send(receiver, slots, QUICK))
+        return lateness.spread(STEADY, _send_steadily(receiver))
+
+
+def steady_released() -> list[Figure]:
+    """The same with the beats and the worker of RELEASE, on the present schema."""
+    with tempfile.TemporaryDirectory() as folder, receiving() as receiver:
+        code = previous_release.extract(Path(folder, "code"), RELEASE)
+        beat, worker = (line.replace("celery ", f"celery --workdir {code} ", 1) for line in (load.BEAT, load.WORKER))
+        with load.running(beat=beat, worker=worker, env={"PYTHONPATH": str(code), "PYTHONSAFEPATH": "1"}):
+            return lateness.spread(STEADY, _send_steadily(receiver), RELEASE)
+
+
+def _send_steadily(receiver: Receiver) -> list[float]:
+    slots = lateness.instants(slot_ahead(lateness.PER_SECOND * lateness.SECONDS))
+    return _send(receiver, slots, QUICK)
 
 
 def memory() -> list[Figure]:

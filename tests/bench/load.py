@@ -34,10 +34,10 @@ WORKER = "celery -A workers.main:celery_app worker --concurrency=2"
 
 @contextmanager
 def running(
-    *, beats: int = 2, workers: int = 1, worker: str = WORKER, env: Mapping[str, str] | None = None
+    *, beats: int = 2, workers: int = 1, beat: str = BEAT, worker: str = WORKER, env: Mapping[str, str] | None = None
 ) -> Iterator[None]:
     """Run beats, and workers. Yield when all buckets are held and the targets are announced."""
-    lines = {f"beat.{n}": BEAT for n in range(beats)} | {f"worker.{n}": worker for n in range(workers)}
+    lines = {f"beat.{n}": beat for n in range(beats)} | {f"worker.{n}": worker for n in range(workers)}
     started = clock.now()
 
     def ready() -> bool:
