@@ -15,6 +15,7 @@ from kombu import Connection, Consumer, Producer, Queue
 
 from punctual.celery import routes, threads
 from punctual.celery.reports import HEADER, REPORT
+from punctual.celery.unanswered import Unanswered
 from punctual.output import Parts, ProcessMemory, clean
 from punctual.signatures import describe_task, time_limit
 from punctual.types import Json
@@ -51,6 +52,7 @@ class Sender:
         self.cancel = cancel
         """Interrupts the runs that Punctual names in its answer."""
         self.waiting: deque[Json] = deque()
+        self.unanswered = Unanswered()
         self.stopping = threads.Flag()
         self.outputs: dict[str, tuple[Json, Parts]] = {}
         """The output of each run that is executing, with its reference."""
@@ -113,6 +115,7 @@ class Sender:
         """Send a batch of reports, and read the answers."""
         connection = self.connection or self._connect()
         now = time.monotonic()
+        self.waiting.extendleft(reversed(self.unanswered.take_overdue(now)))
         is_due = self.heartbeat_at <= now
         if is_due:
             self.waiting.extend(_output_reports([*self.outputs.values()]))
@@ -126,7 +129,8 @@ class Sender:
         if must_announce := self.announce_at <= now:
             messages.append({"kind": "targets", "targets": list(_targets(self.app))})
         if messages:
-            self._publish(messages, expiration=None if reports else HEARTBEAT_EXPIRATION)
+            message_id = self._publish(messages, expiration=None if reports else HEARTBEAT_EXPIRATION)
+            self.unanswered.add(message_id, reports)
         if must_announce:  # only now, so that a failed announcement is repeated at once
             self.announce_at = now + ANNOUNCE_INTERVAL
         self.held_references = references
@@ -179,7 +183,8 @@ class Sender:
             if isinstance(reference := request.request_dict.get(HEADER), Mapping):
                 yield request.id, dict(reference)
 
-    def _publish(self, reports: list[Json], expiration: float | None) -> None:
+    def _publish(self, reports: list[Json], expiration: float | None) -> str:
+        """Send a message, and return its id."""
         sent_at = None
         if self.answer:  # this machine's clock may be wrong
             answered_at, received = self.answer
@@ -197,6 +202,7 @@ class Sender:
             mandatory=True,
             expiration=expiration,
         )
+        return str(task.headers["id"])
 
     def _connect(self) -> Connection:
         """Open a connection for this thread. Only RabbitMQ has an exchange `punctual`; Redis needs the queue's name."""
@@ -218,6 +224,7 @@ class Sender:
 
     def _handle_answer(self, body: Any, _message: Any) -> None:
         """Note the time of an answer, cancel the runs that it names, and log its warning."""
+        self.unanswered.note_answer(body.get("task_id"), time.monotonic())
         if isinstance(answer := body.get("result"), Mapping) and "at" in answer:
             self.answer = datetime.fromisoformat(answer["at"]), time.monotonic()
             self.cancel(answer)
