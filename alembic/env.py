@@ -1,7 +1,9 @@
-"""Migrate the database in DATABASE_URL. Only one process migrates at a time, and other programs can keep using it."""
+"""Migrate the database, or all shards. Only one process migrates at a time, and other programs can keep using them."""
 
 import logging
+import os
 import time
+from dataclasses import replace
 from typing import Any
 
 import psycopg
@@ -10,7 +12,7 @@ from sqlalchemy.exc import DBAPIError
 
 from alembic import context
 from app import db, models, settings
-from app.db import connections, revision_0014, schema
+from app.db import connections, revision_0014, schema, shards
 
 LOCK_TIMEOUT = "200ms"
 """How long a migration waits to lock a table. Other transactions queue up behind it during that time."""
@@ -30,7 +32,38 @@ def is_ours(name: str | None, kind: str, _parents: object) -> bool:
 
 
 def main() -> None:
-    url = make_url(context.config.attributes.get("url") or settings.load().DATABASE_URL.get_secret_value())
+    if url := context.config.attributes.get("url"):
+        run_command(make_url(url))
+        return
+    urls = [url.get_secret_value() for url in settings.load().database_urls]
+    run_command(make_url(urls[0]))
+    if context.get_context().opts["fn"].__name__ == "upgrade":
+        upgrade_shards(urls)
+
+
+def upgrade_shards(urls: list[str]) -> None:
+    """Migrate the further shards, and then give their views the new columns."""
+    with connect(make_url(urls[0])) as first:
+        first.autocommit = True
+        count, is_ours = shards.read_membership(first).shards, schema.revision(first.execute) in schema.recorded()
+    if count > len(urls):
+        raise SystemExit(f"punctual: PUNCTUAL_SHARD_URLS: there are {count} shards, not {len(urls)}. List all of them")
+    for url in urls[1:count]:
+        run_command(make_url(url))
+    if count < len(urls):
+        log.warning("%d of the databases are no shards yet. Run `punctual shards split`", len(urls) - count)
+    if count > 1 and is_ours:  # a newer release may need further views
+        from deploy.local.supervisor import StartError  # noqa: PLC0415 - a single database needs none of these
+        from deploy.shards import addresses, members  # noqa: PLC0415
+
+        try:
+            listed = addresses.Addresses.read(urls[0], os.environ)
+            members.update_links(replace(listed, urls=listed.urls[:count], link_urls=listed.link_urls[:count]))
+        except StartError as exc:
+            raise SystemExit(f"punctual: {exc}") from None
+
+
+def run_command(url: URL) -> None:
     end = time.monotonic() + TIMEOUT_SECONDS
     with connect(url) as lock:
         take_turns(lock, end)

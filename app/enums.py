@@ -244,3 +244,13 @@ OPEN = WAITING | {RunState.RUNNING}
 
 UNSUCCESSFUL = frozenset({RunState.FAILED, RunState.CANCELLED, RunState.SKIPPED})
 """States of runs that ended without a success."""
+
+
+class ShardState(StrEnum):
+    """How far `punctual shards split` has come in a database."""
+
+    SPLITTING = "splitting"
+    """No process may use it."""
+    CLEANING = "cleaning"
+    """It is in use, but still has past runs of tasks that are now in other shards."""
+    READY = "ready"

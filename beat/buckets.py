@@ -12,11 +12,12 @@ import redis
 from sqlalchemy import select, text
 from sqlalchemy.exc import ProgrammingError
 
-from app import db, errors, settings
+from app import db, errors, settings, shards
 from app.enums import NodeKind
 from app.models import Node
 from app.monitoring import nodes
 from app.redis import clients
+from app.shards import availability
 from beat import redbeat_entries
 
 BATCH = 1000
@@ -97,6 +98,9 @@ def next_step(number: int) -> str | None:
 def main() -> int:
     """Run the command. `deploy.buckets` has checked its argument."""
     number = int(sys.argv[1])
+    if shards.are_used():
+        sys.exit("punctual: the number of buckets cannot change, because the tasks are divided among shards by it.")
+    availability.exit_on_contradiction()
     try:
         with clients.connect() as client:
             client.zrange(redbeat_entries.schedule_key(0), 0, 0)  # fail before any change if this is not permitted

@@ -15,8 +15,10 @@ from uuid import uuid4
 
 import redis
 
+from app import shards
 from app.redis import cluster
 from app.redis.cluster import ScriptCall
+from app.shards import layout
 from app.telemetry import metrics
 from beat import redbeat_entries
 
@@ -84,6 +86,7 @@ class Scripts:
 
     def __init__(self, client: Any) -> None:
         self.client = client
+        self.beats_key = BEATS_KEY if shards.current() == shards.FIRST else f"{BEATS_KEY}:{shards.current()}"
         self._renew, self._acquire, self._release, self._expire, self._holder = map(
             client.register_script, (RENEW, ACQUIRE, RELEASE, EXPIRE, HOLDER)
         )
@@ -94,8 +97,8 @@ class Scripts:
         max_silence = int((TTL - SAFETY_MARGIN) * 1000)
         args = [name, int(TTL * 1000), max_silence]
         if not cluster.is_sharded(self.client):
-            return self._renew([BEATS_KEY, *tokens], [*args, *tokens.values()], self.client)
-        return self._renew([BEATS_KEY], args)[0], self._expire_each(tokens, TTL)
+            return self._renew([self.beats_key, *tokens], [*args, *tokens.values()], self.client)
+        return self._renew([self.beats_key], args)[0], self._expire_each(tokens, TTL)
 
     def acquire(self, name: str, locks: Sequence[str], limit: int, token: str) -> list[int]:
         """Return the indices of the acquired locks."""
@@ -113,7 +116,7 @@ class Scripts:
         if cluster.is_sharded(self.client):
             self._expire_each(tokens, 0)
             tokens = {}
-        self._release([BEATS_KEY, *tokens], [stopping_beat, *tokens.values()], self.client)
+        self._release([self.beats_key, *tokens], [stopping_beat, *tokens.values()], self.client)
 
     def _expire_each(self, tokens: Mapping[str, str], seconds: float) -> Any:
         calls = [ScriptCall([lock], [token, int(seconds * 1000)]) for lock, token in tokens.items()]
@@ -135,7 +138,9 @@ class Leases:
     def __init__(
         self, client: Any, buckets: int, monotonic: Callable[[], float] = uptime, name: str | None = None
     ) -> None:
-        self.buckets = buckets
+        self._order = layout.buckets_of(shards.current(), shards.count(), buckets)
+        self.buckets = len(self._order)
+        """The number of buckets that the beats of this shard share."""
         self.monotonic = monotonic
         self.name = name or uuid4().hex
         self.expiries: dict[int, float] = {}
@@ -143,7 +148,6 @@ class Leases:
         self._acquisitions = count(1)
         self._locks = [redbeat_entries.lock_key(bucket) for bucket in range(buckets)]
         # each beat tries the buckets in a different order, so that two beats rarely compete for the same bucket
-        self._order = list(range(buckets))
         random.Random(self.name).shuffle(self._order)  # noqa: S311 - no secret
         self.scripts = Scripts(client)
 

@@ -12,11 +12,13 @@ from datetime import date, datetime
 from typing import Any
 
 import psycopg
+from sqlalchemy.orm import Session
 
-from app import db, errors, settings
+from app import db, errors, settings, shards
 from app.access import idempotency
 from app.monitoring import clocks, incidents, rollups
 from app.runs import archive, retention
+from app.shards import followers
 from app.tasks import versions
 from app.telemetry import logs, metrics
 from beat import calendar_renewal
@@ -76,10 +78,14 @@ class RetentionJob(threading.Thread):
                     # set first, and before the months, so that a failure of one does not prevent the other
                     self.next_prune_at = time.monotonic() + PRUNE_INTERVAL
                     self.prune()
-                    with self.renewal.log_errors("chore renew_holidays"), metrics.measure_turn("renew_holidays"):
-                        calendar_renewal.renew_holidays()
+                    self._renew_holidays()
                 with db.long_connection() as connection:
                     self._drop_months(connection, lock)
+
+    def _renew_holidays(self) -> None:
+        if shards.current() == shards.FIRST:  # the others have copies
+            with self.renewal.log_errors("chore renew_holidays"), metrics.measure_turn("renew_holidays"):
+                calendar_renewal.renew_holidays()
 
     def prune(self) -> None:
         """Delete individual old rows, in small batches. If a step fails, the others continue."""
@@ -87,6 +93,7 @@ class RetentionJob(threading.Thread):
         steps = (
             retention.delete_system_runs,
             retention.delete_expired_runs,
+            _correct_followed,
             retention.delete_completed_tasks,
             retention.delete_task_rows,
             retention.delete_targets,
@@ -171,3 +178,8 @@ class RetentionJob(threading.Thread):
     def _rest(self, worked: float) -> None:
         if self.stopping.wait(worked):
             raise Stopped
+
+
+def _correct_followed(session: Session, _now: datetime) -> None:
+    if shards.are_used():
+        followers.correct_followed(session)

@@ -11,6 +11,7 @@ from app.messages import CALLS_QUEUE, Message
 from app.runs import external
 from app.tasks import canary
 from beat.contact import DatabaseContact
+from beat.shard_chores import FirstCanary
 from beat.turns import ChoreThread, TurnResult, batch_result
 
 
@@ -29,7 +30,8 @@ class RunChores(ChoreThread):
         if not self.publisher.is_stable(external.ANSWER_GRACE):
             return False
         with db.transaction() as session:
-            return canary.has_run(session, CALLS_QUEUE, db.now(session) - age)
+            since = db.now(session) - age
+            return FirstCanary.has_run(since) and canary.has_run(session, CALLS_QUEUE, since)
 
     def _publish(self, claim: Callable[[Session], list[Message]]) -> TurnResult:
         if not self.publisher.is_connected():

@@ -23,6 +23,7 @@ from app.dispatch import firing, outbox, wakeup
 from app.process import liveness
 from app.redis import clients
 from app.runs import limits
+from app.shards import availability, layout
 from app.telemetry import logs, metrics, metrics_server, tracing
 from beat import pacing
 from beat.admitter import Admitter
@@ -37,6 +38,7 @@ from beat.redbeat_sync import Synchronizer
 from beat.repairs import Repairs
 from beat.rescue import Rescue
 from beat.retention import RetentionJob
+from beat.shard_chores import ShardChores
 from beat.status import BeatStatus
 from beat.watchdog import MarkingRetry, Watchdog, mark_statements
 
@@ -63,6 +65,7 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
     """One beat process. Celery's service calls `tick` until it is stopped, then `close`."""
 
     def __init__(self, app: Any, lazy: bool = False, **kwargs: Any) -> None:  # noqa: FBT001, FBT002 - Celery's own
+        availability.exit_on_contradiction()
         # RedBeat's get_redis uses this client. Behind Sentinels it would otherwise make a new one for each call.
         client = clients.connect(retry=MarkingRetry(NoBackoff(), retries=1))
         setattr(app, REDBEAT_REDIS_KEY, client)
@@ -79,6 +82,8 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
             ]
             self.node.publishers = [self.publisher, self.admitter.publisher]
             self.node.publishers += [thread.publisher for thread in self.chore_threads]
+            watched_threads = (threading.current_thread(), *self.chore_threads)
+            self.chore_threads += [ShardChores(other) for other in layout.others()]
             mark_statements()  # before a second thread can create engines at the same time
             for chore_thread in self.chore_threads:
                 chore_thread.start()
@@ -91,7 +96,7 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
             self.forecaster = Forecaster(self.leases.held_buckets)
             self.forecaster.start()
             self.admitter.start()
-            for thread in (threading.current_thread(), *self.chore_threads):
+            for thread in watched_threads:
                 self.watchdog.watch(thread)
             self.watchdog.start()
             metrics_server.serve("beat", self.node.gauges)

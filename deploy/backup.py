@@ -21,11 +21,12 @@ from psycopg.conninfo import make_conninfo
 from sqlalchemy import make_url
 
 from app import clock, settings
-from app.db import connections, schema
+from app.db import connections, schema, shards
 from deploy import embedded_stores, locations
 from deploy.local import data_folder, embedded_postgres, postgres_tools, settings_file, supervisor
 from deploy.local.supervisor import StartError
 from deploy.service import accounts
+from deploy.shards.addresses import Addresses
 
 FILE_NAME = re.compile(r"punctual-\d{8}T\d{6}Z\.dump")
 """The name of a backup. A renamed one, such as `punctual-before-upgrade.dump`, is the user's and is never deleted."""
@@ -72,6 +73,22 @@ def database(data: Path) -> Iterator[str]:
         if is_started:
             raise
         yield embedded_postgres.database_url(data.resolve())
+
+
+@contextmanager
+def databases(data: Path, at_least: int = 1) -> Iterator[Addresses]:
+    """Yield the addresses of all shards, like `database`. An embedded server gets `at_least` so many databases."""
+    with database(data) as url:
+        environ = dict(os.environ)
+        if not any(embedded_stores.is_set(name, environ) for name in ("DATABASE_URL", "PUNCTUAL_SHARD_URLS")):
+            with suppress(psycopg.OperationalError):  # the command reports this when it connects
+                environ |= embedded_postgres.shard_setting(url, at_least)
+        yield Addresses.read(url, environ)
+
+
+def folder_of(folder: Path, shard: int) -> Path:
+    """Return the folder for the backups of a shard."""
+    return folder / f"shard-{shard}" if shard else folder
 
 
 def connection_options(url: str) -> tuple[str, dict[str, str]]:
@@ -214,15 +231,36 @@ def _positive_integer(text: str) -> int:
 
 
 def _run_once(options: argparse.Namespace) -> int:
-    """Make a backup and print its path, or one line with the error. Return the exit code."""
+    """Back up each shard, also if another one fails. Return the exit code."""
     try:
-        with database(options.data) as url:
-            path = make_backup(url, options.folder.resolve(), options.keep)
+        with databases(options.data) as addresses:
+            codes = [_back_up_shard(addresses, shard, options) for shard in range(addresses.count)]
     except (StartError, OSError) as exc:
         print(f"punctual: {exc}", file=sys.stderr, flush=True)
         return 1
-    print(path, flush=True)
+    return max(codes)
+
+
+def _back_up_shard(addresses: Addresses, shard: int, options: argparse.Namespace) -> int:
+    """Make a backup if it is due, and print its path or one line with the error. Return the exit code."""
+    folder = folder_of(options.folder.resolve(), shard)
+    if options.every and not is_due(folder, timedelta(hours=options.every), clock.now()):
+        return 0
+    try:
+        print(make_backup(addresses.urls[shard], folder, options.keep), flush=True)
+        _check_shard(addresses, shard)
+    except (StartError, OSError) as exc:
+        subject = f"shard {shard}: " if addresses.count > 1 else ""
+        print(f"punctual: {subject}{exc}", file=sys.stderr, flush=True)
+        return 1
     return 0
+
+
+def _check_shard(addresses: Addresses, shard: int) -> None:
+    """Raise StartError if the settings leave out a shard, because its tasks would have no backup."""
+    with connection(addresses.urls[shard]) as server:
+        if problem := shards.contradiction(shards.read_membership(server), shard, addresses.count):
+            raise StartError(f"the backup may be incomplete: {problem}")
 
 
 def _sleep(seconds: float) -> None:
@@ -257,7 +295,8 @@ def main() -> int:
         if options.every is None:
             return _run_once(options)
         while True:
-            if is_due(options.folder, timedelta(hours=options.every), clock.now()):
+            folders = [options.folder, *options.folder.glob("shard-*/")]
+            if any(is_due(folder, timedelta(hours=options.every), clock.now()) for folder in folders):
                 _run_once(options)
             _sleep(CHECK_INTERVAL)
     except KeyboardInterrupt:

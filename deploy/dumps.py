@@ -72,6 +72,12 @@ class Dump:
             raise StartError(f"unknown revision {found[1]}: restore {self.file} with the release that created it")
         return found[1]
 
+    def shard(self) -> tuple[int, int]:
+        """Return the number of the shard that this is a backup of, and the number of all shards."""
+        rows = self._text("--data-only", "--schema=public", "--table=shard_membership", "--file=-")
+        found = re.search(r"FROM stdin;\n1\t[\w-]+\t(\d+)\t(\d+)\t", rows)
+        return (int(found[1]), int(found[2])) if found else (0, 1)
+
     def load(self, connection: psycopg.Connection[Any], objects: schema.Objects) -> None:
         """Create these objects with their rows. Their owners are left out, because this server may have other users."""
         with tempfile.NamedTemporaryFile("w") as listing:

@@ -23,6 +23,7 @@ MODULES = {
     "service": "deploy.service.command",
     "doctor": "deploy.doctor.command",
     "buckets": "deploy.buckets",
+    "shards": "deploy.shards.command",
     "move-tasks": "beat.buckets",
     "check-modules": "workers.task_modules",
 }

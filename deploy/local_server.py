@@ -22,6 +22,7 @@ from app.notifications import channel_urls
 from app.settings import PREFERRED_NAMES, PUBLIC_URL_PATTERN, Settings, read_setting, without_task_secrets
 from deploy import embedded_stores, launcher, locations, upgrade
 from deploy.local import data_folder, forks, missing_targets, settings_file, start_report, stopping, supervisor
+from deploy.local import shards as local_shards
 from deploy.local.address import ServerAddress
 from deploy.local.supervisor import StartError, SupervisedProcess
 from deploy.locations import ROOT
@@ -58,6 +59,8 @@ class Mode:
     is_service: bool = False
     may_fork: bool = False
     """Whether this process may load the code for the others, which replaces its environment."""
+    shards: int | None = None
+    """The number of shards to split the embedded database into. None keeps the present ones."""
 
 
 def serve(
@@ -80,6 +83,7 @@ def serve(
         # from the previous start; a running server holds the lock
         (data / data_folder.CLIENT_SETTINGS).unlink(missing_ok=True)
         env = environment(data.resolve(), urls)
+        env |= local_shards.setting(urls, env, mode.shards)
         if mode.is_service:
             env |= {name: value for name, value in SERVICE_DEFAULTS.items() if not embedded_stores.is_set(name, env)}
         address = _server_address(env)
@@ -113,9 +117,11 @@ def _prepare(data: Path, commands: Mapping[str, str], env: Mapping[str, str], mo
     for warning in channel_urls.warnings(_settings(env).PUNCTUAL_CHANNEL_NAME):
         supervisor.print_event("warning:", warning)
     logs = data / data_folder.LOGS
-    upgrade.back_up_if_outdated(_settings(env).DATABASE_URL.get_secret_value(), data, start_report.step)
+    for shard, url in enumerate(_settings(env).database_urls):
+        upgrade.back_up_if_outdated(url.get_secret_value(), data, start_report.step, shard)
     start_report.step("migrating the database")
     migrate(commands["release"], without_task_secrets(env), Path.cwd(), log=data_folder.start_log(logs / "release.log"))
+    local_shards.split(data, env)
     programs = _programs(commands, env, logs)
     start_report.step(f"starting {', '.join(program.name for program in programs)}; their logs are in {logs}")
     if mode.may_fork:
@@ -125,7 +131,8 @@ def _prepare(data: Path, commands: Mapping[str, str], env: Mapping[str, str], mo
 
 def _start(process: SupervisedProcess, mode: Mode) -> None:
     command = process.program.name.partition(".")[0]
-    if mode.may_fork and launcher.is_python(command):
+    # the loaded code has the queues of the first shard
+    if mode.may_fork and launcher.is_python(command) and "PUNCTUAL_SHARD" not in process.program.env:
         process.start(partial(forks.start, command))
     else:
         process.start()
@@ -135,7 +142,11 @@ def _wait_until_ready(
     address: ServerAddress, processes: Collection[SupervisedProcess], targets: missing_targets.Check | None
 ) -> None:
     def has_started() -> bool:
-        return is_ready(address, start_report.unavailable) and (targets is None or targets.has_worker())
+        if not is_ready(address, start_report.unavailable):
+            return False
+        return (targets is None or targets.has_worker()) and (not has_shards or local_shards.have_processes(address))
+
+    has_shards = any("PUNCTUAL_SHARD" in process.program.env for process in processes)
 
     supervisor.wait_until(has_started, processes, timeout=READY_TIMEOUT, name="the page or the worker")
     if targets is not None:
@@ -234,17 +245,25 @@ def migrate(line: str, env: Mapping[str, str], root: Path = ROOT, log: Path | No
 def _programs(lines: Mapping[str, str], env: Mapping[str, str], logs: Path) -> list[supervisor.Program]:
     settings = _settings(env)
     counts = PROCESS_COUNTS | {"beat": settings.PUNCTUAL_SERVER_BEATS, "flower": int(settings.PUNCTUAL_SERVER_FLOWER)}
-    return [
-        supervisor.Program(
-            name=f"{name}.{number}",
-            argv=shell(lines[name]),
+
+    def program(command: str, name: str, own_env: Mapping[str, str]) -> supervisor.Program:
+        return supervisor.Program(
+            name=name,
+            argv=shell(lines[command]),
             cwd=Path.cwd(),
-            env=env if name == "worker" else without_task_secrets(env),
-            log=data_folder.start_log(logs / f"{name}.{number}.log"),
+            env=own_env if command == "worker" else without_task_secrets(own_env),
+            log=data_folder.start_log(logs / f"{name}.log"),
         )
-        for name, count in counts.items()
-        for number in range(1, count + 1)
-    ]
+
+    numbered = [(command, number) for command, count in counts.items() for number in range(1, count + 1)]
+    programs = [program(command, f"{command}.{number}", env) for command, number in numbered]
+    for shard in range(1, len(settings.database_urls)):
+        for command, number in numbered:
+            if command in {"beat", "worker"}:
+                programs.append(
+                    program(command, f"{command}.{number}.shard{shard}", {**env, "PUNCTUAL_SHARD": str(shard)})
+                )
+    return programs
 
 
 def shell(line: str) -> list[str]:
@@ -276,9 +295,10 @@ def main() -> int:
         action="store_true",
         help="run for a service manager: one beat, no Flower, no secrets in the output",
     )
+    parser.add_argument("--shards", type=int, metavar="N", help="split the embedded database into N, to try shards")
     options = parser.parse_args()
     announce = start_report.service_ready if options.service else start_report.ready
-    mode = Mode(is_service=options.service, may_fork=options.procfile is None)
+    mode = Mode(is_service=options.service, may_fork=options.procfile is None, shards=options.shards)
     supervisor.interrupt_on_signal()
     try:
         accounts.leave_root(options.data)

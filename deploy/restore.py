@@ -6,6 +6,7 @@ and messages, which do no harm: see `PREPARATION`.
 
 import argparse
 import sys
+import tempfile
 from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
@@ -16,11 +17,13 @@ from alembic.config import Config
 from psycopg import sql
 
 from alembic import command
-from app.db import connections, revision_0014, schema
+from app.db import connections, revision_0014, schema, shards
 from app.runs import retention
 from deploy import backup, dumps, locations
 from deploy.local import supervisor
 from deploy.local.supervisor import StartError
+from deploy.shards import links, members
+from deploy.shards.addresses import Addresses
 
 PREPARATION = (
     # Redis may hold entries of a newer version than this database, so each entry is written again. The higher version
@@ -75,6 +78,33 @@ def restore(url: str, file: Path, *, force: bool = False) -> None:
         raise
 
 
+def restore_shard(addresses: Addresses, shard: int, file: Path, *, force: bool = False) -> list[str]:
+    """Restore the backup of a shard, and link it with the others. Return warnings. May raise StartError."""
+    with members.connection(shard, addresses.urls[shard]) as connection:
+        present = shards.read_membership(connection)
+        if present.installation and present.number != shard:
+            raise StartError(f"{shards.setting_of(shard)}: this database is shard {present.number}, not {shard}")
+    restore(addresses.urls[shard], file, force=force)
+    with members.connection(shard, addresses.urls[shard]) as connection:
+        [(state,)] = connection.execute("SELECT state FROM shard_membership")
+        links.update(connection, shards.read_membership(connection)._replace(state=state), addresses)
+    try:
+        with members.connect_all(addresses) as opened:
+            members.note_followed(opened)
+            duplicates = members.describe_duplicates(opened[0])
+    except StartError as exc:
+        return [f"Another shard is not ready: {exc}. Restore or start it, then run `punctual migrate`"]
+    return [duplicates] if duplicates else []
+
+
+def copy(source_url: str, url: str) -> None:
+    """Copy an unused database to an empty one. May raise StartError."""
+    with tempfile.TemporaryDirectory() as folder, backup.connection(url) as connection:
+        dump = dumps.Dump.open(backup.make_backup(source_url, Path(folder)), connection.info.server_version // 10_000)
+        with connection.transaction():
+            _load(connection, dump, dump.revision())
+
+
 def migrate(url: str, revision: str = "head") -> None:
     """Migrate a database in this process. It needs none of the other settings."""
     config = Config(attributes={"url": url})
@@ -86,16 +116,7 @@ def _replace(connection: psycopg.Connection[Any], dump: dumps.Dump, revision: st
     present = schema.revision(connection.execute)
     _check_replaceable(connection, present, force=force)
     _drop(connection, schema.recorded()[present] if present else {})
-    objects = schema.recorded()[revision]
-    dump.load(connection, objects)
-    connection.execute(schema.CREATE_VERSION_TABLE)
-    connection.execute("INSERT INTO punctual_version VALUES (%s) ON CONFLICT DO NOTHING", [revision])
-    for signature in schema.names(objects, "function"):
-        # PostgreSQL lets everybody call a new function, and these run with their owner's rights
-        if connection.execute(
-            "SELECT 1 FROM pg_proc WHERE oid = to_regprocedure(%s) AND prosecdef", [signature]
-        ).rowcount:
-            connection.execute(sql.SQL("REVOKE ALL ON FUNCTION {} FROM PUBLIC").format(sql.SQL(signature)))
+    _load(connection, dump, revision)
     if message := schema.mismatch(connection.execute, revision):
         if present:
             raise StartError(f"nothing was changed, because in this backup {message}")
@@ -106,6 +127,19 @@ def _replace(connection: psycopg.Connection[Any], dump: dumps.Dump, revision: st
     if revision == revision_0014.REVISION:
         revision_0014.upgrade(connection)
     _prepare_for_start(connection)
+
+
+def _load(connection: psycopg.Connection[Any], dump: dumps.Dump, revision: str) -> None:
+    objects = schema.recorded()[revision]
+    dump.load(connection, objects)
+    connection.execute(schema.CREATE_VERSION_TABLE)
+    connection.execute("INSERT INTO punctual_version VALUES (%s) ON CONFLICT DO NOTHING", [revision])
+    for signature in schema.names(objects, "function"):
+        # PostgreSQL lets everybody call a new function, and these run with their owner's rights
+        if connection.execute(
+            "SELECT 1 FROM pg_proc WHERE oid = to_regprocedure(%s) AND prosecdef", [signature]
+        ).rowcount:
+            connection.execute(sql.SQL("REVOKE ALL ON FUNCTION {} FROM PUBLIC").format(sql.SQL(signature)))
 
 
 def _check_replaceable(connection: psycopg.Connection[Any], revision: str | None, *, force: bool) -> None:
@@ -124,6 +158,7 @@ def _check_replaceable(connection: psycopg.Connection[Any], revision: str | None
 def _drop(connection: psycopg.Connection[Any], objects: schema.Objects) -> None:
     """Drop these objects. Without CASCADE, because that would also drop views and foreign keys of other apps."""
     schema.adopt_revision(connection.execute)
+    links.drop(connection)
     if tables := [sql.Identifier(name) for name in backup.relations(connection) if schema.has_table(objects, name)]:
         connection.execute(sql.SQL("DROP TABLE {}").format(sql.SQL(", ").join(tables)))
     for signature in schema.names(objects, "function"):
@@ -146,6 +181,23 @@ def _prepare_for_start(connection: psycopg.Connection[Any]) -> None:
             connection.execute("SELECT make_partition(%s, %s)", [table, month])
 
 
+def _restore_file(file: Path, data: Path, *, force: bool) -> list[str]:
+    """Restore a backup into the database that it belongs to. Return warnings."""
+    with backup.databases(data) as addresses:
+        with backup.connection(addresses.urls[0]) as connection:
+            shard, count = dumps.Dump.open(file, connection.info.server_version // 10_000).shard()
+        if count == addresses.count == 1:
+            restore(addresses.urls[0], file, force=force)
+            return []
+    with backup.databases(data, at_least=count) as addresses:
+        if count != addresses.count:
+            raise StartError(
+                f"this backup was made with {count} shards, but the settings have {addresses.count}. Nothing was"
+                " changed. Restore it with as many empty databases in DATABASE_URL and PUNCTUAL_SHARD_URLS"
+            )
+        return restore_shard(addresses, shard, file, force=force)
+
+
 def main() -> int:
     """Parse the command line and run the command."""
     parser = argparse.ArgumentParser(
@@ -159,14 +211,13 @@ def main() -> int:
     options = parser.parse_args()
     supervisor.interrupt_on_signal()
     try:
-        with backup.database(options.data) as url:
-            restore(url, options.backup.resolve(), force=options.force)
+        warnings = _restore_file(options.backup.resolve(), options.data, force=options.force)
     except (StartError, OSError) as exc:
         print(f"punctual: {exc}", file=sys.stderr)
         return 1
     except KeyboardInterrupt:
         return 130
-    print(MESSAGE.format(file=options.backup))
+    print(MESSAGE.format(file=options.backup) + "".join(f"- {warning}.\n" for warning in warnings))
     return 0
 
 

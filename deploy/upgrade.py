@@ -11,13 +11,15 @@ from deploy.local import data_folder
 from deploy.local.supervisor import StartError
 
 
-def back_up_if_outdated(url: str, data: Path, report: Callable[[str], None]) -> None:
+def back_up_if_outdated(url: str, data: Path, report: Callable[[str], None], shard: int = 0) -> None:
     """Back up a database that needs a migration. Raise StartError if that fails, so that it is not migrated."""
     revision = _stored_revision(url)
     if revision is None or revision >= max(schema.recorded()):
         return
     # One name for each revision, because a service whose migration fails starts again and again. `--keep` spares it.
-    path = data.resolve() / data_folder.BACKUPS / f"punctual-before-upgrade-from-{revision}.dump"
+    path = (
+        backup.folder_of(data.resolve() / data_folder.BACKUPS, shard) / f"punctual-before-upgrade-from-{revision}.dump"
+    )
     report(f"backing up the database before its upgrade: {path}")
     try:
         backup.make_backup(url, path.parent, name=path.name)

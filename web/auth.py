@@ -10,13 +10,14 @@ from contextlib import contextmanager
 import flask
 from sqlalchemy.orm import Session
 
-from app import clock, db, errors, settings
+from app import clock, db, errors, settings, shards
 from app.access import api_keys
 from app.access.actors import Actor
 from app.db import replica
 from app.enums import Role, Via
 from web import identity, sessions
 from web.oidc import config as oidc_config
+from web.shards import routes
 
 API = "/api/v1/"
 PAGES = "ui"
@@ -232,7 +233,7 @@ def transaction() -> Iterator[Session]:
     if outer is not None:
         yield outer
         return
-    with db.transaction(actor=actor()) as session:
+    with routes.transaction(actor()) if shards.are_used() else db.transaction(actor=actor()) as session:
         flask.g.session = session
         try:
             yield session
@@ -256,6 +257,12 @@ def reading() -> Iterator[Session]:
 
     After a change in the pages, the same person reads from the primary for as long as the replica may lag.
     """
+    with _reading() as session, shards.everywhere(session):
+        yield session
+
+
+@contextmanager
+def _reading() -> Iterator[Session]:
     outer: Session | None = flask.g.get("session")
     wrote = flask.session.get("wrote") if flask.request.blueprint == PAGES else None
     if outer is not None:

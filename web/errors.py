@@ -8,6 +8,7 @@ from werkzeug.exceptions import HTTPException
 
 from app import errors
 from web import auth
+from web.shards import routes
 from web.ui import sign_in
 
 CODES = {error.status: error.code for error in errors.PunctualError.__subclasses__()}
@@ -32,6 +33,8 @@ def handle(exc: Exception) -> flask.Response:
     """Return the response for any exception of a view or the framework."""
     if isinstance(exc, HTTPException):
         return _from_http_exception(exc)
+    if isinstance(exc, errors.Unavailable):
+        return _from_punctual_error(routes.explain(exc))
     if isinstance(exc, errors.PunctualError):
         return _from_punctual_error(exc)
     log.error("%s %s failed, returning status 500", flask.request.method, flask.request.path, exc_info=exc)

@@ -3,6 +3,7 @@
 import gc
 import math
 import os
+import sys
 from http import HTTPStatus
 from importlib import import_module
 from typing import Any
@@ -12,12 +13,16 @@ from gunicorn.http import wsgi  # type: ignore[import-untyped]
 
 from app import db, machine, settings
 from app.process import deadline
+from app.shards import availability
 from app.telemetry import logs, tracing
 from web import auth
 
 auth.require_secrets()  # checked here, because gunicorn would restart a failing worker for ever
 
 _config = settings.load()
+
+if _config.PUNCTUAL_SHARD:
+    sys.exit("punctual: PUNCTUAL_SHARD: web serves all shards. Set it only for beats and workers")
 
 MAX_UNREAD_BODY = 64 * 1024
 """Bytes of an unread body at which gunicorn closes the connection instead of discarding them."""
@@ -90,6 +95,7 @@ wsgi.Response = Response  # gunicorn's workers create it for each request
 
 def on_starting(_server: Any) -> None:
     """Run in the parent process before it forks."""
+    availability.exit_on_contradiction()
     import_module("web.main").app  # noqa: B018 - creates the app, so that the processes share 80 MB
     gc.collect()
     gc.freeze()  # the garbage collector would copy memory that the processes share

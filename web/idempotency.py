@@ -54,6 +54,7 @@ def store_response(view: View) -> View:
         body = hashlib.sha256(content).hexdigest()
         # the address may be too long for the index
         request = idempotency.Request(route=hashlib.sha256(route.encode()).hexdigest(), key=key, content=body)
+        flask.g.saved_as = request  # it may decide the shard
         with auth.transaction() as session:
             stored = idempotency.respond_once(
                 session, db.now(session), request, lambda: _serialize(view(*args, **kwargs)), wait=False

@@ -23,17 +23,18 @@ from celery.exceptions import CPendingDeprecationWarning
 from celery.worker import state
 from prometheus_client import Metric
 
-from app import db, machine, settings
+from app import db, machine, settings, shards
 from app.broker.celery_app import celery_app, declare_queues, ignore_option_variables
 from app.broker.old_redis_keys import OldRedisKeys
 from app.db import relay
 from app.notifications import channel_urls
 from app.process import deadline
+from app.shards import availability
 from app.telemetry import logs, metrics, metrics_server, tracing
 from punctual.celery import forks
 from workers import cancellation, task_modules
 from workers.apps.app_claims import AppClaims
-from workers.apps.deferred_calls import DeferredCalls
+from workers.apps.deferred_calls import DeferredCallRouter, DeferredCalls
 from workers.attempt import child_processes, output
 from workers.attempt.task_class import TargetTask
 from workers.attempt.write_queue import WriteQueue
@@ -80,6 +81,8 @@ warnings.filterwarnings("ignore", category=CPendingDeprecationWarning, module="c
 celery_app.steps["consumer"].add(AsyncRuns)
 
 _threads: list[Any] = [WriteQueue(), DeferredCalls(), AppClaims(), OldRedisKeys()]
+if shards.are_used():
+    _threads.append(DeferredCallRouter())
 
 
 @signals.setup_logging.connect  # type: ignore[untyped-decorator]
@@ -115,6 +118,11 @@ def _make_name_unique(instance: Any, **_: Any) -> None:
 @signals.celeryd_init.connect  # type: ignore[untyped-decorator]
 def _watch_deadline(**_: Any) -> None:
     deadline.watch()
+
+
+@signals.worker_init.connect  # type: ignore[untyped-decorator]
+def _check_shards(**_: Any) -> None:
+    availability.exit_on_contradiction()
 
 
 @signals.worker_init.connect  # type: ignore[untyped-decorator]

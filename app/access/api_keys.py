@@ -14,7 +14,7 @@ from typing import Any
 from sqlalchemy import bindparam, func, or_, select, update
 from sqlalchemy.orm import Session
 
-from app import db, errors, models
+from app import db, errors, models, shards
 from app.access import actors, audit_log
 from app.enums import Action
 from app.models import ApiKey, Limit, Task
@@ -103,18 +103,33 @@ def add_tasks(session: Session, key_id: str | None, new_tasks: int) -> None:
     """
     if key_id is None:
         return
+    if shards.are_used():
+        _check_maximum(session, key_id)
+        return
     if db.execute(session, _ADD_TASKS, {"key_id": key_id, "new_tasks": new_tasks}).rowcount:
         return
     maximum = session.scalar(select(ApiKey.max_tasks).where(ApiKey.id == key_id).with_for_update())
     if maximum is None:  # the key was removed
         return
-    in_use = count_in_use(session, [key_id]).get(key_id, 0)
-    if in_use > maximum:
-        raise errors.Forbidden(f"This key may have {maximum:,} tasks at most.")
-    correction = update(ApiKey).where(ApiKey.id == key_id).values(tasks=in_use)
+    correction = update(ApiKey).where(ApiKey.id == key_id).values(tasks=_count_up_to(session, key_id, maximum))
     session.execute(correction.execution_options(synchronize_session=False))
 
 
+def _check_maximum(session: Session, key_id: str) -> None:
+    """Count the tasks of a key in all shards. Simultaneous requests in different shards do not see each other."""
+    maximum = shards.coordinator(session).scalar(select(ApiKey.max_tasks).where(ApiKey.id == key_id))
+    if maximum is not None:
+        _count_up_to(session, key_id, maximum)
+
+
+def _count_up_to(session: Session, key_id: str, maximum: int) -> int:
+    in_use = count_in_use(session, [key_id]).get(key_id, 0)
+    if in_use > maximum:
+        raise errors.Forbidden(f"This key may have {maximum:,} tasks at most.")
+    return in_use
+
+
+@shards.reads_everywhere
 def count_in_use(session: Session, key_ids: Sequence[str]) -> dict[str, int]:
     """Return the number of active and paused tasks of each key, including tasks that the actor may not see."""
     tasks = Task.__table__.c  # a query of the model would omit tasks that the actor may not see

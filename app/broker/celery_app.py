@@ -22,6 +22,7 @@ from kombu.transport.redis import GlobalKeyPrefixMixin
 import punctual
 from app import errors, settings
 from app.broker import queue_names, tls
+from app.db import shards
 from app.messages import CALLS_QUEUE, DEAD_LETTERS, DEFAULT_QUEUE, async_queue
 from app.process import liveness
 
@@ -75,7 +76,7 @@ def queue(name: str) -> Queue:
     """Return a queue with its arguments. RabbitMQ refuses a process that declares it with other arguments."""
     if name == DEAD_LETTERS:
         return Queue(name, exchange="", routing_key=name, queue_arguments={"x-queue-type": "quorum"})
-    if name == CALLS_QUEUE:
+    if queue_names.own(name) == CALLS_QUEUE:
         # without arguments, because other apps declare it by its name: see docs/explanation/decisions/other-apps.md
         return Queue(name, Exchange(name, type="direct"), routing_key=name)
     return Queue(
@@ -115,7 +116,7 @@ class _Queues(Queues):  # type: ignore[misc]
     """Declares unknown queues with the arguments from `queue`, so that all processes use the same ones."""
 
     def new_missing(self, name: str) -> Queue:
-        if settings.load().PUNCTUAL_QUEUE_PREFIX and name in settings.load().external_queues:
+        if queue_names.prefix() and name in settings.load().external_queues:
             return Queue(queue_names.on_broker(name), no_declare=True)  # a target calls a task of that app
         return queue(name)
 
@@ -281,13 +282,13 @@ def depth(name: str) -> int | None:
 
 
 def depths(names: Iterable[str]) -> dict[str, int | None]:
-    """Return the depth of several queues. All are None if the broker is unavailable."""
+    """Return the depth of several queues, for all shards together. All are None if the broker is unavailable."""
     depths_by_queue: dict[str, int | None] = dict.fromkeys(names)
     try:
         with open_connection() as connection:
             for name in depths_by_queue:
                 with contextlib.suppress(AccessRefused):
-                    depths_by_queue[name] = _total_depth(connection, name)
+                    depths_by_queue[name] = _depth_in_all_shards(connection, name)
     except Exception as exc:  # noqa: BLE001 - each transport raises other errors
         log.warning("broker unavailable, cannot read the depth of queues: %r", exc)
     return depths_by_queue
@@ -352,6 +353,15 @@ def channel_of(connection: Connection) -> Iterator[Any]:
 def _close(channel: Any) -> None:
     mark_wait("closing a channel")
     channel.close()
+
+
+def _depth_in_all_shards(connection: Connection, name: str) -> int | None:
+    by_broker_name = {}  # all shards share the queues of other apps
+    for shard in range(shards.count()):
+        with shards.on(shard):
+            by_broker_name[queue_names.on_broker(name)] = _total_depth(connection, name)
+    known = [depth for depth in by_broker_name.values() if depth is not None]
+    return sum(known) if known else None
 
 
 def _total_depth(connection: Connection, name: str) -> int | None:

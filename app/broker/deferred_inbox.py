@@ -1,12 +1,13 @@
 """Reads the queue of deferred calls in batches. Only one worker reads at a time, which keeps messages in order."""
 
 import contextlib
+import json
 import time
 from collections.abc import Iterator
 from typing import Any
 
 from amqp.exceptions import MessageNacked
-from kombu import Connection
+from kombu import Connection, Queue
 
 from app import messages, settings
 from app.broker import celery_app
@@ -14,6 +15,9 @@ from app.broker.deferred_calls import DeferredCall
 from punctual.celery.deferred_queue import NAME, QUEUE, READ_KEY
 
 BATCH = 200
+
+PASSED_BATCHES = 5
+"""The batches that the worker of a shard stores at once."""
 
 WAIT = 0.25
 """Seconds for which messages are collected."""
@@ -37,22 +41,45 @@ def connect(*, confirms: bool = True) -> Iterator[Connection]:
         celery_app.close(connection)
 
 
-def batches(connection: Connection) -> Iterator[list[Any]]:
+def batches(connection: Connection, queue: Queue = QUEUE, size: int = BATCH) -> Iterator[list[Any]]:
     """Yield the bodies of the oldest messages, or none after WAIT. Asking for the next batch deletes them."""
-    return _from_rabbitmq(connection) if celery_app.is_amqp() else _from_redis(connection.default_channel.client)
+    if celery_app.is_amqp():
+        return _from_rabbitmq(connection, queue, size)
+    return _from_redis(connection.default_channel.client, queue.name, size)
 
 
-def _from_rabbitmq(connection: Connection) -> Iterator[list[Any]]:
+def pass_on(connection: Connection, shard: int, bodies: list[str]) -> None:
+    """Send a batch to the queue of a shard, as one message."""
+    queue, content = _queue_of(shard), json.dumps(bodies)
+    if celery_app.is_amqp():
+        queue(connection.default_channel).declare()
+        _publish(connection, queue.name, content, {}, {"delivery_mode": 2}, 0)
+    else:
+        connection.default_channel.client.lpush(queue.name, content)
+
+
+def batches_of(connection: Connection, shard: int) -> Iterator[list[Any]]:
+    """Yield the batches that `pass_on` has sent to a shard, like `batches`."""
+    for received in batches(connection, _queue_of(shard), PASSED_BATCHES):
+        yield [body for content in received for body in json.loads(content)]
+
+
+def _queue_of(shard: int) -> Queue:
+    name = f"{NAME}.shard{shard}"
+    return Queue(name, exchange="", routing_key=name, queue_arguments=QUEUE.queue_arguments)
+
+
+def _from_rabbitmq(connection: Connection, queue: Queue, size: int) -> Iterator[list[Any]]:
     channel = connection.default_channel
     received: list[Any] = []
-    QUEUE(channel).declare()
-    channel.basic_qos(0, BATCH, a_global=False)
-    channel.basic_consume(NAME, callback=received.append)
+    queue(channel).declare()
+    channel.basic_qos(0, size, a_global=False)
+    channel.basic_consume(queue.name, callback=received.append)
     while True:
         connection.heartbeat_check()
         end = time.monotonic() + WAIT
         with contextlib.suppress(TimeoutError):
-            while len(received) < BATCH and (remaining := end - time.monotonic()) > 0:
+            while len(received) < size and (remaining := end - time.monotonic()) > 0:
                 connection.drain_events(timeout=remaining)
         batch, received[:] = received[:], []  # more may arrive while the caller publishes
         yield [message.body for message in batch]
@@ -60,26 +87,26 @@ def _from_rabbitmq(connection: Connection) -> Iterator[list[Any]]:
             channel.basic_ack(batch[-1].delivery_tag, multiple=True)
 
 
-def _from_redis(client: Any) -> Iterator[list[Any]]:
+def _from_redis(client: Any, name: str, size: int) -> Iterator[list[Any]]:
     """Leave messages in their list until they are stored. kombu would lose one if the worker dies as it takes it."""
-    lock = client.lock(f"{NAME}:lock", timeout=HEARTBEAT, blocking=False)
+    lock = client.lock(f"{name}:lock", timeout=HEARTBEAT, blocking=False)
     idle_at = time.monotonic() + IDLE_AFTER
     while True:
         if settings.load().PUNCTUAL_BROKER_KEY_PREFIX:
             client.sadd(READ_KEY, "yes")  # each time, because Redis may have been emptied
-        if not (client.exists(NAME) and lock.acquire()):
+        if not (client.exists(name) and lock.acquire()):
             time.sleep(IDLE_WAIT if time.monotonic() > idle_at else WAIT)
             yield []
             continue
         idle_at = time.monotonic() + IDLE_AFTER
-        batch = client.lrange(NAME, -BATCH, -1)[::-1]
+        batch = client.lrange(name, -size, -1)[::-1]
         yield batch
         with client.pipeline() as pipeline:
             for body in batch:
-                pipeline.lrem(NAME, -1, body)  # by value, because another worker may have taken over meanwhile
+                pipeline.lrem(name, -1, body)  # by value, because another worker may have taken over meanwhile
             pipeline.execute()
         lock.release()
-        if len(batch) < BATCH:
+        if len(batch) < size:
             time.sleep(WAIT)
 
 

@@ -13,6 +13,7 @@ from app.db.engine import limit_connections as limit_connections
 from app.db.engine import long_connection as long_connection
 from app.db.engine import make_engine as make_engine
 from app.db.engine import reserve_connection as reserve_connection
+from app.db.engine import shard_engines as shard_engines
 from app.db.relay import relayed as relayed
 from app.db.session import BULK_LIMIT as BULK_LIMIT
 from app.db.session import Lock as Lock

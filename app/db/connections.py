@@ -53,6 +53,14 @@ class Connection(psycopg.Connection[Any]):
             self.execute(_set(settings))
         self.autocommit = was_autocommit
 
+    def require(self, find_problem: Callable[["Connection"], str | None]) -> None:
+        """Treat this connection as failed if a check finds a problem with its database."""
+        was_autocommit, self.autocommit = self.autocommit, True
+        with _logged(f"{self.info.host}:{self.info.port}/{self.info.dbname}"):
+            if problem := find_problem(self):
+                raise psycopg.OperationalError(problem)
+        self.autocommit = was_autocommit
+
     def was_closed(self) -> bool:
         """Return whether the server has closed this idle connection. It needs no round trip."""
         if self.closed:

@@ -9,18 +9,18 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
-from functools import cache
+from functools import cache, partial
 from typing import Any, NamedTuple
 
 import psycopg
 from psycopg.types.array import ListBinaryDumper
 from pydantic import SecretStr
-from sqlalchemy import Engine, ExceptionContext, create_engine, event
+from sqlalchemy import Engine, ExceptionContext, create_engine, event, make_url
 from sqlalchemy.exc import DisconnectionError, InterfaceError, OperationalError
 from sqlalchemy.exc import TimeoutError as PoolTimeout
 
 from app import errors, settings
-from app.db import connections
+from app.db import connections, shards
 from app.db.idle_connections import IdleConnections
 from app.process import liveness
 from app.telemetry import metrics
@@ -125,6 +125,7 @@ USUAL_SIZE = PoolSize(5, 10)
 
 _sizes = {"default": USUAL_SIZE, "lookups": USUAL_SIZE}
 _this_thread = threading.local()
+_of_other_shards: dict[int, Engines] = {}
 
 
 @cache
@@ -133,6 +134,23 @@ def engines() -> Engines:
     first."""
     default, lookups = _primary(DEFAULT_OPTIONS, _sizes["default"]), _primary(LOOKUP_OPTIONS, _sizes["lookups"])
     return _variants(default, lookups)
+
+
+def shard_engines() -> Engines:
+    """Return the pools for the current shard, which are those of `engines` unless `shards.on` chose another one."""
+    shard = shards.current()
+    if shard == settings.load().PUNCTUAL_SHARD:
+        return engines()
+    if shard not in _of_other_shards:
+        default, lookups = _primary(DEFAULT_OPTIONS, USUAL_SIZE, shard), _primary(LOOKUP_OPTIONS, USUAL_SIZE, shard)
+        _of_other_shards.setdefault(shard, _variants(default, lookups))  # another thread may have been first
+    return _of_other_shards[shard]
+
+
+def leave_other_shards(*, close: bool = True) -> None:
+    """Drop the pools of `shard_engines`."""
+    while _of_other_shards:
+        _of_other_shards.popitem()[1].dispose(close=close)
 
 
 def _variants(default: Engine, lookups: Engine) -> Engines:
@@ -144,14 +162,36 @@ def _variants(default: Engine, lookups: Engine) -> Engines:
     )
 
 
-def _primary(options: connections.Settings, size: PoolSize) -> Engine:
-    engine = make_engine(settings.load().DATABASE_URL, size, options)
+def _primary(options: connections.Settings, size: PoolSize, shard: int | None = None) -> Engine:
+    shard = settings.load().PUNCTUAL_SHARD if shard is None else shard
+    url = settings.load().database_urls[shard]
+    engine = make_engine(url, size, options, find_problem=partial(_find_contradiction, shard))
     event.listen(engine, "handle_error", _leave_read_only_server)
     return engine
 
 
+def _find_contradiction(shard: int, connection: connections.Connection) -> str | None:
+    found = shards.read_membership(connection)
+    return shards.contradiction(found, shard, shards.count(), settings.load().PUNCTUAL_BUCKETS)
+
+
+def find_membership(shard: int) -> shards.Membership | None:
+    """Return what the database for a shard has recorded about itself, or None if it does not answer. Logs nothing."""
+    url = make_url(settings.load().database_urls[shard].get_secret_value())
+    _, from_url = url.get_dialect()().create_connect_args(url)
+    try:
+        with connections.Connection.connect(**_parameters(from_url, PRIMARY), autocommit=True) as connection:
+            return shards.read_membership(connection)
+    except DRIVER_ERRORS:
+        return None
+
+
 def make_engine(
-    url: SecretStr, size: PoolSize = USUAL_SIZE, options: connections.Settings = DEFAULT_OPTIONS, server: str = PRIMARY
+    url: SecretStr,
+    size: PoolSize = USUAL_SIZE,
+    options: connections.Settings = DEFAULT_OPTIONS,
+    server: str = PRIMARY,
+    find_problem: Callable[[connections.Connection], str | None] = lambda _: None,
 ) -> Engine:
     """Create an engine with its own connection pool and its own `TransactionGuard`."""
     engine = create_engine(
@@ -174,6 +214,7 @@ def make_engine(
             guard.begin(connection, record, None)
             try:
                 connection.configure(options)
+                connection.require(find_problem)
             finally:
                 guard.end(connection, record)
             on_error.pop_all()
@@ -301,6 +342,7 @@ class TransactionGuard:
 def discard_connections() -> None:
     """Drop the connections inherited from the parent process. Do not close them, because the parent still uses them."""
     engines().dispose(close=False)
+    leave_other_shards(close=False)
 
 
 def limit_connections(lookups: int) -> None:
@@ -320,7 +362,9 @@ def reserve_connection() -> None:
 def thread_engines() -> Engines:
     """Return the engines that this thread has reserved, or else those of the process."""
     own: Engines | None = getattr(_this_thread, "engines", None)
-    return own or engines()
+    if own and shards.current() == settings.load().PUNCTUAL_SHARD:
+        return own
+    return shard_engines()
 
 
 def unavailable(exc: Exception | None = None, message: str | None = None) -> errors.Unavailable:
@@ -330,7 +374,7 @@ def unavailable(exc: Exception | None = None, message: str | None = None) -> err
     server.
     """
     if isinstance(exc, READ_ONLY_SERVER):
-        engines().dispose()
+        shard_engines().dispose()
         thread_engines().dispose()
     metrics.UNAVAILABLE.inc()
     return errors.Unavailable(message)
@@ -342,7 +386,7 @@ def long_connection() -> Iterator[connections.Connection]:
 
     The guard does not watch it, so no other thread may wait for this work.
     """
-    default = engines().default
+    default = shard_engines().default
     _, from_url = default.dialect.create_connect_args(default.url)
     try:
         with connections.connect(**_parameters(from_url, PRIMARY), autocommit=True) as connection:

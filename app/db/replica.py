@@ -53,7 +53,7 @@ def reading(actor: object = None) -> Iterator[Session]:
 @contextmanager
 def on_primary(actor: object = None) -> Iterator[Session]:
     """Open a read-only session with current data."""
-    with db.session_on(db.engines().read_only, actor) as session:
+    with db.session_on(db.shard_engines().read_only, actor) as session:
         yield session
 
 

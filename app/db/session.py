@@ -55,6 +55,8 @@ class Lock(IntEnum):
     RETENTION = 7_403_202
     LIMITS = 7_403_203
     CHAINS = 7_403_210
+    NAMES = 7_403_211
+    SPLIT = 7_403_212
 
 
 def transaction(actor: object = None) -> AbstractContextManager[Session]:
@@ -209,7 +211,7 @@ def ping() -> datetime:
     row = statements.poll("SELECT current_setting('transaction_read_only') AS read_only, clock_timestamp() AS time")
     time: datetime = row["time"]
     if row["read_only"] == "on":
-        engine.engines().dispose()
+        engine.shard_engines().dispose()
         raise engine.unavailable()
     return time
 

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from sqlalchemy import DateTime, Uuid, update
 from sqlalchemy.orm import Session
 
-from app import db, settings
+from app import db, settings, shards
 from app.enums import RunState, Wait
 from app.models import Run
 from app.monitoring import nodes
@@ -29,7 +29,7 @@ LOCK_INTERVAL = 0.01
 def admit(session: Session, planned: Sequence[NewRun]) -> list[NewRun]:
     """Return the runs, and mark those whose limit has room. Record them, and call `confirm` just before the commit."""
     limited = [run for run in planned if run.task.limit is not None and not run.held and not run.skipped]
-    if len(limited) < MIN_RUNS:
+    if len(limited) < MIN_RUNS or shards.are_used():  # firing must never wait for another shard
         return list(planned)
     # as in `limits.choose_runs`, a run that no worker can start gets no place
     queues = set(nodes.processes(session)).difference(settings.load().external_queues)

@@ -14,7 +14,7 @@ from uuid import UUID
 from sqlalchemy import select, text
 from sqlalchemy.orm import Session
 
-from app import db
+from app import db, shards
 from app.dispatch import firing, outbox, planning
 from app.enums import IN_USE, Reason, TaskState, Trigger
 from app.messages import Message
@@ -63,6 +63,7 @@ def record_due(session: Session, now: datetime) -> Fired:
     return Fired(len(taken), messages, sorted({run.task.limit for run in new_runs if run.task.limit}))
 
 
+@shards.reads_everywhere
 def save_past_causes(session: Session, task: Task, slots: Sequence[datetime]) -> None:
     """Connect backfilled runs of a follower with the runs of its predecessor, unless they have a cause."""
     db.execute(session, _SAVE_PAST_CAUSES, {"task": task.id, "predecessor": task.predecessor_id, "slots": list(slots)})
@@ -166,7 +167,7 @@ _SAVE_CAUSES = text("""
 """)
 
 _SAVE_PAST_CAUSES = text(f"""
-    UPDATE runs
+    UPDATE public.runs
     SET caused_by = cause.id, due_at = cause.finished_at, handover = jsonb_build_object(
         'task_name', cause.task_name, 'state', cause.state, 'result', {_READABLE_RESULT},
         'error', cause.error - 'traceback'

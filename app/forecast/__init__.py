@@ -17,7 +17,7 @@ from sqlalchemy import ColumnElement, select
 from sqlalchemy.dialects.postgresql import insert as upsert
 from sqlalchemy.orm import Session
 
-from app import db, settings
+from app import db, settings, shards
 from app.access import actors
 from app.enums import NodeKind
 from app.forecast import agenda, groups, limits, outlook
@@ -62,6 +62,7 @@ class ForecastInput:
         return replace(computed, bursts=limits.bursts(self.groups, self.limits, self.start, self.minutes))
 
 
+@shards.reads_everywhere
 def read(
     session: Session, now: datetime, minutes: int = DAY, condition: ColumnElement[bool] | None = None
 ) -> ForecastInput:

@@ -27,7 +27,7 @@ from sqlalchemy import (
 from sqlalchemy.dialects.postgresql import ARRAY, JSONB, aggregate_order_by
 from sqlalchemy.orm import Session, aliased
 
-from app import errors, models, schedules
+from app import errors, models, schedules, shards
 from app.enums import Overlap, TaskState
 from app.forecast import followers
 from app.models import Calendar, Duration, Target, Task
@@ -91,6 +91,7 @@ class Group(NamedTuple):
         return words if self.delay is None else f"{words}, after another task"
 
 
+@shards.reads_everywhere
 def read(
     session: Session, start: datetime, minutes: int, condition: ColumnElement[bool] | None = None, *, names: int = 0
 ) -> list[Group]:

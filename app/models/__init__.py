@@ -19,6 +19,9 @@ from app.models.monitoring import Node as Node
 from app.models.monitoring import Rollup as Rollup
 from app.models.monitoring import StoredForecast as StoredForecast
 from app.models.search import TaskTerms as TaskTerms
+from app.models.shards import FollowedTask as FollowedTask
+from app.models.shards import OutgoingOutcome as OutgoingOutcome
+from app.models.shards import ShardMembership as ShardMembership
 from app.models.task_like import TaskLike as TaskLike
 from app.models.task_like import timezone_of as timezone_of
 from app.models.tasks import Attempt as Attempt

@@ -141,7 +141,8 @@ def percentiles(session: Session, now: datetime, period: timedelta, shares: Sequ
 
 def late_minutes(session: Session, now: datetime, since: datetime, limit: int) -> list[datetime]:
     """Return the newest minutes with runs that started late."""
-    starts = select(Rollup.start).where(Rollup.start > since - MINUTE, Rollup.start <= now)
+    # distinct, because each shard has its own row for a minute
+    starts = select(Rollup.start).distinct().where(Rollup.start > since - MINUTE, Rollup.start <= now)
     starts = starts.where(Rollup.started > Rollup.on_time).order_by(Rollup.start.desc()).limit(limit)
     return list(session.scalars(starts))
 

@@ -6,6 +6,7 @@ from app.queries.cluster import Cluster as Cluster
 from app.queries.cluster import Queue as Queue
 from app.queries.cluster import api_keys as api_keys
 from app.queries.cluster import audit as audit
+from app.queries.cluster import audit_order as audit_order
 from app.queries.cluster import cluster as cluster
 from app.queries.health import TaskHealth as TaskHealth
 from app.queries.health import health as health

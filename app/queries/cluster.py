@@ -9,6 +9,7 @@ from functools import cache
 from sqlalchemy import Select, func, select
 from sqlalchemy.orm import Session
 
+from app import shards
 from app.access.api_keys import count_in_use
 from app.db import run_conditions
 from app.enums import NodeKind, RunState, Wait
@@ -25,6 +26,7 @@ MAX_PAUSED_TASKS = 100
 
 NEWEST_KEY = Order(column=ApiKey.created_at, ascending=False, parse=pagination.parse_time)
 NEWEST_ENTRY = Order(column=AuditEntry.id, ascending=False, parse=pagination.parse_integer)
+LATEST_ENTRY = Order(column=AuditEntry.at, ascending=False, parse=pagination.parse_time)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -133,4 +135,9 @@ def audit(
         query = query.where(AuditEntry.at >= since)
     if until:
         query = query.where(AuditEntry.at < until + timedelta(milliseconds=1))  # for rounded times, see `runs`
-    return pagination.page(session, query, NEWEST_ENTRY, AuditEntry.id, limit, after)
+    return pagination.page(session, query, audit_order(), AuditEntry.id, limit, after)
+
+
+def audit_order() -> Order:
+    """Return the order of the audit log. Each shard has its own range of ids, so only the times can be compared."""
+    return LATEST_ENTRY if shards.are_used() else NEWEST_ENTRY

@@ -10,6 +10,7 @@ from sqlalchemy import ColumnElement, Integer, Select, Text, bindparam, case, ca
 from sqlalchemy.dialects.postgresql import aggregate_order_by
 from sqlalchemy.orm import Session, aliased
 
+from app import shards
 from app.enums import Health, IncidentKind, TaskState
 from app.models import Incident, Task
 from app.queries import pagination, task_terms
@@ -164,6 +165,7 @@ def _count_affected_tasks() -> Select[str, str, int]:
     return select(columns.state, columns.health, func.count()).group_by(columns.state, columns.health)
 
 
+@shards.reads_everywhere
 def shared_causes(session: Session, task_id: UUID) -> dict[str, int]:
     """Return the causes of a task's open incidents, and how many other tasks each of them affects."""
     is_open = Incident.closed_at.is_(None)

@@ -23,7 +23,7 @@ from sqlalchemy import bindparam, delete, func, select, text, update
 from sqlalchemy.dialects.postgresql import insert as upsert
 from sqlalchemy.orm import Session
 
-from app import db, errors, settings
+from app import db, errors, settings, shards
 from app.access import audit_log
 from app.db import run_conditions
 from app.enums import Action, RunState, Wait
@@ -66,6 +66,7 @@ class Usage:
     """When the run that has waited longest began to wait."""
 
 
+@shards.reads_everywhere
 def usage(session: Session) -> list[Usage]:
     """Return all limits by name."""
     return [Usage(**row) for row in session.execute(_READ_USAGE).mappings()]
@@ -141,10 +142,11 @@ def choose_runs(session: Session, names: Collection[str]) -> tuple[Sequence[Any]
 
     Only one transaction at a time does this, because it must see all places that the previous one has occupied.
     """
-    if not db.try_lock(session, db.Lock.LIMITS):
+    if not db.try_lock(shards.coordinator(session), db.Lock.LIMITS):
         return [], set(names)
     share = math.ceil(BATCH / max(1, len(names)))
-    limits = {row.name: row for row in _read_free(session, names)}
+    with shards.everywhere(session):
+        limits = {row.name: row for row in _read_free(session, names)}
     places = [min(share, free_places(row, row.now), _spare_places(session, row)) for row in limits.values()]
     if not any(places):
         return [], set(names)

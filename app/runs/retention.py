@@ -237,6 +237,7 @@ _DELETE_COMPLETED = text(f"""
                 SELECT true FROM tasks AS follower
                 WHERE follower.predecessor_id = tasks.id AND follower.state IN ('active', 'paused') LIMIT 1
             ) IS NULL
+            AND (SELECT true FROM followed_tasks WHERE task_id = tasks.id LIMIT 1) IS NULL
             AND (SELECT true FROM runs WHERE task_id = tasks.id AND finished_at IS NULL LIMIT 1) IS NULL
             AND (SELECT true FROM runs WHERE task_id = tasks.id AND scheduled_for >= :until LIMIT 1) IS NULL
         LIMIT {TASKS_PER_BATCH}

@@ -4,7 +4,7 @@ Each setting can also be given as `NAME_FILE`, the path of a file that contains 
 unknown name that begins with `PUNCTUAL_` ends the process at start with one line, see `load`.
 """
 
-from app.settings.fields import MAX_BUCKETS, MAX_DEFAULT_LOOPS
+from app.settings.fields import MAX_BUCKETS, MAX_DEFAULT_LOOPS, MAX_SHARDS
 from app.settings.formats import (
     APP_DEFAULT_QUEUE,
     BROKER_SCHEMES,
@@ -31,9 +31,11 @@ from app.settings.variables import (
     CLIENT_VARIABLES,
     PREFERRED_NAMES,
     TASK_SECRET_PREFIX,
+    URLS_ADVICE,
     config_command,
     config_hint,
     read_setting,
+    split_urls,
     without_task_secrets,
 )
 
@@ -49,6 +51,7 @@ __all__ = [
     "FAIL_POINT_PATTERN",
     "MAX_BUCKETS",
     "MAX_DEFAULT_LOOPS",
+    "MAX_SHARDS",
     "ORIGIN_PATTERN",
     "PREFERRED_NAMES",
     "PROXY_PATTERN",
@@ -59,6 +62,7 @@ __all__ = [
     "TASK_SECRET_LENGTH",
     "TASK_SECRET_PATTERN",
     "TASK_SECRET_PREFIX",
+    "URLS_ADVICE",
     "WEBHOOK_KEY_LENGTH",
     "MailServer",
     "Settings",
@@ -68,5 +72,6 @@ __all__ = [
     "load",
     "mail_server",
     "read_setting",
+    "split_urls",
     "without_task_secrets",
 ]

@@ -10,6 +10,8 @@ from app.enums import IncidentKind
 
 MAX_BUCKETS = 4096
 
+MAX_SHARDS = 64
+
 MAX_DEFAULT_LOOPS = 4
 """A worker has an event loop per processor, up to this number. Its main process cannot feed more."""
 
@@ -71,6 +73,14 @@ class Fields(BaseModel):
     PUNCTUAL_BUCKETS: Annotated[int, Field(ge=1, le=MAX_BUCKETS)] = 16
     """The number of [buckets](docs/guides/operating/scaling.md#buckets) into which tasks are divided among the
     beats."""
+    PUNCTUAL_SHARD_URLS: Annotated[tuple[SecretStr, ...], Field(max_length=MAX_SHARDS - 1)] = ()
+    """The addresses of further [shards](docs/guides/operating/shards.md), in their order and separated by spaces or
+    lines. `DATABASE_URL` is shard 0."""
+    PUNCTUAL_SHARD: Annotated[int, Field(ge=0)] = 0
+    """The shard of this beat or worker."""
+    PUNCTUAL_SHARD_LINK_URLS: tuple[SecretStr, ...] = ()
+    """The addresses at which the shards [read each other](docs/guides/operating/shards.md#links), beginning with
+    shard 0. Only migrations, splits and restores use them. The default is their own addresses."""
     PUNCTUAL_TASK_MODULES: tuple[str, ...] = ()
     """The Python modules with [your own targets](docs/guides/targets.md), which workers import at their start."""
     PUNCTUAL_EXTERNAL_TARGETS: tuple[tuple[str, str], ...] = ()

@@ -53,6 +53,17 @@ class Settings(Fields):
             redis_url.parse(value.get_secret_value())
         return value
 
+    @field_validator("PUNCTUAL_SHARD_URLS", "PUNCTUAL_SHARD_LINK_URLS", mode="before")
+    @classmethod
+    def _split_urls(cls, value: str) -> list[str]:
+        return variables.split_urls(value)
+
+    @model_validator(mode="after")
+    def _check_shard(self) -> Self:
+        if len(self.database_urls) <= self.PUNCTUAL_SHARD:
+            raise ValueError(f"PUNCTUAL_SHARD: PUNCTUAL_SHARD_URLS has no URL for shard {self.PUNCTUAL_SHARD}. Add it")
+        return self
+
     @field_validator("PUNCTUAL_HTTP_PROXY")
     @classmethod
     def _check_proxy(cls, value: SecretStr | None) -> SecretStr | None:
@@ -223,6 +234,11 @@ class Settings(Fields):
         if not ("drill" in database or "test" in database):
             raise ValueError("PUNCTUAL_FAIL_POINT: only allowed if the name of the database contains `drill` or `test`")
         return self
+
+    @property
+    def database_urls(self) -> tuple[SecretStr, ...]:
+        """The address of each shard, or of the only database."""
+        return self.DATABASE_URL, *self.PUNCTUAL_SHARD_URLS
 
     @property
     def secret_keys(self) -> tuple[str, ...]:

@@ -12,6 +12,8 @@ PREFERRED_NAMES = {name: f"PUNCTUAL_{name}" for name in ("DATABASE_URL", "DATABA
 TASK_SECRET_PREFIX = "PUNCTUAL_SECRET_"  # noqa: S105 - the start of a name
 """Start of the names of the settings with the values of these secrets."""
 
+URLS_ADVICE = "must be URLs that start with postgresql://, separated by spaces or lines"
+
 CHANNEL_PREFIX = "PUNCTUAL_CHANNEL_"
 """Start of the names of the settings with the URLs of channels."""
 
@@ -54,7 +56,22 @@ def read_setting(name: str, environ: Mapping[str, str]) -> str | None:
     is_other_replica = name == "DATABASE_READ_URL" and _read_variable(PREFERRED_NAMES["DATABASE_URL"], environ)
     if url is None and not is_other_replica:
         url = _read_variable(name, environ)
-    return url and re.sub(r"^postgres(ql)?://", formats.DATABASE_SCHEMES[0], url)
+    return url and _with_driver(url)
+
+
+def split_urls(text: str | None) -> list[str]:
+    """Return the URLs of a list of databases. May raise ValueError.
+
+    Commas do not separate them, because a URL may name several hosts.
+    """
+    urls = [_with_driver(url) for url in (text or "").split()]
+    if any(not url.startswith(formats.DATABASE_SCHEMES) or re.search(r"[,;]postgres\S*://", url) for url in urls):
+        raise ValueError(URLS_ADVICE)
+    return urls
+
+
+def _with_driver(url: str) -> str:
+    return re.sub(r"^postgres(ql)?://", formats.DATABASE_SCHEMES[0], url)
 
 
 def _read_variable(name: str, environ: Mapping[str, str]) -> str | None:

@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
+from uuid import UUID
 
 from sqlalchemy import Select, false, func, select
 from sqlalchemy.orm import Session
@@ -144,6 +145,12 @@ def delete(session: Session, now: datetime, filters: Fields, *, dry_run: bool = 
     lifecycle.delete_all(session, now, tasks)
     chains.require_unfollowed(session, [task.id for task in tasks])
     return BulkResult(tasks=len(tasks), more=more)
+
+
+def find_unfollowed(session: Session, filters: Fields, limit: int) -> list[UUID]:
+    """Return tasks that `delete` selects, and that have no followers."""
+    query = _matching(session, filters, None).with_only_columns(Task.id).where(~chains.has_followers())
+    return list(session.scalars(query.limit(limit)))
 
 
 def _matching(session: Session, filters: Fields, required_state: TaskState | None) -> Select[Task]:

@@ -12,7 +12,7 @@ from typing import Any
 from sqlalchemy import delete, exists, func, select
 from sqlalchemy.orm import Session
 
-from app import clock, db, errors, json_values, models
+from app import clock, db, errors, json_values, models, shards
 from app.access import actors, audit_log
 from app.enums import Action
 from app.models import JSON, Calendar, Task
@@ -89,12 +89,14 @@ def ending_warnings(session: Session, now: datetime) -> list[str]:
     return [warning for calendar in rows for warning in calendar_days.warnings(calendar, now)]
 
 
+@shards.reads_everywhere
 def _count_tasks(session: Session, name: str | None) -> dict[str | None, int]:
     named = Task.calendar_name == name if name else Task.calendar_name.is_not(None)
     query = select(Task.calendar_name, func.count(Task.calendar_name)).where(named, models.is_in_use(Task))
     return {row[0]: row[1] for row in session.execute(query.group_by(Task.calendar_name))}
 
 
+@shards.reads_everywhere
 def first_tasks(session: Session, name: str, limit: int) -> Sequence[Task]:
     query = select(Task).where(Task.calendar_name == name, models.is_in_use(Task))
     return session.scalars(query.order_by(Task.name).limit(limit)).all()
@@ -105,7 +107,7 @@ def save(session: Session, name: str, fields: Fields, public_days: JSON | None) 
 
     `public_days` is the result of `calendar_days.public_days`. Raise Forbidden, or Conflict if there are too many.
     """
-    now = _lock(session, name)
+    now = lock(session, name)
     calendar = session.get(Calendar, name, populate_existing=True)
     if calendar is None:
         _create(session, now, Calendar(name=name, **fields, public_days=public_days, renewed_at=now))
@@ -148,7 +150,7 @@ def remove(session: Session, name: str) -> None:
     """Delete a calendar. Raise NotFound, Forbidden, or Conflict if a task uses it."""
     _require_unrestricted(session)
     calendar = get(session, name)
-    now = _lock(session, name)
+    now = lock(session, name)
     if tasks := first_tasks(session, name, 1):
         raise errors.Conflict(
             f"The calendar is in use, for example by the task {tasks[0].name!r}. Change or delete its tasks first."
@@ -165,7 +167,7 @@ def due_for_renewal(session: Session, now: datetime) -> list[tuple[str, str]]:
 
 def renew(session: Session, name: str, code: str, public_days: JSON | None) -> Calendar | None:
     """Store newly computed holidays. Return None if a client has changed or deleted the calendar meanwhile."""
-    now = _lock(session, name)
+    now = lock(session, name)
     calendar = session.get(Calendar, name)
     if calendar is None or calendar.holidays != code:
         return None
@@ -222,7 +224,7 @@ def _update_days(calendar: Calendar, now: datetime, public_days: JSON | None) ->
         calendar.is_retiming = True
 
 
-def _lock(session: Session, name: str) -> datetime:
+def lock(session: Session, name: str) -> datetime:
     """Wait for other edits and for the transactions that `hold` the calendar. Return the time after the wait."""
     session.info.pop("calendars", None)
     session.execute(select(func.pg_advisory_xact_lock(_lock_id(name))))

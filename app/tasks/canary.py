@@ -108,9 +108,14 @@ def has_run(session: Session, queue: str, since: datetime) -> bool:
 
     Workers have then received all messages that were in the queue before it.
     """
-    succeeded = select(Run.id).join(Task, Task.id == Run.task_id).where(*_IS_CANARY, Task.queue == queue)
+    return last_slot(session, queue, since) is not None
+
+
+def last_slot(session: Session, queue: str, since: datetime) -> datetime | None:
+    """Return the slot of the last canary of this queue that has succeeded since then."""
+    succeeded = select(Run.scheduled_for).join(Task, Task.id == Run.task_id).where(*_IS_CANARY, Task.queue == queue)
     succeeded = succeeded.where(Run.state == RunState.SUCCEEDED, Run.scheduled_for >= since)
-    return session.scalars(succeeded.limit(1)).first() is not None
+    return max(session.scalars(succeeded), default=None)
 
 
 def _queues_with_starts(session: Session, now: datetime) -> set[tuple[str, str]]:

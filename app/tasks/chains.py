@@ -14,7 +14,7 @@ from uuid import UUID
 from sqlalchemy import ColumnElement, Select, select, text
 from sqlalchemy.orm import Session, aliased
 
-from app import db, errors, models, queries
+from app import db, errors, models, queries, shards
 from app.enums import TaskState
 from app.messages import SYSTEM_PREFIX
 from app.models import Run, Task
@@ -43,7 +43,7 @@ def link(session: Session, tasks: Sequence[Any], *, keeps_links: bool = False) -
     if refusal := nodes.upgrade_refusal(session):
         return {index: {"schedule": {"type": [refusal]}} for index in positions}
     session.flush()
-    db.lock(session, db.Lock.CHAINS)
+    db.lock(shards.coordinator(session), db.Lock.CHAINS)
     found = _find(session, {tasks[index].schedule["task"] for index in positions})
     linked_ids = [task.predecessor_id for task in tasks if task.predecessor_id]
     kept = _followable(session, linked_ids) if keeps_links else {}
@@ -57,7 +57,10 @@ def link(session: Session, tasks: Sequence[Any], *, keeps_links: bool = False) -
             continue
         for copy in (task, rows[task.id]):  # a task of a bulk request is no row of the ORM
             copy.predecessor_id, copy.schedule = predecessor.id, task.schedule | {"task": predecessor.name}
-    return problems or _inherit_timezones(session, {index: tasks[index] for index in positions})
+    if problems:
+        return problems
+    shards.note_followed({tasks[index].predecessor_id for index in positions})
+    return _inherit_timezones(session, {index: tasks[index] for index in positions})
 
 
 def link_one(session: Session, task: Task, *, keeps_link: bool = False) -> None:
@@ -76,14 +79,20 @@ def find_predecessor(session: Session, key: str) -> Task:
 def pass_on(session: Session, task: Task) -> None:
     """Give the name of a changed task to its followers, and its time zone to the rest of its chain."""
     session.flush()
-    db.lock(session, db.Lock.CHAINS, shared=True)
-    db.execute(session, _PASS_ON, {"id": task.id, "name": task.name, "zone": models.timezone_of(task)})
+    db.lock(shards.coordinator(session), db.Lock.CHAINS, shared=True)
+    inherit(session, task.id, task.name, models.timezone_of(task))
 
 
+def inherit(session: Session, predecessor_id: UUID, name: str, zone: str) -> None:
+    """Give the followers in this database the name and the time zone of their predecessor."""
+    db.execute(session, _PASS_ON, {"id": predecessor_id, "name": name, "zone": zone})
+
+
+@shards.reads_everywhere
 def require_unfollowed(session: Session, task_ids: Collection[UUID] | Select[UUID], *, spared: Any = ()) -> None:
     """Raise Conflict if an active or paused task that is not among `spared` follows one of these tasks."""
     session.flush()
-    db.lock(session, db.Lock.CHAINS, shared=True)
+    db.lock(shards.coordinator(session), db.Lock.CHAINS, shared=True)
     follower = Task.__table__.alias("follower").c  # the plain table, because the ORM hides tasks from restricted keys
     query = select(follower.id).where(follower.predecessor_id.in_(task_ids), models.is_in_use(follower))
     blocking = session.scalars(query.where(follower.id.not_in(spared)).limit(MAX_NAMED)).all()
@@ -101,12 +110,14 @@ def has_followers() -> ColumnElement[bool]:
     return select(follower.id).where(follower.predecessor_id == Task.id, models.is_in_use(follower)).exists()
 
 
+@shards.reads_everywhere
 def followers(session: Session, task_id: UUID, limit: int) -> Sequence[Task]:
     """Return the active and paused followers of a task, by name."""
     query = select(Task).where(Task.predecessor_id == task_id, models.is_in_use(Task))
     return session.scalars(query.order_by(Task.name).limit(limit)).all()
 
 
+@shards.reads_everywhere
 def predecessors(session: Session, task: Task) -> list[Task]:
     """Return the tasks before a task in its chain, nearest first. The list ends before a task that is not visible."""
     found: dict[UUID, Task] = {}
@@ -124,6 +135,7 @@ def find_stranded(session: Session, tasks: Sequence[Task]) -> set[UUID]:
     return set(db.execute(session, _STRANDED, {"ids": ids}).scalars()) if ids else set()
 
 
+@shards.reads_everywhere
 def neighbours(session: Session, run: Run) -> tuple[Run | None, Sequence[Run]]:
     """Return the run that caused a run, and the runs that it caused for its present followers."""
     of_slot = select(Run).where(Run.scheduled_for == run.scheduled_for)
@@ -140,6 +152,7 @@ def followers_first(session: Session, task_ids: Sequence[UUID]) -> list[UUID]:
     return sorted(task_ids, key=lambda task_id: -depths.get(task_id, 0))
 
 
+@shards.reads_everywhere
 def _find(session: Session, keys: Collection[str]) -> dict[str, Task]:
     """Return the tasks that the actor may follow, by the name or id that was given."""
     ids = queries.ids_by_name(session, keys)
@@ -150,6 +163,7 @@ def _find(session: Session, keys: Collection[str]) -> dict[str, Task]:
     return {key: tasks[task_id] for key, task_id in ids.items() if task_id in tasks}
 
 
+@shards.reads_everywhere
 def _followable(session: Session, task_ids: Collection[UUID]) -> dict[UUID, Task]:
     query = select(Task).where(Task.id.in_(task_ids), Task.state != TaskState.DELETED)
     return {task.id: task for task in session.scalars(query) if not task.target.startswith(SYSTEM_PREFIX)}
@@ -157,7 +171,9 @@ def _followable(session: Session, task_ids: Collection[UUID]) -> dict[UUID, Task
 
 def _inherit_timezones(session: Session, linked: Mapping[int, Any]) -> dict[int, Any]:
     """Give followers the time zone of the first task of their chain. Return the errors of chains without one."""
-    earlier = {row.id: row for row in db.execute(session, _EARLIER, {"ids": [task.id for task in linked.values()]})}
+    with shards.everywhere(session):
+        rows = db.execute(session, _EARLIER, {"ids": [task.id for task in linked.values()]})
+        earlier = {row.id: row for row in rows}
     problems = {}
     changed_zones = {}
     for index, task in linked.items():

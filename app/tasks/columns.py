@@ -4,11 +4,11 @@ from collections.abc import Mapping
 from datetime import datetime, timedelta
 from types import SimpleNamespace
 from typing import Any, cast
-from uuid import UUID, uuid4
+from uuid import UUID
 
 from sqlalchemy.orm import Session, object_session
 
-from app import errors, schedules, settings
+from app import errors, schedules, settings, shards
 from app.access import actors
 from app.arguments import placeholders
 from app.dispatch import planning
@@ -53,7 +53,7 @@ def build(session: Session, now: datetime, fields: Fields) -> Task:
     The result is a plain object with the attributes of a `Task`, because an ORM row takes longer to create. Raise
     Invalid, or Forbidden if the actor could not see the task.
     """
-    task_id = fields.get("id") or uuid4()  # only a deferred call brings its own
+    task_id = fields.get("id") or shards.new_task_id()  # only a deferred call brings its own
     actor = actors.current(session)
     columns = from_fields(fields, now) | actors.imposed_limit(session, fields.get("limit"))
     # 64 random bits, because 32 would collide among a hundred thousand unnamed tasks

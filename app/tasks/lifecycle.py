@@ -15,7 +15,7 @@ from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session, make_transient_to_detached
 from sqlalchemy.orm.attributes import flag_modified
 
-from app import db, errors, models
+from app import db, errors, models, shards
 from app.access import actors, api_keys, audit_log
 from app.dispatch import firing, followers, outbox, wakeup
 from app.enums import IN_USE, Action, Reason, Role, TaskState, Trigger
@@ -37,7 +37,8 @@ def create(session: Session, now: datetime, fields: Fields) -> Task:
     arguments.check(session, [arguments.fields_to_check(fields)], lambda by_index: by_index[0])
     values = _EMPTY_TASK | vars(columns.new(session, now, fields))
     # the ORM's INSERT would need a savepoint for a taken name, which costs two round trips
-    if db.execute(session, _INSERT, columns.table_row(values)).first() is None:
+    is_inserted = db.execute(session, _INSERT, columns.table_row(values)).first() is not None
+    if not is_inserted or shards.find_taken(session, _chosen_names([fields])):
         raise errors.Conflict(_NAME_TAKEN, errors={"name": [_NAME_TAKEN]})
     task = Task(**values)
     make_transient_to_detached(task)
@@ -66,10 +67,18 @@ def create_many(session: Session, now: datetime, items: Sequence[Fields], *, lin
         session, [arguments.fields_to_check(fields) for fields in items], lambda by_index: {"items": by_index}
     )
     _insert_all(session, created)
+    if taken := shards.find_taken(session, _chosen_names(items)):
+        conflicts = {index: {"name": [_NAME_TAKEN]} for index, task in enumerate(created) if task.name in taken}
+        raise errors.Conflict(_NAME_TAKEN, errors={"items": conflicts})
     _record_created(session, now, created)
     if links and (problems := chains.link(session, created)):
         raise errors.Invalid(errors={"items": problems})
     return created
+
+
+def _chosen_names(items: Sequence[Fields]) -> list[str]:
+    """Return the names that another task may have. Generated names and those of deferred calls contain an id."""
+    return [fields["name"] for fields in items if fields.get("name") and "call" not in fields]
 
 
 def change(
@@ -119,6 +128,9 @@ def change(
             mark_changed(session, task, now)
     except IntegrityError as exc:
         raise _name_taken(exc, {"name": [_NAME_TAKEN]}) from exc
+    takes_name = task.state in IN_USE and (was_completed or task.name != passed_on[0])
+    if takes_name and shards.find_taken(session, [task.name]):
+        raise errors.Conflict(_NAME_TAKEN, errors={"name": [_NAME_TAKEN]})
     _update_open_runs(session, task, fields, previous_destination)
     if was_completed and task.state in IN_USE:
         api_keys.add_tasks(session, task.created_by, 1)

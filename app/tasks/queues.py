@@ -6,7 +6,7 @@ from datetime import datetime
 from sqlalchemy import select, update
 from sqlalchemy.orm import Session
 
-from app import errors, models, settings
+from app import errors, models, settings, shards
 from app.broker import queue_names
 from app.messages import DEFAULT_QUEUE
 from app.models import Target, Task
@@ -32,7 +32,8 @@ def _own_queue(queue: str, *, is_given: bool) -> str:
         if is_given:
             raise errors.Invalid(errors={"queue": ["This queue belongs to another app. Use a queue of Punctual."]})
         return DEFAULT_QUEUE
-    name = queue_names.own(queue)
+    with shards.on(shards.FIRST):  # the same names must be valid in all shards
+        name = queue_names.own(queue)
     if is_given and name.startswith("celery"):
         advice = (
             "Other Celery apps use this queue. Name the app's tasks and queue in PUNCTUAL_EXTERNAL_TARGETS,"

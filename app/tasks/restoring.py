@@ -12,7 +12,7 @@ from sqlalchemy import Text, Uuid, case, cast, literal_column, select
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
-from app import errors, queries, schemas
+from app import errors, queries, schemas, shards
 from app.access import actors, api_keys, audit_log
 from app.dispatch import planning
 from app.enums import IN_USE, Action, Subject, TaskState
@@ -64,7 +64,8 @@ def last_deleted(session: Session, search: str, limit: int) -> list[Deletion]:
         .where(is_deletion, Task.state == TaskState.DELETED, Task.updated_at == AuditEntry.at)
         .where(Task.call.is_(None), queries.task_filter(q=search))
     )
-    return [Deletion(*row) for row in session.execute(query.order_by(AuditEntry.id.desc()).limit(limit))]
+    newest_first = query.order_by(queries.audit_order().column.desc())
+    return [Deletion(*row) for row in session.execute(newest_first.limit(limit))]
 
 
 def _find(session: Session, task: Task, number: int) -> TaskVersion:
@@ -91,6 +92,7 @@ def _change_to(session: Session, now: datetime, task: Task, earlier: TaskVersion
     lifecycle.change(session, now, task.id, {name: fields[name] for name in {*changed, "catchup"}})
 
 
+@shards.reads_everywhere
 def _schedule_of(session: Session, earlier: TaskVersion) -> dict[str, Any]:
     """Return the schedule of a version. A follower returns to its predecessor, even if that has been renamed."""
     schedule: dict[str, Any] = earlier.definition["schedule"]
@@ -123,6 +125,8 @@ def _undelete(session: Session, now: datetime, task: Task) -> None:
     except IntegrityError as exc:
         raise errors.Conflict(NAME_TAKEN.format(task.name)) from exc
     if task.state in IN_USE:
+        if shards.find_taken(session, [task.name]):
+            raise errors.Conflict(NAME_TAKEN.format(task.name))
         chains.link_one(session, task, keeps_link=True)
         api_keys.add_tasks(session, task.created_by, 1)
 

@@ -12,7 +12,7 @@ from zoneinfo import ZoneInfo
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from app import db, errors, schedules
+from app import db, errors, schedules, shards
 from app.dispatch import planning
 from app.enums import RunState, Trigger
 from app.json_values import format_time
@@ -163,6 +163,7 @@ def slots_without_runs(session: Session, now: datetime, task: Task, since: datet
     ]
 
 
+@shards.reads_everywhere
 def _slots_of_predecessor(session: Session, task: Task, since: datetime, until: datetime) -> list[datetime]:
     """Return the slots in a period whose runs have ended in the way that a follower waits for."""
     ended = select(Run.scheduled_for).where(

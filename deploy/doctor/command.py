@@ -11,6 +11,8 @@ from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
 
+import psycopg
+
 from app import clock
 from app.settings import Settings
 from deploy import embedded_stores, launcher, locations
@@ -62,6 +64,9 @@ def _add_embedded_urls(data: Path) -> set[str]:
     urls = never_started | embedded_stores.redis_urls(data) | {"DATABASE_URL": embedded_postgres.database_url(data)}
     missing = {name: url for name, url in urls.items() if not embedded_stores.is_set(name, os.environ)}
     os.environ.update(missing)
+    if "DATABASE_URL" in missing and not embedded_stores.is_set("PUNCTUAL_SHARD_URLS", os.environ):
+        with suppress(psycopg.Error):  # the server is stopped, or the check of the database reports it
+            os.environ.update(embedded_postgres.shard_setting(missing["DATABASE_URL"]))
     return set(missing)
 
 

@@ -36,6 +36,8 @@ MAX_LOG_BYTES = 10_000_000
 
 PREVIOUS_LOG_SUFFIX = ".previous"
 
+SHARD_LOG = re.compile(r"(beat|worker)\.\d\.shard\d+\.log")
+
 GENERATED_TOKEN = re.compile(rb"[\w-]{43}")
 CLIENT_SETTINGS_TEXT = re.compile(rb"(export )?PUNCTUAL_URL=.*\n(export )?PUNCTUAL_KEY=")
 REDIS_SETTINGS_TEXT = re.compile(rb"bind 127\.0\.0\.1\nport (?P<port>\d+)\nrequirepass (?P<password>\S+)\n")
@@ -64,6 +66,7 @@ def foreign_files(data: Path) -> list[str]:
     if not locations.IS_INSTALLED and data.resolve() == locations.DATA.resolve():
         return []  # in a clone, Punctual's scripts, tests and examples also keep their files there
     own = {name for name in _files(SERVER_FILES) if not _is_foreign(data, name)} | {LOGS, *OPTIONAL_FILES}
+    own |= {name + suffix for name in _logs_of_shards(data) for suffix in ("", PREVIOUS_LOG_SUFFIX)}
     paths = [*data.iterdir(), *data.glob(f"{LOGS}/*")]
     names = [str(path.relative_to(data)) for path in paths if not path.name.startswith(supervisor.TEMPORARY_PREFIX)]
     return sorted(name for name in names if name not in own)
@@ -96,9 +99,13 @@ def start_log(log: Path) -> Path:
 
 def rotate_logs(data: Path) -> None:
     """Rotate the large logs of the running processes. The caller must hold the lock on the data folder."""
-    for name in _files(SERVER_FILES):
+    for name in (*_files(SERVER_FILES), *_logs_of_shards(data)):
         if name.endswith(".log") and not _is_foreign(data, name):
             _rotate(data / name)
+
+
+def _logs_of_shards(data: Path) -> list[str]:
+    return [f"{LOGS}/{path.name}" for path in data.glob(f"{LOGS}/*.log") if SHARD_LOG.fullmatch(path.name)]
 
 
 def _rotate(log: Path) -> None:

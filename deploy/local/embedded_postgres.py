@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import psycopg
-from sqlalchemy import URL
+from sqlalchemy import URL, make_url
 
 from deploy.local import data_folder, packages, postgres_tools, supervisor
 from deploy.local.postgres_account import Account
@@ -23,6 +23,7 @@ OLDEST_VERSION = 14
 
 FOLDER = data_folder.POSTGRESQL
 DATABASE = "punctual"
+SHARD_DATABASES = rf"^{DATABASE}_shard_\d+$"
 SUPERUSER = "postgres"
 PORT = 5432
 """The port is only a part of the socket's name. The server and its clients both set it, so that PGPORT in the
@@ -81,6 +82,18 @@ def database_url(data: Path) -> str:
     """Return the URL of the database while another process runs the server."""
     folder = data / FOLDER
     return _url(folder if _can_hold_socket(folder) else _socket_folder_for(folder))
+
+
+def shard_setting(url: str, at_least: int = 1) -> dict[str, str]:
+    """Return PUNCTUAL_SHARD_URLS for the further databases of a running server, if it has any. Create missing ones."""
+    first = make_url(url)
+    conninfo = first.set(drivername="postgresql").render_as_string()
+    with psycopg.connect(conninfo, connect_timeout=3, autocommit=True) as connection:
+        [(count,)] = connection.execute("SELECT count(*) FROM pg_database WHERE datname ~ %s", [SHARD_DATABASES])
+        for shard in range(count + 1, at_least):
+            connection.execute(f"CREATE DATABASE {DATABASE}_shard_{shard}")
+    further = [first.set(database=f"{DATABASE}_shard_{shard}") for shard in range(1, max(count + 1, at_least))]
+    return {"PUNCTUAL_SHARD_URLS": " ".join(each.render_as_string() for each in further)} if further else {}
 
 
 def remove(data: Path) -> None:

@@ -8,12 +8,16 @@
 -- BEAT_PASSWORD, WORKER_PASSWORD and BACKUP_PASSWORD. A role keeps its password if the variable is not set. While a
 -- password is being replaced, set WEB_PASSWORD_SECOND, BEAT_PASSWORD_SECOND or WORKER_PASSWORD_SECOND: a second role
 -- with the same rights, such as punctual_web_second, can log in as long as its password is set.
+-- With shards, apply it to each of them, and set LINK_PASSWORD for the role punctual_link, with which they read each
+-- other. The first time, that needs the right to create the extension postgres_fdw.
 \set ON_ERROR_STOP on
 \getenv owner_password OWNER_PASSWORD
 \getenv web_password WEB_PASSWORD
 \getenv beat_password BEAT_PASSWORD
 \getenv worker_password WORKER_PASSWORD
 \getenv backup_password BACKUP_PASSWORD
+\set link_password ''
+\getenv link_password LINK_PASSWORD
 \set web_second ''
 \set beat_second ''
 \set worker_second ''
@@ -134,6 +138,21 @@ BEGIN
 END
 $$;
 
+-- The owner of a shard creates views of all shards, and lets punctual_link read the rows of its own.
+SELECT :'link_password' <> '' AS has_shards, to_regrole('punctual_link') IS NULL AS lacks_link \gset
+\if :has_shards
+\if :lacks_link
+CREATE ROLE punctual_link;
+\endif
+ALTER ROLE punctual_link LOGIN NOCREATEROLE NOINHERIT PASSWORD :'link_password';
+ALTER ROLE punctual_link SET default_transaction_read_only = on;
+ALTER ROLE punctual_link SET idle_in_transaction_session_timeout = '60s';
+GRANT CONNECT ON DATABASE :"database" TO punctual_link;
+CREATE EXTENSION IF NOT EXISTS postgres_fdw;
+GRANT USAGE ON FOREIGN DATA WRAPPER postgres_fdw TO punctual_owner;
+GRANT CREATE ON DATABASE :"database" TO punctual_owner;
+\endif
+
 -- Objects of later migrations are accessible to no process until they are listed below.
 ALTER DEFAULT PRIVILEGES FOR ROLE punctual_owner REVOKE ALL ON TABLES FROM PUBLIC;
 ALTER DEFAULT PRIVILEGES FOR ROLE punctual_owner REVOKE ALL ON SEQUENCES FROM PUBLIC;
@@ -238,6 +257,31 @@ BEGIN
         IF to_regclass(table_right.table_name) IS NOT NULL THEN
             EXECUTE format('GRANT %s ON %I TO %I', table_right.rights, table_right.table_name, table_right.role);
         END IF;
+    END LOOP;
+    -- Each process checks which shard this is. A shard's beats also update its copies, and deliver outcomes.
+    IF to_regclass('shard_membership') IS NOT NULL THEN
+        GRANT SELECT ON shard_membership TO punctual_web, punctual_beat, punctual_worker;
+        GRANT SELECT ON followed_tasks TO punctual_beat;
+        IF has_database_privilege('punctual_owner', current_database(), 'CREATE')
+            AND to_regrole('punctual_link') IS NOT NULL
+        THEN
+            GRANT INSERT ON followed_tasks TO punctual_web, punctual_worker;
+            GRANT INSERT, DELETE ON followed_tasks TO punctual_beat;
+            GRANT SELECT, DELETE ON outgoing_outcomes TO punctual_beat;
+            GRANT INSERT ON due_followers TO punctual_beat;
+            GRANT INSERT, UPDATE, DELETE ON limits, calendars TO punctual_beat;
+            GRANT UPDATE (schedule, inherited_timezone) ON tasks TO punctual_beat;
+        END IF;
+    END IF;
+    -- A process may read in all shards what it may read in this one.
+    FOR table_right IN
+        SELECT relname AS table_name, role
+        FROM pg_class, unnest(ARRAY['punctual_web', 'punctual_beat', 'punctual_worker']) AS role
+        WHERE relnamespace = to_regnamespace('punctual_everywhere')
+            AND has_table_privilege(role, to_regclass(format('public.%I', relname)), 'SELECT')
+    LOOP
+        EXECUTE format('GRANT USAGE ON SCHEMA punctual_everywhere TO %I', table_right.role);
+        EXECUTE format('GRANT SELECT ON punctual_everywhere.%I TO %I', table_right.table_name, table_right.role);
     END LOOP;
     -- /readyz reads the revision
     IF to_regclass('punctual_version') IS NOT NULL THEN

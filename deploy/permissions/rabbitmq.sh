@@ -10,7 +10,9 @@
 set -eu
 vhost=${VHOST:-/}
 prefix=$(printf %s "${PUNCTUAL_QUEUE_PREFIX-}" | sed 's/\./\\./g')
-queues="$prefix(${QUEUES:-default})(\.async)?"
+shard='shard[0-9]+'
+queues="$prefix($shard\.)?(${QUEUES:-default})(\.async)?|$prefix$shard\.punctual"
+deferred="punctual\.deferred\.$shard"
 # The queues of other apps, each after a |. Workers read their lengths to find lost runs.
 apps=$(printf %s "${PUNCTUAL_EXTERNAL_TARGETS-}" | sed 's/[^,]*@/|/g; s/[, ]//g; s/\./\\./g')
 
@@ -59,9 +61,9 @@ allow punctual_beat "${BEAT_PASSWORD:?set it}" "${BEAT_PASSWORD_SECOND-}" \
 
 # worker: consumes runs, calls and claims, replies to callers, sends events, and receives and sends commands
 allow punctual_worker "${WORKER_PASSWORD:?set it}" "${WORKER_PASSWORD_SECOND-}" \
-  "$queues|punctual(\.dead|\.deferred|\.claims)?|$events|$commands|$answers|$mailbox|$asked" \
+  "$queues|$deferred|punctual(\.dead|\.deferred|\.claims)?|$events|$commands|$answers|$mailbox|$asked" \
   "amq\.default|punctual(\.deferred|\.claims)?|$events|$commands|$answers|$mailbox|$asked$apps" \
-  "$queues|punctual(\.deferred|\.claims)?|$commands|$answers|$mailbox|$asked"
+  "$queues|$deferred|punctual(\.deferred|\.claims)?|$commands|$answers|$mailbox|$asked"
 
 # Use policies, because other apps declare `punctual` without arguments, and `punctual.dead` must keep its arguments.
 # Otherwise RabbitMQ 4 drops a message after 20 redeliveries, and before 4.3 it repeats a call that takes 30 minutes.

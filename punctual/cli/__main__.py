@@ -46,6 +46,7 @@ SECTIONS = {
         ("restore", "server", "Restore a backup."),
         ("migrate", "server", "Create or update the tables."),
         ("buckets", "server", "Change the number of buckets."),
+        ("shards", "server", "Show or add shards."),
     ),
     "Single processes": (
         ("web", "server", "Serve the API and the pages."),

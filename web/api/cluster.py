@@ -7,10 +7,12 @@ from typing import Any
 from app import db, models, queries
 from app.broker import celery_app
 from app.monitoring import clocks, nodes
+from app.shards import availability
 from app.tasks import canary
 from web import auth
 from web.blueprint import Blueprint
 from web.schemas import cluster
+from web.shards import bulk as shard_bulk
 
 blp = Blueprint("cluster", "Beats, workers and queues.")
 
@@ -30,6 +32,7 @@ def show() -> dict[str, Any]:
         "workers": [_node(node, cluster_.now) for node in cluster_.workers],
         "app_workers": [_node(node, cluster_.now) | {"name": node.details["worker"]} for node in cluster_.app_workers],
         "queues": [_queue(queue, depths[queue.name], canaries.get(queue.name)) for queue in cluster_.queues],
+        "shards": [summary._asdict() for summary in availability.summaries()],
         "deletions_held_for": round(held_for.total_seconds()),
         "problems": {
             "paused_tasks": [_task(task) for task in cluster_.paused_tasks],
@@ -43,8 +46,7 @@ def show() -> dict[str, Any]:
 @blp.response(204)
 def confirm_clock() -> None:
     """Confirm PostgreSQL's clock after a jump, so that old rows are deleted again."""
-    with auth.transaction() as session:
-        clocks.confirm(session)
+    shard_bulk.in_each(lambda session, _now: clocks.confirm(session))
 
 
 def _node(node: models.Node, now: datetime) -> dict[str, Any]:

@@ -1,21 +1,38 @@
 """`GET /healthz` and `GET /readyz`, for load balancers and monitoring."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any
+from typing import Any, TypeVar
 
-from app import db, errors
+from sqlalchemy.orm import Session
+
+from app import db, errors, shards
 from app.broker import celery_app
 from app.db import schema
 from app.monitoring import nodes
 from app.redis import clients
+from app.shards import availability, sessions
 from app.tasks import canary
-from web import auth
 from web.blueprint import Blueprint
 from web.schemas import common
 from web.ttl_cache import Cached
 
-SERVICES: dict[str, Callable[[], object]] = {"database": db.ping, "redis": clients.ping, "broker": celery_app.ping}
+Result = TypeVar("Result")
+
+
+def _ping_any_shard() -> None:
+    """Raise Unavailable if no shard answers. Otherwise a load balancer must keep this process, for those that do."""
+    if not shards.are_used():
+        db.ping()
+    elif len(availability.find_unavailable()) == shards.count():
+        raise errors.Unavailable
+
+
+SERVICES: dict[str, Callable[[], object]] = {
+    "database": _ping_any_shard,
+    "redis": clients.ping,
+    "broker": celery_app.ping,
+}
 
 CACHE_TTL = 1.0
 """Seconds for which results are cached."""
@@ -44,6 +61,10 @@ def stores(query: dict[str, Any]) -> dict[str, Any]:
     if failed:
         does_not_answer = {store: ["Does not answer."] for store in failed}
         raise errors.Unavailable(f"Unavailable: {', '.join(failed)}.", errors=does_not_answer)
+    if "store" not in query and (down := availability.find_unavailable() if shards.are_used() else []):
+        raise errors.Unavailable(
+            "Unavailable: database.", errors={"database": [f"Shard {shard} does not answer." for shard in down]}
+        )
     if "database" in checked and (problem := schema_problem()):
         raise errors.Unavailable(
             "The schema of the database does not fit this release.", errors={"database": [problem]}
@@ -61,9 +82,11 @@ def _canaries() -> int:
 
     The error names no queue, because the caller needs no key.
     """
-    statuses = canaries()
-    if not statuses:
-        raise errors.Unavailable("No queue has a canary.")
+    by_shard = canaries()
+    if not all(by_shard):
+        where = f" in shard {by_shard.index([])}" if shards.are_used() else ""
+        raise errors.Unavailable(f"No queue has a canary{where}.")
+    statuses = [status for of_shard in by_shard for status in of_shard]
     silent = [status for status in statuses if status.is_silent]
     if silent:
         raise errors.Unavailable(f"The canary is silent on {len(silent)} of {len(statuses)} queues. See GET /cluster.")
@@ -79,23 +102,31 @@ def _find_unavailable() -> tuple[str, ...]:
 
 
 def _find_schema_problem() -> str | None:
-    with auth.transaction() as session:
-        return schema.problem(session.connection().exec_driver_sql)
+    down = availability.find_unavailable() if shards.are_used() else []
+    problems = _in_each(lambda session: schema.problem(session.connection().exec_driver_sql), left_out=down)
+    return next(filter(None, problems), None)
 
 
-def _find_canaries() -> list[canary.CanaryStatus]:
-    with auth.transaction() as session:  # the caller needs no key, so this transaction sees all tasks
-        return canary.statuses(session, db.now(session))
+def _find_canaries() -> list[list[canary.CanaryStatus]]:
+    return _in_each(lambda session: canary.statuses(session, db.now(session)))
 
 
 def _find_only_sweep_fires() -> bool:
-    with auth.transaction() as session:
-        return nodes.only_sweep_fires(session, db.now(session))
+    return any(_in_each(lambda session: nodes.only_sweep_fires(session, db.now(session))))
 
 
 def _count_stalled_workers() -> int:
-    with auth.transaction() as session:
-        return nodes.count_stalled(session, db.now(session))
+    return sum(_in_each(lambda session: nodes.count_stalled(session, db.now(session))))
+
+
+def _in_each(check: Callable[[Session], Result], left_out: Collection[int] = ()) -> list[Result]:
+    """Check each shard by itself, because a healthy one could hide another. It sees all tasks, as it has no actor."""
+    results = []
+    for shard in range(shards.count()):
+        if shard not in left_out:
+            with sessions.transaction(shard) as session:
+                results.append(check(session))
+    return results
 
 
 def is_available(ping: Callable[[], None]) -> bool:

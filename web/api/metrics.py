@@ -17,6 +17,7 @@ from app.forecast.outlook import SOON_MINUTES
 from app.models import Run, Task
 from app.monitoring import incidents, nodes, rollups
 from app.runs import limits
+from app.shards import availability
 from app.tasks import canary
 from app.telemetry import metrics_server
 from app.telemetry.metrics_server import gauge
@@ -53,7 +54,8 @@ def show() -> flask.Response:
 
 
 def _read_metrics() -> tuple[Metric, ...]:
-    """Collect the metrics of the cluster. If PostgreSQL is down, return only `punctual_up`."""
+    """Collect the metrics of the cluster. If PostgreSQL is down, return only `punctual_up` and those of shards."""
+    of_shards = tuple(_shards())
     try:
         with auth.transaction() as session:  # the caller needs no key, so this transaction sees all tasks
             cluster = queries.cluster(session, db.now(session))
@@ -65,7 +67,8 @@ def _read_metrics() -> tuple[Metric, ...]:
                 *_forecast(session),
             ]
     except errors.Unavailable:
-        return (gauge("punctual_up", "Whether PostgreSQL answers.", 0),)
+        return (gauge("punctual_up", "Whether PostgreSQL answers.", 0), *of_shards)
+    metrics += of_shards
     queues = _selected_queues(cluster)
     depths = celery_app.depths(queue.name for queue in queues)  # after the transaction, because it calls the broker
     return (gauge("punctual_up", "Whether PostgreSQL answers.", 1), *metrics, *_queues(cluster, queues, depths))
@@ -73,6 +76,14 @@ def _read_metrics() -> tuple[Metric, ...]:
 
 _cached_metrics = Cached(compute=_read_metrics, ttl=CACHE_TTL)
 _registry = Cached(compute=lambda: metrics_server.registry("web", _cached_metrics), ttl=float("inf"))
+
+
+def _shards() -> Iterable[Metric]:
+    summaries = {str(summary.number): summary for summary in availability.summaries()}
+    up = {shard: float(summary.is_available) for shard, summary in summaries.items()}
+    workers = {shard: float(summary.workers) for shard, summary in summaries.items() if summary.is_available}
+    yield gauge("punctual_shard_up", "Whether the database of a shard answers.", up, "shard")
+    yield gauge("punctual_shard_workers", "Workers that are present in a shard.", workers, "shard")
 
 
 def _nodes(cluster: queries.Cluster) -> Iterable[Metric]:

@@ -6,21 +6,24 @@ import socket
 import threading
 import time
 from collections.abc import Iterator
+from functools import partial
 from typing import Any
 from uuid import UUID
 
 import flask
 
-from app import db, errors, models, queries, schemas
+from app import db, errors, models, queries, schemas, shards
 from app.access.actors import Actor
 from app.bulk_runs import cancellations, retries
 from app.db import run_conditions
 from app.enums import OPEN, RunState
 from app.runs import transitions
+from app.shards import sessions
 from web import auth, lists
 from web.blueprint import ETAG, Blueprint
 from web.schemas import bulk as bulk_schemas
 from web.schemas import common as web_schemas
+from web.shards import bulk as shard_bulk
 
 Fields = dict[str, Any]
 
@@ -77,12 +80,13 @@ def _read(run_id: UUID) -> queries.RunDetail:
 @blp.error_responses(404)
 def output(query: Fields, run_id: UUID) -> flask.Response:
     """Return the text that a run has printed and logged."""
-    latest = _read(run_id).run.attempt
+    run = _read(run_id).run
+    latest = run.attempt
     attempt = query["attempt"] or latest
     if attempt > latest:
         raise errors.NotFound(f"This run has {latest} attempts.")
     follow = query["follow"] and _waiting.acquire(blocking=False)
-    text = _output(auth.actor(), run_id, attempt, query["after"], flask.request.environ if follow else None)
+    text = _output(auth.actor(), run, attempt, query["after"], flask.request.environ if follow else None)
     response = flask.Response(text, content_type="text/plain; charset=utf-8")
     response.headers["X-Accel-Buffering"] = "no"  # nginx would collect the text until the run has ended
     if follow:
@@ -90,12 +94,12 @@ def output(query: Fields, run_id: UUID) -> flask.Response:
     return response
 
 
-def _output(actor: Actor | None, run_id: UUID, attempt: int, after: int, environ: Fields | None) -> Iterator[str]:
+def _output(actor: Actor | None, run: models.Run, attempt: int, after: int, environ: Fields | None) -> Iterator[str]:
     """Yield the output after this number of bytes. With the environment of a request that follows it, continue until
     the attempt has ended or the client is gone."""
     while True:
-        with db.transaction(actor=actor) as session:
-            run = queries.run(session, run_id).run  # first, because a run's output is complete before it ends
+        with sessions.transaction(shards.of_task(run.task_id), actor) as session:
+            run = queries.run(session, run.id).run  # first, because a run's output is complete before it ends
             text, after = queries.output(session, run, attempt).text(after)
         yield text
         if environ is None or run.attempt > attempt or run.state not in OPEN - {RunState.RETRYING}:
@@ -153,8 +157,7 @@ def retry_many(query: Fields, fields: Fields) -> retries.RetryResult:
     Due runs stay on time meanwhile. Repeating the request retries no run twice.
     """
     is_dry = bulk_schemas.pop_dry_run(query, fields)
-    with auth.bulk_transaction() as session:
-        return retries.retry(session, db.now(session), **fields, dry_run=is_dry)
+    return shard_bulk.retry_runs(**fields, dry_run=is_dry)
 
 
 @blp.view("POST", "/runs/bulk/cancel")
@@ -167,8 +170,7 @@ def cancel_many(query: Fields, fields: Fields) -> cancellations.CancelResult:
     At least one filter is required.
     """
     is_dry = bulk_schemas.pop_dry_run(query, fields)
-    with auth.bulk_transaction() as session:
-        return cancellations.cancel(session, db.now(session), **fields, dry_run=is_dry)
+    return shard_bulk.change_runs(partial(cancellations.cancel, **fields, dry_run=is_dry), is_dry=is_dry)
 
 
 def tag(run: models.Run) -> dict[str, str]:

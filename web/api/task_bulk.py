@@ -2,7 +2,6 @@
 
 import json
 from collections.abc import Callable, Iterator
-from contextlib import nullcontext
 from dataclasses import replace
 from functools import partial
 from itertools import chain
@@ -10,7 +9,7 @@ from typing import Any
 
 import flask
 
-from app import clock, db, models, queries
+from app import clock, db, models, queries, shards
 from app.access.actors import Actor
 from app.db import replica
 from app.enums import Role
@@ -21,6 +20,8 @@ from web.api.tasks import blp
 from web.schemas import bulk as bulk_schemas
 from web.schemas import tasks as task_schemas
 from web.schemas.bulk import pop_dry_run
+from web.shards import bulk as shard_bulk
+from web.shards import imports
 
 Fields = dict[str, Any]
 
@@ -54,11 +55,7 @@ def import_many(query: Fields, fields: Fields) -> Fields:
     is_dry = pop_dry_run(query, fields)
     imported_calendars = fields.pop("calendars", [])
     public_days = calendars.public_days_of(imported_calendars, clock.now())
-    with auth.bulk_transaction() as session, db.rolled_back(session) if is_dry else nullcontext():
-        saved = calendars.save_all(session, imported_calendars, public_days)
-        result = bulk.import_tasks(session, db.now(session), **fields, dry_run=is_dry)
-        warnings = near_misses.of_items(session, fields["items"])
-    return vars(result) | {name: value for name, value in (("warnings", warnings), ("calendars", saved)) if value}
+    return imports.run(imports.Import(**fields, calendars=imported_calendars, public_days=public_days), is_dry=is_dry)
 
 
 @blp.view("GET", "/tasks/export")
@@ -86,7 +83,7 @@ def export(query: Fields) -> flask.Response:
 
 
 def _page(actor: Actor | None, query: Fields, *, after: str | None) -> queries.Page[models.Task]:
-    with replica.reading(actor=actor) as session:
+    with replica.reading(actor=actor) as session, shards.everywhere(session):
         page = queries.tasks(session, **query, order="name", limit=bulk.MAX_BULK, after=after)
         return page if "state" in query else replace(page, items=task_export.importable(session, page.items))
 
@@ -110,8 +107,8 @@ def pause_many(query: Fields, fields: Fields) -> bulk.BulkResult:
     """Pause up to 1,000 active tasks that match the filters, and report whether there are more."""
     is_dry, note = pop_dry_run(query, fields), fields.pop("note", None)
     until = fields.pop("until", None)
-    with auth.bulk_transaction() as session:
-        return bulk.pause(session, db.now(session), fields, note, until=until, dry_run=is_dry)
+    pause = partial(bulk.pause, filters=fields, note=note, until=until, dry_run=is_dry)
+    return shard_bulk.change_tasks(pause, is_dry=is_dry)
 
 
 @blp.view("POST", "/tasks/bulk/resume")
@@ -121,8 +118,7 @@ def pause_many(query: Fields, fields: Fields) -> bulk.BulkResult:
 def resume_many(query: Fields, fields: Fields) -> bulk.BulkResult:
     """Resume up to 1,000 paused tasks that match the filters, and report whether there are more."""
     is_dry, since = pop_dry_run(query, fields), fields.pop("since")
-    with auth.bulk_transaction() as session:
-        return bulk.resume(session, db.now(session), fields, since, dry_run=is_dry)
+    return shard_bulk.change_tasks(partial(bulk.resume, filters=fields, since=since, dry_run=is_dry), is_dry=is_dry)
 
 
 @blp.view("POST", "/tasks/bulk/delete")
@@ -133,5 +129,4 @@ def resume_many(query: Fields, fields: Fields) -> bulk.BulkResult:
 def delete_many(query: Fields, fields: Fields) -> bulk.BulkResult:
     """Delete up to 1,000 tasks that match the filters, and report whether there are more."""
     is_dry = pop_dry_run(query, fields)
-    with auth.bulk_transaction() as session:
-        return bulk.delete(session, db.now(session), fields, dry_run=is_dry)
+    return shard_bulk.delete_tasks(fields, is_dry=is_dry)

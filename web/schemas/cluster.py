@@ -108,6 +108,14 @@ class ProblemsSchema(Schema):
     )
 
 
+class ShardSchema(Schema):
+    """A shard and its processes."""
+
+    number = fields.Integer(metadata={"description": "Its number, beginning with 0."})
+    beats = fields.Integer(metadata={"description": "Its beats that were seen in the last 5 s."})
+    workers = fields.Integer(metadata={"description": "Its workers that were seen in the last 5 s."})
+
+
 class ClusterSchema(WithOldFields):
     """Beats, workers, queues and problems."""
 
@@ -117,6 +125,9 @@ class ClusterSchema(WithOldFields):
         fields.Nested(AppWorkerSchema), metadata={"description": "The workers of connected apps."}
     )
     queues = fields.List(fields.Nested(QueueSchema), metadata={"description": "The queues with their backlog."})
+    shards = fields.List(
+        fields.Nested(ShardSchema), metadata={"description": "The shards. Empty if there is only one database."}
+    )
     problems = fields.Nested(
         ProblemsSchema, metadata={"description": "Tasks, queues and entries that Punctual cannot process."}
     )

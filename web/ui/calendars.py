@@ -11,7 +11,7 @@ import flask
 from itsdangerous import BadData, URLSafeSerializer
 from sqlalchemy.orm import Session
 
-from app import clock, db, errors, queries, settings
+from app import clock, db, errors, queries, settings, shards
 from app.access import api_keys
 from app.access.actors import Actor
 from app.enums import TaskState, Via
@@ -49,7 +49,8 @@ def calendar(token: str) -> flask.Response:
     selection = _verify(token)
     if "grantee" in selection and selection["grantee"] not in map(_digest, oidc_config.roles()):
         raise errors.NotFound
-    with db.transaction(actor=_holder(selection["by"]) if "by" in selection else None) as session:
+    actor = _holder(selection["by"]) if "by" in selection else None
+    with db.transaction(actor=actor) as session, shards.everywhere(session):
         now, tasks = db.now(session), _tasks(session, selection)
         of_followers = list(_events(session, [task for task in tasks if task.predecessor_id], now))
     # after the transaction, because computing the slots of a schedule may take long, and needs no query

@@ -11,6 +11,7 @@ from app.broker import celery_app
 from app.monitoring import nodes
 from app.queries import Cluster, Queue
 from app.schedules import policies
+from app.shards import availability
 from app.tasks import canary
 from app.tasks.canary import CanaryStatus
 from web import auth
@@ -57,6 +58,7 @@ def cluster() -> flask.Response:
             _queues(cluster_, problems),
             _broker(depths),
             _redis(has_beat=has_beat, only_sweep_fires=only_sweep_fires),
+            *_shards(),
         ],
         cluster=cluster_,
         canaries=canaries,
@@ -68,6 +70,13 @@ def cluster() -> flask.Response:
         buckets=settings.load().PUNCTUAL_BUCKETS,
         flower=f"{flask.request.scheme}://{urlsplit(flask.request.host_url).hostname}:{settings.load().FLOWER_PORT}/",
     )
+
+
+def _shards() -> list[Part]:
+    summaries = availability.summaries()
+    if problems := [summary.problem for summary in summaries if summary.problem]:
+        return [Part("Shards", "bad", f"{len(problems)} of {len(summaries)} stuck", problems[0])]
+    return [Part("Shards", "ok", f"{len(summaries)} working", "Each has a beat and a worker")] if summaries else []
 
 
 def _schedulers(cluster_: Cluster) -> Part:

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from functools import partial
 from uuid import UUID
 
 import flask
@@ -19,6 +20,7 @@ from app.notifications import deliveries
 from app.queries import IncidentGroup, TaskHealth
 from web import auth
 from web.schemas import common as web_schemas
+from web.shards import bulk as shard_bulk
 from web.ui import filters, form_values, rendering
 from web.ui.rendering import blp, page, redirect_back
 
@@ -98,9 +100,8 @@ def dismiss_cause() -> flask.Response:
     """Dismiss the incidents with one cause."""
     form_values.check_action_filters(flask.request.args, ("cause",))
     cause = schemas.load(QUERY, {"cause": flask.request.args.get("cause", "")})["cause"]
-    with auth.bulk_transaction() as session:
-        number = dismissals.dismiss_matching(session, db.now(session), Incident.cause == cause)
-    rest = " Repeat this for the rest." if number == dismissals.MAX_DISMISSED else ""
+    numbers = shard_bulk.in_each(partial(dismissals.dismiss_matching, condition=Incident.cause == cause))
+    number, rest = sum(numbers), " Repeat this for the rest." if dismissals.MAX_DISMISSED in numbers else ""
     return redirect_back(f"{filters.count(number, 'incident')} dismissed.{rest}", flask.url_for("ui.incidents"))
 
 

@@ -8,12 +8,12 @@ from functools import partial
 import flask
 from sqlalchemy.orm import Session
 
-from app import db, errors, schemas
+from app import errors, schemas
 from app.enums import TaskState
 from app.tasks import bulk, lifecycle
 from punctual import blanks
-from web import auth
 from web.schemas import bulk as bulk_schemas
+from web.shards import bulk as shard_bulk
 from web.ui import filters, form_values, rendering, task_actions
 from web.ui.rendering import blp, page, redirect, redirect_back
 
@@ -81,8 +81,7 @@ def _repeat(step: Step) -> tuple[int, bool]:
     total, end = 0, time.monotonic() + TIME_LIMIT
     while True:
         try:
-            with auth.bulk_transaction() as session:
-                result = step(session, db.now(session))
+            result = shard_bulk.change_tasks(step)
         except errors.Unavailable:
             if not total:
                 raise

@@ -17,6 +17,7 @@ from app.json_values import format_time
 from app.models import Node
 from app.monitoring import durations, nodes, rollups
 from app.runs import limits
+from app.shards import availability
 from app.tasks import calendars, canary
 from web import auth
 from web.ui import charts, incidents, notifications, rendering
@@ -141,7 +142,8 @@ def _outage(beats: Sequence[Node], workers: Sequence[Node], queue_problems: Mapp
         return "No scheduler is running, so no task starts"
     if not workers:
         return "No worker is running, so runs wait"
-    return ". ".join(f"Queue {queue} {problem}" for queue, problem in queue_problems.items())
+    of_shards = [summary.problem for summary in availability.summaries() if summary.problem]
+    return ". ".join(of_shards or [f"Queue {queue} {problem}" for queue, problem in queue_problems.items()])
 
 
 def _affected_text(affected: Mapping[Health, int]) -> str:

@@ -21,6 +21,7 @@ from app.schemas.fields import Choice, Text
 from app.tasks import chains
 from web import auth, lists
 from web.schemas import common as web_schemas
+from web.shards import bulk as shard_bulk
 from web.ui import charts, form_values, once, rendering, timelines
 from web.ui.filters import count, error_kind
 from web.ui.rendering import blp, page, redirect, redirect_back
@@ -180,8 +181,7 @@ def retry_run(run_id: UUID) -> flask.Response:
 @blp.post("/runs/cancel")
 def cancel_runs() -> flask.Response:
     """Cancel the selected runs, or all open runs that match the filters in the address."""
-    with auth.bulk_transaction() as session:
-        result = cancellations.cancel(session, db.now(session), **_selected())
+    result = shard_bulk.change_runs(partial(cancellations.cancel, **_selected()))
     return redirect_back(_done("Cancelling", result), flask.url_for("ui.all_runs"))
 
 
@@ -209,8 +209,8 @@ def retry_runs() -> flask.Response:
         raise errors.Malformed("Only failed runs can be retried together. Nothing was changed.")
     pace = flask.request.form.get("per_second")
     options = {"per_second": float(pace) if pace in PACES else None, "only_latest": "latest" in flask.request.form}
-    with auth.bulk_transaction() as session:
-        retry = partial(retries.retry, session, db.now(session), respect_overlap=True, **_selected() | options)
+    with auth.bulk_transaction():
+        retry = partial(shard_bulk.retry_runs, respect_overlap=True, **_selected() | options)
         message = once.act(lambda: _done("Retrying", retry()))
     if not filters:
         return redirect_back(message, flask.url_for("ui.all_runs"))

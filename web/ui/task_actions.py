@@ -9,10 +9,11 @@ import flask
 from markupsafe import Markup
 from sqlalchemy.orm import Session
 
-from app import db, errors, queries, schemas
+from app import db, errors, queries, schemas, shards
 from app.enums import Role, TaskState
 from app.tasks import chains, lifecycle
 from web import auth
+from web.shards import routes
 from web.ui import filters, form_values, once, pauses, rendering, task_list
 from web.ui.rendering import blp, page, redirect_back, safe_address
 
@@ -109,7 +110,7 @@ def change_each(task_ids: Sequence[UUID], verb: str, action: Act) -> flask.Respo
     failures: list[str] = []
     for task_id in task_ids:
         try:
-            with auth.transaction() as session:
+            with routes.in_shard(shards.of_task(task_id)), auth.transaction() as session:
                 has_changed = action(session, db.now(session), task_id)
             changed += has_changed
         except (errors.Conflict, errors.NotFound, errors.PreconditionFailed, errors.Unavailable) as exc:

@@ -12,7 +12,7 @@ import flask
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from app import clock, db, errors, models, queries, schemas, settings
+from app import clock, db, errors, models, queries, schemas, settings, shards
 from app.forecast import dry_run
 from app.forecast.dry_run import Effect
 from app.json_values import is_equal
@@ -143,6 +143,7 @@ def _write_and_run(form: forms.TaskForm) -> str:
     return f"{task.name} {'saved' if form.task else 'created'}.\n{address}"
 
 
+@shards.reads_everywhere
 def _free_name(session: Session, fields: Mapping[str, Any]) -> str | None:
     """Return the suggested name, with a number if it is taken. Without a valid one, the task gets a random name."""
     name = wording.suggested_name(SimpleNamespace(**fields))
@@ -251,6 +252,7 @@ def _show(session: Session, form: forms.TaskForm, effect: Effect | None = None, 
     )
 
 
+@shards.reads_everywhere
 def _task_names(session: Session, own: Task | None) -> list[str]:
     """Return the names to suggest as a predecessor."""
     query = select(Task.name).where(models.is_in_use(Task), ~models.is_system(Task)).order_by(Task.name)

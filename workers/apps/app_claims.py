@@ -10,7 +10,7 @@ from uuid import UUID
 
 from kombu import Connection, Exchange, Producer, Queue
 
-from app import db, messages, settings
+from app import db, messages, settings, shards
 from app.broker import celery_app, deferred_inbox, run_signatures
 from app.runs import app_claims, resends
 from app.runs.app_claims import AppClaim
@@ -19,7 +19,7 @@ from app.telemetry import logs
 from punctual.celery import canvas, claims
 from punctual.celery.claims import Answer
 from punctual.celery.sending import Step
-from workers.apps import app_changes, app_sending
+from workers.apps import app_changes, app_sending, shard_calls
 
 Fields = dict[str, Any]
 
@@ -40,6 +40,7 @@ class AppClaims(threading.Thread):
         self.stopping = threading.Event()
         self.outage = logs.Outage(log)
         self.sweep_outage = logs.Outage(log)
+        self.in_shards = shard_calls.Claims(answer)
 
     def run(self) -> None:
         db.reserve_connection()  # in a burst, the pool processes keep the others busy
@@ -70,14 +71,18 @@ class AppClaims(threading.Thread):
         try:
             content = json.loads(message.body)
             # Keep the order during an outage: a start without an answer must be recorded before a copy is claimed.
-            answers = db.retry_while_unavailable(partial(answer, content["entries"], content["worker"]))
+            answer_all = self.in_shards.answer if shards.are_used() else answer
+            answers = db.retry_while_unavailable(partial(answer_all, content["entries"], content["worker"]))
             reply_to, queues = message.properties["reply_to"], content["sweep"]
         except Exception:
             log.exception("dropping a message with claims, so its app gets no answer")
         else:
             producer.publish({"answers": answers}, routing_key=reply_to, delivery_mode=1)
             with self.sweep_outage.log_errors("the sweep for an app"):
-                sweep(queues)
+                if shards.are_used():
+                    shard_calls.in_available(partial(sweep, queues))
+                else:
+                    sweep(queues)
         if celery_app.is_amqp():
             message.ack()
 

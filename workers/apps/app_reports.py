@@ -9,6 +9,7 @@ import math
 import shlex
 from collections.abc import Iterable
 from datetime import datetime, timedelta
+from functools import partial
 from itertools import groupby
 from typing import Any, NamedTuple
 from uuid import UUID
@@ -16,17 +17,18 @@ from uuid import UUID
 from celery import Task
 from sqlalchemy.orm import Session
 
-from app import db, messages, secrets, settings
+from app import db, messages, secrets, settings, shards
 from app.broker import run_signatures
 from app.broker.celery_app import celery_app
 from app.enums import Reason
 from app.messages import RunReference
 from app.runs import app_claims, attempts, expiry, external, output
 from app.runs.attempts import Verdict
+from app.shards import sessions
 from app.tasks import queues
 from punctual.celery import canvas, claims
 from punctual.celery.reports import REPORT
-from workers.apps import app_queues, remote_api
+from workers.apps import app_queues, remote_api, shard_calls
 from workers.attempt import outcomes
 from workers.node import announcements, declared_options
 
@@ -61,7 +63,7 @@ def record_success(self: Task, result: Any, *, reference: Any) -> None:
     """Record the success of a run that another app's worker executed. Called by Celery's `link`."""
     if run := run_signatures.verify(reference):
         result_json = None if result is None else outcomes.encode_result(result)
-        with db.transaction() as session:
+        with sessions.transaction(shards.of_task(run.task)) as session:
             if not external.succeed(session, run, result_json, self.request.origin):
                 _log_ignored(run)
 
@@ -70,17 +72,31 @@ def record_success(self: Task, result: Any, *, reference: Any) -> None:
 def record_failure(self: Task, _message_id: str, *, reference: Any) -> None:
     """Record the failure of a run that another app's worker executed. Called by Celery's `link_error`."""
     if run := run_signatures.verify(reference):
-        with db.transaction() as session:
+        with sessions.transaction(shards.of_task(run.task)) as session:
             if external.fail(session, run, self.request.origin) is None:
                 _log_ignored(run)
 
 
 @celery_app.task(name=REPORT, base=remote_api.Call, bind=True)  # type: ignore[untyped-decorator]
-def report(_self: Task, *, reports: list[Fields], worker: str, sent_at: str | None) -> Fields:
+def report(self: Task, *, reports: list[Fields], worker: str, sent_at: str | None, shard: int | None = None) -> Fields:
     """Record what a connected app reports. Return the runs that it must stop, a warning for its log, and the time.
 
     `sent_at` is the time of sending according to the previous answer, so that it does not depend on the app's clock.
+    `shard` is set if another worker has forwarded these reports, because their shard was unavailable.
     """
+    record = partial(_record_all, worker=worker, sent_at=sent_at)
+    if shard is not None or not shards.are_used():
+        with shards.on(shard or shards.FIRST):
+            return record(reports)
+
+    def forward(unavailable: int, rest: list[Fields]) -> None:
+        kwargs = {"reports": rest, "worker": worker, "sent_at": sent_at, "shard": unavailable}
+        shard_calls.forward(unavailable, REPORT, {"id": self.request.id, "args": [], "ignore_result": True}, kwargs)
+
+    return shard_calls.report_to_each(reports, record, forward)
+
+
+def _record_all(reports: list[Fields], worker: str, sent_at: str | None) -> Fields:
     verdicts: Verdicts = {}
     warning = None
     cancelled: list[str] = []

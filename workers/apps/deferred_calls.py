@@ -3,10 +3,14 @@
 import json
 import logging
 import threading
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import suppress
 from itertools import groupby
 from typing import Any
+from uuid import UUID
 
-from app import db, messages
+from app import db, messages, shards
 from app.access.actors import Actor
 from app.broker import deferred_inbox
 from app.broker.celery_app import celery_app
@@ -44,12 +48,17 @@ class DeferredCalls(threading.Thread):
 
     def _consume(self) -> None:
         with deferred_inbox.connect() as connection:
-            for batch in deferred_inbox.batches(connection):
+            for batch in self._batches(connection):
                 if self.stopping.is_set():
                     return
                 if batch:
                     self.store(connection, batch)
                     self.outage.end("storing deferred calls again")
+
+    def _batches(self, connection: Any) -> Iterator[list[Any]]:
+        if shards.are_used():
+            return deferred_inbox.batches_of(connection, shards.current())
+        return deferred_inbox.batches(connection)
 
     def store(self, connection: Any, bodies: list[Any]) -> None:
         """Store messages in their order. A call that cannot become a task goes back to its app."""
@@ -84,6 +93,30 @@ class DeferredCalls(threading.Thread):
         if not deferred_inbox.hand_back(connection, call):
             log.error("moved a deferred call to %s: queue %r refuses it", messages.DEAD_LETTERS, call.queue)
             deferred_inbox.dead_letter(connection, json.dumps(vars(call), default=str))
+
+
+class DeferredCallRouter(DeferredCalls):
+    """Passes the messages of apps on to the queues of the shards, in their order. It needs no database."""
+
+    def _batches(self, connection: Any) -> Iterator[list[Any]]:
+        return deferred_inbox.batches(connection)
+
+    def store(self, connection: Any, bodies: list[Any]) -> None:
+        by_shard = defaultdict(list)
+        for body in bodies:
+            text = body.decode(errors="replace") if isinstance(body, bytes) else body
+            for shard in _shards_of(text):
+                by_shard[shard].append(text)
+        for shard, texts in by_shard.items():
+            deferred_inbox.pass_on(connection, shard, texts)
+
+
+def _shards_of(body: str) -> list[int]:
+    """Return the shards that need a message. The id in a revocation does not show the shard of its call."""
+    with suppress(Exception):  # anybody can send anything, and the first shard dead-letters it
+        content = json.loads(body)
+        return list(range(shards.count())) if "revoke" in content else [shards.of_task(UUID(content["key"]))]
+    return [shards.FIRST]
 
 
 def _read(connection: Any, body: Any) -> Any:

@@ -8,23 +8,27 @@ exception classes.
 import json
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import date, datetime, timedelta
 from typing import Any
 from uuid import UUID
 
 import marshmallow as ma
 from celery import Task
-from celery.exceptions import Reject
+from celery.exceptions import Ignore, Reject
 from sqlalchemy.orm import Session
 
-from app import db, errors, queries, schemas
+from app import db, errors, queries, schemas, shards
 from app.access import idempotency
 from app.access.actors import Actor
 from app.broker.celery_app import celery_app
 from app.enums import Role, Via
+from app.models import Run
 from app.schemas.fields import Text, VisibleText
+from app.shards import availability, routing, sessions
 from app.tasks import lifecycle
 from punctual.errors import by_field
+from workers.apps import shard_calls
 
 Fields = dict[str, Any]
 UseCase = Callable[[Session, datetime, Fields], Fields]
@@ -81,8 +85,9 @@ class Call(Task):  # type: ignore[misc]
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
         try:
-            request = {"id": self.request.id, "origin": self.request.origin}
-            return db.retry_while_unavailable(lambda: _execute(self.name, request, args, kwargs), TIMEOUT_SECONDS)
+            return db.retry_while_unavailable(lambda: self._try(args, kwargs), TIMEOUT_SECONDS)
+        except Ignore:
+            raise
         except errors.Unavailable as exc:
             raise Reject(
                 exc, requeue=True
@@ -92,6 +97,18 @@ class Call(Task):  # type: ignore[misc]
         except Exception:
             log.exception("%s failed; its caller gets no details", self.name)
             raise RuntimeError(errors.PunctualError().message) from None
+
+    def _try(self, args: tuple[Any, ...], kwargs: Fields) -> Any:
+        """Execute the call. If it needs another shard that is unavailable, leave it to that shard's workers."""
+        try:
+            return _execute(self.name, {"id": self.request.id, "origin": self.request.origin}, args, kwargs)
+        except errors.Unavailable:
+            may_forward = shards.are_used() and not self.request.get(shard_calls.FORWARDED_HEADER)
+            unavailable = availability.find_unavailable() if may_forward else []
+            if not unavailable or shards.current() in unavailable:
+                raise
+        shard_calls.forward(unavailable[0], self.name, vars(self.request), kwargs)
+        raise Ignore  # the worker that executes it answers the caller
 
 
 @db.relayed
@@ -115,7 +132,7 @@ def write_call(use_case: UseCase) -> Any:
         fields = _json_arguments(args, kwargs)
         key = schemas.load(KeySchema(), {name: fields.pop(name) for name in ("idempotency_key",) if name in fields})
         request = idempotency.Request(route=self.name, key=key["idempotency_key"] or self.request.id, content=fields)
-        with db.transaction(actor=_caller(self)) as session:
+        with sessions.transaction(_shard_of(fields, request), _caller(self)) as session:
             now = db.now(session)
             answer: Fields = idempotency.respond_once(
                 session, now, request, lambda: use_case(session, now, dict(fields)), wait=True
@@ -129,10 +146,23 @@ def read_call(use_case: Callable[[Session, Fields], Fields]) -> Any:
     """Turn a use case into a call that only reads."""
 
     def run(_self: Task, /, *args: Any, **kwargs: Any) -> Fields:
-        with db.transaction() as session:
-            return use_case(session, _json_arguments(args, kwargs))
+        fields = _json_arguments(args, kwargs)
+        with sessions.transaction(_shard_of(fields)) as session:
+            return use_case(session, fields)
 
     return _register(use_case, run)
+
+
+def _shard_of(fields: Fields, request: idempotency.Request | None = None) -> int:
+    """Return the shard of the task or run that a call names, or the one for its new task."""
+    if not shards.are_used():
+        return shards.FIRST
+    with suppress(errors.Invalid):  # the call itself reports this
+        if "task" in fields:
+            return routing.of_id_or_name(schemas.load(TaskKeySchema(), {"task": fields["task"]})["task"], request)
+        if "run" in fields:
+            return routing.of_row(Run, schemas.load(RunKeySchema(), {"run": fields["run"]})["run"])
+    return routing.of_new_tasks(request.key if request else None)
 
 
 def _register(use_case: Callable[..., Any], run: Callable[..., Any]) -> Any:

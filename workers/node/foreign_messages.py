@@ -10,7 +10,7 @@ from typing import Any
 
 from kombu.exceptions import ContentDisallowed, DecodeError
 
-from app import messages, settings
+from app import messages
 from app.broker import celery_app, queue_names
 
 PAUSE = 1.0
@@ -47,7 +47,7 @@ class ForeignMessages:
         headers = message.headers or {}
         if _has_own_header(headers):
             return False
-        if settings.load().PUNCTUAL_QUEUE_PREFIX or message.delivery_info.get("routing_key") == messages.CALLS_QUEUE:
+        if queue_names.prefix() or message.delivery_info.get("routing_key") == messages.CALLS_QUEUE:
             return False
         try:
             name = headers.get("task") or message.decode()["task"]  # in the body with Celery's first protocol

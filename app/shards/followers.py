@@ -1,0 +1,95 @@
+"""Makes followers due whose predecessors are in another shard.
+
+The predecessor's shard lists such tasks in `followed_tasks`. A trigger copies each of their outcomes to
+`outgoing_outcomes`, in the same transaction. `deliver` turns these into the `due_followers` of the other shard.
+"""
+
+from collections import defaultdict
+from collections.abc import Collection
+from uuid import UUID
+
+from sqlalchemy import text
+from sqlalchemy.orm import Session
+
+from app import db
+from app.db import shards
+from app.shards import layout, sessions
+
+BATCH = 200
+"""Outcomes to deliver at once. Each may carry a result of 64 KiB."""
+
+
+def note_followed(predecessor_ids: Collection[UUID]) -> None:
+    """Have the outcomes of these tasks delivered to the current shard. Call it before their followers are committed.
+
+    If that commit fails, the outcomes find no follower here, which is harmless.
+    """
+    if not sessions.are_used():
+        return
+    own = shards.current()
+    by_shard = defaultdict(list)
+    for task_id in predecessor_ids:
+        by_shard[layout.of_task(task_id)].append(task_id)
+    by_shard.pop(own, None)
+    for shard, task_ids in by_shard.items():
+        with sessions.transaction(shard) as session:
+            session.execute(_NOTE, {"ids": task_ids, "shard": own})
+
+
+def deliver(shard: int) -> int:
+    """Deliver the oldest outcomes for another shard, and return their number.
+
+    A second beat, or this one after a crash, may deliver them again. That shard ignores a slot that is due or has run.
+    """
+    with db.statement() as session:
+        outcomes = session.execute(_OLDEST, {"shard": shard}).all()
+    if not outcomes:
+        return 0
+    with sessions.transaction(shard) as session:
+        session.execute(_MAKE_DUE, [outcome._asdict() for outcome in outcomes])
+    delivered = db.table_values("done", id=(row.run_id for row in outcomes), state=(row.run_state for row in outcomes))
+    with db.transaction() as session:
+        db.execute(session, _DELETE, delivered | {"shard": shard})
+    return len(outcomes)
+
+
+def correct_followed(session: Session) -> None:
+    """List exactly the tasks that have followers in other shards. A deletion or a restore may have changed them."""
+    db.lock(sessions.coordinator(session), db.Lock.CHAINS, shared=True)  # a noted follower may not be committed yet
+    session.execute(text(f"DELETE FROM followed_tasks WHERE (task_id, shard) NOT IN ({_FOLLOWED})"))  # noqa: S608
+    session.execute(text(NOTE_ALL))
+
+
+_FOLLOWED = """
+    SELECT DISTINCT predecessor_id, shard FROM punctual_everywhere.tasks
+    WHERE predecessor_id IS NOT NULL AND state IN ('active', 'paused')
+        AND shard <> (SELECT number FROM public.shard_membership) AND predecessor_id IN (SELECT id FROM public.tasks)
+"""
+NOTE_ALL = f"INSERT INTO public.followed_tasks (task_id, shard) {_FOLLOWED} ON CONFLICT DO NOTHING"
+
+_NOTE = text("""
+    INSERT INTO followed_tasks (task_id, shard) SELECT unnest(CAST(:ids AS uuid[])), :shard ON CONFLICT DO NOTHING
+""")
+
+# JSON stays text, because Python could not read a deeply nested result.
+_OLDEST = text(f"""
+    SELECT task_id, slot, run_id, run_name, run_state, run_trigger, CAST(result AS text), CAST(error AS text), due_at
+    FROM outgoing_outcomes WHERE shard = :shard ORDER BY due_at LIMIT {BATCH}
+""")  # noqa: S608 - a constant
+
+# This selects the same followers as the trigger `note_followers` does within a shard.
+_MAKE_DUE = text("""
+    INSERT INTO due_followers (task_id, slot, run_id, run_name, run_state, run_trigger, result, error, due_at)
+    SELECT id, :slot, :run_id, :run_name, CAST(:run_state AS text), :run_trigger, CAST(:result AS jsonb),
+        CAST(:error AS jsonb), :due_at
+    FROM tasks
+    WHERE predecessor_id = :task_id AND state IN ('active', 'paused')
+        AND schedule ->> 'on' IN (CAST(:run_state AS text), 'ended')
+    ON CONFLICT DO NOTHING
+""")
+
+_DELETE = text("""
+    DELETE FROM outgoing_outcomes
+    USING unnest(CAST(:done_id AS uuid[]), CAST(:done_state AS text[])) AS done (id, state)
+    WHERE (shard, run_id, run_state) = (:shard, done.id, done.state)
+""")

@@ -1,0 +1,117 @@
+"""Lets a transaction read the tables of all shards, and take locks that hold for all of them.
+
+The schema `punctual_everywhere` has views with the names of the tables: see `deploy.shards.links`. PostgreSQL reads
+the other shards with `postgres_fdw`, as they were at the transaction's first such read. So take a lock before that.
+"""
+
+import functools
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from typing import Any, Concatenate, ParamSpec, TypeVar
+from weakref import WeakKeyDictionary
+
+from sqlalchemy import event
+from sqlalchemy.exc import DBAPIError
+from sqlalchemy.orm import Session
+
+from app import db
+from app.db import engine, replica, shards
+
+Parameters = ParamSpec("Parameters")
+Result = TypeVar("Result")
+
+_is_alone: ContextVar[bool] = ContextVar("is_alone", default=False)
+
+# not in the `info` of a session, which `db.rolled_back` replaces
+_coordinators: WeakKeyDictionary[Session, Session] = WeakKeyDictionary()
+
+
+def are_used() -> bool:
+    """Return whether rules must consider other shards."""
+    return shards.count() > 1 and not _is_alone.get()
+
+
+@contextmanager
+def alone() -> Iterator[None]:
+    """Act as if the current shard were the only one. Use it only for changes that are rolled back."""
+    token = _is_alone.set(True)
+    try:
+        yield
+    finally:
+        _is_alone.reset(token)
+
+
+@contextmanager
+def everywhere(session: Session) -> Iterator[None]:
+    """Let queries see the rows of all shards, including this transaction's own changes. They cannot lock or write."""
+    if not are_used() or session.info.get("is_everywhere"):
+        yield
+        return
+    session.flush()
+    connection = session.connection()
+    connection.exec_driver_sql(_WIDEN)
+    session.info["is_everywhere"] = True
+    try:
+        yield
+    except DBAPIError:
+        raise  # the transaction has failed, and accepts no further statement
+    except Exception:
+        connection.exec_driver_sql(_NARROW)
+        raise
+    else:
+        connection.exec_driver_sql(_NARROW)
+    finally:
+        session.info.pop("is_everywhere", None)
+
+
+def reads_everywhere(
+    function: Callable[Concatenate[Session, Parameters], Result],
+) -> Callable[Concatenate[Session, Parameters], Result]:
+    """Mark a function whose queries must see all shards."""
+
+    @functools.wraps(function)
+    def call(session: Session, /, *args: Parameters.args, **kwargs: Parameters.kwargs) -> Result:
+        with everywhere(session):
+            return function(session, *args, **kwargs)
+
+    return call
+
+
+@contextmanager
+def reading(actor: object = None) -> Iterator[Session]:
+    """Open a read-only transaction with the current data of all shards."""
+    with shards.on(shards.FIRST), replica.on_primary(actor) as session, everywhere(session):
+        yield session
+
+
+@contextmanager
+def transaction(shard: int, actor: object = None) -> Iterator[Session]:
+    with shards.on(shard), db.transaction(actor) as session:
+        yield session
+
+
+def coordinator(session: Session) -> Session:
+    """Return the transaction for advisory locks that must hold for all shards, until `session` has ended.
+
+    It is in the first shard. If its connection breaks before the commit of `session`, these locks end too early.
+    """
+    if not are_used() or shards.current() == shards.FIRST:
+        return session
+    if session not in _coordinators:
+        with shards.on(shards.FIRST):
+            first = _coordinators[session] = Session(engine.thread_engines().default)
+        event.listen(session, "after_transaction_end", _release)
+        db.set_time_limit(first, db.BULK_LIMIT)
+    return _coordinators[session]
+
+
+def _release(session: Session, ended: Any) -> None:
+    is_savepoint = ended.parent is not None
+    if not is_savepoint and (first := _coordinators.pop(session, None)):
+        with suppress(DBAPIError):  # a lost connection has released its locks too
+            first.close()
+
+
+_WIDEN = "SELECT set_config('search_path', 'punctual_everywhere, ' || current_setting('search_path'), true)"
+_NARROW = "SELECT set_config('search_path', substring(current_setting('search_path') FROM '^[^,]*, (.*)'), true)"

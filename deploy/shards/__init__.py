@@ -1,0 +1,1 @@
+"""`punctual shards`, and the links through which shards read each other."""

@@ -1,0 +1,76 @@
+"""Connections to all shards, and the work that follows a migration or a restore of one."""
+
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from typing import Any
+
+import psycopg
+
+from app.db import connections, shards
+from app.shards import followers
+from deploy import backup
+from deploy.local.supervisor import StartError
+from deploy.shards import links
+from deploy.shards.addresses import Addresses
+
+Connection = psycopg.Connection[Any]
+
+MAX_NAMED = 10
+
+
+@contextmanager
+def connection(shard: int, url: str) -> Iterator[Connection]:
+    """Connect to a shard. Raise StartError with its number if that fails."""
+    with ExitStack() as stack:
+        try:
+            opened = stack.enter_context(backup.connection(url))
+        except StartError as exc:
+            raise StartError(f"shard {shard}: {exc}") from None
+        yield opened
+
+
+@contextmanager
+def connect_all(addresses: Addresses) -> Iterator[list[Connection]]:
+    """Connect to each shard. Raise StartError if one does not answer, or is not the shard that its URL stands for."""
+    with ExitStack() as stack:
+        opened = [stack.enter_context(connection(shard, url)) for shard, url in enumerate(addresses.urls)]
+        places = [shards.read_membership(each) for each in opened]
+        for shard, place in enumerate(places):
+            if problem := shards.contradiction(place, shard, addresses.count):
+                raise StartError(problem)
+            if place.installation != places[0].installation:
+                raise StartError(f"{shards.setting_of(shard)}: this shard belongs to another installation")
+        yield opened
+
+
+def update_links(addresses: Addresses) -> None:
+    """Give the views of all shards the columns that a migration has added. May raise StartError."""
+    with connect_all(addresses) as opened:
+        for each in opened:
+            links.update(each, shards.read_membership(each), addresses)
+        note_followed(opened)
+
+
+def note_followed(opened: Sequence[Connection]) -> None:
+    """Let each shard list its tasks with followers elsewhere. This also uses each link. May raise StartError."""
+    for shard, each in enumerate(opened):
+        try:
+            each.execute(followers.NOTE_ALL)
+        except (psycopg.OperationalError, psycopg.ProgrammingError) as exc:
+            reason = connections.reason(exc)
+            raise StartError(f"shard {shard} cannot read another one: {reason}") from None
+
+
+def describe_duplicates(first: Connection) -> str | None:
+    """Return a sentence with the names that tasks in several shards have, as a restore can cause."""
+    names = [ascii(name) for [name] in first.execute(_FIND_DUPLICATES)]
+    if not names:
+        return None
+    listed = ", ".join(names[:MAX_NAMED]) + (", …" if len(names) > MAX_NAMED else "")
+    return f"Tasks in different shards have the same name: {listed}. Rename or delete one of each by its ID"
+
+
+_FIND_DUPLICATES = f"""
+    SELECT name FROM punctual_everywhere.tasks WHERE state IN ('active', 'paused') AND target NOT LIKE 'punctual.%'
+    GROUP BY name HAVING count(*) > 1 ORDER BY name LIMIT {MAX_NAMED + 1}
+"""  # noqa: S608 - a constant

@@ -1,0 +1,182 @@
+"""Chains, limits and calendars across shards."""
+
+from datetime import date, timedelta
+from uuid import UUID
+
+import pytest
+from support import chains
+from support.chains import TASKS, after
+from support.shards import create_in, post_task, scalar
+
+from app import db, errors, shards
+from app.dispatch import outbox
+from app.runs import limits, retention
+from app.shards import copies, followers
+from beat import chores
+
+pytestmark = pytest.mark.usefixtures("two")
+
+
+def end_run(client, task, shard, result=None):
+    with shards.on(shard):
+        chains.succeed(chains.start(client, task), result)
+
+
+def fire(shard):
+    with shards.on(1 - shard):
+        followers.deliver(shard)
+    with shards.on(shard):
+        return chains.fire_followers()
+
+
+@pytest.mark.parametrize("first", [0, 1])
+def test_a_follower_in_another_shard_runs_once_with_the_result(client, first):
+    export = create_in(client, first, name="export")
+    upload = create_in(client, 1 - first, schedule=after("export"))
+    create_in(client, 1 - first, schedule=after("export", on="failed"))
+    end_run(client, export, first, {"rows": 3})
+    [message] = fire(1 - first)
+    assert message.reference.task == UUID(upload["id"])
+    assert '"result": {"rows": 3}' in message.reference.caused_by
+    assert fire(1 - first) == []
+
+
+def test_an_outcome_waits_for_the_shard_of_its_follower_and_may_arrive_twice(client, two):
+    export = create_in(client, 0, name="export")
+    create_in(client, 1, schedule=after("export"))
+    with two.stopped(1):
+        end_run(client, export, 0)
+        with pytest.raises(errors.Unavailable):
+            followers.deliver(1)
+    two.execute(0, "CREATE TABLE kept AS TABLE outgoing_outcomes")
+    assert len(fire(1)) == 1
+    two.execute(0, "INSERT INTO outgoing_outcomes TABLE kept")
+    assert fire(1) == []
+    assert two.count(0, "outgoing_outcomes") == 0
+
+
+def test_a_chain_across_shards_has_no_circle_and_no_gap(client):
+    first = create_in(client, 0, name="first", labels={"chain": "a"})
+    create_in(client, 1, name="second", schedule=after("first"), labels={"chain": "a"})
+    create_in(client, 0, name="third", schedule=after("second"), labels={"chain": "a"})
+    assert client.patch(f"{TASKS}/{first['id']}", json={"schedule": after("third")}).status_code == 422
+    assert "second runs after first" in client.delete(f"{TASKS}/{first['id']}").json["message"]
+    assert client.post(f"{TASKS}/bulk/delete", json={"q": "first"}).status_code == 409
+    assert client.post(f"{TASKS}/bulk/delete", json={"label": ["chain:a"]}).json == {"tasks": 3, "more": False}
+
+
+def test_followers_get_the_new_name_and_zone_of_their_predecessor(client):
+    first = create_in(client, 0, name="first")
+    second = create_in(client, 1, schedule=after("first"))
+    changed = {"name": "start", "schedule": {"type": "cron", "expression": "0 9 * * *", "timezone": "Asia/Tokyo"}}
+    assert client.patch(f"{TASKS}/{first['id']}", json=changed).status_code == 200
+    with shards.on(1):
+        assert [copies.update_predecessors(0), copies.update_predecessors(0)] == [1, 0]
+    assert client.get(f"{TASKS}/{second['id']}").json["schedule"]["task"] == "start"
+    assert scalar(1, "SELECT inherited_timezone FROM tasks") == "Asia/Tokyo"
+    assert client.get(f"{TASKS}/{second['id']}/upcoming?count=1").json["slots"][0].endswith("T00:00:00.000Z")
+
+
+def test_an_import_can_reverse_a_chain_across_shards(client):
+    create_in(client, 1, name="a")
+    create_in(client, 0, name="b", schedule=after("a"))
+    schedules = {"a": after("b"), "b": after("new"), "new": {"type": "interval", "every": 60}}
+    items = [{"name": name, "target": "debug.echo", "schedule": schedule} for name, schedule in schedules.items()]
+    assert client.post(f"{TASKS}/import", json={"items": items}).status_code == 200
+    assert [client.get(f"{TASKS}/by-name/{name}").json["schedule"]["task"] for name in "ab"] == ["b", "new"]
+
+
+def test_a_backfill_of_a_follower_reads_the_runs_of_another_shard(client):
+    export = create_in(client, 0, name="export")
+    end_run(client, export, 0, "past")
+    upload = create_in(client, 1, schedule=after("export"))
+    period = {"since": export["created_at"], "until": scalar(0, "SELECT now()").isoformat()}
+    assert client.post(f"{TASKS}/{upload['id']}/backfill", json=period).json == {"runs": 1}
+    assert scalar(1, "SELECT handover ->> 'result' FROM runs") == "past"
+
+
+def test_retention_keeps_a_completed_task_only_while_another_shard_follows_it(client, two):
+    create_in(client, 0, name="export")
+    upload = create_in(client, 1, schedule=after("export"))
+    two.execute(0, "UPDATE tasks SET state = 'completed', updated_at = now() - interval '90 days'")
+
+    def prune():
+        with db.transaction() as session:
+            followers.correct_followed(session)
+            return retention.delete_completed_tasks(session, db.now(session))
+
+    assert prune() == 0
+    client.delete(f"{TASKS}/{upload['id']}")
+    assert prune() == 1
+
+
+def start_runs(client, shard, count):
+    task = create_in(client, shard, limit="api", overlap="allow")
+    for _ in range(count):
+        assert client.post(f"{TASKS}/{task['id']}/run").status_code == 202
+
+
+def admit(shard):
+    with shards.on(shard), db.transaction() as session:
+        return outbox.reserve_limited(session, ["api"])[0]
+
+
+def test_a_limit_counts_the_runs_of_both_shards(client, two):
+    client.put("/api/v1/limits/api", json={"concurrency": 3})
+    start_runs(client, 1, 2)
+    start_runs(client, 0, 4)
+    assert [len(admit(shard)) for shard in (1, 0, 0, 1)] == [2, 1, 0, 0]
+    [usage] = client.get("/api/v1/limits").json["items"]
+    assert (usage["running"], usage["waiting"]) == (3, 3)
+    two.execute(1, "UPDATE runs SET state = 'succeeded', finished_at = now()")
+    assert len(admit(0)) == 2
+
+
+def test_no_shard_gives_away_places_before_another_one_has_committed_its_own(client):
+    client.put("/api/v1/limits/api", json={"concurrency": 1})
+    for shard in (0, 1):
+        start_runs(client, shard, 1)
+    with shards.on(1), db.transaction() as session:
+        assert len(outbox.reserve_limited(session, ["api"])[0]) == 1
+        assert admit(0) == []
+
+
+def test_the_rate_and_the_pause_of_a_limit_hold_in_both_shards(client):
+    client.put("/api/v1/limits/api", json={"per_second": 0.001})
+    for shard in (0, 1):
+        start_runs(client, shard, 1)
+    [message] = admit(1)
+    with shards.on(1):
+        assert chains.executor.claim(message.reference, "worker")
+    assert admit(0) == []
+    client.put("/api/v1/limits/api", json={"concurrency": 5})
+    with shards.on(1):
+        db.run_in_transaction(lambda session: limits.pause(session, "api", 3600))
+    assert admit(0) == []
+    client.put("/api/v1/limits/api", json={"concurrency": 5})
+    assert len(admit(0)) == 1
+
+
+def test_a_shard_that_has_missed_changes_copies_them(client, two):
+    client.put("/api/v1/limits/api", json={"concurrency": 3})
+    client.put("/api/v1/calendars/office", json={})
+    two.execute(1, "UPDATE limits SET name = 'old'; UPDATE calendars SET name = 'old'")
+    with shards.on(1):
+        assert [copies.update_limits() + copies.update_calendars() for _ in range(2)] == [4, 0]
+    assert two.execute(1, "SELECT name FROM limits UNION ALL SELECT name FROM calendars") == [("api",), ("office",)]
+
+
+def test_an_edit_of_a_calendar_moves_the_tasks_of_another_shard(client):
+    client.put("/api/v1/calendars/office", json={"weekend": []})
+    schedule = {"type": "cron", "expression": "0 9 1 1 *", "calendar": "office"}
+    task = create_in(client, 1, schedule=schedule)
+    day = date.fromisoformat(task["next_run_at"][:10])
+    edited = client.put("/api/v1/calendars/office", json={"weekend": [], "closed": [day.isoformat()]})
+    assert edited.json["tasks"] == 1
+    with shards.on(1):
+        assert chores.retime_tasks().work == 1
+    assert client.get(f"{TASKS}/{task['id']}").json["next_run_at"][:10] > (day + timedelta(days=300)).isoformat()
+    assert client.delete("/api/v1/calendars/office").status_code == 409
+    client.delete(f"{TASKS}/{task['id']}")
+    assert client.delete("/api/v1/calendars/office").status_code == 204
+    assert post_task(client, 1, schedule=schedule).status_code == 422

@@ -1,0 +1,1 @@
+"""How requests use shards: `routes` chooses one, and `bulk` and `imports` visit several."""
