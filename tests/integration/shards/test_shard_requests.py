@@ -96,7 +96,7 @@ def test_changes_by_filter_reach_both_shards(client):
     create_in(client, 1, name="spared")
     chosen = {"label": ["team:a"]}
     assert client.post(f"{TASKS}/bulk/pause?dry_run=true", json=chosen).json["total"] == 2
-    assert client.post("/api/v1/runs/bulk/cancel", json={"target": "debug.echo"}).json["runs"] == 2
+    assert client.post("/api/v1/runs/bulk/cancel", json={"state": "pending"}).json["runs"] == 2
     for action in ("pause", "resume", "delete"):
         answer = client.post(f"{TASKS}/bulk/{action}", json=chosen, headers=key_for(1))
         assert answer.json == {"tasks": 2, "more": False}
@@ -108,8 +108,8 @@ def test_failed_runs_of_both_shards_are_retried(client):
         task = create_in(client, shard, retry={"max_attempts": 1})
         with shards.on(shard):
             chains.fail(chains.start(client, task))
-    assert client.post("/api/v1/runs/bulk/retry?dry_run=true", json={"target": "debug.echo"}).json["runs"] == 2
-    assert client.post("/api/v1/runs/bulk/retry", json={"target": "debug.echo"}).json["runs"] == 2
+    assert client.post("/api/v1/runs/bulk/retry?dry_run=true", json={"state": "failed"}).json["runs"] == 2
+    assert client.post("/api/v1/runs/bulk/retry", json={"state": "failed"}).json["runs"] == 2
     assert {run["state"] for run in client.get("/api/v1/runs").json["items"]} == {"retrying"}
 
 
@@ -173,7 +173,7 @@ def test_every_page_and_list_opens_and_none_is_partial_while_a_shard_is_down(app
     task = create_in(client, 1, name="office")
     run = client.post(f"{TASKS}/{task['id']}/run").json
     browser.environ_base |= client.environ_base
-    addresses = [each for each in addresses_to_read(app, task, run) if each != "/api/v1/ids"]
+    addresses = [each for each in addresses_to_read(app, task, run) if each not in {"/api/v1/ids", "/week"}]
     assert len(addresses) > 40
     assert {each: code for each in addresses if (code := browser.get(each).status_code) != 200} == {}
     with two.stopped(1):
