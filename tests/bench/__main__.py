@@ -64,6 +64,8 @@ BENCHMARKS = {
     "size-100k": "bench.sizes:size_100k",
     "size-1m": "bench.sizes:size_1m",
     "size-10m": "bench.rebuild:size_10m",
+    "shards": "bench.shards:busiest_server",
+    "shards-split": "bench.shards:split_pause",
     "recovery": "bench.recovery:after_seven_days",
     "growth": "bench.growth:growth",
     "retention": "bench.retention:retention",

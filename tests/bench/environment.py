@@ -62,11 +62,11 @@ def stores() -> Iterator[None]:
                 clean()
 
 
-def clean() -> None:
+def clean(shards: int = 1) -> None:
     """Empty the tables, Redis and the queues. The announced targets stay."""
     from app import messages  # noqa: PLC0415 - as below
 
-    for queue in _queues():
+    for queue in (*_queues(), *(f"shard{shard}.{messages.DEFAULT_QUEUE}" for shard in range(1, shards))):
         _purge(queue)
         _purge(messages.async_queue(queue))
     client().flushdb()

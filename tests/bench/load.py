@@ -41,7 +41,7 @@ def running(
     started = clock.now()
 
     def ready() -> bool:
-        return (not beats or _leaders() == beats) and (not workers or _is_target_offered(started))
+        return (not beats or leaders() == beats) and (not workers or is_target_offered(started))
 
     with environment.running(lines, env):
         environment.wait(
@@ -173,7 +173,7 @@ def scalar(query: str, **values: Any) -> Any:
         return session.scalar(text(query), values)
 
 
-def _leaders() -> int:
+def leaders() -> int:
     """Return the number of beats that hold buckets, or 0 while a bucket has no holder."""
     buckets = range(settings.load().PUNCTUAL_BUCKETS)
     holders = environment.client().mget([redbeat_entries.lock_key(bucket) for bucket in buckets])
@@ -186,6 +186,6 @@ def _duration(target: str) -> float:
     return float(scalar(query, name=target) or 0)
 
 
-def _is_target_offered(since: datetime) -> bool:
+def is_target_offered(since: datetime) -> bool:
     query = "SELECT count(*) FROM targets WHERE name = :name AND last_seen_at >= :since"
     return bool(scalar(query, name=TARGET, since=since))

@@ -21,8 +21,11 @@ class Meter:
         self.kinds = {kind: processes for kind, processes in kinds.items() if processes}
         self.before = self._seconds()
 
+    def used(self) -> dict[str, float]:
+        return {kind: seconds - self.before[kind] for kind, seconds in self._seconds().items()}
+
     def per_call(self, shape: Shape, system: str = PUNCTUAL) -> list[Figure]:
-        used = {kind: seconds - self.before[kind] for kind, seconds in self._seconds().items()}
+        used = self.used()
         return [
             Figure(name=f"{shape.name}: processor, {kind}", value=seconds / shape.count * 1e6, unit="µs", system=system)
             for kind, seconds in (used | {"all": sum(used.values())}).items()
