@@ -6,7 +6,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import NamedTuple, TypeVar
 
+import psycopg
 from sqlalchemy import text
+from sqlalchemy.exc import TimeoutError as PoolTimeout
 
 from app import db, errors, settings
 from app.db import engine, shards
@@ -15,6 +17,8 @@ Result = TypeVar("Result")
 
 COOLDOWN = 2.0
 """Seconds for which a shard is left out after a failure. If it hangs, each try would delay the work for the others."""
+
+CONTENTION = (PoolTimeout, psycopg.errors.DeadlockDetected, psycopg.errors.LockNotAvailable)
 
 _failed_at: dict[int, float] = {}
 
@@ -49,9 +53,16 @@ def attempt(shard: int, step: Callable[[], Result]) -> Result:
     try:
         with shards.on(shard):
             return step()
-    except errors.Unavailable:
-        _failed_at[shard] = time.monotonic()
+    except errors.Unavailable as exc:
+        if not _is_contention(exc):
+            _failed_at[shard] = time.monotonic()
         raise
+
+
+def _is_contention(error: errors.Unavailable) -> bool:
+    """Return whether other work has blocked a step. A cooldown would then keep all threads from a working shard."""
+    cause = error.__cause__
+    return isinstance(getattr(cause, "orig", cause), CONTENTION)
 
 
 @db.relayed

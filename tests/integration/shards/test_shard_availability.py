@@ -1,0 +1,37 @@
+"""A shard is left out after it has failed to answer, but not after contention."""
+
+from contextlib import ExitStack
+
+import pytest
+from sqlalchemy import text
+from support.shards import connect
+
+from app import db, errors
+from app.db import engine
+from app.shards import availability
+
+
+def test_a_shard_that_does_not_answer_is_left_out_for_a_while(two):
+    with two.stopped(1):
+        assert availability.find_unavailable() == [1]
+        assert availability.has_just_failed(1)
+
+
+def test_a_locked_table_does_not_make_its_shard_unavailable(two):
+    def lock():
+        with db.transaction() as session:
+            session.execute(text("LOCK TABLE limits NOWAIT"))
+
+    with connect(two.urls[1]) as other, other.transaction():
+        other.execute("LOCK TABLE limits")
+        with pytest.raises(errors.Unavailable):
+            availability.attempt(1, lock)
+    assert availability.find_unavailable() == []
+
+
+def test_an_exhausted_pool_does_not_make_its_shard_unavailable(two):
+    with ExitStack() as held:
+        for _ in range(sum(engine.USUAL_SIZE)):
+            held.enter_context(db.engines().default.connect())
+        assert availability.find_unavailable() == [0]
+    assert availability.find_unavailable() == []
