@@ -4,7 +4,7 @@ import asyncio
 import logging
 import threading
 
-from app import db
+from app import db, shards
 from app.tasks import canary
 from app.telemetry import logs
 
@@ -38,12 +38,13 @@ class Pinger(threading.Thread):
                     pause = INTERVAL
 
     def step(self) -> bool:
-        """Ping if the runs of all queues are executed. Return whether a ping was accepted."""
-        with db.transaction() as session:
-            statuses = canary.statuses(session, db.now(session))
-        # a new canary is not silent yet, but it has proved nothing
-        if any(each.is_silent for each in statuses) or all(each.duration is None for each in statuses):
-            return False
+        """Ping if the runs of all queues are executed, in all shards. Return whether a ping was accepted."""
+        for shard in range(shards.count()):
+            with shards.on(shard), db.transaction() as session:
+                statuses = canary.statuses(session, db.now(session))
+            # a new canary is not silent yet, but it has proved nothing
+            if any(each.is_silent for each in statuses) or all(each.duration is None for each in statuses):
+                return False
         return asyncio.run(self._ping())
 
     async def _ping(self) -> bool:

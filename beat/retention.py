@@ -14,7 +14,7 @@ from typing import Any
 import psycopg
 from sqlalchemy.orm import Session
 
-from app import db, errors, settings, shards
+from app import db, errors, shards
 from app.access import idempotency
 from app.monitoring import clocks, incidents, rollups
 from app.runs import archive, retention
@@ -140,7 +140,7 @@ class RetentionJob(threading.Thread):
             self._rest(worked)
             lock.execute("SELECT", prepare=False)  # raises if the lock is lost, because another beat may then archive
 
-        folder, now = settings.load().PUNCTUAL_ARCHIVE_PATH, self._now()
+        folder, now = archive.own_folder(), self._now()
         with db.transaction() as session:
             months = retention.expired_months(session, now)
         if folder and months:

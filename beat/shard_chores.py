@@ -9,8 +9,6 @@ from app.shards import copies, followers, sessions
 from app.tasks import canary
 from beat.turns import Chore, ChoreThread, TurnResult, batch_result
 
-COPY_INTERVAL = 2.0
-
 LOOK_BACK = timedelta(minutes=5)
 
 
@@ -32,10 +30,10 @@ class ShardChores(ChoreThread):
         self.other = other
         chores = [
             Chore(name="deliver_outcomes", interval=0.25, step=self.deliver_outcomes),
-            Chore(name="copy_predecessors", interval=COPY_INTERVAL, step=self.copy_predecessors),
+            Chore(name="copy_predecessors", interval=2, step=self.copy_predecessors),
         ]
         if other == shards.FIRST:
-            chores.append(Chore(name="copy_definitions", interval=COPY_INTERVAL, step=copy_definitions))
+            chores.append(Chore(name="copy_definitions", interval=2, step=copy_definitions))
         if other == shards.FIRST and settings.load().external_queues:
             chores.append(Chore(name="watch_reports", interval=1, step=watch_reports))
         super().__init__(f"shard-{other}", publisher.Publisher(), set, chores)

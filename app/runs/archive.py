@@ -18,11 +18,22 @@ from psycopg import sql
 from sqlalchemy import text
 from sqlalchemy.orm import Session
 
+from app import settings, shards
+
 BLOCKS = 16
 """Number of table blocks that one statement reads: 128 kB, plus large values that are stored elsewhere.
 
 A single long statement would prevent PostgreSQL from removing dead rows.
 """
+
+
+def own_folder() -> Path | None:
+    """Return the folder for this database, if archives are wanted. Shards would give their files the same names."""
+    folder, shard = settings.load().PUNCTUAL_ARCHIVE_PATH, shards.current()
+    if folder is None or shard == shards.FIRST:
+        return folder
+    (folder / f"shard-{shard}").mkdir(mode=0o700, exist_ok=True)
+    return folder / f"shard-{shard}"
 
 
 def prepare(folder: Path) -> None:

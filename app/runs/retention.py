@@ -100,7 +100,7 @@ def delete_expired_runs(session: Session, now: datetime) -> int:
     A run needs this if the retention is shorter than a month, or if its month has no partition. If months are
     archived, only the latter are deleted, after they were archived too.
     """
-    age, folder = max_age(), settings.load().PUNCTUAL_ARCHIVE_PATH
+    age, folder = max_age(), archive.own_folder()
     if age is None:
         return 0
     age = max(age, MIN_MONTH_RETENTION if folder else MIN_RUN_RETENTION)

@@ -9,7 +9,7 @@ from sqlalchemy import select, text
 from sqlalchemy.orm import Session
 
 from app import db, errors, queries
-from app.access.idempotency import Request
+from app.access.idempotency import RETENTION, Request
 from app.db import shards
 from app.models import Incident, Run, Task
 from app.shards import availability, layout, sessions
@@ -64,8 +64,9 @@ def _find_task_id(kind: type[Run | Incident], row_id: UUID) -> UUID | None:
 
 
 def _of_saved_response(session: Session, request: Request) -> int | None:
-    shard: int | None = session.scalar(_FIND_SAVED, {"route": request.route, "key": request.key})
+    values = {"route": request.route, "key": request.key, "since": db.now(session) - RETENTION}
+    shard: int | None = session.scalar(_FIND_SAVED, values)
     return shard
 
 
-_FIND_SAVED = text("SELECT shard FROM saved_responses WHERE route = :route AND key = :key ORDER BY created_at DESC")
+_FIND_SAVED = text("SELECT shard FROM saved_responses WHERE route = :route AND key = :key AND created_at > :since")

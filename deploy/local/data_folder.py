@@ -36,6 +36,8 @@ MAX_LOG_BYTES = 10_000_000
 
 PREVIOUS_LOG_SUFFIX = ".previous"
 
+OWN_PATTERNS = ("backups/punctual-*.dump", "backups/shard-*/punctual-*.dump", "logs/*.shard*.log*")
+
 SHARD_LOG = re.compile(r"(beat|worker)\.\d\.shard\d+\.log")
 
 GENERATED_TOKEN = re.compile(rb"[\w-]{43}")
@@ -58,7 +60,7 @@ def prepare(data: Path, servers: Collection[str]) -> None:
             f" Nothing was changed. Choose another folder, such as --data {data / '.data'}"
         )
     own = [name for name in _files(SERVER_FILES) if not _is_foreign(data, name)]
-    git_ignore.add(data, [*own, "backups/punctual-*.dump", f"{supervisor.TEMPORARY_PREFIX}*"])
+    git_ignore.add(data, [*own, *OWN_PATTERNS, f"{supervisor.TEMPORARY_PREFIX}*"])
 
 
 def foreign_files(data: Path) -> list[str]:

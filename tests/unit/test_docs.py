@@ -68,7 +68,7 @@ def test_state_diagram_shows_every_state_of_a_run():
 
 
 def test_architecture_page_lists_every_chore_with_its_interval():
-    source = "".join((ROOT / f"beat/{name}.py").read_text() for name in ("rescue", "repairs", "chores"))
+    source = "".join((ROOT / f"beat/{name}.py").read_text() for name in ("rescue", "repairs", "chores", "shard_chores"))
     running = dict(re.findall(r'Chore\(\s*name="(\w+)",\s*interval=([\d.]+)', source))
     rows = re.findall(r"^\| `(\w+)` \| ([\d.]+) (s|h) \|", (ROOT / "docs/architecture.md").read_text(), re.MULTILINE)
     assert {name: float(every) * (3600 if unit == "h" else 1) for name, every, unit in rows} == {

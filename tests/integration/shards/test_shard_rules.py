@@ -1,11 +1,13 @@
 """Chains, limits and calendars across shards."""
 
+import threading
 from datetime import date, timedelta
 from uuid import UUID
 
 import pytest
-from support import chains
+from support import chains, receivers
 from support.chains import TASKS, after
+from support.past_runs import add_canary_run
 from support.shards import create_in, post_task, scalar
 
 from app import db, errors, shards
@@ -13,6 +15,7 @@ from app.dispatch import outbox
 from app.runs import limits, retention
 from app.shards import copies, followers
 from beat import chores
+from beat.pinger import Pinger
 
 pytestmark = pytest.mark.usefixtures("two")
 
@@ -180,3 +183,23 @@ def test_an_edit_of_a_calendar_moves_the_tasks_of_another_shard(client):
     client.delete(f"{TASKS}/{task['id']}")
     assert client.delete("/api/v1/calendars/office").status_code == 204
     assert post_task(client, 1, schedule=schedule).status_code == 422
+
+
+def test_shards_archive_their_runs_in_separate_folders(client, two, configure, tmp_path):
+    configure(PUNCTUAL_ARCHIVE_PATH=tmp_path, PUNCTUAL_RETENTION_DAYS=30)
+    for shard in (0, 1):
+        end_run(client, create_in(client, shard), shard)
+        two.execute(shard, "UPDATE runs SET scheduled_for = '2020-01-01', finished_at = '2020-01-01'")
+        with shards.on(shard), db.transaction() as session:
+            assert retention.delete_expired_runs(session, db.now(session)) == 1
+    assert sorted(path.parent for path in tmp_path.rglob("runs_2020_01*")) == [tmp_path, tmp_path / "shard-1"]
+
+
+def test_the_ping_stops_if_another_shard_executes_no_canary():
+    with receivers.echo() as monitor:
+        pinger = Pinger(monitor.url, threading.Event())
+        add_canary_run("default")
+        assert not pinger.step()
+        with shards.on(1):
+            add_canary_run("default")
+        assert pinger.step()
