@@ -48,6 +48,8 @@ class Fault:
     repaired_at: datetime
     blocks_claims: bool = False
     """Whether Punctual may have been unable to answer the claims of the connected app."""
+    spared: frozenset[str] = frozenset()
+    """The tasks that do not need the broken part. The fault excuses nothing for their slots."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -65,6 +67,10 @@ class FaultVerdict:
     """The 99th percentile of their lateness."""
     after_repair: float
     """From the end of the fault to the last start of a slot that waited for it; 0 if none did."""
+    spared_slots: int = 0
+    """Slots of spared tasks that were due during the fault."""
+    worst_spared: float = 0.0
+    """Their highest lateness."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -300,6 +306,8 @@ class _Checker:
         return any(self._affects(fault, slot) for fault in self.faults)
 
     def _affects(self, fault: Fault, slot: Slot) -> bool:
+        if slot.task in fault.spared:
+            return False
         return fault.began_at - self.bound <= slot.due <= fault.repaired_at + self.recovery
 
     def _checked(self, slot: Slot, outcome: Outcome, starts: list[datetime]) -> CheckedSlot:
@@ -345,6 +353,7 @@ class _Checker:
 def _fault_verdict(fault: Fault, checked_slots: Sequence[CheckedSlot]) -> FaultVerdict:
     within = [each for each in checked_slots if fault.began_at <= each.slot.due <= fault.repaired_at]
     outcomes = Counter(each.outcome for each in within)
+    spared = [each for each in within if each.slot.task in fault.spared]
     waited = [
         each.started_at - fault.repaired_at
         for each in checked_slots
@@ -358,6 +367,8 @@ def _fault_verdict(fault: Fault, checked_slots: Sequence[CheckedSlot]) -> FaultV
         worst=_worst(within),
         p99=_p99(within),
         after_repair=max(waited, default=timedelta(0)).total_seconds(),
+        spared_slots=len(spared),
+        worst_spared=_worst(spared),
     )
 
 

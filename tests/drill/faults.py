@@ -23,6 +23,8 @@ class Variant:
     """The same in a short drill."""
     waits: bool = False
     """Whether it repairs itself. Of two simultaneous faults, such a one begins first."""
+    dead_shard: int | None = None
+    """The shard that it stops. Runs that do not need that shard must be on time."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -41,6 +43,8 @@ class Bound:
     """Whether memory, files and connections must not grow."""
     no_failed_requests: bool = False
     """Whether each request must succeed."""
+    no_internal_errors: bool = False
+    """Whether 503 is the only server error that the workload's changes may get."""
     executed_twice: bool = False
     """Whether a run may be executed twice without a second recorded attempt."""
     interruptions: bool = False

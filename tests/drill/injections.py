@@ -69,9 +69,9 @@ class DrillContext:
         yield
         self.silences.append(Silence(since, datetime.now(UTC), is_frozen))
 
-    def leader(self) -> Process:
-        """Return the beat that holds the most buckets. Usually two beats hold equally many."""
-        beats = self.stack.of("beat")
+    def leader(self, shard: int = 0) -> Process:
+        """Return the beat that holds the most buckets of a shard. Usually two beats hold equally many."""
+        beats = [beat for beat in self.stack.of("beat") if beat.shard == shard]
         return max(self.random.sample(beats, len(beats)), key=self.stack.buckets)
 
 
@@ -82,8 +82,8 @@ Injection = Callable[[DrillContext], AbstractContextManager[None]]
 
 
 @contextmanager
-def kill_leader(context: DrillContext) -> Iterator[None]:
-    leader = context.leader()
+def kill_leader(context: DrillContext, shard: int = 0) -> Iterator[None]:
+    leader = context.leader(shard)
     before = leader.pid
     leader.signal(signal.SIGKILL)
     yield

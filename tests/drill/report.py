@@ -58,6 +58,8 @@ def _cells(result: Result) -> tuple[str, ...]:
     worst = f"{verdict.worst:.1f} s"
     if result.bound.p99 is not None:
         worst += f", p99 {result.p99:.2f} s"
+    if any(hit.spared for hit in result.hits_done):
+        worst += f", other shards {result.worst_spared:.1f} s"
     return (result.fault, hits, *map(str, numbers), worst, f"{result.after_repair:.1f} s", *end)
 
 
@@ -73,7 +75,7 @@ def _details(result: Result) -> dict[str, Any]:
         "bound": asdict(result.bound),
         "passed": result.is_passed,
         "broken": result.broken,
-        "hits": [asdict(hit) for hit in result.hits_done],
+        "hits": [asdict(hit) | {"spared": sorted(hit.spared)} for hit in result.hits_done],
         "answers": result.answers,
         "growth": result.growth,
         "restarts": result.restarts,

@@ -2,7 +2,8 @@
 otherwise hide here."""
 
 from collections import defaultdict
-from dataclasses import dataclass
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any
 
@@ -57,6 +58,8 @@ class Row:
     attempt_started_at: datetime | None = None
     finished_at: datetime | None = None
     attempts: tuple[Attempt, ...] = ()
+    shard: int = 0
+    """The database in which it was found."""
 
     @property
     def claims(self) -> int:
@@ -85,6 +88,12 @@ def read(database_url: str, prefix: str) -> list[Row]:
         for fields in connection.execute(ATTEMPTS, {"prefix": prefix}):
             past[fields.pop("run")].append(Attempt(**fields))
     return [_row(fields, past) for fields in runs]
+
+
+def read_shards(database_urls: Sequence[str], prefix: str) -> list[Row]:
+    """Return the runs of all shards, like `read`. Each database is read by itself, without the product's views."""
+    rows = [replace(row, shard=shard) for shard, url in enumerate(database_urls) for row in read(url, prefix)]
+    return sorted(rows, key=lambda row: row.slot)
 
 
 def _row(fields: dict[str, Any], past: dict[str, list[Attempt]]) -> Row:

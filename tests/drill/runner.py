@@ -4,11 +4,12 @@ import random
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
+from http import HTTPStatus
 from pathlib import Path
 
-from drill import checker, expected_slots, followers, recorder, resource_usage, run_records, stack
+from drill import checker, expected_slots, followers, recorder, resource_usage, run_records, shard_needs, stack
 from drill.app_client import AppClient
 from drill.checker import CheckedSlot, Outcome, Verdict
 from drill.expected_slots import Requirement
@@ -118,6 +119,10 @@ class Result:
         return max((each.after_repair for each in self.verdict.faults), default=0.0) if self.verdict else 0.0
 
     @property
+    def worst_spared(self) -> float:
+        return max((each.worst_spared for each in self.verdict.faults), default=0.0) if self.verdict else 0.0
+
+    @property
     def p99(self) -> float:
         """Return the highest value of all hits."""
         return max((each.p99 for each in self.verdict.faults), default=0.0) if self.verdict else 0.0
@@ -166,7 +171,13 @@ def run_fault(current: Stack, fault: Fault, plan: Plan, rng: random.Random, prin
     ):
         app = AppClient(current.broker_url) if current.has_app else None
         workload = Workload(
-            current.api, current.key, start_recorder.url, per_second=plan.per_second, batched=True, app=app
+            current.api,
+            current.key,
+            start_recorder.url,
+            per_second=plan.per_second,
+            batched=True,
+            app=app,
+            shards=current.shards,
         )
         try:
             workload.start_jobs()
@@ -180,7 +191,7 @@ def run_fault(current: Stack, fault: Fault, plan: Plan, rng: random.Random, prin
             _inject_variants(context, fault, plan, print_line, result)
             result.restarts = current.ends() - earlier_ends
             time.sleep(plan.quiet)
-            result.verdict = _check_slots(context, result, plan.promise)
+            result.verdict = _check_slots(context, fault, result, plan.promise)
         except Exception as exc:  # noqa: BLE001 - a fault that cannot be injected must not end the drill
             result.broken.append(f"{type(exc).__name__}: {exc}")
         finally:
@@ -218,7 +229,7 @@ def _await_burst(context: DrillContext) -> None:
     time.sleep(max(0.0, (at - _now()).total_seconds()) + context.random.uniform(0, 0.3))
 
 
-def _check_slots(context: DrillContext, result: Result, promise: float) -> Verdict:
+def _check_slots(context: DrillContext, fault: Fault, result: Result, promise: float) -> Verdict:
     """Check the slots up to now, when all have ended or after TIMEOUT_SECONDS."""
     current, workload = context.stack, context.workload
     context.recorder.stop_delaying()
@@ -228,7 +239,7 @@ def _check_slots(context: DrillContext, result: Result, promise: float) -> Verdi
         (slot.task, slot.at) for slot in slots if slot.requirement == Requirement.MUST and slot.cancelled_at is None
     }
     while True:
-        rows = run_records.read(current.record_url, workload.prefix)
+        rows = run_records.read_shards(current.record_urls, workload.prefix)
         due = {(slot.task, slot.at) for slot in followers.slots(workload.history, rows) if slot.at <= checked_until}
         open_slots = _open(rows, required | due, checked_until)
         if not open_slots or _now() > checked_until + timedelta(seconds=TIMEOUT_SECONDS):
@@ -240,8 +251,10 @@ def _check_slots(context: DrillContext, result: Result, promise: float) -> Verdi
     until = max(_now(), checked_until + timedelta(seconds=promise))
     result.starts = context.recorder.starts()
     # read after the starts, so that each start finds the row that was claimed before it
-    result.rows = run_records.read(current.record_url, workload.prefix)
+    result.rows = run_records.read_shards(current.record_urls, workload.prefix)
     result.calls = workload.history.calls
+    if current.shards > 1:
+        _note_spared(fault, workload, result)
     # expect slots further ahead than any row can be, because a row without a slot is a violation
     slots = expected_slots.slots(workload.history, max(_now(), until) + timedelta(seconds=1))
     return checker.check(
@@ -254,6 +267,16 @@ def _check_slots(context: DrillContext, result: Result, promise: float) -> Verdi
         bound=promise,
         until=until,
     )
+
+
+def _note_spared(fault: Fault, workload: Workload, result: Result) -> None:
+    """Add to each hit the tasks that do not need the shard that it stopped."""
+    result.broken += shard_needs.gaps(workload.history, workload.policies, result.rows)
+    dead_shards = {variant.name: variant.dead_shard for variant in fault.variants}
+    for index, hit in enumerate(result.hits_done):
+        if (shard := dead_shards[hit.name]) is not None:
+            spared = shard_needs.spared(shard, workload.history, workload.policies, result.rows)
+            result.hits_done[index] = replace(hit, spared=spared)
 
 
 def _open(rows: Sequence[Row], required: set[Key], until: datetime) -> set[Key]:
@@ -287,9 +310,17 @@ def breaches(result: Result, verdict: Verdict) -> list[str]:
     ]
     if not bound.restarts and result.restarts:
         exceeded.append(f"{result.restarts} processes ended")
+    return exceeded + _failed_requests(result)
+
+
+def _failed_requests(result: Result) -> list[str]:
+    bound, exceeded = result.bound, []
     allowed = {"200"} if bound.no_failed_requests else ALLOWED_STATUSES
     if unexpected := {answer: count for answer, count in result.answers.items() if answer not in allowed}:
         exceeded.append(f"the API answered {unexpected}")
+    statuses = {call.status for call in result.calls if call.status and call.answer == Answer.UNKNOWN}
+    if bound.no_internal_errors and (internal := statuses - {HTTPStatus.SERVICE_UNAVAILABLE}):
+        exceeded.append(f"the API answered changes with {sorted(internal)}")
     if bound.no_failed_requests and (
         without_effect := [call for call in result.calls if call.answer != Answer.ACKNOWLEDGED]
     ):

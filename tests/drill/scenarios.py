@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 
-from drill import injections, service_faults, shortage_faults, start_faults, upgrades, worker_faults
+from drill import injections, service_faults, shard_faults, shortage_faults, start_faults, upgrades, worker_faults
 from drill.faults import OUTAGE_SECONDS, Bound, Fault, Variant, single_variant
 from drill.injections import DrillContext, Injection
 from drill.stack import KINDS, STORES
@@ -296,6 +296,7 @@ def all_faults(seed: int, *, own_rabbitmq: bool) -> list[Fault]:
         *worker_faults.AMID_COMMANDS,
         *worker_faults.AROUND_BURSTS,
         *(fault for fault in shortage_faults.FAULTS if os.geteuid() == 0 or not fault.needs_root),
+        *shard_faults.FAULTS,
         *UPGRADES,
         *service_faults.FAULTS,
         pairs(seed, own_rabbitmq=own_rabbitmq),

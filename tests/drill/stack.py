@@ -8,12 +8,14 @@ import os
 import secrets
 import shutil
 import signal
+import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
+from itertools import cycle
 from pathlib import Path
 from typing import Self
 
@@ -41,10 +43,14 @@ BUCKETS: int = Settings.model_fields["PUNCTUAL_BUCKETS"].default
 
 FAIL_POINT = "PUNCTUAL_FAIL_POINT"
 HEALTH_PATH = "PUNCTUAL_HEALTH_PATH"
+SHARD = "PUNCTUAL_SHARD"
 HEALTHY = timedelta(seconds=3)
 READY_WITHIN = 90.0
 BACK_WITHIN = 30.0
 STOP_WITHIN = 15.0
+
+SHARD_PATHS = ("/tasks?limit=1", "/runs?limit=1", "/limits", "/targets", "/incidents")
+"""Lists that merge the rows of all shards, each in another way."""
 
 
 class Process:
@@ -65,6 +71,10 @@ class Process:
     @property
     def kind(self) -> str:
         return self.name.partition(".")[0]
+
+    @property
+    def shard(self) -> int:
+        return int(self.env.get(SHARD, 0))
 
     @property
     def pid(self) -> int:
@@ -145,6 +155,8 @@ class Stack:
     """None if the broker is Redis, or the RabbitMQ of the machine. Then it is never stopped."""
     broker_url: str
     links: dict[tuple[str, str], Link]
+    further_shards: list[tuple[servers.Store, str]] = field(default_factory=list)
+    """The servers and URLs of shards 1, 2 and so on. They have no links."""
     processes: dict[str, Process] = field(default_factory=dict)
     port: int = 0
     """The port of the web process that clients use."""
@@ -160,6 +172,15 @@ class Stack:
     def record_url(self) -> str:
         """Return the URL of the PostgreSQL that currently accepts writes."""
         return self.database.primary().url if isinstance(self.database, postgres_failover.Pair) else self.database_url
+
+    @property
+    def record_urls(self) -> list[str]:
+        """Return the URL of each shard."""
+        return [self.record_url, *(url for _, url in self.further_shards)]
+
+    @property
+    def shards(self) -> int:
+        return 1 + len(self.further_shards)
 
     @property
     def api(self) -> str:
@@ -223,7 +244,11 @@ class Stack:
 
     def is_ready(self) -> bool:
         """Return whether servers answer through the links, targets are announced, and each beat holds buckets."""
-        return self.answers(self.port) and self._is_shared() and self._knows_app()
+        return self.answers(self.port) and self._is_shared() and self._knows_app() and self._has_all_workers()
+
+    def _has_all_workers(self) -> bool:
+        """Return whether the worker of each shard is ready, because one is enough to announce the targets."""
+        return self.shards == 1 or all(" ready." in worker.log.read_text() for worker in self.of("worker"))
 
     def _knows_app(self) -> bool:
         if not self.has_app:
@@ -273,6 +298,8 @@ class Stack:
         target.mkdir(parents=True, exist_ok=True)
         for log in (*self.folder.glob("*.log"), *(self.folder / "logs").glob("*.log")):
             shutil.copyfile(log, target / log.name)
+        for log in self.folder.glob("shard-*/*.log"):
+            shutil.copyfile(log, target / f"{log.parent.name}.{log.name}")
 
 
 Stores = Callable[[Path, ExitStack], Stack]
@@ -290,12 +317,16 @@ def running(
         stack.port, stack.previous, stack.has_app = free_port(), previous, has_app
         (folder / "logs").mkdir()
         _migrate(stack, root)
-        counts = {"web": 1, "beat": BEATS, "worker": 1, "app": int(has_app)}
+        if stack.further_shards:
+            split(_environment(stack, _direct(stack)))
+        counts = {"web": 1, "beat": BEATS * stack.shards, "worker": stack.shards, "app": int(has_app)}
         for kind, count in counts.items():
             for number in range(1, count + 1):
                 name = f"{kind}.{number}"
                 env = _environment(stack, _direct(stack) | _linked(stack, name, _direct(stack)))
                 process_env = stack.own(name) if kind == "beat" else {}
+                if shard := (number - 1) % stack.shards:
+                    process_env[SHARD] = str(shard)
                 stack.processes[name] = Process(name, env | process_env, folder / "logs", root)
         exit_stack.callback(_stop, stack)
         for process in stack.processes.values():
@@ -320,7 +351,19 @@ def _lines(root: Path) -> dict[str, str]:
 
 
 def _migrate(stack: Stack, root: Path) -> None:
-    local_server.migrate(_lines(root)["release"] + " 2>/dev/null", _environment(stack, _direct(stack)), root)
+    env = _environment(stack, _direct(stack))
+    if not stack.processes:  # further shards are still empty
+        env.pop("PUNCTUAL_SHARD_URLS", None)
+    local_server.migrate(_lines(root)["release"] + " 2>/dev/null", env, root)
+
+
+def split(env: Mapping[str, str]) -> str:
+    """Run `punctual shards split --yes`, and return its output. May raise StartError."""
+    command = [sys.executable, "-m", "punctual.cli", "shards", "split", "--yes"]
+    result = subprocess.run(command, cwd=ROOT, env=env, check=False, capture_output=True, text=True)
+    if result.returncode:
+        raise StartError(f"the split failed: {result.stderr.strip()}")
+    return result.stdout
 
 
 def _direct(stack: Stack) -> dict[str, str]:
@@ -398,6 +441,8 @@ def _environment(stack: Stack, urls: Mapping[str, str]) -> dict[str, str]:
     env = {name: value for name, value in os.environ.items() if not name.startswith("PUNCTUAL_")} | dict(urls)
     if stack.has_app:
         env["PUNCTUAL_EXTERNAL_TARGETS"] = "shop.*@shop"
+    if stack.further_shards:
+        env["PUNCTUAL_SHARD_URLS"] = " ".join(url for _, url in stack.further_shards)
     return env | {
         "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ.get('PATH', os.defpath)}",
         supervisor.DATA_VARIABLE: str(stack.folder),
@@ -434,9 +479,10 @@ class ApiMonitor:
         self._client.close()
 
     def _ask(self) -> None:
+        paths = cycle(SHARD_PATHS if self._stack.further_shards else ["/tasks?limit=1"])
         while not self._stopping.wait(0.5):
             try:
-                answer = self._client.get(f"{self._stack.api}/tasks", params={"limit": 1})
+                answer = self._client.get(self._stack.api + next(paths))
             except httpx.TransportError as exc:
                 failure = type(exc).__name__
             else:

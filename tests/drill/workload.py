@@ -6,9 +6,12 @@ again.
 """
 
 import logging
+import math
 import random
 import threading
 import time
+import zlib
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -55,6 +58,9 @@ DEFERRED_AHEAD = (3.0, 15.0)
 PERIODS = (1, 2, 3, 4, 5)
 MINUTELY = ("* * * * *", "*/1 * * * *", "0-59 */1 * * *")
 CHAIN_PERIOD = 3
+CHAINS_AHEAD = 4
+"""Seconds until the first slot of the chains, if each of their tasks needs a request."""
+
 CHANGING_PERIOD = 4
 CHANGING_TASKS = 4
 """Tasks that are repeatedly changed, paused and deleted."""
@@ -84,12 +90,16 @@ class Workload:
         per_second: float = 20.0,
         batched: bool = False,
         app: AppClient | None = None,
+        shards: int = 1,
     ) -> None:
         """`api` is the base URL of the API with /api/v1; `recorder_url` is the URL that each run calls.
 
         With `batched`, half of the tasks use a target whose runs may be batched. The workers must offer it. With `app`,
-        the connected app has recurring tasks and deferred calls too.
+        the connected app has recurring tasks and deferred calls too. With `shards`, a power of two, each chain and each
+        limit has tasks in all of them.
         """
+        self.shards = shards
+        self._placed: Counter[str | None] = Counter()
         self.app = app
         self.batched = batched
         self.prefix = f"drill-{uuid4().hex[:8]}-"
@@ -129,8 +139,9 @@ class Workload:
         )
 
     def start_chains(self) -> None:
-        """Create tasks that follow each other. All are created at once, so each run of a predecessor has followers."""
-        anchor = (_now() + timedelta(seconds=2)).replace(microsecond=0).isoformat()
+        """Create tasks that follow each other. All exist before the first run, so each run has its followers."""
+        ahead = 2 if self.shards == 1 else CHAINS_AHEAD
+        anchor = (_now() + timedelta(seconds=ahead)).replace(microsecond=0).isoformat()
         tasks = []
         for chain in jobs.chains(has_app=self.app is not None):
             schedule: Schedule = {"type": "interval", "every": CHAIN_PERIOD, "anchor": anchor}
@@ -294,7 +305,7 @@ class Workload:
 
     def _register_all(self, tasks: Sequence[dict[str, Any]]) -> list[str]:
         """Create tasks without which a fault would prove nothing."""
-        names = self._register(tasks)
+        names = self._register(tasks, BULK_SIZE if self.shards == 1 else 1)
         if missing := set(names) - self._ids.keys():
             raise RuntimeError(f"the API did not create {len(missing)} jobs")
         return names
@@ -304,15 +315,26 @@ class Workload:
         self._record_registration([fields], *self._call("POST", "/tasks", fields), lambda body: [body])
         return str(fields["name"])
 
-    def _register(self, tasks: Sequence[dict[str, Any]]) -> list[str]:
-        """Create tasks in bulk. Return their names."""
+    def _register(self, tasks: Sequence[dict[str, Any]], most: int = BULK_SIZE) -> list[str]:
+        """Create tasks in bulk, at most `most` with one request. Return their names."""
         names = []
-        for begin in range(0, len(tasks), BULK_SIZE):
-            items = tasks[begin : begin + BULK_SIZE]
-            answered = self._call("POST", "/tasks/bulk", {"items": items})
+        size = min(most, math.ceil(len(tasks) / self.shards)) or 1
+        for begin in range(0, len(tasks), size):
+            items = tasks[begin : begin + size]
+            answered = self._call("POST", "/tasks/bulk", {"items": items}, self._choose_shard(items[0]["limit"]))
             self._record_registration(items, *answered, lambda body: list(body["items"]))
             names += [str(item["name"]) for item in items]
         return names
+
+    def _choose_shard(self, limit: str | None) -> dict[str, str]:
+        """Return headers that put the tasks of a request into the next shard. Each limit has its own turns."""
+        if self.shards == 1:
+            return {}
+        self._placed[limit] += 1
+        key = uuid4().hex
+        while zlib.crc32(key.encode()) % self.shards != self._placed[limit] % self.shards:
+            key = uuid4().hex
+        return {"Idempotency-Key": key}
 
     def _record_registration(
         self,
@@ -346,10 +368,12 @@ class Workload:
         self._record_call(name, operation, requested_at, answer, response, schedule)
         return answer == Answer.ACKNOWLEDGED
 
-    def _call(self, method: str, path: str, body: Any = None) -> tuple[datetime, Answer, httpx.Response | None]:
+    def _call(
+        self, method: str, path: str, body: Any = None, headers: Mapping[str, str] | None = None
+    ) -> tuple[datetime, Answer, httpx.Response | None]:
         requested_at = _now()
         try:
-            response = self.api.request(method, path, json=body)
+            response = self.api.request(method, path, json=body, headers=headers)
         except (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout):
             return requested_at, Answer.REFUSED, None  # it was not sent
         except httpx.HTTPError:

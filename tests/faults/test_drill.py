@@ -22,6 +22,7 @@ from drill import (
     runner,
     scenarios,
     servers,
+    shard_faults,
     shortage_faults,
     stack,
     start_faults,
@@ -217,3 +218,22 @@ def test_each_server_fails_over_to_a_replica():
         run_fault(running, ROWS["Redis failing over"])
         run_fault(running, ROWS["RabbitMQ losing a node"])
         run_fault(running, ROWS["PostgreSQL failing over"])
+
+
+@pytest.fixture(scope="module")
+def attack_shards(a_broker):
+    with stack.running(has_app=True, stores=shard_faults.stores) as running:
+        yield lambda fault: run_fault(running, fault)
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize("fault", shard_faults.FAULTS, ids=lambda fault: fault.name)
+def test_a_fault_of_one_shard_loses_no_run_and_spares_the_other(attack_shards, fault):
+    first = fault.variants[0]
+    if first.dead_shard is None:
+        attack_shards(fault)
+        return
+    # longer than this plan's promise, so that a run that waits for the dead shard is late
+    result = attack_shards(replace(fault, variants=(replace(first, short_hold=PLAN.promise + 5),)))
+    assert result.verdict.faults[0].spared_slots > PLAN.per_second
+    assert "503" in result.answers
