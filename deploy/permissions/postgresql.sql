@@ -9,7 +9,7 @@
 -- password is being replaced, set WEB_PASSWORD_SECOND, BEAT_PASSWORD_SECOND or WORKER_PASSWORD_SECOND: a second role
 -- with the same rights, such as punctual_web_second, can log in as long as its password is set.
 -- With shards, apply it to each of them, and set LINK_PASSWORD for the role punctual_link, with which they read each
--- other. The first time, that needs the right to create the extension postgres_fdw.
+-- other. The first time, that needs a superuser, who creates the extension postgres_fdw.
 \set ON_ERROR_STOP on
 \getenv owner_password OWNER_PASSWORD
 \getenv web_password WEB_PASSWORD
@@ -137,6 +137,10 @@ BEGIN
     END LOOP;
 END
 $$;
+
+-- A split or migration replaces the views of all shards under this lock, which blocks no reader or writer.
+SELECT 'LOCK TABLE shard_membership IN SHARE UPDATE EXCLUSIVE MODE' WHERE to_regclass('shard_membership') IS NOT NULL
+\gexec
 
 -- The owner of a shard creates views of all shards, and lets punctual_link read the rows of its own.
 SELECT :'link_password' <> '' AS has_shards, to_regrole('punctual_link') IS NULL AS lacks_link \gset

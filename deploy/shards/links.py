@@ -51,7 +51,7 @@ MERGED = {
 SERVER_OPTIONS = {
     "connect_timeout": "2",
     "tcp_user_timeout": "3000",
-    "target_session_attrs": "read-write",
+    "target_session_attrs": "primary",  # `read-write` would reject a role whose transactions are read-only
     "updatable": "false",
     "use_remote_estimate": "true",
     # A list reads one page from a cursor. By default, PostgreSQL would plan to read a tenth of all rows.
@@ -92,6 +92,7 @@ def update(connection: Connection, place: Membership, addresses: Addresses) -> N
 
 
 def _update(connection: Connection, place: Membership, addresses: Addresses) -> None:
+    connection.execute(_TAKE_TURNS)
     others = [shard for shard in range(place.shards) if shard != place.number]
     statements = [_server(shard, addresses.link_urls[shard], SERVER_OPTIONS) for shard in others]
     statements += _views(connection, place, others)
@@ -194,6 +195,9 @@ def _options(options: Mapping[str, str]) -> str:
     pairs = [f"{sql.Identifier(name).as_string()} {sql.quote(value)}" for name, value in options.items()]
     return f"OPTIONS ({', '.join(pairs)})" if pairs else ""
 
+
+# postgresql.sql takes this lock too, because it grants rights on the views. It blocks no reader or writer.
+_TAKE_TURNS = "LOCK TABLE public.shard_membership IN SHARE UPDATE EXCLUSIVE MODE"
 
 _LIST_COLUMNS = """
     SELECT quote_ident(attname), format_type(atttypid, atttypmod) FROM pg_attribute
