@@ -131,6 +131,21 @@ tests:
           - exp_labels: {severity: page}
             exp_annotations: {summary: "No beat is running: no task is fired."}
 
+  - name: alert about a shard without workers
+    interval: 15s
+    input_series:
+      - series: punctual_shard_workers{shard="0"}
+        values: 2x20
+      - series: punctual_shard_workers{shard="1"}
+        values: 2x3 0x16
+    alert_rule_test:
+      - {eval_time: 60s, alertname: ShardWithoutWorkers, exp_alerts: []}
+      - eval_time: 2m
+        alertname: ShardWithoutWorkers
+        exp_alerts:
+          - exp_labels: {severity: page, shard: "1"}
+            exp_annotations: {summary: "Shard 1 has no worker: its runs do not start."}
+
   - name: alerts about a queue without workers, and about a web process that does not answer Prometheus
     interval: 15s
     input_series:

@@ -83,6 +83,13 @@ spec:
           labels: {severity: page}
           annotations:
             summary: "{{ $value }} runs wait on queue {{ $labels.queue }}, which no worker consumes."
+        # the metrics of queues add up all shards, so the workers of another shard hide this case
+        - alert: ShardWithoutWorkers
+          expr: max by (shard) (punctual_shard_workers) == 0
+          for: 30s
+          labels: {severity: page}
+          annotations:
+            summary: "Shard {{ $labels.shard }} has no worker: its runs do not start."
         - alert: ProcessNotScraped
           expr: up{job=~"punctual-.*"} == 0
           for: 2m
