@@ -3,13 +3,15 @@
 #
 #   set -a; . ./.env; set +a
 #   sh deploy/kubernetes/secrets.sh | kubectl apply --server-side -f -
+#
+# With LINK_PASSWORD, they also have the addresses for the component `shards`.
 set -eu
 namespace=${NAMESPACE:-punctual}
 tls='sslmode=verify-full&sslrootcert=/run/secrets/postgresql/ca.crt'
 redis='punctual-redis-0.punctual-redis:26379,punctual-redis-1.punctual-redis:26379,punctual-redis-2.punctual-redis:26379'
 rabbitmq=punctual-rabbitmq.$namespace.svc:5672
 
-for name in REDIS OWNER WEB BEAT WORKER FLOWER FLOWER_BROKER; do
+for name in REDIS OWNER WEB BEAT WORKER FLOWER FLOWER_BROKER ${LINK_PASSWORD:+LINK}; do
   eval "password=\${${name}_PASSWORD:?set it in .env}"
   case $password in
     *[!A-Za-z0-9._~-]*)
@@ -39,11 +41,20 @@ managed() { # PROCESS NAME PASSWORD; the old name keeps its password until no pr
   [ "$2" != "punctual_$1" ] || secret "punctual-postgresql-$1" kubernetes.io/basic-auth username "$2" password "$3"
 }
 database() { echo "postgresql+psycopg://$1:$2@punctual-postgresql-${3-rw}:5432/punctual?$tls"; }
+shards() { [ -z "${LINK_PASSWORD-}" ] || database "$1" "$2" shard1-rw; }
+links() { # the servers use these URLs, with the certificate that CloudNativePG gives them
+  [ -n "${LINK_PASSWORD-}" ] || return 0
+  for service in rw shard1-rw; do
+    database punctual_link "$LINK_PASSWORD" $service |
+      sed 's|sslrootcert=.*|sslrootcert=/controller/certificates/server-ca.crt|'
+  done
+}
 wakeup() { echo "redis-sentinel://punctual_$1:$2@$redis/punctual/0"; }
 broker() { echo "amqp://$1:$2@$rabbitmq/"; }
 
 secret punctual-web Opaque \
   DATABASE_URL "$(database "$web" "$WEB_PASSWORD")" \
+  PUNCTUAL_SHARD_URLS "$(shards "$web" "$WEB_PASSWORD")" \
   DATABASE_READ_URL "$(database "$web" "$WEB_PASSWORD" ro)" \
   REDIS_URL "$(wakeup web "$WEB_PASSWORD")" \
   BROKER_URL "$(broker "$web" "$WEB_PASSWORD")" \
@@ -53,6 +64,7 @@ secret punctual-web Opaque \
   PUNCTUAL_ADMIN_KEY_FALLBACK "${PUNCTUAL_ADMIN_KEY_FALLBACK:-${PUNCTUAL_ADMIN_KEY_SECOND-}}"
 secret punctual-beat Opaque \
   DATABASE_URL "$(database "$beat" "$BEAT_PASSWORD")" \
+  PUNCTUAL_SHARD_URLS "$(shards "$beat" "$BEAT_PASSWORD")" \
   REDIS_URL "$(wakeup beat "$BEAT_PASSWORD")" \
   BROKER_URL "$(broker "$beat" "$BEAT_PASSWORD")" \
   PUNCTUAL_NOTIFY_WEBHOOK "${PUNCTUAL_NOTIFY_WEBHOOK-}" \
@@ -60,6 +72,7 @@ secret punctual-beat Opaque \
   PUNCTUAL_SMTP_URL "${PUNCTUAL_SMTP_URL-}"
 secret punctual-worker Opaque \
   DATABASE_URL "$(database "$worker" "$WORKER_PASSWORD")" \
+  PUNCTUAL_SHARD_URLS "$(shards "$worker" "$WORKER_PASSWORD")" \
   REDIS_URL "$(wakeup worker "$WORKER_PASSWORD")" \
   BROKER_URL "$(broker "$worker" "$WORKER_PASSWORD")" \
   PUNCTUAL_NOTIFY_WEBHOOK "${PUNCTUAL_NOTIFY_WEBHOOK-}" \
@@ -69,7 +82,11 @@ secret punctual-worker Opaque \
 secret punctual-flower Opaque \
   BROKER_URL "$(broker punctual_flower "$FLOWER_BROKER_PASSWORD")" \
   FLOWER_BASIC_AUTH "admin:$FLOWER_PASSWORD"
-secret punctual-release Opaque DATABASE_URL "$(database punctual_owner "$OWNER_PASSWORD")"
+secret punctual-release Opaque \
+  DATABASE_URL "$(database punctual_owner "$OWNER_PASSWORD")" \
+  PUNCTUAL_SHARD_URLS "$(shards punctual_owner "$OWNER_PASSWORD")" \
+  PUNCTUAL_SHARD_LINK_URLS "$(links)"
+[ -z "${LINK_PASSWORD-}" ] || secret punctual-link Opaque password "$LINK_PASSWORD"
 # KEDA reads queue lengths as web's user, which cannot read messages. Some clients need the virtual host / as %2F.
 secret punctual-scaler Opaque host "$(broker "$web" "$WEB_PASSWORD")%2F"
 

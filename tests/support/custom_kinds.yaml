@@ -19,6 +19,7 @@ Cluster:
     instances: int
     imageName: str
     enableSuperuserAccess: bool
+    certificates: {serverCASecret: str}
     bootstrap: {initdb: {database: str, owner: str, secret: {name: str}}}
     postgresql:
       parameters: any  # of strings
@@ -86,7 +87,7 @@ TriggerAuthentication:
 PodMonitor:
   apiVersion: monitoring.coreos.com/v1
   spec:
-    selector: {matchLabels: any}
+    selector: {matchLabels: any, matchExpressions: [{key: str, operator: str, values: [str]}]}
     podMetricsEndpoints:
       - {port: str, path: str, interval: str, relabelings: [{targetLabel: str, replacement: str}]}
 PrometheusRule:

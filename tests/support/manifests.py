@@ -15,7 +15,7 @@ from drill import programs
 from support.stores import ROOT, fetched
 
 KUBERNETES = ROOT / "deploy/kubernetes"
-OVERLAYS = ("small", "production")
+OVERLAYS = ("small", "production", "shards")
 KUSTOMIZE = shutil.which("kustomize") or fetched(programs.conda, "kustomize=5") / "kustomize"
 CUSTOM_KINDS = yaml.safe_load((Path(__file__).parent / "custom_kinds.yaml").read_text())
 PROCESSES = ("web", "beat", "worker", "flower")
@@ -105,7 +105,7 @@ def secrets():
 
     Each value in .env is the name of its variable in lower case.
     """
-    result = make_secrets()
+    result = make_secrets(LINK_PASSWORD="link-password")
     assert result.returncode == 0, result.stderr
     return {each["metadata"]["name"]: each for each in yaml.safe_load_all(result.stdout)}
 

@@ -36,7 +36,12 @@ PROCFILE = dict(re.findall(r"^(\w+): (.+)$", (ROOT / "Procfile").read_text(), re
 VERSIONS = ("1.30", "1.37")
 """Kubernetes versions: the oldest supported one, and the newest for which a schema is available."""
 
-OPERATORS_SECRETS = {"punctual-postgresql-ca", "punctual-postgresql-superuser", "punctual-rabbitmq-erlang-cookie"}
+OPERATORS_SECRETS = {
+    "punctual-postgresql-ca",
+    "punctual-postgresql-superuser",
+    "punctual-postgresql-shard1-superuser",
+    "punctual-rabbitmq-erlang-cookie",
+}
 PLACEHOLDER = re.compile(r"\$\{(\w+):-([^}]*)\}")
 
 
@@ -63,8 +68,9 @@ def test_the_sign_in_component_gives_only_web_its_secret_and_access_to_the_provi
 
 @pytest.mark.parametrize("version", VERSIONS)
 def test_each_manifest_is_valid_for_kubernetes(version):
-    small, production = ([each for each in BUILT[name] if each["kind"] not in CUSTOM_KINDS] for name in OVERLAYS)
-    objects = [*small, *(each for each in production if each not in small), *secrets().values()]
+    objects = list(secrets().values())
+    for name in OVERLAYS:
+        objects += [each for each in BUILT[name] if each["kind"] not in CUSTOM_KINDS and each not in objects]
     assert len(objects) > 40
     for each in objects:
         kubernetes_validate.validate(each, version, strict=True)
@@ -233,4 +239,4 @@ def test_while_a_password_is_replaced_the_process_uses_its_second_user():
     assert "//punctual_web_second:new@" in secret_values["punctual-web"]["BROKER_URL"]
     assert "//punctual_web:new@" in secret_values["punctual-web"]["REDIS_URL"]
     assert secret_values["punctual-second-passwords"]["WEB_PASSWORD_SECOND"] == "new"
-    assert secret_values.keys() == secrets().keys() - {"punctual-postgresql-web"}
+    assert secret_values.keys() == secrets().keys() - {"punctual-postgresql-web", "punctual-link"}

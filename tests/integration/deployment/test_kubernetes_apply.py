@@ -81,6 +81,7 @@ def kubectl(tmp_path_factory):
 @pytest.mark.parametrize("gateway", [False, True], ids=["ingress", "gateway"])
 def test_an_overlay_is_applied_again_after_a_setting_has_changed(kubectl, overlay, gateway, tmp_path):
     folder, base = copy_overlay(overlay, tmp_path, gateway=gateway), tmp_path / "kubernetes/base"
+    kubectl("delete", "jobs", "--all", "-npunctual")  # as for an upgrade, because the overlays have different jobs
     kubectl("apply", "-f", base / "namespace.yaml")
     kubectl("apply", "--server-side", "-f-", stdin=make_secrets().stdout)
     generations = []

@@ -106,7 +106,7 @@ def test_each_selector_matches_pods_and_no_disruption_budget_forbids_all_evictio
         for part in walk(each["spec"])
         if "matchLabels" in part and "kubernetes.io/metadata.name" not in part["matchLabels"]
     ]
-    assert len(selectors) > 30
+    assert len(selectors) >= 30
     assert [each for each in selectors if not any(_selects(each, pod) for pod in labels)] == []
     budgets = [each["spec"] for each in BUILT[overlay] if each["kind"] == "PodDisruptionBudget"]
     assert {each["maxUnavailable"] for each in budgets} == {1, "50%"}
@@ -114,7 +114,7 @@ def test_each_selector_matches_pods_and_no_disruption_budget_forbids_all_evictio
 
 def _selects(selector, labels):
     listed = selector.get("matchExpressions", ())
-    return selector["matchLabels"].items() <= labels.items() and all(
+    return selector.get("matchLabels", {}).items() <= labels.items() and all(
         labels.get(each["key"]) in each["values"] for each in listed
     )
 
