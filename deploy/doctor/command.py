@@ -88,7 +88,7 @@ def _servers(data: Path, config: Settings, embedded: set[str]) -> Iterator[Findi
     checks = {
         "REDIS_URL": servers.redis_server(remedy("REDIS_URL", "redis.log")),
         "BROKER_URL": servers.broker(remedy("BROKER_URL", "redis.log")),
-        "DATABASE_URL": servers.database(remedy("DATABASE_URL", "postgresql.log"), logs),
+        "DATABASE_URL": servers.databases(remedy("DATABASE_URL", "postgresql.log"), logs),
     }
     for name, findings in checks.items():
         if is_running or name not in embedded:

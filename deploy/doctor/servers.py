@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from contextlib import suppress
+from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import cast
 
@@ -11,7 +12,7 @@ from sqlalchemy.orm import Session
 
 from app import db, errors, models, queries, settings
 from app.broker import celery_app
-from app.db import schema
+from app.db import engine, schema, shards
 from app.enums import TaskState
 from app.models import Task
 from app.monitoring import clocks, nodes
@@ -66,6 +67,18 @@ def broker(remedy: str) -> Iterator[Finding]:
         yield ok("broker", "answers")
 
 
+def databases(remedy: str, logs: str) -> Iterator[Finding]:
+    """Check the database, or each shard with its own processes."""
+    if shards.count() == 1:
+        yield from database(remedy, logs)
+        return
+    for shard in range(shards.count()):
+        with shards.on(shard):
+            findings = list(database(remedy.replace("DATABASE_URL", shards.setting_of(shard)), logs))
+        for finding in findings:
+            yield replace(finding, text=f"shard {shard}: {finding.text}")
+
+
 def database(remedy: str, logs: str) -> Iterator[Finding]:
     """Check PostgreSQL, and then everything that it knows about the processes."""
     try:
@@ -81,7 +94,17 @@ def database(remedy: str, logs: str) -> Iterator[Finding]:
                 # all at once, because a transaction must not wait for the reader of the output
                 yield from [*_clock(session, now), *_processes(session, now, logs), *_deliveries(session, now)]
     except errors.Unavailable:
-        yield problem("PostgreSQL", "does not answer, so processes and queues were not checked", remedy)
+        if contradiction := _find_contradiction():
+            yield problem("PostgreSQL", "does not fit the settings, so no process uses it", f"{contradiction}.")
+        else:
+            yield problem("PostgreSQL", "does not answer, so processes and queues were not checked", remedy)
+
+
+def _find_contradiction() -> str | None:
+    found = engine.find_membership(shards.current())
+    if found is None:
+        return None
+    return shards.contradiction(found, shards.current(), shards.count(), settings.load().PUNCTUAL_BUCKETS)
 
 
 def _clock(session: Session, now: datetime) -> Iterator[Finding]:
