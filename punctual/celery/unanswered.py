@@ -14,6 +14,9 @@ REPEAT_AFTER = 1.0
 
 MAX_REPEATS = 3
 
+ENDS = frozenset({"succeeded", "failed"})
+"""The kinds of reports to repeat. A late start or output could undo a later report about the same attempt."""
+
 MAX_MESSAGES = 200
 """The number of unanswered messages to remember. While all of Punctual is down, they are safe in its queue."""
 
@@ -52,7 +55,6 @@ class Unanswered:
         for message_id in overdue:
             for report in self.messages.pop(message_id).reports:
                 repeats = report.get("repeats", 0)
-                # newer output may have replaced this one
-                if repeats < MAX_REPEATS and report["kind"] != "output":
+                if repeats < MAX_REPEATS and report["kind"] in ENDS:
                     reports.append(report | {"repeats": repeats + 1})
         return reports

@@ -13,7 +13,7 @@ def overtake(unanswered, reports):
 
 def test_a_report_is_repeated_soon_after_a_later_message_was_answered():
     unanswered = Unanswered()
-    overtake(unanswered, [{"kind": "output"}, ENDED])
+    overtake(unanswered, [{"kind": "started"}, {"kind": "output"}, ENDED])
     assert unanswered.take_overdue(REPEAT_AFTER / 2) == []
     assert unanswered.take_overdue(REPEAT_AFTER) == [ENDED | {"repeats": 1}]
     assert unanswered.take_overdue(60) == []
