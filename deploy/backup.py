@@ -247,8 +247,7 @@ def _back_up_shard(addresses: Addresses, shard: int, options: argparse.Namespace
     if options.every and not is_due(folder, timedelta(hours=options.every), clock.now()):
         return 0
     try:
-        print(make_backup(addresses.urls[shard], folder, options.keep), flush=True)
-        _check_shard(addresses, shard)
+        _check_and_save(addresses, shard, folder, options.keep)
     except (StartError, OSError) as exc:
         subject = f"shard {shard}: " if addresses.count > 1 else ""
         print(f"punctual: {subject}{exc}", file=sys.stderr, flush=True)
@@ -256,11 +255,15 @@ def _back_up_shard(addresses: Addresses, shard: int, options: argparse.Namespace
     return 0
 
 
-def _check_shard(addresses: Addresses, shard: int) -> None:
-    """Raise StartError if the settings leave out a shard, because its tasks would have no backup."""
+def _check_and_save(addresses: Addresses, shard: int, folder: Path, keep: int | None) -> None:
+    """Back up a shard. With wrong settings, delete no earlier backup, put no other shard into its folder, and raise."""
     with connection(addresses.urls[shard]) as server:
-        if problem := shards.contradiction(shards.read_membership(server), shard, addresses.count):
-            raise StartError(f"the backup may be incomplete: {problem}")
+        found = shards.read_membership(server)
+    problem = shards.contradiction(found, shard, addresses.count)
+    if found.number == shard:
+        print(make_backup(addresses.urls[shard], folder, None if problem else keep), flush=True)
+    if problem:
+        raise StartError(f"not all shards are saved: {problem}")
 
 
 def _sleep(seconds: float) -> None:

@@ -11,10 +11,12 @@ from dataclasses import dataclass
 from itertools import islice, takewhile
 from pathlib import Path
 from typing import Any, Self
+from uuid import UUID
 
 import psycopg
 
 from app.db import schema
+from app.db.shards import Membership
 from deploy.local import postgres_tools, supervisor
 from deploy.local.supervisor import StartError
 
@@ -42,8 +44,8 @@ class Dump:
     program: Path
 
     @classmethod
-    def open(cls, path: Path, server_version: int) -> Self:
-        """Open a file, or a folder of release 46810f7, and read all of it, because it may be damaged."""
+    def open(cls, path: Path, server_version: int, *, checks: bool = True) -> Self:
+        """Open a file, or a folder of release 46810f7. With `checks`, read all of it, because it may be damaged."""
         file = _file_of_folder(path) if path.is_dir() else path
         try:
             with file.open("rb") as content:
@@ -57,7 +59,8 @@ class Dump:
             dump = cls(file, programs[max(programs)])
         else:
             dump = cls(file, postgres_tools.get("pg_restore", max(needed, server_version)))
-        dump._text("--file=/dev/null")
+        if checks:
+            dump._text("--file=/dev/null")
         return dump
 
     def revision(self) -> str:
@@ -72,11 +75,11 @@ class Dump:
             raise StartError(f"unknown revision {found[1]}: restore {self.file} with the release that created it")
         return found[1]
 
-    def shard(self) -> tuple[int, int]:
-        """Return the number of the shard that this is a backup of, and the number of all shards."""
+    def membership(self) -> Membership:
+        """Return the place of the saved database among the shards."""
         rows = self._text("--data-only", "--schema=public", "--table=shard_membership", "--file=-")
-        found = re.search(r"FROM stdin;\n1\t[\w-]+\t(\d+)\t(\d+)\t", rows)
-        return (int(found[1]), int(found[2])) if found else (0, 1)
+        found = re.search(r"FROM stdin;\n1\t([\w-]+)\t(\d+)\t(\d+)\t", rows)
+        return Membership(UUID(found[1]), int(found[2]), int(found[3])) if found else Membership()
 
     def load(self, connection: psycopg.Connection[Any], objects: schema.Objects) -> None:
         """Create these objects with their rows. Their owners are left out, because this server may have other users."""

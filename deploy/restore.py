@@ -78,10 +78,13 @@ def restore(url: str, file: Path, *, force: bool = False) -> None:
         raise
 
 
-def restore_shard(addresses: Addresses, shard: int, file: Path, *, force: bool = False) -> list[str]:
+def restore_shard(addresses: Addresses, saved: shards.Membership, file: Path, *, force: bool = False) -> list[str]:
     """Restore the backup of a shard, and link it with the others. Return warnings. May raise StartError."""
+    shard = saved.number
     with members.connection(shard, addresses.urls[shard]) as connection:
         present = shards.read_membership(connection)
+        if present.installation not in {None, saved.installation}:
+            raise StartError("this backup belongs to another installation. Restore it into empty databases")
         if present.installation and present.number != shard:
             raise StartError(f"{shards.setting_of(shard)}: this database is shard {present.number}, not {shard}")
     restore(addresses.urls[shard], file, force=force)
@@ -91,10 +94,10 @@ def restore_shard(addresses: Addresses, shard: int, file: Path, *, force: bool =
     try:
         with members.connect_all(addresses) as opened:
             members.note_followed(opened)
-            duplicates = members.describe_duplicates(opened[0])
+            warnings = [members.describe_duplicates(opened[0]), members.describe_lost_limits(opened[0])]
     except StartError as exc:
         return [f"Another shard is not ready: {exc}. Restore or start it, then run `punctual migrate`"]
-    return [duplicates] if duplicates else []
+    return list(filter(None, warnings))
 
 
 def copy(source_url: str, url: str) -> None:
@@ -181,21 +184,28 @@ def _prepare_for_start(connection: psycopg.Connection[Any]) -> None:
             connection.execute("SELECT make_partition(%s, %s)", [table, month])
 
 
-def _restore_file(file: Path, data: Path, *, force: bool) -> list[str]:
-    """Restore a backup into the database that it belongs to. Return warnings."""
+def _restore_file(file: Path, data: Path, *, force: bool) -> str:
+    """Restore a backup into the database that it belongs to. Return the message for the operator."""
     with backup.databases(data) as addresses:
         with backup.connection(addresses.urls[0]) as connection:
-            shard, count = dumps.Dump.open(file, connection.info.server_version // 10_000).shard()
-        if count == addresses.count == 1:
+            saved = dumps.Dump.open(file, connection.info.server_version // 10_000, checks=False).membership()
+            present, is_empty = shards.read_membership(connection), schema.revision(connection.execute) is None
+        if saved.shards == present.shards == addresses.count == 1:
             restore(addresses.urls[0], file, force=force)
-            return []
-    with backup.databases(data, at_least=count) as addresses:
-        if count != addresses.count:
+            return MESSAGE.format(file=file)
+    # only a new server gets further databases, because its next start would split it into them
+    with backup.databases(data, at_least=saved.shards if is_empty else 1) as addresses:
+        count = max(present.shards, addresses.count)
+        if not saved.shards == addresses.count == count:
             raise StartError(
-                f"this backup was made with {count} shards, but the settings have {addresses.count}. Nothing was"
-                " changed. Restore it with as many empty databases in DATABASE_URL and PUNCTUAL_SHARD_URLS"
+                f"this backup needs {saved.shards} databases, but this installation has {count}, and the settings name"
+                f" {addresses.count}. Nothing was changed. Correct PUNCTUAL_SHARD_URLS, or use empty databases"
             )
-        return restore_shard(addresses, shard, file, force=force)
+        warnings = restore_shard(addresses, saved, file, force=force)
+    lines = MESSAGE.format(file=f"shard {saved.number} from {file}").splitlines()
+    if saved.number != shards.FIRST:
+        lines = [line for line in lines if "API keys" not in line]
+    return "".join(f"{line}\n" for line in (*lines, *(f"- {warning}." for warning in warnings)))
 
 
 def main() -> int:
@@ -211,13 +221,13 @@ def main() -> int:
     options = parser.parse_args()
     supervisor.interrupt_on_signal()
     try:
-        warnings = _restore_file(options.backup.resolve(), options.data, force=options.force)
+        message = _restore_file(options.backup.resolve(), options.data, force=options.force)
     except (StartError, OSError) as exc:
         print(f"punctual: {exc}", file=sys.stderr)
         return 1
     except KeyboardInterrupt:
         return 130
-    print(MESSAGE.format(file=options.backup) + "".join(f"- {warning}.\n" for warning in warnings))
+    print(message)
     return 0
 
 

@@ -70,6 +70,17 @@ def describe_duplicates(first: Connection) -> str | None:
     return f"Tasks in different shards have the same name: {listed}. Rename or delete one of each by its ID"
 
 
+def describe_lost_limits(first: Connection) -> str | None:
+    """Return a sentence with the limits that only other shards have, because the first one was restored."""
+    names = ", ".join(ascii(name) for [name] in first.execute(_FIND_LOST_LIMITS))
+    return f"These limits are newer than the backup, and will be gone: {names}. Create them again" if names else None
+
+
+_FIND_LOST_LIMITS = """
+    SELECT name FROM punctual_everywhere.limits WHERE name NOT LIKE 'punctual.%' EXCEPT SELECT name FROM public.limits
+    ORDER BY name
+"""
+
 _FIND_DUPLICATES = f"""
     SELECT name FROM punctual_everywhere.tasks WHERE state IN ('active', 'paused') AND target NOT LIKE 'punctual.%'
     GROUP BY name HAVING count(*) > 1 ORDER BY name LIMIT {MAX_NAMED + 1}

@@ -120,6 +120,8 @@ def _inspect(number: int, url: str, opened: Connection, before: int) -> Database
         raise database.refusal(
             f"its revision is {revision or 'missing'}. Run `punctual migrate` with this release first"
         )
+    if revision and (mismatch := schema.mismatch(opened.execute, revision)):
+        raise database.refusal(mismatch)
     if is_owner is False:
         raise database.refusal("this user does not own the tables. Use the URL with which you migrate")
     return database

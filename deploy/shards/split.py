@@ -1,7 +1,7 @@
 """Divides the tasks among more databases. Each new one begins as a copy, and each then deletes the tasks of the others.
 
 An interruption loses nothing. No existing shard deletes a task before all copies are checked and have their places. No
-process accepts a database until all have theirs. The first shard is divided last, so it knows the earlier number.
+process accepts a database until all are divided. The first shard is divided last, so it knows the earlier number.
 """
 
 import time
@@ -117,8 +117,8 @@ def _require_equal(plan: Plan, database: Database, digest: str) -> None:
     source = plan.source_of(database.number)
     if not plan.is_divided(source) and digest != _digest(source.connection):
         raise database.refusal(
-            f"its tasks or runs differ from those of shard {source.number}, so it is an outdated copy or another"
-            " installation. No task was moved. Replace it by an empty database or a new standby"
+            f"its tasks or runs differ from those of shard {source.number}, so it is an incomplete or outdated"
+            " copy. No task was moved. Replace it by an empty database or a new standby"
         )
 
 
@@ -189,13 +189,19 @@ _INSERT_PLACE = f"""
 """  # noqa: S608 - constants
 
 # Each change by a client adds to the audit log. Each fired slot changes its task, and each outcome the open runs.
+# The history is compared by its first ids, which are a random sample, so that the pause does not grow with it.
 _DIGEST = """
     SELECT encode(sha256(convert_to(concat_ws(
         ' ',
         (SELECT key FROM signing_key),
         (SELECT max(id) FROM audit),
         (SELECT sum(hashtextextended(concat(id, version, state, next_run_at, last_run_at), 0)) FROM tasks),
-        (SELECT sum(hashtextextended(concat(id, attempt, state), 0)) FROM runs WHERE finished_at IS NULL)
+        (SELECT sum(hashtextextended(concat(id, attempt, state), 0)) FROM runs WHERE finished_at IS NULL),
+        (SELECT count(*) FROM task_terms), (SELECT count(*) FROM task_versions), (SELECT count(*) FROM incidents),
+        (SELECT count(*) FROM calendars), (SELECT count(*) FROM limits), (SELECT count(*) FROM due_followers),
+        array(SELECT id FROM runs ORDER BY id LIMIT 1000),
+        array(SELECT run_id FROM attempts ORDER BY run_id LIMIT 1000),
+        array(SELECT run_id FROM output ORDER BY run_id LIMIT 1000)
     ), 'UTF8')), 'hex')
 """
 

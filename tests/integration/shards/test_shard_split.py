@@ -1,5 +1,6 @@
 """`punctual shards split` and `status`, migrations, backups, and settings that contradict the shards."""
 
+import argparse
 import os
 import subprocess
 import sys
@@ -24,7 +25,7 @@ from punctual.cli import audit_chain
 
 @pytest.fixture
 def filled(databases, client):
-    """One database with 24 tasks. Each has a run that has succeeded, and one that waits or is to be retried."""
+    """One database with 24 tasks. Each has a successful run, and a pending or retrying run."""
     for number in range(24):
         task = create_in(client, 0, name=f"task {number}", overlap="allow", retry={"max_attempts": 2})
         chains.succeed(chains.start(client, task), number)
@@ -145,6 +146,23 @@ def test_no_process_uses_a_database_of_an_interrupted_split(filled, client):
     assert filled.count(0, "tasks") == 25
 
 
+@pytest.mark.parametrize(
+    ("damage", "message"),
+    [
+        ("DELETE FROM runs WHERE finished_at IS NOT NULL", "incomplete"),
+        ("TRUNCATE output", "incomplete"),
+        ("TRUNCATE task_terms", "incomplete"),
+        ("DROP INDEX uq_tasks_name", "uq_tasks_name is missing"),
+    ],
+)
+def test_a_split_refuses_an_incomplete_copy(filled, damage, message):
+    filled.add_copy(0)
+    filled.execute(1, damage)
+    with pytest.raises(StartError, match=message):
+        filled.split()
+    assert filled.count(0, "runs") == 48
+
+
 def test_a_split_refuses_an_outdated_copy(filled, client):
     filled.add_copy(0)
     create_in(client, 0)
@@ -224,16 +242,36 @@ def test_one_shard_is_restored_and_names_that_are_now_doubled_are_reported(two, 
     new = create_in(client, 0, name="report")
     forget_connections()
     two.wait_until_unused()
-    [warning] = restore._restore_file(file, tmp_path / "data", force=True)
-    assert warning.startswith("Tasks in different shards have the same name: 'report'.")
+    message = restore._restore_file(file, tmp_path / "data", force=True)
+    assert message.startswith("Restored shard 1 from")
+    assert "Tasks in different shards have the same name: 'report'." in message
     assert {task["id"] for task in client.get(TASKS).json["items"]} == {old["id"], new["id"]}
     create_in(client, 1)
     assert client.get("/api/v1/audit?limit=1").json["items"][0]["id"] >> 44 == 1
 
 
-def test_a_backup_from_before_the_split_is_refused(databases, tmp_path):
+def test_a_restore_of_the_first_shard_names_the_limits_that_are_lost(two, client, tmp_path):
+    file = backup.make_backup(two.urls[0], tmp_path)
+    client.put("/api/v1/limits/crm", json={"concurrency": 1})
+    forget_connections()
+    two.wait_until_unused()
+    assert "will be gone: 'crm'" in restore._restore_file(file, tmp_path / "data", force=True)
+
+
+def test_a_backup_with_swapped_urls_deletes_no_earlier_one(two, tmp_path):
+    options = argparse.Namespace(folder=tmp_path, every=None, keep=1)
+    assert backup._back_up_shard(two.addresses, 1, options) == 0
+    [file] = backup.backups(tmp_path / "shard-1")
+    content = file.read_bytes()
+    assert backup._back_up_shard(replace(two.addresses, urls=two.urls[::-1]), 1, options) == 1
+    assert [each.read_bytes() for each in backup.backups(tmp_path / "shard-1")] == [content]
+
+
+@pytest.mark.parametrize("listed", [1, 2])
+def test_a_backup_from_before_the_split_is_refused(databases, tmp_path, listed):
     file = backup.make_backup(databases.urls[0], tmp_path)
     databases.grow()
+    databases.use(databases.urls[:listed])
     with pytest.raises(StartError, match="Nothing was changed"):
         restore._restore_file(file, tmp_path / "data", force=True)
 
