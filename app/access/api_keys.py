@@ -103,28 +103,27 @@ def add_tasks(session: Session, key_id: str | None, new_tasks: int) -> None:
     """
     if key_id is None:
         return
-    if shards.are_used():
-        _check_maximum(session, key_id)
-        return
-    if db.execute(session, _ADD_TASKS, {"key_id": key_id, "new_tasks": new_tasks}).rowcount:
-        return
-    maximum = session.scalar(select(ApiKey.max_tasks).where(ApiKey.id == key_id).with_for_update())
-    if maximum is None:  # the key was removed
-        return
-    correction = update(ApiKey).where(ApiKey.id == key_id).values(tasks=_count_up_to(session, key_id, maximum))
-    session.execute(correction.execution_options(synchronize_session=False))
+    # From another shard, the counter is committed before the tasks. If these are rolled back, it is still a bound.
+    with shards.beside(session, shards.FIRST) as first:
+        if db.execute(first, _ADD_TASKS, {"key_id": key_id, "new_tasks": new_tasks}).rowcount:
+            return
+        maximum = first.scalar(select(ApiKey.max_tasks).where(ApiKey.id == key_id).with_for_update())
+        if maximum is None:  # the key was removed
+            return
+        correction = update(ApiKey).where(ApiKey.id == key_id).values(tasks=_count_up_to(session, key_id, maximum))
+        first.execute(correction.execution_options(synchronize_session=False))
 
 
-def _check_maximum(session: Session, key_id: str) -> None:
-    """Count the tasks of a key in all shards. Simultaneous requests in different shards do not see each other."""
-    maximum = shards.coordinator(session).scalar(select(ApiKey.max_tasks).where(ApiKey.id == key_id))
-    if maximum is not None:
-        _count_up_to(session, key_id, maximum)
+def require_room(session: Session, key_id: str, further_tasks: int) -> None:
+    """Raise Forbidden if a key may not have so many more tasks. Unlike `add_tasks`, this changes nothing."""
+    key = session.execute(select(ApiKey.tasks, ApiKey.max_tasks).where(ApiKey.id == key_id)).one_or_none()
+    if key and key.max_tasks is not None and key.tasks + further_tasks > key.max_tasks:
+        _count_up_to(session, key_id, key.max_tasks, further_tasks)
 
 
-def _count_up_to(session: Session, key_id: str, maximum: int) -> int:
-    in_use = count_in_use(session, [key_id]).get(key_id, 0)
-    if in_use > maximum:
+def _count_up_to(session: Session, key_id: str, maximum: int, further_tasks: int = 0) -> int:
+    in_use = sum(shards.ask_each(session, lambda each: _count_in_shard(each, [key_id]).get(key_id, 0)))
+    if in_use + further_tasks > maximum:
         raise errors.Forbidden(f"This key may have {maximum:,} tasks at most.")
     return in_use
 
@@ -132,6 +131,10 @@ def _count_up_to(session: Session, key_id: str, maximum: int) -> int:
 @shards.reads_everywhere
 def count_in_use(session: Session, key_ids: Sequence[str]) -> dict[str, int]:
     """Return the number of active and paused tasks of each key, including tasks that the actor may not see."""
+    return _count_in_shard(session, key_ids)
+
+
+def _count_in_shard(session: Session, key_ids: Sequence[str]) -> dict[str, int]:
     tasks = Task.__table__.c  # a query of the model would omit tasks that the actor may not see
     query = select(tasks.created_by, func.count()).where(tasks.created_by.in_(key_ids), models.is_in_use(tasks))
     return dict(session.execute(query.group_by(tasks.created_by)).all())

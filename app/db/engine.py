@@ -176,7 +176,7 @@ def _find_contradiction(shard: int, connection: connections.Connection) -> str |
 
 
 def find_membership(shard: int) -> shards.Membership | None:
-    """Return what the database for a shard has recorded about itself, or None if it does not answer. Logs nothing."""
+    """Return the place that a shard's database has recorded, or None if it does not answer. Logs nothing."""
     url = make_url(settings.load().database_urls[shard].get_secret_value())
     _, from_url = url.get_dialect()().create_connect_args(url)
     try:

@@ -1,4 +1,4 @@
-"""Which database a thread uses if there are several, and whether a database is the one that the settings name.
+"""Which database a thread uses if there are several, and whether a database fits the settings.
 
 A beat or worker uses the shard in PUNCTUAL_SHARD. `on` chooses another one. Everything else is in `app.shards`.
 """
@@ -51,7 +51,7 @@ def on(shard: int) -> Iterator[None]:
 
 
 def setting_of(shard: int) -> str:
-    """Return where the operator has given the URL of a shard."""
+    """Return the setting with the URL of a shard."""
     return "DATABASE_URL" if shard == FIRST else f"URL {shard} of PUNCTUAL_SHARD_URLS"
 
 

@@ -1,6 +1,6 @@
 """The shard of each bucket and task. It follows from the number of shards, so no process must read it anywhere.
 
-This is linear hashing: each further shard takes half of the buckets of one that has the most, and no other one moves.
+This is linear hashing: each further shard takes half of the buckets of a largest shard, and no other bucket moves.
 """
 
 import zlib

@@ -6,7 +6,7 @@ the other shards with `postgres_fdw`, as they were at the transaction's first su
 
 import functools
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from contextvars import ContextVar
 from typing import Any, Concatenate, ParamSpec, TypeVar
 from weakref import WeakKeyDictionary
@@ -89,6 +89,23 @@ def reading(actor: object = None) -> Iterator[Session]:
 def transaction(shard: int, actor: object = None) -> Iterator[Session]:
     with shards.on(shard), db.transaction(actor) as session:
         yield session
+
+
+def beside(session: Session, shard: int) -> AbstractContextManager[Session]:
+    """Open a separate transaction of the same actor in a shard, unless `session` is in that shard."""
+    if not are_used() or shard == shards.current():
+        return nullcontext(session)
+    with shards.on(shard):
+        return db.transaction(session.info["actor"])
+
+
+def ask_each(session: Session, query: Callable[[Session], Result]) -> list[Result]:
+    """Return the result of a query in each shard. Unlike `everywhere`, this may come before a lock."""
+    results = []
+    for shard in range(shards.count() if are_used() else 1):
+        with beside(session, shard) as each:
+            results.append(query(each))
+    return results
 
 
 def coordinator(session: Session) -> Session:

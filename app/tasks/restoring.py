@@ -92,13 +92,14 @@ def _change_to(session: Session, now: datetime, task: Task, earlier: TaskVersion
     lifecycle.change(session, now, task.id, {name: fields[name] for name in {*changed, "catchup"}})
 
 
-@shards.reads_everywhere
 def _schedule_of(session: Session, earlier: TaskVersion) -> dict[str, Any]:
     """Return the schedule of a version. A follower returns to its predecessor, even if that has been renamed."""
     schedule: dict[str, Any] = earlier.definition["schedule"]
     if earlier.predecessor_id is None:
         return schedule
-    name = session.scalar(select(Task.name).where(Task.id == earlier.predecessor_id, Task.state != TaskState.DELETED))
+    with shards.beside(session, shards.of_task(earlier.predecessor_id)) as its_shard:
+        query = select(Task.name).where(Task.id == earlier.predecessor_id, Task.state != TaskState.DELETED)
+        name = its_shard.scalar(query)
     return schedule | {"task": name or schedule["task"]}
 
 

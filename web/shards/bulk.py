@@ -76,6 +76,11 @@ def delete_tasks(filters: Mapping[str, Any], *, is_dry: bool = False) -> bulk.Bu
     if is_dry or not shards.are_used():
         return in_one(routes.EVERYWHERE, partial(bulk.delete, filters=filters, dry_run=is_dry))
     in_one(routes.EVERYWHERE, partial(bulk.delete, filters=filters, dry_run=True))  # refuses if a follower would stay
+    return delete_unfollowed(filters)
+
+
+def delete_unfollowed(filters: Mapping[str, Any]) -> bulk.BulkResult:
+    """Delete the matching tasks that have no followers, and then the tasks whose last followers these were."""
     deleted = 0
     with in_steps():
         while task_ids := _find_unfollowed(filters, bulk.MAX_BULK - deleted):

@@ -4,9 +4,10 @@ No transaction spans shards. So the import is first rehearsed in one of them, wi
 tasks. That finds every error in the input before anything changes. Then each shard commits its part.
 """
 
+import threading
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
-from contextlib import nullcontext, suppress
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
@@ -17,6 +18,7 @@ from sqlalchemy import func, select, text
 from sqlalchemy.orm import Session
 
 from app import db, errors, queries, shards
+from app.access import actors, api_keys
 from app.models import JSON, Task
 from app.shards import copies, routing, sessions
 from app.tasks import bulk, calendars, chains, near_misses
@@ -25,6 +27,11 @@ from web.shards import bulk as shard_bulk
 from web.shards import routes
 
 Fields = Mapping[str, Any]
+
+MAX_WAIT = 15.0
+"""Seconds for which an import waits for the others of this process."""
+
+_importing = threading.Lock()
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -45,14 +52,27 @@ def run(request: Import, *, is_dry: bool) -> dict[str, Any]:
             return _import(session, request, is_dry=is_dry)
     if is_dry:
         return shard_bulk.in_one(shards.FIRST, partial(_rehearse, request))
-    with sessions.transaction(shards.FIRST) as lock:
-        db.set_time_limit(lock, db.BULK_LIMIT)
-        if request.owner:  # two imports of one owner would mix, or delete each other's new tasks
-            lock.execute(select(func.pg_advisory_xact_lock(func.hashtextextended(f"import\n{request.owner}", 0))))
+    with routes.in_shard(shards.FIRST), _turn(request.owner):
         response = shard_bulk.in_one(shards.FIRST, partial(_rehearse, request))
         with shard_bulk.in_steps():
             _commit(request, response)
     return response
+
+
+@contextmanager
+def _turn(owner: str | None) -> Iterator[None]:
+    """Wait for other imports of the owner, because two would mix, or delete each other's new tasks."""
+    # first within this process, because waiting requests would hold the connections that the working one needs
+    if not _importing.acquire(timeout=MAX_WAIT):
+        raise errors.Unavailable("Other imports are in progress. Nothing was changed; try again in a few seconds.")
+    try:
+        with sessions.transaction(shards.FIRST) as session:
+            db.set_time_limit(session, db.BULK_LIMIT)
+            if owner:
+                session.execute(select(func.pg_advisory_xact_lock(func.hashtextextended(f"import\n{owner}", 0))))
+            yield
+    finally:
+        _importing.release()
 
 
 def _import(session: Session, request: Import, *, is_dry: bool) -> dict[str, Any]:
@@ -73,7 +93,11 @@ def _rehearse(request: Import, session: Session, _now: datetime) -> dict[str, An
             ids.append(UUID(key))
     with db.rolled_back(session), sessions.alone():
         session.execute(_COPY_TASKS, {"names": keys, "ids": ids, "owner": request.owner if request.prune else None})
-        return _import(session, request, is_dry=True)
+        response = _import(session, request, is_dry=True)
+    actor = actors.current(session)
+    if actor and actor.key and response["created"]:  # the rehearsal has counted only the tasks in this shard
+        api_keys.require_room(session, actor.key, len(response["created"]) - len(response["deleted"]))
+    return response
 
 
 def _commit(request: Import, response: Fields) -> None:
@@ -93,11 +117,14 @@ def _commit(request: Import, response: Fields) -> None:
             steps[depths[name], shards.of_task(ids[name]) if name in ids else new_shard].append(item)
     pruned = [ids[name] for name in response["deleted"] if name in ids]
     try:
+        # first, because the key may need their places. The others lose their followers only in the next steps.
+        while pruned and shard_bulk.delete_unfollowed({"ids": pruned}).more:
+            pass
         for (_, shard), items in sorted(steps.items()):
             shard_bulk.in_one(shard, partial(bulk.import_tasks, items=items, owner=request.owner))
         while pruned and shard_bulk.delete_tasks({"ids": pruned}).more:
             pass
-    except (errors.Invalid, errors.Conflict, errors.Forbidden) as exc:  # such as a concurrent change, or a full quota
+    except (errors.Invalid, errors.Conflict, errors.Forbidden) as exc:  # after a concurrent change
         raise type(exc)(f"The import was applied only in part. Repeat it. {exc.message}") from exc
 
 
@@ -116,7 +143,7 @@ def _depths(items: Sequence[Fields]) -> dict[str, int]:
 
 _COLUMNS = ", ".join(f'"{column.name}"' for column in Task.__table__.columns)
 
-# The named tasks, those that may be pruned, their predecessors, and their followers.
+# It copies the named tasks and the owner's tasks, with their predecessors and followers.
 _COPY_TASKS = text(f"""
     WITH RECURSIVE named AS MATERIALIZED (
         SELECT id, predecessor_id FROM punctual_everywhere.tasks

@@ -143,14 +143,13 @@ def _write_and_run(form: forms.TaskForm) -> str:
     return f"{task.name} {'saved' if form.task else 'created'}.\n{address}"
 
 
-@shards.reads_everywhere
 def _free_name(session: Session, fields: Mapping[str, Any]) -> str | None:
     """Return the suggested name, with a number if it is taken. Without a valid one, the task gets a random name."""
     name = wording.suggested_name(SimpleNamespace(**fields))
     if schemas.TaskChangeSchema().validate({"name": name}):
         return None
     names = [name, *(f"{name} ({number})" for number in range(2, 50))]
-    taken = queries.ids_by_name(session, names)
+    taken = {name for ids in shards.ask_each(session, lambda each: queries.ids_by_name(each, names)) for name in ids}
     return next((each for each in names if each not in taken), None)
 
 

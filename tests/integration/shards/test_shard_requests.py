@@ -151,6 +151,28 @@ def test_an_import_changes_creates_and_prunes_in_both_shards(client):
     assert len(client.get(f"{TASKS}/export").text.splitlines()) == 3
 
 
+def test_an_import_counts_the_tasks_of_its_key_in_all_shards_and_prunes_first(app, make_key):
+    own = signed_in(app, make_key("editor", max_tasks=2)["key"])
+    for name in "ab":
+        create_in(own, 1, name=name, labels={"owner": "app"})
+    body = {"items": [HOURLY | {"name": name} for name in "cd"], "owner": "app"}
+    assert own.post(f"{TASKS}/import?dry_run=true", json=body).status_code == 403
+    assert own.post(f"{TASKS}/import", json=body | {"prune": True}).status_code == 200
+    assert sorted(names(own)) == ["c", "d"]
+
+
+def test_a_key_far_from_its_maximum_needs_no_further_shard(app, make_key, two):
+    own = signed_in(app, make_key("editor")["key"])
+    with two.stopped(1):
+        create_in(own, 0)
+
+
+def test_the_replicas_of_an_app_can_import_at_once(app):
+    body = {"items": [HOURLY | {"name": "a"}], "owner": "app"}
+    answers = at_once(app, [lambda client: client.post(f"{TASKS}/import", json=body, headers=key_for(0))] * 10)
+    assert sorted(answer.json.get("created", "refused") for answer in answers) == [[]] * 9 + [["a"]]
+
+
 def test_an_import_with_an_error_changes_no_shard(client):
     tasks = [create_in(client, shard, name=f"task {shard}") for shard in (0, 1)]
     items = [HOURLY | {"name": "task 0", "description": "new"}, HOURLY | {"name": "task 1", "target": "unknown"}]

@@ -1,14 +1,17 @@
 """Chains, limits and calendars across shards."""
 
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from datetime import date, timedelta
 from uuid import UUID
 
 import pytest
 from support import chains, receivers
+from support.callers import signed_in
 from support.chains import TASKS, after
 from support.past_runs import add_canary_run
-from support.shards import create_in, post_task, scalar
+from support.shards import connect, create_in, post_task, scalar
+from support.stores import poll
 
 from app import db, errors, shards
 from app.dispatch import outbox
@@ -66,6 +69,19 @@ def test_a_chain_across_shards_has_no_circle_and_no_gap(client):
     assert "second runs after first" in client.delete(f"{TASKS}/{first['id']}").json["message"]
     assert client.post(f"{TASKS}/bulk/delete", json={"q": "first"}).status_code == 409
     assert client.post(f"{TASKS}/bulk/delete", json={"label": ["chain:a"]}).json == {"tasks": 3, "more": False}
+
+
+def test_a_follower_sees_a_deletion_that_was_committed_after_its_key_was_checked(app, client, make_key, two):
+    actor = signed_in(app, make_key("editor", max_tasks=1)["key"])
+    two.execute(0, "UPDATE keys SET tasks = 1")  # so that the request counts the tasks
+    create_in(client, 0, name="export")
+    with connect(two.urls[0]) as deleting, ThreadPoolExecutor(1) as pool:
+        with deleting.transaction():
+            deleting.execute(f"SELECT pg_advisory_xact_lock_shared({db.Lock.CHAINS:d})")
+            deleting.execute("UPDATE tasks SET state = 'deleted'")
+            answer = pool.submit(post_task, actor, 1, schedule=after("export"))
+            poll(lambda: deleting.execute("SELECT FROM pg_locks WHERE NOT granted").rowcount)
+        assert answer.result().status_code == 422
 
 
 def test_followers_get_the_new_name_and_zone_of_their_predecessor(client):
