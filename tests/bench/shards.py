@@ -32,13 +32,16 @@ SPLIT_TASKS = 100_000
 
 def busiest_server() -> list[Figure]:
     """Measure the same single runs with each number of shards."""
-    seconds = {count: max(_measure(count)) for count in COUNTS}
-    figures = []
-    for count, used in seconds.items():
+    seconds, figures = {}, []
+    for count in COUNTS:
+        used, together = _measure(count)
+        seconds[count] = used
         name = f"{count} shard{'s' if count > 1 else ''}, {PER_SECOND}/s: busiest server"
         figures.append(Figure(name=f"{name}, processor per run", value=used / PER_SECOND / SECONDS * 1000, unit="ms"))
         if count > 1:
             figures.append(Figure(name=f"{name}, share of one shard", value=used / seconds[1] * 100, unit="%"))
+        # A slow machine fires more runs at once, which costs less. Shares are comparable only if this is about 1.
+        figures.append(Figure(name=f"{name}, runs per firing", value=together, unit="runs"))
     return figures
 
 
@@ -63,8 +66,8 @@ def split_pause() -> list[Figure]:
     return [Figure(name=f"split of {SPLIT_TASKS:,} tasks into two shards: pause", value=seconds, unit="s")]
 
 
-def _measure(count: int) -> list[float]:
-    """Return the processor seconds of each server, from the first slot to a second after the last one."""
+def _measure(count: int) -> tuple[float, float]:
+    """Return the processor seconds of the busiest server, and its mean number of runs that were fired together."""
     with _servers(count) as addresses:
         if count > 1:
             with plan.check(addresses) as checked:
@@ -85,7 +88,10 @@ def _measure(count: int) -> list[float]:
             for shard, slots in enumerate(shares):
                 with shards.on(shard):
                     _require_finished(slots, within=SECONDS + 1, since=start)
-    return list(used.values())
+            busiest = max(used, key=used.__getitem__)
+            with shards.on(int(busiest)):
+                query = f"SELECT count(*)::float / count(DISTINCT fired_at) FROM runs WHERE {load.OWN_RUNS}"
+                return used[busiest], load.scalar(query, since=start, target=load.TARGET)
 
 
 def _register(slots: Sequence[datetime], count: int) -> list[list[datetime]]:
