@@ -87,6 +87,7 @@ def restore_shard(addresses: Addresses, saved: shards.Membership, file: Path, *,
             raise StartError("this backup belongs to another installation. Restore it into empty databases")
         if present.installation and present.number != shard:
             raise StartError(f"{shards.setting_of(shard)}: this database is shard {present.number}, not {shard}")
+        links.check_setting(connection, addresses)
     restore(addresses.urls[shard], file, force=force)
     with members.connection(shard, addresses.urls[shard]) as connection:
         [(state,)] = connection.execute("SELECT state FROM shard_membership")

@@ -19,12 +19,15 @@ class Addresses:
     link_urls: Sequence[str]
     """The URLs with which the other shards read it."""
     buckets: int
+    has_default_links: bool = False
+    """Whether the links have the same URLs only because their setting is missing."""
 
     @classmethod
     def read(cls, first_url: str, environ: Mapping[str, str]) -> Self:
         """Read the settings. May raise StartError."""
         urls = [first_url, *_read_urls("PUNCTUAL_SHARD_URLS", environ)]
-        link_urls = _read_urls("PUNCTUAL_SHARD_LINK_URLS", environ) or urls
+        given = _read_urls("PUNCTUAL_SHARD_LINK_URLS", environ)
+        link_urls = given or urls
         if len(urls) > settings.MAX_SHARDS:
             raise StartError(f"PUNCTUAL_SHARD_URLS: there can be {settings.MAX_SHARDS} shards at most")
         if len(link_urls) != len(urls):
@@ -34,7 +37,7 @@ class Addresses:
             buckets = int(text or settings.Settings.model_fields["PUNCTUAL_BUCKETS"].default)
         except ValueError:
             raise StartError("PUNCTUAL_BUCKETS: must be a number") from None
-        return cls(urls=urls, link_urls=link_urls, buckets=buckets)
+        return cls(urls=urls, link_urls=link_urls, buckets=buckets, has_default_links=not given)
 
     @property
     def count(self) -> int:

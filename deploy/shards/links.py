@@ -74,6 +74,16 @@ def is_own(column: str, place: Membership) -> str:
     return f"{bucket_of(column, place.buckets)} = ANY ('{{{own}}}')"
 
 
+def check_setting(connection: Connection, addresses: Addresses) -> None:
+    """Raise StartError if a forgotten setting would replace the role of the links with the owner and its password."""
+    if not addresses.has_default_links:
+        return
+    owners = {_credentials(url).get("user") for url in addresses.urls}
+    for [user] in connection.execute(_LIST_LINK_USERS):
+        if user not in owners:
+            raise StartError(f"PUNCTUAL_SHARD_LINK_URLS: is required, because the links use the role {user}")
+
+
 def update(connection: Connection, place: Membership, addresses: Addresses) -> None:
     """Give a shard the views for its present tables. No other shard must answer for that. May raise StartError."""
     for _ in range(TRIES):
@@ -198,6 +208,11 @@ def _options(options: Mapping[str, str]) -> str:
 
 # postgresql.sql takes this lock too, because it grants rights on the views. It blocks no reader or writer.
 _TAKE_TURNS = "LOCK TABLE public.shard_membership IN SHARE UPDATE EXCLUSIVE MODE"
+
+_LIST_LINK_USERS = r"""
+    SELECT option_value FROM pg_user_mappings, pg_options_to_table(umoptions)
+    WHERE srvname ~ '^punctual_shard_\d+$' AND usename = current_user AND option_name = 'user'
+"""
 
 _LIST_COLUMNS = """
     SELECT quote_ident(attname), format_type(atttypid, atttypmod) FROM pg_attribute

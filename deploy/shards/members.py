@@ -47,6 +47,8 @@ def update_links(addresses: Addresses) -> None:
     """Give the views of all shards the columns that a migration has added. May raise StartError."""
     with connect_all(addresses) as opened:
         for each in opened:
+            links.check_setting(each, addresses)
+        for each in opened:
             links.update(each, shards.read_membership(each), addresses)
         note_followed(opened)
 

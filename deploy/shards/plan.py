@@ -95,6 +95,7 @@ def check(addresses: Addresses) -> Iterator[Plan]:
         plan = Plan(addresses=addresses, databases=databases, before=before)
         for database in databases:
             _check_place(plan, database)
+            links.check_setting(database.connection, addresses)
         if plan.new:
             _check_buckets(plan)
             _check_links(plan)
@@ -148,7 +149,9 @@ def _check_place(plan: Plan, database: Database) -> None:
 def _check_standby(database: Database) -> None:
     [(may_promote, waits_for_standbys)] = database.connection.execute(_INSPECT_STANDBY)
     if not may_promote:
-        raise database.refusal("this user may not promote the standby. Stop Punctual, promote it, and repeat this")
+        raise database.refusal(
+            "this user may not promote the standby. Grant it EXECUTE on pg_promote, or stop Punctual and promote it"
+        )
     if waits_for_standbys:
         raise database.refusal("after its promotion, commits would wait. Empty its synchronous_standby_names")
 

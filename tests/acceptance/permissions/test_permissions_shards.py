@@ -1,6 +1,7 @@
 """Two shards on their own servers, which ask for passwords. They are set up as in the section Links of the guide."""
 
 import os
+import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -187,6 +188,19 @@ def test_the_owner_sees_no_problem_and_the_backup_user_saves_each_shard(api, ser
     assert "problem" not in punctual(servers, "shards", "status")
     run(sys.executable, "-m", "punctual.cli", "backup", str(tmp_path), **settings_of(servers, "backup"))
     assert list((tmp_path / "shard-1").iterdir())
+
+
+def test_a_forgotten_setting_does_not_give_the_links_the_password_of_the_owner(servers, tmp_path):
+    env = os.environ | settings_of(servers, "owner")
+    punctual(servers, "backup", str(tmp_path))
+    [file] = tmp_path.glob("shard-1/*.dump")
+    for words in (["migrate"], ["shards", "split", "--yes"], ["restore", "--force", file]):
+        argv = [sys.executable, "-m", "punctual.cli", *words]
+        result = subprocess.run(argv, env=env, capture_output=True, text=True, check=False)
+        assert result.returncode == 1
+        assert "PUNCTUAL_SHARD_LINK_URLS: is required, because the links use the role punctual_link" in result.stderr
+    with connect(servers[1]) as server:
+        assert server.execute("SELECT FROM pg_user_mappings WHERE 'user=punctual_link' = ANY (umoptions)").rowcount == 1
 
 
 def test_permissions_can_be_applied_while_a_split_replaces_the_views(servers):
