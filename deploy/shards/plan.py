@@ -143,10 +143,10 @@ def _check_place(plan: Plan, database: Database) -> None:
         if database.kind != Kind.EMPTY and (place.number, place.shards) != (source.number, plan.before):
             raise database.refusal(f"must be empty, or a copy of shard {source.number}")
     if database.kind == Kind.STANDBY:
-        _check_standby(database)
+        _check_standby(plan, database)
 
 
-def _check_standby(database: Database) -> None:
+def _check_standby(plan: Plan, database: Database) -> None:
     [(may_promote, waits_for_standbys)] = database.connection.execute(_INSPECT_STANDBY)
     if not may_promote:
         raise database.refusal(
@@ -154,6 +154,14 @@ def _check_standby(database: Database) -> None:
         )
     if waits_for_standbys:
         raise database.refusal("after its promotion, commits would wait. Empty its synchronous_standby_names")
+    source = plan.source_of(database.number)
+    promoted = [each for each in plan.new if each.kind == Kind.STANDBY and plan.source_of(each.number) is source]
+    [(source_waits, standbys)] = source.connection.execute(_INSPECT_PRIMARY)
+    if source_waits and standbys <= len(promoted):
+        raise database.refusal(
+            f"after its promotion, commits of shard {source.number} would wait for a synchronous standby. Give that"
+            " shard another one, or empty its synchronous_standby_names"
+        )
 
 
 def check_bucket_count(buckets: int, count: int) -> None:
@@ -196,6 +204,11 @@ _INSPECT = f"""
     SELECT pg_try_advisory_lock({db.Lock.SPLIT:d}), pg_is_in_recovery(),
         (SELECT pg_get_userbyid(relowner) = current_user FROM pg_class WHERE oid = to_regclass('public.tasks'))
 """  # noqa: S608 - a constant
+
+# Only a monitoring role could see which standbys are synchronous.
+_INSPECT_PRIMARY = """
+    SELECT current_setting('synchronous_standby_names') <> '', (SELECT count(*) FROM pg_stat_replication)
+"""
 
 _INSPECT_STANDBY = """
     SELECT has_function_privilege('pg_promote(boolean, integer)', 'EXECUTE'),

@@ -15,6 +15,9 @@ from support.stores import poll
 
 from app.redis import clients
 from deploy import embedded_stores, restore
+from deploy.local.supervisor import StartError
+from deploy.shards import plan
+from deploy.shards.addresses import Addresses
 from drill import postgres_failover, servers
 from drill.stack import split
 
@@ -113,6 +116,15 @@ def test_each_slot_has_one_run_after_a_split_with_a_standby(urls):
         stored = stored_runs(urls)
         assert max(Counter(id_ for _, id_, _ in stored).values()) == 1
         assert {(shard, task.int % 2) for shard, _, task in stored} == {(0, 0), (1, 1)}
+
+
+def test_the_only_synchronous_standby_is_not_promoted():
+    with embedded_stores.temporary_folder() as folder, postgres_failover.running(folder) as pair:
+        urls = [node.url for node in pair.nodes]
+        restore.migrate(urls[0])
+        refusal = pytest.raises(StartError, match="commits of shard 0 would wait for a synchronous standby")
+        with refusal, plan.check(Addresses(urls=urls, link_urls=urls, buckets=16)):
+            pass
 
 
 def ended_until(system, task, until):
