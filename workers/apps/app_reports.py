@@ -102,6 +102,7 @@ def _record_all(reports: list[Fields], worker: str, sent_at: str | None) -> Fiel
     cancelled: list[str] = []
     run_signatures.load_key()  # otherwise the transaction would wait for a second connection
     with db.transaction() as session:
+        attempts.lock_reported(session, _mentioned_runs(reports))
         now = db.now(session)
         app_sent_at = datetime.fromisoformat(sent_at) if sent_at else None
         delay = (now - app_sent_at).total_seconds() if app_sent_at else 0.0
@@ -124,6 +125,17 @@ def _record_all(reports: list[Fields], worker: str, sent_at: str | None) -> Fiel
         if report_["kind"] == "held":
             app_queues.check(worker, report_, app_sent_at)
     return _orders(verdicts) | {"claims": True, "drop": cancelled, "warning": warning, "at": now.isoformat()}
+
+
+def _mentioned_runs(reports: Iterable[Fields]) -> set[RunReference]:
+    """Return the runs that these reports may change. Their signatures are checked later."""
+    raw = []
+    for each in reports:
+        if each["kind"] == "held":
+            raw += [*each["runs"], *each["dropped"]]
+        elif each["kind"] not in {"targets", "output"}:
+            raw.append(each["run"])
+    return {reference for each in raw if (reference := RunReference.read(each))}
 
 
 def _spare_calls(session: Session, verdicts: Verdicts) -> Verdicts:

@@ -28,6 +28,7 @@ from app.runs.attempts.leases import MIN_LEASE as MIN_LEASE
 from app.runs.attempts.leases import RENEW_INTERVAL as RENEW_INTERVAL
 from app.runs.attempts.leases import Verdict as Verdict
 from app.runs.attempts.leases import held_by as held_by
+from app.runs.attempts.leases import lock_reported as lock_reported
 from app.runs.attempts.leases import renew as renew
 from app.runs.attempts.leases import renew_reported as renew_reported
 from app.runs.attempts.leases import rescue_lost as rescue_lost

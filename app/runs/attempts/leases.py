@@ -9,6 +9,7 @@ from collections import defaultdict
 from collections.abc import Collection, Sequence
 from datetime import timedelta
 from enum import StrEnum
+from operator import attrgetter
 from typing import Any, NamedTuple
 
 from sqlalchemy import func, select, text, update
@@ -59,6 +60,12 @@ def renew(worker: str, references: Sequence[RunReference]) -> dict[RunReference,
     """Renew all leases of a worker, and return the verdicts about these attempts. Waits for no lock of a run."""
     _HEARTBEAT({"worker": worker})
     return _verdicts(references, _READ_VERDICTS(run_conditions.attempts_values(references) | {"worker": worker}))
+
+
+def lock_reported(session: Session, references: Collection[RunReference]) -> None:
+    """Lock these runs in the order of their ids, so that two transactions with reports about them cannot deadlock."""
+    if ordered := sorted(references, key=attrgetter("run")):
+        db.execute(session, _LOCK_REPORTED, run_conditions.attempts_values(ordered))
 
 
 def renew_reported(
@@ -165,3 +172,9 @@ _READ_VERDICTS = db.DriverStatement(
         WHERE verdict IS NOT NULL
     """)  # noqa: S608 - constants
 )
+
+# The lateral subquery looks up one run after the other, by its key.
+_LOCK_REPORTED = text(f"""
+    SELECT FROM unnest({run_conditions.ATTEMPT_ARRAYS}) AS wanted (id, slot, attempt),
+        LATERAL (SELECT FROM runs WHERE runs.id = wanted.id AND scheduled_for = slot FOR UPDATE) AS locked
+""")  # noqa: S608 - a constant

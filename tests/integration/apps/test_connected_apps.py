@@ -1,7 +1,9 @@
 """Reports of connected apps, and the signature that each of them needs."""
 
 import copy
+import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from datetime import timedelta
 
 import pytest
@@ -82,6 +84,30 @@ def test_a_report_needs_the_signature_of_its_message(send, kind, more):
         assert session.scalar(select(func.count()).select_from(Output)) == 0
         assert session.scalar(select(Run.heartbeat_at).where(Run.id == run.run)) is None
     assert state(run) == RunState.QUEUED
+
+
+def test_two_messages_about_the_same_runs_do_not_deadlock(send, monkeypatch):
+    runs = [run_signatures.sign(send()) for _ in range(2)]
+    both_hold_one_run = threading.Barrier(2)
+    record = app_reports._record
+
+    def record_and_wait(*args):
+        verdicts = record(*args)
+        with suppress(threading.BrokenBarrierError):
+            both_hold_one_run.wait(1)
+        return verdicts
+
+    def send_reports(started, held):
+        reports = [
+            {"kind": "started", "run": started.encode(), "age": 0},
+            {"kind": "held", "runs": [held.encode()], "dropped": [], "queues": []},
+        ]
+        return app_reports._record_all(reports, "celery@shop", None)["stop"]
+
+    monkeypatch.setattr(app_reports, "_record", record_and_wait)
+    with ThreadPoolExecutor() as pool:
+        assert list(pool.map(send_reports, runs, runs[::-1])) == [[], []]
+    assert [state(run) for run in runs] == [RunState.RUNNING] * 2
 
 
 def test_a_reference_with_another_task_is_ignored(send):
