@@ -20,9 +20,13 @@ def of_new_tasks(key: str | None) -> int:
     if key:
         return layout.of_text(key)
     # by buckets, because some shards have half as many as others
-    chosen = [layout.of_bucket(bucket, shards.count()) for bucket in range(layout.modulus(shards.count()))]
-    working = [shard for shard in chosen if not availability.has_just_failed(shard)]
-    return random.choice(working or chosen)  # noqa: S311 - no secret
+    candidates = [layout.of_bucket(bucket, shards.count()) for bucket in range(layout.modulus(shards.count()))]
+    random.shuffle(candidates)
+    for shard in candidates[:-1]:
+        with suppress(errors.Unavailable):
+            availability.attempt(shard, db.ping)
+            return shard
+    return candidates[-1]
 
 
 def of_name(name: str, actor: object = None, request: Request | None = None) -> int:

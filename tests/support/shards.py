@@ -59,6 +59,7 @@ class Databases:
         self.use()
         self.wait_until_unused()
         assert command.run_split(self.addresses, is_confirmed=True) == 0
+        db.engines()  # threads of a test would each create pools, and nobody would close those that are not cached
 
     def grow(self):
         """Add one shard."""

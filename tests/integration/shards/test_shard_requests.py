@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 import pytest
 from support import chains
 from support.callers import signed_in
-from support.shards import create_in, key_for, post_task, shard_of
+from support.shards import clear_caches, create_in, key_for, post_task, shard_of
 
 from app import db, shards
 from app.access import audit_log
@@ -210,7 +210,9 @@ def test_requests_about_tasks_of_other_shards_work_while_one_is_down(client, two
         run = client.post(f"{TASKS}/{task['id']}/run").json
         assert client.get(f"/api/v1/runs/{run['id']}").status_code == 200
         assert client.patch(f"{TASKS}/{task['id']}", json={"description": "new"}).status_code == 200
-        assert shard_of(client.post(TASKS, json=HOURLY).json) == 1 - down
+        for _ in range(10):
+            clear_caches()  # as in a web that has not noticed the failure yet
+            assert shard_of(client.post(TASKS, json=HOURLY).json) == 1 - down
         refused = [
             client.get(f"{TASKS}/{lost['id']}"),
             post_task(client, 1 - down, name="new"),
