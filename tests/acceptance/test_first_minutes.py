@@ -205,6 +205,7 @@ def assert_survives(compose, api):
 
 
 @pytest.mark.compose
+@pytest.mark.timeout(1800)  # it builds the images, and starts all containers three times
 def test_the_commands_for_docker_compose_lead_from_an_empty_clone_to_the_first_task(compose):
     started_at = time.monotonic()
     with running(block("compose").strip(), compose.folder, compose.env) as output:
@@ -223,6 +224,7 @@ def test_the_commands_for_docker_compose_lead_from_an_empty_clone_to_the_first_t
 
 
 @pytest.mark.compose
+@pytest.mark.timeout(1800)  # it builds the images, and starts all containers three times
 def test_the_compose_file_for_production_works_through_its_gateway(compose):
     shell(block("env", "docs/guides/operating/production.md"), cwd=compose.folder)
     started_at = time.monotonic()

@@ -7,7 +7,7 @@ from uuid import UUID
 import pytest
 
 from app import clock, json_values
-from app.tasks import columns
+from app.shards import layout
 
 URL = "/api/v1/tasks"
 HOURLY = {"type": "interval", "every": 3600}
@@ -180,7 +180,7 @@ def test_a_deleted_task_is_not_found_but_its_runs_are_kept(client, task, run):
 
 def test_tasks_without_a_name_get_unique_names(register, monkeypatch):
     ids = [UUID("0123abcd-0000-4000-8000-000000000000"), UUID("0123abcd-0001-4000-8000-000000000000")]
-    monkeypatch.setattr(columns, "uuid4", iter(ids).__next__)
+    monkeypatch.setattr(layout, "uuid4", iter(ids).__next__)
     assert len({register()["name"] for _ in ids}) == len(ids)
 
 

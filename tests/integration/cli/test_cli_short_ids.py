@@ -11,7 +11,7 @@ from support.past_runs import add, past_run, record
 from app import db
 from app.enums import RunState
 from app.models import Output, Run
-from app.tasks import columns
+from app.shards import layout
 from punctual.cli.__main__ import main
 
 KEY = "punctual-test-key-for-every-test-here"
@@ -23,7 +23,7 @@ def create(ask):
     def create_(name, *words, id_=None):
         with pytest.MonkeyPatch.context() as patch:
             if id_:
-                patch.setattr(columns, "uuid4", lambda: UUID(id_))
+                patch.setattr(layout, "uuid4", lambda: UUID(id_))
             return ask("tasks", "create", "--name", name, "--target", "debug.echo", "--every", "1h", *words)["id"]
 
     return create_

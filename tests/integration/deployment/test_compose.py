@@ -33,6 +33,7 @@ FIXED_SETTINGS = {
     "PUNCTUAL_SECRET_NAME",  # in secrets.env
     *("PUNCTUAL_CHANNEL_NAME", "PUNCTUAL_NOTIFY_CHANNELS", "PUNCTUAL_PING_URL"),  # in channels.env
     "PUNCTUAL_BROKER_KEY_PREFIX",  # only for Redis as the broker, and these files use RabbitMQ
+    *("PUNCTUAL_SHARD", "PUNCTUAL_SHARD_URLS", "PUNCTUAL_SHARD_LINK_URLS"),  # these files have one PostgreSQL server
     "PUNCTUAL_FAIL_POINT",  # for tests
 }
 """Settings that cannot be changed in `.env`, because they must match other parts of the Compose files."""

@@ -35,6 +35,7 @@ def test_containers_that_apply_permissions_get_all_passwords_that_the_files_use(
     used_variables = {
         word for file in files for word in re.findall(r"\b[A-Z_]+_PASSWORD(?:_SECOND)?\b", permissions(file))
     }
+    used_variables.discard("LINK_PASSWORD")  # only for shards, and the Compose files have one PostgreSQL server
     environment = service["environment"]
     assert {word: environment[word] for word in used_variables} == {
         word: f"${{{word}:-}}" if word.endswith("_SECOND") else f"${{{word}:?set it in .env}}"
@@ -49,7 +50,8 @@ def permissions(file):
 def test_permissions_cover_every_table_and_every_column_of_runs_that_changes():
     text = re.sub(r"'\s+'", "", permissions("postgresql.sql"))
     rights = re.findall(r"\('punctual_\w+', '(\w+)', '([^']+)'\)", text)
-    assert models.Base.metadata.tables.keys() <= {table for table, _ in rights}
+    of_shards = re.findall(r"GRANT [A-Z, ]+ ON (\w+) TO punctual_", text)
+    assert models.Base.metadata.tables.keys() <= {table for table, _ in rights}.union(of_shards)
     changed = {
         column
         for table, granted in rights
