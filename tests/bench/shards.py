@@ -21,6 +21,9 @@ from deploy.shards import members, plan, split
 from deploy.shards.addresses import Addresses
 
 COUNTS = (1, 2, 4)
+PROCESSES = max(COUNTS)
+"""The beats of all shards together, and their workers. Fewer beats would fire larger batches, which cost less."""
+
 PER_SECOND = 100
 SECONDS = 20
 
@@ -151,12 +154,12 @@ def _forget_connections() -> None:
 
 @contextmanager
 def _running(count: int) -> Iterator[None]:
-    """Run a beat and a worker for each shard."""
+    """Run the same number of beats and workers, divided among the shards."""
     started = clock.now()
     with ExitStack() as stack:
-        for shard in range(count):
-            lines = {f"beat.{shard}": load.BEAT, f"worker.{shard}": load.WORKER}
-            stack.enter_context(environment.running(lines, {"PUNCTUAL_SHARD": str(shard)}))
+        for number in range(PROCESSES):
+            lines = {f"beat.{number}": load.BEAT, f"worker.{number}": load.WORKER}
+            stack.enter_context(environment.running(lines, {"PUNCTUAL_SHARD": str(number % count)}))
         for shard in range(count):
             with shards.on(shard):
                 environment.wait(
@@ -164,7 +167,7 @@ def _running(count: int) -> Iterator[None]:
                     within=60,
                     missing=lambda: f"no worker of shard {shards.current()} was up",
                 )
-        environment.wait(lambda: load.leaders() == count, within=60, missing=lambda: "a bucket had no beat")
+        environment.wait(lambda: load.leaders() == PROCESSES, within=60, missing=lambda: "a beat had no bucket")
         yield
 
 
