@@ -72,5 +72,5 @@ class Admitter(threading.Thread):
             if ready := [name for name, delay in delays.items() if not delay]:
                 with db.transaction() as session:
                     messages, waiting = outbox.reserve_limited(session, ready)
-                self.next_checks.update(dict.fromkeys(waiting, now))
+                self.next_checks.update({name: now + delay for name, delay in waiting.items()})
                 firing.send(self.publisher.publish, messages)

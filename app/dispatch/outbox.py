@@ -116,8 +116,8 @@ def reserve_held(session: Session) -> list[Message]:
     return _reserve(session, ready.limit(BATCH), **_LIMIT_VALUES)
 
 
-def reserve_limited(session: Session, names: Collection[str]) -> tuple[list[Message], set[str]]:
-    """Reserve the runs that these limits now permit. Return their messages, and the limits that other runs wait for."""
+def reserve_limited(session: Session, names: Collection[str]) -> tuple[list[Message], dict[str, float]]:
+    """Reserve the runs that these limits now permit. Return their messages, and when to check which limit again."""
     runs, waiting = limits.choose_runs(session, names)
     return reserve_locked(session, runs, waits_for=None, limited_for=_LIMITED_FOR), waiting
 

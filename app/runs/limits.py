@@ -44,6 +44,9 @@ MAX_END_INTERVAL = 0.08
 END_INTERVAL_PER_LIMIT = 0.001
 """The same, for each full limit. So checking many limits takes as much processor time as checking a few."""
 
+SHARED_END_INTERVAL = 0.25
+"""The same if runs of other shards occupy places, because that check asks all shards."""
+
 RETRY_PREFIX = f"{SYSTEM_PREFIX}retry."
 """Start of the names of limits for runs that were retried together. The name of their broker queue follows."""
 
@@ -135,21 +138,23 @@ def read_delays(session: Session, names: Collection[str]) -> dict[str, float]:
     return dict.fromkeys(names, min(MAX_END_INTERVAL, END_INTERVAL_PER_LIMIT * len(names))) | delays
 
 
-def choose_runs(session: Session, names: Collection[str]) -> tuple[Sequence[Any], set[str]]:
+def choose_runs(session: Session, names: Collection[str]) -> tuple[Sequence[Any], dict[str, float]]:
     """Lock the waiting runs of some limits that may start now: by priority, then by slot.
 
-    Return them, and the limits that other runs still wait for.
+    Return them, and the limits that other runs still wait for, with the seconds until their next check.
 
     Only one transaction at a time does this, because it must see all places that the previous one has occupied.
     """
     if not db.try_lock(shards.coordinator(session), db.Lock.LIMITS):
-        return [], set(names)
+        return [], dict.fromkeys(names, 0.0)
     share = math.ceil(BATCH / max(1, len(names)))
     with shards.everywhere(session):
         limits = {row.name: row for row in _read_free(session, names)}
     places = [min(share, free_places(row, row.now), _spare_places(session, row)) for row in limits.values()]
-    if not any(places):
-        return [], set(names)
+    with_room = {name for name, count in zip(limits, places, strict=True) if count}
+    delays = {name: _delay_if_full(limits.get(name)) for name in names if name not in with_room}
+    if not with_room:
+        return [], delays
     values = db.table_values("free", limit=limits, places=places) | _served(session)
     waiting = db.execute(session, _LOCK_WAITING, values).all()
     runs = [run for run in waiting if run.has_place]
@@ -160,8 +165,18 @@ def choose_runs(session: Session, names: Collection[str]) -> tuple[Sequence[Any]
     ]
     if next_starts:
         session.connection().execute(_SET_NEXT_START, next_starts)
-    full = set(names).difference(limits)
-    return runs, full.union(run.limit for run in waiting if not run.has_place)
+    return runs, delays | {run.limit: 0.0 for run in waiting if not run.has_place and run.limit in with_room}
+
+
+def _delay_if_full(limit: Any) -> float:
+    """Return the seconds until the next check of a limit without room.
+
+    `read_delays` sees only one shard. It would find room at once, so that each beat would ask all shards without pause.
+    """
+    if not shards.are_used():
+        return 0.0
+    opens_in: float = (limit.open_at - limit.now).total_seconds() if limit else 0.0
+    return opens_in or SHARED_END_INTERVAL
 
 
 def find_roomy(session: Session, wanted: Mapping[str, int]) -> set[str]:

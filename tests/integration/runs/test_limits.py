@@ -213,7 +213,7 @@ def test_two_admitters_at_once_do_not_exceed_a_limit(waiting):
     waiting(2)
     with db.transaction() as one, db.transaction() as other:
         assert len(claim(one)[0]) == 1
-        assert claim(other) == ([], {"crm"})
+        assert claim(other) == ([], {"crm": 0})
     assert release() == []
 
 

@@ -13,11 +13,12 @@ from support.past_runs import add_canary_run
 from support.shards import connect, create_in, post_task, scalar
 from support.stores import poll
 
-from app import db, errors, shards
+from app import clock, db, errors, shards
 from app.dispatch import outbox
 from app.runs import limits, retention
 from app.shards import copies, followers
 from beat import chores
+from beat.admitter import Admitter
 from beat.pinger import Pinger
 
 pytestmark = pytest.mark.usefixtures("two")
@@ -158,6 +159,20 @@ def test_no_shard_gives_away_places_before_another_one_has_committed_its_own(cli
     with shards.on(1), db.transaction() as session:
         assert len(outbox.reserve_limited(session, ["api"])[0]) == 1
         assert admit(0) == []
+
+
+@pytest.mark.parametrize(("limit", "delay"), [({"concurrency": 1}, 0.25), ({"per_second": 0.001}, 1000)])
+def test_a_beat_pauses_while_another_shard_uses_up_a_limit(client, postbox, limit, delay):
+    client.put("/api/v1/limits/api", json=limit)
+    for shard in (0, 1):
+        start_runs(client, shard, 1)
+    assert len(admit(1)) == 1
+    admitter = Admitter(postbox)
+    admitter.check(["api"])
+    before = clock.monotonic()
+    admitter.step()
+    assert admitter.next_checks["api"] - before >= 0.9 * delay
+    assert postbox.sent == []
 
 
 def test_the_rate_and_the_pause_of_a_limit_hold_in_both_shards(client):
