@@ -329,6 +329,24 @@ def test_refreshing_a_page_causes_no_visible_shift(chromium, stack, task_of):
                 assert sum(value for value, _ in shifts) < STILL, f"{address} on the {name}: {shifts}"
 
 
+def test_times_are_short_before_a_page_has_loaded_completely(chromium, stack, task_of):
+    """Otherwise the browser draws the long times of the server first, and then the columns jump."""
+    task = task_of(name="loads-slowly", schedule={"type": "interval", "every": 86400})
+
+    def add_script_at_the_end(route):
+        answer = route.fetch()
+        route.fulfill(response=answer, body=answer.text().replace("</body>", '<script src="/held.js"></script></body>'))
+
+    with visiting(chromium, stack, viewport=SIZES["desk"]) as visit:
+        page = visit.page
+        page.route("**/tasks?*", add_script_at_the_end)
+        page.route("**/held.js", lambda _route: None)  # never answered
+        page.goto(f"{visit.base}/tasks?search={task['name']}", wait_until="commit")
+
+        expect(page.locator("td.next time")).to_have_text(re.compile(r"^in \d+ \w+$"))
+        assert page.evaluate("document.readyState") == "loading"
+
+
 def test_the_preview_of_the_effect_causes_no_visible_shift(chromium, stack):
     for size in SIZES.values():
         with visiting(chromium, stack, viewport=size) as visit:

@@ -79,6 +79,10 @@ function updateTimes() {
   document.querySelectorAll("time[datetime]").forEach(updateTime);
 }
 
+/* A browser draws a page while it still arrives. Shorten the times before that, or the columns of tables would jump. */
+const arrivals = new MutationObserver(updateTimes);
+arrivals.observe(document.documentElement, {childList: true, characterData: true, subtree: true});
+
 /* Fetch a block of the page and update it, unless it has not changed or a later request was sent. */
 const shownTexts = new Map();
 const requestNumbers = new Map();
@@ -364,8 +368,10 @@ function placeMenu({target: menu, newState}) {
 
 document.addEventListener("DOMContentLoaded", () => {
   document.getElementById("zone").textContent = zone;
+  arrivals.disconnect();
   updateTimes();
   setInterval(updateTimes, SECOND);
+  document.addEventListener("visibilitychange", updateTimes);
   refreshRegularly();
   watchFilters();
   const signsIn = document.querySelector("main [type=password]");
