@@ -32,6 +32,10 @@ from drill.workload import Workload
 
 QUEUE = "default"
 BACKLOG = 1000
+
+MIN_QUEUED = 750
+"""A fifth of the backlog are HTTP calls. They may be preloaded, and then never reach the queue."""
+
 BACKLOG_AHEAD = 6.0
 """Seconds from the creation of a backlog to its slot."""
 
@@ -351,7 +355,7 @@ def queue_loses(*, is_deleted: bool) -> Injection:
         with _broken(["worker", "app"], "RabbitMQ", "silent")(context), context.stack.connect() as connection:
             channel = connection.default_channel
             servers.poll(
-                lambda: _queued(context.stack) >= BACKLOG * 9 // 10, within=10, description=f"a backlog of {BACKLOG}"
+                lambda: _queued(context.stack) >= MIN_QUEUED, within=10, description=f"a backlog of {MIN_QUEUED}"
             )
             time.sleep(SENDING_SECONDS)
             is_amqp = connection.transport.driver_type == "amqp"
