@@ -130,7 +130,7 @@ class Sender:
             messages.append({"kind": "targets", "targets": list(_targets(self.app))})
         if messages:
             message_id = self._publish(messages, expiration=None if reports else HEARTBEAT_EXPIRATION)
-            self.unanswered.add(message_id, reports)
+            self.unanswered.add(message_id, reports, now)
         if must_announce:  # only now, so that a failed announcement is repeated at once
             self.announce_at = now + ANNOUNCE_INTERVAL
         self.held_references = references

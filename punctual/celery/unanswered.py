@@ -14,6 +14,9 @@ REPEAT_AFTER = 1.0
 
 MAX_REPEATS = 3
 
+MAX_PAUSE = 5.0
+"""Seconds for which one slow answer postpones all repetitions at most. After an outage, answers are very old."""
+
 ENDS = frozenset({"succeeded", "failed"})
 """The kinds of reports to repeat. A late start or output could undo a later report about the same attempt."""
 
@@ -24,6 +27,7 @@ MAX_MESSAGES = 200
 @dataclass
 class _Message:
     reports: list[Json]
+    sent_at: float
     repeat_at: float = math.inf
 
 
@@ -32,9 +36,10 @@ class Unanswered:
 
     def __init__(self) -> None:
         self.messages: dict[str, _Message] = {}
+        self.paused_until = -math.inf
 
-    def add(self, message_id: str, reports: list[Json]) -> None:
-        self.messages[message_id] = _Message(reports)
+    def add(self, message_id: str, reports: list[Json], now: float) -> None:
+        self.messages[message_id] = _Message(reports, sent_at=now)
         if len(self.messages) > MAX_MESSAGES:
             del self.messages[next(iter(self.messages))]
 
@@ -46,10 +51,14 @@ class Unanswered:
             if earlier_id == message_id:
                 break
             earlier.repeat_at = min(earlier.repeat_at, now + REPEAT_AFTER)
-        del self.messages[message_id]
+        # A worker that is only slow also answers out of order, and repetitions would add to its backlog.
+        waited = now - self.messages.pop(message_id).sent_at
+        self.paused_until = max(self.paused_until, now + min(waited, MAX_PAUSE))
 
     def take_overdue(self, now: float) -> list[Json]:
         """Return the reports to send again, and forget their messages."""
+        if now < self.paused_until:
+            return []
         overdue = [message_id for message_id, message in self.messages.items() if message.repeat_at <= now]
         reports = []
         for message_id in overdue:

@@ -1,13 +1,13 @@
 """When a connected app sends a report again."""
 
-from punctual.celery.unanswered import MAX_MESSAGES, MAX_REPEATS, REPEAT_AFTER, Unanswered
+from punctual.celery.unanswered import MAX_MESSAGES, MAX_PAUSE, MAX_REPEATS, REPEAT_AFTER, Unanswered
 
 ENDED = {"kind": "succeeded", "run": {"run": "a"}}
 
 
 def overtake(unanswered, reports):
-    unanswered.add("held", reports)
-    unanswered.add("later", [])
+    unanswered.add("held", reports, 0)
+    unanswered.add("later", [], 0)
     unanswered.note_answer("later", 0)
 
 
@@ -26,10 +26,28 @@ def test_a_late_answer_prevents_the_repetition():
     assert unanswered.take_overdue(60) == []
 
 
+def test_nothing_is_repeated_while_answers_are_slow():
+    unanswered = Unanswered()
+    unanswered.add("slow", [], -3)
+    overtake(unanswered, [ENDED])
+    unanswered.note_answer("slow", 0)
+    assert unanswered.take_overdue(2.9) == []
+    assert unanswered.take_overdue(3) == [ENDED | {"repeats": 1}]
+
+
+def test_an_answer_after_a_long_outage_postpones_repetitions_only_briefly():
+    unanswered = Unanswered()
+    unanswered.add("old", [], -3600)
+    overtake(unanswered, [ENDED])
+    unanswered.note_answer("old", 0)
+    assert unanswered.take_overdue(MAX_PAUSE - 0.1) == []
+    assert unanswered.take_overdue(MAX_PAUSE) == [ENDED | {"repeats": 1}]
+
+
 def test_nothing_is_repeated_and_little_is_kept_while_punctual_is_down():
     unanswered = Unanswered()
     for number in range(2 * MAX_MESSAGES):
-        unanswered.add(str(number), [ENDED])
+        unanswered.add(str(number), [ENDED], 0)
     unanswered.note_answer("0", 0)
     assert unanswered.take_overdue(3600) == []
     assert len(unanswered.messages) == MAX_MESSAGES
