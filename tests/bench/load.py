@@ -10,6 +10,7 @@ from typing import Any
 from uuid import UUID, uuid4
 
 from sqlalchemy import text
+from support import leaders
 
 from app import clock, db, schedules, schemas, settings
 from app.dispatch import wakeup
@@ -41,7 +42,7 @@ def running(
     started = clock.now()
 
     def ready() -> bool:
-        return (not beats or leaders() == beats) and (not workers or is_target_offered(started))
+        return (not beats or leader_count() == beats) and (not workers or is_target_offered(started))
 
     with environment.running(lines, env):
         environment.wait(
@@ -173,11 +174,8 @@ def scalar(query: str, **values: Any) -> Any:
         return session.scalar(text(query), values)
 
 
-def leaders() -> int:
-    """Return the number of beats that hold buckets, or 0 while a bucket has no holder."""
-    buckets = range(settings.load().PUNCTUAL_BUCKETS)
-    holders = environment.client().mget([redbeat_entries.lock_key(bucket) for bucket in buckets])
-    return len(set(holders)) if all(holders) else 0
+def leader_count() -> int:
+    return leaders.count(environment.client(), settings.load().PUNCTUAL_BUCKETS)
 
 
 def _duration(target: str) -> float:

@@ -21,10 +21,10 @@ from typing import Self
 
 import httpx
 import kombu
+from support import leaders
 from support.ports import free_port
 
 from app.settings import Settings
-from beat import redbeat_entries
 from deploy import embedded_stores, local_server
 from deploy.local import supervisor
 from deploy.local.supervisor import StartError
@@ -265,8 +265,7 @@ class Stack:
 
     def _is_shared(self) -> bool:
         with self.redis.client() as client:
-            holders = client.mget([redbeat_entries.lock_key(bucket) for bucket in range(BUCKETS)])
-        return None not in holders and len(set(holders)) == len(self.of("beat"))
+            return leaders.count(client, BUCKETS) == len(self.of("beat"))
 
     def wait_ready(self) -> None:
         servers.poll(

@@ -4,6 +4,7 @@ import random
 import time
 
 import pytest
+from support import leaders
 
 from app.telemetry import metrics
 from beat import leases, redbeat_entries
@@ -64,6 +65,16 @@ def test_a_new_beat_gets_its_share_immediately(beats):
     first.renew()  # learns about the second beat and releases its surplus
     second.renew()
     assert (len(first.held_buckets()), len(second.held_buckets())) == (8, 8)
+
+
+def test_drill_and_benchmarks_count_a_beat_once_that_has_acquired_twice(beats, redis_client):
+    first, second = beats(2)
+    settle(first, second)
+    expire(redis_client, min(first.held_buckets()))
+    assert leaders.count(redis_client, BUCKETS) == 0
+    settle(first)
+    assert len(set(first.tokens.values())) == 2
+    assert leaders.count(redis_client, BUCKETS) == 2
 
 
 def test_metrics_count_acquired_and_released_leases(beats):
