@@ -43,7 +43,7 @@ def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="script/drill", description="Inject faults into a stack and check every slot."
     )
-    parser.add_argument("--full", action="store_true", help="run all faults, which takes about two hours")
+    parser.add_argument("--full", action="store_true", help="run all faults, which takes about three hours")
     parser.add_argument("--hits", type=int, metavar="N", help="with --full, inject each variant of a fault N times")
     parser.add_argument("--soak", type=int, metavar="MINUTES", help="run one load with a fault each minute")
     parser.add_argument("--only", nargs="+", metavar="NAME", help="run the faults whose names start with these words")
