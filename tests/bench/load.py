@@ -42,7 +42,7 @@ def running(
     started = clock.now()
 
     def ready() -> bool:
-        return (not beats or leader_count() == beats) and (not workers or is_target_offered(started))
+        return (not beats or is_shared_by(beats)) and (not workers or is_target_offered(started))
 
     with environment.running(lines, env):
         environment.wait(
@@ -174,8 +174,8 @@ def scalar(query: str, **values: Any) -> Any:
         return session.scalar(text(query), values)
 
 
-def leader_count() -> int:
-    return leaders.count(environment.client(), settings.load().PUNCTUAL_BUCKETS)
+def is_shared_by(beats: int) -> bool:
+    return leaders.share_buckets(environment.client(), buckets=settings.load().PUNCTUAL_BUCKETS, beats=beats)
 
 
 def _duration(target: str) -> float:

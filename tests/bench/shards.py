@@ -167,7 +167,7 @@ def _running(count: int) -> Iterator[None]:
                     within=60,
                     missing=lambda: f"no worker of shard {shards.current()} was up",
                 )
-        environment.wait(lambda: load.leader_count() == PROCESSES, within=60, missing=lambda: "a beat had no bucket")
+        environment.wait(lambda: load.is_shared_by(PROCESSES), within=60, missing=lambda: "a beat had no bucket")
         yield
 
 

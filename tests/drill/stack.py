@@ -265,7 +265,7 @@ class Stack:
 
     def _is_shared(self) -> bool:
         with self.redis.client() as client:
-            return leaders.count(client, BUCKETS) == len(self.of("beat"))
+            return leaders.share_buckets(client, buckets=BUCKETS, beats=len(self.of("beat")))
 
     def wait_ready(self) -> None:
         servers.poll(

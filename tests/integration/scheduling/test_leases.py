@@ -71,10 +71,11 @@ def test_drill_and_benchmarks_count_a_beat_once_that_has_acquired_twice(beats, r
     first, second = beats(2)
     settle(first, second)
     expire(redis_client, min(first.held_buckets()))
-    assert leaders.count(redis_client, BUCKETS) == 0
+    assert not leaders.share_buckets(redis_client, buckets=BUCKETS, beats=2)
     settle(first)
     assert len(set(first.tokens.values())) == 2
-    assert leaders.count(redis_client, BUCKETS) == 2
+    assert leaders.share_buckets(redis_client, buckets=BUCKETS, beats=2)
+    assert not leaders.share_buckets(redis_client, buckets=BUCKETS, beats=3)
 
 
 def test_metrics_count_acquired_and_released_leases(beats):
