@@ -159,7 +159,7 @@ def _prepare_to_fork(sender: Any, **_: Any) -> None:
     machine.allow_many_files()
     db.limit_connections(lookups=MAIN_CONNECTIONS)
     db.prepare_fork()
-    forks.import_for_connections(celery_app)
+    forks.prepare(celery_app)
     with contextlib.suppress(OSError):
         billiard.util.get_pdeathsig()  # imports a parser for C, which each pool process would otherwise load for itself
     _hold_logs_during_forks()

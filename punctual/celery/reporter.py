@@ -84,7 +84,7 @@ class Reporter:
         outbox.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4 * MAX_TEXT)
         self.inbox.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 8 * MAX_TEXT)
         self.executions.open(outbox)
-        forks.import_for_connections(self.app)
+        forks.prepare(self.app)
         self.sender = Sender(self.app, self.worker, self.cancel)
         self.claimer = Claimer(self.app, self.worker, self.sender.queues_with_room)
         coroutines.await_tasks(app, sender.pool_cls)

@@ -68,8 +68,10 @@ def app_worker(stack, *options, code=ROOT, answer_timeout=ANSWER_TIMEOUT):
         yield node
     finally:
         node.kill(signal.SIGTERM)
-        node.container.wait(within=WITHIN)
-        node.teardown()
+        try:
+            node.container.wait(within=WITHIN)
+        finally:
+            node.teardown()  # a worker that hangs must not take the messages of later tests
 
 
 @contextmanager
