@@ -4,7 +4,6 @@ import contextlib
 import gc
 import importlib
 import logging
-import os
 import signal
 import sys
 import time
@@ -162,21 +161,10 @@ def _prepare_to_fork(sender: Any, **_: Any) -> None:
     forks.prepare(celery_app)
     with contextlib.suppress(OSError):
         billiard.util.get_pdeathsig()  # imports a parser for C, which each pool process would otherwise load for itself
-    _hold_logs_during_forks()
     gc.collect()
     gc.freeze()
     loops.start(sender.hostname, process.main)
     relay.serve_children()
-
-
-def _hold_logs_during_forks() -> None:
-    """Wait for a thread that writes a log line, because the child would inherit the closed lock of the stream."""
-
-    def each_handler(method: str) -> None:
-        for handler in logging.getLogger().handlers:
-            getattr(handler, method)()
-
-    os.register_at_fork(before=partial(each_handler, "acquire"), after_in_parent=partial(each_handler, "release"))
 
 
 @signals.worker_process_init.connect  # type: ignore[untyped-decorator]

@@ -1,8 +1,10 @@
 """Prepares a worker whose threads connect to the broker while its main thread forks pool processes."""
 
 import codecs
+import contextlib
 import functools
 import importlib.util
+import logging
 import os
 import sys
 import threading
@@ -10,6 +12,8 @@ from collections.abc import Iterator
 from typing import Any
 
 from celery import Celery
+from celery.app import routes
+from kombu.utils.functional import maybe_evaluate
 from kombu.utils.objects import cached_property
 
 
@@ -19,9 +23,11 @@ def prepare(app: Celery) -> None:
     The thread does not exist in the child, so it never releases the lock there.
     """
     import_for_connections(app)
+    _import_routers(app)
+    _hold_logs_during_forks()
     _renew_property_locks()
-    if redis := sys.modules.get("redis"):
-        _renew_pool_locks(redis.ConnectionPool)
+    if pool_class := getattr(sys.modules.get("redis"), "ConnectionPool", None):  # an app may have its own `redis`
+        _renew_pool_locks(pool_class)
 
 
 def import_for_connections(app: Celery) -> None:
@@ -31,6 +37,30 @@ def import_for_connections(app: Celery) -> None:
         sys.modules["librabbitmq"] = None  # type: ignore[assignment]
     app.connection_for_write().get_transport_cls()
     codecs.lookup("idna")  # for host names
+
+
+def _import_routers(app: Celery) -> None:
+    """Import the routers that `task_routes` names. Otherwise the thread that announces the app's tasks does that."""
+    with contextlib.suppress(Exception):  # Celery raises the same error when the app sends a call
+        for router in routes.prepare(app.conf.task_routes):
+            maybe_evaluate(router)
+
+
+def _hold_logs_during_forks() -> None:
+    """Wait for a thread that writes a log line, because the child would inherit the closed lock of the stream."""
+    held = threading.local()  # several threads may fork, and the handlers may change meanwhile
+
+    def acquire() -> None:
+        held.handlers = []
+        for handler in [*logging.getLogger("punctual").handlers, *logging.getLogger().handlers]:
+            handler.acquire()
+            held.handlers.append(handler)
+
+    def release() -> None:
+        for handler in held.handlers:
+            handler.release()
+
+    os.register_at_fork(before=acquire, after_in_parent=release)
 
 
 def _renew_property_locks() -> None:
@@ -47,7 +77,7 @@ def _renew_property_locks() -> None:
 def _cached_properties() -> Iterator[Any]:
     """Yield the cached properties of Celery's and kombu's classes. `isinstance` would evaluate Celery's proxies."""
     for name, module in sys.modules.copy().items():
-        if module and name.startswith(("celery.", "kombu.")):
+        if name.startswith(("celery.", "kombu.")) and module is not None:
             classes = [value for value in vars(module).values() if issubclass(type(value), type)]
             for each in classes:
                 yield from (value for value in vars(each).values() if type(value) is cached_property)

@@ -51,3 +51,60 @@ signal.alarm(20)
 def test_a_child_does_not_wait_for_a_lock_that_a_thread_held_during_the_fork(lock, use):
     program = FORK_WHILE_LOCKED.format(lock=lock, use=use)
     assert subprocess.run([sys.executable, "-c", program], cwd=ROOT, check=False).returncode == 0
+
+
+def run(program, folder=ROOT):
+    """Return the output of a program that finds the modules in `folder` first."""
+    env = {"PYTHONPATH": str(ROOT)}
+    return subprocess.check_output([sys.executable, "-c", program], cwd=folder, env=env, text=True).split()
+
+
+FORK_WHILE_LOGGING = """
+import logging, os, threading, time, celery
+from punctual.celery import forks
+
+is_writing = threading.Event()
+
+class SlowHandler(logging.Handler):
+    def emit(self, record):
+        is_writing.set()
+        time.sleep(0.5)
+        is_writing.clear()
+
+logging.getLogger().addHandler(SlowHandler())
+forks.prepare(celery.Celery(broker="memory://"))
+for _ in range(2):  # the first fork must release the handler
+    threading.Thread(target=logging.getLogger("punctual.celery.sender").warning, args=["text"], daemon=True).start()
+    assert is_writing.wait(20)
+    if not os.fork():
+        print(is_writing.is_set(), flush=True)
+        os._exit(0)
+    os.wait()
+"""
+
+
+def test_a_fork_waits_for_a_thread_that_writes_a_log_line():
+    assert run(FORK_WHILE_LOGGING) == ["False", "False"]
+
+
+PREPARE = """
+import sys, celery
+from punctual.celery import forks
+
+{before}
+forks.prepare(celery.Celery(broker="memory://", task_routes={routes}))
+print("routing" in sys.modules)
+"""
+
+
+def test_the_routers_of_an_app_are_imported_before_the_threads_start(tmp_path):
+    (tmp_path / "routing.py").write_text("def route(*args, **kwargs): ...")
+    assert run(PREPARE.format(before="", routes=["routing.route", "missing.route"]), tmp_path) == ["True"]
+
+
+@pytest.mark.parametrize(
+    "before",
+    ["sys.modules['redis'] = type(sys)('redis')", "sys.modules['lazy'] = celery.local.Proxy(lambda: sys.exit(1))"],
+)
+def test_unusual_modules_of_an_app_do_not_stop_the_preparation(before):
+    assert run(PREPARE.format(before=before, routes=None)) == ["False"]
