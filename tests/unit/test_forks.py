@@ -6,6 +6,13 @@ import sys
 import pytest
 from support.stores import ROOT
 
+
+def run(program, folder=ROOT):
+    """Return the output of a program that finds the modules in `folder` first."""
+    env = {"PYTHONPATH": str(ROOT)}
+    return subprocess.check_output([sys.executable, "-c", program], cwd=folder, env=env, text=True).split()
+
+
 PROGRAM = """
 import importlib._bootstrap, celery
 from punctual.celery import forks
@@ -37,6 +44,7 @@ if child := os.fork():
     raise SystemExit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
 signal.alarm(20)
 {use}
+print("done")
 """
 
 
@@ -49,14 +57,7 @@ signal.alarm(20)
     ],
 )
 def test_a_child_does_not_wait_for_a_lock_that_a_thread_held_during_the_fork(lock, use):
-    program = FORK_WHILE_LOCKED.format(lock=lock, use=use)
-    assert subprocess.run([sys.executable, "-c", program], cwd=ROOT, check=False).returncode == 0
-
-
-def run(program, folder=ROOT):
-    """Return the output of a program that finds the modules in `folder` first."""
-    env = {"PYTHONPATH": str(ROOT)}
-    return subprocess.check_output([sys.executable, "-c", program], cwd=folder, env=env, text=True).split()
+    assert run(FORK_WHILE_LOCKED.format(lock=lock, use=use)) == ["done"]
 
 
 FORK_WHILE_LOGGING = """
