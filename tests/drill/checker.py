@@ -201,12 +201,12 @@ class _Checker:
 
     def _find_represented(self, slots: Sequence[Slot], rows: Sequence[Row]) -> None:
         """Note the slots without a row that a later slot's run covers."""
-        by_task: dict[str, list[datetime]] = defaultdict(list)
+        by_task: dict[str, list[Slot]] = defaultdict(list)
         for slot in slots:
-            by_task[slot.task].append(slot.at)
+            by_task[slot.task].append(slot)
         for row in rows:
             if row.missed:
-                before = sorted(at for at in by_task[row.task] if at < row.slot)
+                before = _earlier_slots(row, by_task[row.task])
                 self.represented |= {(row.task, at) for at in before[-row.missed :]}
 
     def slot(self, slot: Slot) -> CheckedSlot:
@@ -379,6 +379,15 @@ def _worst(checked_slots: Iterable[CheckedSlot]) -> float:
 def _p99(checked_slots: Iterable[CheckedSlot]) -> float:
     late = sorted(each.lateness for each in checked_slots if each.lateness is not None)
     return late[(len(late) * 99 + 99) // 100 - 1] if late else 0.0
+
+
+def _earlier_slots(row: Row, slots: Sequence[Slot]) -> list[datetime]:
+    """Return the earlier slots of the run's schedule, in order. `missed` does not count those of another schedule."""
+    own_schedules = next((slot.schedules for slot in slots if slot.at == row.slot), ())
+    earlier = [slot for slot in slots if slot.at < row.slot]
+    if own_schedules:
+        earlier = [slot for slot in earlier if any(schedule in own_schedules for schedule in slot.schedules)]
+    return sorted(slot.at for slot in earlier)
 
 
 def _describe_slot(slot: Slot) -> str:

@@ -44,6 +44,8 @@ class Slot:
     requirement: Requirement
     kind: str
     """The type of the schedule."""
+    schedules: tuple[Schedule, ...] = ()
+    """The schedules that have this slot. After a change without an answer, a task has the slots of two."""
     cancelled_at: datetime | None = None
     """The time when the task was paused or deleted, which cancels runs that have not started."""
 
@@ -72,11 +74,13 @@ def slots(history: History, until: datetime) -> list[Slot]:
 def _of_task(task: str, calls: Iterable[Call], until: datetime) -> list[Slot]:
     """Return the slots of a task. If two spans contain the same slot, the stricter demand applies."""
     slots_by_time: dict[datetime, Slot] = {}
+    schedules: dict[datetime, list[Schedule]] = defaultdict(list)
     calls = [call for call in calls if call.answer != Answer.REFUSED]
     # a waiting run is cancelled even if its task was resumed meanwhile
     cancellations = [call.requested_at for call in calls if call.operation in {Operation.PAUSE, Operation.DELETE}]
     for span in spans(calls):
         for at, due in _slots_within(span, min(until, span.until)):
+            schedules[at].append(span.schedule)
             slot = Slot(
                 task=task,
                 at=at,
@@ -88,7 +92,7 @@ def _of_task(task: str, calls: Iterable[Call], until: datetime) -> list[Slot]:
             existing = slots_by_time.get(at)
             if existing is None or STRENGTH[slot.requirement] > STRENGTH[existing.requirement]:
                 slots_by_time[at] = slot
-    return list(slots_by_time.values())
+    return [replace(slot, schedules=tuple(schedules[at])) for at, slot in slots_by_time.items()]
 
 
 def spans(calls: Iterable[Call]) -> list[Span]:

@@ -7,10 +7,10 @@ from datetime import timedelta
 import pytest
 from support.drill_records import FAULT, UNTIL, at, row, slot, start
 
-from drill import cross_check
+from drill import cross_check, expected_slots
 from drill.checker import check
 from drill.expected_slots import Requirement
-from drill.history import Policy
+from drill.history import Answer, Call, History, Operation, Policy
 from drill.run_records import Attempt
 from drill.violations import Violation
 
@@ -275,3 +275,27 @@ def test_the_cross_check_finds_wrong_counts_of_the_checker(checker_counts, disag
         early=timedelta(seconds=0.05),
     )
     assert len(list(messages)) == disagreements
+
+
+def call_with_interval(operation, seconds, answer, anchor):
+    schedule = {"type": "interval", "every": 10, "anchor": at(anchor).isoformat()}
+    return Call(
+        task="t",
+        operation=operation,
+        requested_at=at(seconds),
+        answered_at=at(seconds + 1),
+        answer=answer,
+        schedule=schedule,
+    )
+
+
+@pytest.mark.parametrize(("missed", "violation"), [(2, Violation.MISSED), (1, Violation.LOST)])
+def test_after_a_change_without_an_answer_a_run_covers_missed_slots_of_its_own_schedule(missed, violation):
+    created = call_with_interval(Operation.REGISTER, 15, Answer.ACKNOWLEDGED, anchor=0)
+    changed = call_with_interval(Operation.CHANGE, 23, Answer.UNKNOWN, anchor=5)
+    slots = expected_slots.slots(History(calls=(created, changed)), until=at(41))
+
+    verdict = judge(slots, [row(40, missed=missed)], [start(40)])
+
+    assert [each.at for each in slots if each.requirement == Requirement.MUST] == [at(20)]
+    assert verdict.counts == Counter([violation])
