@@ -40,7 +40,7 @@ from beat.rescue import Rescue
 from beat.retention import RetentionJob
 from beat.shard_chores import ShardChores
 from beat.status import BeatStatus
-from beat.watchdog import MarkingRetry, Watchdog, mark_statements
+from beat.watchdog import MarkingRetry, Watchdog
 
 MAX_TICK = 0.5
 """Seconds that a tick without a burst takes at most."""
@@ -84,7 +84,7 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
             self.node.publishers += [thread.publisher for thread in self.chore_threads]
             watched_threads = (threading.current_thread(), *self.chore_threads)
             self.chore_threads += [ShardChores(other) for other in layout.others()]
-            mark_statements()  # before a second thread can create engines at the same time
+            db.engines()  # before a second thread can create them at the same time
             for chore_thread in self.chore_threads:
                 chore_thread.start()
             self.retention_job = RetentionJob()

@@ -15,9 +15,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from redis.retry import Retry
-from sqlalchemy import Engine, event
 
-from app import db
 from app.process import liveness
 from beat.status import BeatStatus
 
@@ -108,29 +106,3 @@ class MarkingRetry(Retry):
             return answer
 
         return super().call_with_retry(marked, *args, **options)
-
-
-def mark_statements() -> None:
-    """Set a mark around each wait for PostgreSQL."""
-    _mark_statements(db.engines().default)
-    _mark_statements(db.engines().lookups)
-
-
-def _mark_statements(engine: Engine) -> None:
-
-    def before(*_: Any) -> None:
-        liveness.mark("a statement", db.WAIT_LIMIT)
-
-    def after(*_: Any) -> None:
-        liveness.mark("PostgreSQL answered")
-
-    hosts = (engine.url.host or "").count(",") + len(engine.url.normalized_query.get("host", ())) + 1
-
-    def connecting(*_: Any) -> None:
-        liveness.mark("connecting to PostgreSQL", hosts * db.CONNECT_TIMEOUT + db.WAIT_LIMIT)
-
-    event.listen(engine, "do_connect", connecting)
-    for name in ("before_cursor_execute", "commit", "rollback"):
-        event.listen(engine, name, before)
-    for name in ("after_cursor_execute", "connect", "checkout", "checkin"):
-        event.listen(engine, name, after)

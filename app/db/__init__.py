@@ -5,8 +5,6 @@ from app.db.engine import CONNECT_TIMEOUT as CONNECT_TIMEOUT
 from app.db.engine import DEFAULT_OPTIONS as DEFAULT_OPTIONS
 from app.db.engine import PRIMARY as PRIMARY
 from app.db.engine import READ_ONLY as READ_ONLY
-from app.db.engine import TIMEOUT_SECONDS as TIMEOUT_SECONDS
-from app.db.engine import WAIT_LIMIT as WAIT_LIMIT
 from app.db.engine import discard_connections as discard_connections
 from app.db.engine import engines as engines
 from app.db.engine import limit_connections as limit_connections
@@ -14,6 +12,8 @@ from app.db.engine import long_connection as long_connection
 from app.db.engine import make_engine as make_engine
 from app.db.engine import reserve_connection as reserve_connection
 from app.db.engine import shard_engines as shard_engines
+from app.db.guard import TIMEOUT_SECONDS as TIMEOUT_SECONDS
+from app.db.guard import WAIT_LIMIT as WAIT_LIMIT
 from app.db.relay import relayed as relayed
 from app.db.session import BULK_LIMIT as BULK_LIMIT
 from app.db.session import Lock as Lock

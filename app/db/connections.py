@@ -13,12 +13,19 @@ from typing import Any
 
 import psycopg
 from psycopg import sql
+from psycopg.conninfo import timeout_from_conninfo
 from psycopg.pq import TransactionStatus
+
+from app.db import guard
+from app.process import liveness
 
 Settings = Mapping[str, str]
 
 POOLED_NAME = "punctual-pooled"
 """The application name behind a pooler, whose idle server connections keep it after Punctual has stopped."""
+
+ADDRESSES_PER_HOST = 3
+"""The number of addresses that a host name is assumed to have. The timeout for connecting applies to each."""
 
 log = logging.getLogger(__name__)
 
@@ -35,6 +42,14 @@ class Connection(psycopg.Connection[Any]):
     """The statements with which each transaction begins behind a pooler."""
     wraps_statements = True
     """Whether a statement in autocommit mode gets a transaction for `local_settings`."""
+
+    def wait(self, *args: Any, **options: Any) -> Any:
+        """Set liveness marks around each wait for the server. psycopg calls this for statements, COPY and commits."""
+        liveness.mark("waiting for PostgreSQL", guard.WAIT_LIMIT)
+        try:
+            return super().wait(*args, **options)
+        finally:
+            liveness.mark("after a wait for PostgreSQL")
 
     def configure(self, settings: Settings, *, has_session: bool = False) -> None:
         """Apply settings to all later statements. Set `has_session` if a pooler is known to pool whole sessions."""
@@ -102,6 +117,9 @@ class _PooledCursor(psycopg.Cursor[Any]):
 
 def connect(**parameters: Any) -> Connection:
     """Open a connection, or log why that fails."""
+    hosts = str(parameters.get("host") or parameters.get("hostaddr")).split(",")
+    longest_wait = len(hosts) * ADDRESSES_PER_HOST * timeout_from_conninfo(parameters)
+    liveness.mark("connecting to PostgreSQL", longest_wait + guard.WAIT_LIMIT)
     with _logged(f"{parameters.get('host')}:{parameters.get('port')}"):
         return Connection.connect(**parameters)
 

@@ -2,13 +2,9 @@
 
 import contextlib
 import json
-import os
-import socket
 import threading
-import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass
 from functools import cache, partial
 from typing import Any, NamedTuple
 
@@ -21,6 +17,7 @@ from sqlalchemy.exc import TimeoutError as PoolTimeout
 
 from app import errors, settings
 from app.db import connections, shards
+from app.db.guard import WAIT_LIMIT, TransactionGuard
 from app.db.idle_connections import IdleConnections
 from app.process import liveness
 from app.telemetry import metrics
@@ -41,12 +38,6 @@ DRIVER_ERRORS = (
     READ_ONLY_SERVER,
 )
 """Raised by psycopg in the same situations. SQLAlchemy translates them only for statements that it executes itself."""
-
-TIMEOUT_SECONDS = 6.0
-"""Maximum duration of a transaction, including waits for the server. Normal transactions are far shorter."""
-
-WAIT_LIMIT = TIMEOUT_SECONDS * 1.1 + 2
-"""Seconds after which a beat's watchdog treats a wait for PostgreSQL as a hang. The guard ends the wait earlier."""
 
 CONNECT_TIMEOUT = 3
 """Seconds to wait for a connection to each host in DATABASE_URL."""
@@ -211,14 +202,15 @@ def make_engine(
         connection = connections.connect(**_parameters(from_url, server))
         with contextlib.ExitStack() as on_error:
             on_error.callback(connection.close)
+            # until the checkout, because SQLAlchemy inspects the server with the first connection of an engine
             guard.begin(connection, record, None)
-            try:
-                connection.configure(options)
-                connection.require(find_problem)
-            finally:
-                guard.end(connection, record)
+            on_error.callback(guard.end, connection, record)
+            connection.configure(options)
+            connection.require(find_problem)
             on_error.pop_all()
         record.info["pool"] = engine.pool
+        # if another thread has the first connection, SQLAlchemy makes this one wait for that inspection
+        liveness.mark("waiting for the first connection", WAIT_LIMIT)
         return connection
 
     def close_if_disposed(connection: connections.Connection | None, record: Any) -> None:
@@ -278,65 +270,6 @@ def _send_binary_lists(connection: Any, _record: Any) -> None:
     The text format takes ten times as long to encode and decode, and every bulk statement passes its rows as lists.
     """
     connection.adapters.register_dumper(list, ListBinaryDumper)
-
-
-@dataclass
-class WatchedConnection:
-    """A connection that is in use and that the guard watches."""
-
-    socket: int
-    """The file descriptor of its socket."""
-    deadline: float
-    """Deadline of its transaction, on the monotonic clock."""
-    is_over: bool = False
-    """Whether the guard has shut the connection down."""
-
-
-class TransactionGuard:
-    """Ends transactions that take longer than TIMEOUT_SECONDS, from a separate thread.
-
-    If the network fails, the server cannot report its timeouts to this process. TCP timeouts do not help if a device on
-    the way still answers. The guard therefore shuts down the socket that the driver uses, and the driver raises the
-    same error as for any lost connection.
-    """
-
-    def __init__(self, on_check: Callable[[], None] = lambda: None) -> None:
-        self.on_check = on_check
-        """Other work for the thread of the guard. It must not wait."""
-        self.lock = threading.Lock()
-        self.running: dict[int, WatchedConnection] = {}
-        self.pid: int | None = None
-
-    def begin(self, connection: Any, record: Any, _proxy: Any) -> None:
-        """Watch a connection that was taken from the pool."""
-        if self.pid != os.getpid():  # threads do not survive a fork
-            self.lock, self.running, self.pid = threading.Lock(), {}, os.getpid()
-            threading.Thread(target=self._watch, name="guard", daemon=True).start()
-        with self.lock:
-            watched = WatchedConnection(socket=connection.fileno(), deadline=time.monotonic() + TIMEOUT_SECONDS)
-            self.running[id(record)] = record.info[WatchedConnection] = watched
-
-    def end(self, _connection: Any, record: Any, *_: Any) -> None:
-        """Stop watching a connection that was returned to the pool or is about to be closed.
-
-        Afterwards, another socket may get the same file descriptor.
-        """
-        with self.lock:
-            self.running.pop(id(record), None)
-
-    def _watch(self) -> None:
-        while True:
-            time.sleep(TIMEOUT_SECONDS / 10)
-            self.on_check()
-            with self.lock:
-                overdue_connections = [
-                    key for key, watched in self.running.items() if watched.deadline < time.monotonic()
-                ]
-                for key in overdue_connections:
-                    watched = self.running.pop(key)
-                    watched.is_over = True
-                    with contextlib.suppress(OSError), socket.socket(fileno=os.dup(watched.socket)) as duplicate:
-                        duplicate.shutdown(socket.SHUT_RDWR)
 
 
 def discard_connections() -> None:
@@ -406,7 +339,6 @@ def driver_connection(pool: Engine) -> Iterator[psycopg.Connection[Any]]:
     try:
         connection: psycopg.Connection[Any] = pooled.driver_connection  # type: ignore[assignment]
         connection.autocommit = True
-        liveness.mark("a statement", WAIT_LIMIT)
         yield connection
         connection.autocommit = False  # the default that the next user expects
     except DRIVER_ERRORS as exc:

@@ -15,7 +15,7 @@ from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
 
 from app import errors
-from app.db import engine, statements
+from app.db import engine, guard, statements
 
 Result = TypeVar("Result")
 
@@ -135,7 +135,7 @@ _UNCONFIRMED = (
 
 def _was_stopped(session: Session, exc: Exception) -> bool:
     """Return whether the error was caused by an exceeded time limit, not by an unavailable PostgreSQL."""
-    watched: engine.WatchedConnection | None = session.info.get("watched")
+    watched: guard.WatchedConnection | None = session.info.get("watched")
     was_cancelled = isinstance(getattr(exc, "orig", None), psycopg.errors.QueryCanceled)
     return was_cancelled or (watched is not None and watched.is_over)
 
@@ -147,9 +147,9 @@ def set_time_limit(session: Session, limit: TimeLimit) -> None:
     time between statements depends on how busy this machine is.
     """
     connection = session.connection()
-    watched: engine.WatchedConnection = connection.info[engine.WatchedConnection]
+    watched: guard.WatchedConnection = connection.info[guard.WatchedConnection]
     # longer, so that PostgreSQL cancels a slow statement first
-    transaction_seconds = max(engine.TIMEOUT_SECONDS, limit.seconds + 1)
+    transaction_seconds = max(guard.TIMEOUT_SECONDS, limit.seconds + 1)
     watched.deadline = time.monotonic() + transaction_seconds
     session.info.update(limit=limit, watched=watched)
     connection.exec_driver_sql(_SET_LIMITS, (str(int(limit.seconds * 1000)), str(int(transaction_seconds * 1000))))

@@ -24,6 +24,10 @@ class Link:
         self.target = target
         self.delay = 0.0
         """Seconds that each chunk is delayed, in both directions."""
+        self.requests = 0
+        """The number of chunks that clients have sent."""
+        self.silent_from: int | None = None
+        """The number of the request, counted from 1, at which the link falls silent."""
         self._flowing = threading.Event()
         self._flowing.set()
         self._lock = threading.Lock()
@@ -98,8 +102,14 @@ class Link:
                 _close(store)
                 return
             self._sockets |= {client, store}
-        for source, sink in ((client, store), (store, client)):
-            threading.Thread(target=self._pump, args=(source, sink), daemon=True).start()
+        threading.Thread(target=self._pump, args=(client, store, self._count_request), daemon=True).start()
+        threading.Thread(target=self._pump, args=(store, client), daemon=True).start()
+
+    def _count_request(self) -> None:
+        with self._lock:  # each connection has its own thread
+            self.requests += 1
+            if self.requests == self.silent_from:
+                self._flowing.clear()
 
     def _connect(self) -> socket.socket:
         if isinstance(self.target, str):
@@ -114,9 +124,10 @@ class Link:
         store.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         return store
 
-    def _pump(self, source: socket.socket, sink: socket.socket) -> None:
+    def _pump(self, source: socket.socket, sink: socket.socket, on_chunk: Callable[[], None] = lambda: None) -> None:
         with contextlib.suppress(OSError):
             while data := source.recv(CHUNK):
+                on_chunk()
                 self._flowing.wait()
                 if self.delay:
                     time.sleep(self.delay)

@@ -1,6 +1,8 @@
 """Transactions: their time limit, and failures of the server."""
 
+import fcntl
 import os
+import socket
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -10,12 +12,12 @@ from uuid import uuid4
 import psycopg
 import pytest
 from pydantic import SecretStr
-from sqlalchemy import delete, text
+from sqlalchemy import delete, event, text
 from sqlalchemy.exc import InternalError
 from support import executor
 
 from app import db, errors
-from app.db import engine, idle_connections, replica
+from app.db import engine, guard, idle_connections, replica
 from app.messages import RunReference
 from app.models import AuditEntry
 
@@ -25,7 +27,7 @@ pytestmark = pytest.mark.usefixtures("database")
 @pytest.fixture
 def short_transactions(monkeypatch):
     """Use a new engine whose transactions may take half a second."""
-    monkeypatch.setattr(engine, "TIMEOUT_SECONDS", 0.5)
+    monkeypatch.setattr(guard, "TIMEOUT_SECONDS", 0.5)
     db.engines().dispose()
     db.engines.cache_clear()
     yield
@@ -226,3 +228,24 @@ def test_a_spare_connection_is_closed_after_a_while_and_one_in_use_is_not(monkey
         assert used.scalar(pid) == used_pid
     for _ in range(3):
         db.ping()
+
+
+def test_the_guard_spares_a_socket_that_has_the_descriptor_of_a_failed_connection(database, eventually):
+    pool = db.make_engine(SecretStr(database))
+    seen = {}
+
+    def fail(connection, record):
+        seen.update(descriptor=connection.fileno(), watched=record.info[guard.WatchedConnection])
+        raise psycopg.OperationalError("server closed the connection unexpectedly")
+
+    event.listen(pool, "connect", fail)
+    sender, receiver = socket.socketpair()
+    with pytest.raises(psycopg.OperationalError):
+        pool.raw_connection()
+    with sender, receiver, socket.socket(fileno=fcntl.fcntl(sender, fcntl.F_DUPFD, seen["descriptor"])) as successor:
+        seen["watched"].deadline = 0
+        eventually(lambda: seen["watched"].is_over)
+        with pytest.raises(psycopg.OperationalError):
+            pool.raw_connection()  # waits until the guard has finished its check
+        successor.sendall(b"open")
+        assert receiver.recv(4) == b"open"
