@@ -59,6 +59,7 @@ def register(
     body = {"target": target, "kwargs": dict(kwargs or {}), **fields}
     bodies = [body | {"schedule": {"type": "once", "at": slot.isoformat()}} for slot in slots]
     with db.transaction() as session:
+        db.set_time_limit(session, db.BULK_LIMIT)
         created = lifecycle.create_many(session, clock.now(), [schema.load(body) for body in bodies])
     return [task.id for task in created]
 

@@ -33,6 +33,7 @@ def fill(count: int = TASKS, seed: int = 7) -> None:
         )
     for first in range(0, count, 1000):
         with db.transaction() as session:
+            db.set_time_limit(session, db.BULK_LIMIT)
             now = db.now(session)
             bodies = [_body(rng, number, now) for number in range(first, min(first + 1000, count))]
             lifecycle.create_many(session, now, [schema.load(body) for body in bodies])

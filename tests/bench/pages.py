@@ -113,6 +113,7 @@ def fill(runs: int = RUNS_EACH) -> None:
         for number in range(TEMPLATE_TASKS)
     ]
     with db.transaction() as session:
+        db.set_time_limit(session, db.BULK_LIMIT)
         lifecycle.create_many(session, now, [schema.load(body) for body in bodies])
     changed_columns = {
         "id": "gen_random_uuid()",

@@ -69,6 +69,7 @@ def start(loops, fields, postbox):
             target_columns = {"queue": "default", "signature": "", "documentation": "", "last_seen_at": db.now(session)}
             session.merge(Target(name=target, **target_columns))
         with db.transaction() as session:
+            db.set_time_limit(session, db.BULK_LIMIT)
             items = [fields(target=target, kwargs=kwargs, schedule={"type": "now"}, **changed) for kwargs in arguments]
             tasks = lifecycle.create_many(session, db.now(session), items)
         fire(postbox.publish, [task.id for task in tasks])

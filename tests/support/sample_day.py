@@ -123,6 +123,7 @@ LEARN = text("""
 def fill() -> None:
     """Create the tasks with their runs of the last 24 hours, incidents, statistics and processes."""
     with db.transaction() as session:
+        db.set_time_limit(session, db.BULK_LIMIT)
         now = db.now(session)
         session.execute(TARGET)
         offsets = [timedelta(seconds=number * 37 % task[1]) for number, task in enumerate(TASKS)]
@@ -235,6 +236,7 @@ def add_outages() -> None:
     """Add a queue without a worker, a host that fails, a full limit, and a task that a person paused."""
     failed, late = IncidentKind.FAILED, IncidentKind.LATE
     with db.transaction() as session:
+        db.set_time_limit(session, db.BULK_LIMIT)
         now = db.now(session)
         limits.save(session, now, "mail-gateway", {"concurrency": 2, "per_second": 5})
         bodies = [_body(prefix + name, 120, now) | more for prefix, names, more, _ in OUTAGES for name in names]

@@ -76,6 +76,7 @@ def test_one_failed_task_and_its_recovery_arrive_with_local_times_and_links(rece
 def test_an_outage_arrives_as_one_text_that_accounts_for_every_task(received, fields, count, language):
     items = [fields(name=f"job-{n}") for n in range(count)]
     with db.transaction() as session:  # in one statement, because a transaction has a time limit
+        db.set_time_limit(session, db.BULK_LIMIT)
         tasks = lifecycle.create_many(session, db.now(session), items)
     fail(*tasks, note=ERRORS[language])
     [message] = received()

@@ -300,6 +300,7 @@ def test_the_forecast_shows_how_long_a_burst_waits_for_its_limit(fields):
         now = db.now(session)
         noon = (now + timedelta(hours=2)).replace(minute=0, second=0, microsecond=0)
         daily = {"type": "once", "at": noon.isoformat()}
+        db.set_time_limit(session, db.BULK_LIMIT)
         lifecycle.create_many(session, now, [fields(schedule=daily, limit="crm") for _ in range(2000)])
         tasks = lifecycle.create_many(session, now, [fields(schedule=daily, limit="slow") for _ in range(30)])
         pace = {"target": "debug.echo", "seconds": 4.0, "runs": 8, "newest": now, "computed_at": now}

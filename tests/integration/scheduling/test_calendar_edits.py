@@ -281,6 +281,7 @@ def test_catch_up_and_backfill_leave_out_closed_days(travel, fields, postbox):
 def test_many_tasks_are_retimed_in_batches(travel, fields):
     schedule = {"type": "cron", "expression": "0 9 * * *", "calendar": "c"}
     with db.transaction() as session:
+        db.set_time_limit(session, db.BULK_LIMIT)
         tasks = lifecycle.create_many(session, now(), [fields(schedule=schedule)] * (retiming.BATCH + 1))
     save(closed=[1])
     assert 0 < chores.retime_tasks().work <= retiming.BATCH

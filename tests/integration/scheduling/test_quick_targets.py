@@ -61,6 +61,7 @@ def fire_burst(fields, postbox, count):
     """Fire this number of tasks of a target that is known to be quick."""
     with db.transaction() as session:
         session.execute(update(Target).values(duration=timedelta(milliseconds=1)))
+        db.set_time_limit(session, db.BULK_LIMIT)
         tasks = lifecycle.create_many(
             session, db.now(session), [fields(schedule={"type": "now"}) for _ in range(count)]
         )

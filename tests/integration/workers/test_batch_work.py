@@ -73,6 +73,7 @@ def batched(fields, postbox):
             target_columns = {"queue": "default", "signature": "", "documentation": "", "last_seen_at": db.now(session)}
             session.merge(Target(name="test.each", **target_columns))
         with db.transaction() as session:
+            db.set_time_limit(session, db.BULK_LIMIT)
             now = db.now(session)
             items = [
                 fields(target="test.each", kwargs=kwargs, schedule={"type": "now"}, **changed) for kwargs in arguments
