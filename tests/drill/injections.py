@@ -33,11 +33,11 @@ from drill.workload import Workload
 QUEUE = "default"
 BACKLOG = 1000
 
-MIN_QUEUED = 750
+MIN_QUEUED_SHARE = 0.75
 """A fifth of the backlog are HTTP calls. They may be preloaded, and then never reach the queue."""
 
-BACKLOG_AHEAD = 6.0
-"""Seconds from the creation of a backlog to its slot."""
+BACKLOG_AHEAD = 18.0
+"""Seconds to register a backlog before its slot. That takes up to 5 s on two free cores."""
 
 SENDING_SECONDS = 0.3
 """Seconds in which beats have sent the runs that they recorded as queued."""
@@ -351,12 +351,13 @@ def queue_loses(*, is_deleted: bool) -> Injection:
         context.workload.burst(BACKLOG, at)
         if context.stack.has_app:  # earlier, so that they are sent when the others are
             context.workload.defer(jobs.app_call, APP_BACKLOG, at - timedelta(seconds=0.1))
-        sleep_until(at - timedelta(seconds=0.3))
+        silent_at = at - timedelta(seconds=0.3)
+        require_registered_before(silent_at)
+        sleep_until(silent_at)
+        least = int(BACKLOG * MIN_QUEUED_SHARE)
         with _broken(["worker", "app"], "RabbitMQ", "silent")(context), context.stack.connect() as connection:
             channel = connection.default_channel
-            servers.poll(
-                lambda: _queued(context.stack) >= MIN_QUEUED, within=10, description=f"a backlog of {MIN_QUEUED}"
-            )
+            servers.poll(lambda: _queued(context.stack) >= least, within=10, description=f"a backlog of {least}")
             time.sleep(SENDING_SECONDS)
             is_amqp = connection.transport.driver_type == "amqp"
             empty = channel.queue_delete if is_deleted and is_amqp else channel.queue_purge
@@ -404,6 +405,13 @@ def _broken(processes_or_kinds: Collection[str], store: str, mode: str) -> Injec
             yield
 
     return inject
+
+
+def require_registered_before(deadline: datetime) -> None:
+    """Raise if the tasks for a fault were registered too late, because the fault would then prove nothing."""
+    late = (datetime.now(UTC) - deadline).total_seconds()
+    if late > 0:
+        raise RuntimeError(f"registering the tasks took {late:.1f} s too long. Repeat this on a less busy machine")
 
 
 def sleep_until(at: datetime) -> None:

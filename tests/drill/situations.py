@@ -12,6 +12,7 @@ from drill.injections import (
     FAIL_POINT_TIMEOUT,
     DrillContext,
     Injection,
+    require_registered_before,
     sleep_until,
 )
 from drill.stack import BUCKETS
@@ -29,8 +30,11 @@ FULL_LEASE_AGE = 14.0
 """Seconds after which an attempt has the longest lease."""
 
 BURST_CALLS = 4_000
-BURST_AHEAD = 18.0
-"""Seconds to register and preload a burst."""
+BURST_AHEAD = 50.0
+"""Seconds to register and preload a burst. Registering takes 6 s on two free cores, and 24 s on busy ones."""
+
+PRELOAD_LEAD = timedelta(seconds=5)
+"""The default of PUNCTUAL_PRELOAD_LEAD."""
 
 
 def amid_calls(inject: Injection) -> Injection:
@@ -68,6 +72,7 @@ def around_burst(inject: Injection, offset: float) -> Injection:
     def around(context: DrillContext) -> Iterator[None]:
         at = (datetime.now(UTC) + timedelta(seconds=BURST_AHEAD)).replace(microsecond=0)
         context.workload.register_jobs(jobs.request, BURST_CALLS, at, 0)
+        require_registered_before(at - PRELOAD_LEAD)
         sleep_until(at + timedelta(seconds=offset))
         postponed = (at + PRELOAD_WINDOW).timestamp()
         with context.stack.redis.client() as client:
