@@ -15,7 +15,6 @@ from uuid import UUID
 import redis
 from redbeat import RedBeatScheduler
 from redbeat.schedulers import REDBEAT_REDIS_KEY
-from redis.backoff import NoBackoff
 
 from app import clock, db, errors, settings
 from app.broker import publisher
@@ -40,7 +39,7 @@ from beat.rescue import Rescue
 from beat.retention import RetentionJob
 from beat.shard_chores import ShardChores
 from beat.status import BeatStatus
-from beat.watchdog import MarkingRetry, Watchdog
+from beat.watchdog import Watchdog
 
 MAX_TICK = 0.5
 """Seconds that a tick without a burst takes at most."""
@@ -67,7 +66,7 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
     def __init__(self, app: Any, lazy: bool = False, **kwargs: Any) -> None:  # noqa: FBT001, FBT002 - Celery's own
         availability.exit_on_contradiction()
         # RedBeat's get_redis uses this client. Behind Sentinels it would otherwise make a new one for each call.
-        client = clients.connect(retry=MarkingRetry(NoBackoff(), retries=1))
+        client = clients.connect()
         setattr(app, REDBEAT_REDIS_KEY, client)
         super().__init__(app, lazy=lazy, **kwargs)
         self.lock_key = None  # RedBeat has one lock per process; a Punctual beat has one per bucket

@@ -14,8 +14,6 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from redis.retry import Retry
-
 from app.process import liveness
 from beat.status import BeatStatus
 
@@ -92,17 +90,3 @@ class Watchdog(threading.Thread):
         writer.start()
         writer.join(LOG_TIMEOUT)
         self.end(EXIT_CODE)
-
-
-class MarkingRetry(Retry):
-    """Retries Redis calls, and sets a mark before and after each try. The client's timeouts limit each try, but not
-    the sum of all tries."""
-
-    def call_with_retry(self, do: Callable[[], Any], *args: Any, **options: Any) -> Any:
-        def marked() -> Any:
-            liveness.mark("Redis")
-            answer = do()
-            liveness.mark("Redis answered")
-            return answer
-
-        return super().call_with_retry(marked, *args, **options)

@@ -1,5 +1,6 @@
 """Connect to the Redis in REDIS_URL."""
 
+from collections.abc import Callable
 from functools import cache
 from typing import Any
 
@@ -10,18 +11,37 @@ from redis.retry import Retry
 from redis.sentinel import Sentinel
 
 from app import errors, settings
+from app.process import liveness
 from app.redis import cluster
 from app.settings import redis_url
+
+
+class MarkingRetry(Retry):
+    """Sets a liveness mark before and after each try. The client's timeouts limit each try, but not their sum."""
+
+    def __init__(self, longest_try: float) -> None:
+        # retry once for a stale connection; the default of redis-py would wait several seconds in between
+        super().__init__(NoBackoff(), retries=1)
+        self.wait_limit = max(liveness.HANG_TIMEOUT, longest_try + 1)
+
+    def call_with_retry(self, do: Callable[[], Any], *args: Any, **options: Any) -> Any:
+        def marked() -> Any:
+            liveness.mark("Redis", self.wait_limit)
+            answer = do()
+            liveness.mark("Redis answered", self.wait_limit)  # if this try only connected, the command follows
+            return answer
+
+        return super().call_with_retry(marked, *args, **options)
 
 
 def connect(**options: Any) -> redis.Redis:
     """Create a client for the Redis in REDIS_URL: a server, a socket, a cluster, or a master behind Sentinels."""
     url = redis_url.parse(settings.load().REDIS_URL.get_secret_value())
-    # retry once for a stale connection; the default of redis-py would wait several seconds in between
-    retry = Retry(NoBackoff(), retries=1)
-    limits = {"socket_timeout": 2, "socket_connect_timeout": 1, "retry": retry}
+    limits = {"socket_timeout": 2, "socket_connect_timeout": 1}
     # another program may have written invalid UTF-8; it must be readable, so that the entry can be quarantined
     options = {"decode_responses": True, "encoding_errors": "surrogateescape"} | limits | options
+    effective = options | parse_url(url.plain)  # type: ignore[no-untyped-call]  # the URL may have other timeouts
+    options.setdefault("retry", MarkingRetry(effective["socket_connect_timeout"] + effective["socket_timeout"]))
     return cluster.Client(url, **options) if url.service is None else _master(url, options)
 
 

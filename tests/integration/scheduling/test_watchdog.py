@@ -186,10 +186,23 @@ def test_a_beat_survives_an_outage_of_all_databases(beat, eventually, fault):
     database, cache, broker = (getattr(link, fault)() for link in beat.links)
     with database, cache, broker:
         time.sleep(20 if fault == "silent" else 8)  # an unresponsive server is noticed later
-        assert beat.poll() is None
+        assert beat.poll() is None, re.findall(r"thread \S+ hangs in '.*?'", beat.log())
         assert beat.health()["role"] == "standby"
     eventually(lambda: leads(beat), within=20)
     assert "hangs in" not in beat.log()
+
+
+@pytest.mark.processes
+def test_a_beat_waits_for_redis_as_long_as_its_url_demands(database, request, monkeypatch, eventually):
+    with monkeypatch.context() as patch:
+        patch.setenv("REDIS_URL", f"{os.environ['REDIS_URL']}?socket_timeout=6")
+        beat = request.getfixturevalue("beat")
+    eventually(lambda: leads(beat), within=30)
+    _, cache, _ = beat.links
+    with cache.silent():
+        time.sleep(8)
+    assert beat.poll() is None
+    eventually(lambda: leads(beat), within=20)
 
 
 def test_the_health_file_replaces_no_other_file(redis_client, tmp_path, caplog):
