@@ -17,7 +17,7 @@ from sqlalchemy.exc import TimeoutError as PoolTimeout
 
 from app import errors, settings
 from app.db import connections, shards
-from app.db.guard import WAIT_LIMIT, TransactionGuard
+from app.db.guard import WAIT_LIMIT, TransactionGuard, watch_once
 from app.db.idle_connections import IdleConnections
 from app.process import liveness
 from app.telemetry import metrics
@@ -171,7 +171,8 @@ def find_membership(shard: int) -> shards.Membership | None:
     url = make_url(settings.load().database_urls[shard].get_secret_value())
     _, from_url = url.get_dialect()().create_connect_args(url)
     try:
-        with connections.Connection.connect(**_parameters(from_url, PRIMARY), autocommit=True) as connection:
+        connection = connections.Connection.connect(**_parameters(from_url, PRIMARY), autocommit=True)
+        with connection, watch_once(connection):
             return shards.read_membership(connection)
     except DRIVER_ERRORS:
         return None
@@ -191,6 +192,7 @@ def make_engine(
         max_overflow=size.extra,
         pool_timeout=3,
         pool_use_lifo=True,
+        use_native_hstore=False,  # no column has that type, and looking it up takes three round trips
         json_deserializer=_read_json,
         hide_parameters=True,  # arguments of tasks may contain secrets, and errors are logged
     )
@@ -202,14 +204,15 @@ def make_engine(
         connection = connections.connect(**_parameters(from_url, server))
         with contextlib.ExitStack() as on_error:
             on_error.callback(connection.close)
-            # until the checkout, because SQLAlchemy inspects the server with the first connection of an engine
             guard.begin(connection, record, None)
             on_error.callback(guard.end, connection, record)
             connection.configure(options)
             connection.require(find_problem)
             on_error.pop_all()
         record.info["pool"] = engine.pool
-        # if another thread has the first connection, SQLAlchemy makes this one wait for that inspection
+        # Before the checkout, SQLAlchemy inspects the server with the first connection of an engine. If another thread
+        # has that connection, this one waits for it.
+        guard.begin(connection, record, None)
         liveness.mark("waiting for the first connection", WAIT_LIMIT)
         return connection
 

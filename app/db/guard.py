@@ -5,7 +5,7 @@ import os
 import socket
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
@@ -75,6 +75,19 @@ class TransactionGuard:
                     _shut_down(watched.connection)
 
 
+@contextlib.contextmanager
+def watch_once(connection: psycopg.Connection[Any]) -> Iterator[None]:
+    """Limit the use of a connection outside of a pool. No thread remains, so the process may fork afterwards."""
+    timer = threading.Timer(TIMEOUT_SECONDS, _shut_down, [connection])
+    timer.daemon = True
+    timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()
+        timer.join()
+
+
 def _shut_down(connection: psycopg.Connection[Any]) -> None:
     # The pool closes a connection without an event if its first statements fail, and another socket may get its
     # descriptor. So the descriptor is read only now, which raises if the connection is closed.
@@ -82,4 +95,5 @@ def _shut_down(connection: psycopg.Connection[Any]) -> None:
         contextlib.suppress(OSError, psycopg.OperationalError),
         socket.socket(fileno=os.dup(connection.fileno())) as duplicate,
     ):
-        duplicate.shutdown(socket.SHUT_RDWR)
+        if not connection.closed:  # its thread may have closed it just before `dup`
+            duplicate.shutdown(socket.SHUT_RDWR)

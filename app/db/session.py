@@ -144,7 +144,8 @@ def set_time_limit(session: Session, limit: TimeLimit) -> None:
     """Set the time limit for the following statements of a transaction.
 
     A limit above TIMEOUT_SECONDS also extends the whole transaction. A lower limit does not shorten it, because the
-    time between statements depends on how busy this machine is.
+    time between statements depends on how busy this machine is. A beat's watchdog still allows each statement only
+    WAIT_LIMIT.
     """
     connection = session.connection()
     watched: guard.WatchedConnection = connection.info[guard.WatchedConnection]

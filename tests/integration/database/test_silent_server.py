@@ -10,6 +10,7 @@ from pydantic import SecretStr
 from sqlalchemy import make_url
 
 from app import db, errors
+from app.db.engine import find_membership
 from app.models import AuditEntry
 from app.process import liveness
 from beat.leases import Leases
@@ -78,15 +79,23 @@ def write_watched(redis_client, cleanup):
 def test_postgresql_may_fall_silent_at_any_request_of_a_new_engine(new_link, write_watched):
     counting, url = new_link()
     assert write(url)
-    urls = []
-    for number in range(1, counting.requests + 1):
-        link, url = new_link()
+    links = dict(new_link() for _ in range(counting.requests))
+    for number, link in enumerate(links, 1):
         link.silent_from = number
-        urls.append(url)
-    results = write_watched(urls)
-    # The last request closes the connection and needs no answer. The parts of the COPY may arrive together.
-    assert len(results) > 10
-    assert not any(results[:-3])
+    results = write_watched(links.values())
+    # Later links may see no silence, because the parts of a COPY can arrive together and the farewell has no answer.
+    assert results[:10] == [False] * 10
+
+
+def test_the_check_of_a_shard_at_the_start_ends_if_postgresql_falls_silent(new_link, configure):
+    link, url = new_link()
+    configure(DATABASE_URL=f"{url}?sslmode=disable")
+    link.silent_from = 2  # the first statement, unless the server asks for a password
+    results = []
+    thread = threading.Thread(target=lambda: results.append(find_membership(0)))
+    thread.start()
+    thread.join(30)
+    assert results == [None]
 
 
 @pytest.mark.parametrize(("silent_hosts", "options"), [(2, {}), (1, {"connect_timeout": "6"})])
