@@ -106,6 +106,7 @@ def test_with_docker_a_worker_uses_the_image_of_the_dockerfile_and_the_network_o
     engine.python("billing", ["celery"], env, tmp_path)
     [built] = fake_engine.built
     assert (ROOT / "Dockerfile").samefile(f"{built['path']}/Dockerfile")
+    assert (ROOT / "Dockerfile").read_text().endswith(f"FROM {built['target']}\n")  # the image that users get
     worker, billing = fake_engine.ran
     assert worker["image"] == "an image"
     assert worker["command"] == ["bash", "-c", "celery -A workers.main:celery_app worker"]

@@ -82,7 +82,8 @@ class Docker:
 
     @cached_property
     def _image(self):
-        return self.client.images.build(path=str(ROOT), tag="punctual:tests", rm=True)[0]
+        # This client has no BuildKit. Without a target it would build every stage, and the gateway's needs BuildKit.
+        return self.client.images.build(path=str(ROOT), target="processes", tag="punctual:tests", rm=True)[0]
 
 
 class Machine:
