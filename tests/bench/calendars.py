@@ -22,25 +22,27 @@ def edit() -> list[Figure]:
     """Close the day of all next slots. Each task has its own time and jitter, so that no two share a computation."""
     today = clock.now().date()
     days = [str(today + timedelta(days=number)) for number in range(4)]
-    _save(closed=days[:3])  # no task of the calendar is due during the measurement
+    # No task of the calendar is due during the measurement. The last day is opened, because it may be a holiday.
+    _save(closed=days[:3], opened=days[3:])
     with load.running():
         load.warm_up()
         for start in range(0, TASKS, BATCH):
             _register(min(BATCH, TASKS - start))
         load.wait_until_synced(before=clock.now() + timedelta(minutes=5))
+        if (due := _count_due_by(days[-1])) != TASKS:
+            raise environment.NotReached(f"the edit would move the next slots of only {due} tasks")
         first = slot_ahead(PER_SECOND * SECONDS)
         slots = sorted(first + timedelta(seconds=random.uniform(0, SECONDS)) for _ in range(PER_SECOND * SECONDS))
         load.fill(slots)
         load.wait_until_synced(before=first)
         time.sleep(max(0, (first - clock.now()).total_seconds()))
         started = time.monotonic()
-        _save(closed=days)
+        _save(closed=days, opened=[])
         saved = time.monotonic()
         while load.scalar("SELECT is_retiming FROM calendars") and time.monotonic() < started + 900:
             time.sleep(0.5)
         corrected = time.monotonic()
-        closed = "calendar_name IS NOT NULL AND next_run_at < CAST(:day AS timestamptz) + interval '1 day'"
-        if left := load.scalar(f"SELECT count(*) FROM tasks WHERE {closed}", day=f"{days[-1]}T00:00Z"):
+        if left := _count_due_by(days[-1]):
             raise environment.NotReached(f"the next slots of {left} tasks are still on a closed day")
         time.sleep(max(0, (slots[-1] - clock.now()).total_seconds()))
         load.wait_for("succeeded", len(slots), since=first, within=30)
@@ -53,9 +55,14 @@ def edit() -> list[Figure]:
     ]
 
 
-def _save(closed: list[str]) -> None:
+def _count_due_by(day: str) -> int:
+    is_due = "calendar_name IS NOT NULL AND next_run_at < CAST(:day AS timestamptz) + interval '1 day'"
+    return int(load.scalar(f"SELECT count(*) FROM tasks WHERE {is_due}", day=f"{day}T00:00Z"))
+
+
+def _save(closed: list[str], opened: list[str]) -> None:
     public_days = calendar_days.public_days("DE-BY", clock.now())
-    fields = {"holidays": "DE-BY", "weekend": [], "closed": closed, "open": []}
+    fields = {"holidays": "DE-BY", "weekend": [], "closed": closed, "open": opened}
     with db.transaction() as session:
         calendars.save(session, "bench", fields, public_days)
 
