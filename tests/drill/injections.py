@@ -65,6 +65,8 @@ class DrillContext:
     random: random.Random
     until_checked: ExitStack
     silences: list[Silence] = field(default_factory=list)
+    breaches: list[str] = field(default_factory=list)
+    """Exceeded bounds that an injection has measured itself. An exception would leave the slots unchecked."""
 
     @contextmanager
     def silence(self, *, is_frozen: bool = False) -> Iterator[None]:

@@ -189,6 +189,7 @@ def run_fault(current: Stack, fault: Fault, plan: Plan, rng: random.Random, prin
                 stack=current, workload=workload, recorder=start_recorder, random=rng, until_checked=until_checked
             )
             _inject_variants(context, fault, plan, print_line, result)
+            result.broken += context.breaches
             result.restarts = current.ends() - earlier_ends
             time.sleep(plan.quiet)
             result.verdict = _check_slots(context, fault, result, plan.promise)

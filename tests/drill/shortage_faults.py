@@ -11,7 +11,6 @@ from pathlib import Path
 
 import psycopg
 
-from deploy.local import supervisor
 from drill import executions, injections, jobs, servers, situations, stack
 from drill.faults import Bound, Fault, single_variant
 from drill.history import Policy
@@ -55,9 +54,10 @@ def kill_worker_on_slow_database(context: DrillContext) -> Iterator[None]:
         context.stack.of("worker")[0].kill()
         servers.poll(lambda: starts()[-1] > killed_at, within=3 * FAIL_POINT_TIMEOUT, description="its repetition")
         delay = starts()[-1] - killed_at
-        print(f"the long job was repeated after {delay.total_seconds():.1f} s", flush=True)
+        description = f"the long job was repeated after {delay.total_seconds():.1f} s"
+        print(description, flush=True)
         if delay > REPEATED_WITHIN:
-            raise supervisor.StartError(f"the long job was repeated after {delay.total_seconds():.0f} s")
+            context.breaches.append(description)
         yield
 
 
