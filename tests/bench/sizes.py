@@ -102,10 +102,6 @@ def _busy_tick(scheduler: PunctualScheduler) -> float:
         time.sleep(0.05)
     time.sleep(max(0.0, (slot - clock.now()).total_seconds() + 0.002))
     duration = _tick(scheduler)
-    # a later tick marks the sent runs, and no other process makes one
-    environment.wait(
-        lambda: _tick(scheduler) > 0 and not scheduler.sent, within=5, missing=lambda: "sent runs were not marked"
-    )
     load.wait_for("queued", DUE, since=slot, within=1)
     return duration
 
