@@ -4,6 +4,7 @@ import argparse
 import pkgutil
 import sys
 import time
+import traceback
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -104,12 +105,13 @@ def selected(names: Sequence[str]) -> list[str]:
     return [name for name in BENCHMARKS if name in (selected_names or BENCHMARKS.keys() - ON_REQUEST)]
 
 
-def measure(names: Sequence[str], rounds: int) -> list[figures.Figure]:
+def measure(names: Sequence[str], rounds: int) -> tuple[list[figures.Figure], list[str]]:
     """Run each benchmark `rounds` times, in turns, so that a busy minute does not affect only one of them.
 
-    A benchmark that fails is reported and skipped.
+    Return the figures, and the rounds that failed.
     """
     all_figures: list[figures.Figure] = []
+    failed: list[str] = []
     for number in range(rounds):
         for name in names:
             started = time.monotonic()
@@ -117,15 +119,18 @@ def measure(names: Sequence[str], rounds: int) -> list[figures.Figure]:
             try:
                 environment.clean()
                 figures_ = pkgutil.resolve_name(BENCHMARKS[name])()
-            except (environment.NotReached, supervisor.StartError) as exc:
+            except Exception as exc:  # noqa: BLE001 - the other results may have taken hours
+                if not isinstance(exc, environment.NotReached | supervisor.StartError):
+                    traceback.print_exc()
+                failed.append(f"round {number + 1} of {name}")
                 output = "".join(f"\n    {line}" for line in environment.LAST_OUTPUT)
-                print(f"bench: round {number + 1} of {name} failed: {exc}{output}", file=sys.stderr, flush=True)
+                print(f"bench: {failed[-1]} failed: {exc}{output}", file=sys.stderr, flush=True)
                 continue
             values = ", ".join(f"{figure.value:,.2f} {figure.unit}" for figure in figures_)
             seconds = time.monotonic() - started
             print(f"round {number + 1} of {rounds}: {name} took {seconds:.0f} s: {values}", file=sys.stderr, flush=True)
             all_figures += figures_
-    return all_figures
+    return all_figures, failed
 
 
 def main() -> int:
@@ -147,17 +152,21 @@ def main() -> int:
         parser.error("--chart draws the burst of HTTP calls; add the name peers")
     try:
         with environment.stores():
-            rows = figures.rows(measure(names, options.rounds))
+            measured, failed = measure(names, options.rounds)
     except KeyboardInterrupt:
         return 130
     except (environment.ForeignData, supervisor.StartError) as exc:
         print(f"bench: {exc}", file=sys.stderr)
         return 1
-    print(f"\n{figures.table(rows)}")
+    rows = figures.rows(measured)
+    print(f"\n{figures.table(rows)}", flush=True)
     if options.json:
         figures.save(rows, options.json)
     if options.chart and (bursts := [row for row in rows if row.name == shapes.INSTANT.arrival_name]):
         options.chart.write_text(chart.draw(bursts), encoding="utf-8")
+    if failed:
+        print(f"bench: these failed and are not in the table: {', '.join(failed)}", file=sys.stderr)
+        return 1
     return 0
 
 

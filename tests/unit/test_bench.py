@@ -1,9 +1,13 @@
+import contextlib
+import json
 import re
 from pathlib import Path
 from xml.etree import ElementTree as ET
 
-from bench import chart, figures
-from bench.__main__ import BENCHMARKS, GROUPS, selected
+import pytest
+
+from bench import chart, environment, figures
+from bench.__main__ import BENCHMARKS, GROUPS, main, selected
 from bench.figures import STOCK, Figure, Row
 
 ROOT = Path(__file__).parent.parent.parent
@@ -54,6 +58,26 @@ def test_each_benchmark_is_selected_once_and_a_group_selects_its_members():
     assert selected([]) == [name for name in BENCHMARKS if name not in {"size-10m", "idle-after-burst", "idle-hour"}]
     assert selected(["stock", "burst"]) == ["steady", "stock-steady", "burst", "stock-burst"]
     assert {member for members in GROUPS.values() for member in members} <= BENCHMARKS.keys()
+
+
+@pytest.mark.parametrize("error", [environment.NotReached("too few runs"), AttributeError("no such name")])
+def test_a_benchmark_that_fails_is_named_and_the_results_of_the_others_are_kept(error, monkeypatch, capsys, tmp_path):
+    def fail():
+        raise error
+
+    saved = tmp_path / "results.json"
+    monkeypatch.setattr("bench.lateness.soon", fail)
+    monkeypatch.setattr("bench.lateness.steady", lambda: [Figure(name="median delay", value=3.0, unit="ms")])
+    monkeypatch.setattr(environment, "stores", contextlib.nullcontext)
+    monkeypatch.setattr(environment, "clean", lambda: None)
+    monkeypatch.setattr("deploy.local.supervisor.interrupt_on_signal", lambda: None)
+    monkeypatch.setattr("sys.argv", ["bench", "soon", "steady", "--rounds=2", f"--json={saved}"])
+    assert main() == 1
+    output = capsys.readouterr()
+    assert "median delay" in output.out
+    assert [row["values"] for row in json.loads(saved.read_text())] == [[3.0, 3.0]]
+    assert str(error) in output.err
+    assert output.err.endswith("bench: these failed and are not in the table: round 1 of soon, round 2 of soon\n")
 
 
 def test_the_performance_page_lists_every_benchmark():
