@@ -37,6 +37,7 @@ BENCHMARKS = {
     "http-slow": "bench.http:slow",
     "http-stalled": "bench.http:stalled",
     "http-tls": "bench.http:encrypted",
+    "http-tls-one-host": "bench.http:encrypted_to_one_host",
     "http-steady": "bench.http:steady",
     "http-steady-released": "bench.http:steady_released",
     "http-memory": "bench.http:memory",

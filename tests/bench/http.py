@@ -110,6 +110,11 @@ def encrypted() -> list[Figure]:
     return [Figure(name=f"10,000 HTTPS calls to {len(HOSTS)} hosts: last arrival", value=max(delays), unit="s")]
 
 
+def encrypted_to_one_host() -> list[Figure]:
+    delays = _burst(CALLS, QUICK, is_encrypted=True)
+    return [Figure(name="10,000 HTTPS calls to one host: last arrival", value=max(delays), unit="s")]
+
+
 def steady() -> list[Figure]:
     """Calls at random instants."""
     with _running() as receiver:
@@ -186,7 +191,8 @@ def _shares(slots: Sequence[datetime], count: int) -> list[Sequence[datetime]]:
 def _running(*, is_encrypted: bool = False) -> Iterator[Receiver]:
     """Run a receiver, beats and a worker."""
     with receiving(is_encrypted=is_encrypted) as receiver:
-        env = {"SSL_CERT_FILE": str(receiver.certificate)} if receiver.certificate else {}
+        # with the machine's SSL_CERT_DIR, libcurl would read the authorities again for each connection
+        env = {"SSL_CERT_FILE": str(receiver.certificate), "SSL_CERT_DIR": ""} if receiver.certificate else {}
         with load.running(env=env):
             yield receiver
 
