@@ -13,7 +13,7 @@ from app import clock, db, schemas
 from app.enums import Trigger
 from app.models import Run
 from app.runs import limits, transitions
-from app.tasks import lifecycle
+from app.tasks import lifecycle, upcoming
 from bench import environment, load
 from bench.bursts import slot_ahead
 from bench.figures import PUNCTUAL, Figure
@@ -79,9 +79,11 @@ def limit_gap() -> list[Figure]:
             now = db.now(session)
             limits.save(session, now, "one", {"concurrency": 1, "per_second": None})
             lifecycle.create_many(session, now, [schemas.TaskSchema().load(body) for _ in range(LIMITED_RUNS)])
-        since = now.replace(microsecond=0)
+        since = upcoming.to_milliseconds(now)  # the runs of the warm-up may be of the same second
         load.wait_for("succeeded", LIMITED_RUNS, since=since, within=60)
         runs = sorted(load.delays_after_slot(since), key=lambda run: run["started_at"])
+    if len(runs) != LIMITED_RUNS:
+        raise environment.NotReached(f"{len(runs)} runs were measured instead of {LIMITED_RUNS}")
     gaps = [run["started_at"] - before["finished_at"] for before, run in pairwise(runs)]
     return [Figure(name="from an end to the next start under a limit", value=statistics.median(gaps) * 1000, unit="ms")]
 
