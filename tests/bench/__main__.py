@@ -134,6 +134,15 @@ def measure(names: Sequence[str], rounds: int) -> tuple[list[figures.Figure], li
     return all_figures, failed
 
 
+def report(rows: Sequence[figures.Row], options: argparse.Namespace) -> None:
+    """Print the table, and write the requested files."""
+    print(f"\n{figures.table(rows)}", flush=True)
+    if options.json:
+        figures.save(rows, options.json)
+    if options.chart and (bursts := [row for row in rows if row.name == shapes.INSTANT.arrival_name]):
+        options.chart.write_text(chart.draw(bursts), encoding="utf-8")
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(prog="script/bench", description="Measure Punctual on this machine.")
     known_names = [*BENCHMARKS, *GROUPS]
@@ -154,17 +163,12 @@ def main() -> int:
     try:
         with environment.stores():
             measured, failed = measure(names, options.rounds)
+            report(figures.rows(measured), options)  # before the clean-up, which fails if a database has ended
     except KeyboardInterrupt:
         return 130
     except (environment.ForeignData, supervisor.StartError) as exc:
         print(f"bench: {exc}", file=sys.stderr)
         return 1
-    rows = figures.rows(measured)
-    print(f"\n{figures.table(rows)}", flush=True)
-    if options.json:
-        figures.save(rows, options.json)
-    if options.chart and (bursts := [row for row in rows if row.name == shapes.INSTANT.arrival_name]):
-        options.chart.write_text(chart.draw(bursts), encoding="utf-8")
     if failed:
         print(f"bench: these failed and are not in the table: {', '.join(failed)}", file=sys.stderr)
         return 1

@@ -60,18 +60,37 @@ def test_each_benchmark_is_selected_once_and_a_group_selects_its_members():
     assert {member for members in GROUPS.values() for member in members} <= BENCHMARKS.keys()
 
 
-@pytest.mark.parametrize("error", [environment.NotReached("too few runs"), AttributeError("no such name")])
-def test_a_benchmark_that_fails_is_named_and_the_results_of_the_others_are_kept(error, monkeypatch, capsys, tmp_path):
-    def fail():
-        raise error
-
-    saved = tmp_path / "results.json"
-    monkeypatch.setattr("bench.lateness.soon", fail)
+@pytest.fixture
+def saved(monkeypatch, tmp_path):
+    """The file to which `main` saves two rounds of two benchmarks that need no servers."""
+    path = tmp_path / "results.json"
+    monkeypatch.setattr("bench.lateness.soon", list)
     monkeypatch.setattr("bench.lateness.steady", lambda: [Figure(name="median delay", value=3.0, unit="ms")])
     monkeypatch.setattr(environment, "stores", contextlib.nullcontext)
     monkeypatch.setattr(environment, "clean", lambda: None)
     monkeypatch.setattr("deploy.local.supervisor.interrupt_on_signal", lambda: None)
-    monkeypatch.setattr("sys.argv", ["bench", "soon", "steady", "--rounds=2", f"--json={saved}"])
+    monkeypatch.setattr("sys.argv", ["bench", "soon", "steady", "--rounds=2", f"--json={path}"])
+    return path
+
+
+def test_the_results_are_kept_if_the_clean_up_fails(saved, monkeypatch):
+    @contextlib.contextmanager
+    def stores():
+        yield
+        raise ConnectionError
+
+    monkeypatch.setattr(environment, "stores", stores)
+    with pytest.raises(ConnectionError):
+        main()
+    assert [row["values"] for row in json.loads(saved.read_text())] == [[3.0, 3.0]]
+
+
+@pytest.mark.parametrize("error", [environment.NotReached("too few runs"), AttributeError("no such name")])
+def test_a_benchmark_that_fails_is_named_and_the_results_of_the_others_are_kept(error, saved, monkeypatch, capsys):
+    def fail():
+        raise error
+
+    monkeypatch.setattr("bench.lateness.soon", fail)
     assert main() == 1
     output = capsys.readouterr()
     assert "median delay" in output.out
