@@ -28,7 +28,7 @@ PARSERS = {
 """The file that declares the options of each script."""
 
 EXTERNAL = {
-    *("HTTPS_PROXY", "REQUESTS_CA_BUNDLE", "realm_access.roles"),
+    *("HTTPS_PROXY", "REQUESTS_CA_BUNDLE", "CELERY_BROKER_CONNECTION_MAX_RETRIES", "realm_access.roles"),
     *("CLONE_URL", "db_token", "reports.async", "secrets.env", "channels.env"),
     *("docker-compose.override.yml", "my_tasks.py", "second.py"),
     *("app.control.enable_events", "app.send_task", "client.get", "client.post", "client.tasks", "requests.get"),
