@@ -6,24 +6,18 @@ import json
 import os
 import re
 import subprocess
-from datetime import UTC, datetime
 
 from alembic.script import ScriptDirectory
-from celery import Celery
 from support import receivers
-from support.stores import poll
 
-import punctual.celery
 import releases
 from app import settings
 from app.db import schema
 from deploy import backup, restore
 from deploy.local import postgres_tools
-from releases import interface
+from releases import interface, samples
+from releases.comparison import CHANGING
 from releases.system import System
-
-CHANGING = {"health", "target_available", "last_used_at", "worker", "running", "waiting", "waiting_since"}
-"""Fields that depend on the time or the machine."""
 
 
 def record_schemas(url):
@@ -55,10 +49,7 @@ def record_release(url, name):
         system.env["PUNCTUAL_NOTIFY_WEBHOOK"] = sink.url
         system.start("web")
         with system.start("beat", "worker"):
-            use(system, name, expected)
-            expected["deferred_call"] = defer_call(system, name)
-            expected["key_with_limit"] = create_key_with_limit(system, name)
-            expected["delivered_notification"] = deliver_notification(system)
+            expected |= samples.store(system, name, expected["recurring_task"])
             assert not interface.missing_metrics(system, releases.lines(last, "metrics.txt"))
             metrics = interface.metric_lines(system)
         content = {
@@ -73,45 +64,6 @@ def record_release(url, name):
             "metrics.txt": metrics,
         }
     save(name, files | static_files(last), dump(url))
-
-
-def use(system, name, expected):
-    """Let today's code write a copy of each active task, and a run of it."""
-    for line in system.call("punctual.cli", "export", "--complete", "--state=active").splitlines():
-        task = json.loads(line)
-        if "target" in task and "release" not in task["labels"]:
-            copy = task | {"name": f"{task['name']}-{name}", "labels": task["labels"] | {"release": name}}
-            system.api.post("/tasks/import", json={"items": [copy]}).raise_for_status()
-    for id_ in system.items("/tasks", label=f"release:{name}"):
-        system.api.post(f"/tasks/{id_}/run").raise_for_status()
-    for _ in range(2):
-        system.wait_for_new_run(expected["recurring_task"], system.items("/runs"))
-
-
-def defer_call(system, name):
-    """Let a connected app defer a call far into the future. Return the id of its task, and the call."""
-    call = {"name": "shop.remind", "args": [name], "kwargs": {"language": "français"}, "queue": "shop"}
-    with Celery(broker=system.env["BROKER_URL"], set_as_current=False) as app:
-        punctual.celery.connect(app, defer_after=60)
-        sent = app.send_task(**call, eta=datetime(2090, 1, 1, tzinfo=UTC))
-    poll(lambda: sent.id in system.items("/tasks"), within=60, every=0.3)
-    return call | {"id": sent.id}
-
-
-def create_key_with_limit(system, name):
-    """Create an editor's key that imposes a limit on its tasks. Return the key and the name of the limit."""
-    limit = f"of-key-{name}"
-    system.api.put(f"/limits/{limit}", json={"concurrency": 3}).raise_for_status()
-    response = system.api.post("/keys", json={"name": f"limited-{name}", "role": "editor", "limit": limit})
-    return {"key": response.raise_for_status().json()["key"], "limit": limit}
-
-
-def deliver_notification(system):
-    """Send a test notification. Return the run that has delivered it."""
-    [delivery] = system.api.post("/notifications/test").raise_for_status().json()["items"]
-    path = f"/runs/{delivery['run_id']}"
-    poll(lambda: system.get(path)["state"] == "succeeded", within=60, every=0.3)
-    return {key: system.get(path)[key] for key in ("id", "state", "target", "finished_at")}
 
 
 def static_files(last):

@@ -58,6 +58,11 @@ class System(ExitStack):
     def get(self, path, **query):
         return self.api.get(path, params=query).raise_for_status().json()
 
+    def post(self, path, /, **body):
+        response = self.api.post(path, json=body)
+        assert response.is_success, response.text
+        return response.json()
+
     def items(self, path, **query):
         """Return all items of a list by id."""
         items, after = {}, ""
@@ -68,13 +73,21 @@ class System(ExitStack):
         return items
 
     def content(self):
+        tasks = {id_: self.get(f"/tasks/{id_}") for id_ in self.items("/tasks")}
+        edited = [id_ for id_, task in tasks.items() if task["version"] > 1]
         return {
-            "tasks": {id_: self.get(f"/tasks/{id_}") for id_ in self.items("/tasks")},
+            "tasks": tasks,
             "runs": {id_: self.get(f"/runs/{id_}") for id_ in self.items("/runs")},
             "keys": self.items("/keys"),
             "audit": self.items("/audit"),
             "incidents": self.items("/incidents", open=1) | self.items("/incidents", open=0),
             "limits": {limit["name"]: limit for limit in self.get("/limits")["items"]},
+            "calendars": {calendar["name"]: calendar for calendar in self.get("/calendars")["items"]},
+            "versions": {
+                f"{id_}/{each['version']}": each
+                for id_ in edited
+                for each in self.get(f"/tasks/{id_}/versions")["items"]
+            },
         }
 
     def wait_for_new_run(self, task, known):

@@ -9,18 +9,20 @@ import kombu
 import pytest
 import releases
 from releases import interface
+from releases.comparison import known_part
 from releases.system import System
 from support.stores import DATABASE, need, new_database, poll
 
 from app import settings
 from app.redis import clients
-from deploy import restore
+from deploy import backup, restore
 from drill import previous_release
 
 EXCEPTIONS = (".outcome=given_back", "/schedules/preview header Idempotency-Key")
 """A conflict and a security correction, which docs/upgrading.md lists."""
 
 since_0_3 = pytest.mark.parametrize("release", releases.NAMES[2:], indirect=True)
+since_0_4 = pytest.mark.parametrize("release", releases.NAMES[3:], indirect=True)
 
 
 @pytest.fixture(scope="module", params=releases.NAMES)
@@ -39,17 +41,14 @@ def system(release, template):
         restore.migrate(url)
         running.start("web", procfile=procfile)
         running.stored = running.content()  # before a beat continues the open runs
+        execute(url, "UPDATE task_versions SET replaced_at = now()")  # a beat deletes them after 90 days
         running.start("beat", "worker", procfile=procfile)
         yield running
 
 
-def known_part(actual, expected):
-    """Leave out the fields that were added after a release."""
-    if isinstance(actual, dict) and isinstance(expected, dict):
-        return {name: known_part(actual[name], expected[name]) for name in expected if name in actual}
-    if isinstance(actual, list) and isinstance(expected, list) and len(actual) == len(expected):
-        return list(map(known_part, actual, expected))
-    return actual
+def execute(url, statement, *parameters):
+    with backup.connection(url) as connection:
+        connection.execute(statement, parameters)
 
 
 @pytest.mark.parametrize("kind", ["tasks", "runs", "keys", "audit", "incidents", "limits"])
@@ -84,14 +83,22 @@ def test_a_stored_task_fires_and_no_metric_has_disappeared(release, system):
     system.api.delete(f"/tasks/{waiting.json()['id']}")
 
 
+def find_message(connection, queue, id_):
+    """Return the message with this id. Drop the others, because stored runs may wait in the same queue."""
+    while message := connection.default_channel.basic_get(queue, no_ack=True):
+        if message.headers["id"] == id_:
+            return message
+    return None
+
+
 @since_0_3
 def test_a_deferred_call_is_sent_as_its_app_made_it(release, system):
     call = releases.expected(release)["deferred_call"]
     due = system.api.patch(f"/tasks/{call['id']}", json={"schedule": {"type": "now"}})
     assert due.status_code == 200, due.text
     with kombu.Connection(system.env["BROKER_URL"]) as connection:
-        message = poll(lambda: connection.default_channel.basic_get(call["queue"], no_ack=True), within=30, every=0.2)
-    assert (message.headers["task"], message.headers["id"]) == (call["name"], call["id"])
+        message = poll(lambda: find_message(connection, call["queue"], call["id"]), within=30, every=0.2)
+    assert message.headers["task"] == call["name"]
     assert message.decode()[:2] == [call["args"], call["kwargs"]]
 
 
@@ -107,6 +114,62 @@ def test_a_key_still_imposes_its_limit(release, system):
 def test_a_delivered_notification_is_not_sent_again(release, system):
     run = releases.expected(release)["delivered_notification"]
     assert known_part(system.get(f"/runs/{run['id']}"), run) == run
+
+
+@since_0_4
+@pytest.mark.parametrize("kind", ["calendars", "versions"])
+def test_the_api_shows_the_stored_calendars_and_versions(release, system, kind):
+    expected = releases.expected(release)[kind]
+    assert expected
+    assert known_part(system.stored[kind], expected) == expected
+
+
+@since_0_4
+def test_a_change_of_a_stored_calendar_moves_the_slot_of_its_task(release, system):
+    path = f"/tasks/{releases.expected(release)['task_with_calendar']}"
+    task = system.get(path)
+    assert task["next_run_at"] == "2090-06-22T07:00:00.000Z"  # a Thursday, because the Friday is closed
+    system.api.put(f"/calendars/{task['schedule']['calendar']}", json={"holidays": "DE-BY"}).raise_for_status()
+    poll(lambda: system.get(path)["next_run_at"] == "2090-06-23T07:00:00.000Z", within=30, every=0.2)
+
+
+@since_0_4
+def test_a_stored_follower_runs_once_for_each_run_of_its_predecessor(release, system):
+    follower = releases.expected(release)["follower"]
+    [stored] = [run for run in system.stored["runs"].values() if run["task_id"] == follower]
+    predecessor = system.get(f"/runs/{stored['caused_by']}")["task_id"]
+    cause = system.post(f"/tasks/{predecessor}/run")
+    system.wait_for_new_run(follower, system.stored["runs"])
+    causes = [run["caused_by"] for run in system.items(f"/tasks/{follower}/runs").values()]
+    assert sorted(causes) == sorted([stored["caused_by"], cause["id"]])
+
+
+@since_0_4
+def test_a_stored_skip_matches_its_slot_and_can_be_undone(release, system):
+    path = f"/tasks/{releases.expected(release)['task_with_skip']}"
+    task = system.get(path)
+    assert task["skips"] == [{"slot": "2090-06-25T07:00:00.000Z", "by": "administrator"}]
+    system.post(f"{path}/skip")  # changes nothing if the next slot is skipped already
+    assert system.get(path) == task
+    system.post(f"{path}/unskip", slot=task["next_run_at"])
+    assert system.get(path)["skips"] == []
+
+
+@since_0_4
+def test_a_stored_pause_lasts_until_its_end(release, system):
+    id_ = releases.expected(release)["task_with_timed_pause"]
+    task = system.get(f"/tasks/{id_}")
+    assert (task["state"], task["resumes_at"]) == ("paused", "2091-01-01T00:00:00.000Z")
+    execute(system.env["DATABASE_URL"], "UPDATE tasks SET resumes_at = now() WHERE id = %s", id_)
+    poll(lambda: system.get(f"/tasks/{id_}")["state"] == "active", within=30, every=0.2)
+
+
+@since_0_4
+def test_each_stored_version_of_a_task_can_be_restored(release, system):
+    path = f"/tasks/{releases.expected(release)['task_with_versions']}"
+    for version in (1, 2):
+        system.post(f"{path}/restore", version=version)
+        assert system.get(path)["kwargs"] == {"path": f"/v{version}"}
 
 
 def test_the_command_line_of_the_release_works(release, system, tmp_path):

@@ -287,7 +287,9 @@ def test_the_tests_of_the_previous_release_pass_with_the_current_schema(template
     shutil.rmtree(root / "alembic/versions")
     shutil.copytree(ROOT / "alembic/versions", root / "alembic/versions")
     shutil.copytree(ROOT / "alembic/schemas", root / "alembic/schemas", dirs_exist_ok=True)
-    tests = [f"tests/integration/test_{name}.py" for name in ("dispatch", "runs", "api_tasks")]
+    tests = [
+        f"tests/integration/{name}.py" for name in ("scheduling/test_dispatch", "runs/test_runs", "api/test_api_tasks")
+    ]
     compatible = "not _index and not statistics"  # query plans are a matter of speed
     # This run has already checked the requirements. The release's tests have their own guard and import path.
     own_prefixes = ("PUNCTUAL_", "CI", "TEST_LOOPBACK_", "PYTHONPATH", "PYTEST_")
