@@ -13,7 +13,7 @@ import sys
 import threading
 import traceback
 import warnings
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import NoReturn
@@ -91,7 +91,7 @@ def load_code(env: Mapping[str, str]) -> None:
     gc.enable()
 
 
-def start(command: str, program: supervisor.Program) -> ForkedProcess:
+def start(command: str, program: supervisor.Program, arguments: Sequence[str] = ()) -> ForkedProcess:
     """Fork a process that runs a command of the launcher. Call it on the main thread. May raise OSError."""
     # A stop signal must not raise in the fork, because the supervisor's cleanup would stop the databases.
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, supervisor.STOP_SIGNALS)
@@ -100,27 +100,27 @@ def start(command: str, program: supervisor.Program) -> ForkedProcess:
         with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
             pid = os.fork()
         if pid == 0:
-            _run_and_exit(command, program)
+            _run_and_exit(command, program, arguments)
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
     return ForkedProcess(pid)
 
 
-def _run_and_exit(command: str, program: supervisor.Program) -> NoReturn:
+def _run_and_exit(command: str, program: supervisor.Program, arguments: Sequence[str]) -> NoReturn:
     """Run a command and end as an interpreter would, without returning into the supervisor's code."""
     code = 1
     try:
-        code = _run(command, program)
+        code = _run(command, program, arguments)
         threading._shutdown()  # type: ignore[attr-defined]  # noqa: SLF001 - as `multiprocessing` does
         atexit._run_exitfuncs()  # noqa: SLF001
     finally:
         os._exit(code)
 
 
-def _run(command: str, program: supervisor.Program) -> int:
+def _run(command: str, program: supervisor.Program, arguments: Sequence[str]) -> int:
     try:
         _leave_supervisor(command, program)
-        sys.exit(launcher.main(command))
+        sys.exit(launcher.main(command, *arguments))
     except SystemExit as end:
         if end.code is None or isinstance(end.code, int):
             return end.code or 0

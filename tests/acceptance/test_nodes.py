@@ -12,7 +12,6 @@ from docker.models import containers
 from pytest_celery import CeleryTestNode
 from pytest_docker_tools.exceptions import ContainerFailed
 from support import nodes
-from support import stack as stacks
 from support.engines import Docker, Machine, Process, find
 from support.jobs import is_alive
 from support.stores import ROOT, SLOWDOWN, poll
@@ -102,14 +101,14 @@ def test_with_docker_a_worker_uses_the_image_of_the_dockerfile_and_the_network_o
     fake_engine = FakeEngine()
     env = {"PATH": "/here", "BROKER_URL": "amqp://127.0.0.1"}
     engine = Docker(fake_engine)
-    engine.python("worker.1", ["bash", "-c", stacks.procfile()["worker"]], env)
+    engine.procfile("worker.1", "worker", "-Q mail", env)
     engine.python("billing", ["celery"], env, tmp_path)
     [built] = fake_engine.built
     assert (ROOT / "Dockerfile").samefile(f"{built['path']}/Dockerfile")
     assert (ROOT / "Dockerfile").read_text().endswith(f"FROM {built['target']}\n")  # the image that users get
     worker, billing = fake_engine.ran
     assert worker["image"] == "an image"
-    assert worker["command"] == ["bash", "-c", "celery -A workers.main:celery_app worker"]
+    assert worker["command"] == ["bash", "-c", "exec celery -A workers.main:celery_app worker -Q mail"]
     assert worker["environment"] == {"BROKER_URL": "amqp://127.0.0.1"}
     assert worker["host_config"]["NetworkMode"] == "host"
     assert worker["working_dir"] is None

@@ -11,9 +11,10 @@ import tempfile
 import warnings
 from contextlib import suppress
 from dataclasses import replace
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import count
-from signal import SIGKILL, Signals
+from pathlib import Path
+from signal import SIGKILL, SIGTERM, Signals
 from subprocess import TimeoutExpired
 from uuid import uuid4
 
@@ -21,9 +22,11 @@ import docker
 import yaml
 from docker.errors import DockerException
 
+from deploy import launcher
 from deploy.local import supervisor
 from deploy.local.supervisor import Program
 from drill import servers
+from support.fork_server import ForkServer
 from support.ports import free_port
 from support.stores import ROOT
 
@@ -42,6 +45,16 @@ def find(folder):
             return Docker(docker.from_env())  # this call fails if Docker does not answer
         gc.collect()  # if the connection fails, Docker's client does not close its socket
     return Machine(folder)
+
+
+def procfile_argv(command, options):
+    line = launcher.read_procfile(ROOT / "Procfile")[command]
+    return ["bash", "-c", f"exec {line} {options}"]
+
+
+def changes_the_start_of_python(env):
+    """Return whether PYTHONPATH has code that only a new interpreter would execute."""
+    return any(Path(folder, "sitecustomize.py").exists() for folder in env.get("PYTHONPATH", "").split(os.pathsep))
 
 
 class Docker:
@@ -69,6 +82,10 @@ class Docker:
             working_dir=str(folder) if folder else None,
         )
 
+    def procfile(self, name, command, options, env):
+        """Run a command of the Procfile."""
+        return self.python(name, procfile_argv(command, options), env)
+
     def rabbitmq(self, port, env):
         """Run RabbitMQ as in the Compose file, on this port of the machine."""
         compose = yaml.safe_load((ROOT / "docker-compose.yml").read_text())
@@ -92,17 +109,30 @@ class Machine:
     def __init__(self, folder):
         self.folder = folder
         self._numbers = count(1)
+        self._fork_server = None
 
     def close(self):
-        """Do nothing, because the nodes end their processes."""
+        if self._fork_server:
+            self._fork_server.close()
 
     @property
     def has_rabbitmq(self):
         return servers.has_rabbitmq()
 
     def python(self, name, argv, env, folder=ROOT):
+        return Process(self._program(name, argv, env, folder))
+
+    def procfile(self, name, command, options, env):
+        """Run a command of the Procfile, as a fork if possible. `test_releases.py` runs the commands themselves."""
+        program = self._program(name, procfile_argv(command, options), env, ROOT)
+        if changes_the_start_of_python(env):
+            return Process(program)
+        self._fork_server = self._fork_server or ForkServer()
+        return Process(program, spawn=partial(self._fork_server.spawn, command, shlex.split(options)))
+
+    def _program(self, name, argv, env, folder):
         log = self.folder / f"{next(self._numbers)}.{name}.log"
-        return Process(Program(name=name, argv=argv, cwd=folder, env=env, log=log))
+        return Program(name=name, argv=argv, cwd=folder, env=env, log=log)
 
     def rabbitmq(self, port, env):
         home = self.folder / f"{next(self._numbers)}.rabbitmq"
@@ -116,12 +146,13 @@ class Machine:
 class Process:
     """A program with the part of the interface of Docker's `Container` that pytest-celery and the tests use."""
 
-    def __init__(self, program, ports=None):
+    def __init__(self, program, ports=None, spawn=supervisor.spawn):
         self.id = uuid4().hex
         self.name = program.name
         self._program = program
         self._ports = ports or {}
-        self._process = supervisor.spawn(program)
+        self._spawn = spawn
+        self._process = spawn(program)
 
     @property
     def status(self):
@@ -154,15 +185,15 @@ class Process:
         if number != SIGKILL:
             self._process.send_signal(number)
         elif self.status == "running":
-            os.killpg(self._process.pid, SIGKILL)
+            supervisor.kill_group(self._process.pid)
             self._process.wait()
 
     def restart(self, timeout=10):
         with suppress(TimeoutExpired):
-            self._process.terminate()
+            self._process.send_signal(SIGTERM)
             self._process.wait(timeout)
         self.kill()
-        self._process = supervisor.spawn(self._program)
+        self._process = self._spawn(self._program)
 
     def remove(self, **_options):
         """End the process. Its log is kept to explain failed tests."""

@@ -1,7 +1,6 @@
 """Punctual as in production: the processes of the Procfile with real databases and a real broker."""
 
 import os
-import re
 import signal
 import sys
 from contextlib import contextmanager
@@ -16,19 +15,13 @@ from pytest_celery import CeleryTestNode
 from app.telemetry import metrics_server
 from support.nodes import Container, Worker, WorkerContainer
 from support.ports import free_port
-from support.stores import ROOT, SLOWDOWN, poll
+from support.stores import SLOWDOWN, poll
 
 DEFAULT_PROCESSES = (("web", 1), ("beat", 1), ("beat", 2), ("worker", 1))
 """The processes of a stack, by name and number."""
 
 KEY = "punctual-test-key-for-every-test-here"
 ENDED = {"succeeded", "failed", "cancelled", "skipped"}
-
-
-def procfile():
-    """The command of each process type."""
-    lines = (ROOT / "Procfile").read_text().splitlines()
-    return dict(re.match(r"(\w+): (.+)", line).groups() for line in lines if line.strip())
 
 
 def parse(moment):
@@ -79,8 +72,7 @@ class Stack:
         self.changed.discard((name, number))
         if options or env:
             self.changed.add((name, number))
-        command = ["bash", "-c", f"exec {procfile()[name].removeprefix('exec ')} {options}"]
-        started = self.engine.python(f"{name}.{number}", command, self.env | env)
+        started = self.engine.procfile(f"{name}.{number}", name, options, self.env | env)
         is_worker = name == "worker"
         node = Worker(WorkerContainer(started), self.app) if is_worker else CeleryTestNode(Container(started))
         self.nodes[name, number] = node
