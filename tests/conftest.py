@@ -5,6 +5,7 @@ emptied for each test. The broker's virtual host and the Redis database must bel
 emptied too.
 """
 
+import gc
 import os
 import shutil
 import subprocess
@@ -26,7 +27,7 @@ from sqlalchemy import Engine, event, text
 from support import loopback
 from support.stores import DATABASE, GIVEN, ROOT, need, new_database, poll, url_of
 
-pytest_plugins = ["failures", "groups", "levels", "timeouts"]
+pytest_plugins = ["levels", "timeouts", "suite.reports"]
 
 CHROMIUM_OPTIONS = [
     "--no-sandbox",  # root has none
@@ -95,6 +96,10 @@ def pytest_configure(config):
     folder = tempfile.mkdtemp(prefix="punctual-loopback-")
     config.add_cleanup(lambda: shutil.rmtree(folder))
     loopback.guard_with_children(Path(folder, "refusals"), GIVEN.values())
+
+
+def pytest_collection_finish():
+    gc.freeze()  # scanning the collected tests would pause this process again and again
 
 
 def _fail_after_refusals():

@@ -1,13 +1,12 @@
-"""The three levels of tests. A test's purpose decides its level, and the summary names the tests that were left out.
+"""The three levels of tests. A test's purpose decides its level.
 
 Each test gets the marker of its level, so `-m` selects by level or by purpose.
 """
 
 import os
-from collections import Counter
 
 import pytest
-from support.stores import ROOT
+from suite import ROOT, plan
 
 LEVELS = {
     "quick": "script/test",
@@ -18,7 +17,7 @@ LEVELS = {
 
 PURPOSES = {
     "main_job": ("quick", "creates tasks and sees them run, on real processes"),
-    "promise": ("ci", "breaks a system under load and counts its runs; needs the machine alone"),
+    "promise": ("ci", "breaks a system under load and counts its runs"),
     "processes": ("ci", "starts, stops or kills real workers, beats, webs or apps"),
     "browser": ("ci", "drives Chromium"),
     "package": ("ci", "installs Punctual, or a client that is generated for it"),
@@ -40,8 +39,8 @@ FIXTURES = {"chromium": "browser", "rabbitmq": "rabbitmq"}
 FOLDERS = {"acceptance/permissions": "privileges", "acceptance": "processes", "faults": "processes"}
 """The purpose of the tests in a folder that name none."""
 
-_left_out = Counter()
-"""The number of tests that `-m` has excluded, by level and purpose."""
+ON_STACKS = {"main_job", "promise", "processes", "privileges"}
+"""The purposes whose tests must not run at a low priority, nor beside more stacks than there are cores."""
 
 
 def pytest_configure(config):
@@ -60,6 +59,9 @@ def pytest_itemcollected(item):
     for fixture, purpose in FIXTURES.items():
         if fixture in item.fixturenames:
             item.add_marker(purpose)
+    file = item.nodeid.partition("::")[0]
+    if ON_STACKS.intersection(purposes(item)) and not plan.has_stacks(file):
+        raise pytest.UsageError(f"{file} starts Punctual's processes. Add it to WITH_STACKS in tests/suite/plan.py.")
     level, _ = placement(item)
     item.add_marker(level)
     if level == "release" and "DRILL" not in os.environ:
@@ -78,31 +80,3 @@ def placement(item):
             if PURPOSES[purpose][0] == level:
                 return level, purpose
     return "quick", "unit and integration"
-
-
-def pytest_deselected(items):
-    _left_out.update(placement(item) for item in items)
-
-
-def pytest_sessionfinish(session):
-    if hasattr(session.config, "workeroutput"):
-        session.config.workeroutput["left_out"] = dict(_left_out)
-
-
-@pytest.hookimpl(optionalhook=True)
-def pytest_testnodedown(node):
-    """Take over the counts of a process of pytest-xdist. All have the same, but one that crashed has none."""
-    _left_out.update(Counter(getattr(node, "workeroutput", {}).get("left_out", {})) - _left_out)
-
-
-def pytest_terminal_summary(terminalreporter, config):
-    """Name the higher levels that a run of one level has left out."""
-    levels = list(LEVELS)
-    selected = config.option.markexpr.partition(" ")[0]
-    if selected not in levels or "DRILL" in os.environ:
-        return
-    terminalreporter.section("left out")
-    for level in levels[levels.index(selected) + 1 :]:
-        counts = {purpose: count for (each, purpose), count in sorted(_left_out.items()) if each == level}
-        parts = ", ".join(f"{purpose} {count}" for purpose, count in counts.items())
-        terminalreporter.line(f"`{LEVELS[level]}` runs {sum(counts.values())} more tests: {parts}")

@@ -107,11 +107,6 @@ def broker_of(item):
     return item.callspec.params.get("stack", "") if hasattr(item, "callspec") else ""
 
 
-def pytest_itemcollected(item):
-    if broker_of(item):
-        item.add_marker(pytest.mark.shared_stack(broker_of(item)))
-
-
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_teardown(item, nextitem):
     """Stop the shared stack after its last test, because its workers would take the messages of other tests."""
@@ -125,10 +120,7 @@ def pytest_runtest_teardown(item, nextitem):
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(items):
-    """Run the tests of each shared stack one after the other, so that it starts only once.
-
-    They come first, because the longest groups must not start last.
-    """
+    """Run the tests of each shared stack one after the other, so that it starts only once."""
     items.sort(key=broker_of, reverse=True)
 
 

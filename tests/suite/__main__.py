@@ -1,0 +1,179 @@
+"""The command line of `script/test`, which prepares the environment and calls `python -m suite`."""
+
+import argparse
+import os
+import shutil
+import subprocess
+import sys
+import time
+
+import psutil
+
+from app import machine
+from deploy import embedded_stores
+from deploy.local import supervisor
+from suite import ROOT, branch_coverage, changes, durations, jobs, plan, summary
+
+LOGS = ROOT / ".data/tests"
+
+PROGRESS_INTERVAL = 60
+POLL_INTERVAL = 0.25
+
+MAX_NAMED = 10
+"""The number of files that `--changed` names as left out."""
+
+
+def parse_arguments():
+    parser = argparse.ArgumentParser(
+        prog="script/test",
+        description="Check the code and run the quick tests. With DRILL=1, run all levels.",
+        epilog="With any other arguments, run only pytest. `script/test -h` lists its options.",
+    )
+    parser.add_argument("--yes", action="store_true", help="use sudo if servers must be installed; must come first")
+    choice = parser.add_mutually_exclusive_group()
+    choice.add_argument(
+        "--level",
+        choices=["quick", "ci", "quick,ci", "release"],
+        metavar="LEVEL",
+        help="quick (the default), ci, quick,ci or release",
+    )
+    choice.add_argument(
+        "--changed",
+        nargs="?",
+        const="HEAD",
+        metavar="REVISION",
+        help="run the linters, the main job, and the tests that concern the changes since REVISION (default: HEAD)",
+    )
+    choice.add_argument(
+        "--save-durations",
+        action="store_true",
+        help="run the levels quick and ci, and record the seconds by which the files are distributed",
+    )
+    return parser.parse_args()
+
+
+def choose_changed(revision, seconds):
+    try:
+        changed = changes.changed_files(revision)
+    except subprocess.CalledProcessError as exc:
+        sys.exit(f"script/test: cannot list the changes since {revision}: {exc.stderr.strip()}")
+    if not changed:
+        print(f"No file has changed since {revision}. To test commits, name an earlier revision: --changed HEAD~1")
+    chosen, left_out = changes.choose(changed, seconds)
+    print("Running:", *chosen, sep="\n  ")
+    if left_out:
+        print(f"Left out for time: {len(left_out)} files, of which these are the closest:")
+        for file in left_out[:MAX_NAMED]:
+            print(f"  {file} ({seconds[file]:.0f} s)")
+    return {file: seconds[file] for file in chosen}
+
+
+def find_brokers(count):
+    """Return the URL of a virtual host for each group, or empty texts for the embedded Redis."""
+    brokers = os.environ.get("TEST_BROKERS", "").split() or [""] * count
+    if len(brokers) < count:
+        sys.exit(f"script/test: TEST_BROKERS has {len(brokers)} virtual hosts. Name {count}, one for each group.")
+    return brokers[:count]
+
+
+def follow(started, until):
+    """Print each failure and the progress, until the jobs have ended or `until` returns true."""
+    began = time.monotonic()
+    next_progress = PROGRESS_INTERVAL
+    while True:
+        running = [job.name for job in started if job.is_running()]
+        for job in started:
+            for report in job.read_reports():
+                if report.outcome == "failed":
+                    print(report.message)
+        if not running or until():
+            return
+        if time.monotonic() - began > next_progress:
+            passed = sum(report.outcome == "passed" for job in started for report in job.reports)
+            print(f"{next_progress:5} s: {passed} tests have passed; running: {', '.join(running)}")
+            next_progress += PROGRESS_INTERVAL
+        time.sleep(POLL_INTERVAL)
+
+
+def run(groups, markers, checks):
+    """Run the groups and the checks at the same time. Return their jobs when all have ended."""
+    shutil.rmtree(LOGS, ignore_errors=True)
+    LOGS.mkdir(parents=True)
+    started = []
+    try:
+        for check in checks:
+            started.append(jobs.Job(check, LOGS))
+            started[-1].start(check.split())
+        for group, broker in zip(groups, find_brokers(len(groups)), strict=True):
+            job = jobs.Tests(group, LOGS)
+            started.append(job)
+            job.start_tests(["-m", markers], broker)
+            if group is groups[0]:
+                # Its imports compile the modules, which all groups would otherwise do at the same time.
+                follow([job], until=lambda job=job: job.reports)
+        follow(started, until=lambda: False)
+    finally:
+        for job in started:
+            job.interrupt()
+        for job in started:
+            job.close()
+    return started
+
+
+def processor_seconds():
+    """Return for how long the processors of this machine have worked."""
+    times = psutil.cpu_times()
+    return times.user + times.nice + times.system
+
+
+def run_levels(levels, seconds, checks, cores):
+    """Run the tests of these levels in the files of `seconds`, and print the summary. Return reports and failures."""
+    began, processor_began = time.monotonic(), processor_seconds()
+    ended = run(plan.divide(seconds, cores), " or ".join(levels), checks)
+    reports = [report for job in ended for report in job.reports]
+    failures = [line for job in ended for line in job.failures()]
+    summary.print_logs(ended)
+    if "COVERAGE_FILE" in os.environ:
+        branch_coverage.report()
+    summary.print_left_out(reports)
+    summary.print_times(ended, reports)
+    used = processor_seconds() - processor_began
+    print(f"{time.monotonic() - began:6.0f}  in all, with {used:.0f} s of processor time. Logs: {LOGS}\n")
+    # last, because the record of a CI may keep only the end of the output
+    print(*failures, summary.count(reports, failures), sep="\n")
+    return reports, failures
+
+
+def main():
+    options = parse_arguments()
+    supervisor.interrupt_on_signal()
+    embedded_stores.fetch_programs(LOGS, {"database", "redis"}, yes=options.yes)
+    files = plan.all_files()
+    is_drill = "DRILL" in os.environ and not (options.level or options.changed or options.save_durations)
+    levels = (options.level or "quick").split(",")
+    if is_drill or options.changed or options.save_durations:
+        levels = ["quick", "ci"]
+    failures = []
+    if levels != ["release"]:
+        seconds = durations.load(files, levels)
+        checks = ["script/lint"] if "quick" in levels else []
+        if options.changed:
+            seconds = choose_changed(options.changed, seconds)
+        elif "ci" in levels:
+            checks.append("script/docs build")
+        reports, failures = run_levels(levels, seconds, checks, machine.processors())
+        if options.save_durations:
+            durations.save(files, reports)
+    if is_drill or levels == ["release"]:
+        os.environ["DRILL"] = "1"
+        failures += run_levels(["release"], dict.fromkeys(files, 0), [], cores=1)[1]
+    return 1 if failures else 0
+
+
+if __name__ == "__main__":
+    try:
+        sys.exit(main())
+    except supervisor.StartError as exc:
+        sys.exit(f"script/test: {exc}")
+    except KeyboardInterrupt:
+        sys.exit(130)

@@ -1,0 +1,121 @@
+"""The processes of a run: one for each group of tests, and one for each check, such as `script/lint`."""
+
+import os
+import signal
+import subprocess
+import sys
+import time
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+import pytest
+
+from deploy import embedded_stores
+from deploy.local import supervisor
+from suite import ROOT, reports
+
+LOW_PRIORITY = 10
+"""The nice value of all jobs without stacks. At 19 they would starve for so long that their own timeouts expire."""
+
+STOP_TIMEOUT = 30
+"""Seconds that an interrupted job has to stop its servers."""
+
+
+class Job:
+    """A command whose output goes to a log."""
+
+    def __init__(self, name, folder):
+        self.name = name
+        self.log = folder / f"{name.replace('/', '-').replace(' ', '-')}.log"
+        self.seconds = 0
+        self.reports = []
+        self._process = None
+        self._began = 0
+
+    def start(self, command, env=None, *, is_urgent=False):
+        priority = 0 if is_urgent else LOW_PRIORITY
+        self._began = time.monotonic()
+        with self.log.open("wb") as log:
+            self._process = subprocess.Popen(
+                ["nice", "-n", str(priority), *command],
+                cwd=ROOT,
+                env=env,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                start_new_session=True,
+            )
+        # Linux may share the processors among sessions first. A process's nice value then counts only inside its own.
+        with suppress(OSError):
+            Path(f"/proc/{self._process.pid}/autogroup").write_text(str(priority), encoding="ascii")
+
+    def is_running(self):
+        if self._process.returncode is None:
+            self.seconds = time.monotonic() - self._began
+        return self._process.poll() is None
+
+    def read_reports(self):
+        """Return the new reports of its tests."""
+        return []
+
+    def failures(self):
+        """Return a line for each failure of a job that has ended."""
+        if self._process.returncode:
+            return [f"FAILED {self.name}: exit code {self._process.returncode}"]
+        return []
+
+    def interrupt(self):
+        if self._process and self.is_running():
+            with suppress(ProcessLookupError):
+                os.killpg(self._process.pid, signal.SIGINT)
+
+    def close(self):
+        if self._process:
+            with suppress(subprocess.TimeoutExpired):
+                self._process.wait(STOP_TIMEOUT)
+            if self.is_running():
+                supervisor.kill_group(self._process.pid)
+                self._process.wait()
+
+
+class Tests(Job):
+    """pytest for a group of files, with its own PostgreSQL, Redis and virtual host, because tests empty them."""
+
+    def __init__(self, group, folder):
+        super().__init__(group.name, folder)
+        self.group = group
+        self._reader = reports.Reader(self.log.with_suffix(".jsonl"))
+        self._cleanup = ExitStack()
+
+    def start_tests(self, options, broker):
+        data = self._cleanup.enter_context(embedded_stores.temporary_folder())
+        self._cleanup.callback(supervisor.stop_leftovers, data)  # the stacks of tests that were interrupted
+        env = os.environ | dict.fromkeys(embedded_stores.SERVERS, "")
+        env |= {"BROKER_URL": broker, reports.VARIABLE: str(self._reader.path)}
+        if "COVERAGE_FILE" in env:
+            env["COVERAGE_FILE"] += f".{self.log.stem}"
+            options = [*options, "--cov", "--cov-report="]
+        file_list = self.log.with_suffix(".txt")
+        file_list.write_text("\n".join(self.group.files), encoding="utf-8")
+        with_servers = [sys.executable, "-m", "deploy.embedded_stores", "--scratch", "--data", data, "--"]
+        command = [*with_servers, sys.executable, "-m", "pytest", *options, f"@{file_list}"]
+        self.start(command, env, is_urgent=self.group.has_stacks)
+
+    def read_reports(self):
+        new = self._reader.read()
+        self.reports += new
+        return new
+
+    def failures(self):
+        lines = [report.message for report in self.reports if report.outcome == "failed"]
+        code = self._process.returncode
+        is_explained = code == pytest.ExitCode.TESTS_FAILED and lines
+        if not is_explained and code not in {pytest.ExitCode.OK, pytest.ExitCode.NO_TESTS_COLLECTED}:
+            started = [report.test for report in self.reports if report.outcome == "started"]
+            last = started[-1] if started else "none"
+            lines.append(f"FAILED {self.name}: pytest ended early, with exit code {code}. Its last test: {last}")
+        return lines
+
+    def close(self):
+        super().close()
+        self._cleanup.close()
