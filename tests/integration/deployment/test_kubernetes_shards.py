@@ -46,10 +46,12 @@ def test_a_process_of_shard_1_differs_only_in_its_number_and_has_its_own_selecto
 def test_the_workers_of_shard_1_are_scaled_by_their_own_queues():
     spec = find("shards", "ScaledObject", "punctual-worker-shard1")["spec"]
     assert spec["scaleTargetRef"] == {"name": "punctual-worker-shard1"}
-    assert [each["metadata"]["queueName"] for each in spec["triggers"][:2]] == [
-        "shard1.default",
-        "shard1.default.async",
-    ]
+    first = find("shards", "ScaledObject", "punctual-worker")["spec"]
+    assert queues_of(spec) == [f"shard1.{queue}" for queue in queues_of(first)]
+
+
+def queues_of(scaler):
+    return [each["metadata"]["queueName"] for each in scaler["triggers"][:2]]
 
 
 @pytest.mark.parametrize("cluster", CLUSTERS)

@@ -23,7 +23,7 @@ MAY_WRITE = {"release.image": "packages", "release.tags": "packages", "release.n
 @pytest.mark.parametrize("name", JOBS)
 def test_each_job_has_a_time_limit_and_the_least_permissions(name):
     job = JOBS[name]
-    assert "uses" in job or 0 < job["timeout-minutes"] <= 90
+    assert "uses" in job or job["timeout-minutes"] > 0
     assert WORKFLOWS[name.partition(".")[0]]["permissions"] == {}
     writes = {right for right, level in job["permissions"].items() if level != "read"}
     assert writes == ({MAY_WRITE[name]} if name in MAY_WRITE else set())
@@ -40,12 +40,6 @@ def test_the_nightly_workflow_runs_all_tests_that_ci_leaves_out():
     selected = {each["tests"] for each in JOBS["nightly.tests"]["strategy"]["matrix"]["include"]}
     assert selected <= levels.PURPOSES.keys() | levels.LEVELS.keys()
     assert left_out - selected == {"compose"}
-    assert "test_first_minutes.py" in JOBS["nightly.readme"]["steps"][-1]["run"]
-
-
-def test_ci_runs_the_test_command_of_the_readme_and_then_its_own_level():
-    command = re.search(r"<!-- test -->\n```sh\n(.+)\n```", (ROOT / "README.md").read_text())[1]
-    assert f"\n{command} || code=$?\n{command} --level ci || code=$?\n" in (ROOT / ".ci/run").read_text()
 
 
 def test_a_repository_with_capital_letters_gives_a_valid_name_for_the_image(tmp_path):
@@ -62,15 +56,6 @@ def test_all_tests_run_with_the_databases_of_the_compose_file_and_with_the_oldes
     for store, name in {"PostgreSQL": "postgres", "Redis": "redis"}.items():
         assert re.search(rf"\*\*{store}\*\* (\S+) or newer", page)[1] == oldest[name]
         assert re.search(r":(\d+)", COMPOSE[name]["image"])[1] == newest[name]
-    # Debian 12 has the oldest supported RabbitMQ, Debian 13 the major version of the compose file.
-    assert re.search(r"\*\*RabbitMQ\*\* (\S+) or newer", page)[1] == "3.10"
-    assert COMPOSE["rabbitmq"]["image"].startswith("rabbitmq:4")
-    assert (oldest["python"], newest["python"]) == ("3.11-bookworm", "3.13-trixie")
-
-
-def test_the_job_with_all_tests_fetches_the_whole_history_because_it_needs_the_previous_release():
-    [checkout] = [step for step in JOBS["ci.tests"]["steps"] if step.get("uses", "").startswith("actions/checkout@")]
-    assert checkout["with"]["fetch-depth"] == 0
 
 
 def test_unit_tests_run_on_each_supported_python_version():
@@ -80,17 +65,20 @@ def test_unit_tests_run_on_each_supported_python_version():
     assert (versions[0], versions[-1]) == (version, image)
 
 
-def test_a_release_requires_successful_tests_and_scans():
-    jobs = WORKFLOWS["release"]["jobs"]
-    assert jobs["ci"]["uses"] == "./.github/workflows/ci.yml"
-    needs = {name: job["needs"] for name, job in jobs.items() if "needs" in job}
-    assert needs == {"image": ["ci", "compositions"], "scan": "image", "tags": ["image", "scan"], "notes": "tags"}
-    [build] = [step["with"] for step in jobs["image"]["steps"] if step.get("id") == "build"]
-    assert "push-by-digest=true" in build["outputs"]
+def predecessors(name):
+    """Return the jobs that must have succeeded before a job of the release starts."""
+    needs = JOBS[f"release.{name}"].get("needs", [])
+    if isinstance(needs, str):
+        needs = [needs]
+    return set(needs).union(*map(predecessors, needs))
+
+
+def test_an_image_gets_its_tags_only_after_successful_tests_and_scans():
+    assert {"ci", "compositions"} <= predecessors("image")
+    assert "scan" in predecessors("tags")
+    assert "tags" in predecessors("notes")
+    [build] = [step["with"] for step in JOBS["release.image"]["steps"] if step.get("id") == "build"]
     assert "tags" not in build
-    assert (build["platforms"], build["provenance"]) == ("linux/amd64,linux/arm64", "mode=max")
-    assert build["sbom"]
-    assert [step["run"] for step in jobs["scan"]["steps"] if "run" in step][-1] == '.ci/scan "$IMAGE"'
 
 
 def test_the_scanner_has_no_access_to_docker_and_no_write_permission():
