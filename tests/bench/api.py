@@ -7,23 +7,23 @@ be higher.
 import http.client
 import json
 import statistics
-import threading
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from itertools import count
 from typing import Any
 
 from app import settings
-from bench import environment, load, pages
+from bench import environment, load, pages, scale
 from bench.figures import Figure
 from deploy.local.supervisor import free_port
 
 WEB = "gunicorn --config python:web.gunicorn_config web.main:app"
 CLIENTS = 8
-SECONDS = 5.0
-BULK = 1_000
-BULKS = 20
+SECONDS = scale.pick(5, tiny=1)
+BULK = scale.pick(1_000, tiny=5)
+BULKS = scale.pick(20, tiny=4)
 BULK_CLIENTS = 4
 
 SendRequest = Callable[[http.client.HTTPConnection, int], None]
@@ -129,8 +129,8 @@ def _bulk(port: int) -> list[Figure]:
 
 
 def _run_concurrently(number: int, work: Callable[[], None]) -> None:
-    threads = [threading.Thread(target=work) for _ in range(number)]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
+    """Raise the error of a client, because the figure would lack its requests."""
+    with ThreadPoolExecutor(number) as threads:
+        futures = [threads.submit(work) for _ in range(number)]
+    for future in futures:
+        future.result()

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from bench import environment, lateness
+from bench import environment, lateness, scale
 from bench.figures import PUNCTUAL, Figure
 from drill import previous_release
 
@@ -48,6 +48,7 @@ def burst_released() -> list[Figure]:
 
 
 def _measure(name: str, count: int, interval: float, release: str | None) -> list[Figure]:
+    count = scale.count(count)
     with _running(release) as env:
         first = time.time() + LEAD_TIME
         command = [sys.executable, "-m", "bench.timed_calls", str(first), str(count), str(interval)]

@@ -6,13 +6,13 @@ Also a backlog that a worker finds when it starts: the runs that it records per 
 from datetime import datetime, timedelta
 
 from app import clock
-from bench import load
+from bench import load, scale
 from bench.figures import Figure
 
 SYNCED_PER_SECOND = 1_000
 """The part of the time before the slot that syncing entries may take."""
 
-BACKLOG = 20_000
+BACKLOG = scale.count(20_000)
 
 
 def burst() -> list[Figure]:
@@ -45,10 +45,11 @@ def backlog_batched() -> list[Figure]:
 
 def slot_ahead(count: int) -> datetime:
     """Return a whole second that leaves enough time to create `count` tasks for it."""
-    return clock.now().replace(microsecond=0) + timedelta(seconds=6 + count / SYNCED_PER_SECOND)
+    return clock.now().replace(microsecond=0) + timedelta(seconds=6 + scale.count(count) / SYNCED_PER_SECOND)
 
 
 def _burst(count: int, name: str, target: str = load.TARGET, *, is_new: bool = False) -> list[Figure]:
+    count = scale.count(count)
     with load.running(env={"PUNCTUAL_TASK_MODULES": "bench.pausing"}):
         load.warm_up(target)
         if is_new:

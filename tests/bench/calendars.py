@@ -7,7 +7,7 @@ from datetime import timedelta
 
 from app import clock, db, schemas
 from app.tasks import calendar_days, calendars, lifecycle
-from bench import environment, lateness, load
+from bench import environment, lateness, load, scale
 from bench.bursts import slot_ahead
 from bench.figures import Figure
 
@@ -20,19 +20,21 @@ SECONDS = max(10, TASKS // 500)
 
 def edit() -> list[Figure]:
     """Close the day of all next slots. Each task has its own time and jitter, so that no two share a computation."""
+    tasks = scale.count(TASKS)
+    seconds = scale.seconds(SECONDS)
     today = clock.now().date()
     days = [str(today + timedelta(days=number)) for number in range(4)]
     # No task of the calendar is due during the measurement. The last day is opened, because it may be a holiday.
     _save(closed=days[:3], opened=days[3:])
     with load.running():
         load.warm_up()
-        for start in range(0, TASKS, BATCH):
-            _register(min(BATCH, TASKS - start))
+        for start in range(0, tasks, BATCH):
+            _register(min(BATCH, tasks - start))
         load.wait_until_synced(before=clock.now() + timedelta(minutes=5))
-        if (due := _count_due_by(days[-1])) != TASKS:
+        if (due := _count_due_by(days[-1])) != tasks:
             raise environment.NotReached(f"the edit would move the next slots of only {due} tasks")
-        first = slot_ahead(PER_SECOND * SECONDS)
-        slots = sorted(first + timedelta(seconds=random.uniform(0, SECONDS)) for _ in range(PER_SECOND * SECONDS))
+        first = slot_ahead(PER_SECOND * seconds)
+        slots = sorted(first + timedelta(seconds=random.uniform(0, seconds)) for _ in range(PER_SECOND * seconds))
         load.fill(slots)
         load.wait_until_synced(before=first)
         time.sleep(max(0, (first - clock.now()).total_seconds()))

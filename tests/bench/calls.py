@@ -7,15 +7,15 @@ from contextlib import closing
 from typing import Any
 
 from app import forecast as app_forecast
-from bench import api, environment, load, mixed
+from bench import api, environment, load, mixed, scale
 from bench.figures import Figure
 
-SCHEDULES = 500
+SCHEDULES = scale.count(500)
 
 
 def forecast() -> list[Figure]:
     """Measure how long a beat computes the forecast, and how long a client waits for the stored one."""
-    mixed.fill()
+    mixed.fill(scale.count(mixed.TASKS))
     with environment.connection() as connection:  # as autovacuum does for tables of this size
         connection.execute("ANALYZE tasks, durations")
     with api.web() as port:

@@ -36,5 +36,7 @@ def draw(rows: Sequence[Row]) -> str:
             f'<line x1="{least:.0f}" x2="{most:.0f}" y1="12" y2="12"/>',
             f'<text x="{most + 8:.0f}" y="17">{row.median:.1f} {row.unit}</text></g>',
         ]
-    legend = "Shorter is better. Bars show the median, lines the range of all rounds."
+    legend = "Shorter is better."
+    if any(len(row.values) > 1 for row in rows):
+        legend += " Bars show the median, lines the range of all rounds."
     return "\n".join([*parts, f'<text x="16" y="{height - 14}" font-size="12">{legend}</text>', "</svg>\n"])

@@ -8,12 +8,12 @@ import sys
 import tempfile
 from pathlib import Path
 
-from bench import environment
+from bench import environment, scale
 from bench.figures import PUNCTUAL, Figure
 from drill import previous_release
 
 RELEASE = "45c3071"
-STARTS = 10
+STARTS = scale.pick(10, tiny=1)
 
 # httpx imports Rich if it is installed, as it is for the tests but not for users
 PROGRAM = "import sys; sys.modules['rich'] = None; from punctual.cli.__main__ import main; main(['--help'])"

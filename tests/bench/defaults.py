@@ -11,7 +11,7 @@ from pathlib import Path
 
 import psutil
 
-from bench import defaults_worker, environment, http, load
+from bench import defaults_worker, environment, http, load, scale
 from bench.bursts import slot_ahead
 from bench.figures import Figure
 from bench.receiver import HOSTS
@@ -92,6 +92,8 @@ def _row(name: str, count: int) -> Iterator[Row]:
 
 
 def _work(name: str, count: int, target: str, seconds: int) -> list[Figure]:
+    count = scale.pick(count, tiny=2)
+    seconds = scale.seconds(seconds)
     with _row(name, count) as row:
         file = str(row.folder / "work")
         command = {"argv": ["sh", "-c", f'date +%s.%N >>"$0"; sleep {seconds}', file]}
@@ -112,8 +114,8 @@ def _work(name: str, count: int, target: str, seconds: int) -> list[Figure]:
 def _hanging(count: int, hosts: int, after: int) -> list[Figure]:
     with _row(f"{count:,} calls hang on {hosts}", count) as row:
         for host in HOSTS[1 : hosts + 1]:
-            row.calls(count // hosts, row.slot, host, HANGING)
-        later = row.slot + timedelta(seconds=after)
+            row.calls(scale.count(count) // hosts, row.slot, host, HANGING)
+        later = row.slot + timedelta(seconds=scale.seconds(after))
         row.calls(20, later, HOSTS[0], "/100/0")
         load.wait_until_synced(before=row.slot)
         row.add(f"20 healthy, {after} s later", row.last_arrival(20, later))
@@ -121,20 +123,22 @@ def _hanging(count: int, hosts: int, after: int) -> list[Figure]:
 
 
 def _answered(status: int, state: str) -> list[Figure]:
-    with _row(f"10,000 calls answered with {status}", 10_000) as row:
-        row.calls(10_000, row.slot, HOSTS[0], f"/100/0/{status}")
+    count = scale.count(10_000)
+    with _row(f"10,000 calls answered with {status}", count) as row:
+        row.calls(count, row.slot, HOSTS[0], f"/100/0/{status}")
         load.wait_until_synced(before=row.slot)
-        row.add("last arrival", row.last_arrival(10_000, row.slot, state))
+        row.add("last arrival", row.last_arrival(count, row.slot, state))
     return row.figures
 
 
 def waiting() -> list[Figure]:
     """The writes of the whole PostgreSQL server while calls wait for their answers."""
-    with _row("2,000 waiting calls", 2_000) as row:
+    count = scale.pick(2_000, tiny=16)
+    with _row("2,000 waiting calls", count) as row:
         for host in HOSTS[:8]:
-            row.calls(250, row.slot, host, HANGING)
-        load.wait_for("running", 2_000, since=row.slot, within=60, target=http.TARGET)
-        start, seconds = load.scalar("SELECT CAST(pg_current_wal_lsn() AS text)"), 15
+            row.calls(count // 8, row.slot, host, HANGING)
+        load.wait_for("running", count, since=row.slot, within=60, target=http.TARGET)
+        start, seconds = load.scalar("SELECT CAST(pg_current_wal_lsn() AS text)"), scale.seconds(15)
         time.sleep(seconds)
         written = load.scalar("SELECT pg_current_wal_lsn() - CAST(:start AS pg_lsn)", start=start)
         row.add("WAL per second", float(written) / seconds / 1000, "KB")

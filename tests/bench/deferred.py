@@ -18,11 +18,12 @@ import psutil
 from celery import Celery
 
 from app.broker import celery_app
-from bench import environment
+from bench import environment, scale
 from bench.figures import PUNCTUAL, STOCK, Figure
 
 CALLS = int(os.environ.get("CALLS", "100000"))
-DUE = min(CALLS, 1_000)
+SCALED_CALLS = scale.count(CALLS)
+DUE = min(SCALED_CALLS, 1_000)
 """Further calls that become due during the failures."""
 
 DAY = 86_400
@@ -44,7 +45,7 @@ def punctual() -> list[Figure]:
         # each kill ends its block, because a killed process would be restarted otherwise
         with environment.running(WORKER, env):
             with environment.running(APP, env):
-                figures = _defer(PUNCTUAL, env, lambda: _count("tasks WHERE call_id IS NOT NULL") == CALLS)
+                figures = _defer(PUNCTUAL, env, lambda: _count("tasks WHERE call_id IS NOT NULL") == SCALED_CALLS)
                 _kill("bench.reminders")
             _send(env, DUE, 6)
             _kill("workers.main:celery_app")  # while it stores these calls
@@ -54,7 +55,7 @@ def punctual() -> list[Figure]:
                 connection.default_channel.queue_purge(environment.STOCK_QUEUE)
             with environment.running(APP, env):
                 _wait(lambda: _runs("succeeded") == DUE, "the due calls did not run")
-                time.sleep(10)  # for duplicates
+                time.sleep(scale.seconds(10))  # for duplicates
         executions = Counter(Path(env["REMINDED"]).read_text().split())
     once = sum(count == 1 for count in executions.values())
     return [*figures, Figure(name=f"of {DUE:,} due calls, ran once after kills and a purge", value=once, unit="calls")]
@@ -64,9 +65,9 @@ def _defer(system: str, env: dict[str, str], is_kept: Callable[[], bool]) -> lis
     with Celery(broker=env["STOCK_BROKER_URL"], set_as_current=False) as app:
         _wait(lambda: bool(app.control.ping(limit=1)), "the app's worker did not start")
     started = time.monotonic()
-    _send(env, CALLS, DAY)
+    _send(env, SCALED_CALLS, DAY)
     _wait(is_kept, "the calls did not arrive")
-    rate, memory = CALLS / (time.monotonic() - started), _process("bench.reminders").memory_info().rss / 1e6
+    rate, memory = SCALED_CALLS / (time.monotonic() - started), _process("bench.reminders").memory_info().rss / 1e6
     return [
         Figure(name=f"{CALLS:,} deferred calls: sent and kept", value=rate, unit="calls/s", system=system),
         Figure(name=f"{CALLS:,} deferred calls: app's main process", value=memory, unit="MB", system=system),

@@ -20,6 +20,7 @@ from typing import Any
 import psycopg
 from sqlalchemy import make_url
 
+from bench import scale
 from deploy import embedded_stores
 from deploy.local import supervisor
 
@@ -108,6 +109,7 @@ def wait(ready: Callable[[], bool], *, within: float, missing: Callable[[], str]
 
     A slow check is repeated less often, so that polling does not affect the measurement.
     """
+    within = scale.timeout(within)
     end = time.monotonic() + within
     while True:
         started = time.monotonic()

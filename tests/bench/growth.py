@@ -23,13 +23,13 @@ from app.broker import publisher
 from app.monitoring import durations
 from beat import chores, repairs, rescue
 from beat.retention import RetentionJob
-from bench import environment, history, load, pages
+from bench import environment, history, load, pages, scale
 from bench.figures import Figure
 from deploy import restore
 from web import lists
 
-SIZES = (100_000, 1_000_000)
-TURNS = 5
+SIZES = (scale.pick(100_000, tiny=200), scale.pick(1_000_000, tiny=400))
+TURNS = scale.pick(5, tiny=1)
 
 TASK_FILTERS = (
     *("", "state=paused", "state=completed", "state=deleted", "note=migration"),
@@ -69,6 +69,9 @@ def growth() -> list[Figure]:
             small, large = map(statistics.median, zip(*turns[1:], strict=True))
             figures.append(Figure(name=name, value=large * 1000, unit="ms"))
             figures.append(Figure(name=f"{name}: ratio", value=large / small, unit="times"))
+    ratios = [figure.value for figure in figures if figure.unit == "times"]
+    figures.append(Figure(name="growth: median ratio", value=statistics.median(ratios), unit="times"))
+    figures.append(Figure(name="growth: worst ratio", value=max(ratios), unit="times"))
     return figures
 
 

@@ -18,7 +18,7 @@ from uuid import uuid4
 from app import clock, db, settings
 from app.messages import PRELOAD_WINDOW
 from app.runs import limits
-from bench import environment, lateness, load, shapes, usage
+from bench import environment, lateness, load, scale, shapes, usage
 from bench.app_starts import RELEASE
 from bench.figures import Figure
 from bench.receiver import HOSTS
@@ -27,9 +27,9 @@ from deploy.local import supervisor
 from drill import previous_release
 
 TARGET = "http.request"
-CALLS = shapes.INSTANT.count
+CALLS = scale.count(shapes.INSTANT.count)
 QUICK = "/100/0"
-IN_FLIGHT = 2_000
+IN_FLIGHT = scale.count(2_000)
 STEADY = f"{lateness.PER_SECOND} HTTP calls/s for {lateness.SECONDS} s"
 
 
@@ -84,15 +84,18 @@ def burst(shape: Shape = shapes.INSTANT) -> list[Figure]:
 
 
 def burst_without_preload() -> list[Figure]:
+    """Measure a burst with preloading and without, because only figures of the same minutes are comparable."""
+    preloaded = shapes.INSTANT.last_arrival(max(_burst(CALLS, QUICK)))
+    environment.clean()
     with receiving() as receiver, load.running(env={"PUNCTUAL_PRELOAD_LEAD": "0"}):
         delays = _send(receiver, [slot_ahead(CALLS)] * CALLS, QUICK)
-    return [shapes.INSTANT.last_arrival(max(delays), "no preloading")]
+    return [preloaded, shapes.INSTANT.last_arrival(max(delays), "no preloading")]
 
 
 def burst_100k() -> list[Figure]:
     count = 100_000
     with _running() as receiver, usage.worker_memory() as samples:
-        _send(receiver, [slot_ahead(count)] * count, QUICK)
+        _send(receiver, [slot_ahead(count)] * scale.count(count), QUICK)
     return [Figure(name=f"{count:,} HTTP calls of 100 ms: worker's memory", value=max(samples), unit="MB")]
 
 
@@ -139,7 +142,8 @@ def memory() -> list[Figure]:
     """The event loop processes while calls wait for their answers."""
     with _running() as receiver:
         slot = slot_ahead(IN_FLIGHT)
-        _fill(receiver, [slot] * IN_FLIGHT, "/20000/0", HOSTS[:8])
+        milliseconds = scale.pick(20_000, tiny=5_000)
+        _fill(receiver, [slot] * IN_FLIGHT, f"/{milliseconds}/0", HOSTS[:8])
         seconds_left = (slot - clock.now()).total_seconds()
         load.wait_for("running", IN_FLIGHT, since=slot, within=seconds_left + 15, target=TARGET)
         value = usage.megabytes(usage.event_loops())
@@ -149,12 +153,12 @@ def memory() -> list[Figure]:
 
 def slot_ahead(count: int) -> datetime:
     """Return a whole second that leaves an idle machine enough time to create and preload `count` tasks."""
-    return (clock.now() + timedelta(seconds=6 + count / 1_800)).replace(microsecond=0)
+    return (clock.now() + timedelta(seconds=6 + scale.count(count) / 1_800)).replace(microsecond=0)
 
 
 def _burst(count: int, path: str, hosts: Sequence[str] = HOSTS[:1], *, is_encrypted: bool = False) -> list[float]:
     with _running(is_encrypted=is_encrypted) as receiver:
-        return _send(receiver, [slot_ahead(count)] * count, path, hosts)
+        return _send(receiver, [slot_ahead(count)] * scale.count(count), path, hosts)
 
 
 def _send(receiver: Receiver, slots: Sequence[datetime], path: str, hosts: Sequence[str] = HOSTS[:1]) -> list[float]:

@@ -16,21 +16,22 @@ import httpx
 import psutil
 
 from app import clock
-from bench import environment
+from bench import environment, scale
 from bench.figures import Figure
 from deploy import embedded_stores
 from deploy.local import data_folder, settings_file, supervisor
 from punctual import Client
 
-TASKS = 100
-WARM_UP_SECONDS = 80
+TASKS = scale.count(100)
+WARM_UP_SECONDS = scale.seconds(80)
 """Seconds after the start until the processes are idle, and have closed their spare connections."""
 
-SECONDS = 60
-BURST = 10_000
-BURST_LEAD = timedelta(seconds=45)
-AFTER_BURST_SECONDS = 600
-LONG_REST_SECONDS = 3600
+SECONDS = scale.seconds(60)
+BURST = scale.count(10_000)
+BULK = scale.count(1_000)
+BURST_LEAD = timedelta(seconds=scale.seconds(45))
+AFTER_BURST_SECONDS = scale.seconds(600)
+LONG_REST_SECONDS = scale.seconds(3600)
 
 KINDS = {"postgres": "PostgreSQL", "redis-server": "Redis", "valkey-server": "Redis"} | {
     f"punctual-{name}": name for name in ("web", "beat", "worker", "flower")
@@ -111,8 +112,8 @@ def _call(server: Server) -> dict:
 
 def _burst(server: Server) -> None:
     task = _call(server) | {"schedule": {"type": "once", "at": (clock.now() + BURST_LEAD).isoformat()}}
-    for _ in range(BURST // 1000):
-        server.api.post("/tasks/bulk", {"items": [task] * 1000})
+    for _ in range(BURST // BULK):
+        server.api.post("/tasks/bulk", {"items": [task] * BULK})
     _wait_for_calls(server, BURST)
 
 

@@ -13,7 +13,7 @@ from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
 from app import db, settings
-from bench import load
+from bench import load, scale
 from bench.figures import Figure
 from punctual.cli.errors import CliError
 from punctual.cli.importers import conversion, crontab, yaml_tasks
@@ -55,14 +55,26 @@ ACCEPTED: dict[str, tuple[int, Callable[[int], str]]] = {
 def inputs() -> list[Figure]:
     with load.running(beats=0):
         pass  # a worker announces its targets
-    figures = []
-    for name, (kind, write) in REFUSED.items():
-        seconds, megabytes = _in_process(kind, write(), is_valid=False)
-        figures.append(Figure(name=f"inputs: refuse {kind}, {name}", value=seconds, unit="s"))
-        figures.append(Figure(name=f"inputs: refuse {kind}, {name}, memory", value=megabytes, unit="MB"))
-    for kind, (count, tasks) in ACCEPTED.items():
+    figures = [*_refusals("request"), *_refusals("YAML")]
+    for kind, (full_count, tasks) in ACCEPTED.items():
+        count = scale.pick(full_count, tiny=5)
         small, large = (_in_process(kind, tasks(size), is_valid=True)[0] for size in (count, 10 * count))
         figures.append(Figure(name=f"inputs: {kind}, {10 * count} against {count}", value=large / small, unit="times"))
+    return figures
+
+
+def _refusals(kind: str) -> list[Figure]:
+    """Measure each oversized input of a kind. A tiny run takes only the first, because they cannot be smaller."""
+    cases = [(name, write) for name, (its_kind, write) in REFUSED.items() if its_kind == kind]
+    costs = {}
+    for name, write in cases[: scale.pick(len(cases), tiny=1)]:
+        costs[name] = _in_process(kind, write(), is_valid=False)
+    all_seconds, all_megabytes = zip(*costs.values(), strict=True)
+    costs["worst"] = max(all_seconds), max(all_megabytes)
+    figures = []
+    for name, (seconds, megabytes) in costs.items():
+        figures.append(Figure(name=f"inputs: refuse {kind}, {name}", value=seconds, unit="s"))
+        figures.append(Figure(name=f"inputs: refuse {kind}, {name}, memory", value=megabytes, unit="MB"))
     return figures
 
 

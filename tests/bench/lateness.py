@@ -14,19 +14,22 @@ from app.enums import Trigger
 from app.models import Run
 from app.runs import limits, transitions
 from app.tasks import lifecycle, upcoming
-from bench import environment, load
+from bench import environment, load, scale
 from bench.bursts import slot_ahead
 from bench.figures import PUNCTUAL, Figure
 
 PER_SECOND = 200
 SECONDS = 60
 STEADY = f"steady, {PER_SECOND}/s for {SECONDS} s"
-SOON_TASKS = 100
+SCALED_PER_SECOND = scale.pick(PER_SECOND, tiny=10)
+SCALED_SECONDS = scale.seconds(SECONDS)
+SOON_TASKS = scale.pick(100, tiny=3)
 LEAD_TIME = timedelta(seconds=0.5)
 
 
-LIMITS, WAITING = 100, 1000
-LIMITED_RUNS = 50
+LIMITS = scale.pick(100, tiny=3)
+WAITING = scale.pick(1000, tiny=3)
+LIMITED_RUNS = scale.pick(50, tiny=5)
 
 
 def steady() -> list[Figure]:
@@ -111,7 +114,7 @@ def _hold_runs() -> None:
         )
 
 
-def instants(start: datetime, per_second: int = PER_SECOND, seconds: int = SECONDS) -> list[datetime]:
+def instants(start: datetime, per_second: int = SCALED_PER_SECOND, seconds: int = SCALED_SECONDS) -> list[datetime]:
     """Return the slots of a steady load: the same ones in each round, in whole milliseconds like the API's."""
     rng = random.Random(per_second)
     offsets = sorted(rng.randrange(seconds * 1000) for _ in range(per_second * seconds))

@@ -17,7 +17,7 @@ from app.dispatch import wakeup
 from app.models import Task
 from app.tasks import columns, lifecycle, upcoming
 from beat import redbeat_entries
-from bench import environment
+from bench import environment, scale
 from bench.environment import NotReached
 
 TARGET = "debug.echo"
@@ -38,6 +38,7 @@ def running(
     *, beats: int = 2, workers: int = 1, beat: str = BEAT, worker: str = WORKER, env: Mapping[str, str] | None = None
 ) -> Iterator[None]:
     """Run beats, and workers. Yield when all buckets are held and the targets are announced."""
+    beats = scale.pick(beats, tiny=1)
     lines = {f"beat.{n}": beat for n in range(beats)} | {f"worker.{n}": worker for n in range(workers)}
     started = clock.now()
 

@@ -14,15 +14,15 @@ from app.enums import IncidentKind
 from app.models import Task
 from app.monitoring import incidents, rollups
 from app.tasks import lifecycle
-from bench import environment, load
+from bench import environment, load, scale
 from bench.figures import Figure
 
-TEMPLATE_TASKS = 200
+TEMPLATE_TASKS = scale.pick(200, tiny=10)
 """Tasks with different schedules, each of which is copied."""
 
-COPIES_EACH = 500
+COPIES_EACH = scale.pick(500, tiny=2)
 RUNS_EACH = 10
-REQUESTS_EACH = 15
+REQUESTS_EACH = scale.pick(15, tiny=1)
 
 ADDRESSES = {
     "overview": "/",

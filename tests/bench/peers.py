@@ -87,7 +87,7 @@ def _burst(
     database = make_url(os.environ["DATABASE_URL"]).set(drivername="postgresql").render_as_string(hide_password=False)
     with http.receiving() as receiver, ExitStack() as stack:
         calls = [receiver.call(http.QUICK) | {"delay": delay} for delay in shape.delays()]
-        slot = time.time() + 2.5 + shape.count / 10_000  # time to store the jobs
+        slot = time.time() + 6 + len(calls) / 10_000  # time to start, and to store the jobs
         work = {"slot": slot, "connections": CONNECTIONS // processes, "database": database}
         clients = [
             stack.enter_context(_running(command, work | {"calls": calls[number::processes]}))

@@ -10,13 +10,13 @@ from datetime import datetime, timedelta
 
 from app import clock, settings
 from beat import redbeat_entries
-from bench import environment, lateness, load, population
+from bench import environment, lateness, load, population, scale
 from bench.figures import Figure
 
 TASKS = 10_000_000
-PER_SECOND = 100
+PER_SECOND = scale.pick(100, tiny=5)
 
-INTERVAL = 60
+INTERVAL = scale.pick(60, tiny=8)
 """Seconds between two slots of a task of the steady load."""
 
 MAX_REBUILD = 900
@@ -38,10 +38,10 @@ def size_10m() -> list[Figure]:
     with environment.connection() as connection:
         population.add_template(connection)
         with population.loading(connection, "tasks"):
-            population.add_tasks(connection, TASKS, "now() + interval '3 h' + n * interval '3 s'", {})
+            population.add_tasks(connection, scale.count(TASKS), "now() + interval '3 h' + n * interval '3 s'", {})
         _report("the table is filled")
         with load.running():
-            start = _second() + timedelta(seconds=20)
+            start = _second() + timedelta(seconds=scale.seconds(20))
             slot = f"timestamptz '{start}' + (n - 1) * interval '1 s' / {PER_SECOND}"
             population.add_tasks(connection, PER_SECOND * INTERVAL, slot, STEADY_COLUMNS)
             time.sleep(INTERVAL)
@@ -50,7 +50,7 @@ def size_10m() -> list[Figure]:
             second_loss = _empty_redis()
             time.sleep(INTERVAL)
             end = _second()
-            time.sleep(30)  # for the runs of the last slots
+            time.sleep(scale.seconds(30))  # for the runs of the last slots
     return [
         *rebuild,
         *_lateness(f"{name}, start", start, first_loss),

@@ -4,12 +4,12 @@ import time
 from datetime import timedelta
 
 from app import clock
-from bench import environment, lateness, load, population
+from bench import environment, lateness, load, population, scale
 from bench.figures import Figure
 
 TASKS = 10_000
 
-NEW_TASKS, NEW_INTERVAL = 120, 0.5
+NEW_TASKS, NEW_INTERVAL = scale.pick(120, tiny=24), 0.5
 """One-time tasks that fall due during the recovery, and the seconds between them."""
 
 MINUTELY = {
@@ -39,7 +39,9 @@ def after_seven_days() -> list[Figure]:
         load.warm_up()
     with environment.connection() as connection:
         population.add_template(connection)
-        population.add_tasks(connection, TASKS, "date_trunc('minute', now()) - interval '7 days'", MINUTELY)
+        population.add_tasks(
+            connection, scale.count(TASKS), "date_trunc('minute', now()) - interval '7 days'", MINUTELY
+        )
         connection.execute("ANALYZE tasks")
         environment.client().flushdb()
         launched = time.monotonic()
@@ -55,7 +57,7 @@ def after_seven_days() -> list[Figure]:
             )
             caught_up = time.monotonic() - launched
             until = since + timedelta(seconds=1 + NEW_TASKS * NEW_INTERVAL)
-            time.sleep(max(0.0, (until - clock.now()).total_seconds()) + 15)
+            time.sleep(max(0.0, (until - clock.now()).total_seconds()) + scale.seconds(15))
     name, period = f"start after seven days, {TASKS:,} tasks", {"since": since, "until": until}
     return [
         Figure(name=f"{name}: processes ready", value=start_seconds, unit="s"),

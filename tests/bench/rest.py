@@ -22,17 +22,17 @@ from werkzeug.test import create_environ
 
 from app import db, settings
 from app.models import Target, Task
-from bench import environment
+from bench import environment, scale
 from bench.figures import Figure
 from web import main
 
 TASKS = "/api/v1/tasks"
-STORED_TASKS = 500
+STORED_TASKS = scale.count(500)
 TURNS = 3
-REQUESTS = 60
+REQUESTS = scale.pick(60, tiny=2)
 """Requests to one app in each turn."""
 
-WARM_UP = 20
+WARM_UP = scale.pick(20, tiny=2)
 LIMITS = {"PUNCTUAL_RATE_LIMIT_PER_KEY": "1000000", "PUNCTUAL_RATE_LIMIT_PER_ADDRESS": "2000000"}
 COLUMNS = [column.key for column in inspect(Task).column_attrs if not column.deferred]
 

@@ -7,13 +7,13 @@ from datetime import UTC, datetime, timedelta
 from sqlalchemy import text
 
 from app import clock, db
-from bench import environment, lateness, load
+from bench import environment, lateness, load, scale
 from bench.bursts import slot_ahead
 from bench.figures import Figure
 
 RUNS = 1_000_000
 PER_SECOND = 50
-SECONDS = 180
+SECONDS = scale.pick(180, tiny=80)
 """The retention job starts a minute after its beat."""
 
 MONTH = (datetime.now(UTC) - timedelta(days=15 * 31)).replace(day=1, hour=0, minute=0, second=0, microsecond=0)
@@ -24,7 +24,8 @@ FILL = f"""
         worker, fired_at, published_at, started_at, attempt_started_at, finished_at, result)
     SELECT gen_random_uuid(), gen_random_uuid(), slot, 'bench', 'debug.echo', 'default', 'schedule', 0, 'succeeded', 1,
         'celery@bench', slot, slot, slot, slot, slot, '{{"args": [], "kwargs": {{"hello": "world"}}}}'
-    FROM generate_series(%(first)s::timestamptz, %(first)s + interval '27 days', interval '27 days' / {RUNS - 1}) slot
+    FROM generate_series(%(first)s::timestamptz, %(first)s + interval '27 days',
+        interval '27 days' / {scale.count(RUNS) - 1}) slot
 """
 
 
@@ -34,7 +35,7 @@ def retention() -> list[Figure]:
         env = {"PUNCTUAL_RETENTION_DAYS": "400"}
         with load.running(env=env):
             load.warm_up()
-            slots = lateness.instants(slot_ahead(PER_SECOND * SECONDS), PER_SECOND, SECONDS)
+            slots = lateness.instants(slot_ahead(PER_SECOND * SECONDS), scale.pick(PER_SECOND, tiny=2), SECONDS)
             load.fill(slots)
             load.wait_until_synced(before=slots[0])
             remaining = (slots[-1] - clock.now()).total_seconds()

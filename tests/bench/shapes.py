@@ -3,6 +3,7 @@
 from dataclasses import dataclass, field
 from typing import Any
 
+from bench import scale
 from bench.figures import PUNCTUAL, Figure
 
 LIMIT = "never-reached"
@@ -29,7 +30,8 @@ class Shape:
 
     def delays(self) -> list[float]:
         """Return the seconds from the first slot to each one, in whole milliseconds like the API's."""
-        return [round(self.spread * number / self.count, 3) for number in range(self.count)]
+        count = scale.count(self.count)
+        return [round(self.spread * number / count, 3) for number in range(count)]
 
     def last_arrival(self, seconds: float, system: str = PUNCTUAL) -> Figure:
         """Return the figure for the time from the first slot to the arrival of the last call."""

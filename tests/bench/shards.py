@@ -13,7 +13,7 @@ from unittest import mock
 
 from app import clock, db, settings
 from app.db import engine, shards
-from bench import environment, lateness, load, population, usage
+from bench import environment, lateness, load, population, scale, usage
 from bench.figures import Figure
 from deploy import embedded_stores, restore
 from deploy.local import embedded_postgres, supervisor
@@ -25,7 +25,7 @@ PROCESSES = max(COUNTS)
 """The beats of all shards together, and their workers. Fewer beats would fire larger batches, which cost less."""
 
 PER_SECOND = 100
-SECONDS = 20
+SECONDS = scale.seconds(20)
 
 LEAD_TIME = timedelta(seconds=10)
 """The time to create the tasks and their entries, which is not measured."""
@@ -50,10 +50,11 @@ def busiest_server() -> list[Figure]:
 
 def split_pause() -> list[Figure]:
     """Measure the division of the tasks between a database and its copy."""
+    tasks = scale.count(SPLIT_TASKS)
     with _servers(2) as addresses:
         with _using(addresses.urls[:1]), environment.connection() as connection:
             population.add_template(connection)
-            population.add_tasks(connection, SPLIT_TASKS - 1, "now() + interval '1 day' + n * interval '1 s'", {})
+            population.add_tasks(connection, tasks - 1, "now() + interval '1 day' + n * interval '1 s'", {})
         restore.copy(*addresses.urls)
         for shard, url in enumerate(addresses.urls):
             with members.connection(shard, url) as connection:
@@ -64,8 +65,8 @@ def split_pause() -> list[Figure]:
             split.divide(checked, _ignore)
             seconds = time.monotonic() - started
             kept = [each.connection.execute("SELECT FROM tasks").rowcount for each in checked.databases]
-    if sum(kept) != SPLIT_TASKS:
-        raise environment.NotReached(f"the shards have {kept} of {SPLIT_TASKS} tasks, so the figure is invalid")
+    if sum(kept) != tasks:
+        raise environment.NotReached(f"the shards have {kept} of {tasks} tasks, so the figure is invalid")
     return [Figure(name=f"split of {SPLIT_TASKS:,} tasks into two shards: pause", value=seconds, unit="s")]
 
 
@@ -83,7 +84,7 @@ def _measure(count: int) -> tuple[float, float]:
                     load.warm_up()
                     servers[str(shard)] = usage.postgresql()
             start = clock.now() + LEAD_TIME
-            shares = _register(lateness.instants(start, PER_SECOND, SECONDS), count)
+            shares = _register(lateness.instants(start, scale.pick(PER_SECOND, tiny=20), SECONDS), count)
             time.sleep(max(0, (start - clock.now()).total_seconds()))
             meter = usage.Meter(servers)
             time.sleep(SECONDS + 1)
@@ -155,9 +156,10 @@ def _forget_connections() -> None:
 @contextmanager
 def _running(count: int) -> Iterator[None]:
     """Run the same number of beats and workers, divided among the shards."""
+    processes = scale.pick(PROCESSES, tiny=count)
     started = clock.now()
     with ExitStack() as stack:
-        for number in range(PROCESSES):
+        for number in range(processes):
             lines = {f"beat.{number}": load.BEAT, f"worker.{number}": load.WORKER}
             stack.enter_context(environment.running(lines, {"PUNCTUAL_SHARD": str(number % count)}))
         for shard in range(count):
@@ -167,7 +169,7 @@ def _running(count: int) -> Iterator[None]:
                     within=60,
                     missing=lambda: f"no worker of shard {shards.current()} was up",
                 )
-        environment.wait(lambda: load.is_shared_by(PROCESSES), within=60, missing=lambda: "a beat had no bucket")
+        environment.wait(lambda: load.is_shared_by(processes), within=60, missing=lambda: "a beat had no bucket")
         yield
 
 

@@ -17,7 +17,7 @@ from app.dispatch import wakeup
 from beat import main as _configured  # noqa: F401 - configures the Celery app of a beat
 from beat import redbeat_entries
 from beat.scheduler import PunctualScheduler
-from bench import environment, load
+from bench import environment, load, scale
 from bench.figures import Figure
 
 DISTANCE = timedelta(days=300)
@@ -26,7 +26,7 @@ SPREAD = 40 * 86_400
 
 TICKS = 20
 DUE = 100
-DUE_TICKS = 3
+DUE_TICKS = scale.pick(3, tiny=1)
 MEGABYTE = 1024 * 1024
 
 
@@ -43,13 +43,14 @@ def size_1m() -> list[Figure]:
 
 
 def _size(count: int) -> list[Figure]:
+    name = f"{count:,} tasks"
+    count = scale.count(count)
     with load.running(beats=0):
         pass  # starts a worker, which announces its targets and is not needed afterwards
     distant = clock.now() + DISTANCE
     load.fill([distant + timedelta(seconds=n % SPREAD) for n in range(count)], synced=True)
     with environment.connection() as database:
         database.execute("VACUUM ANALYZE tasks")  # autovacuum would have done so in a real installation
-    name = f"{count:,} tasks"
     return [*_rebuild(name, count), *_ticks(name)]
 
 

@@ -7,7 +7,7 @@ from datetime import timedelta
 from typing import Any
 
 from app import clock
-from bench import bursts, environment, lateness, stock_celery
+from bench import bursts, environment, lateness, scale, stock_celery
 from bench.figures import STOCK, Figure
 
 BEAT = "celery -A bench.stock_celery:app beat -S redbeat.RedBeatScheduler -l WARNING"
@@ -25,6 +25,7 @@ def burst_20ms() -> list[Figure]:
 
 def _burst(count: int, name: str, task: Any) -> list[Figure]:
     """Entries due at the same instant: the start of the last one, and the time when its result was stored."""
+    count = scale.count(count)
     with _running(beats=1):
         _warm_up()
         slot = bursts.slot_ahead(count)

@@ -8,6 +8,8 @@ from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
 
+from manual.measured import store
+
 from deploy.local import supervisor
 from deploy.local.supervisor import StartError
 from drill import previous_release, report, runner, scenarios, servers, stack
@@ -19,7 +21,10 @@ INTERRUPTED = 130
 
 def main() -> int:
     """Run the drill. Return 1 if a bound was exceeded, 130 if it was interrupted."""
-    options = _parser().parse_args()
+    parser = _parser()
+    options = parser.parse_args()
+    if options.save and (options.soak or options.broker != "rabbitmq"):
+        parser.error("the manual shows single faults with RabbitMQ; omit --soak and --broker, or --save")
     plan = replace(
         runner.FULL if options.full or options.soak else runner.SHORT, per_second=options.per_second, hits=options.hits
     )
@@ -56,6 +61,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--list", action="store_true", help="list the faults and exit")
     parser.add_argument("--markdown", action="store_true", help="print the table as Markdown")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write all details to this file, and logs beside it")
+    parser.add_argument("--save", action="store_true", help="keep the results for `script/docs generate`")
     return parser
 
 
@@ -101,6 +107,8 @@ def _drill(rows: Sequence[Fault], plan: Plan, options: argparse.Namespace) -> in
             _log(report.line(result))
             if options.json:
                 report.write(results, options.json)
+            if options.save:
+                _save(result, options.seed)
     except KeyboardInterrupt:
         code = INTERRUPTED
     except StartError as exc:
@@ -108,6 +116,11 @@ def _drill(rows: Sequence[Fault], plan: Plan, options: argparse.Namespace) -> in
         code = 1
     print(report.table(results, markdown=options.markdown))
     return code or int(not all(result.is_passed for result in results))
+
+
+def _save(result: Result, seed: int) -> None:
+    origin = store.origin("script/drill", sys.argv[1:])
+    store.save(store.DRILL, result.fault, origin | {"seed": seed} | report.summary(result))
 
 
 def _log(line: str) -> None:

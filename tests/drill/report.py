@@ -1,6 +1,7 @@
 """Formats the results of the drill as a table and as JSON."""
 
 import json
+import re
 from collections.abc import Sequence
 from dataclasses import asdict
 from datetime import datetime
@@ -66,6 +67,39 @@ def _cells(result: Result) -> tuple[str, ...]:
 def write(results: Sequence[Result], path: Path) -> None:
     """Write all details of each fault, including the slots that were not on time."""
     path.write_text(json.dumps([_details(result) for result in results], indent=1, default=_plain), encoding="utf-8")
+
+
+def summary(result: Result) -> dict[str, Any]:
+    """Return the figures that the manual shows for a fault."""
+    limits = {"worst": result.bound.worst, "p99": result.bound.p99, "after_repair": result.bound.max_after_repair}
+    figures: dict[str, Any] = {
+        "bound": {kind: limit for kind, limit in limits.items() if limit is not None},
+        "passed": result.is_passed,
+        "broken": [_without_message(text) for text in result.broken],
+        "hits": len(result.hits_done),
+    }
+    verdict = result.verdict
+    if verdict is None:
+        return figures
+    if any(hit.spared for hit in result.hits_done):
+        figures["worst_spared"] = round(result.worst_spared, 3)
+    return figures | {
+        "slots": verdict.slots,
+        "late": verdict.late,
+        "lost": verdict.lost,
+        "doubled": verdict.doubled,
+        "repeated": verdict.retried,
+        "worst": round(verdict.worst, 3),
+        "p99": round(result.p99, 3),
+        "after_repair": round(result.after_repair, 3),
+    }
+
+
+def _without_message(breach: str) -> str:
+    """Reduce an exception to its type, because its message may contain paths and addresses of this machine."""
+    if exception := re.match(r"([A-Z]\w+): ", breach):
+        return f"the drill ended with {exception[1]}"
+    return breach
 
 
 def _details(result: Result) -> dict[str, Any]:

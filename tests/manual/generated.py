@@ -1,7 +1,10 @@
-"""The files that are generated from the code, and the function that renders each."""
+"""The files that are generated from the code or from measurements, and the function that renders each."""
+
+from functools import partial
 
 from manual import client, commands, fields, metrics, settings
 from manual.markdown import ROOT
+from manual.measured import bursts, pages
 
 FILES = {
     ROOT / "punctual/cli/field_help.py": fields.help_module,  # first, because the commands import it
@@ -11,4 +14,6 @@ FILES = {
     ROOT / "docs/reference/client.md": client.page,
     ROOT / "docs/reference/metrics.md": metrics.page,
     ROOT / "docs/settings.md": settings.page,
+    ROOT / "docs/images/burst.svg": bursts.picture,
+    **{path: partial(pages.render, path) for path in pages.PAGES},
 }

@@ -1,12 +1,15 @@
 """Builds the Markdown of generated pages."""
 
+import textwrap
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 
+WIDTH = 120
+
 
 class Undescribed(Exception):
-    """A field, option, method, setting or metric has no description."""
+    """A field, option, method, setting or metric has no description, or a figure has no result."""
 
 
 def described(text, name, remedy):
@@ -19,6 +22,10 @@ def described(text, name, remedy):
 def table(headings, rows):
     lines = [headings, ["---"] * len(headings), *rows]
     return "\n".join("| " + " | ".join(cell.replace("|", "&#124;") for cell in line) + " |" for line in lines)
+
+
+def wrap(text, indent=""):
+    return textwrap.fill(text, WIDTH, subsequent_indent=indent, break_long_words=False, break_on_hyphens=False)
 
 
 def page(source, *parts):

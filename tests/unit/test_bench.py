@@ -1,16 +1,13 @@
 import contextlib
 import json
-import re
-from pathlib import Path
 from xml.etree import ElementTree as ET
 
 import pytest
 
 from bench import chart, environment, figures
-from bench.__main__ import BENCHMARKS, GROUPS, main, selected
+from bench.__main__ import main
+from bench.catalog import BENCHMARKS, GROUPS, selected
 from bench.figures import STOCK, Figure, Row
-
-ROOT = Path(__file__).parent.parent.parent
 
 
 def test_a_shorter_time_and_a_higher_rate_are_better():
@@ -56,6 +53,7 @@ def test_the_table_and_the_chart_compare_medians_with_a_peer():
 
 def test_each_benchmark_is_selected_once_and_a_group_selects_its_members():
     assert selected([]) == [name for name in BENCHMARKS if name not in {"size-10m", "idle-after-burst", "idle-hour"}]
+    assert selected([], is_tiny=True) == list(BENCHMARKS)
     assert selected(["stock", "burst"]) == ["steady", "stock-steady", "burst", "stock-burst"]
     assert {member for members in GROUPS.values() for member in members} <= BENCHMARKS.keys()
 
@@ -97,15 +95,3 @@ def test_a_benchmark_that_fails_is_named_and_the_results_of_the_others_are_kept(
     assert [row["values"] for row in json.loads(saved.read_text())] == [[3.0, 3.0]]
     assert str(error) in output.err
     assert output.err.endswith("bench: these failed and are not in the table: round 1 of soon, round 2 of soon\n")
-
-
-def test_the_performance_page_lists_every_benchmark():
-    page = (ROOT / "docs/explanation/performance.md").read_text(encoding="utf-8")
-    table = page.partition("## The benchmarks")[2].partition("Groups:")[0]
-    named = {
-        name
-        for line in table.splitlines()
-        for name in re.findall(r"`([^`]+)`", line.split("|")[1] if "|" in line else "")
-    }
-    assert named == BENCHMARKS.keys()
-    assert {f"`{group}`" for group in GROUPS} <= set(re.findall(r"`[a-z]+`", page))

@@ -1,0 +1,129 @@
+"""The benchmarks by name, and their groups."""
+
+import textwrap
+from collections.abc import Sequence
+from typing import NamedTuple
+
+
+class Benchmark(NamedTuple):
+    function: str
+    """Measures once and returns figures. It is named as a string, because importing it reads the settings."""
+    description: str
+
+
+BENCHMARKS = {
+    "soon": Benchmark("bench.lateness:soon", "delay of single tasks on an idle system"),
+    "steady": Benchmark("bench.lateness:steady", "delay at 200 runs per second"),
+    "steady-limits": Benchmark("bench.lateness:beside_limits", "the same beside 100 full limits"),
+    "limit-gap": Benchmark("bench.lateness:limit_gap", "time from an end to the next start under a full limit"),
+    "calendar": Benchmark("bench.calendars:edit", "edit of a calendar with 100,000 tasks (or TASKS), under load"),
+    "stock-steady": Benchmark("bench.stock_comparison:steady", "steady on stock Celery"),
+    "burst": Benchmark("bench.bursts:burst", "10,000 empty functions at once"),
+    "stock-burst": Benchmark("bench.stock_comparison:burst", "the same on stock Celery"),
+    "burst-new": Benchmark("bench.bursts:burst_new", "10,000 functions whose duration is unknown"),
+    "burst-20ms": Benchmark("bench.bursts:burst_20ms", "2,000 functions of 20 ms at once"),
+    "stock-burst-20ms": Benchmark("bench.stock_comparison:burst_20ms", "the same on stock Celery"),
+    "burst-50k": Benchmark("bench.bursts:burst_50k", "50,000 empty functions at once"),
+    "burst-100k": Benchmark("bench.bursts:burst_100k", "100,000 empty functions at once"),
+    "backlog": Benchmark("bench.bursts:backlog", "rate with 20,000 waiting runs"),
+    "backlog-batched": Benchmark("bench.bursts:backlog_batched", "the same in batches"),
+    "stock-backlog": Benchmark("bench.stock_comparison:backlog", "the same on stock Celery"),
+    "http-burst": Benchmark("bench.http:burst", "10,000 HTTP calls at once"),
+    "http-bare": Benchmark("bench.peers:bare", "the same with bare pycurl"),
+    "http-pg-boss": Benchmark("bench.peers:pg_boss", "the same with pg-boss; needs Node.js"),
+    "http-graphile-worker": Benchmark("bench.peers:graphile_worker", "the same with graphile-worker; needs Node.js"),
+    "http-no-preload": Benchmark("bench.http:burst_without_preload", "10,000 calls with and without preloading"),
+    "http-100k": Benchmark("bench.http:burst_100k", "worker's memory for 100,000 calls at once"),
+    "http-slow": Benchmark("bench.http:slow", "1,000 calls that take a second"),
+    "http-stalled": Benchmark("bench.http:stalled", "10,000 calls, of which 5 % take 30 s"),
+    "http-tls": Benchmark("bench.http:encrypted", "10,000 HTTPS calls to 50 hosts"),
+    "http-tls-one-host": Benchmark("bench.http:encrypted_to_one_host", "the same to one host"),
+    "http-steady": Benchmark("bench.http:steady", "delay at 200 calls per second"),
+    "http-steady-released": Benchmark("bench.http:steady_released", "the same on release 45c3071"),
+    "http-memory": Benchmark("bench.http:memory", "memory for 2,000 waiting calls"),
+    "peers-instant": Benchmark("bench.peers:instant", "10,000 calls at once with all programs; needs Node.js"),
+    "peers-spread": Benchmark("bench.peers:spread", "the same, spread over one second"),
+    "peers-1900": Benchmark("bench.peers:small", "the same with 1,900 calls at once"),
+    "peers-20k": Benchmark("bench.peers:double", "the same with 20,000 and 20,001"),
+    "peers-100k": Benchmark("bench.peers:huge", "the same with 100,000"),
+    "defaults-commands": Benchmark("bench.defaults:commands", "500 commands of 40 s, with default settings"),
+    "defaults-functions": Benchmark("bench.defaults:functions", "100 functions that wait 8 s"),
+    "defaults-threads": Benchmark("bench.defaults:threads", "1,000 threaded functions that wait 5 s"),
+    "defaults-computing": Benchmark("bench.defaults:computing", "40 functions that compute for 1 s"),
+    "defaults-hanging-4": Benchmark("bench.defaults:hanging_4", "20 calls after 4,800 that hang on 4 hosts"),
+    "defaults-hanging-20": Benchmark("bench.defaults:hanging_20", "20 calls after 4,800 that hang on 20 hosts"),
+    "defaults-hanging-50k": Benchmark("bench.defaults:hanging_50k", "20 calls after 50,000 that hang on one host"),
+    "defaults-succeeding": Benchmark("bench.defaults:succeeding", "10,000 calls that are answered with 200"),
+    "defaults-failing": Benchmark("bench.defaults:failing", "10,000 calls that are answered with 500"),
+    "defaults-waiting": Benchmark("bench.defaults:waiting", "PostgreSQL's log while 2,000 calls wait"),
+    "deferred": Benchmark("bench.deferred:punctual", "100,000 deferred calls (or CALLS), then kills and a purge"),
+    "stock-deferred": Benchmark("bench.deferred:stock", "the same calls on stock Celery"),
+    "app-start": Benchmark("bench.app_starts:steady", "delay of single deferred calls in a connected app"),
+    "app-start-released": Benchmark("bench.app_starts:steady_released", "the same on release 45c3071, without claims"),
+    "app-burst": Benchmark("bench.app_starts:burst", "2,000 deferred calls at once in a connected app"),
+    "app-burst-released": Benchmark("bench.app_starts:burst_released", "the same on release 45c3071"),
+    "size-1k": Benchmark("bench.sizes:size_1k", "ticks, memory and rebuild with 1,000 tasks"),
+    "size-100k": Benchmark("bench.sizes:size_100k", "the same with 100,000"),
+    "size-1m": Benchmark("bench.sizes:size_1m", "the same with 1,000,000"),
+    "size-10m": Benchmark("bench.rebuild:size_10m", "delay during rebuilds of 10 million tasks; needs 10 GB"),
+    "shards": Benchmark("bench.shards:busiest_server", "busiest PostgreSQL server with one, two and four shards"),
+    "shards-split": Benchmark("bench.shards:split_pause", "pause of a split of 100,000 tasks"),
+    "recovery": Benchmark("bench.recovery:after_seven_days", "start after seven days, with 10,000 minutely tasks"),
+    "growth": Benchmark("bench.growth:growth", "lists, pages and chores: 1,000,000 tasks against 100,000"),
+    "retention": Benchmark("bench.retention:retention", "delay while 1,000,000 runs are deleted"),
+    "pages": Benchmark("bench.pages:pages", "time of each page with 100,000 tasks"),
+    "api": Benchmark("bench.api:api", "requests per second with 100,000 tasks"),
+    "rest": Benchmark("bench.rest:rest", "processor time of a request against a bare Flask view"),
+    "forecast": Benchmark("bench.calls:forecast", "computing and reading the forecast of 100,000 tasks"),
+    "apply": Benchmark("bench.calls:apply", "applying 500 schedules"),
+    "cli-start": Benchmark("bench.cli_start:help_page", "processor time of `punctual --help`"),
+    "inputs": Benchmark("bench.inputs:inputs", "cost of large and oversized input"),
+    "idle": Benchmark("bench.idle:idle", "memory and processor time of an idle server"),
+    "idle-after-burst": Benchmark("bench.idle:after_burst", "the same ten minutes after 10,000 calls"),
+    "idle-hour": Benchmark("bench.idle:first_run", "delay of the first runs after an idle hour"),
+}
+
+ON_REQUEST = {"idle-after-burst", "idle-hour", "size-10m"}
+"""Benchmarks that run only if they are named, because they wait for a long time, or need very much memory."""
+
+OLD_NAMES = {"backlog-packed": "backlog-batched"}
+
+HEADLINE = ("burst", "stock-burst", "http-burst", "http-tls", "http-tls-one-host", "peers-instant", "peers-spread")
+"""The benchmarks behind the README's figures. One round of them must end within 15 minutes on two slow cores."""
+
+GROUPS = {
+    "headline": HEADLINE,
+    "apps": tuple(name for name in BENCHMARKS if name.startswith("app-")),
+    "defaults": tuple(name for name in BENCHMARKS if name.startswith("defaults-")),
+    "http": tuple(name for name in BENCHMARKS if name.startswith("http-")),
+    "peers": tuple(name for name in BENCHMARKS if name.startswith("peers-")),
+    "stock": ("burst", "stock-burst", "steady", "stock-steady"),
+    "backlogs": ("backlog", "backlog-batched", "stock-backlog"),
+    "size": ("size-1k", "size-100k", "size-1m"),
+}
+
+
+def selected(names: Sequence[str], *, is_tiny: bool = False) -> list[str]:
+    """Return the selected benchmarks, each once, in the order above."""
+    chosen: set[str] = set()
+    for name in names:
+        chosen.update(GROUPS.get(name, (name,)))
+    if not names:
+        chosen.update(BENCHMARKS)
+    if not names and not is_tiny:
+        chosen -= ON_REQUEST
+    return [name for name in BENCHMARKS if name in chosen]
+
+
+def listing() -> str:
+    """Return the benchmarks and groups as text for the help."""
+    lines = ["benchmarks (* runs only if it is named, or with --tiny):"]
+    for name, benchmark in BENCHMARKS.items():
+        label = f"{name} *" if name in ON_REQUEST else name
+        lines.append(f"  {label:<22}{benchmark.description}")
+    lines += ["", "groups:"]
+    for name, members in GROUPS.items():
+        start = f"  {name:<22}"
+        text = ", ".join(members)
+        lines += textwrap.wrap(text, 90, initial_indent=start, subsequent_indent=" " * 24, break_on_hyphens=False)
+    return "\n".join(lines)

@@ -1,0 +1,73 @@
+"""Finds the saved figures of benchmarks for one part of a page, and describes their origin."""
+
+from collections import defaultdict
+
+from bench.figures import PUNCTUAL
+from manual.markdown import Undescribed
+from manual.measured import store, wording
+
+MAX_DELAY = 10
+"""Seconds within which a run must start."""
+
+
+class Lookup:
+    """Remembers the figures that were read, so that the caption names exactly their benchmarks."""
+
+    def __init__(self):
+        self.results = store.load(store.BENCH)
+        self.used = defaultdict(set)
+
+    def entry(self, benchmark, name, system=PUNCTUAL):
+        self.used[benchmark].add((name, system))
+        for entry in self.results.get(benchmark, {}).get("figures", ()):
+            if (entry["name"], entry["system"]) == (name, system):
+                return entry
+        raise Undescribed(f"No result for {name!r} of {system}. Run `script/bench {benchmark} --save`.")
+
+    def median(self, benchmark, name, system=PUNCTUAL):
+        return self.entry(benchmark, name, system)["median"]
+
+    def text(self, benchmark, name, system=PUNCTUAL):
+        """Return the median with its unit."""
+        entry = self.entry(benchmark, name, system)
+        return f"{wording.number(entry['median'])} {entry['unit']}"
+
+    def count(self, benchmark, name):
+        return f"{self.median(benchmark, name):,.0f}"
+
+    def delay(self, benchmark, name, system=PUNCTUAL):
+        """Return a delay in seconds. It is bold if Punctual missed its bound."""
+        entry = self.entry(benchmark, name, system)
+        seconds = entry["median"]
+        if entry["unit"] == "ms":
+            seconds /= 1000
+        text = f"{wording.number(seconds)} s"
+        if system == PUNCTUAL and seconds > MAX_DELAY:
+            return f"**{text}**"
+        return text
+
+    def spread(self, benchmark, name, system=PUNCTUAL):
+        """Return the range of the rounds. It is empty for a single round, or if the range is unknown."""
+        entry = self.entry(benchmark, name, system)
+        if "least" not in entry or self.results[benchmark]["rounds"] == 1:
+            return ""
+        return f"{wording.span([entry['least'], entry['most']])} {entry['unit']}"
+
+    def machines(self):
+        names = [wording.machine(self.results[benchmark]["machine"]) for benchmark in self.used]
+        return " or ".join(dict.fromkeys(names))
+
+    def caption(self):
+        """Return the machine and rounds of each benchmark that was read, and their notes."""
+        groups = defaultdict(lambda: defaultdict(list))
+        notes = []
+        for benchmark in self.used:
+            result = self.results[benchmark]
+            groups[wording.machine(result["machine"])][result["rounds"]].append(f"`{benchmark}`")
+            if "note" in result:
+                notes.append(result["note"])
+        sentences = []
+        for machine, by_rounds in groups.items():
+            parts = [f"{', '.join(names)}, {wording.rounds(count)}" for count, names in by_rounds.items()]
+            sentences.append(f"Measured on {machine}: {'; '.join(parts)}.")
+        return " ".join([*sentences, *dict.fromkeys(notes)])

@@ -1,0 +1,31 @@
+"""The words for measured numbers and their origin."""
+
+MIN_WHOLE_NUMBER = 20
+"""Numbers from this size on are shown without decimals."""
+
+
+def number(value):
+    if isinstance(value, int) or value >= MIN_WHOLE_NUMBER:
+        return f"{value:,.0f}"
+    if value >= 1:
+        return f"{value:.1f}"
+    return f"{round(value, 2):g}"
+
+
+def span(values):
+    """Return the range of some numbers, or one number if they look the same."""
+    least = number(min(values))
+    most = number(max(values))
+    if least == most:
+        return least
+    return f"{least} to {most}"
+
+
+def machine(description):
+    return f"{description['cores']} cores ({description['processor']})"
+
+
+def rounds(count):
+    if count == 1:
+        return "one round"
+    return f"medians of {count} rounds"

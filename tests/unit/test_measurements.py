@@ -1,0 +1,163 @@
+"""The results of `script/bench` and `script/drill` are saved, and become the figures of the manual."""
+
+import contextlib
+import shutil
+import socket
+
+import pytest
+from manual.markdown import ROOT, Undescribed
+from manual.measured import bursts, faults, pages, store
+from manual.measured.lookup import Lookup
+
+from bench import __main__ as bench
+from bench import catalog, environment, scale
+from bench.figures import Figure
+from drill import __main__ as drill
+from drill import checker, runner
+from drill.faults import Bound
+
+README = ROOT / "README.md"
+PERFORMANCE = ROOT / "docs/explanation/performance.md"
+RELIABILITY = ROOT / "docs/explanation/reliability.md"
+
+
+@pytest.fixture(autouse=True)
+def _copied_results(monkeypatch, tmp_path):
+    for name in ("BENCH", "DRILL"):
+        copy = tmp_path / f"{name}.json"
+        shutil.copy(getattr(store, name), copy)
+        monkeypatch.setattr(store, name, copy)
+    monkeypatch.setattr("deploy.local.supervisor.interrupt_on_signal", lambda: None)
+
+
+@pytest.fixture
+def run_bench(monkeypatch):
+    """Run `script/bench` without servers. Each round of the benchmark `burst` returns the next of the values."""
+    monkeypatch.setenv(scale.VARIABLE, "")
+    monkeypatch.setenv("BROKER_URL", "amqp://127.0.0.1/unused")
+    monkeypatch.setattr(environment, "stores", contextlib.nullcontext)
+    monkeypatch.setattr(environment, "clean", lambda: None)
+
+    def run(*arguments, values=(), name=bursts.FUNCTIONS):
+        remaining = iter(values)
+        monkeypatch.setattr("bench.bursts.burst", lambda: [Figure(name=name, value=next(remaining), unit="s")])
+        monkeypatch.setattr("sys.argv", ["bench", "burst", *arguments])
+        return bench.main()
+
+    return run
+
+
+@pytest.fixture
+def run_drill(monkeypatch):
+    """Run `script/drill` without servers, with the given result."""
+
+    def run(result, *arguments):
+        monkeypatch.setattr(runner, "run", lambda *_: [result])
+        monkeypatch.setattr("sys.argv", ["drill", "--seed", "3", *arguments])
+        return drill.main()
+
+    return run
+
+
+def test_saving_replaces_only_the_benchmarks_that_ran(run_bench, tmp_path):
+    before = store.load(store.BENCH)
+    assert run_bench("--rounds=3", "--save", "--json", str(tmp_path / "all.json"), values=[1.0, 9.0, 4.0]) == 0
+    after = store.load(store.BENCH)
+    result = after.pop("burst")
+    del before["burst"]
+    assert after == before
+    assert result["command"] == "script/bench burst --rounds=3 --save"
+    assert result["machine"] == store.machine()
+    assert result["rounds"] == 3
+    assert result["figures"][0]["values"] == [1.0, 9.0, 4.0]
+
+
+def test_a_saved_delay_appears_in_the_pages_with_its_machine_and_is_bold_above_the_bound(run_bench, monkeypatch):
+    monkeypatch.setattr(store, "machine", lambda: {"processor": "Abacus", "cores": 7})
+    run_bench("--rounds=1", "--save", values=[12.34])
+    readme = " ".join(pages.render(README).split())
+    assert "10,000 empty functions took 12.3 s" in readme
+    assert "7 cores (Abacus)" in readme
+    assert "| 10,000 empty functions at once | **12.3 s** |" in pages.render(PERFORMANCE)
+    assert "Measured on 7 cores (Abacus): `burst`, one round." in pages.render(PERFORMANCE)
+
+
+def test_a_benchmark_is_not_saved_without_the_option_or_with_a_failed_round(run_bench):
+    before = store.load(store.BENCH)
+    assert run_bench("--rounds=1", values=[1.0]) == 0
+    assert run_bench("--rounds=2", "--save", values=[1.0]) == 1
+    assert store.load(store.BENCH) == before
+
+
+@pytest.mark.parametrize("option", ["--save", "--json=unused.json"])
+def test_a_tiny_run_cannot_be_saved(run_bench, option, capsys):
+    with pytest.raises(SystemExit):
+        run_bench("--tiny", option, values=[1.0])
+    assert "a tiny run has no valid figures" in capsys.readouterr().err
+
+
+def test_a_run_with_redis_as_the_broker_cannot_be_saved(run_bench, monkeypatch, capsys):
+    monkeypatch.delenv("BROKER_URL")
+    with pytest.raises(SystemExit):
+        run_bench("--save")
+    assert "set BROKER_URL" in capsys.readouterr().err
+
+
+def test_a_tiny_run_fails_if_it_lacks_a_figure_of_the_manual(run_bench, capsys):
+    assert run_bench("--tiny", values=[1.0]) == 0
+    assert run_bench("--tiny", values=[1.0], name="renamed") == 1
+    assert bursts.FUNCTIONS in capsys.readouterr().err
+
+
+def test_the_headline_measures_exactly_the_benchmarks_of_the_readme():
+    saved = Lookup()
+    bursts.headline(saved)
+    assert set(saved.used) == set(catalog.HEADLINE)
+
+
+def test_each_measured_part_is_in_a_page():
+    text = "".join(path.read_text("utf-8") for path in pages.PAGES)
+    names = [match["name"] for match in pages.PART.finditer(text)]
+    assert sorted(names) == sorted([*pages.BENCHMARK_PARTS, *pages.DRILL_PARTS])
+
+
+def test_a_missing_result_names_the_command_that_measures_it():
+    store.save(store.BENCH, "http-tls", {"figures": []})
+    with pytest.raises(Undescribed, match="script/bench http-tls --save"):
+        pages.render(README)
+
+
+@pytest.mark.parametrize(
+    ("model", "name"),
+    [
+        ("Intel(R) Xeon(R) Processor @ 2.00GHz", "Intel Xeon at 2.0 GHz"),
+        ("AMD EPYC 7763 64-Core Processor", "AMD EPYC 7763"),
+    ],
+)
+def test_the_machine_is_described_by_its_processor_and_not_by_its_host_name(model, name, monkeypatch, tmp_path):
+    monkeypatch.setattr(store, "CPU_INFO", tmp_path / "cpuinfo")
+    store.CPU_INFO.write_text(f"processor\t: 0\nmodel name\t: {model}\n")
+    assert store.machine()["processor"] == name
+    assert socket.gethostname() not in store.machine().values()
+
+
+def test_a_saved_fault_replaces_its_row_and_shows_its_missed_bound(run_drill):
+    verdict = checker.check([], [], [], faults=[], until=None)
+    result = runner.Result(fault="leader killed", bound=Bound(worst=8), verdict=verdict, broken=["2 processes ended"])
+    before = store.load(store.DRILL)
+    assert run_drill(result) == 1
+    assert store.load(store.DRILL) == before
+    assert run_drill(result, "--save") == 1
+    assert [name for name, saved in store.load(store.DRILL).items() if saved != before[name]] == ["leader killed"]
+    page = pages.render(RELIABILITY)
+    assert "| **leader killed** | 0 | 0.0 s | 8 s |" in page
+    assert "“leader killed”: **Missed:** 2 processes ended." in page
+    assert "`script/drill --seed 3 --save`" in page
+
+
+def test_a_new_fault_that_ended_with_an_error_is_shown_without_the_message(run_drill):
+    result = runner.Result(fault="flood", bound=Bound(worst=8), broken=["OSError: /home/somebody is full"])
+    run_drill(result, "--save")
+    assert "| **flood** |  | unknown | 8 s |" in faults.table("servers")
+    assert "OSError" in faults.table("servers")
+    assert "somebody" not in store.DRILL.read_text("utf-8")
