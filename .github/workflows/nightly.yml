@@ -1,4 +1,5 @@
-# Runs the tests that precede a release, and finds out early if a new Celery breaks the workers.
+# Runs the tests that precede a release, and finds out early if a new Celery breaks the workers. Also measures the
+# coverage, and checks that the benchmarks run.
 name: Nightly
 
 on:
@@ -53,6 +54,53 @@ jobs:
           sed -E 's/ *#.*//; /;/d; s/[>~]=([^,]*).*/==\1/' requirements/main.in >.data/lowest.txt
           .venv/bin/pip install -r .data/lowest.txt
       - run: .ci/run -m "$TESTS"
+
+  coverage:
+    name: Branch coverage
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    permissions:
+      contents: read
+    container:
+      image: python:3.11-bookworm
+      options: --shm-size=1g --init  # without an init process, killed programs stay as zombies
+      volumes: ["/usr/share/miniconda:/usr/share/miniconda"]  # the runner's conda fetches other versions of the servers
+    steps:
+      - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8  # v5.0.0
+        with:
+          persist-credentials: false
+          fetch-depth: 0  # the previous release is in the history
+      - name: Install the servers that the tests start
+        run: |
+          apt-get -qq update
+          apt-get -qq install -y --no-install-recommends nodejs npm postgresql rabbitmq-server redis-server
+          rabbitmq-server -detached
+          ln -s /usr/share/miniconda/bin/conda /usr/local/bin/conda
+      - run: COVERAGE_FILE="$PWD/.data/coverage" .ci/run
+
+  benchmarks:
+    name: Each benchmark at a tiny size
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    permissions:
+      contents: read
+    container:
+      image: python:3.11-trixie  # pg-boss needs Node.js 20, which Debian 12 lacks
+      options: --shm-size=1g --init  # without an init process, killed programs stay as zombies
+    steps:
+      - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8  # v5.0.0
+        with:
+          persist-credentials: false
+          fetch-depth: 0  # some benchmarks compare with an earlier release
+      - name: Install the servers that the benchmarks use
+        run: |
+          apt-get -qq update
+          apt-get -qq install -y --no-install-recommends nodejs npm postgresql rabbitmq-server redis-server
+          rabbitmq-server -detached
+          timeout 60 sh -c 'until rabbitmqctl --quiet await_startup; do sleep 1; done'
+      - run: script/bench --tiny
+        env:
+          BROKER_URL: amqp://guest:guest@127.0.0.1:5672//
 
   # This job has no container, because its tests need the runner's Docker.
   readme:
