@@ -1,0 +1,111 @@
+"""Runs of a connected app during silences: of the broker, of the app, and of Punctual's workers."""
+
+from datetime import timedelta
+
+import pytest
+from support.stack import parse
+
+LONG_STEP = 2.5
+"""Seconds between two steps during a long wait."""
+
+
+@pytest.fixture
+def shop(system):
+    return system.add_app()
+
+
+def send(system, text, seconds=0, **fields):
+    return system.create(target="shop.note", args=[text, seconds], **fields)
+
+
+def outcomes(runs):
+    return [(run["state"], run["attempt"]) for run in runs]
+
+
+def test_runs_before_and_during_an_outage_of_the_broker_succeed_once(system, shop):
+    tasks = [send(system, "long", 20), send(system, "longer", 30)]
+    system.settle()
+    tasks += [send(system, f"queued{number}") for number in range(3)]
+    system.run_for(5, LONG_STEP)
+    shop.disconnect()
+    with system.broker.outage():
+        tasks.append(send(system, "due"))
+        system.run_for(72.5, LONG_STEP)  # longer than the silence after which a run counts as lost
+    returned = system.clock.now()
+    system.run_for(4)  # Punctual is back before the app
+    shop.reconnect()
+    runs = system.ended(*tasks)
+    assert outcomes(runs) == [("succeeded", 1)] * 6
+    assert parse(runs[-1]["started_at"]) - returned < timedelta(seconds=10)
+    assert sorted(shop.notes) == ["due", "long", "longer", "queued0", "queued1", "queued2"]
+
+
+def test_no_run_is_lost_or_repeated_while_the_app_has_no_broker_for_30_seconds(system, shop):
+    texts = [f"run{number}" for number in range(6)]
+    tasks = [send(system, text, 1) for text in texts]
+    system.run_for(1)
+    assert shop.busy
+    assert shop.fetched
+    shop.disconnect()
+    system.run_for(30, LONG_STEP)
+    shop.reconnect()
+    assert outcomes(system.ended(*tasks)) == [("succeeded", 1)] * 6
+    assert sorted(shop.notes) == texts
+
+
+def test_a_run_whose_message_expired_starts_within_10_seconds_of_the_brokers_return(system, shop):
+    shop.disconnect()
+    task = send(system, "tea")
+    system.run_for(30, LONG_STEP)
+    assert system.broker.lose("shop") == 1
+    system.run_for(10, LONG_STEP)
+    shop.reconnect()
+    assert outcomes(system.ended(task, within=9)) == [("succeeded", 1)]
+    assert shop.notes == ["tea"]
+
+
+def test_runs_that_wait_behind_a_long_one_start_once(system):
+    shop = system.add_app(processes=1)
+    tasks = [send(system, "long", 45)]
+    system.settle()
+    texts = [f"run{number}" for number in range(6)]
+    tasks += [send(system, text) for text in texts]
+    assert outcomes(system.ended(*tasks, within=50, step=LONG_STEP)) == [("succeeded", 1)] * 7
+    assert sorted(shop.notes) == ["long", *texts]
+
+
+def test_a_run_is_not_repeated_while_all_processes_of_punctual_are_busy(system, shop):
+    task = send(system, "long", 80, timeout=120)
+    system.settle()
+    system.worker.processes = 1
+    system.worker.durations["debug.echo"] = 70
+    system.create(timeout=120)
+    system.run_for(67.5, LONG_STEP)
+    assert len(system.broker.queues["punctual"]) > 20, "the heartbeats wait"
+    assert outcomes(system.ended(task, within=20, step=LONG_STEP)) == [("succeeded", 1)]
+    assert shop.notes == ["long"]
+
+
+def test_the_run_of_a_silent_app_is_lost_after_a_minute(system, shop):
+    task = send(system, "long", 600, retry={"max_lost": 0})
+    system.settle()
+    shop.is_silent = True
+    [run] = system.ended(task, within=70, step=LONG_STEP)
+    assert (run["state"], run["reason"]) == ("failed", "lost")
+    assert parse(run["finished_at"]) - parse(run["started_at"]) > timedelta(seconds=60)
+
+
+def test_runs_survive_a_purge_and_start_with_the_present_arguments(system, shop):
+    shop.is_silent = True
+    purged = [send(system, "purged"), send(system, "precious", retry={"max_lost": 0})]
+    system.settle()
+    assert system.broker.lose("shop") == 2
+    changed = send(system, "old", schedule={"type": "once", "at": system.clock.at(86400)})
+    system.post(f"/tasks/{changed['id']}/run")
+    system.settle()
+    system.patch(f"/tasks/{changed['id']}", args=["new"])
+    shop.is_silent = False
+    system.work()
+    assert shop.notes == ["new"], "the changed run keeps its place in the queue"
+    assert outcomes(system.ended(*purged, changed, within=30, step=2)) == [("succeeded", 1)] * 3
+    assert shop.notes == ["new", "purged", "precious"]

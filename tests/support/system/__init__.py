@@ -1,0 +1,142 @@
+"""Punctual in the test's process: the API, a beat, workers and connected apps, on real PostgreSQL and Redis.
+
+Nothing happens by itself, and time stands still. A test calls the steps of `System`, or those of its parts, in any
+order. No step waits, so the same steps give the same result on any machine.
+"""
+
+import pytest
+
+from support.system.beat import Beat
+from support.system.connected_app import ConnectedApp
+from support.system.worker import Worker
+
+API = "/api/v1"
+
+MAX_ROUNDS = 1_000
+"""Rounds after which `settle` assumes that messages cause each other for ever."""
+
+
+class System:
+    """Starts with a beat and one worker."""
+
+    def __init__(self, client, clock, broker):
+        self.client = client
+        self.clock = clock
+        self.broker = broker
+        self.beat = Beat()
+        self.workers = []
+        self.apps = []
+        self.worker = self.add_worker()
+        self.settle()
+
+    def add_worker(self, **options):
+        worker = Worker(self.broker, f"worker{len(self.workers) + 1}@test", **options)
+        self.workers.append(worker)
+        worker.step()
+        return worker
+
+    def add_app(self, **options):
+        """Start a worker of the app `shop`, and let it announce its targets."""
+        app = ConnectedApp(self.broker, self.workers, f"shop{len(self.apps) + 1}@test", **options)
+        self.apps.append(app)
+        self.settle()
+        return app
+
+    def close(self):
+        for part in (self.beat, *self.workers, *self.apps):
+            part.close()
+
+    # Steps
+
+    def advance(self, seconds):
+        """Move the clocks. No part works meanwhile, as if the machine had been suspended."""
+        self.clock.advance(seconds)
+
+    def tick(self):
+        """Let the beat fire the due tasks and do the due chores."""
+        self.beat.step()
+
+    def work(self):
+        """Let each worker and app do its due work. Return whether any of them has received a message."""
+        received = [part.step() for part in (*self.apps, *self.workers)]
+        return any(received)
+
+    def settle(self):
+        """Tick and work until no more messages are delivered."""
+        for _ in range(MAX_ROUNDS):
+            self.tick()
+            if not self.work():
+                return
+        pytest.fail("the system does not settle")
+
+    def run_for(self, seconds, step=1):
+        """Let time pass while all parts work. A `step` above 3 s looks like an outage of PostgreSQL to the beat."""
+        self.settle()
+        for _ in range(round(seconds / step)):
+            self.advance(step)
+            self.settle()
+
+    def run_until(self, look, within=10, step=1):
+        """Let time pass until `look` returns a true value, and return that value."""
+        deadline = self.clock.monotonic() + within
+        self.settle()
+        while not (value := look()):
+            if self.clock.monotonic() >= deadline:
+                pytest.fail(f"not within {within} s: {value!r}")
+            self.advance(step)
+            self.settle()
+        return value
+
+    def ended(self, *tasks, within=10, step=1):
+        """Let time pass until each task has a run and all their runs have ended. Return the runs."""
+
+        def look():
+            runs = []
+            for task in tasks:
+                own_runs = self.runs(task)
+                if not own_runs or not all(run["finished_at"] for run in own_runs):
+                    return None
+                runs += own_runs
+            return runs
+
+        return self.run_until(look, within, step)
+
+    # The API
+
+    def call(self, method, path, **options):
+        """Send a request that must succeed, and return the JSON of its response."""
+        response = self.client.open(f"{API}{path}", method=method, **options)
+        assert response.status_code < 300, response.text
+        return response.get_json(silent=True)
+
+    def get(self, path, **query):
+        return self.call("GET", path, query_string=query)
+
+    def post(self, path, **body):
+        return self.call("POST", path, json=body)
+
+    def patch(self, path, **body):
+        return self.call("PATCH", path, json=body)
+
+    def create(self, **fields):
+        """Create a task. By default, it calls `debug.echo` now."""
+        defaults = {"target": "debug.echo", "schedule": {"type": "now"}}
+        return self.call("POST", "/tasks", json=defaults | fields)
+
+    def create_all(self, items):
+        return self.post("/tasks/bulk", items=items)["items"]
+
+    def runs(self, task):
+        """Return the runs of a task, oldest slot first."""
+        page = self.get("/runs", task_id=task["id"], limit=200)
+        assert not page["next"], "the task has too many runs"
+        return page["items"][::-1]
+
+    def runs_of_target(self, target):
+        """Return the runs of all tasks with this target."""
+        page = self.get("/runs", limit=200)
+        assert not page["next"], "there are too many runs"
+        return [run for run in page["items"] if run["target"] == target]
+
+    def attempts(self, run):
+        return self.get(f"/runs/{run['id']}")["attempts"]

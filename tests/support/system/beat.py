@@ -1,0 +1,132 @@
+"""A beat without threads: the real scheduler, chores, admitter and notifier, one after the other."""
+
+from app import clock, settings
+from app.broker.publisher import Publisher
+from app.dispatch import wakeup
+from beat import main, notifier
+from beat.chores import Chores
+from beat.contact import CHECK_INTERVAL, DatabaseContact
+from beat.leases import Leases
+from beat.repairs import Repairs
+from beat.rescue import Rescue
+from beat.scheduler import PunctualScheduler
+from support.system.clock import Timer
+
+MAX_TICKS = 100
+"""Ticks in one step. The scheduler does not wait while it has more to sync, and never if it fails."""
+
+REDIS_TIMEOUT = 60
+"""Seconds in which Redis must deliver a published message."""
+
+
+class Beat:
+    """Retention, the forecast, the pinger and the watchdog do not run."""
+
+    def __init__(self):
+        self.is_running = False
+        self.start()
+
+    def start(self):
+        """Start with an empty memory, as a new process does."""
+        self.scheduler = scheduler = PunctualScheduler(main.celery_app, lazy=True)
+        client = scheduler.entries.client
+        leases = Leases(client, settings.load().PUNCTUAL_BUCKETS, clock.monotonic, name="beat")
+        scheduler.create_parts(client, leases, Publisher())
+        scheduler.wakeups = _Wakeups(client)
+        self.contact = DatabaseContact(since=clock.monotonic(), last=clock.monotonic())
+        rescue = Rescue(Publisher())
+        rescue.contact = self.contact
+        repairs = Repairs(Publisher(), leases.held_buckets, scheduler.admitter.check, self.contact)
+        self.threads = [rescue, repairs, Chores(Publisher(), scheduler.node.announce)]
+        for thread in self.threads:
+            for chore in thread.all:
+                chore.worked_at = clock.monotonic()
+        self.notifier = notifier.Notifier()
+        self.contact_timer = Timer(CHECK_INTERVAL)
+        self.notifier_timer = Timer(notifier.POLL_INTERVAL)
+        self.is_running = True
+
+    def stop(self):
+        """Release the buckets and leave the cluster, as after SIGTERM."""
+        self.scheduler.leases.release()
+        self.scheduler.node.leave()
+        self.close()
+
+    def close(self):
+        """End without a notice, as after SIGKILL."""
+        if not self.is_running:
+            return
+        self.is_running = False
+        for sender in (self.scheduler, self.scheduler.admitter, *self.threads):
+            sender.publisher.close()
+        self.scheduler.wakeups.close()
+        self.scheduler.entries.client.close()
+
+    def step(self):
+        if not self.is_running:
+            return
+        if self.contact_timer.take_turn():
+            self.contact.check()
+        self.fire()
+        self.do_chores()
+        self.scheduler.admitter.step()
+        if self.notifier_timer.take_turn():
+            self.notify()
+
+    def fire(self):
+        """Tick until the scheduler would wait."""
+        for _ in range(MAX_TICKS):
+            try:
+                self.scheduler.tick()
+            except _WouldWait:
+                return
+
+    def do_chores(self):
+        """Give each due chore one turn."""
+        for thread in self.threads:
+            for chore in thread.all:
+                if clock.monotonic() >= chore.next_at and thread.has_work(chore):
+                    thread.turn(chore)
+
+    def notify(self):
+        """Send the notifications that no worker has claimed."""
+        for thread in self.notifier.step():
+            thread.join()
+
+
+class _WouldWait(BaseException):
+    """Ends a tick. The scheduler would catch an Exception."""
+
+
+class _Wakeups:
+    """A subscription that returns the wake-ups which are published by now, and then ends the tick."""
+
+    END = "end of the wake-ups"
+    subscribed = True
+
+    def __init__(self, client):
+        self.client = client
+        self.is_end_published = False
+        self.subscription = client.pubsub()
+        self.subscription.subscribe(wakeup.CHANNEL)
+        self._read()  # the confirmation
+
+    def get_message(self, **_):
+        if not self.is_end_published:
+            self.client.publish(wakeup.CHANNEL, self.END)
+            self.is_end_published = True
+        message = self._read()
+        if message["data"] == self.END:
+            self.is_end_published = False
+            raise _WouldWait
+        return message
+
+    def close(self):
+        self.subscription.close()
+
+    def _read(self):
+        message = None
+        while message is None:  # the answer to a health check
+            assert self.subscription.connection.can_read(REDIS_TIMEOUT)
+            message = self.subscription.get_message(timeout=REDIS_TIMEOUT)
+        return message

@@ -1,0 +1,81 @@
+"""One time for PostgreSQL and for this process. It moves only if a test advances it."""
+
+import math
+import time
+from datetime import UTC, datetime, timedelta
+
+from app import clock, db
+from app.broker import publisher
+from app.dispatch import batching
+from app.monitoring import incidents, rollups
+from app.runs.attempts import claims
+from beat import status
+from punctual.celery import sender
+from workers.node import sweeper
+from workers.pool import execution
+
+READERS = (batching, claims, execution, incidents, publisher, rollups, sender, status, sweeper)
+"""The modules whose decisions depend on `time.monotonic`. Sockets and libraries keep the real clock."""
+
+UPTIME = 1_000.0
+"""The monotonic clock at the start."""
+
+
+class Clock:
+    """Starts at noon tomorrow, so that stamps of the real clock, such as defaults of columns, are in the past."""
+
+    def __init__(self, set_clock, monkeypatch):
+        tomorrow = datetime.now(UTC) + timedelta(days=1)
+        self.start = tomorrow.replace(hour=12, minute=0, second=0, microsecond=0)
+        self.elapsed = timedelta(0)
+        with db.engines().default.begin() as connection:
+            connection.exec_driver_sql("CREATE SCHEMA IF NOT EXISTS test_clock")
+            connection.exec_driver_sql(f"CREATE TABLE test_clock.moment AS SELECT timestamptz '{self.start}' AS value")
+        set_clock("(SELECT value FROM test_clock.moment)")
+        monkeypatch.setattr(clock, "now", self.now)
+        monkeypatch.setattr(clock, "monotonic", self.monotonic)
+        monkeypatch.setattr(clock, "sleep", lambda _seconds: None)
+        for module in READERS:
+            monkeypatch.setattr(module, "time", _TimeModule(self))
+        # this cache expires by the monotonic clock, so it must not pass from one test to another
+        monkeypatch.setattr(batching._Cached, "last", (batching.Throughput(durations={}, processes={}), -math.inf))
+
+    def now(self):
+        return self.start + self.elapsed
+
+    def monotonic(self):
+        return UPTIME + self.elapsed.total_seconds()
+
+    def at(self, seconds):
+        """Return the time in some seconds, as the API takes it."""
+        return (self.now() + timedelta(seconds=seconds)).isoformat()
+
+    def advance(self, seconds):
+        self.elapsed += timedelta(seconds=seconds)
+        with db.engines().default.begin() as connection:
+            connection.exec_driver_sql("UPDATE test_clock.moment SET value = %s", (self.now(),))
+
+
+class _TimeModule:
+    """The module `time` with another monotonic clock."""
+
+    def __init__(self, test_clock):
+        self.monotonic = test_clock.monotonic
+
+    def __getattr__(self, name):
+        return getattr(time, name)
+
+
+class Timer:
+    """Replaces the pause of a thread that repeats a step. It is due at once, and then once per interval."""
+
+    def __init__(self, interval):
+        self.interval = interval
+        self.next_at = -math.inf
+
+    def take_turn(self):
+        """Return whether the step is due. If so, begin the next interval."""
+        if clock.monotonic() < self.next_at:
+            return False
+        self.next_at = clock.monotonic() + self.interval
+        return True
