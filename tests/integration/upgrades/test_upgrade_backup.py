@@ -3,14 +3,12 @@
 import os
 import re
 import subprocess
-import sys
-from contextlib import contextmanager
 
-import httpx
 import pytest
 import releases
+from releases.local_server import environment, execute, server
 from support.ports import free_port
-from support.stores import DATABASE, ROOT, need, new_database, poll
+from support.stores import DATABASE, ROOT, need, new_database
 
 from app.db import schema
 from deploy import backup, dumps, embedded_stores, launcher, upgrade
@@ -55,34 +53,12 @@ def test_the_server_does_not_migrate_if_the_backup_fails(empty, tmp_path):
         assert schema.revision(connection.execute) == REVISION
 
 
-@contextmanager
-def server(root, data, log, env, *options):
-    """Yield a client of the server of the code in `root`."""
-    argv = [sys.executable, "-m", "deploy.local_server", "--data", data, *options]
-    with log.open("w") as file, subprocess.Popen(argv, cwd=root, env=env, stdout=file, stderr=file) as process:
-        try:
-            poll(lambda: "Punctual is ready" in log.read_text() or process.poll() is not None, within=90, every=0.2)
-            assert process.poll() is None, log.read_text()
-            headers = {"Authorization": f"Bearer {(data / 'admin_key').read_text()}"}
-            with httpx.Client(base_url=f"http://127.0.0.1:{env['PORT']}/api/v1", headers=headers, timeout=60) as api:
-                yield api
-        finally:
-            process.terminate()
-
-
-def execute(api, task):
-    run = api.post(f"/tasks/{task['id']}/run").raise_for_status().json()
-    poll(lambda: api.get(f"/runs/{run['id']}").json()["state"] == "succeeded", within=30, every=0.2)
-    return api.get(f"/runs/{run['id']}").json()
-
-
 @pytest.mark.processes
 @pytest.mark.timeout(600)
 def test_a_data_folder_of_the_release_opens_as_a_service_with_all_its_content(tmp_path):
     need("git, and the history of this repository", there=previous_release.is_there())
     old_root, log = previous_release.extract(tmp_path / "release", RELEASE), tmp_path / "output"
-    env = {name: os.environ[name] for name in ("PATH", "HOME", "PUNCTUAL_PROGRAMS") if name in os.environ}
-    env |= {"PORT": str(free_port()), "FLOWER_PORT": str(free_port())}
+    env = environment()
     with embedded_stores.temporary_folder() as folder, supervisor.lock_folder(folder):  # locked, or it counts as stale
         data = folder / "data"
         with server(old_root, data, log, env) as api:
