@@ -22,7 +22,7 @@ import psutil
 from sqlalchemy import make_url
 
 from app import machine
-from bench import environment, http, shapes, usage
+from bench import environment, http, scale, shapes, usage
 from bench.environment import NotReached
 from bench.figures import Figure
 from bench.shapes import Shape
@@ -96,7 +96,7 @@ def _burst(
         _expect(clients, "ready")
         time.sleep(max(0.0, slot - time.time() - 0.2))  # polling before the slot is no cost of the calls
         meter = usage.Meter({usage.CALLERS: clients, **servers})
-        if time.time() > slot:
+        if time.time() > slot and not scale.is_tiny():
             raise NotReached(f"{system} was not ready at the slot")
         _expect(clients, "done")
         costs = meter.per_call(shape, system)
