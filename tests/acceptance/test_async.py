@@ -39,8 +39,6 @@ async def nap_at(host, seconds):
 """
 BULK = 500
 
-pytestmark = pytest.mark.usefixtures("long_leases")
-
 
 @pytest.fixture(scope="module")
 def start_worker(stack, tmp_path_factory):

@@ -7,7 +7,7 @@ import time
 import psycopg
 import pytest
 from support.stack import at
-from support.stores import ON_ONE_BROKER, SLOWDOWN, poll
+from support.stores import ON_ONE_BROKER, poll
 
 pytestmark = ON_ONE_BROKER
 
@@ -32,10 +32,9 @@ def batching_stack(stack, tmp_path_factory):
     """The stack with a target whose behaviour the tests choose."""
     folder = tmp_path_factory.mktemp("member")
     (folder / "members.py").write_text(MODULE)
-    stack.stop("worker")
     path = os.pathsep.join([str(folder), stack.env.get("PYTHONPATH", "")])
     env = {"PUNCTUAL_TASK_MODULES": "members", "PYTHONPATH": path}
-    poll(stack.start("worker", **env).ready, within=60, every=0.1)
+    stack.start_worker(**env)
     poll(lambda: "member" in {target["name"] for target in stack.api.get("/targets").json()["items"]}, within=30)
     yield stack, env
     stack.stop("worker")  # the next module starts the usual one
@@ -98,7 +97,6 @@ def until_requeued(stack, check):
     pytest.fail("none of the runs were sent in a batch")
 
 
-@pytest.mark.usefixtures("long_leases")
 def test_if_a_run_kills_its_process_the_others_of_the_batch_succeed(batching_stack):
     stack, _ = batching_stack
 
@@ -109,12 +107,11 @@ def test_if_a_run_kills_its_process_the_others_of_the_batch_succeed(batching_sta
         killed, others = runs[20], runs[:20] + runs[21:]
         assert (killed["state"], killed["reason"], killed["attempt"]) == ("failed", "lost", 3)
         assert {(run["state"], run["attempt"]) for run in others} == {("succeeded", 1)}
-        assert max(run["lateness_ms"] for run in others) < 10_000 * SLOWDOWN
+        assert max(run["lateness_ms"] for run in others) < 10_000
 
     until_requeued(stack, check)
 
 
-@pytest.mark.usefixtures("long_leases")
 def test_a_run_that_hangs_delays_the_others_of_its_batch_by_seconds_only(batching_stack, tmp_path_factory):
     stack, _ = batching_stack
 
@@ -128,6 +125,7 @@ def test_a_run_that_hangs_delays_the_others_of_its_batch_by_seconds_only(batchin
             end.touch()
         runs = poll(lambda: all_ended(stack, ids, since), within=40, every=0.2)
         assert {(run["state"], run["attempt"]) for run in runs} == {("succeeded", 1)}
+        assert max(run["lateness_ms"] for run in runs) < 10_000
 
     until_requeued(stack, check)
 

@@ -78,7 +78,6 @@ def test_a_long_line_is_kept_whole(stack, executor):
 
 
 @EVERYWHERE
-@pytest.mark.usefixtures("long_leases")
 def test_a_busy_receiver_costs_no_attempt_and_pauses_the_limit(stack, executor):
     stack.api.put(f"/limits/{executor}", json={"concurrency": 1}).raise_for_status()
     assert outcomes(ended(stack, create(stack, executor, "busy", limit=executor))) == ["busy", "succeeded"]
@@ -87,12 +86,10 @@ def test_a_busy_receiver_costs_no_attempt_and_pauses_the_limit(stack, executor):
 
 
 @EVERYWHERE
-@pytest.mark.usefixtures("long_leases")
 def test_a_run_is_repeated_after_a_crash(stack, executor):
     assert outcomes(ended(stack, create(stack, executor, "crash", 1))) == ["lost", "succeeded"]
 
 
-@pytest.mark.usefixtures("long_leases")
 def test_a_command_is_repeated_after_a_crash_of_its_reaper(stack):
     argv = ["sh", "-c", '[ "$PUNCTUAL_ATTEMPT" = 2 ] || { kill -9 $PPID; sleep 30; }']
     task = stack.create(target="shell.run", args=[argv], schedule={"type": "now"})
@@ -181,7 +178,6 @@ def test_an_attempt_that_a_living_worker_does_not_execute_is_rescued(stack, star
 
 
 @pytest.mark.parametrize("cause", ["timeout", "cancellation"])
-@pytest.mark.usefixtures("long_leases")
 def test_all_programs_of_an_attempt_have_ended_when_its_end_is_recorded(stack, start_jobs, cause):
     jobs = start_jobs([*OWN, "command", "other"], behaviour="pipeline", timeout=8 if cause == "timeout" else 300)
     poll(lambda: all(len(job.pids()) == 2 for job in jobs), within=30)
@@ -193,7 +189,6 @@ def test_all_programs_of_an_attempt_have_ended_when_its_end_is_recorded(stack, s
         assert not any(map(is_alive, job.pids())), run["target"]
 
 
-@pytest.mark.usefixtures("long_leases")
 def test_a_timeout_ends_the_processes_of_a_process_pool_executor(stack, start_jobs):
     for job in start_jobs(OWN, behaviour="job in a process", timeout=8):
         assert (ended(stack, job.task)["reason"], job.is_first_alive()) == ("timeout", False)
@@ -215,7 +210,6 @@ def test_the_programs_of_a_crashed_process_are_killed(stack, start_jobs):
 
 
 @pytest.mark.parametrize("executor", ["pool", "thread"])
-@pytest.mark.usefixtures("long_leases")
 def test_a_timeout_inside_of_logging_affects_no_other_run(stack, start_jobs, executor):
     [bystander] = start_jobs([executor], behaviour="log")
     # several, so that one of them shares the process of the bystander
@@ -231,7 +225,6 @@ def test_a_log_handler_does_not_swallow_a_timeout(stack, executor):
     assert (run["reason"], run["error"]["type"]) == ("timeout", "SoftTimeLimitExceeded")
 
 
-@pytest.mark.usefixtures("long_leases")
 def test_a_process_whose_target_does_not_end_is_replaced_after_its_other_runs(stack, start_jobs):
     bystanders = start_jobs(OWN)
     blocked = start_jobs(OWN, behaviour="block", timeout=2)
@@ -283,7 +276,6 @@ def test_a_loud_command_keeps_the_start_and_the_end_of_its_output(stack):
     assert (run["result"]["stdout"][-10:], run["result"]["stderr"]) == ("loud\nlast\n", "why\n")
 
 
-@pytest.mark.usefixtures("long_leases")
 def test_the_pool_does_not_grow_for_runs_that_it_cannot_claim(stack):
     worker = psutil.Process(stack.nodes["worker", 1].container.process.pid)
     with stack.link.cut():
@@ -296,7 +288,6 @@ def test_the_pool_does_not_grow_for_runs_that_it_cannot_claim(stack):
     assert {ended(stack, task)["state"] for task in tasks} == {"succeeded"}
 
 
-@pytest.mark.usefixtures("long_leases")
 def test_the_pool_grows_for_waiting_functions_without_more_connections(stack, tmp_path):
     file = tmp_path / "many"
     file.touch()

@@ -9,9 +9,9 @@ from datetime import UTC, datetime
 from itertools import pairwise
 
 import pytest
-from support.stores import BROKER, poll
+from support.stores import ON_ONE_BROKER, poll
 
-pytestmark = pytest.mark.promise
+pytestmark = [pytest.mark.promise, ON_ONE_BROKER]
 
 KILLS = int(os.environ.get("KILLS", "1"))
 """The number of each kind of kill. Set KILLS=50 for a long trial, which needs a machine without other work."""
@@ -24,21 +24,14 @@ WITHIN = 5.0 if IS_LONG else 30.0
 WORKERS = (1, 2)
 
 
-@pytest.fixture(scope="module")
-def stack(make_stack):
-    """A stack with two workers of two processes each, with RabbitMQ if it is available."""
-    stack = make_stack(BROKER)
-    for name in ("web", "beat"):
-        stack.start(name)
+@pytest.fixture(autouse=True)
+def workers(stack):
     for number in WORKERS:
         start_worker(stack, number)
-    stack.wait_ready()
-    yield stack
-    stack.stop_all()
 
 
 def start_worker(stack, number):
-    poll(stack.start("worker", number, options="--concurrency=2").ready, within=30, every=0.1)
+    stack.start_worker(number, "--concurrency=2")
 
 
 def kill_process(stack, number):

@@ -7,7 +7,9 @@ from uuid import uuid4
 import psutil
 import pytest
 from support.jobs import FOLDER, OWN, Job, connect, ended, outcomes
-from support.stores import BROKER, ROOT, poll
+from support.stores import ON_ONE_BROKER, ROOT, poll
+
+pytestmark = ON_ONE_BROKER
 
 AT_ONCE = 12
 """Runs of the test at the same time. More would leave them no processor time before their timeout."""
@@ -15,15 +17,12 @@ AT_ONCE = 12
 COMMAND = 'while :; do echo row; sleep 300 | grep "$0" & sleep 0.1; done'
 
 
-@pytest.fixture(scope="module")
-def stack(make_stack):
-    stack = make_stack(BROKER)
-    stack.env |= {"PUNCTUAL_SHELL": "on", "PUNCTUAL_AUTOSCALE_COOLDOWN": "2"}
-    stack.start_all(beats=1, PUNCTUAL_TASK_MODULES="behaviours", PYTHONPATH=f"{ROOT}:{FOLDER}")
+@pytest.fixture(scope="module", autouse=True)
+def worker(stack):
+    modules = {"PUNCTUAL_TASK_MODULES": "behaviours", "PYTHONPATH": f"{ROOT}:{FOLDER}"}
+    stack.start_worker(PUNCTUAL_SHELL="on", PUNCTUAL_AUTOSCALE_COOLDOWN="2", **modules)
     poll(lambda: "thread.behave" in stack.api.get("/targets").text, within=60)
     stack.api.put("/limits/few", json={"concurrency": AT_ONCE}).raise_for_status()
-    yield stack
-    stack.stop_all()
 
 
 def usage(stack):

@@ -57,7 +57,6 @@ def metrics(stack):
     return poll(all_there, within=20)
 
 
-@pytest.mark.usefixtures("long_leases")
 def test_each_process_counts_its_own_work(stack, metrics, task_of):
     before = metrics["worker"][0]
     stack.ended(task_of(schedule={"type": "now"}))

@@ -7,11 +7,12 @@ import time
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from itertools import pairwise
+from statistics import median
 from threading import Event, Thread, Timer
 
 import pytest
 from support.stack import KEY, parse
-from support.stores import GIVEN, ROOT, need, poll
+from support.stores import ROOT, poll
 
 SLOT = "2026-03-29"
 """The day on which daylight saving time begins in Paris."""
@@ -69,23 +70,20 @@ print("done")
 """
 
 
-@pytest.fixture(scope="module", params=["redis", "rabbitmq"])
-def stack(request, make_stack, tmp_path_factory):
-    if request.param == "rabbitmq":
-        need("RabbitMQ: set BROKER_URL to an amqp:// address", there=GIVEN["BROKER_URL"].startswith("amqp"))
+@pytest.fixture(scope="module", autouse=True)
+def worker_env(stack, tmp_path_factory):
+    """Start a worker with the targets of SOURCE, and return its settings."""
     folder = tmp_path_factory.mktemp("modules")
     (folder / "reports.py").write_text(SOURCE)
-    stack = make_stack(request.param)
-    stack.env |= {
+    env = {
         "PUNCTUAL_SHELL": "on",
         "PUNCTUAL_TASK_MODULES": "reports",
         "PYTHONPATH": os.pathsep.join([str(folder), str(ROOT)]),
     }
-    stack.start_all(beats=1)
+    stack.start_worker(**env)
     poll(lambda: any(target["name"] == "report" for target in stack.api.get("/targets").json()["items"]), within=60)
     time.sleep(2.5)  # until the beat knows that its worker has event loops
-    yield stack
-    stack.stop_all()
+    return env
 
 
 @contextmanager
@@ -111,7 +109,6 @@ def endpoint(gate):
 
 
 @pytest.mark.parametrize("kind", ["def", "async def", "program", "endpoint"])
-@pytest.mark.usefixtures("long_leases")
 def test_slot_progress_and_output_are_shown_while_a_run_executes_and_afterwards(stack, kind, tmp_path, command_line):
     gate, opened = tmp_path / "gate", Event()
     with endpoint(opened) as url:
@@ -158,7 +155,7 @@ def command_line(stack):
 
 
 @pytest.mark.parametrize("target", ["count", "async-count"])
-def test_a_killed_worker_loses_at_most_the_last_second_of_output(stack, target):
+def test_a_killed_worker_loses_at_most_the_last_second_of_output(stack, worker_env, target):
     task = stack.create(target=target, schedule={"type": "now"}, retry={"max_attempts": 2, "backoff": 0})
     [run] = poll(lambda: stack.runs(task))
     path = f"/runs/{run['id']}"
@@ -170,14 +167,14 @@ def test_a_killed_worker_loses_at_most_the_last_second_of_output(stack, target):
 
     poll(has_seen_enough, within=30)
     stack.nodes["worker", 1].kill(signal.SIGKILL)
-    stack.start("worker")
+    stack.start("worker", **worker_env)
     poll(lambda: stack.api.get(f"{path}/output", params={"attempt": 2}).text.startswith("0 "), within=60)
     lines = stack.api.get(f"{path}/output", params={"attempt": 1}).text.splitlines()
     assert [int(line.split()[0]) for line in lines] == list(range(len(lines)))
-    # A kill loses only the lines since the last write. A busy machine can only lengthen the gaps.
+    # A kill loses only the lines since the last write. The median ignores a stall of the machine.
     written_at = sorted(float(text.split()[-1]) for text in versions - {""})
     assert float(lines[-1].split()[1]) >= written_at[-1]
-    assert min(later - earlier for earlier, later in pairwise(written_at)) < 1.2
+    assert median(later - earlier for earlier, later in pairwise(written_at)) < 1.2
     [past, current] = stack.api.get(path).json()["attempts"]
     assert parse(past["finished_at"]) <= parse(current["started_at"])
     stack.api.post(f"{path}/cancel", headers={"If-Match": "*"})

@@ -9,19 +9,18 @@ import pytest
 from support.stack_runs import with_modules
 from support.stores import poll
 
+pytestmark = pytest.mark.parametrize("stack", ["redis"], indirect=True)
+
 STUBBORN = (
     "trap '' TERM; (trap '' TERM; setsid sh -c 'trap \"\" TERM; echo detached; while :; do sleep 1; done') &"
     " while :; do sleep 1; done"
 )
 
 
-@pytest.fixture(scope="module")
-def stack(make_stack):
-    stack = make_stack("redis")
-    stack.env |= {"PUNCTUAL_SHELL": "on"} | with_modules("early_leftovers")
-    stack.start_all(beats=1)
-    yield stack
-    stack.stop_all()
+@pytest.fixture(scope="module", autouse=True)
+def worker(stack):
+    stack.start_worker(PUNCTUAL_SHELL="on", **with_modules("early_leftovers"))
+    poll(lambda: "shell.run" in stack.api.get("/targets").text, within=30)
 
 
 def processes(run):
@@ -56,7 +55,6 @@ def test_a_program_runs_without_the_secrets_of_the_worker(stack):
         assert name not in printed
 
 
-@pytest.mark.usefixtures("long_leases")
 def test_a_program_that_exceeds_its_timeout_is_ended_with_its_children_and_the_run_says_timeout(stack):
     child = next(iter(stack.nodes["worker", 1].container.process.children())).pid
     [run] = stack.ended(program(stack, "sh", "-c", STUBBORN, timeout=8))

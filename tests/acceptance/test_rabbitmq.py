@@ -8,7 +8,7 @@ from support.stack import at
 from support.stack_runs import running, with_modules
 from support.stores import need, poll
 
-pytestmark = [pytest.mark.timeout(900), pytest.mark.usefixtures("long_leases")]
+pytestmark = pytest.mark.timeout(900)
 
 CONSUMER_TIMEOUT = 4.0
 """Seconds. The default of RabbitMQ is 30 minutes."""
@@ -65,7 +65,9 @@ def test_a_run_that_exceeds_the_consumer_timeout_is_recorded_once_by_the_same_pr
     task = held_task(stack, gate)
     neighbours = [quick_task(stack, type="once", at=at(n)) for n in range(1, int(CONSUMER_TIMEOUT * 3))]
     for neighbour in neighbours:  # none waits for the long run
-        assert stack.ended(neighbour, within=30)[0]["state"] == "succeeded"
+        [run] = stack.ended(neighbour, within=30)
+        assert run["state"] == "succeeded"
+        assert run["lateness_ms"] < 10_000
     gate.open()
     [run] = stack.ended(task, within=40)
     assert (run["state"], run["attempt"]) == ("succeeded", 1)

@@ -81,6 +81,8 @@ def test_after_a_restore_each_slot_is_recorded_once_and_none_is_missing(stack, u
         poll(lambda: entry(client, lost_task) is None, within=10)
     check_slots(stack, tasks)
     check_no_slot_has_two_runs(stack)
+    since_restore = all_runs(stack, (started + timedelta(seconds=1)).isoformat())
+    assert max(run["lateness_ms"] or 0 for run in since_restore) < 10_000
 
 
 def make_changes_that_will_be_lost(stack, client, *tasks):

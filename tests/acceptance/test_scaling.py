@@ -6,9 +6,9 @@ import time
 
 import pytest
 from support.stack_runs import all_ended, burst, children, states, with_modules
-from support.stores import BROKER, poll
+from support.stores import ON_ONE_BROKER, poll
 
-pytestmark = pytest.mark.usefixtures("long_leases")
+pytestmark = ON_ONE_BROKER
 
 POOL = {"PUNCTUAL_ASYNC_PROCESSES": "0"} | with_modules("blocking")
 """Disables event loop processes, so that all children of a worker belong to its pool."""
@@ -17,25 +17,12 @@ CYCLES = int(os.environ.get("SCALING_CYCLES", "2"))
 """How often the worker grows and shrinks. Set SCALING_CYCLES=200 for a long trial."""
 
 
-@pytest.fixture(scope="module")
-def stack(make_stack):
-    """A stack without a worker, with RabbitMQ if it is available."""
-    stack = make_stack(BROKER)
-    stack.start("web")
-    stack.start("beat")
-    stack.start("worker")  # after this, its targets are known for the duration of the tests
-    stack.wait_ready()
-    stack.stop("worker")
-    yield stack
-    stack.stop_all()
-
-
 @pytest.fixture
 def worker(stack):
     """Return a function that starts a worker with 2 to 8 processes. At the end it must have logged no error."""
 
     def start(**env):
-        poll(stack.start("worker", options="--autoscale=8,2", **POOL, **env).ready, within=30, every=0.1)
+        stack.start_worker(options="--autoscale=8,2", **POOL, **env)
         poll(lambda: size(stack) == 2)
 
     yield start
@@ -67,7 +54,7 @@ def test_a_worker_grows_to_eight_processes_for_twenty_long_runs(stack, worker, g
 
 def test_a_worker_without_options_scales_within_the_limits_of_the_settings(stack, gate):
     bounds = {"PUNCTUAL_WORKER_MIN_PROCESSES": "1", "PUNCTUAL_WORKER_MAX_PROCESSES": "3"}
-    poll(stack.start("worker", **POOL, **bounds, PUNCTUAL_AUTOSCALE_COOLDOWN="1").ready, within=30, every=0.1)
+    stack.start_worker(**POOL, **bounds, PUNCTUAL_AUTOSCALE_COOLDOWN="1")
     poll(lambda: size(stack) == 1)  # it may have grown for the canaries
     tasks = gate.hold(6)
     poll(lambda: size(stack) == 3, within=30, every=0.1)
@@ -77,7 +64,7 @@ def test_a_worker_without_options_scales_within_the_limits_of_the_settings(stack
 
 
 def test_a_number_of_processes_in_the_options_is_fixed(stack):
-    poll(stack.start("worker", options="--concurrency=1", **POOL).ready, within=30, every=0.1)
+    stack.start_worker(options="--concurrency=1", **POOL)
     assert "autoscaler" not in stack.control("stats")
     assert size(stack) == 1
     stack.stop("worker")

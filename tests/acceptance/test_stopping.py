@@ -11,10 +11,12 @@ import pytest
 from kombu import Queue
 from support.ports import free_port
 from support.stack_runs import all_ended, burst, running, states, with_modules
-from support.stores import BROKER, SLOWDOWN, poll
+from support.stores import ON_ONE_BROKER, SLOWDOWN, poll
 
 from app.process import deadline
 from drill import tcp_proxy
+
+pytestmark = ON_ONE_BROKER
 
 ROUNDS = 5 if "DRILL" in os.environ else 1
 """Repetitions of the test that sends SIGTERM to three workers and their pool processes."""
@@ -22,14 +24,10 @@ ROUNDS = 5 if "DRILL" in os.environ else 1
 MODULES = with_modules("blocking", "slow_exit")
 
 
-@pytest.fixture(scope="module")
-def stack(make_stack):
-    """A stack without a worker, with RabbitMQ if it is available."""
-    stack = make_stack(BROKER)
-    stack.start("web")
-    stack.start("beat")
-    yield stack
-    stack.stop_all()
+@pytest.fixture(scope="module", autouse=True)
+def no_worker_and_one_beat(stack):
+    stack.stop("worker")
+    stack.stop("beat", 2)
 
 
 @pytest.fixture
@@ -41,7 +39,6 @@ def worker(stack):
         node = stack.start("worker", number, options="--concurrency=1 --prefetch-multiplier=4", **MODULES, **env)
         started.append(number)
         poll(node.ready, within=60)
-        stack.wait_ready()  # the web process may start more slowly
         return node
 
     yield start
@@ -59,7 +56,6 @@ def large_calls(stack, count):
         stack.app.send_task("debug.echo", ["x" * 300_000], queue=Queue("default", no_declare=True), ignore_result=True)
 
 
-@pytest.mark.usefixtures("long_leases")
 def test_a_run_that_exceeds_the_grace_period_is_requeued_without_counting_as_an_attempt(stack, worker):
     nodes = {number: worker(number, PUNCTUAL_SHUTDOWN_GRACE="1") for number in (1, 2)}
     numbers = {node.hostname(): number for number, node in nodes.items()}
@@ -79,7 +75,6 @@ def test_a_run_that_exceeds_the_grace_period_is_requeued_without_counting_as_an_
     assert pause.total_seconds() > 1.5  # the first attempt may clean up for 2 s
 
 
-@pytest.mark.usefixtures("long_leases")
 def test_a_stopping_worker_requeues_waiting_runs_immediately_and_finishes_the_current_one(stack, worker, gate):
     worker(3, PUNCTUAL_SHUTDOWN_GRACE="120")
     [first] = [{"id": task} for task in gate.hold(1)]
@@ -106,7 +101,6 @@ def test_a_stopping_worker_requeues_waiting_runs_immediately_and_finishes_the_cu
     stack.stop("worker", 4)
 
 
-@pytest.mark.usefixtures("long_leases")
 def test_rolling_restarts_under_load_lose_no_run(stack, worker):
     worker(5)
     worker(6)
@@ -144,7 +138,6 @@ def test_a_signal_to_the_whole_process_group_ends_workers_in_time_and_loses_no_r
     workers = [stack.start("worker", number + n, "--concurrency=2", PUNCTUAL_SHUTDOWN_GRACE="120") for n in range(3)]
     for node in workers:
         poll(node.ready, within=60)
-    stack.wait_ready()  # the web process may start more slowly
     large_calls(stack, 40)
     body = {"target": "debug.echo", "schedule": {"type": "now"}, "retry": {"max_attempts": 5}}
     items = [body | {"kwargs": {"text": "x" * 30_000}}] * 100 + [body] * 200

@@ -6,8 +6,6 @@ import pytest
 from support.collector import Collector
 from support.stores import BROKER, poll
 
-pytestmark = pytest.mark.usefixtures("long_leases")
-
 CALLER = "4bf92f3577b34da6a3ce929d0e0e4736"
 
 

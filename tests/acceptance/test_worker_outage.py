@@ -2,7 +2,6 @@
 
 from datetime import timedelta
 
-import pytest
 from support import receivers
 from support.stack import parse
 from support.stores import poll
@@ -10,7 +9,6 @@ from support.stores import poll
 SLOTS = 5
 
 
-@pytest.mark.usefixtures("long_leases")
 def test_after_an_outage_of_workers_kept_slots_arrive_in_order_and_expired_ones_never(stack, task_of):
     def calling(path, **fields):
         kwargs = {"method": "POST", "url": receiver.url + path, "body": "x"}

@@ -174,7 +174,6 @@ def cancelled(stack, task, within):
 
 
 @ON_ONE_BROKER
-@pytest.mark.usefixtures("long_leases")
 def test_a_running_run_can_be_cancelled_and_its_process_is_replaced_without_a_crash(stack, task_of):
     task = task_of(target="debug.sleep", kwargs={"seconds": 60}, schedule={"type": "now"}, retry={"max_attempts": 3})
     poll(lambda: running(stack, task), within=20)
@@ -187,7 +186,6 @@ def test_a_running_run_can_be_cancelled_and_its_process_is_replaced_without_a_cr
 
 
 @ON_ONE_BROKER
-@pytest.mark.usefixtures("long_leases")
 def test_a_run_that_ignores_its_cancellation_is_killed_with_its_process(stack, tmp_path, task_of):
     with_module(stack, tmp_path, STUBBORN)
     try:
@@ -256,8 +254,7 @@ def with_module(stack, folder, source):
 
 
 def without_module(stack):
-    stack.stop("worker")
-    poll(stack.start("worker").ready, within=60, every=0.1)
+    stack.start_worker()
 
 
 @ON_ONE_BROKER
@@ -310,10 +307,9 @@ def test_tasks_can_be_moved_to_another_queue_without_late_runs(stack, task_of):
     slots = [parse(run["scheduled_for"]) for run in runs]
     assert {(later - slot).total_seconds() for slot, later in pairwise(slots)} == {1.0}
     assert {run["state"] for run in runs} == {"succeeded"}
-    assert max(run["lateness_ms"] for run in runs) < 10_000 * SLOWDOWN  # the limit for punctual runs
+    assert max(run["lateness_ms"] for run in runs) < 10_000
 
 
-@pytest.mark.usefixtures("long_leases")
 def test_a_queue_with_other_arguments_is_reported_and_loses_no_run(stack, task_of):
     only_rabbitmq(stack)
     deviating_queue, normal_queue = "test.odd", "test.fine"
@@ -344,8 +340,7 @@ def test_a_queue_with_other_arguments_is_reported_and_loses_no_run(stack, task_o
 
 @ON_ONE_BROKER
 def test_a_stopping_worker_finishes_its_runs(stack, task_of):
-    stack.stop("worker")
-    poll(stack.start("worker", **with_modules("slow_exit")).ready, within=60, every=0.1)
+    stack.start_worker(**with_modules("slow_exit"))
     # Longer than a run may be without a heartbeat, because a stopping worker must still renew it.
     task = task_of(target="debug.sleep", kwargs={"seconds": 7}, schedule={"type": "now"})
     poll(lambda: [run for run in stack.runs(task) if run["started_at"]])
@@ -356,11 +351,8 @@ def test_a_stopping_worker_finishes_its_runs(stack, task_of):
 
 
 @ON_ONE_BROKER
-@pytest.mark.usefixtures("long_leases")
 def test_runs_execute_print_and_stop_if_the_libraries_default_to_spawn(stack, task_of):
-    stack.stop("worker")
-    worker = stack.start("worker", PYTHONPATH=str(ROOT / "tests/strangers/macos"), PUNCTUAL_SHELL="on")
-    poll(worker.ready, within=60)
+    stack.start_worker(PYTHONPATH=str(ROOT / "tests/strangers/macos"), PUNCTUAL_SHELL="on")
     poll(lambda: "shell.run" in stack.api.get("/targets").text, within=30)
     [command] = stack.ended(task_of(target="shell.run", args=[["echo", "hello"]], schedule={"type": "now"}))
     assert stack.api.get(f"/runs/{command['id']}/output").text == "hello\n"

@@ -78,12 +78,19 @@ class Stack:
         self.nodes[name, number] = node
         return node
 
+    def start_worker(self, number=1, options="", **env):
+        """Start a worker and wait until it is ready. It replaces an earlier one with this number, which is stopped."""
+        if ("worker", number) in self.nodes:
+            self.stop("worker", number)
+        worker = self.start("worker", number, options, **env)
+        poll(worker.ready, within=60, every=0.1)
+        return worker
+
     def start_all(self, beats=2, **env):
         self.start("web", **env)
         for number in range(1, beats + 1):
             self.start("beat", number, **env)
-        worker = self.start("worker", **env)
-        poll(worker.ready, within=60, every=0.1)
+        self.start_worker(**env)
         self.wait_ready()
 
     def restore(self):

@@ -21,7 +21,6 @@ from app.tasks import versions
 pytestmark = pytest.mark.timeout(900)  # the first test includes the creation of all users
 
 
-@pytest.mark.usefixtures("long_leases")
 def test_tasks_of_every_kind_run_without_any_refused_access(stack, stores):
     now = stack.create(schedule={"type": "now"}, kwargs={"n": 1})
     often = stack.create(schedule={"type": "interval", "every": 1}, overlap="queue")
