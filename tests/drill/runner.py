@@ -181,8 +181,7 @@ def run_fault(current: Stack, fault: Fault, plan: Plan, rng: random.Random, prin
         )
         try:
             workload.start_jobs()
-            if not current.previous:  # that release has no followers
-                workload.start_chains()
+            workload.start_chains()
             workload.start()
             time.sleep(plan.lead)
             context = DrillContext(
