@@ -74,7 +74,7 @@ class Project:
 
 @contextmanager
 def new_project(venv):
-    with embedded_stores.temporary_folder() as folder, supervisor.lock_folder(folder):  # locked, or it counts as stale
+    with embedded_stores.temporary_folder() as folder:
         for name, text in PROJECT.items():
             (folder / name).parent.mkdir(exist_ok=True)
             (folder / name).write_text(text)

@@ -310,7 +310,7 @@ def running(
     *, replicated: bool = False, previous: bool = False, has_app: bool = False, stores: Stores | None = None
 ) -> Iterator[Stack]:
     """Run a stack in a temporary folder and yield it when it is ready. May raise StartError."""
-    with embedded_stores.temporary_folder() as folder, supervisor.lock_folder(folder), ExitStack() as exit_stack:
+    with embedded_stores.temporary_folder() as folder, ExitStack() as exit_stack:
         root = previous_release.extract(folder / "previous") if previous else ROOT
         stack = (stores or (_replicated if replicated else usual_stores))(folder, exit_stack)
         stack.port, stack.previous, stack.has_app = free_port(), previous, has_app

@@ -31,7 +31,7 @@ def replica():
     except StartError as exc:
         need(str(exc), there=False)
     need(f"the programs of PostgreSQL {version}", there=str(version) in _version(program))
-    with embedded_stores.temporary_folder() as data, supervisor.lock_folder(data):
+    with embedded_stores.temporary_folder() as data:
         folder = data / embedded_postgres.FOLDER
         server_url = make_url(plain(GIVEN["DATABASE_URL"])).set(database=None).render_as_string(hide_password=False)
         argv = [backup, f"--dbname={server_url}", f"--pgdata={folder}", "--write-recovery-conf", "--checkpoint=fast"]

@@ -33,7 +33,7 @@ from support.stores import poll
 
 from app import db
 from deploy import embedded_stores
-from deploy.local import embedded_postgres, supervisor
+from deploy.local import embedded_postgres
 
 pytestmark = [pytest.mark.campaign, pytest.mark.timeout(900)]
 PROCESSES = ("web", "beat", "worker")
@@ -248,7 +248,7 @@ def sign_in(client, base):
 @pytest.fixture
 def database(files):
     """The URL of a migrated database on a separate server, for its superuser. All other users need a password."""
-    with embedded_stores.temporary_folder() as data, supervisor.lock_folder(data), embedded_postgres.run(data) as url:
+    with embedded_stores.temporary_folder() as data, embedded_postgres.run(data) as url:
         (data / embedded_postgres.FOLDER / "pg_hba.conf").write_text(ASKS)
         with connect(url) as server:
             server.execute("SELECT pg_reload_conf()")

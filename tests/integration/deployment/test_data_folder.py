@@ -162,6 +162,14 @@ def test_a_folder_is_not_temporary_because_of_its_name(tmp_path, monkeypatch):
     assert not metrics._is_abandoned(tmp_path / "punctual-data-prod")
 
 
+def test_a_temporary_folder_is_kept_while_its_process_lives(tmp_path, monkeypatch):
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    with embedded_stores.temporary_folder() as old_folder:
+        os.utime(old_folder, (0, 0))
+        with embedded_stores.temporary_folder():
+            assert old_folder.exists()
+
+
 def test_fetching_a_program_does_not_replace_a_folder_of_the_same_name(tmp_path, monkeypatch):
     monkeypatch.setenv("PUNCTUAL_PROGRAMS", str(tmp_path))
     write(tmp_path, {"redis-server/notes": "mine"})

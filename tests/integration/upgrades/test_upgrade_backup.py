@@ -12,7 +12,6 @@ from support.stores import DATABASE, ROOT, need, new_database
 
 from app.db import schema
 from deploy import backup, dumps, embedded_stores, launcher, upgrade
-from deploy.local import supervisor
 from drill import previous_release
 
 RELEASE, REVISION = "45c3071", "0105"
@@ -59,7 +58,7 @@ def test_a_data_folder_of_the_release_opens_as_a_service_with_all_its_content(tm
     need("git, and the history of this repository", there=previous_release.is_there())
     old_root, log = previous_release.extract(tmp_path / "release", RELEASE), tmp_path / "output"
     env = environment()
-    with embedded_stores.temporary_folder() as folder, supervisor.lock_folder(folder):  # locked, or it counts as stale
+    with embedded_stores.temporary_folder() as folder:
         data = folder / "data"
         with server(old_root, data, log, env) as api:
             fields = {"name": "kept", "target": "debug.echo", "schedule": {"type": "interval", "every": 86400}}

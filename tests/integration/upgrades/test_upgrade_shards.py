@@ -10,7 +10,6 @@ from releases.local_server import environment, execute, server
 from support.stores import ROOT, need, poll
 
 from deploy import embedded_stores
-from deploy.local import supervisor
 from drill import previous_release
 
 RELEASE = "e651ec8"
@@ -75,7 +74,7 @@ def test_a_data_folder_with_two_shards_opens_with_all_its_content(tmp_path):
     need("git, and the history of this repository", there=previous_release.is_there())
     old_root, log = previous_release.extract(tmp_path / "release", RELEASE), tmp_path / "output"
     env = environment() | FEW_PROCESSES
-    with embedded_stores.temporary_folder() as folder, supervisor.lock_folder(folder):  # locked, or it counts as stale
+    with embedded_stores.temporary_folder() as folder:
         with server(old_root, folder / "data", log, env, "--shards", "2") as api:
             api.put("/calendars/office", json=CALENDAR).raise_for_status()
             payrolls = [create_in(api, shard, **PAYROLL) for shard in SHARDS]
