@@ -30,9 +30,9 @@ def test_runs_before_and_during_an_outage_of_the_broker_succeed_once(system, sho
     shop.disconnect()
     with system.broker.outage():
         tasks.append(send(system, "due"))
-        system.run_for(72.5, LONG_STEP)  # longer than the silence after which a run counts as lost
+        system.run_for(82.5, LONG_STEP)  # longer than the silence after which a run counts as lost
     returned = system.clock.now()
-    system.run_for(4)  # Punctual is back before the app
+    system.run_for(4)  # Punctual is back before the app, and its canary at 90 s succeeds
     shop.reconnect()
     runs = system.ended(*tasks)
     assert outcomes(runs) == [("succeeded", 1)] * 6
