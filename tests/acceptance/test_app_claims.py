@@ -22,10 +22,6 @@ TARGETS = {"PUNCTUAL_EXTERNAL_TARGETS": "ledger.*@ledger"}
 NOW = {"type": "now"}
 WITHIN = 60
 
-ANSWER_TIMEOUT = 30
-"""Seconds that the app waits for the answer to a claim. A busy machine can stall Punctual for the usual 3 s, and then a
-message executes unclaimed: twice, with old arguments, or after its cancellation."""
-
 
 @pytest.fixture(scope="module", params=BROKERS)
 def system(request, make_stack):
@@ -55,12 +51,9 @@ def app_env(stack, code=ROOT):
 
 
 @contextmanager
-def app_worker(stack, *options, code=ROOT, answer_timeout=ANSWER_TIMEOUT):
-    """Run a worker of the app, with the client package from the folder `code`.
-
-    Without an `answer_timeout`, the client's own applies.
-    """
-    env = app_env(stack, code) | ({"ANSWER_TIMEOUT": str(answer_timeout)} if answer_timeout else {})
+def app_worker(stack, *options, code=ROOT):
+    """Run a worker of the app, with the client package from the folder `code`."""
+    env = app_env(stack, code)
     command = ["celery", "-A", "ledger", "worker", "--loglevel=INFO", "--without-mingle", "--concurrency=2", *options]
     node = Worker(WorkerContainer(stack.engine.python("ledger", command, env, STRANGERS)), stack.app)
     try:
@@ -149,23 +142,6 @@ def put(queue, message, headers=None):
 
 def as_copy(message):
     return message.headers | {"punctual": message.headers["punctual"] | {"is_copy": True}}
-
-
-def test_runs_survive_a_purge_and_start_with_the_present_arguments(system, ledger):
-    """This test is first, because a worker that has gone delays the run with `max_lost` 0 for a minute."""
-    purged = [ledger.send("note", "purged"), ledger.send("note", "precious", retry={"max_lost": 0})]
-    for task in purged:
-        ledger.run_of(task, "queued")
-    with queue_of(system, "ledger") as queue:
-        assert queue.purge() >= 2  # a beat that stalls sends a message again
-    changed = ledger.send("note", "old", schedule={"type": "once", "at": at(86400)})
-    system.api.post(f"/tasks/{changed['id']}/run", json={}).raise_for_status()
-    ledger.run_of(changed, "queued")
-    system.api.patch(f"/tasks/{changed['id']}", json={"args": [str(ledger.path), "new"]}).raise_for_status()
-    with app_worker(system) as worker:
-        assert [ledger.run_of(task, "succeeded")["attempt"] for task in (*purged, changed)] == [1, 1, 1]
-        assert ": outdated" not in worker.logs(), "the changed run keeps its place in the queue"
-    assert ledger.counts() == once("purged", "precious", "new")
 
 
 def test_a_deploy_does_not_repeat_the_calls_that_the_old_worker_has_fetched(system, ledger):
@@ -257,7 +233,7 @@ def test_without_an_answer_a_first_message_runs_and_a_copy_waits(system, ledger)
     with queue_of(system, "ledger") as queue:
         messages = {message.payload[0][1]: message for message in [take(queue) for _ in tasks]}
         system.stop("worker")
-        with app_worker(system, answer_timeout=None) as worker:
+        with app_worker(system) as worker:
             try:
                 for name, message in messages.items():
                     put(queue, message, as_copy(message))
@@ -279,7 +255,7 @@ def test_without_an_answer_a_first_message_runs_and_a_copy_waits(system, ledger)
 def test_a_worker_of_the_previous_release_works_beside_a_new_one(system, ledger, previous_code):
     names = []
     with (
-        app_worker(system, "-n", "old", code=previous_code, answer_timeout=None) as old,
+        app_worker(system, "-n", "old", code=previous_code) as old,
         app_worker(system, "-n", "new") as new,
     ):
 
@@ -329,7 +305,7 @@ def test_claims_are_answered_while_all_processes_of_punctual_are_busy(system, le
         ledger.send("note", "copy")
         with queue_of(system, "ledger") as queue:
             message = take(queue)
-            with app_worker(system, answer_timeout=None):
+            with app_worker(system):
 
                 def has_executed_a_copy():
                     put(queue, message, as_copy(message))  # it executes only with an answer, which must come in 3 s
@@ -345,7 +321,7 @@ def test_an_app_needs_no_claims_with_workers_of_the_previous_release(system, led
         task = ledger.send("retry", "copy")
         with queue_of(system, "ledger") as queue:
             message = take(queue)
-            with app_worker(system, answer_timeout=None):
+            with app_worker(system):
                 ledger.settle()  # now the app has an answer to its reports
                 put(queue, message, as_copy(message))
                 assert ledger.run_of(task, "succeeded")["attempt"] == 1

@@ -4,7 +4,7 @@ import json
 
 import pytest
 from click.testing import CliRunner
-from support import chat_services, receivers
+from support import chat_services, jobs, receivers
 from support.stack import at
 from support.stores import BROKER, poll
 
@@ -49,6 +49,16 @@ def punctual(stack, words):
     return result.exit_code, result.output
 
 
+def age_unclaimed_notifications(stack):
+    """End the time for which a beat leaves notifications to the workers. Return their number."""
+    statement = """
+        UPDATE runs SET fired_at = fired_at - interval '1 min'
+        WHERE target = 'punctual.channel' AND finished_at IS NULL
+    """
+    with jobs.connect(stack) as connection:
+        return connection.execute(statement).rowcount
+
+
 def test_a_worker_sends_tests_and_a_beat_reports_that_no_worker_is_left(stack, services, monitor):
     poll(lambda: "channel slack" in punctual(stack, "contacts")[1], within=60, every=0.5)
     code, output = punctual(stack, "test")
@@ -63,7 +73,8 @@ def test_a_worker_sends_tests_and_a_beat_reports_that_no_worker_is_left(stack, s
     stack.stop("worker")
     services.accepted.clear()
     stack.create(name="unattended", target="debug.echo", schedule={"type": "once", "at": at(0)})
-    poll(lambda: len(services.accepted) == 3, within=180, every=0.5)
+    poll(lambda: age_unclaimed_notifications(stack), within=60, every=0.5)
+    poll(lambda: len(services.accepted) == 3, within=60, every=0.5)
     assert all("unattended is late" in json.dumps(bodies) for bodies in services.accepted.values())
     for name, number in stack.nodes:
         assert chat_services.TOKEN not in stack.tail(name, number, lines=100_000)

@@ -55,6 +55,7 @@ def test_a_run_has_its_start_result_and_context(stack, shop):
     assert (run["state"], run["result"]["item"], run["result"]["run"]) == ("succeeded", "tea", run["id"])
     lateness = parse(run["started_at"]) - parse(run["scheduled_for"])
     assert 0 <= run["lateness_ms"] == pytest.approx(lateness.total_seconds() * 1000, abs=2)
+    assert run["lateness_ms"] < 10_000
 
 
 def test_a_large_result_passes_through_a_chain_of_the_app_and_punctuals_worker(stack, shop):

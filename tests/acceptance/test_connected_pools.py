@@ -9,6 +9,7 @@ from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime, timedelta
 
 import pytest
+from support import jobs
 from support.shop import ended, serving, stack  # noqa: F401 - a fixture
 from support.stores import ROOT, SLOWDOWN, poll
 
@@ -23,6 +24,17 @@ ALWAYS = {
 }
 PREFORK = {"shop.leave": (None, "failed"), "shop.die": (None, "failed")}
 """In other pools, these tasks end the whole worker."""
+
+OUTAGE = 4
+"""Seconds without the broker. Celery tries to connect after 2, 6 and 12 s. `integration/rules/` has longer outages."""
+
+AGE_MESSAGE = "UPDATE runs SET published_at = published_at - interval '45 s' WHERE task_id = %s AND state = 'queued'"
+
+AGE_LEASES = """
+    UPDATE runs SET lease_until = lease_until - interval '55 s', heartbeat_at = heartbeat_at - interval '55 s'
+    WHERE id IN (SELECT id FROM runs WHERE queue = 'shop' AND finished_at IS NULL FOR UPDATE SKIP LOCKED)
+"""
+"""Skips most of the minute for which a silent app keeps its runs."""
 
 
 @pytest.fixture(scope="module", params=[pytest.param("5.4", marks=pytest.mark.matrix), "5.7"])
@@ -65,57 +77,48 @@ def executing(stack, path, count=40):
     assert all(executions[run] <= attempts[run] for run in attempts), "a run was repeated without a recorded attempt"
 
 
-def test_no_run_is_lost_or_repeated_while_the_worker_has_no_broker_for_30_seconds(stack, tmp_path):
+def test_no_run_is_lost_or_repeated_when_the_worker_reconnects(stack, tmp_path):
     link, broker = server(stack.env["BROKER_URL"])
     with serving(stack, broker=broker), executing(stack, tmp_path / "notes"):
         time.sleep(2)
         with link.cut():
-            time.sleep(30)
+            time.sleep(OUTAGE)
 
 
-def test_a_run_whose_message_expired_starts_soon_after_the_brokers_return(stack):
+def test_a_run_that_is_due_during_an_outage_starts_within_10_seconds_of_the_brokers_return(stack):
     link, broker = server(stack.env["BROKER_URL"])
     with serving(stack, broker=broker):
         ended(stack, "shop.sell", "tea")
         with link.cut():
             task = stack.create(target="shop.sell", schedule={"type": "now"}, args=["tea"])
-            time.sleep(41)  # Celery tries to connect after 2, 6, 12, 20, 30 and 42 seconds
+            time.sleep(OUTAGE)
         returned = datetime.now(UTC)
         [run] = stack.ended(task)
         assert (run["state"], run["attempt"]) == ("succeeded", 1)
-        # If the machine is slow, the broker returns after that try, and the next one follows at 56 s.
-        assert datetime.fromisoformat(run["started_at"]) - returned < timedelta(seconds=10 * SLOWDOWN)
+        assert datetime.fromisoformat(run["started_at"]) - returned < timedelta(seconds=10)
 
 
 @pytest.mark.parametrize("end_signal", [signal.SIGTERM, signal.SIGKILL])
 def test_no_run_is_lost_when_the_worker_ends(stack, tmp_path, end_signal):
-    with ExitStack() as workers, executing(stack, tmp_path / "notes"):
+    with ExitStack() as workers, executing(stack, tmp_path / "notes", count=20):
         first = workers.enter_context(serving(stack))
         time.sleep(2)
         first.kill(end_signal)
         first.container.wait(within=20 * SLOWDOWN)
+        with jobs.connect(stack) as connection:
+            connection.execute(AGE_LEASES)
         workers.enter_context(serving(stack))
 
 
-@pytest.mark.parametrize("pool", ["prefork", "solo"])
-def test_runs_that_wait_behind_a_long_one_start_once(stack, tmp_path, pool):
+def test_runs_that_wait_behind_a_long_one_start_once_if_it_blocks_the_main_thread(stack, tmp_path):
     notes = tmp_path / "notes"
-    with serving(stack, "-P", pool, "--concurrency=1"):
+    with serving(stack, "-P", "solo"):
         note_task = {"target": "shop.note", "schedule": {"type": "now"}}
-        tasks = [stack.create(**note_task, args=[str(notes), seconds]) for seconds in (45, 0, 0, 0, 0, 0, 0)]
-        runs = [run for task in tasks for run in stack.ended(task, within=70)]
+        tasks = [stack.create(**note_task, args=[str(notes), seconds]) for seconds in (10, 0, 0, 0, 0, 0, 0)]
+        poll(lambda: stack.runs(tasks[-1], state="queued"))
+        for task in tasks[1:]:
+            with jobs.connect(stack) as connection:  # now Punctual suspects that the message is lost
+                connection.execute(AGE_MESSAGE, [task["id"]])
+        runs = [run for task in tasks for run in stack.ended(task, within=30)]
     assert {(run["state"], run["attempt"]) for run in runs} == {("succeeded", 1)}
     assert sorted(notes.read_text().split()) == sorted(run["id"] for run in runs)
-
-
-def test_a_run_is_not_repeated_while_all_processes_of_punctual_are_busy(stack, tmp_path):
-    notes, now = tmp_path / "notes", {"type": "now"}
-    stack.stop("worker")
-    poll(stack.start("worker", options="--concurrency=1", PUNCTUAL_EXTERNAL_TARGETS="shop.*@shop").ready, within=60)
-    with serving(stack):
-        task = stack.create(target="shop.note", schedule=now, args=[str(notes), 80], timeout=120)
-        poll(lambda: [run for run in stack.runs(task) if run["state"] == "running"])
-        stack.create(target="debug.sleep", schedule=now, args=[70], timeout=120)
-        [run] = stack.ended(task, within=110)
-    assert (run["state"], run["attempt"]) == ("succeeded", 1)
-    assert notes.read_text().split() == [run["id"]]

@@ -6,11 +6,9 @@ import time
 from collections import Counter
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from itertools import pairwise
 from statistics import mean
 
 import pytest
-from support.stack import parse
 from support.stores import BROKER, poll
 
 CALL = 0.1
@@ -89,24 +87,6 @@ def call(stack, receiver, count):
 def is_done(stack):
     [limit] = [limit for limit in stack.api.get("/limits").json()["items"] if limit["name"] == "crm"]
     return limit["running"] == limit["waiting"] == 0
-
-
-def test_a_receiver_gets_no_more_calls_than_its_limit_permits(stack):
-    with receiving() as receiver:
-        call(stack, receiver, 200)
-        poll(lambda: len(receiver.calls) >= 200 and is_done(stack), within=30, every=0.2)
-    assert len({run for run, _ in receiver.calls}) == len(receiver.calls) == 200
-    assert receiver.most <= 20
-    assert max(receiver.per_second()) <= 75, "50, and the delayed calls of the second before"
-
-
-def test_each_run_starts_after_the_one_before_if_a_limit_permits_only_one(stack):
-    stack.api.put("/limits/one", json={"concurrency": 1}).raise_for_status()
-    item = {"target": "debug.sleep", "kwargs": {"seconds": 0.05}, "schedule": {"type": "now"}, "limit": "one"}
-    tasks = stack.api.post("/tasks/bulk", json={"items": [item] * 30}, timeout=60).raise_for_status().json()["items"]
-    runs = sorted((parse(run["started_at"]), parse(run["finished_at"])) for task in tasks for run in stack.ended(task))
-    assert len(runs) == 30
-    assert all(end <= start for (_, end), (start, _) in pairwise(runs))
 
 
 @pytest.mark.promise

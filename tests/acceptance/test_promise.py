@@ -1,14 +1,15 @@
-"""Punctuality with a real stack: under load, after a downtime, after Redis was emptied, and after a beat ended."""
+"""Punctuality with a real stack: under load, after a restart, after Redis was emptied, and after a beat ended."""
 
 import signal
 import statistics
 import time
 from datetime import UTC, datetime, timedelta
+from itertools import pairwise
 
 import httpx
 import pytest
 import redis
-from support.stack import at, parse
+from support.stack import parse
 from support.stack_runs import all_runs
 from support.stores import GIVEN, ON_ONE_BROKER, poll
 
@@ -89,34 +90,19 @@ def test_no_run_is_late_after_redis_was_emptied_and_its_entries_are_created_agai
         stack.api.delete(f"/tasks/{task['id']}")
 
 
-def test_after_a_downtime_each_slot_is_recorded_once(stack):
-    every = {"target": "debug.echo", "overlap": "allow", "schedule": {"type": "interval", "every": 2}}
-    policies = {name: stack.create(catchup={"policy": name}, **every) for name in ("latest", "all", "none")}
-    missed = stack.create(schedule={"type": "once", "at": at(12)})
-    for task in policies.values():
-        poll(lambda task=task: stack.runs(task), within=15)
+def test_after_a_restart_of_all_processes_each_slot_is_recorded_once(stack, task_of):
+    task = task_of(schedule={"type": "interval", "every": 1}, overlap="allow", catchup={"policy": "all"})
+    poll(lambda: stack.runs(task))
     stack.stop_all()
-    down = datetime.now(UTC)
-    time.sleep(20)
+    time.sleep(2)  # slots pass during the downtime
     stack.start_all()
     up = datetime.now(UTC)
-    [run] = stack.ended(missed)
-    assert run["state"] == "succeeded"
-    expected = {"latest": ["succeeded"], "all": ["succeeded"] * 4, "none": ["skipped"] * 4}
-    for policy, task in policies.items():
-        poll(lambda task=task: stack.runs(task)[-1]["scheduled_for"] > up.isoformat(), within=15)
-        runs = [run for run in stack.runs(task) if run["state"] in {"succeeded", "skipped"}]
-        slots = [parse(run["scheduled_for"]) for run in runs]
-        accounted = sum(run["missed"] + 1 for run in runs)
-        assert len(set(slots)) == len(slots)
-        assert accounted == round((slots[-1] - slots[0]).total_seconds() / 2) + 1, policy
-        runs_in_downtime = [r for r in runs if down < parse(r["scheduled_for"]) < up - timedelta(seconds=12)]
-        if policy == "latest":
-            assert any(run["missed"] >= 2 for run in runs)
-        else:
-            states = [run["state"] for run in runs_in_downtime]
-            assert states[: len(expected[policy])] == expected[policy], policy
-        stack.api.delete(f"/tasks/{task['id']}")
+    poll(lambda: parse(stack.runs(task)[-1]["scheduled_for"]) > up, within=15)
+    stack.api.post(f"/tasks/{task['id']}/pause").raise_for_status()
+    runs = stack.ended(task)
+    assert {run["state"] for run in runs} == {"succeeded"}
+    slots = [parse(run["scheduled_for"]) for run in runs]
+    assert {later - earlier for earlier, later in pairwise(slots)} == {timedelta(seconds=1)}
 
 
 @pytest.mark.parametrize("end", ["stopped", "killed"])

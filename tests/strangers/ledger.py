@@ -14,11 +14,6 @@ app = Celery("ledger", broker=os.environ["BROKER_URL"])
 app.conf.update(task_default_queue="ledger", worker_lost_wait=0.5)
 punctual.celery.connect(app, defer_after=1)
 
-if answer_timeout := os.environ.get("ANSWER_TIMEOUT"):
-    from punctual.celery import claimer, gate  # the previous release lacks them
-
-    claimer.ANSWER_TIMEOUT = gate.ANSWER_TIMEOUT = float(answer_timeout)
-
 
 def write(path, text):
     with Path(path).open("a") as file:
