@@ -1,4 +1,4 @@
-"""A run executes once, whatever happens to its message or its worker. A receiver counts the calls."""
+"""Lost and doubled messages, and silent workers. A receiver counts the calls."""
 
 import random
 from collections import Counter

@@ -62,7 +62,7 @@ class System:
         return any(received)
 
     def settle(self):
-        """Tick and work until no more messages are delivered."""
+        """Tick and work until all deliverable messages are received."""
         for _ in range(MAX_ROUNDS):
             self.tick()
             if not self.work():

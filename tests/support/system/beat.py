@@ -99,7 +99,7 @@ class _WouldWait(BaseException):
 
 
 class _Wakeups:
-    """A subscription that returns the wake-ups which are published by now, and then ends the tick."""
+    """A subscription that returns the waiting wake-ups, and then ends the tick."""
 
     END = "end of the wake-ups"
     subscribed = True

@@ -12,7 +12,7 @@ from kombu.transport import virtual
 from app.broker.celery_app import celery_app
 
 PUNCTUAL = "punctual"
-"""The name by which the beat and the workers of Punctual connect. Each app has a name of its own."""
+"""The client name of the beat and the workers of Punctual. Each app has another one."""
 
 
 def url_of(client):
@@ -20,7 +20,7 @@ def url_of(client):
 
 
 class Broker:
-    """Delivers the messages of each queue in the order of their arrival, whatever their priority is."""
+    """Delivers the messages of each queue in the order of their arrival. It ignores priorities."""
 
     current = None
     """The broker to which all connections lead."""
