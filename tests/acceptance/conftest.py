@@ -1,15 +1,14 @@
-"""Running stacks. Most test modules share one per broker, because a start needs half a minute of processor time."""
+"""Running stacks. Test modules share one per broker, unless its web or its beats need other settings."""
 
 import os
 from urllib.parse import urlsplit
 
 import httpx
-import psycopg
 import pytest
 import redis
-from support import engines, jobs, stack_runs
+from support import engines, stack_runs
 from support import stack as stacks
-from support.stores import BROKERS, GIVEN, need, new_database, poll
+from support.stores import BROKERS, GIVEN, need, new_database
 
 
 def broker_on_redis():
@@ -143,34 +142,3 @@ def gate(stack, tmp_path):
     gate = stack_runs.Gate(stack, tmp_path / "gate")
     yield gate
     gate.open()
-
-
-LONG_LEASES = """
-    CREATE FUNCTION extend_lease() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
-        NEW.lease_until = greatest(NEW.lease_until, statement_timestamp() + interval '1 min');
-        RETURN NEW;
-    END $$;
-    CREATE TRIGGER extend_lease BEFORE INSERT OR UPDATE OF lease_until ON runs FOR EACH ROW
-        WHEN (NEW.state = 'running' AND NEW.lease_until IS NOT NULL) EXECUTE FUNCTION extend_lease()
-"""
-
-
-@pytest.fixture
-def long_leases(stack):
-    """Give each new attempt a lease of a minute, for tests that count attempts and do not need a lease to expire.
-
-    With the usual 3 s, a stall of the worker adds a lost attempt.
-    """
-    poll(lambda: try_to_alter(stack, LONG_LEASES), every=0.1)
-    yield
-    poll(lambda: try_to_alter(stack, "DROP FUNCTION extend_lease CASCADE"), every=0.1)
-
-
-def try_to_alter(stack, statements):
-    """Return False if a lock is not free soon. Waiting for the partitions of `runs` can deadlock with the stack."""
-    try:
-        with jobs.connect(stack) as connection:
-            connection.execute(f"SET LOCAL lock_timeout = '200 ms'; {statements}")
-    except (psycopg.errors.LockNotAvailable, psycopg.errors.DeadlockDetected):
-        return False
-    return True
