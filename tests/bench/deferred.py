@@ -40,7 +40,7 @@ def stock() -> list[Figure]:
 
 def punctual() -> list[Figure]:
     """Defer the calls. Then kill all workers, let calls become due, empty the app's queue, and count executions."""
-    settings = {"DEFER_AFTER": "5", "PUNCTUAL_EXTERNAL_TARGETS": f"reminders.*@{environment.STOCK_QUEUE}"}
+    settings = {"DEFER_AFTER": "1", "PUNCTUAL_EXTERNAL_TARGETS": f"reminders.*@{environment.STOCK_QUEUE}"}
     with _environment(**settings) as env, environment.running(BEAT, env):
         # each kill ends its block, because a killed process would be restarted otherwise
         with environment.running(WORKER, env):
