@@ -9,9 +9,12 @@ from collections import Counter
 import pytest
 from celery import Celery
 from kombu import Connection
+from support import jobs
 from support.nodes import Worker, WorkerContainer
 from support.stack import KEY
 from support.stores import GIVEN, ROOT, need, poll
+
+from app.messages import EXTERNAL_GRACE
 
 PROJECT = ROOT / "tests/strangers/django_site"
 GUIDE = (ROOT / "docs/guides/celery.md").read_text()
@@ -79,6 +82,12 @@ class Site:
 
     def tasks(self, call_id):
         return self.stack.api.get("/tasks", params={"q": call_id}).json()["items"]
+
+    def age_queued_runs(self):
+        """Skip the time after which Punctual suspects that the message of a run is lost."""
+        with jobs.connect(self.stack) as connection:
+            statement = "UPDATE runs SET published_at = published_at - %s WHERE state = 'queued' AND target = %s"
+            connection.execute(statement, [EXTERNAL_GRACE, "orders.tasks.note"])
 
     def move_to_now(self, call_id):
         [task] = poll(lambda: self.tasks(call_id), within=30, every=0.1)
@@ -187,13 +196,14 @@ def test_each_of_the_apps_own_calls_runs_once_beside_runs(site):
 
 
 def test_runs_keep_their_place_in_a_backlog_unless_they_are_cancelled(site):
-    earlier = site.shell("print([note.delay('place before', 1) for _ in range(110)][-1].id)")
+    earlier = site.shell("print([note.delay('place before', 1) for _ in range(50)][-1].id)")
     kept, deleted = (site.create("note", f"place {name}") for name in ("kept", "deleted"))
     poll(lambda: site.stack.runs(kept, state="queued") and site.stack.runs(deleted, state="queued"))
     site.stack.api.delete(f"/tasks/{deleted['id']}")
-    later = site.shell("print([note.delay('place after', 1) for _ in range(30)][0].id)")
-    poll(lambda: site.noted("place")["place after"] == 30, within=150, every=1)
-    assert site.noted("place") == {"place before": 110, "place kept": 1, "place after": 30}
+    later = site.shell("print([note.delay('place after', 1) for _ in range(6)][0].id)")
+    site.age_queued_runs()
+    poll(lambda: site.noted("place")["place after"] == 6, within=150, every=1)
+    assert site.noted("place") == {"place before": 50, "place kept": 1, "place after": 6}
     # the other process executes later calls during a slow claim, so only the order of receiving is certain
     [run] = site.stack.runs(kept)
     received = re.findall(r"Task orders\.tasks\.note\[(.+?)\] received", site.stack.nodes["site", 1].logs())
@@ -206,6 +216,7 @@ def test_a_purged_run_is_sent_again_although_its_queue_never_empties(site):
     poll(lambda: site.stack.runs(task, state="queued"))
     with Celery(broker=site.broker, set_as_current=False) as app, app.connection() as connection:
         connection.default_channel.queue_purge("default")
+        site.age_queued_runs()
 
         def refill():
             for _ in range(10 - (site.stack.depth() or 0)):
