@@ -24,7 +24,7 @@ import psycopg
 import pytest
 from playwright.sync_api import Browser, expect, sync_playwright
 from sqlalchemy import Engine, event, text
-from support import loopback
+from support import loopback, quick_start
 from support.stores import DATABASE, GIVEN, ROOT, need, new_database, poll, url_of
 
 pytest_plugins = ["levels", "timeouts", "suite.reports"]
@@ -93,6 +93,7 @@ def pytest_configure(config):
         "any-speed", deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow]
     )
     hypothesis.settings.load_profile("any-speed")
+    quick_start.apply()
     folder = tempfile.mkdtemp(prefix="punctual-loopback-")
     config.add_cleanup(lambda: shutil.rmtree(folder))
     loopback.guard_with_children(Path(folder, "refusals"), GIVEN.values())

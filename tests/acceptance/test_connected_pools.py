@@ -1,15 +1,13 @@
 """Connected workers with other pools and versions of Celery, and while they or their broker fail."""
 
 import signal
-import subprocess
-import sys
 import time
 from collections import Counter
 from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime, timedelta
 
 import pytest
-from support import jobs
+from support import installations, jobs
 from support.shop import ended, serving, stack  # noqa: F401 - a fixture
 from support.stores import ROOT, SLOWDOWN, poll
 
@@ -41,9 +39,9 @@ AGE_LEASES = """
 def environment(request, tmp_path_factory):
     """A virtual environment with a version of Celery."""
     folder = tmp_path_factory.mktemp("environment")
-    subprocess.run([sys.executable, "-m", "venv", folder], check=True)
-    packages = [ROOT, f"celery[redis]=={request.param}.*", f"kombu=={request.param}.*", "gevent", "packaging"]
-    subprocess.run([folder / "bin/pip", "-q", "install", *packages], check=True, timeout=600)
+    installations.create(folder, pinned=False)
+    celery = [f"celery[redis]=={request.param}.*", f"kombu=={request.param}.*"]
+    installations.pip_install(folder, ROOT, *celery, "gevent", "packaging")
     return folder
 
 

@@ -14,10 +14,15 @@ from app.telemetry import metrics_server
 pytestmark = ON_ONE_BROKER
 
 
+def get(port, path):
+    """Send a request on a new connection. It needs no certificates, and loading them would take most of the time."""
+    return httpx.get(f"http://127.0.0.1:{port}{path}", timeout=60, verify=False)
+
+
 def read(port):
     """Return the metrics of a process: by name the labels and values. None if no process listens."""
     try:
-        answer = httpx.get(f"http://127.0.0.1:{port}/metrics", timeout=60)
+        answer = get(port, "/metrics")
     except httpx.TransportError:
         return None
     assert answer.status_code == httpx.codes.OK
@@ -97,7 +102,7 @@ def test_the_counters_of_the_processes_of_one_web_are_added(stack, metrics):
 
     before = served()
     for _ in range(30):  # each with its own connection, so that both processes answer some
-        httpx.get(f"http://127.0.0.1:{stack.port}/healthz", timeout=60)
+        get(stack.port, "/healthz")
     assert [served() - before for _ in range(10)] == [30] * 10
 
 
@@ -152,7 +157,7 @@ def test_metrics_contain_the_canary_of_each_queue(stack):
 
 
 def is_deeply_ready(stack):
-    answer = httpx.get(f"http://127.0.0.1:{stack.port}/readyz", params={"deep": 1}, timeout=60)
+    answer = get(stack.port, "/readyz?deep=1")
     return answer.json() if answer.status_code == httpx.codes.OK else None
 
 

@@ -12,13 +12,16 @@ from support import loopback
 from support.stores import ROOT
 
 
-def create(folder, versions=None):
+def create(folder, versions=None, *, pinned=True):
     """Create an environment for the pinned versions, so that a new release of a library cannot fail the tests.
 
     With `versions`, it takes these. Other packages may then be older than their pins, because some must fit exactly.
+    Without `pinned`, it takes the newest versions, as a user would get them.
     """
     venv.create(folder, symlinks=True)
     pins = re.findall(r"^([\w.-]+)==(\S+)", (ROOT / "requirements/main.txt").read_text(), re.MULTILINE)
+    if not pinned:
+        pins = []
     constraints = {name: f"{'<=' if versions else '=='}{version}" for name, version in pins}
     constraints |= {name: f"=={version}" for name, version in (versions or {}).items()}
     (folder / "pins.txt").write_text("\n".join(name + constraint for name, constraint in constraints.items()))

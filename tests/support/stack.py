@@ -113,7 +113,7 @@ class Stack:
 
     def _is_ready(self):
         try:
-            if httpx.get(f"http://127.0.0.1:{self.port}/readyz", timeout=5).status_code != httpx.codes.OK:
+            if self.api.get(f"http://127.0.0.1:{self.port}/readyz", timeout=5).status_code != httpx.codes.OK:
                 return False
             return any(target["name"] == "debug.echo" for target in self.api.get("/targets").json()["items"])
         except httpx.TransportError:

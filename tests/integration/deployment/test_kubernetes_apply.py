@@ -15,6 +15,9 @@ from drill import programs, servers
 
 pytestmark = [pytest.mark.kubernetes, pytest.mark.timeout(900)]
 
+GO_SETTINGS = {"GOGC": "400"}
+"""Makes these programs collect garbage less often."""
+
 
 def definition(kind):
     group, version = CUSTOM_KINDS[kind]["apiVersion"].split("/")
@@ -35,7 +38,7 @@ def definition(kind):
 def serve(folder, package, command, is_ready):
     name, *options = command.split()
     argv = [str(fetched(programs.conda, package) / name), *options]
-    program = Program(name=name, argv=argv, cwd=folder, env={}, log=folder / f"{name}.log")
+    program = Program(name=name, argv=argv, cwd=folder, env=GO_SETTINGS, log=folder / f"{name}.log")
     return servers.running(servers.Store(program, is_ready))
 
 
@@ -49,9 +52,8 @@ def kubectl(tmp_path_factory):
     client += [f"--token={token}", f"--certificate-authority={folder}/apiserver.crt"]
 
     def run(*words, stdin="", check=True):
-        result = subprocess.run(
-            [*client, *words], input=stdin, env={"HOME": str(folder)}, capture_output=True, text=True, check=False
-        )
+        env = GO_SETTINGS | {"HOME": str(folder)}
+        result = subprocess.run([*client, *words], input=stdin, env=env, capture_output=True, text=True, check=False)
         assert not (check and result.returncode), result.stderr
         return result.stdout
 
