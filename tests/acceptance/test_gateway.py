@@ -9,7 +9,7 @@ import ssl
 import subprocess
 import threading
 import time
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from urllib.parse import quote
 from uuid import uuid4
@@ -221,14 +221,16 @@ def test_only_a_post_with_an_idempotency_key_is_sent_to_the_other_web_process(tm
         def handle(self):
             seen.append(self.request.recv(65536).split()[0].decode())
 
-    with socketserver.TCPServer(("127.0.0.1", 0), Dying) as one, socketserver.TCPServer(("127.0.0.1", 0), Dying) as two:
-        for web in (one, two):
+    with ExitStack() as webs:
+        ports = []
+        for _ in range(2):
+            web = webs.enter_context(socketserver.TCPServer(("127.0.0.1", 0), Dying))
             threading.Thread(target=web.serve_forever, args=(0.05,), daemon=True).start()
-        with serving([one.server_address[1], two.server_address[1]], tmp_path) as (secure, _, context):
+            webs.callback(web.shutdown)  # also after a skip, because the thread would spin on its closed socket
+            ports.append(web.server_address[1])
+        with serving(ports, tmp_path) as (secure, _, context):
             key = {"Idempotency-Key": "a"}
             answer = httpx.request(method, f"{secure}/api/v1/tasks/1", headers=key, verify=context, timeout=60)
-        one.shutdown()
-        two.shutdown()
     assert (answer.status_code, seen) == (502, [method] * sent)
 
 
