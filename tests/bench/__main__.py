@@ -143,6 +143,11 @@ def _save(name: str, rounds: Sequence[Round]) -> None:
     if any(each.has_failed for each in rounds):  # the other rounds alone would look too good
         _log(f"bench: {name} is not saved, because a round failed")
         return
+    try:
+        saved.require_figures(name, _figures(rounds))
+    except environment.NotReached as exc:
+        _log(f"bench: {name} is not saved, because {exc}")
+        return
     saved.save(name, _figures(rounds), len(rounds))
 
 

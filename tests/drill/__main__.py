@@ -25,6 +25,8 @@ def main() -> int:
     options = parser.parse_args()
     if options.save and (options.soak or options.broker != "rabbitmq"):
         parser.error("the manual shows single faults with RabbitMQ; omit --soak and --broker, or --save")
+    if options.save and not options.full:
+        parser.error("the manual shows the full drill, and the short one has milder faults; add --full")
     plan = replace(
         runner.FULL if options.full or options.soak else runner.SHORT, per_second=options.per_second, hits=options.hits
     )

@@ -89,6 +89,13 @@ def test_a_benchmark_is_not_saved_without_the_option_or_with_a_failed_round(run_
     assert store.load(store.BENCH) == before
 
 
+def test_a_benchmark_is_not_saved_if_it_lacks_a_figure_of_the_manual(run_bench, capsys):
+    before = store.load(store.BENCH)
+    run_bench("--rounds=1", "--save", values=[1.0], name="another size")
+    assert store.load(store.BENCH) == before
+    assert "burst is not saved" in capsys.readouterr().err
+
+
 @pytest.mark.parametrize("option", ["--save", "--json=unused.json"])
 def test_a_tiny_run_cannot_be_saved(run_bench, option, capsys):
     with pytest.raises(SystemExit):
@@ -147,17 +154,23 @@ def test_a_saved_fault_replaces_its_row_and_shows_its_missed_bound(run_drill):
     before = store.load(store.DRILL)
     assert run_drill(result) == 1
     assert store.load(store.DRILL) == before
-    assert run_drill(result, "--save") == 1
+    assert run_drill(result, "--full", "--save") == 1
     assert [name for name, saved in store.load(store.DRILL).items() if saved != before[name]] == ["leader killed"]
     page = pages.render(RELIABILITY)
     assert "| **leader killed** | 0 | 0.0 s | 8 s |" in page
     assert "“leader killed”: **Missed:** 2 processes ended." in page
-    assert "`script/drill --seed 3 --save`" in page
+    assert "`script/drill --seed 3 --full --save`" in page
+
+
+def test_the_short_drill_is_not_saved(run_drill, capsys):
+    with pytest.raises(SystemExit):
+        run_drill(runner.Result(fault="leader killed", bound=Bound(worst=8)), "--save")
+    assert "add --full" in capsys.readouterr().err
 
 
 def test_a_new_fault_that_ended_with_an_error_is_shown_without_the_message(run_drill):
     result = runner.Result(fault="flood", bound=Bound(worst=8), broken=["OSError: /home/somebody is full"])
-    run_drill(result, "--save")
+    run_drill(result, "--full", "--save")
     assert "| **flood** |  | unknown | 8 s |" in faults.table("servers")
     assert "OSError" in faults.table("servers")
     assert "somebody" not in store.DRILL.read_text("utf-8")
