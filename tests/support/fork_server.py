@@ -111,19 +111,22 @@ def start_and_wait(command, options, env, log):
         while os.getpgid(process.pid) != process.pid:
             time.sleep(0.001)
     print(process.pid)
+    os.closerange(0, 2)  # otherwise the tests would not notice the end of the parent
     program.log.with_suffix(".exit").write_text(str(process.wait()), encoding="ascii")
 
 
 def serve():
     load_code()
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # leaves no zombies
+    parent = os.getpid()
     for line in sys.stdin:
         if os.fork() == 0:
             try:
                 start_and_wait(**json.loads(line))
             except BaseException:  # noqa: BLE001 - this fork must not go on reading requests
                 sys.excepthook(*sys.exc_info())
-                os.kill(os.getppid(), signal.SIGKILL)  # or the tests would wait for the answer forever
+                if os.getppid() == parent:  # it may have ended already
+                    os.kill(parent, signal.SIGKILL)  # or the tests would wait for the answer forever
             finally:
                 os._exit(0)
 
