@@ -95,17 +95,17 @@ def follow(started, until):
         time.sleep(POLL_INTERVAL)
 
 
-def run(groups, markers, checks):
+def run(groups, markers, checks, folder):
     """Run the groups and the checks at the same time. Return their jobs when all have ended."""
-    shutil.rmtree(LOGS, ignore_errors=True)
-    LOGS.mkdir(parents=True)
+    shutil.rmtree(folder, ignore_errors=True)
+    folder.mkdir()
     started = []
     try:
         for check in checks:
-            started.append(jobs.Job(check, LOGS))
+            started.append(jobs.Job(check, folder))
             started[-1].start(check.split())
         for group, broker in zip(groups, find_brokers(len(groups)), strict=True):
-            job = jobs.Tests(group, LOGS)
+            job = jobs.Tests(group, folder)
             started.append(job)
             job.start_tests(["-m", markers], broker)
             if group is groups[0]:
@@ -127,46 +127,63 @@ def processor_seconds():
 
 
 def run_levels(levels, seconds, checks, cores):
-    """Run the tests of these levels in the files of `seconds`, and print the summary. Return reports and failures."""
+    """Run the tests of these levels in the files of `seconds`, and print the times. Return the jobs."""
     began, processor_began = time.monotonic(), processor_seconds()
-    ended = run(plan.divide(seconds, cores), " or ".join(levels), checks)
-    reports = [report for job in ended for report in job.reports]
-    failures = [line for job in ended for line in job.failures()]
+    folder = LOGS / levels[-1]
+    ended = run(plan.divide(seconds, cores), " or ".join(levels), checks, folder)
     summary.print_logs(ended)
     if "COVERAGE_FILE" in os.environ:
         branch_coverage.report()
-    summary.print_left_out(reports)
-    summary.print_times(ended, reports)
+    summary.print_left_out(summary.reports_of(ended))
+    summary.print_times(ended)
     used = processor_seconds() - processor_began
-    print(f"{time.monotonic() - began:6.0f}  in all, with {used:.0f} s of processor time. Logs: {LOGS}\n")
-    # last, because the record of a CI may keep only the end of the output
-    print(*failures, summary.count(reports, failures), sep="\n")
-    return reports, failures
+    print(f"{time.monotonic() - began:6.0f}  in all, with {used:.0f} s of processor time. Logs: {folder}\n")
+    return ended
 
 
-def main():
-    options = parse_arguments()
-    supervisor.interrupt_on_signal()
-    embedded_stores.fetch_programs(LOGS, {"database", "redis"}, yes=options.yes)
+def chosen_levels(options):
+    if options.level:
+        return options.level.split(",")
+    if options.changed or options.save_durations:
+        return ["quick", "ci"]
+    if "DRILL" in os.environ:
+        return ["quick", "ci", "release"]
+    return ["quick"]
+
+
+def run_all(options):
+    """Return the jobs of all chosen levels."""
     files = plan.all_files()
-    is_drill = "DRILL" in os.environ and not (options.level or options.changed or options.save_durations)
-    levels = (options.level or "quick").split(",")
-    if is_drill or options.changed or options.save_durations:
-        levels = ["quick", "ci"]
-    failures = []
-    if levels != ["release"]:
-        seconds = durations.load(files, levels)
+    levels = chosen_levels(options)
+    ended = []
+    if concurrent := [level for level in levels if level != "release"]:
+        seconds = durations.load(files, concurrent)
         checks = ["script/lint"] if "quick" in levels else []
         if options.changed:
             seconds = choose_changed(options.changed, seconds)
         elif "ci" in levels:
             checks.append("script/docs build")
-        reports, failures = run_levels(levels, seconds, checks, machine.processors())
-        if options.save_durations:
-            durations.save(files, reports)
-    if is_drill or levels == ["release"]:
+        ended += run_levels(concurrent, seconds, checks, machine.processors())
+    if "release" in levels:  # its faults need the machine alone
         os.environ["DRILL"] = "1"
-        failures += run_levels(["release"], dict.fromkeys(files, 0), [], cores=1)[1]
+        ended += run_levels(["release"], dict.fromkeys(files, 0), [], cores=1)
+    return ended
+
+
+def main():
+    options = parse_arguments()
+    supervisor.interrupt_on_signal()
+    with supervisor.lock_folder(LOGS):  # a second run would delete the logs and reports of the first
+        embedded_stores.fetch_programs(LOGS, {"database", "redis"}, yes=options.yes)
+        ended = run_all(options)
+    reports = summary.reports_of(ended)
+    failures = [line for job in ended for line in job.failures()]
+    if options.save_durations and failures:
+        print("The durations are not saved, because a failure changes them.")
+    elif options.save_durations:
+        durations.save(plan.all_files(), reports)
+    # last, because the record of a CI may keep only the end of the output
+    print(*failures, summary.count(reports, failures), sep="\n")
     return 1 if failures else 0
 
 

@@ -21,17 +21,21 @@ TEST_FOLDERS = {
     "app/access/": ("api",),
     "app/broker/": ("scheduling", "apps"),
     "app/db/": ("database",),
-    "app/dispatch/": ("scheduling",),
+    "app/dispatch/": ("scheduling", "rules"),
     "app/forecast/": ("monitoring",),
+    "app/monitoring/": ("rules",),
+    "app/notifications/": ("rules",),
     "app/outgoing/": ("http_request",),
     "app/queries/": ("api",),
+    "app/runs/": ("rules",),
     "app/schemas/": ("api",),
     "app/tasks/": ("api", "scheduling"),
     "beat/": ("scheduling", "rules"),
     "deploy/": ("operations", "deployment"),
-    "punctual/celery/": ("apps",),
+    "punctual/celery/": ("apps", "rules"),
     "web/schemas/": ("api",),
     "web/ui/": ("pages",),
+    "workers/": ("rules",),
 }
 """The folders in `tests/integration/` that test a part of the code under another name."""
 
@@ -65,6 +69,8 @@ def choose(changed, seconds):
 
 def _rank(file, seconds):
     """Return the test files that concern a file, the closest first."""
+    if file in seconds:  # no other test uses a test file
+        return []
     users = _users(file) - seconds.keys()
     scores = {}
     for test in seconds:
@@ -76,7 +82,8 @@ def _rank(file, seconds):
 
 def _closeness(test, file):
     score = 0
-    if test in _users(file):
+    is_below_conftest = file.endswith("conftest.py") and test.startswith(file.removesuffix("conftest.py"))
+    if test in _users(file) or is_below_conftest:
         score += 3
     if _words(PurePosixPath(file).stem) & _words(PurePosixPath(test).stem):
         score += 2

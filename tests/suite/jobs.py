@@ -109,8 +109,11 @@ class Tests(Job):
     def failures(self):
         lines = [report.message for report in self.reports if report.outcome == "failed"]
         code = self._process.returncode
-        is_explained = code == pytest.ExitCode.TESTS_FAILED and lines
-        if not is_explained and code not in {pytest.ExitCode.OK, pytest.ExitCode.NO_TESTS_COLLECTED}:
+        has_finished = any(report.outcome == "finished" for report in self.reports)  # a test may call `os._exit(0)`
+        expected_codes = {pytest.ExitCode.OK, pytest.ExitCode.NO_TESTS_COLLECTED}
+        if lines:
+            expected_codes.add(pytest.ExitCode.TESTS_FAILED)
+        if not has_finished or code not in expected_codes:
             started = [report.test for report in self.reports if report.outcome == "started"]
             last = started[-1] if started else "none"
             lines.append(f"FAILED {self.name}: pytest ended early, with exit code {code}. Its last test: {last}")

@@ -16,7 +16,10 @@ MAX_MESSAGE_LENGTH = 300
 class Report:
     test: str
     outcome: str
-    """`passed`, `failed`, `skipped` or `deselected`; `started`, or `prepared` for a setup or teardown that worked."""
+    """`passed`, `failed`, `skipped` or `deselected`; `started`, or `prepared` for a setup or teardown that worked.
+
+    The last report of a process is `finished`.
+    """
     level: str = ""
     purpose: str = ""
     seconds: float = 0
@@ -62,6 +65,9 @@ class Writer:
             self.write(report.nodeid, "passed", seconds=report.duration)
         else:
             self.write(report.nodeid, "prepared", seconds=report.duration)
+
+    def pytest_sessionfinish(self):
+        self.write("", "finished")
 
 
 def describe(report):

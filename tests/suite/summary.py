@@ -8,6 +8,10 @@ SLOWEST = 10
 """The number of files in the list of the slowest."""
 
 
+def reports_of(jobs):
+    return [report for job in jobs for report in job.reports]
+
+
 def print_heading(text):
     print(f"\n{f' {text} ':=^80}")
 
@@ -19,9 +23,9 @@ def print_logs(jobs):
             print(job.log.read_text(encoding="utf-8", errors="replace"))
 
 
-def print_times(jobs, reports):
+def print_times(jobs):
     seconds = Counter()
-    for report in reports:
+    for report in reports_of(jobs):
         seconds[report.file] += report.seconds
     print_heading("seconds of the slowest files")
     for file, total in seconds.most_common(SLOWEST):

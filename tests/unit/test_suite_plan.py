@@ -41,6 +41,8 @@ def test_a_new_file_has_a_duration():
         ("web/ui/templates/ui/overview.html", "tests/integration/pages/test_pages_overview.py"),
         ("deploy/monitoring/rules.yml", "tests/integration/deployment/test_alerts.py"),
         ("docs/guides/chains.md", "tests/unit/test_docs_references.py"),
+        ("workers/node/sweeper.py", "tests/integration/rules/test_rules_of_messages.py"),
+        ("tests/integration/shards/conftest.py", "tests/integration/shards/test_shard_rules.py"),
         ("tests/support/executor.py", "tests/integration/runs/test_attempts.py"),
     ],
 )

@@ -35,7 +35,7 @@ def test_passes():
     pass
 
 def test_crashes():
-    os._exit(1)
+    os._exit(0)
 
 def test_is_never_reached():
     pass
@@ -81,7 +81,7 @@ def test_each_failure_has_one_short_line_and_is_counted(run_group):
 
 def test_a_group_that_ends_early_fails_and_names_its_last_test(run_group):
     [line] = run_group(test_it=CRASH).failures()
-    assert line == "FAILED group 1: pytest ended early, with exit code 1. Its last test: test_it.py::test_crashes"
+    assert line == "FAILED group 1: pytest ended early, with exit code 0. Its last test: test_it.py::test_crashes"
 
 
 def test_a_check_that_fails_is_named_and_its_output_is_shown(tmp_path, capsys):
