@@ -1,5 +1,6 @@
 """Fixtures for the API: an app that uses the database of the tests, and clients with and without a key."""
 
+import importlib
 import json
 import threading
 import time
@@ -15,6 +16,21 @@ from werkzeug.serving import make_server
 from app import db, settings
 from app.tasks import lifecycle
 from punctual.cli.__main__ import main as command_line
+
+CONFIGURING_MODULES = (
+    "beat.main",
+    "workers.apps.app_reports",
+    "workers.apps.remote_api",
+    "workers.targets.canary",
+    "workers.targets.debug",
+    "workers.targets.http",
+    "workers.targets.notifications",
+    "workers.targets.shell",
+)
+"""Their import changes the Celery app. It must be the same for a test, whichever other files its process collects."""
+
+for _module in CONFIGURING_MODULES:
+    importlib.import_module(_module)
 
 DEAD_PORT = 1
 """An address on which no server listens."""

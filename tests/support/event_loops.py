@@ -1,12 +1,17 @@
 """Fixtures that execute runs in a real event loop process."""
 
+import asyncio
+import sys
 import threading
+import time
 from functools import cache
 
 import pytest
 from sqlalchemy import select
 
+import punctual
 from app import db
+from app.broker.celery_app import celery_app
 from app.db import relay
 from app.dispatch import sweep
 from app.enums import Reason
@@ -24,6 +29,32 @@ from workers.event_loop.pool import LoopPool
 
 WORKER = "w@h"
 serve_children = cache(relay.serve_children)
+
+
+@celery_app.task(name="test.async", bind=True)
+async def target(self, behaviour="return", seconds=0.0):
+    """Behave as the arguments say."""
+    if behaviour == "raise TimeoutError":
+        raise TimeoutError("mine")
+    if behaviour == "raise CancelledError":
+        raise asyncio.CancelledError
+    if behaviour == "exit":
+        sys.exit(3)
+    if behaviour == "raise KeyboardInterrupt":
+        raise KeyboardInterrupt
+    if behaviour == "block":
+        time.sleep(seconds)  # noqa: ASYNC251 - the mistake that is tested
+    if behaviour.endswith(" in a subtask"):
+        await asyncio.gather(target.run(behaviour.removesuffix(" in a subtask"), seconds))
+    if behaviour == "ignore cancellation":
+        end = time.monotonic() + seconds
+        while time.monotonic() < end:
+            try:
+                await asyncio.sleep(seconds)
+            except asyncio.CancelledError:
+                continue
+    await asyncio.sleep(seconds)
+    return [self.request.id, punctual.current_run().id]
 
 
 @pytest.fixture

@@ -21,7 +21,6 @@ from support.event_loops import WORKER, delivery_of, ended, read
 from support.firing import fire
 from support.stores import poll
 
-import punctual
 from app import db, errors, machine
 from app.broker.celery_app import celery_app
 from app.dispatch import outbox
@@ -33,32 +32,6 @@ from workers.event_loop.writer import Writer
 
 pytestmark = pytest.mark.usefixtures("database")
 loops, start = event_loops.loops, event_loops.start  # fixtures
-
-
-@celery_app.task(name="test.async", bind=True)
-async def target(self, behaviour="return", seconds=0.0):
-    """Behave as the arguments say."""
-    if behaviour == "raise TimeoutError":
-        raise TimeoutError("mine")
-    if behaviour == "raise CancelledError":
-        raise asyncio.CancelledError
-    if behaviour == "exit":
-        sys.exit(3)
-    if behaviour == "raise KeyboardInterrupt":
-        raise KeyboardInterrupt
-    if behaviour == "block":
-        time.sleep(seconds)  # noqa: ASYNC251 - the mistake that is tested
-    if behaviour.endswith(" in a subtask"):
-        await asyncio.gather(target.run(behaviour.removesuffix(" in a subtask"), seconds))
-    if behaviour == "ignore cancellation":
-        end = time.monotonic() + seconds
-        while time.monotonic() < end:
-            try:
-                await asyncio.sleep(seconds)
-            except asyncio.CancelledError:
-                continue
-    await asyncio.sleep(seconds)
-    return [self.request.id, punctual.current_run().id]
 
 
 @celery_app.task(name="test.block-later")
