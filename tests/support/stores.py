@@ -20,7 +20,10 @@ IN_CI = bool(os.environ.get("CI"))
 """In CI no requirement may be missing."""
 
 SLOWDOWN = 3
-"""How many times longer a step may take while all groups of tests share two cores."""
+"""How many times longer a wait may take on a busy machine. It never applies to the delay of a run."""
+
+MAX_PAUSE = 0.3
+"""Seconds to which the pause between two polls grows."""
 
 
 def url_of(database: str) -> str:
@@ -66,11 +69,16 @@ def new_database(name: str, template: str = "template1") -> Iterator[str]:
 
 
 def poll(look, within=10.0, every=0.02):
-    """Return the first true result of `look`. `within` is the most seconds that this takes on an idle machine."""
+    """Return the first true result of `look`. `within` is the most seconds that this takes on an idle machine.
+
+    The pauses grow during a long wait, because a request every 20 ms would occupy half a core.
+    """
     within *= SLOWDOWN
-    end = time.monotonic() + within
+    began = time.monotonic()
     while not (value := look()):
-        if time.monotonic() > end:
+        waited = time.monotonic() - began
+        if waited > within:
             pytest.fail(f"not within {within} s: {value!r}")
-        time.sleep(every)
+        grown_pause = min(waited / 10, MAX_PAUSE)
+        time.sleep(max(every, grown_pause))
     return value
