@@ -14,8 +14,8 @@ from deploy import embedded_stores
 from deploy.local import supervisor
 from suite import ROOT, reports
 
-LOW_PRIORITY = 10
-"""The nice value of all jobs without stacks. At 19 they would starve for so long that their own timeouts expire."""
+LOW_PRIORITY = 4
+"""The nice value of all jobs without stacks. At 10, a test can starve until PostgreSQL ends its idle transaction."""
 
 STOP_TIMEOUT = 30
 """Seconds that an interrupted job has to stop its servers."""
