@@ -5,6 +5,7 @@ import importlib
 import re
 import string
 import time
+from collections import deque
 
 import pytest
 from support.stores import ROOT
@@ -120,9 +121,12 @@ def cpu_seconds(apply, text):
 def slow_texts(pattern, method, flags=0):
     """Yield the texts for which an expression takes more than linear time."""
     compiled = re.compile(pattern, flags)
-    apply = {"sub": lambda text: compiled.sub("", text), "finditer": lambda text: [*compiled.finditer(text)]}.get(
-        method, getattr(compiled, method)
-    )
+    special = {
+        "sub": lambda text: compiled.sub("", text),
+        # Keeping thousands of matches would measure the machine's page faults.
+        "finditer": lambda text: deque(compiled.finditer(text), maxlen=0),
+    }
+    apply = special.get(method, getattr(compiled, method))
     for start, part, end in attack_texts(pattern):
         small, large = (start + part * (size // len(part)) + end for size in (SMALL, LARGE))
         if (long := cpu_seconds(apply, large)) > FAST and long > FACTOR * cpu_seconds(apply, small):
