@@ -11,6 +11,7 @@ from contextlib import contextmanager
 import psycopg
 import pytest
 from kombu import Connection, Producer, Queue
+from support import jobs
 from support.nodes import Worker, WorkerContainer
 from support.shop import STRANGERS
 from support.stack import at
@@ -273,6 +274,8 @@ def test_a_worker_of_the_previous_release_works_beside_a_new_one(system, ledger,
 
 def test_the_app_sends_each_call_once_even_while_its_pool_is_full(system, ledger):
     texts = ["plain", "lost", "later"]
+    with jobs.connect(system) as connection:  # an earlier test's old worker would delay the resend for a minute
+        connection.execute("DELETE FROM nodes WHERE kind = 'app' AND NOT details ? 'claims'")
     with app_worker(system, "--prefetch-multiplier=1"):
         for name in ("one", "two", "three", "four", "five"):
             ledger.send("hold", name)
