@@ -103,6 +103,14 @@ def pytest_collection_finish():
     gc.freeze()  # scanning the collected tests would pause this process again and again
 
 
+@pytest.fixture(autouse=True, scope="module")
+def _freeze_survivors():
+    """Exclude the objects that outlive a file from later collections, because a test may fork or collect often."""
+    yield
+    gc.collect()
+    gc.freeze()
+
+
 def _fail_after_refusals():
     yield
     if refusals := loopback.take_refusals():
