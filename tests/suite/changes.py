@@ -71,13 +71,26 @@ def _rank(file, seconds):
     """Return the test files that concern a file, the closest first."""
     if file in seconds:  # no other test uses a test file
         return []
-    users = _users(file) - seconds.keys()
+    users = _with_fixtures(_users(file)) - seconds.keys()
     scores = {}
     for test in seconds:
         indirect = max((_closeness(test, user) for user in users), default=0)
         scores[test] = 2 * _closeness(test, file) + indirect
     concerned = [test for test in seconds if scores[test]]
     return sorted(concerned, key=lambda test: (-scores[test], seconds[test]))
+
+
+def _with_fixtures(files):
+    """Add the files that use a fixture among these files, through any number of further fixtures."""
+    found = set(files)
+    waiting = list(files)
+    while waiting:
+        file = waiting.pop()
+        if file.startswith("tests/support/"):
+            new = _users(file) - found
+            found |= new
+            waiting += new
+    return found
 
 
 def _closeness(test, file):

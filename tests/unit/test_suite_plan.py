@@ -6,7 +6,7 @@ from suite import changes, durations, plan
 
 @pytest.fixture(scope="module")
 def seconds():
-    return durations.load(plan.all_files(), ["quick", "ci"])
+    return dict.fromkeys(plan.all_files(), 10)
 
 
 @pytest.mark.parametrize("cores", [1, 2, 64])
