@@ -1,6 +1,7 @@
 """The command line of `script/test`, which prepares the environment and calls `python -m suite`."""
 
 import argparse
+import itertools
 import os
 import shutil
 import subprocess
@@ -62,18 +63,19 @@ def choose_changed(revision, seconds):
     chosen, left_out = changes.choose(changed, seconds)
     print("Running:", *chosen, sep="\n  ")
     if left_out:
-        print(f"Left out for time: {len(left_out)} files, of which these are the closest:")
+        print(f"Left out for time: {len(left_out)} files, and these are the closest:")
         for file in left_out[:MAX_NAMED]:
             print(f"  {file} ({seconds[file]:.0f} s)")
     return {file: seconds[file] for file in chosen}
 
 
-def find_brokers(count):
+def find_brokers(groups):
     """Return the URL of a virtual host for each group, or empty texts for the embedded Redis."""
+    count = max(1, sum(not group.is_alone for group in groups))
     brokers = os.environ.get("TEST_BROKERS", "").split() or [""] * count
     if len(brokers) < count:
         sys.exit(f"script/test: TEST_BROKERS has {len(brokers)} virtual hosts. Name {count}, one for each group.")
-    return brokers[:count]
+    return itertools.cycle(brokers)  # a group that runs alone comes last, when the first host is free again
 
 
 def follow(started, until):
@@ -104,7 +106,9 @@ def run(groups, markers, checks, folder):
         for check in checks:
             started.append(jobs.Job(check, folder))
             started[-1].start(check.split())
-        for group, broker in zip(groups, find_brokers(len(groups)), strict=True):
+        for group, broker in zip(groups, find_brokers(groups), strict=False):
+            if group.is_alone:
+                follow(started, until=lambda: False)
             job = jobs.Tests(group, folder)
             started.append(job)
             job.start_tests(["-m", markers], broker)

@@ -19,6 +19,9 @@ WITH_STACKS = (
 )
 """The folders and files whose tests start Punctual's processes."""
 
+ALONE = ("tests/acceptance/test_limits_in_cluster.py",)
+"""The files that require a rate of calls, which needs spare processor time. They run after all others."""
+
 MAX_CORES = 4
 """More cores are not used, because each group needs servers and a virtual host of its own."""
 
@@ -30,6 +33,7 @@ MIN_SECONDS = 60
 class Group:
     name: str
     has_stacks: bool
+    is_alone: bool = False
     files: list[str] = field(default_factory=list)
     seconds: float = 0
 
@@ -46,11 +50,19 @@ def has_stacks(file):
 def divide(seconds, cores):
     """Return groups of about equal duration. `seconds` has the duration of each file."""
     cores = min(cores, MAX_CORES)
-    with_stacks = {file: seconds[file] for file in seconds if has_stacks(file)}
-    others = {file: seconds[file] for file in seconds if not has_stacks(file)}
-    stack_groups = _balance(with_stacks, most=cores, name="stacks")
-    other_groups = _balance(others, most=cores + 1, name="others")  # one more, because these tests wait too
-    return stack_groups + other_groups
+    alone, with_stacks, others = {}, {}, {}
+    for file, duration in seconds.items():
+        if file in ALONE and duration:  # without a duration, it has no test in these levels
+            alone[file] = duration
+        elif has_stacks(file):
+            with_stacks[file] = duration
+        else:
+            others[file] = duration
+    groups = _balance(with_stacks, most=cores, name="stacks")
+    groups += _balance(others, most=cores + 1, name="others")  # one more, because these tests wait too
+    if alone:
+        groups.append(Group("alone", has_stacks=True, is_alone=True, files=sorted(alone), seconds=sum(alone.values())))
+    return groups
 
 
 def _balance(seconds, most, name):

@@ -13,8 +13,10 @@ def seconds():
 def test_each_test_file_is_in_one_group_and_no_core_has_two_stacks(seconds, cores):
     groups = plan.divide(seconds, cores)
     assert sorted(file for group in groups for file in group.files) == plan.all_files()
-    with_stacks = [group for group in groups if any(map(plan.has_stacks, group.files))]
-    assert with_stacks == [group for group in groups if group.has_stacks]
+    *concurrent, last = groups
+    assert (last.is_alone, last.files) == (True, sorted(plan.ALONE))
+    with_stacks = [group for group in concurrent if any(map(plan.has_stacks, group.files))]
+    assert with_stacks == [group for group in concurrent if group.has_stacks]
     assert len(with_stacks) == min(cores, plan.MAX_CORES)
 
 
