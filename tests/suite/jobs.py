@@ -17,6 +17,9 @@ from suite import ROOT, reports
 LOW_PRIORITY = 4
 """The nice value of all jobs without stacks. At 10, a test can starve until PostgreSQL ends its idle transaction."""
 
+LOW_PRIORITY_TIMEOUT = 900
+"""Seconds after which a test at the low priority counts as hung. Beside busy stacks, it may take five times as long."""
+
 STOP_TIMEOUT = 30
 """Seconds that an interrupted job has to stop its servers."""
 
@@ -95,6 +98,8 @@ class Tests(Job):
         if "COVERAGE_FILE" in env:
             env["COVERAGE_FILE"] += f".{self.log.stem}"
             options = [*options, "--cov", "--cov-report="]
+        if not self.group.has_stacks:
+            options = [*options, "-o", f"timeout={LOW_PRIORITY_TIMEOUT}"]
         file_list = self.log.with_suffix(".txt")
         file_list.write_text("\n".join(self.group.files), encoding="utf-8")
         with_servers = [sys.executable, "-m", "deploy.embedded_stores", "--scratch", "--data", data, "--"]
