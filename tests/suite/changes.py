@@ -9,7 +9,7 @@ from collections import defaultdict
 from functools import cache
 from pathlib import PurePosixPath
 
-from suite import ROOT
+from suite import ROOT, plan
 
 MAIN_JOB = "tests/acceptance/test_main_job.py"
 
@@ -59,7 +59,7 @@ def choose(changed, seconds):
     for _, test in sorted(places):
         if test in chosen or test in left_out:
             continue
-        if seconds[test] <= budget:
+        if seconds[test] <= budget and test not in plan.ALONE:  # no other file could run meanwhile
             budget -= seconds[test]
             chosen.append(test)
         else:

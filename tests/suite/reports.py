@@ -73,7 +73,9 @@ class Writer:
 def describe(report):
     """Return the test, its phase, the line of the test's file that failed, and the message."""
     crash = getattr(report.longrepr, "reprcrash", None)
-    if crash is None:  # a skip or a failed import; the cause stands last
+    if isinstance(report.longrepr, tuple):  # a skip: file, line and reason
+        message = report.longrepr[-1].removeprefix("Skipped: ")
+    elif crash is None:  # a failed import; the cause stands last
         message = " ".join(report.longreprtext.split())[-MAX_MESSAGE_LENGTH:]
     else:
         message = " ".join(crash.message.split())[:MAX_MESSAGE_LENGTH]

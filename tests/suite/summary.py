@@ -26,7 +26,8 @@ def print_logs(jobs):
 def print_times(jobs):
     seconds = Counter()
     for report in reports_of(jobs):
-        seconds[report.file] += report.seconds
+        if report.seconds:
+            seconds[report.file] += report.seconds
     print_heading("seconds of the slowest files")
     for file, total in seconds.most_common(SLOWEST):
         print(f"{total:6.0f}  {file}")

@@ -61,6 +61,11 @@ def test_a_changed_test_file_is_chosen_however_long_it_takes(seconds):
     assert slow not in left_out
 
 
+def test_a_file_that_needs_the_machine_alone_is_left_to_ci(seconds):
+    _, left_out = changes.choose(["web/api/limits.py"], seconds | dict.fromkeys(plan.ALONE, 1))
+    assert "tests/acceptance/test_limits_in_cluster.py" in left_out
+
+
 def test_a_concerned_file_that_exceeds_the_budget_is_named(seconds):
     slow = "tests/unit/test_schedules_cron.py"
     chosen, left_out = changes.choose(["app/schedules/cron.py"], seconds | {slow: 10 * changes.BUDGET})

@@ -76,6 +76,8 @@ def test_each_failure_has_one_short_line_and_is_counted(run_group):
     assert collected.endswith("No module named 'missing'")
     assert long == "FAILED test_it.py::test_long (call, line 13): " + "Failed: first second ".ljust(300, "x")
     assert teardown == "FAILED test_it.py::test_teardown (teardown, line 7): OSError: cannot stop"
+    [skip] = [report.message for report in job.reports if report.outcome == "skipped"]
+    assert skip == "SKIPPED test_it.py::test_skips (call): needs a program"
     assert summary.count(job.reports, job.failures()) == "1 passed, 3 failed, 1 skipped"
 
 
