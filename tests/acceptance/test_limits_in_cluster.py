@@ -68,8 +68,7 @@ def receiving():
 def stack(make_stack):
     stack = make_stack(BROKER)
     stack.start_all()
-    stack.start("worker", 2)
-    poll(stack.nodes["worker", 2].ready, within=60, every=0.1)
+    stack.start_worker(2)
     yield stack
     stack.stop_all()
 
