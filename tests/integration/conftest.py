@@ -27,7 +27,7 @@ CONFIGURING_MODULES = (
     "workers.targets.notifications",
     "workers.targets.shell",
 )
-"""Their import changes the Celery app. It must be the same for a test, whichever other files its process collects."""
+"""Their import changes the Celery app. That app must not depend on the test files that a process collects."""
 
 for _module in CONFIGURING_MODULES:
     importlib.import_module(_module)

@@ -50,7 +50,7 @@ def changed_files(revision):
 
 
 def choose(changed, seconds):
-    """Return the test files to run, and those that are concerned but exceed the budget, the closest first."""
+    """Return the test files to run, and the concerned files that exceed the budget, the closest first."""
     chosen = [file for file in seconds if file == MAIN_JOB or file in changed]
     rankings = [_rank(file, seconds) for file in changed]
     # the closest test of each changed file comes before the second of any
@@ -107,7 +107,7 @@ def _closeness(test, file):
 
 @cache
 def _words(text):
-    """Return the words of a path in the singular, without those that most paths have."""
+    """Return the words of a path in the singular, without the words that most paths have."""
     words = set(re.findall(r"[a-z0-9]+", text.lower())) - {"app", "init", "integration", "py", "test", "tests", "unit"}
     return {word.removesuffix("s") for word in words}
 

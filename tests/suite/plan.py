@@ -23,7 +23,7 @@ ALONE = ("tests/acceptance/test_limits_in_cluster.py",)
 """The files that require a rate of calls, which needs spare processor time. They run after all others."""
 
 MAX_CORES = 4
-"""More cores are not used, because each group needs servers and a virtual host of its own."""
+"""More cores are not used, because each group needs its own servers and virtual host."""
 
 MIN_SECONDS = 60
 """The recorded seconds that justify a further group, whose servers and imports take about 15 s."""
