@@ -196,7 +196,7 @@ class Notified(StrEnum):
     OPENED = "opened"
     CLOSED = "closed"
     NOTHING = "nothing"
-    """No recipient was configured when the incident opened. So no notification is sent when it closes either."""
+    """No recipient was configured at its last problem. So no notification is sent when it closes either."""
 
 
 class Overlap(StrEnum):

@@ -111,11 +111,18 @@ class Incident(Base):
     notify_pending: Mapped[bool] = mapped_column(server_default=true())
     """Whether the notifier has not yet handled the latest opening or closing of the incident."""
     changed_at: Mapped[datetime]
-    """When it was last opened or closed."""
+    """When it was last opened, closed or notified."""
     notified: Mapped[str | None]
     """The last notification that was sent, see `Notified`."""
     notified_by: Mapped[UUID | None]
     """The id of the notification that reported the opening of the incident."""
+
+    @property
+    def awaits_notification(self) -> bool:
+        """Whether its latest start is still to be notified. `notified_by` may then belong to an earlier start."""
+        if self.closed_at is not None:
+            return self.notify_pending and self.notified is None
+        return self.notify_pending or self.notified in {None, enums.Notified.CLOSED}
 
     __table_args__ = (
         one_of("kind", enums.IncidentKind),

@@ -196,7 +196,7 @@ _REPORT = text("""
             resolution = NULL,
             reopened = incidents.reopened + 1,
             changed_at = statement_timestamp(),
-            notify_pending = incidents.notified IS DISTINCT FROM 'nothing'
+            notify_pending = true
         FROM problems
         WHERE incidents.task_id = problems.task_id
             AND incidents.kind = :kind
@@ -225,7 +225,13 @@ _REPORT = text("""
         last_seen_at = excluded.last_seen_at,
         last_slot = greatest(existing.last_slot, excluded.last_slot),
         note = excluded.note,
-        cause = excluded.cause
+        cause = excluded.cause,
+        -- a task that had no contacts may have some now
+        notify_pending = existing.notify_pending OR existing.notified IS NOT DISTINCT FROM 'nothing',
+        changed_at = CASE
+            WHEN existing.notified = 'nothing' AND NOT existing.notify_pending THEN excluded.changed_at
+            ELSE existing.changed_at
+        END
 """).bindparams(bindparam("kind", type_=Text()), reopen_within=REOPEN_WITHIN)
 
 _LATE_MINUTES = (

@@ -165,9 +165,10 @@ _CLOSE = text("""
     SET closed_at = statement_timestamp(),
         resolution = ended.resolution,
         changed_at = statement_timestamp(),
-        notify_pending = ended.resolution = 'recovered' AND incidents.notified IS DISTINCT FROM 'nothing'
-            -- an opening that `after_failures` has held back has no end to notify
-            AND (incidents.notified IS NOT NULL OR incidents.notify_pending)
+        -- a pending start is notified even if the task is deleted. A start that was held back has no end to notify
+        notified = CASE WHEN NOT incidents.notify_pending THEN incidents.notified END,
+        notify_pending = incidents.notify_pending
+            OR incidents.notified IS NOT DISTINCT FROM 'opened' AND ended.resolution <> 'expired'
     FROM unnest(
         CAST(:ended_id AS uuid[]),
         CAST(:ended_occurrences AS integer[]),

@@ -72,14 +72,18 @@ def of_notifications(session: Session, times: Mapping[UUID, datetime]) -> list[D
 
 
 def of_incidents(session: Session, incidents: Iterable[Incident]) -> dict[UUID, list[Delivery]]:
-    """Return the deliveries that reported the start of each incident, by the id of the incident."""
+    """Return the deliveries that reported the latest start of each incident, by the id of the incident."""
     listed = list(incidents)
+    times = {each.notified_by: each.opened_at for each in listed if each.notified_by}
     by_notification: dict[UUID | None, list[Delivery]] = defaultdict(list)
-    for delivery in of_notifications(
-        session, {each.notified_by: each.opened_at for each in listed if each.notified_by}
-    ):
+    for delivery in of_notifications(session, times):
         by_notification[delivery.notification].append(delivery)
-    return {each.id: by_notification[each.notified_by] for each in listed}
+    by_incident = {}
+    for incident in listed:
+        sent = [] if incident.awaits_notification else by_notification[incident.notified_by]
+        # earlier releases stored the notification of an older incident with the same cause
+        by_incident[incident.id] = [delivery for delivery in sent if delivery.created_at >= incident.opened_at]
+    return by_incident
 
 
 def recent(session: Session, now: datetime) -> list[Delivery]:

@@ -23,8 +23,9 @@ MIN_DELAY = timedelta(seconds=5)
 """How long a notification waits for further incidents. Each notification that was sent within HISTORY doubles this
 time."""
 
-MAX_DELAY = timedelta(minutes=10)
-"""The longest time that a notification waits for further incidents. It allows about a dozen notifications per hour."""
+MAX_DELAY = timedelta(minutes=4)
+"""The longest time that a notification waits for further incidents. It leaves a minute for the delivery, because each
+failure must be notified within five minutes."""
 
 HISTORY = timedelta(hours=1)
 """Notifications that were sent within this time count towards the delay of the next one."""
@@ -117,8 +118,11 @@ def is_due(now: datetime, since: datetime, recent: RecentNotifications) -> bool:
     If `since` or `recent.last_at` is in the future, it was recorded while the clock was wrong. Such a time must not
     delay notifications until it is reached.
     """
-    if abs(now - since) < MIN_DELAY:
+    waited = abs(now - since)
+    if waited < MIN_DELAY:
         return False
+    if waited >= MAX_DELAY:  # the last notification left these incidents out, because it was full or they were locked
+        return True
     return recent.last_at is None or abs(now - recent.last_at) >= delay(recent.count)
 
 

@@ -6,7 +6,7 @@ transaction that creates the run also marks the incident as notified, so no noti
 """
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any
@@ -24,9 +24,6 @@ from app.notifications.digest import Audience, RecentNotifications
 
 MAX_INCIDENTS = 10_000
 """Maximum number of incidents that one transaction handles."""
-
-_Cause = tuple[Audience, str, str]
-"""A cause of incidents: the audience to notify, the kind of incident, and the cause."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -47,9 +44,8 @@ class _Notification:
     audience: Audience
     step: Notified | None
     incidents: Sequence[Any]
-    earlier: UUID | None = None
-    """The earlier notification about the cause of these incidents, if the audience has received one."""
-    is_dismissal: bool = False
+    is_silent: bool
+    """Whether only paging services are notified, because the incidents have ended without a recovery."""
     id: UUID
 
 
@@ -67,11 +63,11 @@ def create_notifications(session: Session, now: datetime) -> list[Message]:
     changed_incidents = (
         db.execute(session, _CHANGED_INCIDENTS, {"due": due, "limit": MAX_INCIDENTS}).all() if due else []
     )
-    notifications = _decide(now, changed_incidents, _notified_causes(session) if changed_incidents else {})
-    messages = [
-        message for notification in notifications for message in _create_runs(session, now, notification, queues)
-    ]
-    _save(session, notifications)
+    notifications = _decide(now, changed_incidents)
+    _save(session, notifications)  # first, because `_resolved` reads which alerts the incidents have now
+    messages: list[Message] = []
+    for notification in [*_end_replaced_alerts(now, notifications), *notifications]:
+        messages += _create_runs(session, now, notification, queues)
     return messages
 
 
@@ -80,6 +76,14 @@ def current_webhook(session: Session, webhook_hash: str, task_ids: Iterable[UUID
     notify_fields = session.scalars(select(Task.notify).where(Task.id.in_(task_ids), Task.notify.is_not(None)))
     urls = (str(notify["webhook"]) for notify in notify_fields if notify and notify["webhook"])
     return next((url for url in urls if digest.hash_recipients(url) == webhook_hash), None)
+
+
+def open_alerts(session: Session, notification_ids: Iterable[UUID]) -> set[UUID | None]:
+    """Return those of the notifications that reported an incident which is still open."""
+    query = select(Incident.notified_by).where(
+        Incident.closed_at.is_(None), Incident.notified == Notified.OPENED, Incident.notified_by.in_(notification_ids)
+    )
+    return set(session.scalars(query.distinct()))
 
 
 def _pending_incidents(session: Session) -> list[_PendingIncidents]:
@@ -127,55 +131,51 @@ def _recent(session: Session, now: datetime) -> dict[str, RecentNotifications]:
     return {row.key: RecentNotifications(count=row.number, last_at=row.last_at) for row in rows}
 
 
-def _notified_causes(session: Session) -> dict[_Cause, UUID]:
-    """Return the causes of open incidents that were notified, each with its notification."""
-    query = (
-        select(Task.notify, Incident.kind, Incident.cause, Incident.notified_by)
-        .join_from(Incident, Task, Task.id == Incident.task_id)
-        .where(Incident.closed_at.is_(None), Incident.cause.is_not(None), Incident.notified == Notified.OPENED)
-    )
+def _decide(now: datetime, incidents: Iterable[Any]) -> list[_Notification]:
+    """Group incidents by audience and next step. No incident depends on the notifications of another."""
     config = settings.load()
-    rows = session.execute(query.distinct())
-    return {(digest.audience(row.notify, config), row.kind, row.cause): row.notified_by for row in rows}
-
-
-def _decide(now: datetime, incidents: Iterable[Any], notified_causes: Mapping[_Cause, UUID]) -> list[_Notification]:
-    """Group incidents by audience and next step.
-
-    An audience is notified when the first incident with a cause opens, and when the last one closes.
-    """
-    config = settings.load()
-    groups: dict[tuple[Audience, Notified | None, UUID | None, bool], list[Any]] = defaultdict(list)
+    groups: dict[tuple[Audience, Notified | None, bool], list[Any]] = defaultdict(list)
     for incident in incidents:
         audience = digest.audience(incident.notify, config)
         is_wanted = not audience.is_empty and digest.wants_kind(incident.notify, incident.kind, config)
-        step = digest.next_step(incident.notified, is_open=incident.closed_at is None, is_wanted=is_wanted)
-        earlier = notified_causes.get((audience, incident.kind, incident.cause))
-        groups[audience, step, earlier, incident.resolution == Resolution.DISMISSED].append(incident)
+        is_open = incident.closed_at is None
+        # an open incident is pending only for a new problem, whatever was sent about an earlier one
+        last = None if is_open else incident.notified
+        step = digest.next_step(last, is_open=is_open, is_wanted=is_wanted)
+        is_silent = step == Notified.CLOSED and incident.resolution != Resolution.RECOVERED
+        groups[audience, step, is_silent].append(incident)
     return [
         _Notification(
-            audience=audience,
-            step=step,
-            incidents=group,
-            earlier=earlier,
-            is_dismissal=is_dismissal,
-            id=deliveries.new_notification_id(now),
+            audience=audience, step=step, incidents=group, is_silent=is_silent, id=deliveries.new_notification_id(now)
         )
-        for (audience, step, earlier, is_dismissal), group in groups.items()
+        for (audience, step, is_silent), group in groups.items()
     ]
+
+
+def _end_replaced_alerts(now: datetime, notifications: Iterable[_Notification]) -> Iterator[_Notification]:
+    """Yield the ends of the earlier alerts of incidents that reopened before their recovery was notified."""
+    for notification in notifications:
+        if notification.step not in {Notified.OPENED, Notified.NOTHING}:
+            continue
+        alerted = [
+            each for each in notification.incidents if each.notified_by and each.notified in {None, Notified.OPENED}
+        ]
+        if alerted:
+            new_id = deliveries.new_notification_id(now)
+            yield replace(notification, step=Notified.CLOSED, incidents=alerted, is_silent=True, id=new_id)
 
 
 def _create_runs(
     session: Session, now: datetime, notification: _Notification, queues: Mapping[str, str | None]
 ) -> Iterable[Message]:
-    """Create the runs of a notification. At most paging services need a dismissal or a known cause."""
+    """Create the runs of a notification, if its step needs one."""
     audience, step = notification.audience, notification.step
     if step not in {Notified.OPENED, Notified.CLOSED} or audience.is_empty:
         return []
     ending = {}
     if step == Notified.CLOSED and audience.channels:
         ending = {"resolves": _resolved(session, notification.incidents)}
-    if notification.earlier or notification.is_dismissal:
+    if notification.is_silent:
         if not ending.get("resolves"):
             return []
         audience = replace(audience, key=digest.PAGERS, webhook=None, email=())
@@ -190,10 +190,7 @@ def _resolved(session: Session, closed: Sequence[Any]) -> list[str]:
     A paging service has one alert for each notification, which must stay open until its last task has recovered.
     """
     reported_by = {incident.notified_by for incident in closed} - {None}
-    ongoing = select(Incident.notified_by).where(
-        Incident.closed_at.is_(None), Incident.notified == Notified.OPENED, Incident.notified_by.in_(reported_by)
-    )
-    return sorted(map(str, reported_by - set(session.scalars(ongoing.distinct()))))
+    return sorted(map(str, reported_by - open_alerts(session, reported_by)))
 
 
 def _errors(session: Session, incidents: Sequence[Any]) -> dict[UUID, Any]:
@@ -210,7 +207,7 @@ def _save(session: Session, notifications: Iterable[_Notification]) -> None:
         for incident in notification.incidents:
             last = notification.step or incident.notified
             next_step = digest.next_step(last, is_open=incident.closed_at is None, is_wanted=True)
-            opened_by = (notification.earlier or notification.id) if notification.step == Notified.OPENED else None
+            opened_by = notification.id if notification.step == Notified.OPENED else None
             rows.append((incident.id, last, next_step is not None, opened_by))
     if rows:
         ids, notified, due, notification_ids = zip(*rows, strict=True)

@@ -151,9 +151,6 @@ def _paragraphs(notice: Notice, site_url: str, groups: Sequence[Sequence[Notice]
     if others:
         links = {"all": f"{site_url}/incidents"} if site_url else {}
         paragraphs.append(_Paragraph(f"And {others:,} more.", {}, links))
-    if _is_closed(notice) and any(group[0]["cause"] for group in groups):
-        # other incidents with this cause may have closed before, without a notification
-        paragraphs.append(_Paragraph("All tasks that were reported with this problem have recovered.", {}, {}))
     return paragraphs
 
 
@@ -225,7 +222,10 @@ def _about_incident(incident: Notice, notice: Notice, site_url: str) -> _Paragra
 
 def _past_facts(incident: Notice) -> dict[str, str]:
     facts = {"was": single_line(incident["cause"])} if incident["cause"] else {}
-    return facts | {"from": _time(incident, "opened_at"), "until": _time(incident, "closed_at")}
+    facts["from"] = _time(incident, "opened_at")
+    if incident["closed_at"]:  # an incident that has reopened ends only its earlier alert
+        facts["until"] = _time(incident, "closed_at")
+    return facts
 
 
 def _links(incident: Notice, notice: Notice, site_url: str) -> dict[str, str]:

@@ -11,7 +11,7 @@ from sqlalchemy.dialects.postgresql import aggregate_order_by
 from sqlalchemy.orm import Session, aliased
 
 from app import shards
-from app.enums import Health, IncidentKind, TaskState
+from app.enums import Health, IncidentKind, Notified, TaskState
 from app.models import Incident, Task
 from app.queries import pagination, task_terms
 from app.queries.pagination import Order, Page
@@ -30,6 +30,8 @@ class IncidentGroup:
     cause: str | None
     """None if the cause is unknown. The group then has one incident."""
     tasks: int
+    unnotified: int
+    """Number of open incidents whose start was not notified."""
     since: datetime
     first_slot: datetime | None
     last_slot: datetime | None
@@ -91,6 +93,7 @@ def incident_groups(
             kind=IncidentKind(row.kind),
             cause=row.cause,
             tasks=row.tasks,
+            unnotified=row.unnotified,
             since=row.since,
             first_slot=row.first_slot,
             last_slot=row.last_slot,
@@ -120,12 +123,16 @@ def _group_by_cause(*, is_open: bool) -> Select[Any]:
     ids = func.array_agg(aggregate_order_by(Incident.id, Incident.opened_at, Incident.id))
     tasks = func.count(Incident.task_id.distinct())
     is_paused = func.bool_and(_task_is(TaskState.PAUSED))
+    is_unnotified = Incident.closed_at.is_(None) & (
+        Incident.notify_pending | Incident.notified.is_distinct_from(Notified.OPENED)
+    )
     since = func.min(Incident.opened_at)
     return (
         select(
             Incident.kind,
             Incident.cause,
             tasks.label("tasks"),
+            func.count().filter(is_unnotified).label("unnotified"),
             since.label("since"),
             func.min(Incident.scheduled_for).label("first_slot"),
             func.max(Incident.last_slot).label("last_slot"),

@@ -40,11 +40,12 @@ _HOLD_OR_RELEASE = text("""
         WHERE needed IS NOT NULL
     )
     UPDATE incidents
-    SET notify_pending = is_reached
+    SET notify_pending = is_reached, changed_at = statement_timestamp()
     FROM streaks
     WHERE EXISTS (SELECT FROM streaks) -- otherwise PostgreSQL may read all open incidents for nothing
         AND incidents.task_id = streaks.task_id AND kind = 'failed' AND closed_at IS NULL AND CASE
             WHEN is_reached THEN NOT notify_pending AND (notified IS NULL OR notified = 'closed')
+            WHEN notified = 'nothing' THEN needed > 1
             ELSE needed > 1 AND incidents.run_id = streaks.run_id AND notified IS DISTINCT FROM 'opened'
         END
 """)

@@ -1,6 +1,6 @@
 """The page of incidents: open ones by cause, and resolved ones. Failed runs of both can be retried."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from functools import partial
@@ -125,12 +125,21 @@ def list_problems(session: Session, groups: Sequence[IncidentGroup]) -> list[Pro
             group=group,
             failed=failed.get(number),
             health=health.get(group.incidents[0].task_id),
-            notified=list({sent.contact: sent for each in group.incidents for sent in notified[each.id]}.values()),
+            notified=_one_per_contact(sent for each in group.incidents for sent in notified[each.id]),
         )
         for number, group in enumerate(groups)
     ]
     listed = [each for each in problems if each.group.is_open or (each.failed and each.failed.number)]
     return sorted(listed, key=lambda each: (not each.group.is_open, each.status == Health.PAUSED))
+
+
+def _one_per_contact(sent: Iterable[deliveries.Delivery]) -> list[deliveries.Delivery]:
+    """Return a delivery for each contact. One that has not arrived takes precedence."""
+    by_contact: dict[str, deliveries.Delivery] = {}
+    for delivery in sent:
+        if delivery.contact not in by_contact or delivery.state != "delivered":
+            by_contact[delivery.contact] = delivery
+    return list(by_contact.values())
 
 
 def _selection(group: IncidentGroup) -> Selection | None:
