@@ -24,6 +24,17 @@ PUNCTUAL_FOR = timedelta(minutes=5)
 BATCH = 1_000
 """Maximum number of incidents that one transaction checks."""
 
+HAS_SUCCEEDED = """
+    EXISTS (
+        SELECT FROM runs
+        WHERE task_id = incidents.task_id
+            AND scheduled_for >= incidents.last_slot
+            AND state = 'succeeded'
+            AND finished_at > incidents.last_seen_at
+    )
+"""
+"""The SQL condition that a run has succeeded since the last failure of an incident."""
+
 
 def close(session: Session, after: UUID | None = None) -> tuple[UUID | None, int]:
     """Close incidents whose task has recovered, was deleted, or has no further slots.
@@ -99,13 +110,7 @@ _FIND_RESOLUTIONS = text(f"""
                     OR incidents.last_seen_at < statement_timestamp() - CAST(:reopen_within AS interval)
                 )
                 AND CASE incidents.kind
-                    WHEN 'failed' THEN EXISTS (
-                        SELECT FROM runs
-                        WHERE task_id = incidents.task_id
-                            AND scheduled_for >= incidents.last_slot
-                            AND state = 'succeeded'
-                            AND finished_at > incidents.last_seen_at
-                    )
+                    WHEN 'failed' THEN {HAS_SUCCEEDED}
                     WHEN 'late' THEN EXISTS (
                         SELECT FROM runs
                         WHERE task_id = incidents.task_id

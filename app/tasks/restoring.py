@@ -17,6 +17,8 @@ from app.access import actors, api_keys, audit_log
 from app.dispatch import planning
 from app.enums import IN_USE, Action, Subject, TaskState
 from app.models import AuditEntry, Task, TaskVersion
+from app.monitoring import restored_tasks
+from app.runs import streaks
 from app.tasks import arguments, chains, columns, lifecycle, queues, retiming, upcoming, versions
 
 MISSED_NOTE = "Its time passed while it was deleted. Resume it to run it now."
@@ -113,6 +115,7 @@ def _undelete(session: Session, now: datetime, task: Task) -> None:
     _check(session, task)
     before = audit_log.before_deletion(session, task)
     actor = actors.current(session)
+    deleted_at = task.updated_at
     try:
         with audit_log.log_changes(session, now, Action.RESTORE, [task]), session.begin_nested():
             task.limit = actors.imposed_limit(session, task.limit).get("limit", task.limit)
@@ -130,6 +133,7 @@ def _undelete(session: Session, now: datetime, task: Task) -> None:
             raise errors.Conflict(NAME_TAKEN.format(task.name))
         chains.link_one(session, task, keeps_link=True)
         api_keys.add_tasks(session, task.created_by, 1)
+    streaks.hold_or_release(session, restored_tasks.reopen_incidents(session, task.id, deleted_at))
 
 
 def _check(session: Session, task: Task) -> None:
