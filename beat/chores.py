@@ -12,7 +12,7 @@ from app.access import audit_log
 from app.broker import publisher
 from app.dispatch import firing
 from app.monitoring import clocks, durations, incidents, recovery, rollups
-from app.notifications import clock_incident, sender
+from app.notifications import clock_incident, reminders, sender
 from app.runs import retention
 from app.tasks import canary, retiming
 from beat import work
@@ -39,6 +39,7 @@ class Chores(ChoreThread):
                 required_work="open_incidents",
             ),
             Chore(name="notify", interval=1, step=self.notify, max_share=0.1, required_work="new_incidents"),
+            Chore(name="remind", interval=5, step=self.remind, required_work="open_incidents"),
             Chore(name="seal_audit", interval=1, step=seal_audit, required_work="unsealed_entries"),
             Chore(
                 name="retime_tasks", interval=0.5, step=retime_tasks, max_share=0.5, required_work="edited_calendars"
@@ -62,6 +63,13 @@ class Chores(ChoreThread):
         """Send notifications about incidents that opened or closed."""
         with db.transaction() as session:
             notices = sender.create_notifications(session, db.now(session))
+        firing.send(self.publisher.publish, notices)
+        return TurnResult(len(notices))
+
+    def remind(self) -> TurnResult:
+        """Send reminders about incidents that stay open."""
+        with db.transaction() as session:
+            notices = reminders.create(session, db.now(session))
         firing.send(self.publisher.publish, notices)
         return TurnResult(len(notices))
 

@@ -12,13 +12,18 @@ from typing import Any
 from uuid import UUID
 
 from app import db, errors, settings
-from app.notifications import channel_urls, deliveries, digest, text
+from app.notifications import channel_urls, deliveries, digest, sender, text
 from app.outgoing import exchange, retry_after, route
 
 TIMEOUT = 120
 """Seconds for the program, including its start on a busy machine."""
 
-MESSAGE_TYPES = {"incident.opened": "failure", "incident.closed": "success", digest.TEST: "info"}
+MESSAGE_TYPES = {
+    "incident.opened": "failure",
+    digest.REMINDER: "failure",
+    "incident.closed": "success",
+    digest.TEST: "info",
+}
 """Apprise's type for each type of notification. It decides about colour and severity."""
 
 FINAL_STATUSES = {HTTPStatus.GONE, HTTPStatus.REQUEST_ENTITY_TOO_LARGE}
@@ -43,11 +48,13 @@ def send(notice: text.Notice, channel: str) -> dict[str, Any]:
         "markdown": text.markdown_message(notice, site_url)._asdict(),
         "link": text.main_link(notice, site_url),
         "type": MESSAGE_TYPES[notice["type"]],
-        "alerts": notice.get("resolves", [notice["id"]]),
+        "alerts": _alerts(notice),
         "only_pagers": notice["audience"] == digest.PAGERS,
         "timeout": TIMEOUT,
     }
     answer = _run_program(order)
+    if answer["outcome"] == "skipped" and notice["type"] == digest.REMINDER:
+        return {"sent": False, "why": "Not sent, because paging services need `remind_after` and an open alert."}
     if answer["outcome"] == "skipped":
         return {"sent": False, "why": "Not sent, because related incidents are still open."}
     if answer["outcome"] == "invalid":
@@ -57,6 +64,14 @@ def send(notice: text.Notice, channel: str) -> dict[str, Any]:
     if answer["outcome"] != "sent":
         raise _error(answer, setting)
     return {"sent": True}
+
+
+def _alerts(notice: text.Notice) -> list[str]:
+    """Return the keys of the alerts that a paging service must open, repeat or resolve."""
+    if notice["type"] != digest.REMINDER:
+        return list(notice.get("resolves", [notice["id"]]))
+    with db.transaction() as session:  # a reminder that was retried must not reopen an alert after its end
+        return sorted(map(str, sender.open_alerts(session, [UUID(each) for each in notice["repeats"]])))
 
 
 def _check_order(notice: text.Notice, channel: str) -> None:

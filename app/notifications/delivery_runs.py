@@ -74,6 +74,17 @@ def unclaimed(session: Session) -> dict[str, Message]:
     return oldest
 
 
+def targets(audience: digest.Audience) -> set[str]:
+    """Return the targets that the contacts of an audience need."""
+    contacts = {WEBHOOK: audience.webhook, EMAIL: audience.email, CHANNEL: audience.channels}
+    return {target for target, is_used in contacts.items() if is_used}
+
+
+def choose_queues(session: Session) -> dict[str, str | None]:
+    """Return the queue for each target, see `choose_queue`."""
+    return {target: choose_queue(session, target) for target in TARGETS}
+
+
 def choose_queue(session: Session, target: str) -> str | None:
     """Return the queue for a notification, or None if no queue has workers that can send it.
 

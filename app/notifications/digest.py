@@ -7,7 +7,7 @@ notification within the hour makes the next one wait longer.
 import hashlib
 import json
 from collections import Counter, defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
@@ -41,6 +41,9 @@ PAGERS = "pagers"
 
 TEST = "test"
 """The type of a test notification, and the key of its audience, so that tests delay no other notification."""
+
+REMINDER = "incident.reminder"
+"""The type of a notification about incidents that are still open."""
 
 MAX_MESSAGE = 300
 """Maximum number of characters of an incident's reason, such as the error message of its run."""
@@ -149,8 +152,13 @@ def compose(key: str, step: Notified, id: str, now: datetime, rows: Sequence[Any
         "incidents": [_incident(row, same_cause, errors.get(row.run_id)) for row, same_cause in listed],
     }
     if step == Notified.CLOSED:
-        notice["answers"] = sorted({str(row.notified_by) for row, _ in listed if row.notified_by})
+        notice["answers"] = first_notifications(row for row, _ in listed)
     return notice
+
+
+def first_notifications(rows: Iterable[Any]) -> list[str]:
+    """Return the ids of the notifications that reported the start of these incidents."""
+    return sorted({str(row.notified_by) for row in rows if row.notified_by})
 
 
 def compose_test(id: str, now: datetime) -> dict[str, Any]:  # noqa: A002

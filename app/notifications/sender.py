@@ -17,7 +17,7 @@ from sqlalchemy.orm import Session
 
 from app import db, models, settings
 from app.enums import IncidentKind, Notified, Resolution
-from app.messages import CHANNEL, EMAIL, WEBHOOK, Message
+from app.messages import Message
 from app.models import Incident, Run, Task
 from app.notifications import deliveries, delivery_runs, digest
 from app.notifications.digest import Audience, RecentNotifications
@@ -58,7 +58,7 @@ def create_notifications(session: Session, now: datetime) -> list[Message]:
     pending = _pending_incidents(session)
     if not pending or not db.try_lock(session, db.Lock.NOTIFY):
         return []
-    queues = {target: delivery_runs.choose_queue(session, target) for target in delivery_runs.TARGETS}
+    queues = delivery_runs.choose_queues(session)
     due = _due_texts(session, now, pending, {target for target, queue in queues.items() if queue})
     changed_incidents = (
         db.execute(session, _CHANGED_INCIDENTS, {"due": due, "limit": MAX_INCIDENTS}).all() if due else []
@@ -88,7 +88,7 @@ def open_alerts(session: Session, notification_ids: Iterable[UUID]) -> set[UUID 
 
 def _pending_incidents(session: Session) -> list[_PendingIncidents]:
     rows = session.execute(
-        select(Task.notify, _NOTIFY.label("text"), func.min(Incident.changed_at).label("since"))
+        select(Task.notify, NOTIFY_TEXT.label("text"), func.min(Incident.changed_at).label("since"))
         .join_from(Incident, Task, Task.id == Incident.task_id)
         .where(Incident.notify_pending)
         .group_by(Task.notify)
@@ -109,23 +109,18 @@ def _due_texts(session: Session, now: datetime, pending: Sequence[_PendingIncide
     due = []
     for audience, items in by_audience.items():
         is_due = digest.is_due(now, min(item.since for item in items), recent.get(audience.key, RecentNotifications()))
-        if audience.is_empty or (is_due and _targets(audience) <= sendable):
+        if audience.is_empty or (is_due and delivery_runs.targets(audience) <= sendable):
             due += [item.text for item in items]
     return due
 
 
-def _targets(audience: Audience) -> set[str]:
-    contacts = {WEBHOOK: audience.webhook, EMAIL: audience.email, CHANNEL: audience.channels}
-    return {target for target, is_used in contacts.items() if is_used}
-
-
 def _recent(session: Session, now: datetime) -> dict[str, RecentNotifications]:
-    """Return the recent notifications of each audience, by its key."""
-    key, id = (Run.kwargs["notice"][name].astext for name in ("audience", "id"))  # noqa: A001
+    """Return the recent notifications of each audience, by its key. Reminders must not delay news."""
+    key, id, type_ = (Run.kwargs["notice"][name].astext for name in ("audience", "id", "type"))  # noqa: A001
     own_tasks = select(Task.id).where(models.is_system(Task), Task.target.in_(delivery_runs.TARGETS))
     rows = session.execute(
         select(key.label("key"), func.count(id.distinct()).label("number"), func.max(Run.fired_at).label("last_at"))
-        .where(Run.task_id.in_(own_tasks), Run.scheduled_for > now - digest.HISTORY)
+        .where(Run.task_id.in_(own_tasks), Run.scheduled_for > now - digest.HISTORY, type_ != digest.REMINDER)
         .group_by(key)
     )
     return {row.key: RecentNotifications(count=row.number, last_at=row.last_at) for row in rows}
@@ -179,7 +174,7 @@ def _create_runs(
         if not ending.get("resolves"):
             return []
         audience = replace(audience, key=digest.PAGERS, webhook=None, email=())
-    errors = _errors(session, notification.incidents)
+    errors = listed_errors(session, notification.incidents)
     notice = digest.compose(audience.key, step, str(notification.id), now, notification.incidents, errors)
     return delivery_runs.create(session, now, audience, notice | ending, queues)
 
@@ -193,7 +188,7 @@ def _resolved(session: Session, closed: Sequence[Any]) -> list[str]:
     return sorted(map(str, reported_by - open_alerts(session, reported_by)))
 
 
-def _errors(session: Session, incidents: Sequence[Any]) -> dict[UUID, Any]:
+def listed_errors(session: Session, incidents: Sequence[Any]) -> dict[UUID, Any]:
     """Return the errors of the failed runs that the notification lists, by run id."""
     listed = [row.run_id for row, _ in digest.choose_listed(incidents) if row.kind == IncidentKind.FAILED]
     query = select(Run.id, Run.error).where(Run.id.in_(listed), Run.error.is_not(None))
@@ -215,16 +210,15 @@ def _save(session: Session, notifications: Iterable[_Notification]) -> None:
         db.execute(session, _SAVE, saved)
 
 
-_NOTIFY = func.coalesce(cast(Task.notify, Text), "")
+NOTIFY_TEXT = func.coalesce(cast(Task.notify, Text), "")
+"""The field `notify` of a task as text, by which queries select the tasks of an audience."""
 
-# Skip incidents that another transaction is reporting or closing. A later call of `create_notifications` handles them.
-_CHANGED_INCIDENTS = (
+INCIDENTS_TO_NOTIFY = (
     select(
         Incident.id,
         Incident.kind,
         Incident.task_id,
         Incident.task_name,
-        Incident.run_id,
         Incident.scheduled_for,
         Incident.note,
         Incident.cause,
@@ -239,10 +233,15 @@ _CHANGED_INCIDENTS = (
         func.coalesce(Task.inherited_timezone, Task.schedule["timezone"].astext, "UTC").label("timezone"),
     )
     .join(Task, Task.id == Incident.task_id)
-    .where(Incident.notify_pending, any_(bindparam("due", type_=ARRAY(Text()))) == _NOTIFY)
     .order_by(Incident.changed_at)
     .limit(bindparam("limit"))
     .with_for_update(of=Incident, skip_locked=True)
+)
+"""Locks incidents, and reads the facts for `digest.compose` except `run_id`. It leaves incidents that another
+transaction is reporting or closing to a later call."""
+
+_CHANGED_INCIDENTS = INCIDENTS_TO_NOTIFY.add_columns(Incident.run_id).where(
+    Incident.notify_pending, any_(bindparam("due", type_=ARRAY(Text()))) == NOTIFY_TEXT
 )
 _SAVE = text("""
     UPDATE incidents

@@ -24,6 +24,14 @@ SUBJECTS = {"failed": "failed", "late": "is late", "missed": "missed {slots}", "
 GROUP_SUBJECTS = {"failed": "failed", "late": "are late", "missed": "missed slots", "paused": "are paused"}
 """The text after the number of tasks whose incidents have the same cause, by kind of incident."""
 
+REMINDER_SUBJECTS = {
+    "failed": "still fails",
+    "late": "is still late",
+    "missed": "still misses slots",
+    "paused": "is still paused",
+}
+"""The text after the name of a task in the subject of a reminder, by kind of incident."""
+
 OPENED_TEXTS = {
     "failed": "a run failed and no attempt is left",
     "late": "a run did not start within 10 s of its slot",
@@ -164,6 +172,15 @@ def single_line(text: str, max_length: int = 200) -> str:
 def _headline(notice: Notice) -> str:
     if notice["type"] == digest.TEST:
         return "Test notification"
+    if notice["type"] != digest.REMINDER:
+        return _news(notice)
+    if notice["total"] > 1:
+        return f"Reminder: {_news(notice)}"
+    [incident] = notice["incidents"]
+    return f"Reminder: {single_line(incident['task_name'], MAX_NAME)} {REMINDER_SUBJECTS[incident['kind']]}"
+
+
+def _news(notice: Notice) -> str:
     first, is_closed = notice["incidents"][0], _is_closed(notice)
     if not is_closed and first["cause"] and first["same_cause"] == notice["total"] > 1:
         return _summary_of_cause(first)

@@ -152,11 +152,23 @@ class NotifySchema(RowSchema):
             " once, and other kinds of incidents are notified at once."
         },
     )
+    remind_after = Seconds(
+        0,
+        YEAR,
+        allow_none=True,
+        load_default=None,
+        metadata={
+            "description": "Seconds after which all contacts are notified again if a problem persists. 0 means never."
+            " null means a day for mail and chat, and never for webhooks and paging services."
+        },
+    )
 
     @ma.pre_dump
     def _add_defaults(self, notify: Fields, **_: Any) -> Fields:
         # earlier releases stored no `channels` and no `after_failures`, and an empty object as it was sent
-        return {"on": list(IncidentKind), "webhook": None, "email": [], "channels": [], "after_failures": 1, **notify}
+        defaults = {"on": list(IncidentKind), "webhook": None, "email": [], "channels": [], "after_failures": 1}
+        seconds = notify.get("remind_after")
+        return {**defaults, **notify, "remind_after": None if seconds is None else timedelta(seconds=seconds)}
 
     @ma.validates("on", "email", "channels")
     def _check_duplicates(self, value: list[str], **_: Any) -> None:

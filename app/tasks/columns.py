@@ -8,7 +8,7 @@ from uuid import UUID
 
 from sqlalchemy.orm import Session, object_session
 
-from app import errors, schedules, settings, shards
+from app import errors, json_values, schedules, settings, shards
 from app.access import actors
 from app.arguments import placeholders
 from app.dispatch import planning
@@ -156,12 +156,21 @@ def from_fields(fields: Fields, now: datetime) -> dict[str, Any]:
     if "schedule" in fields:
         columns["schedule"] = schedules.dump(upcoming.parse(fields["schedule"], now))
     if fields.get("notify") is not None:  # replace the whole value, so that no earlier recipient is kept by accident
-        columns["notify"] = NOTIFY_DEFAULTS | fields["notify"]
+        columns["notify"] = _notify(fields["notify"])
     columns |= {f"catchup_{name}": value for name, value in fields.get("catchup", {}).items()}
     retry = dict(fields.get("retry", {}))
     if "jitter" in retry:
         columns["backoff_jitter"] = retry.pop("jitter")
     return columns | retry
+
+
+def _notify(given: Fields) -> dict[str, Any]:
+    """Return `notify` as it is stored. Without `remind_after`, it equals the value of an earlier release."""
+    notify = {**NOTIFY_DEFAULTS, **given}
+    remind_after = notify.pop("remind_after", None)
+    if remind_after is not None:
+        notify["remind_after"] = json_values.seconds_number(remind_after)
+    return notify
 
 
 def is_one_time(schedule: Mapping[str, Any]) -> bool:

@@ -4,6 +4,7 @@ import json
 from datetime import UTC, datetime, timedelta
 from email import message_from_bytes
 from email.policy import default
+from itertools import pairwise
 from types import SimpleNamespace
 from uuid import UUID
 
@@ -80,7 +81,7 @@ def test_a_task_that_fails_and_recovers_for_hours_causes_four_notifications():
     assert steps == ["opened", "closed", "opened", "closed"]
 
 
-def test_incidents_within_seconds_share_a_notification_and_an_hour_has_at_most_twelve():
+def test_incidents_within_seconds_share_a_notification_and_none_waits_for_five_minutes():
     assert not digest.is_due(NOW, NOW - timedelta(seconds=4), RecentNotifications())
     assert digest.is_due(NOW, NOW - timedelta(seconds=5), RecentNotifications())
     future = NOW + timedelta(days=400)  # the last notification was sent while the clock was wrong
@@ -93,7 +94,12 @@ def test_incidents_within_seconds_share_a_notification_and_an_hour_has_at_most_t
             now, max([NOW, *sent_at]), RecentNotifications(count=len(recent), last_at=max(recent, default=None))
         ):
             sent_at.append(now)
-    assert 10 <= len(sent_at) <= 12
+    assert len(sent_at) <= 20
+    assert max(later - earlier for earlier, later in pairwise(sent_at)) == timedelta(minutes=4)
+
+
+def test_an_incident_that_a_notification_left_out_does_not_wait_again():
+    assert digest.is_due(NOW, NOW - digest.MAX_DELAY, RecentNotifications(count=9, last_at=NOW))
 
 
 def test_recipients_come_from_the_task_or_else_from_the_settings():

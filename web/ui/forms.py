@@ -61,6 +61,7 @@ FIELDS_BY_PATH: dict[tuple[str, ...], str] = {
     ("schedule", "task"): "predecessor",
     ("schedule", "on"): "outcome",
     ("notify", "after_failures"): "notify_after_failures",
+    ("notify", "remind_after"): "notify_remind_after",
     ("notify", "on"): "notify_on",
     ("notify", "channels"): "notify_channels",
     ("notify", "webhook"): "notify_webhook",
@@ -141,6 +142,7 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
     notify_webhook = StringField("Webhook")
     notify_email = TextAreaField("E-mail")
     notify_after_failures = StringField("Notify of failures after this many in a row", default="1")
+    notify_remind_after = StringField("Remind after")
     version = HiddenField()
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
@@ -219,12 +221,13 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
             return {"on": []}
         kinds = self.notify_on.data or []
         after_failures = _number(self.text("notify_after_failures"), 1)
-        if not (webhook or email or channels or after_failures != 1) and (
-            set(kinds) == set(INCIDENT_KINDS) or (not self.notify.raw_data and not kinds)
-        ):
+        remind_after = _number(self.text("notify_remind_after"), None)
+        has_options = after_failures != 1 or remind_after is not None
+        has_all_kinds = set(kinds) == set(INCIDENT_KINDS) or (not self.notify.raw_data and not kinds)
+        if has_all_kinds and not (webhook or email or channels or has_options):
             return None
         contacts = {"webhook": webhook or None, "email": email, "channels": channels}
-        return {"on": kinds, **contacts, "after_failures": after_failures}
+        return {"on": kinds, **contacts, "after_failures": after_failures, "remind_after": remind_after}
 
     @property
     def card(self) -> str:

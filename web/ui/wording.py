@@ -182,6 +182,11 @@ def _notify(notify: Mapping[str, Any] | None, default_contacts: Sequence[str]) -
     text = ", ".join(contacts) + (f", if {', '.join(notify['on'])}." if notify else ".")
     if notify and notify.get("after_failures", 1) > 1:
         text += f" Failures only after {notify['after_failures']} in a row."
+    remind_after = (notify or {}).get("remind_after")
+    if remind_after == 0:
+        text += " No reminders."
+    elif remind_after:
+        text += f" Reminders every {filters.duration(timedelta(seconds=remind_after))}."
     return Setting("Notify", text)
 
 

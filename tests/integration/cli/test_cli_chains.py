@@ -17,7 +17,7 @@ YAML = """
 - name: load
   target: debug.echo
   schedule: {type: after, task: extract, on: ended}
-  notify: {after_failures: 3}
+  notify: {after_failures: 3, remind_after: 12h}
 - name: extract
   target: debug.echo
   schedule: {type: cron, expression: "0 2 * * *"}
@@ -30,6 +30,7 @@ def test_a_file_names_a_follower_before_its_predecessor(ask, punctual, tmp_path)
     assert ask("apply", str(tmp_path), "--owner", "etl")["unchanged"] == ["load", "extract"]
     load = ask("tasks", "show", "load")
     assert (load["schedule"], load["notify"]["after_failures"]) == (after("extract", "ended"), 3)
+    assert load["notify"]["remind_after"] == 12 * 3600
     assert "after extract ended" in punctual("tasks", "list").output
 
 

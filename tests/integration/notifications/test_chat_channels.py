@@ -7,7 +7,7 @@ from datetime import timedelta
 
 import pytest
 from sqlalchemy import func, select, update
-from support import chat_services, receivers
+from support import chat_services, incident_rows, receivers
 from support.browsing import FORM, form_values_of
 from support.chat_services import TOKEN
 from support.notifying import PAGES, deliver, fail, notify, recover, start_sending
@@ -15,9 +15,9 @@ from support.stores import ROOT, poll
 
 from app import db, settings
 from app.enums import NodeKind
-from app.models import Run, Task
+from app.models import Incident, Run, Task
 from app.monitoring import nodes
-from app.notifications import contacts
+from app.notifications import contacts, reminders
 
 TASK = {"target": "debug.echo", "schedule": {"type": "interval", "every": 60}}
 TEST = "/api/v1/notifications/test"
@@ -77,16 +77,45 @@ def test_an_alert_is_resolved_when_the_last_of_its_tasks_recovers(services, crea
     assert [notice["resolves"] for notice in recover(first) + recover(second)] == [[], [opened["id"]]]
 
 
-def test_an_alert_is_resolved_without_a_chat_message_if_its_task_joined_another_cause(services, create):
-    first, second = (create(notify={"channels": ["slack"]}) for _ in range(2))
-    fail(first, cause="A answers 503")
-    [opened] = fail(second, cause="A is unreachable")
-    fail(second, cause="A answers 503")
+def test_a_deletion_resolves_the_alert_without_a_chat_message(services, create, client):
+    task = create(notify={"channels": ["slack"]})
+    [opened] = fail(task)
     with db.transaction() as session:
         session.execute(update(Run).values(state="succeeded", finished_at=func.now()))
-    assert [notice["resolves"] for notice in recover(second)] == [[opened["id"]]]
+    client.delete(f"/api/v1/tasks/{task.id}")
+    incident_rows.close()
+    assert [notice["resolves"] for notice in notify()] == [[opened["id"]]]
     deliver()
     assert not services.accepted
+
+
+def test_a_task_that_fails_again_before_its_recovery_was_sent_replaces_its_alert(services, create):
+    task = create(notify={"channels": ["pager"]})
+    [opened] = fail(task)
+    with db.transaction() as session:
+        session.execute(update(Run).values(state="succeeded", finished_at=func.now()))
+        session.execute(update(Incident).values(closed_at=func.now(), resolution="recovered", notify_pending=True))
+    _, reopened = fail(task)
+    deliver()
+    events = {event["dedup_key"]: event["event_action"] for event in services.accepted["pager"]}
+    assert events == {opened["id"]: "resolve", reopened["id"]: "trigger"}
+
+
+@pytest.mark.parametrize(
+    ("remind_after", "is_over", "reminded"),
+    [(None, False, {"slack"}), (timedelta(hours=1), False, {"pager", "slack"}), (timedelta(hours=1), True, {"slack"})],
+)
+def test_a_reminder_repeats_an_open_alert_only_on_request(services, create, remind_after, is_over, reminded):
+    [opened, _] = fail(create(notify={"channels": ["pager", "slack"], "remind_after": remind_after}))
+    with db.transaction() as session:
+        session.execute(update(Run).values(state="succeeded", finished_at=func.now()))
+        session.execute(update(Incident).values(changed_at=func.now() - timedelta(days=1)))
+        reminders.create(session, db.now(session))
+        if is_over:
+            session.execute(update(Incident).values(closed_at=func.now(), resolution="recovered"))
+    deliver()
+    assert {name for name, requests in services.accepted.items() if "still fails" in json.dumps(requests)} == reminded
+    assert {event["dedup_key"] for event in services.accepted["pager"]} <= {opened["id"]}
 
 
 def test_a_dismissal_resolves_the_alert_and_sends_no_other_message(services, create, send):

@@ -124,20 +124,20 @@ def test_many_incidents_share_a_notification_and_later_ones_wait(create):
     assert summarize(create_notifications(timedelta(seconds=16)))[BY_MAIL] == ("opened", 1)
 
 
-def test_one_cause_is_notified_when_its_first_incident_opens_and_its_last_one_closes(create):
+def test_incidents_with_one_cause_are_all_counted_when_they_open_and_when_they_close(create):
     tasks = [create() for _ in range(27)]
     report(*tasks[:20], cause="Queue default is behind")
     opened = create_notifications()[BY_MAIL]
     assert opened["tasks"] == 20
     report(*tasks[20:], cause="Queue default is behind")
-    assert create_notifications(timedelta(hours=1)) == {}
+    assert summarize(create_notifications(timedelta(hours=1)))[BY_MAIL] == ("opened", 7)
     for task in tasks[1:]:
         close_incidents(task_id=task.id)
-    assert create_notifications(timedelta(hours=1)) == {}
+    assert summarize(create_notifications(timedelta(hours=2)))[BY_MAIL] == ("closed", 26)
     close_incidents(task_id=tasks[0].id)
-    closed = create_notifications(timedelta(hours=1))[BY_MAIL]
+    closed = create_notifications(timedelta(hours=3))[BY_MAIL]
     assert (closed["type"], closed["answers"]) == ("incident.closed", [opened["id"]])
-    assert create_notifications(timedelta(hours=2)) == {}
+    assert create_notifications(timedelta(hours=4)) == {}
 
 
 def test_a_notification_has_the_reason_of_an_unusual_failure_among_many_with_one_cause(create):
@@ -265,6 +265,8 @@ def test_a_restricted_key_does_not_see_notifications_because_they_name_other_tas
         ({"webhook": "https://[::1/"}, {"webhook": [None]}),
         ({"webhook": "https://example.com:99999/"}, {"webhook": [None]}),
         ({"email": ["me@example.com\nBcc: you@example.com"]}, {"email": {"0": [None]}}),
+        ({"remind_after": -1}, {"remind_after": [None]}),
+        ({"remind_after": "daily"}, {"remind_after": [None]}),
         ({"sms": "1"}, {"sms": ["Unknown field."]}),
         ("me@example.com", None),
     ],
@@ -338,6 +340,7 @@ def test_notify_gets_defaults_is_replaced_as_a_whole_and_is_exported(client, reg
         "email": ["me@example.com"],
         "channels": [],
         "after_failures": 1,
+        "remind_after": None,
     }
     change = {"notify": {"on": ["failed"], "webhook": "https://example.com/h"}}
     changed = client.patch(f"/api/v1/tasks/{task['id']}", json=change).json
@@ -347,11 +350,23 @@ def test_notify_gets_defaults_is_replaced_as_a_whole_and_is_exported(client, reg
         "email": [],
         "channels": [],
         "after_failures": 1,
+        "remind_after": None,
     }
     assert json.loads(client.get("/api/v1/tasks/export").text)["notify"] == changed["notify"]
     noted = client.get("/api/v1/audit?action=change").json["items"][0]
     assert noted["before"] == {"notify": task["notify"]}
     assert client.patch(f"/api/v1/tasks/{task['id']}", json={"notify": None}).json["notify"] is None
+
+
+def test_remind_after_takes_a_duration_and_is_exported_and_restored(client, register):
+    task = register(name="mine", notify={"remind_after": "4h"})
+    exported = json.loads(client.get("/api/v1/tasks/export").text)
+    assert task["notify"]["remind_after"] == exported["notify"]["remind_after"] == 4 * 3600
+    address = f"/api/v1/tasks/{task['id']}"
+    assert client.patch(address, json={"notify": exported["notify"]}).json["notify"] == task["notify"]
+    assert client.patch(address, json={"notify": {"remind_after": 0}}).json["notify"]["remind_after"] == 0
+    [earlier] = client.get(f"{address}/versions").json["items"]
+    assert client.post(f"{address}/restore", json={"version": earlier["version"]}).json["notify"] == task["notify"]
 
 
 def test_a_system_task_is_created_once(create):

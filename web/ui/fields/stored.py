@@ -99,6 +99,7 @@ def _notify_values(notify: Mapping[str, Any] | None) -> dict[str, Any]:
         "notify_on": notify["on"],
         "notify_channels": notify.get("channels", []),
         "notify_after_failures": _text(notify.get("after_failures", 1)),
+        "notify_remind_after": _text(notify.get("remind_after")),
         "notify_webhook": notify["webhook"] or "",
         "notify_email": "\n".join(notify["email"]),
     }

@@ -1,0 +1,112 @@
+"""Notifies again about incidents that stay open, after the time in `notify.remind_after`."""
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
+from typing import Any
+
+from sqlalchemy import ARRAY, ColumnElement, Uuid, and_, any_, bindparam, case, func, literal_column, select, update
+from sqlalchemy.orm import Session
+
+from app import db, settings
+from app.enums import IncidentKind, Notified, TaskState
+from app.messages import Message
+from app.models import Incident, Run, Task
+from app.monitoring import recovery
+from app.notifications import deliveries, delivery_runs, digest, sender
+
+DEFAULT_INTERVAL = timedelta(days=1)
+"""Time between reminders by mail and chat, if a task has no `remind_after`."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class _Recipients:
+    """The contacts that receive a reminder."""
+
+    audience: digest.Audience
+    includes_pagers: bool
+
+
+def create(session: Session, now: datetime) -> list[Message]:
+    """Create the reminders that are due, and return the messages that start their runs."""
+    due = _due_tasks(session, now)
+    if not due or not db.try_lock(session, db.Lock.NOTIFY):
+        return []
+    queues = delivery_runs.choose_queues(session)
+    messages = []
+    for recipients, texts in due.items():
+        if not all(queues[target] for target in delivery_runs.targets(recipients.audience)):
+            continue
+        query = _INCIDENTS.where(_is_due(now), sender.NOTIFY_TEXT.in_(texts))
+        incidents = session.execute(query, {"limit": sender.MAX_INCIDENTS}).all()
+        if incidents:
+            notice = _compose(session, now, recipients, incidents)
+            messages += delivery_runs.create(session, now, recipients.audience, notice, queues)
+            session.execute(_MARK_REMINDED, {"ids": [incident.id for incident in incidents], "now": now})
+    return messages
+
+
+def _due_tasks(session: Session, now: datetime) -> dict[_Recipients, list[str]]:
+    """Return the values of `sender.NOTIFY_TEXT` of the tasks that need a reminder, by their recipients."""
+    query = select(Task.notify, sender.NOTIFY_TEXT).join_from(Incident, Task, Task.id == Incident.task_id)
+    due = defaultdict(list)
+    for notify, text in session.execute(query.where(_is_due(now)).group_by(Task.notify)):
+        recipients = _recipients(notify)
+        if not recipients.audience.is_empty:
+            due[recipients].append(text)
+    return due
+
+
+def _recipients(notify: Mapping[str, Any] | None) -> _Recipients:
+    """Leave out webhooks and paging services by default, because programs may open a ticket for each message."""
+    audience = digest.audience(notify, settings.load())
+    if notify and notify.get("remind_after"):
+        return _Recipients(audience=audience, includes_pagers=True)
+    return _Recipients(audience=replace(audience, webhook=None), includes_pagers=False)
+
+
+def _is_due(now: datetime) -> ColumnElement[bool]:
+    """Return the condition that an incident needs a reminder. Its last notification has set `changed_at`."""
+    seconds = func.coalesce(Task.notify["remind_after"].as_float(), DEFAULT_INTERVAL.total_seconds())
+    # `abs`, because a time in the future was recorded while the clock was wrong
+    waited = func.abs(func.extract("epoch", now - Incident.changed_at))
+    is_wanted = case(
+        (Task.notify["on"].is_(None), Incident.kind.in_(settings.load().PUNCTUAL_NOTIFY_ON)),
+        else_=Task.notify["on"].has_key(Incident.kind),
+    )
+    is_notified = and_(Incident.closed_at.is_(None), Incident.notified == Notified.OPENED, ~Incident.notify_pending)
+    return and_(is_notified, is_wanted, seconds > 0, waited >= seconds, _PERSISTS)
+
+
+def _compose(session: Session, now: datetime, recipients: _Recipients, incidents: Sequence[Any]) -> dict[str, Any]:
+    notification = str(deliveries.new_notification_id(now))
+    errors = sender.listed_errors(session, incidents)
+    notice = digest.compose(recipients.audience.key, Notified.OPENED, notification, now, incidents, errors)
+    return {
+        **notice,
+        "type": digest.REMINDER,
+        "answers": digest.first_notifications(row for row, _ in digest.choose_listed(incidents)),
+        "repeats": digest.first_notifications(incidents) if recipients.includes_pagers else [],
+    }
+
+
+# A person who pauses a task knows its problem. If Punctual has paused it, the incident of that pause reminds.
+_PERSISTS = case(
+    (Task.state == TaskState.DELETED, False),
+    (Incident.kind == IncidentKind.PAUSED, Task.state == TaskState.PAUSED),
+    (Task.state == TaskState.PAUSED, False),
+    (Incident.kind == IncidentKind.FAILED, literal_column(f"NOT {recovery.HAS_SUCCEEDED}")),
+    else_=Incident.last_seen_at > Incident.changed_at,
+)
+# A reminder shows the last affected run, because the error may have changed and the first run may be deleted.
+_LAST_RUN = select(Run.id).where(Run.task_id == Incident.task_id, Run.scheduled_for == Incident.last_slot).limit(1)
+_INCIDENTS = sender.INCIDENTS_TO_NOTIFY.add_columns(
+    func.coalesce(_LAST_RUN.scalar_subquery(), Incident.run_id).label("run_id")
+)
+_MARK_REMINDED = (
+    update(Incident)
+    .where(Incident.id == any_(bindparam("ids", type_=ARRAY(Uuid()))))
+    .values(changed_at=bindparam("now"))
+    .execution_options(synchronize_session=False)
+)
