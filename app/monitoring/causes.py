@@ -9,29 +9,44 @@ from app import redaction
 MAX_SEARCHED = 2_000
 """Characters of an error message that are searched for a cause."""
 
-HOSTS: tuple[tuple[re.Pattern[str], str], ...] = (
-    (re.compile(r"(?P<host>https?://[^/?#\s]+)\S* answered (?P<status>429|5\d\d)\b"), "{host} answers {status}"),
-    (
-        re.compile(r"\b(?P<status>5\d\d) Server Error: .{,99} for url: (?P<host>https?://[^/?#\s]+)"),
-        "{host} answers {status}",
-    ),
-    (re.compile(r"\bFailed to connect to (?P<host>\S+) port (?P<port>\d+)"), "{host}:{port} cannot be reached"),
-    (re.compile(r"\bhost='(?P<host>[^']+)', port=(?P<port>\d+)\): Max retries"), "{host}:{port} cannot be reached"),
-    (re.compile(r"^(?P<host>\S+) cannot be resolved"), "{host} cannot be resolved"),
-    (re.compile(r"^(?P<host>\S+) is not a public address"), "{host} is not a public address"),
+ANSWERS = "{host} answers {status}"
+UNREACHABLE = "{host}:{port} cannot be reached"
+UNRESOLVED = "{host} cannot be resolved"
+PRIVATE = "{host} is not a public address"
+SILENT = "{host}:{port} does not answer in time"
+INSECURE = "{host}:{port} has a problem with TLS"
+DISCONNECTS = "{host}:{port} closes connections"
+
+_ORIGIN = r"(?P<host>https?://[^/?#\s']+)"
+_STATUS = r"(?P<status>429|5\d\d)"
+
+PATTERNS: tuple[tuple[re.Pattern[str], str], ...] = (
+    (re.compile(rf"{_ORIGIN}\S* answered {_STATUS}\b"), ANSWERS),  # http.request
+    (re.compile(r"^(?P<host>\S+) cannot be resolved"), UNRESOLVED),
+    (re.compile(r"^(?P<host>\S+) is not a public address"), PRIVATE),
+    (re.compile(rf"\b{_STATUS} (?:Client|Server) Error: .{{,99}} for url: {_ORIGIN}"), ANSWERS),  # requests
+    (re.compile(r"\bhost='(?P<host>[^']+)', port=(?P<port>\d+)\): Max retries"), UNREACHABLE),
+    (re.compile(rf"\berror '{_STATUS} .{{,99}}' for url '{_ORIGIN}"), ANSWERS),  # httpx
+    (re.compile(r"\bFailed to connect to (?P<host>\S+)(?: port |:)(?P<port>\d+)"), UNREACHABLE),  # old and new curl
 )
-"""Messages about a failing host, as `http.request`, requests and curl write them, and the cause for each."""
+"""Messages about a failing host, and the cause for each. Those of `http.request` are for errors that are only known as
+text: in the history of a task, or from a worker of an earlier release."""
 
 
 def failure_cause(error: Mapping[str, Any]) -> str | None:
     """Return the cause of a failed run if a host failed. Otherwise the cause is unknown.
 
+    `http.request` stores the cause in its error. Its message is not searched, because it quotes the response.
     The cause contains no password of a URL, because it is sent to people and shown to everybody.
     """
+    if "cause" in error:
+        return error["cause"] and redaction.without_secrets(str(error["cause"])[:MAX_SEARCHED])
     message = redaction.without_secrets(str(error.get("message"))[:MAX_SEARCHED])
     message = message.replace(f"://{redaction.MASK}@", "://")  # clients with different passwords share a cause
-    matches = ((pattern.search(message), cause) for pattern, cause in HOSTS)
-    return next((cause.format(**match.groupdict()) for match, cause in matches if match), None)
+    for pattern, cause in PATTERNS:
+        if match := pattern.search(message):
+            return cause.format(**match.groupdict())
+    return None
 
 
 def late_run_cause(

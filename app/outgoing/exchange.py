@@ -17,7 +17,11 @@ METHODS_WITH_BODY = {"POST", "PUT", "PATCH"}
 
 
 class RequestFailed(RuntimeError):
-    """No complete response arrived."""
+    """No complete response arrived. `code` is libcurl's number for the error, or 0 if it is unknown."""
+
+    def __init__(self, message: str, code: int = 0) -> None:
+        super().__init__(message)
+        self.code = code
 
 
 class Unanswered(RequestFailed):

@@ -158,11 +158,11 @@ class Handle:
         if self.refusal is not None:
             return self.refusal
         if self.sent > 1:
-            return Unanswered("the receiver closed the connection before it answered")
+            return Unanswered("the receiver closed the connection before it answered", pycurl.E_GOT_NOTHING)
         if code == pycurl.E_OPERATION_TIMEDOUT:
             # libcurl's duration excludes the name lookup, so it would contradict the timeout of the request
             return TimeoutError(DURATION.sub("", message))
-        return RequestFailed(message)
+        return RequestFailed(message, code)
 
     def _is_permitted(self, address: str) -> bool:
         if self.allow_private:

@@ -106,7 +106,8 @@ class Client:
         if not lookup.done() and not (await asyncio.wait([lookup], timeout=timeout))[0]:
             raise TimeoutError(f"the lookup of {host} took too long")
         if problem := lookup.exception():
-            raise RequestFailed(str(problem))  # a new exception, because other requests may wait for the lookup too
+            # a new exception, because other requests may wait for the lookup too
+            raise RequestFailed(str(problem), pycurl.E_COULDNT_RESOLVE_HOST)
         if not allow_private:
             for address in lookup.result():
                 safe_http.check_address(address)

@@ -1,4 +1,4 @@
-"""Causes that failed or late runs of several tasks have in common."""
+"""Causes that failed or late runs of several tasks have in common. `test_failure_causes.py` has real errors."""
 
 import pytest
 
@@ -8,26 +8,15 @@ from app.monitoring import causes
 @pytest.mark.parametrize(
     ("message", "cause"),
     [
-        ("GET https://api.example.com/a?b=1 answered 503: busy", "https://api.example.com answers 503"),
-        ("POST http://localhost:8080/ answered 429: later", "http://localhost:8080 answers 429"),
-        ("GET https://api.example.com/a answered 404: no such page", None),
-        ("503 Server Error: Busy for url: https://api.example.com/x", "https://api.example.com answers 503"),
         (
             "503 Server Error: Busy for url: https://billing:hunter2@api.example.com/x",
             "https://api.example.com answers 503",
         ),
         ("GET https://billing:p@ss@api.example.com answered 503: busy", "https://api.example.com answers 503"),
-        ("Failed to connect to db.example port 443 after 2 ms: Refused", "db.example:443 cannot be reached"),
-        (
-            "HTTPSConnectionPool(host='api.example.com', port=443): Max retries exceeded with url: /",
-            "api.example.com:443 cannot be reached",
-        ),
-        ("api.example.com cannot be resolved: unknown name", "api.example.com cannot be resolved"),
-        ("10.0.0.7 is not a public address. To allow private addresses, set A=on.", "10.0.0.7 is not a public address"),
         ("division by zero", None),
     ],
 )
-def test_failures_of_one_host_have_the_same_cause(message, cause):
+def test_a_cause_contains_no_password(message, cause):
     assert causes.failure_cause({"type": "RuntimeError", "message": message}) == cause
 
 

@@ -13,7 +13,7 @@ from urllib.parse import quote
 from app import secrets, settings
 from app.arguments import placeholders, validation
 from app.broker.celery_app import celery_app
-from app.outgoing import exchange, http_client, retry_after, safe_http
+from app.outgoing import exchange, failures, http_client, retry_after, safe_http
 from punctual import CurrentRun, ReceiverBusy, results
 from workers.attempt import run_context
 
@@ -55,6 +55,12 @@ class UnexpectedStatus(RuntimeError):
     def __init__(self, message: str, response: dict[str, Any] | None = None) -> None:
         super().__init__(message)
         self.punctual_details = {"response": response}
+
+
+def _with_cause(error: Exception, cause: str | None) -> Exception:
+    """Add the cause to the details that are stored with an error, see `app.monitoring.causes`."""
+    vars(error).setdefault("punctual_details", {})["cause"] = cause
+    return error
 
 
 def _host(args: Sequence[Any], kwargs: Mapping[str, Any]) -> str:
@@ -109,12 +115,16 @@ class Call:
                 on_body=_ProgressReader().read,
             )
         except TimeoutError as exc:
-            raise TimeoutError(f"{self} did not end within {self.timeout:g} s: {exc}") from exc
+            error = TimeoutError(f"{self} did not end within {self.timeout:g} s: {exc}")
+            raise _with_cause(error, failures.cause_of_error(sent, exc)) from exc
         except exchange.RequestFailed as exc:
-            raise type(exc)(f"{exc} ({self})") from exc
+            raise _with_cause(type(exc)(f"{exc} ({self})"), failures.cause_of_error(sent, exc)) from exc
+        except safe_http.AddressRefused as exc:
+            _with_cause(exc, failures.cause_of_error(sent, exc))
+            raise
         result = {"status": response.status, "headers": _limit_headers(response.headers), "body": _text(response)}
         if response.status not in self.expect if self.expect else not response.is_success:
-            raise self._error(response, result)
+            raise _with_cause(self._error(response, result), failures.cause_of_status(sent, response.status))
         return result
 
     def _error(self, response: exchange.Response, result: dict[str, Any]) -> Exception:

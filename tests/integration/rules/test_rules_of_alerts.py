@@ -2,6 +2,7 @@
 
 import json
 import random
+import socket
 from collections import Counter
 from datetime import datetime
 
@@ -106,6 +107,15 @@ def test_an_old_incident_of_a_paused_task_silences_neither_a_failure_nor_a_recov
     team.wait(10)
     team.wait(30)
     assert team.headlines() == ["ledger failed", "sync failed", "sync recovered"]
+
+
+def test_tasks_whose_host_refuses_connections_share_a_cause(team, system):
+    with socket.socket() as refusing:
+        refusing.bind(("127.0.0.1", 0))
+        address = "{}:{}".format(*refusing.getsockname())
+        system.ended(*(system.create(target="http.request", kwargs={"url": f"http://{address}/{n}"}) for n in "ab"))
+    team.wait(10)
+    assert team.headlines() == [f"2 tasks failed: {address} cannot be reached"]
 
 
 def test_a_reopened_incident_does_not_show_the_delivery_of_its_first_failure(team, system):
