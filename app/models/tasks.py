@@ -88,9 +88,7 @@ class Task(Base):
     pause_after_failures: Mapped[int | None]
     """Number of consecutive failed runs after which the task is paused. Null means never."""
     notify: Mapped[JSON | None] = mapped_column(JSONB(none_as_null=True))
-    """Recipients of notifications about incidents: `on`, `webhook` and `email`. Null means the defaults from the
-    settings.
-    """
+    """Recipients of notifications about incidents: see `NotifySchema`. Null means the defaults from the settings."""
     limit: Mapped[str | None]
     """The limit for its runs. It has no effect while no limit has this name, for example after its deletion."""
     state: Mapped[str]

@@ -82,7 +82,8 @@ def of_incidents(session: Session, incidents: Iterable[Incident]) -> dict[UUID, 
     for incident in listed:
         sent = [] if incident.awaits_notification else by_notification[incident.notified_by]
         # earlier releases stored the notification of an older incident with the same cause
-        by_incident[incident.id] = [delivery for delivery in sent if delivery.created_at >= incident.opened_at]
+        start = incident.opened_at.replace(microsecond=0)  # the time of a delivery is rounded down
+        by_incident[incident.id] = [delivery for delivery in sent if delivery.created_at >= start]
     return by_incident
 
 

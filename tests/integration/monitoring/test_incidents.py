@@ -201,13 +201,13 @@ def test_a_pause_by_a_person_is_not_an_incident(task):
     assert find_incidents() == []
 
 
-def test_the_incident_of_a_deleted_task_closes_without_a_notification(task):
+def test_the_incident_of_a_deleted_task_closes_and_its_start_is_still_notified(task):
     fail(manual(task))
     with db.transaction() as session:
         lifecycle.delete(session, db.now(session), task.id)
     assert close() == 1
     [incident] = find_incidents()
-    assert (incident.resolution, incident.notify_pending) == ("task_deleted", False)
+    assert (incident.resolution, incident.notified, incident.notify_pending) == ("task_deleted", None, True)
 
 
 def test_a_run_that_fails_after_the_deletion_of_its_task_does_not_reopen_the_incident(task):
@@ -218,7 +218,7 @@ def test_a_run_that_fails_after_the_deletion_of_its_task_does_not_reopen_the_inc
     assert close() == 1
     assert fail(last) == RunState.FAILED
     [incident] = find_incidents()
-    assert (incident.resolution, incident.notify_pending) == ("task_deleted", False)
+    assert (incident.resolution, incident.reopened, incident.occurrences) == ("task_deleted", 0, 1)
 
 
 def test_an_incident_of_a_completed_task_expires_after_a_day(create):
@@ -226,6 +226,7 @@ def test_an_incident_of_a_completed_task_expires_after_a_day(create):
     fail(manual(task))
     with db.transaction() as session:
         session.execute(update(Task).values(state="completed", next_run_at=None))
+        session.execute(update(Incident).values(notified="opened", notify_pending=False))
     assert close() == 0
     age(recovery.EXPIRY)
     assert close() == 1

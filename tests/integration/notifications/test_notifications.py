@@ -332,7 +332,7 @@ def test_an_email_address_is_rejected_if_no_mail_server_is_configured(client, co
 
 
 def test_notify_gets_defaults_is_replaced_as_a_whole_and_is_exported(client, register):
-    task = register(name="mine", notify={"email": ["me@example.com"]})
+    task = register(name="mine", notify={"email": ["me@example.com"], "remind_after": 60})
     every = ["failed", "late", "missed", "paused"]
     assert task["notify"] == {
         "on": every,
@@ -340,7 +340,7 @@ def test_notify_gets_defaults_is_replaced_as_a_whole_and_is_exported(client, reg
         "email": ["me@example.com"],
         "channels": [],
         "after_failures": 1,
-        "remind_after": None,
+        "remind_after": 60,
     }
     change = {"notify": {"on": ["failed"], "webhook": "https://example.com/h"}}
     changed = client.patch(f"/api/v1/tasks/{task['id']}", json=change).json
