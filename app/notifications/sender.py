@@ -134,7 +134,7 @@ def _decide(now: datetime, incidents: Iterable[Any]) -> list[_Notification]:
         audience = digest.audience(incident.notify, config)
         is_wanted = not audience.is_empty and digest.wants_kind(incident.notify, incident.kind, config)
         is_open = incident.closed_at is None
-        # an open incident is pending only for a new problem, whatever was sent about an earlier one
+        # an open incident is pending only for a new problem, so its earlier notifications do not count
         last = None if is_open else incident.notified
         step = digest.next_step(last, is_open=is_open, is_wanted=is_wanted)
         is_silent = step == Notified.CLOSED and incident.resolution != Resolution.RECOVERED
@@ -211,7 +211,7 @@ def _save(session: Session, notifications: Iterable[_Notification]) -> None:
 
 
 NOTIFY_TEXT = func.coalesce(cast(Task.notify, Text), "")
-"""The field `notify` of a task as text, by which queries select the tasks of an audience."""
+"""The field `notify` of a task as text. Queries select the tasks of an audience by this text."""
 
 INCIDENTS_TO_NOTIFY = (
     select(

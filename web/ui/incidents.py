@@ -134,7 +134,7 @@ def list_problems(session: Session, groups: Sequence[IncidentGroup]) -> list[Pro
 
 
 def _one_per_contact(sent: Iterable[deliveries.Delivery]) -> list[deliveries.Delivery]:
-    """Return a delivery for each contact. One that has not arrived takes precedence."""
+    """Return a delivery for each contact. An undelivered message takes precedence."""
     by_contact: dict[str, deliveries.Delivery] = {}
     for delivery in sent:
         if delivery.contact not in by_contact or delivery.state != "delivered":

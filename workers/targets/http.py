@@ -13,7 +13,8 @@ from urllib.parse import quote
 from app import secrets, settings
 from app.arguments import placeholders, validation
 from app.broker.celery_app import celery_app
-from app.outgoing import exchange, failures, http_client, retry_after, safe_http
+from app.monitoring import request_causes
+from app.outgoing import exchange, http_client, retry_after, safe_http
 from punctual import CurrentRun, ReceiverBusy, results
 from workers.attempt import run_context
 
@@ -116,15 +117,15 @@ class Call:
             )
         except TimeoutError as exc:
             error = TimeoutError(f"{self} did not end within {self.timeout:g} s: {exc}")
-            raise _with_cause(error, failures.cause_of_error(sent, exc)) from exc
+            raise _with_cause(error, request_causes.of_error(sent, exc)) from exc
         except exchange.RequestFailed as exc:
-            raise _with_cause(type(exc)(f"{exc} ({self})"), failures.cause_of_error(sent, exc)) from exc
+            raise _with_cause(type(exc)(f"{exc} ({self})"), request_causes.of_error(sent, exc)) from exc
         except safe_http.AddressRefused as exc:
-            _with_cause(exc, failures.cause_of_error(sent, exc))
+            _with_cause(exc, request_causes.of_error(sent, exc))
             raise
         result = {"status": response.status, "headers": _limit_headers(response.headers), "body": _text(response)}
         if response.status not in self.expect if self.expect else not response.is_success:
-            raise _with_cause(self._error(response, result), failures.cause_of_status(sent, response.status))
+            raise _with_cause(self._error(response, result), request_causes.of_status(sent, response.status))
         return result
 
     def _error(self, response: exchange.Response, result: dict[str, Any]) -> Exception:

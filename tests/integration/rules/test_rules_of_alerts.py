@@ -1,4 +1,4 @@
-"""No failure stays without a message, whatever happens to its task and to other tasks with the same cause."""
+"""Each failure is notified, also after pauses, deletions and failures of other tasks with the same cause."""
 
 import json
 import random

@@ -19,14 +19,14 @@ CAUSES_BY_CODE = {
 }
 
 
-def cause_of_status(request: Request, status: int) -> str | None:
+def of_status(request: Request, status: int) -> str | None:
     """Return the cause of an unexpected status, unless it concerns only this request."""
     if status != HTTPStatus.TOO_MANY_REQUESTS and status < HTTPStatus.INTERNAL_SERVER_ERROR:
         return None
     return causes.ANSWERS.format(host=safe_http.origin(request.receiver.url), status=status)
 
 
-def cause_of_error(request: Request, error: TimeoutError | RequestFailed | safe_http.AddressRefused) -> str | None:
+def of_error(request: Request, error: TimeoutError | RequestFailed | safe_http.AddressRefused) -> str | None:
     """Return the cause of a request without a response, if it is known."""
     peer = request.receiver
     if isinstance(error, TimeoutError):
