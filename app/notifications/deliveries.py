@@ -78,13 +78,7 @@ def of_incidents(session: Session, incidents: Iterable[Incident]) -> dict[UUID, 
     by_notification: dict[UUID | None, list[Delivery]] = defaultdict(list)
     for delivery in of_notifications(session, times):
         by_notification[delivery.notification].append(delivery)
-    by_incident = {}
-    for incident in listed:
-        sent = [] if incident.awaits_notification else by_notification[incident.notified_by]
-        # earlier releases stored the notification of an older incident with the same cause
-        start = incident.opened_at.replace(microsecond=0)  # the time of a delivery is rounded down
-        by_incident[incident.id] = [delivery for delivery in sent if delivery.created_at >= start]
-    return by_incident
+    return {each.id: [] if each.awaits_notification else by_notification[each.notified_by] for each in listed}
 
 
 def recent(session: Session, now: datetime) -> list[Delivery]:

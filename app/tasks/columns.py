@@ -30,6 +30,7 @@ NOTIFY_DEFAULTS: Fields = {
     "email": [],
     "channels": [],
     "after_failures": 1,
+    "remind_after": None,
 }
 """Values for the parts of `notify` that a client omits."""
 
@@ -165,11 +166,10 @@ def from_fields(fields: Fields, now: datetime) -> dict[str, Any]:
 
 
 def _notify(given: Fields) -> dict[str, Any]:
-    """Return `notify` as it is stored. Without `remind_after`, it equals the value of an earlier release."""
+    """Return `notify` as it is stored."""
     notify = {**NOTIFY_DEFAULTS, **given}
-    remind_after = notify.pop("remind_after", None)
-    if remind_after is not None:
-        notify["remind_after"] = json_values.seconds_number(remind_after)
+    if notify["remind_after"] is not None:
+        notify["remind_after"] = json_values.seconds_number(notify["remind_after"])
     return notify
 
 

@@ -6,7 +6,7 @@ from datetime import timedelta
 from uuid import uuid4
 
 import pytest
-from sqlalchemy import select, update
+from sqlalchemy import literal_column, select, update
 from support import executor
 from support.past_runs import add, past_run
 
@@ -332,7 +332,7 @@ def test_an_email_address_is_rejected_if_no_mail_server_is_configured(client, co
 
 
 def test_notify_gets_defaults_is_replaced_as_a_whole_and_is_exported(client, register):
-    task = register(name="mine", notify={"email": ["me@example.com"], "remind_after": 60})
+    task = register(name="mine", notify={"email": ["me@example.com"]})
     every = ["failed", "late", "missed", "paused"]
     assert task["notify"] == {
         "on": every,
@@ -340,7 +340,7 @@ def test_notify_gets_defaults_is_replaced_as_a_whole_and_is_exported(client, reg
         "email": ["me@example.com"],
         "channels": [],
         "after_failures": 1,
-        "remind_after": 60,
+        "remind_after": None,
     }
     change = {"notify": {"on": ["failed"], "webhook": "https://example.com/h"}}
     changed = client.patch(f"/api/v1/tasks/{task['id']}", json=change).json
@@ -367,6 +367,14 @@ def test_remind_after_takes_a_duration_and_is_exported_and_restored(client, regi
     assert client.patch(address, json={"notify": {"remind_after": 0}}).json["notify"]["remind_after"] == 0
     [earlier] = client.get(f"{address}/versions").json["items"]
     assert client.post(f"{address}/restore", json={"version": earlier["version"]}).json["notify"] == task["notify"]
+
+
+def test_an_equal_body_does_not_change_a_task_that_was_stored_without_remind_after(client):
+    body = {"target": "debug.echo", "schedule": {"type": "once", "in": 600}, "notify": {"email": ["me@example.com"]}}
+    body["schedule"] = client.put("/api/v1/tasks/by-name/old", json=body).json["schedule"]
+    with db.transaction() as session:
+        session.execute(update(Task).values(notify=Task.notify.op("-")(literal_column("'remind_after'"))))
+    assert client.put("/api/v1/tasks/by-name/old", json=body).json["version"] == 1
 
 
 def test_a_system_task_is_created_once(create):
