@@ -13,11 +13,14 @@ from collections.abc import Collection
 from pathlib import Path
 from uuid import UUID
 
-if sys.platform != "win32":
+if sys.platform == "win32":
+    UNLIMITED = -1
+else:
     import resource
 
+    UNLIMITED = resource.RLIM_INFINITY  # its value differs between versions of Python
+
 RLIMIT_LOCKS = 10
-UNLIMITED = -1
 
 MIN_MARK = 2**32
 """Lower numbers are process ids, which mark the programs of `shell.run`."""

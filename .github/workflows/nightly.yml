@@ -55,6 +55,37 @@ jobs:
           .venv/bin/pip install -r .data/lowest.txt
       - run: .ci/run -m "$TESTS"
 
+  pythons:
+    name: Tests ${{ matrix.tests }}, Python ${{ matrix.python }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    permissions:
+      contents: read
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.14", "3.15"]
+        tests: [quick, processes]
+    container:
+      image: python:${{ matrix.python }}-trixie
+      options: --shm-size=1g --init  # without an init process, killed programs stay as zombies
+      volumes: ["/usr/share/miniconda:/usr/share/miniconda"]  # the runner's conda fetches other versions of the servers
+    env:
+      PUNCTUAL_PYTHON: python${{ matrix.python }}  # `script/setup` would prefer Debian's
+      TESTS: ${{ matrix.tests }}
+    steps:
+      - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8  # v5.0.0
+        with:
+          persist-credentials: false
+          fetch-depth: 0  # the previous release is in the history
+      - name: Install the servers that the tests start
+        run: |
+          apt-get -qq update
+          apt-get -qq install -y --no-install-recommends nodejs npm postgresql rabbitmq-server redis-server
+          rabbitmq-server -detached
+          ln -s /usr/share/miniconda/bin/conda /usr/local/bin/conda
+      - run: .ci/run -m "$TESTS"
+
   coverage:
     name: Branch coverage
     runs-on: ubuntu-24.04

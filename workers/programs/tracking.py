@@ -5,16 +5,20 @@ processes. There a program escapes if its parent has ended before the search.
 """
 
 import contextlib
+import logging
 import math
+import multiprocessing
 import os
 import resource
 import signal
 import subprocess
+import sys
 import threading
 import time
 from collections.abc import Iterable, Iterator
 from contextvars import ContextVar
 from functools import wraps
+from multiprocessing.process import BaseProcess
 from typing import Any
 
 import psutil
@@ -28,6 +32,8 @@ from workers.programs.process_reaper import KILL_TIMEOUT, POLL_INTERVAL
 
 current: ContextVar["Programs | None"] = ContextVar("programs", default=None)
 """The programs of the attempt whose code is executing."""
+
+log = logging.getLogger(__name__)
 
 
 class _Process:
@@ -108,6 +114,13 @@ def install() -> None:
     """Mark the programs and forks of attempts in this process. Call it once, after its own fork."""
     _mark_process(mark_of(os.getpid()))
     os.register_at_fork(before=_note_fork, after_in_child=_mark_fork)
+    if sys.platform == "linux" and not program_marks.ARE_AVAILABLE:
+        log.warning("cannot mark programs, because RLIMIT_LOCKS is restricted: one may outlive its attempt")
+    _track_subprocess()
+    _track_multiprocessing()
+
+
+def _track_subprocess() -> None:
     start = subprocess.Popen.__init__
 
     @wraps(start)
@@ -130,6 +143,45 @@ def install() -> None:
                 resource.setrlimit(RLIMIT_LOCKS, (_Process.mark, UNLIMITED))
 
     subprocess.Popen.__init__ = start_marked  # type: ignore[method-assign]
+
+
+def _track_multiprocessing() -> None:
+    # Python 3.14 prefers a fork server, whose children would inherit the output and the context of its first run.
+    is_chosen = multiprocessing.get_start_method(allow_none=True) is not None
+    if not is_chosen and multiprocessing.get_all_start_methods()[0] == "forkserver":
+        multiprocessing.set_start_method("fork")
+    start = BaseProcess.start
+
+    @wraps(start)
+    def start_marked(self: BaseProcess) -> None:
+        owner = current.get()
+        mark = owner.mark if owner else _Process.mark
+        if owner is not None:
+            owner.has_started_any = True
+        if not program_marks.ARE_AVAILABLE:
+            start(self)
+            if owner is not None and self.pid is not None:
+                owner.known.update(_processes([self.pid]))
+            return
+        # A child of `spawn` or `forkserver` inherits another mark. Both sides correct it, because the child may start
+        # a program before this call returns, and the attempt may end before the child has loaded its modules.
+        vars(self)["_punctual_mark"] = _MarkOnArrival(mark)
+        start(self)
+        assert self.pid is not None
+        with contextlib.suppress(OSError):  # it has ended
+            resource.prlimit(self.pid, RLIMIT_LOCKS, (mark, UNLIMITED))
+
+    BaseProcess.start = start_marked  # type: ignore[method-assign]
+
+
+class _MarkOnArrival:
+    """Marks the process that unpickles it."""
+
+    def __init__(self, mark: int) -> None:
+        self.mark = mark
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return resource.setrlimit, (RLIMIT_LOCKS, (self.mark, UNLIMITED))
 
 
 def kill_process(pid: int, references: Iterable[RunReference], number: signal.Signals = signal.SIGKILL) -> None:

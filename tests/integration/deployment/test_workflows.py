@@ -65,6 +65,12 @@ def test_unit_tests_run_on_each_supported_python_version():
     assert (versions[0], versions[-1]) == (version, image)
 
 
+def test_each_python_that_the_setup_accepts_is_tested():
+    accepted = set(re.findall(r"python(3\.\d+)", (ROOT / "script/setup").read_text()))
+    tested = [JOBS[name]["strategy"]["matrix"]["python"] for name in ("ci.unit", "nightly.pythons")]
+    assert accepted == set().union(*tested)
+
+
 def predecessors(name):
     """Return the jobs that must have succeeded before a job of the release starts."""
     needs = JOBS[f"release.{name}"].get("needs", [])
