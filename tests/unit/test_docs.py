@@ -71,6 +71,7 @@ def test_systemd_unit_starts_the_command_of_the_procfile(tmp_path):
     service = unit["Service"]
     assert (service["Restart"], service["KillMode"]) == ("always", "mixed")
     assert int(service["TimeoutStopSec"]) >= 60
+    assert service["OOMPolicy"] == "continue"
     (tmp_path / "Procfile").write_text('beat: printf %s wrong\nworker: printf %s "$0 ${HOST:-here}"\n')
     command = service["ExecStart"].replace("%i", "worker-2").replace("%%", "%").replace("$$", "$")
     result = subprocess.run(shlex.split(command), cwd=tmp_path, env={}, capture_output=True, text=True, check=True)

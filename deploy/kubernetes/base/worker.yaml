@@ -93,6 +93,7 @@ spec:
             timeoutSeconds: 20
           resources:
             requests: {cpu: "2", memory: 1Gi}
+            # by default, exceeding it ends all runs of the pod: see singleProcessOOMKill in kubernetes.md
             limits: {memory: 2Gi}
           securityContext:
             allowPrivilegeEscalation: false
