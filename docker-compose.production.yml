@@ -346,7 +346,7 @@ services:
       - -c
       - >-
         sh /permissions/redis.sh >/tmp/users.acl && exec docker-entrypoint.sh redis-server --aclfile /tmp/users.acl
-        --appendonly yes --appendfsync everysec --maxmemory-policy noeviction
+        --appendonly no --save "" --dir /tmp --maxmemory-policy noeviction
     environment: !override
       REDISCLI_AUTH: ${REDIS_PASSWORD:?set it in .env}
       REDIS_PASSWORD: ${REDIS_PASSWORD:?set it in .env}
@@ -354,7 +354,7 @@ services:
       BEAT_PASSWORD: ${BEAT_PASSWORD:?set it in .env}
       WORKER_PASSWORD: ${WORKER_PASSWORD:?set it in .env}
       <<: *second-passwords
-    volumes: !override ["redis:/data", "./deploy/permissions:/permissions:ro"]
+    volumes: !override ["./deploy/permissions:/permissions:ro"]
     depends_on: !override {}
     healthcheck:
       test: [CMD-SHELL, redis-cli --user punctual ping | grep -q PONG]

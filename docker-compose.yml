@@ -90,8 +90,9 @@ services:
   redis:
     image: redis:7-alpine
     restart: unless-stopped
-    command: redis-server /secrets/redis.conf
-    volumes: ["redis:/data", "secrets:/secrets:ro"]
+    # It is filled from PostgreSQL. A file would keep it from starting if it were damaged, or of another version.
+    command: redis-server /secrets/redis.conf --appendonly no --save "" --dir /tmp
+    volumes: ["secrets:/secrets:ro"]
     depends_on: *secrets-made
     healthcheck: {test: [CMD-SHELL, "redis-cli ping | grep -E 'PONG|NOAUTH'"], interval: 2s, retries: 60}
 
@@ -105,4 +106,4 @@ services:
     depends_on: *secrets-made
     healthcheck: {test: [CMD, rabbitmq-diagnostics, --quiet, check_port_connectivity], interval: 5s, timeout: 10s, retries: 30}
 
-volumes: {secrets: , postgres: , redis: , rabbitmq: }
+volumes: {secrets: , postgres: , rabbitmq: }

@@ -23,7 +23,7 @@ from redis.retry import Retry
 
 from app import settings
 from deploy import locations
-from deploy.local import data_folder, embedded_postgres, packages, supervisor
+from deploy.local import data_folder, embedded_postgres, packages, redis_files, supervisor
 from deploy.local.supervisor import StartError
 
 SERVERS = {"DATABASE_URL": "database", "REDIS_URL": "redis", "BROKER_URL": "redis"}
@@ -41,6 +41,14 @@ save ""
 maxmemory-policy noeviction
 hz 4
 """
+REDIS_REPAIRED = (
+    "had a damaged end in its file, as after a loss of power, and that was repaired. No task or run is lost."
+    " If other apps use this broker, their last messages may be lost or delivered again."
+)
+REDIS_EMPTIED = (
+    "starts empty, because its files are damaged or of another version (see {log}). They were moved to {aside}."
+    " No task or run is lost. If other apps use this broker, their waiting messages and calls are lost."
+)
 
 TEMPORARY_PREFIX = "punctual-data-"
 TEMPORARY_MARK = f"{supervisor.TEMPORARY_PREFIX}temporary"
@@ -119,13 +127,58 @@ def _redis(data: Path) -> Iterator[None]:
     port, password = _redis_port(folder), supervisor.stored_secret(data / "redis_password")
     # in a file, because every user can read the arguments of a process
     supervisor.write_private_file(folder / "redis.conf", REDIS_SETTINGS.format(port=port, password=password))
-    process = supervisor.SupervisedProcess(_redis_program(folder), supervisor.print_event)
+    with ExitStack() as stack:
+        _start_or_repair(folder, lambda: stack.enter_context(_running_redis(folder, port, password)))
+        yield
+
+
+class _RedisEnded(StartError):
+    """Redis has ended before it was ready."""
+
+
+@contextmanager
+def _running_redis(folder: Path, port: int, password: str) -> Iterator[None]:
+    def report(name: str, line: str) -> None:
+        if is_ready:  # otherwise Redis is not restarted
+            supervisor.print_event(name, line)
+
+    is_ready = False
+    process = supervisor.SupervisedProcess(_redis_program(folder), report)
     try:
         process.start()
-        supervisor.wait_until(lambda: _is_ready(port, password), [process], timeout=REDIS_TIMEOUT, name="Redis")
+        try:
+            supervisor.wait_until(lambda: _is_ready(port, password), [process], timeout=REDIS_TIMEOUT, name="Redis")
+        except StartError as exc:
+            if process.ended.is_set():
+                raise _RedisEnded(str(exc)) from None
+            raise
+        is_ready = True
         yield
     finally:
         supervisor.stop([process])
+
+
+def _start_or_repair(folder: Path, start: Callable[[], None]) -> None:
+    """Start Redis, if necessary without its files. Each version words its errors differently, so this tries it out."""
+    with suppress(_RedisEnded):
+        start()
+        return
+    if redis_files.cut_zeros(folder):
+        supervisor.print_event("Redis", REDIS_REPAIRED)
+    try:
+        start()  # also if nothing was cut, because the first failure may have had a passing cause
+    except _RedisEnded:
+        aside = redis_files.move_aside(folder)
+        if aside is None:
+            raise
+    else:
+        return
+    try:
+        start()
+    except StartError:  # so the files were not the cause
+        redis_files.move_back(aside)
+        raise
+    supervisor.print_event("Redis", REDIS_EMPTIED.format(aside=aside, log=folder.with_name("redis.log")))
 
 
 def redis_urls(data: Path) -> dict[str, str]:

@@ -18,7 +18,7 @@ echo "$password" >password
 echo "postgresql+psycopg://punctual:$password@postgres:5432/punctual" >database_url
 echo "redis://:$password@redis:6379/0" >redis_url
 echo "amqp://punctual:$password@rabbitmq:5672/" >broker_url
-printf 'requirepass %s\nappendonly yes\nmaxmemory-policy noeviction\n' "$password" >redis.conf
+printf 'requirepass %s\nmaxmemory-policy noeviction\n' "$password" >redis.conf
 make >secret_key
 make >admin_key.new
 mv admin_key.new admin_key # the last file, so that an interrupted start is repeated completely

@@ -34,6 +34,7 @@ def examine(data: Path, backups: Path) -> Iterator[Finding]:
     if data.exists():
         yield from _guarded("files", machine.owners(data))
         yield from _guarded("disk", machine.disk(data))
+        yield from _guarded("Redis", machine.unreadable_redis_files(data))
     yield from machine.time_sync()
     yield from _guarded("backup", machine.backups(backups, data, clock.now()))
     try:

@@ -16,7 +16,7 @@ from packaging.requirements import Requirement
 
 from deploy import backup, locations
 from deploy.doctor.findings import Finding, ok, problem, skipped, warning
-from deploy.local import embedded_postgres
+from deploy.local import data_folder, embedded_postgres, redis_files
 from deploy.service import accounts, units
 from punctual.cli import version
 
@@ -93,6 +93,12 @@ def disk(folder: Path) -> Iterator[Finding]:
         yield warning("disk", text, remedy)
     else:
         yield ok("disk", text)
+
+
+def unreadable_redis_files(data: Path) -> Iterator[Finding]:
+    for folder in redis_files.find_unreadable(data / data_folder.REDIS):
+        text = "could not load its files at a start, so waiting messages of other apps may be lost"
+        yield warning("Redis", text, f"The files are in {folder}. Check these apps, then delete that folder.")
 
 
 def time_sync() -> Iterator[Finding]:

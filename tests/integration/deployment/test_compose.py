@@ -348,3 +348,10 @@ def test_each_mounted_file_exists(name):
     for volume in composition.mounts(COMPOSE["services"][name]):
         source = volume.partition(":")[0]
         assert (ROOT / source).exists() if source.startswith("./") else source in COMPOSE["volumes"]
+
+
+@pytest.mark.parametrize("name", ["docker-compose.yml", "docker-compose.production.yml"])
+def test_no_file_can_keep_the_redis_of_compose_from_starting(name):
+    text = (ROOT / name).read_text()
+    assert '--appendonly no --save "" --dir /tmp' in text
+    assert "redis:/data" not in text

@@ -20,7 +20,8 @@ from sqlalchemy import make_url
 from support.stores import ROOT
 
 from deploy import embedded_stores
-from deploy.local import embedded_postgres, postgres_tools, supervisor
+from deploy.doctor import machine
+from deploy.local import embedded_postgres, postgres_tools, redis_files, supervisor
 
 REDIS = Path(embedded_stores.redis_server()).name
 
@@ -234,6 +235,56 @@ def test_redis_saves_its_data_and_requires_a_password(data):
             pytest.raises(redis.AuthenticationError),
         ):
             anonymous.ping()
+
+
+@pytest.fixture
+def redis_file(data):
+    """The append-only file of a stopped Redis, which has one message."""
+    with embedded_stores.stores(data, servers=["redis"]) as urls, connect_redis(urls) as client:
+        client.set("message", "1")
+    [file] = [*data.glob("redis/appendonlydir/*.incr.aof"), *data.glob("redis/appendonly.aof")]
+    return file
+
+
+def has_message(data):
+    with embedded_stores.stores(data, servers=["redis"]) as urls, connect_redis(urls) as client:
+        return bool(client.exists("message"))
+
+
+@pytest.mark.parametrize("end", [b"", b"*3\r\n$3\r\nSE"], ids=["after a command", "within a command"])
+def test_redis_keeps_its_messages_if_a_loss_of_power_left_zeros(data, redis_file, capfd, end):
+    redis_file.write_bytes(redis_file.read_bytes() + end + bytes(100_000))
+    assert has_message(data)
+    assert capfd.readouterr().err == f"punctual: Redis {embedded_stores.REDIS_REPAIRED}\n"
+
+
+@pytest.mark.parametrize(
+    ("pattern", "content"),
+    [("*.base.rdb", b"REDIS0099"), ("*.incr.aof", b"\0garbage\r\n"), ("*.manifest", bytes(88))],
+    ids=["newer version", "damaged", "damaged manifest"],
+)
+def test_redis_starts_empty_and_keeps_files_that_it_cannot_load(data, redis_file, capfd, pattern, content):
+    file = next(redis_file.parent.glob(pattern), redis_file)  # Redis 6 has only one file
+    if not content.strip(b"\0") and file == redis_file:
+        pytest.skip("this Redis has no manifest")
+    file.write_bytes(content)
+    assert not has_message(data)
+    [aside] = redis_files.find_unreadable(data / "redis")
+    assert (aside / file.relative_to(data / "redis")).read_bytes() == content
+    message = capfd.readouterr().err
+    assert f"moved to {aside}" in message
+    assert "their waiting messages and calls are lost" in message
+    [finding] = machine.unreadable_redis_files(data)
+    assert str(aside) in finding.remedy
+
+
+def test_the_files_of_redis_stay_if_it_fails_for_another_reason(data, redis_file, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(embedded_stores, "REDIS_SETTINGS", embedded_stores.REDIS_SETTINGS + "unknown-setting 1\n")
+        with pytest.raises(supervisor.StartError, match="Redis ended before it was ready"):
+            has_message(data)
+    assert redis_files.find_unreadable(data / "redis") == []
+    assert has_message(data)
 
 
 def test_the_queues_and_the_entries_have_separate_redis_databases(data):
