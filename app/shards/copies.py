@@ -6,15 +6,17 @@ A request that changes a limit or calendar calls `update_all` after its commit. 
 import logging
 from collections import defaultdict
 from collections.abc import Sequence
+from datetime import datetime, timedelta
 from typing import Any
 
-from sqlalchemy import delete, select, text, update
+from sqlalchemy import delete, func, select, text, update
 from sqlalchemy.dialects.postgresql import insert as upsert
 
 from app import db, errors, models
 from app.db import shards
 from app.models import Calendar, Limit, Task
 from app.runs import limits
+from app.schedules import working_days
 from app.shards import layout, sessions
 from app.tasks import calendars, chains
 
@@ -50,11 +52,35 @@ def update_limits(unpaused: str | None = None) -> int:
 
 def update_calendars() -> int:
     """Give the current shard the calendars of the first one. Return the number of changes."""
-    versions = select(Calendar.name, Calendar.renewed_at, Calendar.changed_at)
     with db.statement() as session:
-        present = set(session.execute(versions))
-    names = {calendar.name for calendar in present.symmetric_difference(_read_first(versions))}
+        present = set(session.execute(select(Calendar.name, Calendar.renewed_at, _SEEN_VERSION)))
+    # read second, so that an original is older than its copy only if the first shard has lost an edit
+    originals = set(_read_first(select(Calendar.name, Calendar.renewed_at, Calendar.changed_at)))
+    seen = {name: version for name, _, version in present}
+    for name, _, version in originals:
+        if name in seen and version < seen[name]:
+            _supersede_copy(name, seen[name])
+    names = {calendar.name for calendar in present ^ originals}
     return sum(_update_calendar(name) for name in sorted(names))
+
+
+def _supersede_copy(name: str, seen_version: datetime) -> None:
+    """Give an original that has gone back in time a newer version than its copy.
+
+    Tasks follow only newer versions. The step back counts as a further edit of the copy, so it opens no past slot.
+    """
+    with db.statement() as session:
+        copied = session.scalar(select(Calendar.working_days).where(Calendar.name == name))
+    with shards.on(shards.FIRST), db.transaction() as session:
+        now = calendars.lock(session, name)
+        original = session.get(Calendar, name)
+        if copied is None or original is None or original.changed_at >= seen_version:  # another beat was first
+            return
+        days = working_days.decode(original.working_days).days
+        edited = working_days.decode(copied).edited(days, max(now, seen_version + timedelta(microseconds=1)))
+        original.working_days, original.changed_at = working_days.encode(edited), edited.changed_at
+        original.is_retiming = True
+    log.warning("shard 0 has lost an edit of the calendar %s; all tasks now follow its earlier days", name)
 
 
 def _update_calendar(name: str) -> bool:
@@ -92,6 +118,12 @@ def _read_first(query: Any) -> Sequence[Any]:
     with shards.on(shards.FIRST), db.statement() as session:
         return session.execute(query).all()
 
+
+# An earlier release may have replaced a copy by an older version, which left its tasks ahead of it.
+_VERSION_OF_TASKS = select(func.max(Task.calendar_version)).where(
+    Task.calendar_name == Calendar.name, models.is_in_use(Task)
+)
+_SEEN_VERSION = func.greatest(Calendar.changed_at, _VERSION_OF_TASKS.scalar_subquery())
 
 _KNOWN_PREDECESSORS = text("""
     SELECT DISTINCT predecessor_id, schedule ->> 'task' AS name, inherited_timezone AS zone FROM tasks
