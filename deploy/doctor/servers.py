@@ -8,6 +8,7 @@ from typing import cast
 
 import redis
 from sqlalchemy import func, select, text
+from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
 
 from app import db, errors, models, queries, settings
@@ -19,8 +20,9 @@ from app.monitoring import clocks, nodes
 from app.notifications import channel_urls, contacts, deliveries
 from app.redis import clients
 from app.tasks import canary
-from deploy.doctor.findings import Finding, ok, problem, warning
+from deploy.doctor.findings import Finding, Level, ok, problem, warning
 from deploy.local import embedded_postgres
+from deploy.shards import references, replication
 
 OLDEST_REDIS = (6, 2)
 
@@ -72,11 +74,33 @@ def databases(remedy: str, logs: str) -> Iterator[Finding]:
     if shards.count() == 1:
         yield from database(remedy, logs)
         return
+    are_usable = True
     for shard in range(shards.count()):
         with shards.on(shard):
             findings = list(database(remedy.replace("DATABASE_URL", shards.setting_of(shard)), logs))
         for finding in findings:
+            are_usable &= finding.subject != "PostgreSQL" or finding.level == Level.OK
             yield replace(finding, text=f"shard {shard}: {finding.text}")
+    if are_usable:
+        yield from _between_shards()
+
+
+def _between_shards() -> Iterator[Finding]:
+    try:
+        for shard in range(shards.count()):
+            with shards.on(shard), db.transaction() as session:
+                slots = replication.find_unused_slots(session.connection().exec_driver_sql)
+            for slot in slots:
+                yield problem("shards", f"shard {shard}: {slot.text}", f"{slot.remedy}.")
+        with shards.on(shards.FIRST), db.transaction() as session:
+            found = references.find(session.connection().exec_driver_sql)
+    except (errors.Unavailable, DBAPIError):
+        yield problem("shards", "their references cannot be checked", "Run `punctual shards status`.")
+        return
+    for broken in found:
+        yield problem("shards", broken.text, f"{broken.remedy}.")
+    if not found:
+        yield ok("shards", "all references between them are intact")
 
 
 def database(remedy: str, logs: str) -> Iterator[Finding]:

@@ -14,9 +14,9 @@ from deploy import backup, locations
 from deploy.local import supervisor
 from deploy.local.supervisor import StartError
 from deploy.shards import plan as plans
-from deploy.shards import split, status
+from deploy.shards import replication, split, status
 from deploy.shards.addresses import Addresses
-from deploy.shards.plan import Kind, Plan
+from deploy.shards.plan import Database, Kind, Plan
 
 STEPS = {
     Kind.EMPTY: "is empty, and gets a copy of shard {source}",
@@ -33,11 +33,12 @@ def show_status(addresses: Addresses) -> int:
     return 1 if problems else 0
 
 
-def run_split(addresses: Addresses, *, is_confirmed: bool) -> int:
+def run_split(addresses: Addresses, *, is_confirmed: bool, has_separate_archives: bool = False) -> int:
     """Show the plan, and follow it if that is confirmed."""
-    with plans.check(addresses) as plan:
+    with plans.check(addresses, has_separate_archives=has_separate_archives) as plan:
         if plan.is_done:
             _print("Nothing to split. To add a shard, append the URL of its database to PUNCTUAL_SHARD_URLS.")
+            _print_unused_slots(plan)
             return 0
         _print_plan(plan)
         if not is_confirmed:
@@ -50,6 +51,7 @@ def run_split(addresses: Addresses, *, is_confirmed: bool) -> int:
             f"Start Punctual now, with beats and workers for each shard. That took {time.monotonic() - started:.1f} s."
         )
         split.clean(plan, _print)
+        _print_unused_slots(plan)
     _print("The split is complete. Make a backup, because earlier ones fit only the earlier number of shards.")
     return 0
 
@@ -68,6 +70,21 @@ def _print_plan(plan: Plan) -> None:
         else:
             step = STEPS[database.kind].format(source=plan.source_of(database.number).number)
             _print(f"{start} {step}; it keeps {share}")
+            _print_ties(database)
+
+
+def _print_ties(database: Database) -> None:
+    if replication.read_archive(database.connection.execute):
+        _print("    It archives its log. Check that no other shard writes to that archive.")
+    [(slot,)] = database.connection.execute("SHOW primary_slot_name")
+    if slot and database.kind == Kind.STANDBY:
+        _print(f"    Its replication slot {slot} stays behind. Drop it after the split.")
+
+
+def _print_unused_slots(plan: Plan) -> None:
+    for database in plan.databases:
+        for slot in replication.find_unused_slots(database.connection.execute):
+            _print(f"problem: shard {database.number}: {slot}")
 
 
 def _print_table(rows: Sequence[Sequence[str]]) -> None:
@@ -87,6 +104,11 @@ def main() -> int:
     showing = commands.add_parser("status", help="show each shard and its problems; exit code 1 if there are any")
     splitting = commands.add_parser("split", help="divide the tasks among DATABASE_URL and PUNCTUAL_SHARD_URLS")
     splitting.add_argument("--yes", action="store_true", help="split; without it, only check and show the plan")
+    splitting.add_argument(
+        "--separate-archives",
+        action="store_true",
+        help="confirm that servers with the same archive_command write to different archives",
+    )
     for each in (showing, splitting):
         each.add_argument(
             "--data", type=locations.path, default=locations.DATA, help="data folder of `punctual server`"
@@ -97,7 +119,7 @@ def main() -> int:
         with backup.databases(options.data) as addresses:
             if options.command == "status":
                 return show_status(addresses)
-            return run_split(addresses, is_confirmed=options.yes)
+            return run_split(addresses, is_confirmed=options.yes, has_separate_archives=options.separate_archives)
     except (StartError, OSError) as exc:
         print(f"punctual: {exc}", file=sys.stderr)
     except psycopg.Error as exc:

@@ -15,8 +15,6 @@ from deploy.shards.addresses import Addresses
 
 Connection = psycopg.Connection[Any]
 
-MAX_NAMED = 10
-
 
 @contextmanager
 def connection(shard: int, url: str) -> Iterator[Connection]:
@@ -63,15 +61,6 @@ def note_followed(opened: Sequence[Connection]) -> None:
             raise StartError(f"shard {shard} cannot read another one: {reason}") from None
 
 
-def describe_duplicates(first: Connection) -> str | None:
-    """Return a sentence with the names that tasks in several shards have, as a restore can cause."""
-    names = [ascii(name) for [name] in first.execute(_FIND_DUPLICATES)]
-    if not names:
-        return None
-    listed = ", ".join(names[:MAX_NAMED]) + (", …" if len(names) > MAX_NAMED else "")
-    return f"Tasks in different shards have the same name: {listed}. Rename or delete one of each by its ID"
-
-
 def describe_lost_limits(first: Connection) -> str | None:
     """Return a sentence with the limits that only other shards have, because the first one was restored."""
     names = ", ".join(ascii(name) for [name] in first.execute(_FIND_LOST_LIMITS))
@@ -82,8 +71,3 @@ _FIND_LOST_LIMITS = """
     SELECT name FROM punctual_everywhere.limits WHERE name NOT LIKE 'punctual.%' EXCEPT SELECT name FROM public.limits
     ORDER BY name
 """
-
-_FIND_DUPLICATES = f"""
-    SELECT name FROM punctual_everywhere.tasks WHERE state IN ('active', 'paused') AND target NOT LIKE 'punctual.%'
-    GROUP BY name HAVING count(*) > 1 ORDER BY name LIMIT {MAX_NAMED + 1}
-"""  # noqa: S608 - a constant

@@ -15,7 +15,7 @@ from app.enums import ShardState
 from app.shards import layout
 from deploy import restore
 from deploy.local.supervisor import StartError
-from deploy.shards import links, members
+from deploy.shards import links, members, replication
 from deploy.shards.addresses import Addresses
 from deploy.shards.members import Connection
 
@@ -81,7 +81,7 @@ class Plan:
 
 
 @contextmanager
-def check(addresses: Addresses) -> Iterator[Plan]:
+def check(addresses: Addresses, *, has_separate_archives: bool = False) -> Iterator[Plan]:
     """Connect to all databases, and yield the plan. Raise StartError if the split could not succeed."""
     with ExitStack() as stack:
         first = stack.enter_context(members.connection(shards.FIRST, addresses.urls[0]))
@@ -99,6 +99,8 @@ def check(addresses: Addresses) -> Iterator[Plan]:
         if plan.new:
             _check_buckets(plan)
             _check_links(plan)
+        if plan.new and not has_separate_archives:
+            _check_archives(plan)
         yield plan
 
 
@@ -162,6 +164,20 @@ def _check_standby(plan: Plan, database: Database) -> None:
             f"after its promotion, commits of shard {source.number} would wait for a synchronous standby. Give that"
             " shard another one, or empty its synchronous_standby_names"
         )
+
+
+def _check_archives(plan: Plan) -> None:
+    """Refuse a shared archive, because a recovery follows the newest timeline in it, whichever server wrote that."""
+    archives = [replication.read_archive(database.connection.execute) for database in plan.databases]
+    for database in plan.new:
+        own = archives[database.number]
+        for number, other in enumerate(archives[: database.number]):
+            if own and other and own.may_be_shared_with(other):
+                raise database.refusal(
+                    f"it archives its log to the same place as shard {number}, so a recovery of one could return the"
+                    " other. Give it its own archive_command. If the same setting leads to another archive on its"
+                    " machine, add --separate-archives"
+                )
 
 
 def check_bucket_count(buckets: int, count: int) -> None:

@@ -11,7 +11,7 @@ from app.enums import ShardState
 from app.monitoring import nodes
 from app.shards import layout
 from deploy.local.supervisor import StartError
-from deploy.shards import members
+from deploy.shards import members, references, replication
 from deploy.shards.addresses import Addresses
 from deploy.shards.members import Connection
 
@@ -54,6 +54,7 @@ def _read_shard(connection: Connection, shard: int, addresses: Addresses, proble
     for kind, count in (("beat", beats), ("worker", workers)):
         if not count:
             problems.append(f"shard {shard} has no {kind}. Start one with PUNCTUAL_SHARD={shard}")
+    problems += [f"shard {shard}: {slot}" for slot in replication.find_unused_slots(connection.execute)]
     if place.state == ShardState.CLEANING:
         problems.append(f"shard {shard} has past runs of others. Repeat `punctual shards split`, unless it is running")
     buckets = len(layout.buckets_of(shard, addresses.count, addresses.buckets))
@@ -75,10 +76,9 @@ def _check_links(addresses: Addresses) -> list[str]:
                     connection.execute("TABLE punctual_everywhere.clock")
                 except (psycopg.OperationalError, psycopg.ProgrammingError) as exc:
                     return [f"shard {shard} cannot read another one: {connections.reason(exc)}"]
-            duplicates = members.describe_duplicates(opened[0])
+            return [str(broken) for broken in references.find(opened[0].execute)]
     except StartError as exc:
         return [str(exc)]
-    return [duplicates] if duplicates else []
 
 
 _IS_PRESENT = f"seen_at > now() - {db.interval(nodes.MAX_SILENCE)}"
