@@ -67,6 +67,9 @@ class Wait(StrEnum):
     """The end of another run of its task, see `Overlap`. `publish_held` checks for it."""
     LIMIT = "limit"
     """A free place in its limit. The admitter of a beat sends the run."""
+    RESUME = "resume"
+    """The end of its task's pause, after `punctual restore --hold`. It also holds back the next attempt of a running
+    or retrying run. `release_restored` checks for it."""
 
 
 class Role(StrEnum):

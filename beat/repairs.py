@@ -9,7 +9,7 @@ from app.dispatch import firing, followers, outbox
 from app.enums import CLAIMABLE
 from app.monitoring import clocks, nodes
 from app.runs import attempts, expiry, external, limits
-from app.tasks import timed_pauses
+from app.tasks import restored_runs, timed_pauses
 from beat import work
 from beat.contact import DatabaseContact
 from beat.run_chores import RunChores
@@ -35,6 +35,7 @@ class Repairs(RunChores):
             Chore(name="fire_overdue", interval=1, step=self.fire_overdue, required_work="overdue_tasks"),
             Chore(name="fire_followers", interval=0.25, step=self.fire_followers, required_work="due_followers"),
             Chore(name="resume_paused", interval=0.5, step=self.resume_paused, required_work="ended_pauses"),
+            Chore(name="release_restored", interval=1, step=self.release_restored, required_work="restored_runs"),
             Chore(name="publish_pending", interval=1, step=self.publish_pending, required_work="unsent_runs"),
             Chore(name="publish_held", interval=0.5, step=self.publish_held, required_work="held_runs"),
             Chore(name="admit_limited", interval=0.5, step=self.admit_limited, required_work="limited_runs"),
@@ -74,6 +75,9 @@ class Repairs(RunChores):
         with db.transaction() as session:
             clocks.require_agreement(session, db.now(session))
             return TurnResult(*timed_pauses.resume_due(session))
+
+    def release_restored(self) -> TurnResult:
+        return batch_result(db.run_in_transaction(restored_runs.release), restored_runs.BATCH)
 
     def publish_pending(self) -> TurnResult:
         return self._publish(outbox.reserve_pending)

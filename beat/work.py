@@ -14,7 +14,7 @@ from app.enums import Wait
 from app.models import Calendar, DueFollower, Incident, Run, Task
 from app.runs import expiry
 from app.runs.attempts import backstop, leases
-from app.tasks import timed_pauses
+from app.tasks import restored_runs, timed_pauses
 
 LOOK_AHEAD = timedelta(seconds=1)
 """Retries count as work this long before they are due, because the next search may be that far away."""
@@ -55,6 +55,7 @@ def _repairs_query() -> str:
         overdue_tasks=_has_first(Task.next_run_at, firing.is_due(now - firing.OVERDUE_AFTER)),
         due_followers=_has_first(DueFollower.due_at, true()),
         ended_pauses=_has_first(Task.resumes_at, timed_pauses.IS_DUE),
+        restored_runs=exists().where(restored_runs.IS_DUE),
         unsent_runs=exists().where(outbox.IS_UNSENT),
         held_runs=_has_first(Run.task_id, run_conditions.waits_for(Wait.RUN)),
         limited_runs=_has_first(Run.limit, run_conditions.waits_for(Wait.LIMIT)),

@@ -19,10 +19,10 @@ from psycopg import sql
 from alembic import command
 from app.db import connections, revision_0014, schema, shards
 from app.runs import retention
-from deploy import backup, dumps, locations
+from deploy import backup, dumps, locations, overdue
 from deploy.local import supervisor
 from deploy.local.supervisor import StartError
-from deploy.shards import links, members
+from deploy.shards import links, members, references
 from deploy.shards.addresses import Addresses
 
 PREPARATION = (
@@ -49,10 +49,16 @@ COUNT_CONNECTIONS = """
 MESSAGE = """\
 Restored {file}. Before you start Punctual:
 - Slots after the backup are fired according to each task's catch-up policy, even if they were executed already.
+- Tasks that were deleted, paused or skipped after the backup are active again.
 - API keys that were revoked later are valid again, and keys that were created later are gone.
 - The audit log ends there.
 - If processes have their own database users, grant their rights again: deploy/permissions/postgresql.sql.
 """
+
+NOT_MIGRATED = (
+    "punctual: the backup is restored but not migrated. Run `alembic upgrade head`."
+    " Nothing is held; for that, restore again with --force --hold."
+)
 
 
 def restore(url: str, file: Path, *, force: bool = False) -> None:
@@ -74,7 +80,7 @@ def restore(url: str, file: Path, *, force: bool = False) -> None:
     try:
         migrate(url)
     except BaseException:
-        print("punctual: the backup is restored but not migrated. Run `alembic upgrade head`.", file=sys.stderr)
+        print(NOT_MIGRATED, file=sys.stderr)
         raise
 
 
@@ -95,7 +101,7 @@ def restore_shard(addresses: Addresses, saved: shards.Membership, file: Path, *,
     try:
         with members.connect_all(addresses) as opened:
             members.note_followed(opened)
-            warnings = [members.describe_duplicates(opened[0]), members.describe_lost_limits(opened[0])]
+            warnings = [*map(str, references.find(opened[0].execute)), members.describe_lost_limits(opened[0])]
     except StartError as exc:
         return [f"Another shard is not ready: {exc}. Restore or start it, then run `punctual migrate`"]
     return list(filter(None, warnings))
@@ -185,15 +191,18 @@ def _prepare_for_start(connection: psycopg.Connection[Any]) -> None:
             connection.execute("SELECT make_partition(%s, %s)", [table, month])
 
 
-def _restore_file(file: Path, data: Path, *, force: bool) -> str:
-    """Restore a backup into the database that it belongs to. Return the message for the operator."""
+def _restore_file(file: Path, data: Path, *, force: bool, hold: bool | None = False) -> str:
+    """Restore a backup into the database that it belongs to. Return the message for the operator.
+
+    If `hold` is None, ask.
+    """
     with backup.databases(data) as addresses:
         with backup.connection(addresses.urls[0]) as connection:
             saved = dumps.Dump.open(file, connection.info.server_version // 10_000, checks=False).membership()
             present, is_empty = shards.read_membership(connection), schema.revision(connection.execute) is None
         if saved.shards == present.shards == addresses.count == 1:
             restore(addresses.urls[0], file, force=force)
-            return MESSAGE.format(file=file)
+            return MESSAGE.format(file=file) + _settle_overdue(addresses.urls[0], hold=hold)
     # only a new server gets further databases, because its next start would split it into them
     with backup.databases(data, at_least=saved.shards if is_empty else 1) as addresses:
         count = max(present.shards, addresses.count)
@@ -203,10 +212,38 @@ def _restore_file(file: Path, data: Path, *, force: bool) -> str:
                 f" {addresses.count}. Nothing was changed. Correct PUNCTUAL_SHARD_URLS, or use empty databases"
             )
         warnings = restore_shard(addresses, saved, file, force=force)
+        settled = _settle_overdue(addresses.urls[saved.number], hold=hold)
     lines = MESSAGE.format(file=f"shard {saved.number} from {file}").splitlines()
     if saved.number != shards.FIRST:
         lines = [line for line in lines if "API keys" not in line]
-    return "".join(f"{line}\n" for line in (*lines, *(f"- {warning}." for warning in warnings)))
+    return "".join(f"{line}\n" for line in (*lines, *(f"- {warning}." for warning in warnings))) + settled
+
+
+def _settle_overdue(url: str, *, hold: bool | None) -> str:
+    """List the work that is overdue, and hold it if the operator chooses that. Return the rest of the message."""
+    with backup.connection(url) as connection:
+        if mismatch := schema.problem(connection.execute):
+            raise StartError(f"the backup is restored, but its overdue tasks cannot be listed or held: {mismatch}")
+        found = overdue.find(connection)
+    parts = [overdue.describe(found)]
+    if hold is None:
+        print(parts.pop(), flush=True)
+        hold = _ask_to_hold()
+    if hold:
+        with backup.connection(url) as connection:  # a new one, because the answer may have taken hours
+            parts.append(overdue.hold(connection))
+    elif found.one_time or found.recurring or found.with_open_runs:
+        parts.append("The overdue work runs when Punctual starts. To prevent that, restore again with --force --hold.")
+    return "".join(f"\n{part}" for part in parts)
+
+
+def _ask_to_hold() -> bool:
+    """Return True unless the operator declines, because the data is already replaced."""
+    try:
+        answer = input("Hold all tasks and open runs until you resume them? [Y/n] ")
+    except (EOFError, KeyboardInterrupt):
+        return True
+    return answer.strip().lower() not in {"n", "no"}
 
 
 def main() -> int:
@@ -217,12 +254,20 @@ def main() -> int:
     parser.add_argument("backup", type=locations.path, help="a file or folder that script/backup has created")
     parser.add_argument("--force", action="store_true", help="replace Punctual's data in a database that has some")
     parser.add_argument(
+        "--hold",
+        action=argparse.BooleanOptionalAction,
+        help="start in maintenance, with the open runs held (default: ask on a terminal, otherwise do not hold)",
+    )
+    parser.add_argument(
         "--data", type=locations.path, default=locations.DATA, help="data folder of the embedded PostgreSQL"
     )
     options = parser.parse_args()
+    hold = options.hold
+    if hold is None and not (sys.stdin and sys.stdin.isatty() and sys.stdout.isatty()):
+        hold = False
     supervisor.interrupt_on_signal()
     try:
-        message = _restore_file(options.backup.resolve(), options.data, force=options.force)
+        message = _restore_file(options.backup.resolve(), options.data, force=options.force, hold=hold)
     except (StartError, OSError) as exc:
         print(f"punctual: {exc}", file=sys.stderr)
         return 1

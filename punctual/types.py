@@ -63,7 +63,7 @@ class Run(TypedDict):
     missed: int
     state: RunState
     reason: str | None
-    waits_for: Literal["run", "limit"] | None
+    waits_for: Literal["run", "limit", "resume"] | None
     limit: str | None
     limited_ms: float | None
     attempt: int

@@ -81,7 +81,8 @@ def reserve_pending(session: Session) -> list[Message]:
 
 def is_retry_due(until: ColumnElement[datetime]) -> ColumnElement[bool]:
     """Return the condition that the next attempt of a run is due by this time."""
-    return run_conditions.in_state(RunState.RETRYING) & (Run.retry_at <= until)
+    is_held = Run.waits_for.is_not_distinct_from(Wait.RESUME.value)
+    return run_conditions.in_state(RunState.RETRYING) & (Run.retry_at <= until) & ~is_held
 
 
 def reserve_retries(session: Session, limit: int = BATCH) -> list[Message]:

@@ -86,7 +86,7 @@ CONDITIONS = {
         OR started_at IS NULL
         AND trigger <> 'backfill'
         AND {_OPEN}
-        AND waits_for IS DISTINCT FROM 'limit'
+        AND coalesce(waits_for, '') NOT IN ('limit', 'resume')
         AND {DUE_AT} + coalesce(limited_for, interval '0') < :now - {_START_TOLERANCE}
         AND queue <> ALL (:unconnected_queues)
     )""",

@@ -109,12 +109,12 @@ _HEALTH = text(f"""
         ON auto_pause.task_id = tasks.id AND auto_pause.kind = 'paused' AND auto_pause.closed_at IS NULL
             AND tasks.state = 'paused'
     LEFT JOIN LATERAL (
-        SELECT actor, actor_name, at
+        SELECT actor, actor_name, at, action
         FROM audit
-        WHERE tasks.state = 'paused' AND subject_id = CAST(tasks.id AS text) AND action = 'pause'
+        WHERE tasks.state = 'paused' AND subject_id = CAST(tasks.id AS text) AND action IN ('pause', 'resume')
         ORDER BY id DESC
         LIMIT 1
-    ) AS pause ON true
+    ) AS pause ON pause.action = 'pause'
     WHERE tasks.id = ANY (:task_ids)
 """)  # noqa: S608 - a constant
 

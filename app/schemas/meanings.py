@@ -65,6 +65,7 @@ REASON = {
 WAIT = {
     "run": "An earlier run of its task must end first.",
     "limit": "Its limit has no free place.",
+    "resume": "`punctual restore --hold` holds it until its task is resumed.",
 }
 
 TRIGGER = {

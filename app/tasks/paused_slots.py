@@ -38,7 +38,7 @@ def settle(session: Session, now: datetime, locked: Sequence[Task], *, catches_u
             _catch_up_follower(session, now, task)
         if task.next_run_at is None or task.next_run_at > now:
             continue
-        if _has_one_slot(task, now):
+        if has_one_slot(task, now):
             _run_missed_slot(session, now, task, task.next_run_at)
         elif not catches_up:
             key = planning.timing(task)
@@ -63,10 +63,12 @@ def settle(session: Session, now: datetime, locked: Sequence[Task], *, catches_u
 
 def has_future(task: Task, now: datetime) -> bool:
     """Return whether a task may get another slot."""
+    if task.max_runs is not None and task.run_count >= task.max_runs:
+        return False
     return bool(task.next_run_at or task.predecessor_id) or _waits_for_calendar(task, now)
 
 
-def _has_one_slot(task: Task, now: datetime) -> bool:
+def has_one_slot(task: Task, now: datetime) -> bool:
     """Whether a task is due only once, by its type or because its rule and bounds leave a single slot."""
     if columns.is_one_time(task.schedule):
         return True

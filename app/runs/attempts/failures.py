@@ -259,6 +259,7 @@ _RECORD_FAILURES = (
         reason=_failed.c.reason,
         error=cast(_failed.c.error, JSONB),
         retry_at=case((~_is_over, func.statement_timestamp() + _failed.c.delay), else_=Run.retry_at),
+        waits_for=case((~_is_over, Run.waits_for)),
         finished_at=case((_is_over, func.statement_timestamp())),
         **run_conditions.start_values(_failed.c.started_at),
     )

@@ -3,6 +3,7 @@
 import hashlib
 import json
 import os
+import pty
 import subprocess
 import sys
 import time
@@ -18,7 +19,7 @@ from support.stores import DATABASE, ROOT, new_database, poll
 
 from app import db
 from app.db import revision_0014, schema
-from deploy import backup, restore
+from deploy import backup, overdue, restore
 from deploy.local import embedded_postgres, postgres_tools
 from deploy.local.supervisor import StartError
 
@@ -97,6 +98,31 @@ def test_a_restore_keeps_the_due_followers_and_makes_no_other_due(client, regist
     assert ask(empty, untriggered) == ask(database, untriggered) == []
 
 
+@pytest.mark.parametrize(
+    ("options", "answer", "state"),
+    [([], None, "active"), (["--hold"], None, "paused"), ([], b"\n", "paused"), ([], b"n\n", "active")],
+    ids=["script", "script with --hold", "terminal with Enter", "terminal with no"],
+)
+def test_a_restore_lists_overdue_tasks_and_holds_them_on_request(
+    register, database, folder, empty, options, answer, state
+):
+    register(name="payment", schedule={"type": "once", "at": "2020-01-01T00:00:00Z"})
+    argv = [sys.executable, "-m", "deploy.restore", backup.make_backup(database, folder), *options]
+    env = {"DATABASE_URL": empty, "PATH": os.environ["PATH"]}
+    if answer is None:
+        output = subprocess.run(argv, cwd=ROOT, env=env, input=b"", stdout=subprocess.PIPE, check=True).stdout
+    else:
+        keyboard, terminal = pty.openpty()
+        os.write(keyboard, answer)
+        subprocess.run(argv, cwd=ROOT, env=env, stdin=terminal, stdout=terminal, stderr=terminal, check=True)
+        output = os.read(keyboard, 65_536)
+        os.close(keyboard)
+        os.close(terminal)
+    assert b"payment  (due 2020-01-01T00:00:00Z)" in output
+    assert (b"[Y/n]" in output) == (answer is not None)
+    assert ask(empty, "SELECT state FROM tasks") == [(state,)]
+
+
 def test_the_documented_statements_after_a_recovery_equal_those_of_a_restore():
     page = (ROOT / "docs/guides/operating/backup.md").read_text()
     assert [statement for statement in restore.PREPARATION if f"{statement};" not in page] == ["DELETE FROM nodes"]
@@ -145,6 +171,8 @@ def test_the_backup_of_a_release_is_restored_from_a_folder(release, empty, worki
     with backup.connection(working) as connection:
         assert schema.problem(connection.execute) is None
         assert revision_0014.was_upgraded(connection.execute) == (release == "46810f7")
+        overdue.hold(connection)
+    assert ask(working, "SELECT name FROM tasks WHERE state = 'active' AND target NOT LIKE 'punctual.%'") == []
 
 
 @pytest.mark.parametrize(
