@@ -13,7 +13,7 @@ import psycopg
 from psycopg.rows import namedtuple_row
 
 from app import errors
-from app.tasks import columns, paused_slots
+from app.tasks.one_time import has_one_slot
 
 Connection = psycopg.Connection[Any]
 
@@ -58,10 +58,8 @@ def find(connection: Connection) -> Overdue:
 
 
 def _has_one_slot(task: Any, now: datetime) -> bool:
-    if task.last_run_at is not None:  # saves computing the slots of nearly all tasks
-        return columns.is_one_time(task.schedule)
     try:
-        return paused_slots.has_one_slot(task, now)
+        return has_one_slot(task, now)
     except (errors.Invalid, errors.TooSlow, ValueError, OverflowError):  # firing will pause the task, and say why
         return False
 

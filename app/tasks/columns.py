@@ -16,6 +16,7 @@ from app.enums import IncidentKind, TaskState
 from app.messages import DEFAULT_QUEUE
 from app.models import Task, TaskLike
 from app.tasks import calendars, chains, queues, upcoming
+from app.tasks.one_time import is_one_time
 
 Fields = Mapping[str, Any]
 
@@ -171,7 +172,3 @@ def _notify(given: Fields) -> dict[str, Any]:
     if notify["remind_after"] is not None:
         notify["remind_after"] = json_values.seconds_number(notify["remind_after"])
     return notify
-
-
-def is_one_time(schedule: Mapping[str, Any]) -> bool:
-    return schedule["type"] in {"now", "once"}

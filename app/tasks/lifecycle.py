@@ -24,6 +24,7 @@ from app.models import Run, Task
 from app.monitoring import nodes
 from app.runs import expiry, resends, transitions
 from app.tasks import arguments, calendars, chains, columns, paused_slots, retiming, upcoming, versions
+from app.tasks.one_time import is_one_time
 
 Fields = Mapping[str, Any]
 Since = Literal["now", "last"]
@@ -107,7 +108,7 @@ def change(
     was_completed = task.state == TaskState.COMPLETED
     keeps_schedule = changed.get("schedule", task.schedule) == task.schedule
     # a one-time task that has completed must not run again
-    has_run_once = was_completed and keeps_schedule and columns.is_one_time(task.schedule)
+    has_run_once = was_completed and keeps_schedule and is_one_time(task.schedule)
     must_retime = fields.keys() & TIMING_FIELDS and not has_run_once
     since = _start_of_unfired(session, now, task) if must_retime and keeps_schedule else None
     previous_destination = (task.target, task.queue)

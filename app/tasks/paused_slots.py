@@ -14,7 +14,7 @@ from app.enums import Catchup, Reason, RunState, Trigger
 from app.models import Run, Task
 from app.runs import transitions
 from app.schedules import counting, policies
-from app.tasks import columns, retiming
+from app.tasks import one_time, retiming
 
 
 class _Skipped(NamedTuple):
@@ -38,7 +38,7 @@ def settle(session: Session, now: datetime, locked: Sequence[Task], *, catches_u
             _catch_up_follower(session, now, task)
         if task.next_run_at is None or task.next_run_at > now:
             continue
-        if has_one_slot(task, now):
+        if one_time.has_one_slot(task, now):
             _run_missed_slot(session, now, task, task.next_run_at)
         elif not catches_up:
             key = planning.timing(task)
@@ -66,16 +66,6 @@ def has_future(task: Task, now: datetime) -> bool:
     if task.max_runs is not None and task.run_count >= task.max_runs:
         return False
     return bool(task.next_run_at or task.predecessor_id) or _waits_for_calendar(task, now)
-
-
-def has_one_slot(task: Task, now: datetime) -> bool:
-    """Whether a task is due only once, by its type or because its rule and bounds leave a single slot."""
-    if columns.is_one_time(task.schedule):
-        return True
-    if _waits_for_calendar(task, now):
-        return False
-    later_slots = planning.timetable(task, now).upcoming(task.next_run_at or now)
-    return task.last_run_at is None and next(later_slots, None) is None
 
 
 def _waits_for_calendar(task: Task, now: datetime) -> bool:

@@ -19,7 +19,8 @@ from app.enums import IN_USE, Action, Subject, TaskState
 from app.models import AuditEntry, Task, TaskVersion
 from app.monitoring import restored_tasks
 from app.runs import streaks
-from app.tasks import arguments, chains, columns, lifecycle, queues, retiming, upcoming, versions
+from app.tasks import arguments, chains, lifecycle, queues, retiming, upcoming, versions
+from app.tasks.one_time import is_one_time
 
 MISSED_NOTE = "Its time passed while it was deleted. Resume it to run it now."
 
@@ -106,7 +107,7 @@ def _schedule_of(session: Session, earlier: TaskVersion) -> dict[str, Any]:
 
 
 def _require_coming(schedule: dict[str, Any], now: datetime) -> None:
-    if columns.is_one_time(schedule) and datetime.fromisoformat(schedule["at"]) <= now:
+    if is_one_time(schedule) and datetime.fromisoformat(schedule["at"]) <= now:
         problem = f"This version was due at {schedule['at']}, so it would run at once. Change the task instead."
         raise errors.Invalid(errors={"version": [problem]})
 
@@ -167,7 +168,7 @@ def _set_state(now: datetime, task: Task, before: dict[str, Any]) -> None:
 def _next_slot(task: Task, now: datetime) -> datetime | None:
     """Return the next slot after now. For a one-time task, return its slot unless that was fired."""
     timetable = planning.timetable(task, now)
-    if columns.is_one_time(task.schedule):
+    if is_one_time(task.schedule):
         slot = timetable.next_after(upcoming.BEFORE_ALL_SLOTS)
         return None if slot == task.last_run_at else slot
     for slot in timetable.upcoming(now):

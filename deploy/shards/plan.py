@@ -167,7 +167,7 @@ def _check_standby(plan: Plan, database: Database) -> None:
 
 
 def _check_archives(plan: Plan) -> None:
-    """Refuse a shared archive, because a recovery follows the newest timeline in it, whichever server wrote that."""
+    """Refuse a shared archive, because a recovery follows the newest timeline in it, even that of another server."""
     archives = [replication.read_archive(database.connection.execute) for database in plan.databases]
     for database in plan.new:
         own = archives[database.number]

@@ -10,7 +10,7 @@ MAX_NAMED = 50
 
 
 class Broken(NamedTuple):
-    """What is wrong, and how to fix it."""
+    """A problem and its remedy."""
 
     text: str
     remedy: str

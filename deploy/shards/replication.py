@@ -17,7 +17,7 @@ class Archive(NamedTuple):
     system: int
     """Equal for a server and its physical copies."""
     started_at: datetime
-    """Tells two servers apart."""
+    """Differs between two servers."""
     method: str
     """Its archive_library or archive_command. It may contain a password, so never show it."""
 

@@ -20,6 +20,7 @@ SIGNS = {
     "overdue_tasks": "UPDATE tasks SET state = 'active', next_run_at = now() - interval '3.1 s'",
     "unsent_runs": "UPDATE runs SET published_at = now() - interval '3.1 s'",
     "held_runs": "UPDATE runs SET waits_for = 'run'",
+    "restored_runs": ("WITH resumed AS (UPDATE tasks SET state = 'completed') UPDATE runs SET waits_for = 'resume'"),
     "limited_runs": "UPDATE runs SET waits_for = 'limit', \"limit\" = 'crm'",
     "retries": "UPDATE runs SET state = 'retrying', retry_at = now()",
     "lost_runs": "UPDATE runs SET state = 'running', heartbeat_at = now() - interval '3.1 s'",
