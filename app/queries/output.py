@@ -10,8 +10,8 @@ from zoneinfo import ZoneInfo
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from app import db, models, redaction
-from app.access import audit_log
+from app import db, models, redaction, shards
+from app.access import actors, audit_log
 from app.arguments import placeholders
 from app.models import Attempt, Duration, Run, Task
 from app.runs.output import split_by_mark
@@ -169,10 +169,23 @@ def _call(session: Session, run: Run) -> str:
         task_name=run.task_name,
         scheduled_for=slot,
         attempt=run.attempt,
-        caused_by=Cause(id=str(run.caused_by), **run.handover) if run.handover else None,
+        caused_by=_cause(session, run),
     )
     url = placeholders.fill_masked(url, current_run)
     return f"{kwargs.get('method', 'GET')} {redaction.without_secrets(url)}: "
+
+
+def _cause(session: Session, run: Run) -> Cause | None:
+    """Return the outcome of the predecessor's run, if the actor may read that run."""
+    if not run.handover:
+        return None
+    actor = actors.current(session)
+    if actor and actor.is_restricted:
+        visible = select(Run.id).where(Run.id == run.caused_by, Run.scheduled_for == run.scheduled_for)
+        with shards.everywhere(session):
+            if session.scalar(visible) is None:
+                return None
+    return Cause(id=str(run.caused_by), **run.handover)
 
 
 def _remaining(session: Session, run: Run, fraction: float) -> float | None:

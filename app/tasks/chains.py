@@ -1,6 +1,7 @@
 """Chains of tasks: a follower has the schedule `after`, which names its predecessor.
 
 The link is `predecessor_id`. The schedule holds the present name of that task, so that exports work in other systems.
+A name is looked up only when `schedule.task` changes, because another team may have taken it since.
 
 Changes that add a link hold the lock CHAINS alone, and changes that could break one share it. Each takes the lock
 after its own writes and then reads, so of two concurrent changes the second sees the first.
@@ -11,14 +12,16 @@ from contextlib import suppress
 from typing import Any
 from uuid import UUID
 
-from sqlalchemy import ColumnElement, Select, select, text
+from sqlalchemy import ARRAY, ColumnElement, Select, Uuid, any_, delete, literal, select, text, update
 from sqlalchemy.orm import Session, aliased
 
 from app import db, errors, models, queries, shards
-from app.enums import TaskState
+from app.access import actors
+from app.enums import IN_USE, RunState, TaskState
 from app.messages import SYSTEM_PREFIX
-from app.models import Run, Task
+from app.models import DueFollower, Run, Task
 from app.monitoring import nodes
+from punctual import chain_order
 
 MAX_NAMED = 5
 """Number of followers that an error names."""
@@ -31,11 +34,11 @@ def is_follower(schedule: Mapping[str, Any]) -> bool:
     return schedule.get("type") == "after"
 
 
-def link(session: Session, tasks: Sequence[Any], *, keeps_links: bool = False) -> dict[int, Any]:
+def link(session: Session, tasks: Sequence[Any]) -> dict[int, Any]:
     """Link the followers among these saved tasks with their predecessors. Return the errors by position.
 
     The predecessors may be among the tasks, in any order. After an error, the caller must roll back.
-    With `keeps_links`, a follower stays with its predecessor, even if another task has taken that name.
+    A follower that has a link keeps it. The actor must be able to read each predecessor.
     """
     positions = [index for index, task in enumerate(tasks) if is_follower(task.schedule)]
     if not positions:
@@ -44,16 +47,16 @@ def link(session: Session, tasks: Sequence[Any], *, keeps_links: bool = False) -
         return {index: {"schedule": {"type": [refusal]}} for index in positions}
     session.flush()
     db.lock(shards.coordinator(session), db.Lock.CHAINS)
-    found = _find(session, {tasks[index].schedule["task"] for index in positions})
+    found = _find(session, {tasks[index].schedule["task"] for index in positions if not tasks[index].predecessor_id})
     linked_ids = [task.predecessor_id for task in tasks if task.predecessor_id]
-    kept = _followable(session, linked_ids) if keeps_links else {}
+    kept = _followable(session, linked_ids) if linked_ids else {}
     rows = {row.id: row for row in session.scalars(select(Task).where(Task.id.in_(tasks[i].id for i in positions)))}
     problems = {}
     for index in positions:
         task = tasks[index]
-        predecessor = kept.get(task.predecessor_id) or found.get(task.schedule["task"])
+        predecessor = kept.get(task.predecessor_id) if task.predecessor_id else found.get(task.schedule["task"])
         if predecessor is None:
-            problems[index] = _problem(_unknown(task.schedule["task"]))
+            problems[index] = _problem(_lost(task) if task.predecessor_id else _unknown(task.schedule["task"]))
             continue
         for copy in (task, rows[task.id]):  # a task of a bulk request is no row of the ORM
             copy.predecessor_id, copy.schedule = predecessor.id, task.schedule | {"task": predecessor.name}
@@ -63,10 +66,31 @@ def link(session: Session, tasks: Sequence[Any], *, keeps_links: bool = False) -
     return _inherit_timezones(session, {index: tasks[index] for index in positions})
 
 
-def link_one(session: Session, task: Task, *, keeps_link: bool = False) -> None:
+def link_one(session: Session, task: Task) -> None:
     """Link a saved task with its predecessor, if it is a follower. May raise Invalid."""
-    if problems := link(session, [task], keeps_links=keeps_link):
+    if problems := link(session, [task]):
         raise errors.Invalid(errors=problems[0])
+
+
+def keeps_link(task: Task, schedule: Mapping[str, Any]) -> bool:
+    """Return whether a new schedule of a follower names its present predecessor."""
+    return is_follower(schedule) and schedule["task"] in {task.schedule["task"], str(task.predecessor_id)}
+
+
+def unlink(session: Session, locked: Task) -> None:
+    """Remove the predecessor's data from the runs that may still execute. Raise Invalid if the actor cannot read it.
+
+    These runs would pass the data to any later call of the task, whose author may not be allowed to read it.
+    """
+    assert locked.predecessor_id is not None
+    actor = actors.current(session)
+    if actor and actor.is_restricted:
+        with shards.beside(session, shards.of_task(locked.predecessor_id)) as its_shard:
+            if its_shard.scalar(select(Task.id).where(Task.id == locked.predecessor_id)) is None:
+                raise errors.Invalid(errors=_problem(_lost(locked)))
+    may_execute = (Run.task_id == locked.id) & (Run.state != RunState.SUCCEEDED) & Run.handover.is_not(None)
+    db.execute(session, update(Run).where(may_execute).values(handover=None), {})
+    db.execute(session, delete(DueFollower).where(DueFollower.task_id == locked.id), {})
 
 
 def find_predecessor(session: Session, key: str) -> Task:
@@ -120,19 +144,36 @@ def followers(session: Session, task_id: UUID, limit: int) -> Sequence[Task]:
 @shards.reads_everywhere
 def predecessors(session: Session, task: Task) -> list[Task]:
     """Return the tasks before a task in its chain, nearest first. The list ends before a task that is not visible."""
-    found: dict[UUID, Task] = {}
-    while task.predecessor_id and task.predecessor_id not in found:
-        earlier = session.scalar(select(Task).where(Task.id == task.predecessor_id))
-        if earlier is None:
-            break
-        found[earlier.id] = task = earlier
-    return list(found.values())
+    earlier = {each.id: each for each in with_predecessors(session, [task])}
+    found = []
+    while task.predecessor_id in earlier:
+        task = earlier.pop(task.predecessor_id)
+        found.append(task)
+    return found
+
+
+@shards.reads_everywhere
+def with_predecessors(session: Session, tasks: Sequence[Task]) -> list[Task]:
+    """Return these tasks and the visible tasks before them in their chains, predecessors first."""
+    by_id = {task.id: task for task in tasks}
+    if missing := _earlier(session, [task.id for task in tasks if task.predecessor_id]).keys() - by_id.keys():
+        is_missing = Task.id == any_(literal(list(missing), ARRAY(Uuid)))  # more than a statement has parameters
+        by_id |= {task.id: task for task in session.scalars(select(Task).where(is_missing))}
+    ordered = chain_order.predecessors_first({task.id: task.predecessor_id for task in by_id.values()})
+    return [by_id[task_id] for task_id in ordered]
 
 
 def find_stranded(session: Session, tasks: Sequence[Task]) -> set[UUID]:
-    """Return the followers among these tasks that come after a completed or deleted task in their chain."""
-    ids = [task.id for task in tasks if task.predecessor_id]
-    return set(db.execute(session, _STRANDED, {"ids": ids}).scalars()) if ids else set()
+    """Return the followers that come after a completed or deleted task in the chains of these tasks."""
+    earlier = _earlier(session, [task.id for task in tasks if task.predecessor_id])
+    stranded = set()
+    for task_id, row in earlier.items():
+        if row.predecessor_id is None:
+            continue
+        predecessor = earlier.get(row.predecessor_id)
+        if predecessor is None or predecessor.state not in IN_USE or predecessor.id in stranded:
+            stranded.add(task_id)
+    return stranded
 
 
 @shards.reads_everywhere
@@ -148,7 +189,9 @@ def neighbours(session: Session, run: Run) -> tuple[Run | None, Sequence[Run]]:
 def followers_first(session: Session, task_ids: Sequence[UUID]) -> list[UUID]:
     """Return tasks in an order in which they can be deleted one by one."""
     tasks = session.scalars(select(Task).where(Task.id.in_(task_ids), Task.predecessor_id.is_not(None))).all()
-    depths = {task.id: len(predecessors(session, task)) for task in tasks}
+    depths: dict[UUID | None, int] = {}
+    for task in with_predecessors(session, tasks):
+        depths[task.id] = depths.get(task.predecessor_id, 0) + 1 if task.predecessor_id else 0
     return sorted(task_ids, key=lambda task_id: -depths.get(task_id, 0))
 
 
@@ -169,22 +212,26 @@ def _followable(session: Session, task_ids: Collection[UUID]) -> dict[UUID, Task
     return {task.id: task for task in session.scalars(query) if not task.target.startswith(SYSTEM_PREFIX)}
 
 
+@shards.reads_everywhere
+def _earlier(session: Session, task_ids: Sequence[UUID]) -> dict[UUID, Any]:
+    """Return rows of these tasks and of all tasks before them, predecessors first. A circle is left out."""
+    rows = {row.id: row for row in db.execute(session, _EARLIER, {"ids": task_ids})} if task_ids else {}
+    ordered = chain_order.predecessors_first({row.id: row.predecessor_id for row in rows.values()})
+    return {task_id: rows[task_id] for task_id in ordered}
+
+
 def _inherit_timezones(session: Session, linked: Mapping[int, Any]) -> dict[int, Any]:
     """Give followers the time zone of the first task of their chain. Return the errors of chains without one."""
-    with shards.everywhere(session):
-        rows = db.execute(session, _EARLIER, {"ids": [task.id for task in linked.values()]})
-        earlier = {row.id: row for row in rows}
+    zones: dict[UUID, str] = {}
+    for row in _earlier(session, [task.id for task in linked.values()]).values():
+        zones[row.id] = zones.get(row.predecessor_id, row.timezone)
     problems = {}
     changed_zones = {}
     for index, task in linked.items():
-        seen, first = set(), earlier[task.id]
-        while first.predecessor_id in earlier and first.id not in seen:
-            seen.add(first.id)
-            first = earlier[first.predecessor_id]
-        if first.id in seen:
+        if task.id not in zones:
             problems[index] = _problem(_cycle(task))
-        elif task.inherited_timezone != first.timezone:
-            changed_zones[task.id] = task.inherited_timezone = first.timezone
+        elif task.inherited_timezone != zones[task.id]:
+            changed_zones[task.id] = task.inherited_timezone = zones[task.id]
     if changed_zones and not problems:
         db.execute(session, _INHERIT, db.table_values("changed", id=changed_zones, zone=changed_zones.values()))
     return problems
@@ -192,6 +239,13 @@ def _inherit_timezones(session: Session, linked: Mapping[int, Any]) -> dict[int,
 
 def _unknown(key: str) -> str:
     return f"There is no task {key!r}. Give the name or ID of a task that exists, and that your key can read."
+
+
+def _lost(task: Task) -> str:
+    return (
+        f"There is no task {task.schedule['task']!r} with the ID {task.predecessor_id} that your key can read."
+        " Use a key that can read this predecessor. If it was deleted, restore it, or give the ID of another task."
+    )
 
 
 def _cycle(task: Task) -> str:
@@ -207,22 +261,12 @@ def _problem(message: str) -> dict[str, Any]:
 # SQL statements, built once at import. UNION ends the recursion in a cycle.
 _EARLIER = text("""
     WITH RECURSIVE earlier AS (
-        SELECT id, predecessor_id, schedule FROM tasks WHERE id = ANY (CAST(:ids AS uuid[]))
+        SELECT id, predecessor_id, state, schedule FROM tasks WHERE id = ANY (CAST(:ids AS uuid[]))
         UNION
-        SELECT tasks.id, tasks.predecessor_id, tasks.schedule
+        SELECT tasks.id, tasks.predecessor_id, tasks.state, tasks.schedule
         FROM earlier JOIN tasks ON tasks.id = earlier.predecessor_id
     )
-    SELECT id, predecessor_id, coalesce(schedule ->> 'timezone', 'UTC') AS timezone FROM earlier
-""")
-
-_STRANDED = text("""
-    WITH RECURSIVE earlier (follower_id, id) AS (
-        SELECT id, predecessor_id FROM tasks WHERE id = ANY (CAST(:ids AS uuid[]))
-        UNION
-        SELECT follower_id, predecessor_id FROM earlier JOIN tasks USING (id) WHERE predecessor_id IS NOT NULL
-    )
-    SELECT follower_id FROM earlier
-    WHERE (SELECT state IN ('active', 'paused') FROM tasks WHERE id = earlier.id) IS NOT TRUE
+    SELECT id, predecessor_id, state, coalesce(schedule ->> 'timezone', 'UTC') AS timezone FROM earlier
 """)
 
 _INHERIT = text("""

@@ -98,7 +98,7 @@ def merge(task: Task, fields: Fields, now: datetime) -> dict[str, Any]:
     if columns.keys() & CALL_COLUMNS:
         _check_name({name: getattr(task, name) for name in CALL_COLUMNS} | columns)
     schedule = columns.get("schedule", task.schedule)
-    if chains.is_follower(task.schedule) and not chains.is_follower(schedule):
+    if task.predecessor_id and not chains.keeps_link(task, schedule):
         columns |= {"predecessor_id": None, "inherited_timezone": None}
     keeps_window = is_one_time(schedule) == is_one_time(task.schedule)
     window = columns.get("catchup_window", task.catchup_window if keeps_window else None)

@@ -105,6 +105,8 @@ def change(
     changed = columns.merge(task, fields, now)
     if fields.keys() & TIMING_FIELDS:
         _record_due(session, now, task)
+    if "predecessor_id" in changed:
+        chains.unlink(session, task)
     was_completed = task.state == TaskState.COMPLETED
     keeps_schedule = changed.get("schedule", task.schedule) == task.schedule
     # a one-time task that has completed must not run again
@@ -136,8 +138,8 @@ def change(
     if was_completed and task.state in IN_USE:
         api_keys.add_tasks(session, task.created_by, 1)
     # a new call could send the predecessor's result elsewhere, so it also requires the right to read that task
-    if links and fields.keys() & {*TIMING_FIELDS, *columns.CALL_COLUMNS, "queue"}:
-        chains.link_one(session, task, keeps_link="schedule" not in fields)
+    if links and fields.keys() & {*TIMING_FIELDS, *columns.CALL_COLUMNS, "queue", "message_headers", "sent_by"}:
+        chains.link_one(session, task)
     if (task.name, models.timezone_of(task)) != passed_on:
         chains.pass_on(session, task)
     return task
@@ -309,7 +311,7 @@ def backfill(
         for slot in slots
     ]
     count = len(transitions.record(session, now, new, replaces_skipped=True))
-    if task.predecessor_id:
+    if chains.predecessors(session, task):  # only for an actor who can read the past results
         followers.save_past_causes(session, task, slots)
     audit_log.record(session, now, Action.BACKFILL, [task], [(None, {"runs": count})])
     return count

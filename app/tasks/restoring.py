@@ -82,7 +82,7 @@ def _find(session: Session, task: Task, number: int) -> TaskVersion:
 def _change_to(session: Session, now: datetime, task: Task, earlier: TaskVersion) -> None:
     present = versions.definition(task)
     # a version of an earlier release lacks the fields that were added since
-    wanted = present | earlier.definition | {"schedule": _schedule_of(session, earlier)}
+    wanted = present | earlier.definition | {"schedule": _schedule_of(session, task, earlier)}
     changed = versions.changed_fields(present, wanted)
     if not changed:
         return
@@ -95,15 +95,18 @@ def _change_to(session: Session, now: datetime, task: Task, earlier: TaskVersion
     lifecycle.change(session, now, task.id, {name: fields[name] for name in {*changed, "catchup"}})
 
 
-def _schedule_of(session: Session, earlier: TaskVersion) -> dict[str, Any]:
-    """Return the schedule of a version. A follower returns to its predecessor, even if that has been renamed."""
+def _schedule_of(session: Session, task: Task, earlier: TaskVersion) -> dict[str, Any]:
+    """Return the schedule of a version. A follower returns to its predecessor, whichever task has that name now."""
     schedule: dict[str, Any] = earlier.definition["schedule"]
     if earlier.predecessor_id is None:
         return schedule
+    if earlier.predecessor_id == task.predecessor_id:
+        return schedule | {"task": task.schedule["task"]}
     with shards.beside(session, shards.of_task(earlier.predecessor_id)) as its_shard:
-        query = select(Task.name).where(Task.id == earlier.predecessor_id, Task.state != TaskState.DELETED)
+        query = select(Task.name).where(Task.id == earlier.predecessor_id, Task.state.in_(IN_USE))
         name = its_shard.scalar(query)
-    return schedule | {"task": name or schedule["task"]}
+    is_ambiguous = name in {None, task.schedule.get("task")}
+    return schedule | {"task": str(earlier.predecessor_id) if is_ambiguous else name}
 
 
 def _require_coming(schedule: dict[str, Any], now: datetime) -> None:
@@ -132,7 +135,7 @@ def _undelete(session: Session, now: datetime, task: Task) -> None:
     if task.state in IN_USE:
         if shards.find_taken(session, [task.name]):
             raise errors.Conflict(NAME_TAKEN.format(task.name))
-        chains.link_one(session, task, keeps_link=True)
+        chains.link_one(session, task)
         api_keys.add_tasks(session, task.created_by, 1)
     streaks.hold_or_release(session, restored_tasks.reopen_incidents(session, task.id, deleted_at))
 

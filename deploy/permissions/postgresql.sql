@@ -191,6 +191,7 @@ BEGIN
             ('punctual_web', 'runs', 'SELECT, INSERT, UPDATE (trigger, state, reason, waits_for, cancel_reason,'
                 ' fired_at, finished_at, retry_at, expires_at, "limit", priority, limited_for, respects_overlap,'
                 ' resends, caused_by, handover, due_at, skipped_by)'),
+            ('punctual_web', 'due_followers', 'SELECT (task_id), DELETE'),
             ('punctual_web', 'attempts', 'SELECT, INSERT'),
             ('punctual_web', 'output', 'SELECT'),
             ('punctual_web', 'targets', 'SELECT'),
@@ -239,7 +240,8 @@ BEGIN
             ('punctual_worker', 'runs', 'SELECT, INSERT, UPDATE ("limit", priority, state, reason, waits_for, limited_for,'
                 ' cancel_reason, worker, published_at, started_at, attempt_started_at, finished_at, heartbeat_at,'
                 ' attempt, target, queue, claim_id, lease_until, overflow, retry_at, expires_at, result, error, resends,'
-                ' returned_claims, sending, time_limit, skipped_by)'),
+                ' returned_claims, sending, time_limit, skipped_by, handover)'),
+            ('punctual_worker', 'due_followers', 'SELECT (task_id), DELETE'),
             ('punctual_worker', 'heartbeats', 'SELECT, INSERT, UPDATE (seen_at), DELETE'),
             ('punctual_worker', 'attempts', 'SELECT, INSERT, UPDATE (outcome, error, finished_at)'),
             ('punctual_worker', 'output', 'SELECT, INSERT, UPDATE (start, content)'),

@@ -97,7 +97,7 @@ def test_an_export_can_be_imported_after_a_chain_has_ended(client, state):
     assert client.post(f"{TASKS}/import", json={"items": lines}).json.get("created") == ["y", "z"]
 
 
-def test_a_change_without_a_schedule_keeps_the_predecessor_whose_name_another_task_has_taken(client, register):
+def test_a_change_keeps_the_predecessor_whose_name_another_task_has_taken(client, register):
     extract = register(name="extract")
     register(name="load", schedule=after("extract"))
     set_state("load", "completed")
@@ -106,7 +106,11 @@ def test_a_change_without_a_schedule_keeps_the_predecessor_whose_name_another_ta
     assert client.patch(f"{TASKS}/by-name/load", json={"max_runs": 5}).json["schedule"] == after("fetch")
     set_state("fetch", "completed")
     successor = register(name="fetch")
-    for change, expected in (({"args": [1]}, []), ({"schedule": after("fetch")}, ["load"])):
+    for change, expected in (
+        ({"args": [1]}, []),
+        ({"schedule": after("fetch")}, []),
+        ({"schedule": after(successor["id"])}, ["load"]),
+    ):
         assert client.patch(f"{TASKS}/by-name/load", json=change).status_code == 200
         succeed(start(client, successor))
         assert [message.reference.task_name for message in fire_followers()] == expected
