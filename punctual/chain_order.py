@@ -17,5 +17,5 @@ def predecessors_first(predecessors: Mapping[Key, Key | None]) -> list[Key]:
         else:
             ordered.append(task)
     for task in ordered:  # the list grows meanwhile
-        ordered.extend(followers[task])  # noqa: B909
+        ordered.extend(followers[task])
     return ordered

@@ -91,6 +91,11 @@ class DeferredCall(BaseModel):
             kwargs = {name: HIDDEN_SECRET if redaction.SECRET.search(name) else redaction.MASK for name in kwargs}
         return args, kwargs
 
+    def is_plain(self) -> bool:
+        """Return whether a task with the shown arguments makes the same call without this message."""
+        args, kwargs, embedded = json.loads(self.body)
+        return (args, kwargs) == self.shown_arguments() and not any(embedded.values())
+
     def envelope(self, message: messages.Message, body: Any, headers: dict[str, Any]) -> tuple[Any, dict[str, Any]]:
         """Merge the call with the usual message of its run. Arguments that nobody has changed keep their types."""
         args, kwargs, embedded = json.loads(self.body)

@@ -100,6 +100,12 @@ def _restore_value(sent: Any, stored: Any, name: str = "") -> Any:
 
 def check(session: Session, calls: Sequence[Fields], shape_errors: Any) -> None:
     """Raise Invalid if a target, limit or channel is unknown, or if arguments do not fit it or contain masks."""
+    if problems := find_errors(session, calls):
+        raise errors.Invalid(errors=shape_errors(problems))
+
+
+def find_errors(session: Session, calls: Sequence[Fields]) -> Mapping[int, Mapping[str, Any]]:
+    """Return the errors that `check` would raise, by position."""
     target_names = {call["target"] for call in calls}
     rows = db.execute(session, _TARGETS, {"names": list(target_names)})
     allowed = {name: settings.load().allowed_queues(name) for name in target_names}
@@ -112,7 +118,7 @@ def check(session: Session, calls: Sequence[Fields], shape_errors: Any) -> None:
     refusal = nodes.upgrade_refusal(session) if any(call["after_failures"] > 1 for call in calls) else None
     problems = {}
     for index, call in enumerate(calls):
-        problem = _find_errors(parameters_by_target, call["target"], call["args"], call["kwargs"])
+        problem = _call_errors(parameters_by_target, call["target"], call["args"], call["kwargs"])
         problem = {**problem, **message_options.find_errors(session, call)}
         if call["limit"] in unknown_limits:
             problem = {**problem, "limit": [f"Unknown limit {call['limit']!r}. GET /limits lists the existing limits."]}
@@ -122,11 +128,10 @@ def check(session: Session, calls: Sequence[Fields], shape_errors: Any) -> None:
             problem = {**problem, "notify": {"channels": unknown_channels}}
         if problem:
             problems[index] = problem
-    if problems:
-        raise errors.Invalid(errors=shape_errors(problems))
+    return problems
 
 
-def _find_errors(
+def _call_errors(
     parameters_by_target: Mapping[str, Any], target: str, args: Sequence[Any], kwargs: Fields
 ) -> Mapping[str, Any]:
     masks = {name: [redaction.MASKED_MESSAGE] for name, value in kwargs.items() if redaction.contains_mask(value, name)}

@@ -16,9 +16,7 @@ from sqlalchemy.orm import Session
 from app import db, errors, models, queries, schedules
 from app.enums import TaskState
 from app.models import Task
-from app.monitoring import nodes
-from app.schedules import policies
-from app.tasks import arguments, chains, columns, lifecycle, versions
+from app.tasks import arguments, chains, columns, imported_states, lifecycle, versions
 
 Fields = Mapping[str, Any]
 
@@ -33,9 +31,6 @@ RESUME_STEP = 5
 
 OWNER = "owner"
 """The label of tasks that are declared elsewhere, with the name of their declaration."""
-
-STATE_FIELDS = ("state", "note", "run_count", "resumes_at", "skips")
-"""Fields of a complete export that are no part of a definition."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -70,6 +65,9 @@ class ImportResult:
     updated: list[ChangedTask]
     unchanged: list[str]
     deleted: list[str]
+    links: dict[str, dict[str, Any]]
+    """The predecessor of each follower that gets a new one."""
+    warnings: dict[str, list[str]]
 
 
 def create_dry(session: Session, now: datetime, items: Sequence[Fields]) -> DryResult:
@@ -199,8 +197,6 @@ def import_tasks(
     Conflict. A dry run changes nothing. Raise Invalid or Conflict with the index of the task.
     """
     names = [item["name"] for item in items]
-    states = [{name: item[name] for name in STATE_FIELDS if name in item} for item in items]
-    items = [{name: item[name] for name in item if name not in STATE_FIELDS} for item in items]
     if owner:
         # two imports of one owner at the same time would mix, or delete each other's new tasks
         session.execute(select(func.pg_advisory_xact_lock(func.hashtextextended(f"owner\n{owner}", 0))))
@@ -217,24 +213,29 @@ def import_tasks(
         _check_owner(owner, names, existing)
     else:
         _check_unowned(items, existing)
-    new_indexes = [index for index, name in enumerate(names) if name not in existing]
+    new_items = {index: item for index, item in enumerate(items) if item["name"] not in existing}
     old_indexes = [index for index, name in enumerate(names) if name in existing]
+    warnings: dict[str, list[str]] = {}
     with db.rolled_back(session) if dry_run else session.begin_nested():
         changes = {
             names[index]: _change(session, now, index, items[index], existing[names[index]]) for index in old_indexes
         }
         lifecycle.delete_all(session, now, undeclared)
         saved = {index: existing[names[index]] for index in old_indexes if changes[names[index]]}
-        if new_indexes:  # last, because it locks the row of the API key until the transaction ends
-            saved |= zip(new_indexes, _create_new(session, now, items, new_indexes), strict=True)
-            _set_states(session, now, {saved[index].id: states[index] for index in new_indexes if states[index]})
+        if new_items:  # last, because it locks the row of the API key until the transaction ends
+            created, warnings = imported_states.create(session, now, new_items)
+            saved |= created
+        unlinked = [task for task in saved.values() if chains.is_follower(task.schedule) and not task.predecessor_id]
         # only now, because a follower may come before its predecessor, or move from a pruned task to a new one
         if problems := chains.link(session, list(saved.values())):
             raise errors.Invalid(errors={"items": {list(saved)[index]: each for index, each in problems.items()}})
         if undeclared:
             chains.require_unfollowed(session, [task.id for task in undeclared])
+        links = chains.describe_links(session, unlinked, {saved[index].id for index in new_items})
     return ImportResult(
-        created=[names[index] for index in new_indexes],
+        links=links,
+        warnings=warnings,
+        created=[names[index] for index in new_items],
         updated=[
             ChangedTask(name=name, fields=changed_fields) for name, changed_fields in changes.items() if changed_fields
         ],
@@ -267,32 +268,13 @@ def _check_unowned(items: Sequence[Fields], existing: Mapping[str, Task]) -> Non
         raise errors.Conflict(errors={"items": problems})
 
 
-def _create_new(session: Session, now: datetime, items: Sequence[Fields], indexes: Sequence[int]) -> list[Any]:
-    try:
-        return lifecycle.create_many(session, now, [items[index] for index in indexes], links=False)
-    except (errors.Invalid, errors.Conflict) as exc:  # translate indexes of new tasks to indexes of `items`
-        by_index = exc.errors.get("items", {})
-        problems = {indexes[index]: problem for index, problem in by_index.items()}
-        raise type(exc)(exc.message, errors={"items": problems} if problems else exc.errors) from exc
-
-
-def _set_states(session: Session, now: datetime, states: Mapping[Any, Fields]) -> None:
-    """Give new tasks their exported states. No beat sees them as active, because they are not committed yet."""
-    is_timed = any(state.get("skips") or state.get("resumes_at") for state in states.values())
-    if is_timed and (refusal := nodes.upgrade_refusal(session)):
-        raise errors.Conflict(refusal)
-    for task in session.scalars(select(Task).where(Task.id.in_(states))).all() if states else ():
-        task.run_count = states[task.id].get("run_count", 0)
-        task.skips = {policies.skip_key(each["slot"]): each["by"] for each in states[task.id].get("skips", ())} or None
-        if states[task.id].get("state") == TaskState.PAUSED:
-            lifecycle.pause_all(session, now, [task], states[task.id].get("note"), states[task.id].get("resumes_at"))
-
-
 def _change(session: Session, now: datetime, index: int, item: Fields, task: Task) -> dict[str, dict[str, Any]]:
     """Replace the definition of a task. Return the changed fields. Errors name the index."""
+    if item.get("state") == TaskState.COMPLETED:  # its definition would make the existing task run again
+        return {}
     try:
         keeps_time = OWNER in item["labels"] or task.state == TaskState.COMPLETED
-        return _replace(session, now, item, task, keeps_time=keeps_time)
+        return _replace(session, now, imported_states.definition(item), task, keeps_time=keeps_time)
     except (errors.Invalid, errors.Conflict) as exc:
         raise type(exc)(exc.message, errors={"items": {index: exc.errors}}) from exc
 

@@ -14,7 +14,7 @@ from sqlalchemy.orm import Session
 
 from app import clock, db, errors, json_values, models, shards
 from app.access import actors, audit_log
-from app.enums import Action
+from app.enums import Action, OnClosed
 from app.models import JSON, Calendar, Task
 from app.monitoring import nodes
 from app.schedules import serialization, working_days
@@ -187,6 +187,11 @@ def attach(session: Session, task: Task, *, is_unchanged: bool = False) -> None:
     if task.calendar_name is not None:
         task.calendar_days = hold(session, task.calendar_name)
         task.calendar_version = working_days.decode(task.calendar_days).changed_at
+
+
+def moves_slots(task: Task) -> bool:
+    """Return whether the slots of a task on closed days move to working days."""
+    return task.schedule.get("on_closed") in {OnClosed.NEXT, OnClosed.PREVIOUS}
 
 
 def hold(session: Session, name: str) -> str:

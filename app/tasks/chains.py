@@ -100,6 +100,17 @@ def find_predecessor(session: Session, key: str) -> Task:
     raise errors.Invalid(errors=_problem(_unknown(key)))
 
 
+def describe_links(session: Session, tasks: Sequence[Any], new_ids: Collection[UUID]) -> dict[str, dict[str, Any]]:
+    """Return the predecessors of linked followers, by the follower's name. A new one may get another id later."""
+    found = _followable(session, {task.predecessor_id for task in tasks}) if tasks else {}
+    links = {}
+    for task in tasks:
+        predecessor = found[task.predecessor_id]
+        known_id = None if predecessor.id in new_ids else predecessor.id
+        links[task.name] = {"task": predecessor.name, "id": known_id, "labels": predecessor.labels}
+    return links
+
+
 def pass_on(session: Session, task: Task) -> None:
     """Give the name of a changed task to its followers, and its time zone to the rest of its chain."""
     session.flush()

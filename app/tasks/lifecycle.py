@@ -49,11 +49,11 @@ def create(session: Session, now: datetime, fields: Fields) -> Task:
     return task
 
 
-def create_many(session: Session, now: datetime, items: Sequence[Fields], *, links: bool = True) -> list[Any]:
+def create_many(session: Session, now: datetime, items: Sequence[Fields]) -> list[Any]:
     """Register all of the tasks or none.
 
     Return plain objects with the attributes of a task, because ORM rows would take twice as long. Errors name the
-    index: `{"items": {3: {"name": […]}}}`. Without `links`, the caller must call `chains.link`.
+    index: `{"items": {3: {"name": […]}}}`.
     """
     problems: dict[int, Any] = {}
     created: list[Any] = []
@@ -67,14 +67,19 @@ def create_many(session: Session, now: datetime, items: Sequence[Fields], *, lin
     arguments.check(
         session, [arguments.fields_to_check(fields) for fields in items], lambda by_index: {"items": by_index}
     )
-    _insert_all(session, created)
-    if taken := shards.find_taken(session, _chosen_names(items)):
-        conflicts = {index: {"name": [_NAME_TAKEN]} for index, task in enumerate(created) if task.name in taken}
-        raise errors.Conflict(_NAME_TAKEN, errors={"items": conflicts})
-    _record_created(session, now, created)
-    if links and (problems := chains.link(session, created)):
+    insert_all(session, now, dict(enumerate(created)), _chosen_names(items))
+    if problems := chains.link(session, created):
         raise errors.Invalid(errors={"items": problems})
     return created
+
+
+def insert_all(session: Session, now: datetime, tasks: Mapping[int, Any], names: Sequence[str]) -> None:
+    """Insert checked tasks. Raise Conflict by index if a name is taken, or if another shard has one of `names`."""
+    _copy_rows(session, tasks)
+    if taken := shards.find_taken(session, names):
+        conflicts = {index: {"name": [_NAME_TAKEN]} for index, task in tasks.items() if task.name in taken}
+        raise errors.Conflict(_NAME_TAKEN, errors={"items": conflicts})
+    _record_created(session, now, list(tasks.values()))
 
 
 def _chosen_names(items: Sequence[Fields]) -> list[str]:
@@ -97,10 +102,7 @@ def change(
     """
     task = lock(session, task_id, version)
     fields = arguments.restore_secrets(fields, task)
-    if fields.keys() & arguments.DEFAULTS.keys():
-        arguments.check(session, [arguments.fields_to_check(fields, task)], lambda by_index: by_index[0])
-    else:
-        arguments.check_channels(session, fields, task)
+    _check_change(session, task, fields)
     fields = {**fields, **actors.imposed_limit(session, fields.get("limit", task.limit))}
     changed = columns.merge(task, fields, now)
     if fields.keys() & TIMING_FIELDS:
@@ -143,6 +145,13 @@ def change(
     if (task.name, models.timezone_of(task)) != passed_on:
         chains.pass_on(session, task)
     return task
+
+
+def _check_change(session: Session, task: Task, fields: Fields) -> None:
+    if fields.keys() & arguments.DEFAULTS.keys():
+        arguments.check(session, [arguments.fields_to_check(fields, task)], lambda by_index: by_index[0])
+    else:
+        arguments.check_channels(session, fields, task)
 
 
 def _update_open_runs(session: Session, task: Task, fields: Fields, previous_destination: tuple[str, str]) -> None:
@@ -345,20 +354,20 @@ def lock(session: Session, task_id: UUID, version: int | None = None, *, allows_
     return task
 
 
-def _insert_all(session: Session, created: Sequence[Any]) -> None:
+def _copy_rows(session: Session, tasks: Mapping[int, Any]) -> None:
     """Insert tasks. Raise Conflict that lists the taken names."""
     try:
         with session.begin_nested():
-            db.copy_rows(session, Task.__table__, [columns.table_row(vars(task)) for task in created])
+            db.copy_rows(session, Task.__table__, [columns.table_row(vars(task)) for task in tasks.values()])
     except IntegrityError as exc:
-        names = [task.name for task in created]
+        names = [task.name for task in tasks.values()]
         taken = select(Task.name).where(Task.name.in_(names), models.is_in_use(Task))
         # without the ORM, which hides tasks outside the key's restriction
         existing = set(db.execute(session, taken, {}).scalars())
         conflicts = {
             index: {"name": [_NAME_TAKEN]}
-            for index, name in enumerate(names)
-            if name in existing or name in names[:index]
+            for position, (index, task) in enumerate(tasks.items())
+            if task.name in existing or task.name in names[:position]
         }
         raise _name_taken(exc, {"items": conflicts} if conflicts else {"name": [_NAME_TAKEN]}) from exc
 
@@ -368,7 +377,7 @@ def _record_created(session: Session, now: datetime, created: Sequence[Any]) -> 
     audit_log.record_created(session, now, Task, created)
     for number in {task.bucket for task in created}:
         wakeup.send(session, number)
-    api_keys.add_tasks(session, created[0].created_by, len(created))
+    api_keys.add_tasks(session, created[0].created_by, sum(task.state in IN_USE for task in created))
 
 
 def _name_taken(exc: IntegrityError, field_errors: errors.FieldErrors) -> Exception:

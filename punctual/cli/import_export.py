@@ -1,9 +1,10 @@
 """`punctual export` and `punctual import`: tasks as files, and from other schedulers."""
 
+import json
 import os
 import shutil
 import tempfile
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
@@ -38,7 +39,9 @@ CLEANUP_NOTE = (
 @click.command("export")
 @filters.task_filters
 @click.option(
-    "--complete", is_flag=True, help="Include limits, calendars, paused states and secrets. For administrators."
+    "--complete",
+    is_flag=True,
+    help="Include limits, calendars, states, completed tasks and secrets. For administrators.",
 )
 @click.option("--output", metavar="FILE", help="Write to this file. It is replaced only if the export succeeds.")
 @pass_console
@@ -46,7 +49,8 @@ def export(console: Console, /, *, complete: bool, output: str | None, **filters
     """Export the matching tasks as JSON lines, which `import` reads."""
     if output is not None and not output.strip():
         raise click.UsageError("--output is empty. Name a file, or leave the option out.")
-    lines = map(clean_json, console.api.lines("/tasks/export", filters_ | {"complete": "1" if complete else None}))
+    received = console.api.lines("/tasks/export", filters_ | {"complete": "1" if complete else None})
+    lines = _name_omitted(console, map(clean_json, received))
     if output is None or output == "-":
         for line in lines:
             click.echo(line)
@@ -55,6 +59,17 @@ def export(console: Console, /, *, complete: bool, output: str | None, **filters
         _replace(Path(output).resolve(), lines)
     except OSError as exc:
         raise CliError(f"{output}: cannot be written: {exc.strerror}") from None
+
+
+def _name_omitted(console: Console, lines: Iterable[str]) -> Iterator[str]:
+    for line in lines:
+        if line.startswith('{"kind": "omitted"'):
+            console.say(_omission(json.loads(line)))
+        yield line
+
+
+def _omission(line: Json) -> str:
+    return f"not exported: {line['name']}: {line.get('reason')}"
 
 
 def _replace(path: Path, lines: Iterable[str]) -> None:
@@ -108,7 +123,10 @@ def import_(console: Console, /, source: str, format_: str, **options: Any) -> N
     dict in it. With --from redbeat, FILE is such an app or the URL of its Redis.
     """
     conversion_ = _read(source, format_, options)
+    _take_omitted(console, conversion_)
     limits = [draft.fields for draft in conversion.take_kind(conversion_, "limit")]
+    # exports of earlier releases have Punctual's own limits
+    limits = [limit for limit in limits if not limit["name"].startswith("punctual.")]
     calendars = conversion.take_kind(conversion_, "calendar")
     if options["skip_unconvertible"] or not conversion_.problems:
         earlier_imports.keep_names(
@@ -137,6 +155,14 @@ def import_(console: Console, /, source: str, format_: str, **options: Any) -> N
     upload.send(console, conversion_.drafts, calendars=calendars, dry_run=options["dry_run"])
     if format_ == "crontab":
         _note_removed_lines(console, source, names, options)
+
+
+def _take_omitted(console: Console, conversion_: Conversion) -> None:
+    """Remove and print the lines with which a complete export names the tasks that it lacks."""
+    for draft in conversion_.drafts:
+        if draft.fields.get("kind") == "omitted":
+            console.say(_omission(draft.fields))
+    conversion_.drafts = [draft for draft in conversion_.drafts if draft.fields.get("kind") != "omitted"]
 
 
 def _check_calls(console: Console, conversion_: Conversion, source: str, options: Json) -> None:
@@ -236,8 +262,11 @@ def local_zone() -> str:
 
 def _add_options(conversion_: Conversion, options: Json) -> None:
     """Apply the options for all tasks to each draft."""
+    names = {draft.fields["name"] for draft in conversion_.drafts}
     for draft in conversion_.drafts:
         fields = draft.fields
+        if (predecessor := upload.predecessor_of(draft)) in names:  # otherwise it would follow the task without prefix
+            fields["schedule"]["task"] = (options["prefix"] + predecessor)[: conversion.MAX_NAME]
         name = options["prefix"] + fields["name"]
         fields["name"] = name[: conversion.MAX_NAME]
         if fields["name"] != name:

@@ -1,18 +1,18 @@
 """`/tasks/bulk`, `/tasks/import` and `/tasks/export`: create, change and read many tasks at once."""
 
 import json
-from collections.abc import Callable, Iterator
-from dataclasses import replace
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import chain
 from typing import Any
 
 import flask
 
-from app import clock, db, models, queries, shards
+from app import clock, db, queries, shards
 from app.access.actors import Actor
 from app.db import replica
 from app.enums import Role
+from app.shards import sessions
 from app.tasks import bulk, calendars, lifecycle, near_misses
 from app.tasks import export as task_export
 from web import auth
@@ -24,6 +24,8 @@ from web.shards import bulk as shard_bulk
 from web.shards import imports
 
 Fields = dict[str, Any]
+Lines = tuple[list[Fields], str | None]
+"""A page of an export, and the cursor of the next one."""
 
 
 @blp.view("POST", "/tasks/bulk")
@@ -66,37 +68,43 @@ def export(query: Fields) -> flask.Response:
 
     Secrets are masked, unless an administrator asks for a complete export.
     """
-    limits: list[Fields] = []
-    calendar_lines: list[Fields] = []
-    line: Callable[[models.Task], Fields] = task_export.masked
+    actor = auth.actor()
+    parts: Iterator[Iterable[Fields]]
     if query.pop("complete"):
         auth.require_role(Role.ADMIN)
         with auth.transaction() as session:
-            limits = task_export.limit_lines(session)
-            calendar_lines = task_export.calendar_lines(session)
-        line = partial(task_export.complete, limits={limit["name"] for limit in limits})
-    read = partial(_page, auth.actor(), query)
-    pages = _pages(read(after=None), read)
-    parts = chain([limits, calendar_lines], (map(line, tasks) for tasks in pages))
+            limits, calendar_lines = task_export.limit_lines(session), task_export.calendar_lines(session)
+        read = partial(_complete_page, actor, query, {limit["name"] for limit in limits})
+        parts = chain([limits, calendar_lines], _pages(read(after=None), read))
+    else:
+        read = partial(_masked_page, actor, query)
+        parts = _pages(read(after=None), read)
     texts = ("".join(f"{json.dumps(each, ensure_ascii=False)}\n" for each in part) for part in parts)
     return flask.Response(filter(None, texts), content_type="application/x-ndjson")
 
 
-def _page(actor: Actor | None, query: Fields, *, after: str | None) -> queries.Page[models.Task]:
+def _masked_page(actor: Actor | None, query: Fields, *, after: str | None) -> Lines:
     with replica.reading(actor=actor) as session, shards.everywhere(session):
         page = queries.tasks(session, **query, order="name", limit=bulk.MAX_BULK, after=after)
-        return page if "state" in query else replace(page, items=task_export.importable(session, page.items))
+        tasks = page.items if "state" in query else task_export.importable(session, page.items)
+    return [task_export.masked(task) for task in tasks], page.next
 
 
-def _pages(
-    page: queries.Page[models.Task], read: Callable[..., queries.Page[models.Task]]
-) -> Iterator[list[models.Task]]:
-    """Yield tasks page by page, each in its own transaction, because the client may read slowly."""
+def _complete_page(actor: Actor | None, query: Fields, limits: set[str], *, after: str | None) -> Lines:
+    with sessions.reading(actor) as session:  # a replica may not know yet that a task has completed
+        page = queries.tasks(session, **query, order="name", limit=bulk.MAX_BULK, after=after)
+        batch = task_export.read_batch(session, page.items)
+    return list(task_export.complete(batch, limits)), page.next
+
+
+def _pages(page: Lines, read: Callable[..., Lines]) -> Iterator[list[Fields]]:
+    """Yield lines page by page, each from its own transaction, because the client may read slowly."""
     while True:
-        yield page.items
-        if page.next is None:
+        lines, cursor = page
+        yield lines
+        if cursor is None:
             return
-        page = read(after=page.next)
+        page = read(after=cursor)
 
 
 @blp.view("POST", "/tasks/bulk/pause")

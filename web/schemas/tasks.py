@@ -111,12 +111,26 @@ MAX_IMPORTED_HOLIDAYS = 20
 """The number of different `holidays` in an import. Each takes about a second to compute."""
 
 
+class OriginSchema(Schema):
+    """The identity and progress of a task in the system that has exported it."""
+
+    id = fields.UUID(required=True, metadata={"description": "An administrator's import keeps this ID if it is free."})
+    last_run_at = Time(metadata={"description": "The latest slot that was fired."})
+    next_run_at = Time(metadata={"description": "The first slot of its pause, or a slot that its calendar has moved."})
+    maintenance = Text(
+        pattern="now|last", metadata={"description": "If it is paused for a maintenance: the `from` of its resumption."}
+    )
+    auto_pause_reason = Text(1, 10_000, metadata={"description": "Why Punctual has paused it."})
+
+
 class ImportedTaskSchema(TaskSchema):
-    """A task to import. `state`, `note`, `resumes_at`, `skips` and `run_count` apply only if it is created."""
+    """A task to import. `state`, `note`, `resumes_at`, `skips`, `run_count` and `origin` apply only to a new one."""
 
     state = Choice(
-        (TaskState.ACTIVE, TaskState.PAUSED), metadata={"description": "The state of the task, if it is created."}
+        (TaskState.ACTIVE, TaskState.PAUSED, TaskState.COMPLETED),
+        metadata={"description": "The state of the task, if it is created. A completed one changes no existing task."},
     )
+    origin = fields.Nested(OriginSchema, metadata={"description": "Marks a line of a complete export."})
     note = Text(0, 1000, allow_none=True, metadata={"description": "The note of its pause, if it is created."})
     resumes_at = Time(allow_none=True, metadata={"description": "The end of its pause, if it is created."})
     skips = fields.List(
@@ -128,7 +142,8 @@ class ImportedTaskSchema(TaskSchema):
 
     @ma.validates_schema(skip_on_field_errors=True)
     def _check_run_count(self, data: Fields, **_: Any) -> None:
-        if data.get("run_count", 0) >= (data["max_runs"] or 1):
+        may_be_spent = "origin" in data or data.get("state") == TaskState.COMPLETED
+        if data.get("run_count", 0) >= (data["max_runs"] or 1) and not may_be_spent:
             raise ma.ValidationError("Must be less than max_runs.", "run_count")
 
 
@@ -211,6 +226,14 @@ class SavedCalendarSchema(ChangedSchema):
     is_new = fields.Boolean(metadata={"description": "Whether it was created."})
 
 
+class LinkSchema(Schema):
+    """The predecessor that an import gives to a follower."""
+
+    task = fields.String(metadata={"description": "The name of the predecessor."})
+    id = fields.UUID(allow_none=True, metadata={"description": "Its ID. null if the same import creates it."})
+    labels = fields.Dict(keys=fields.String(), values=fields.String(), metadata={"description": "Its labels."})
+
+
 class ImportedSchema(WithOldFields):
     """The result of an import: created, updated and unchanged tasks."""
 
@@ -220,6 +243,11 @@ class ImportedSchema(WithOldFields):
     )
     unchanged = fields.List(fields.String(), metadata={"description": "Names of the tasks that were equal already."})
     deleted = fields.List(fields.String(), metadata={"description": "Names of the tasks that `prune` deleted."})
+    links = fields.Dict(
+        keys=fields.String(),
+        values=fields.Nested(LinkSchema),
+        metadata={"description": "The new predecessors by the name of the follower. Absent if there are none."},
+    )
     calendars = fields.List(
         fields.Nested(SavedCalendarSchema),
         metadata={"description": "The created and changed calendars. Absent if there are none."},

@@ -22,6 +22,7 @@ from app.access import actors, api_keys
 from app.models import JSON, Task
 from app.shards import copies, routing, sessions
 from app.tasks import bulk, calendars, chains, near_misses
+from punctual import chain_order
 from web import auth
 from web.shards import bulk as shard_bulk
 from web.shards import routes
@@ -81,7 +82,11 @@ def _import(session: Session, request: Import, *, is_dry: bool) -> dict[str, Any
         options: Any = {"owner": request.owner, "prune": request.prune, "dry_run": is_dry}
         result = bulk.import_tasks(session, db.now(session), request.items, **options)
         warnings = near_misses.of_items(session, request.items)
-    return vars(result) | {name: value for name, value in (("warnings", warnings), ("calendars", saved)) if value}
+    for name, found in result.warnings.items():
+        warnings[name] = found + warnings.get(name, [])
+    optional = {"links": result.links, "warnings": warnings, "calendars": saved}
+    response = {name: value for name, value in vars(result).items() if name not in optional}
+    return response | {name: value for name, value in optional.items() if value}
 
 
 def _rehearse(request: Import, session: Session, _now: datetime) -> dict[str, Any]:
@@ -109,12 +114,7 @@ def _commit(request: Import, response: Fields) -> None:
     with routes.in_shard(routes.EVERYWHERE), auth.bulk_transaction() as session:
         ids = queries.ids_by_name(session, [*(item["name"] for item in request.items), *response["deleted"]])
     changed = {*response["created"], *(task.name for task in response["updated"])}
-    new_shard, depths = routing.of_new_tasks(None), _depths(request.items)
-    # predecessors first, because a follower in another shard sees only committed tasks
-    steps = defaultdict(list)
-    for item in request.items:
-        if (name := item["name"]) in changed:
-            steps[depths[name], shards.of_task(ids[name]) if name in ids else new_shard].append(item)
+    steps = _steps([item for item in request.items if item["name"] in changed], request.items, ids)
     pruned = [ids[name] for name in response["deleted"] if name in ids]
     try:
         # first, because the key may need their places. The others lose their followers only in the next steps.
@@ -128,17 +128,43 @@ def _commit(request: Import, response: Fields) -> None:
         raise type(exc)(f"The import was applied only in part. Repeat it. {exc.message}") from exc
 
 
-def _depths(items: Sequence[Fields]) -> dict[str, int]:
-    """Return the number of imported tasks before each one in its chain."""
-    predecessors = {item["name"]: item["schedule"]["task"] for item in items if chains.is_follower(item["schedule"])}
-    depths = {}
-    for item in items:
-        name, seen = item["name"], set()
-        while name in predecessors and name not in seen:
-            seen.add(name)
-            name = predecessors[name]
-        depths[item["name"]] = len(seen)
-    return depths
+def _steps(
+    changed: Sequence[Fields], items: Sequence[Fields], ids: Mapping[str, UUID]
+) -> dict[tuple[int, int], list[Fields]]:
+    """Divide the changed items into transactions, each with its rank and its shard.
+
+    A follower in another shard sees only committed tasks, so it has a higher rank than its predecessor. New tasks join
+    the shard of their chain, because a predecessor that is due at once could otherwise end before its follower exists.
+    """
+    by_name = {item["name"]: item for item in items}
+    names = {str(task_id): name for name, task_id in ids.items()}
+    predecessors: dict[str, str | None] = {}
+    for name, item in by_name.items():
+        key = item["schedule"]["task"] if chains.is_follower(item["schedule"]) else None
+        predecessors[name] = key if key in by_name else names.get(key or "")
+    of_follower = {predecessors[name]: shards.of_task(ids[name]) for name in by_name if name in ids}
+    new_shard = routing.of_new_tasks(None)
+    places: dict[str | None, tuple[int, int]] = {}
+    for name in chain_order.predecessors_first(predecessors):
+        rank, earlier_shard = places.get(predecessors[name], (0, None))
+        if name in ids:
+            shard = shards.of_task(ids[name])
+        elif earlier_shard is not None:
+            shard = earlier_shard
+        elif "origin" in by_name[name]:
+            shard = shards.of_task(by_name[name]["origin"]["id"])
+        else:
+            shard = of_follower.get(name, new_shard)
+        places[name] = (rank if earlier_shard in {None, shard} else rank + 1, shard)
+    steps = defaultdict(list)
+    for item in changed:
+        # a circle of names is valid if one of its links is kept, and leads to an earlier task of that name
+        steps[places.get(item["name"]) or (len(items), _shard_of(item["name"], ids, new_shard))].append(item)
+    return steps
+
+
+def _shard_of(name: str, ids: Mapping[str, UUID], default: int) -> int:
+    return shards.of_task(ids[name]) if name in ids else default
 
 
 _COLUMNS = ", ".join(f'"{column.name}"' for column in Task.__table__.columns)

@@ -1,10 +1,11 @@
 """Upload drafts in batches that the server accepts as a whole."""
 
 import json
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from punctual import chain_order
 from punctual.cli import output
 from punctual.cli.console import Console
 from punctual.cli.errors import CliError
@@ -51,6 +52,8 @@ class Outcome:
     unchanged: list[str] = field(default_factory=list)
     deleted: list[str] = field(default_factory=list)
     warnings: dict[str, list[str]] = field(default_factory=dict)
+    links: dict[str, Json] = field(default_factory=dict)
+    """The new predecessors by the name of the follower."""
     calendars: dict[str, Json] = field(default_factory=dict)
     """The created and changed calendars by name."""
 
@@ -58,12 +61,13 @@ class Outcome:
     def tasks(self) -> dict[str, list[Any]]:
         return {"created": self.created, "updated": self.updated, "unchanged": self.unchanged, "deleted": self.deleted}
 
-    def add(self, part: Mapping[str, Any]) -> None:
-        """Add the result of a batch."""
+    def add(self, part: Mapping[str, Any], stand_ins: Collection[str] = ()) -> None:
+        """Add the result of a batch, without the tasks that only stood in for earlier ones."""
         for name, items in self.tasks.items():
-            items.extend(part[name])
+            items.extend(item for item in part[name] if name == "updated" or item not in stand_ins)
+        self.links |= part.get("links", {})
         self.calendars |= {calendar["name"]: calendar for calendar in part.get("calendars", ())}
-        self.warnings |= part.get("warnings", {})
+        self.warnings |= {name: each for name, each in part.get("warnings", {}).items() if name not in stand_ins}
 
 
 class ImportRejected(CliError):
@@ -90,9 +94,9 @@ def check_each(api: Client, drafts: Sequence[Draft], calendars: Sequence[Draft] 
         remaining = batch
         while remaining:
             try:
-                _send(api, [remaining], calendars, dry_run=True)
+                _send(api, [remaining], calendars, dry_run=True, earlier=accepted)
             except ImportRejected as exc:
-                if not exc.rejected_drafts:
+                if not any(draft in remaining for draft in exc.rejected_drafts):
                     raise
                 reasons += exc.lines
                 remaining = [draft for draft in remaining if draft not in exc.rejected_drafts]
@@ -144,7 +148,7 @@ def _report(console: Console, outcome: Outcome, *, dry_run: bool) -> None:
             console.say(f"warning: {name}: {warning}")
     if console.as_json:
         old_names = {"added": outcome.created, "changed": outcome.updated, "left": outcome.unchanged}
-        optional = {"warnings": outcome.warnings, "calendars": list(outcome.calendars.values())}
+        optional = {"warnings": outcome.warnings, "links": outcome.links, "calendars": list(outcome.calendars.values())}
         console.json(outcome.tasks | old_names | {name: value for name, value in optional.items() if value})
         return
     if changes := rows(outcome):
@@ -162,25 +166,46 @@ def _send(
     dry_run: bool,
     owner: str | None = None,
     prune: bool = False,
+    earlier: Sequence[Draft] = (),
 ) -> Outcome:
     outcome = Outcome()
+    checked = {draft.fields["name"]: draft for draft in earlier}
     # with each batch, because a dry run does not keep them
     calendar_fields = [{name: each.fields[name] for name in each.fields.keys() - {"kind"}} for each in calendars]
     for batch in batches:
-        tasks = [draft.fields for draft in batch]
+        stand_ins = _stand_ins(batch, checked) if dry_run else {}
+        sent = [*batch, *stand_ins.values()]
+        tasks = [draft.fields for draft in sent]
         try:
-            outcome.add(api.import_tasks(tasks, calendars=calendar_fields, owner=owner, prune=prune, dry_run=dry_run))
+            part = api.import_tasks(tasks, calendars=calendar_fields, owner=owner, prune=prune, dry_run=dry_run)
         except Rejected as exc:
-            raise ImportRejected(exc, batch, Outcome() if dry_run else outcome, calendars) from exc
+            raise ImportRejected(exc, sent, Outcome() if dry_run else outcome, calendars) from exc
+        outcome.add(part, stand_ins)
+        checked |= {draft.fields["name"]: draft for draft in batch}
     return outcome
 
 
+def _stand_ins(batch: Sequence[Draft], checked: Mapping[str, Draft]) -> dict[str, Draft]:
+    """Return stand-ins for the predecessors in earlier batches, because a dry run has not created these.
+
+    They are completed tasks, which neither change an existing task nor need a slot.
+    """
+    stand_ins = {}
+    for name in {predecessor_of(draft) for draft in batch} & checked.keys():
+        fields = checked[name].fields | {"state": "completed", "schedule": {"type": "now"}}
+        stand_ins[name] = Draft(place=checked[name].place, fields=fields)
+    return stand_ins
+
+
 def split(drafts: Sequence[Draft]) -> Iterator[list[Draft]]:
-    """Split drafts into batches that the server accepts. A chain stays together, because each is checked alone."""
+    """Split drafts into batches that the server accepts. A chain stays together if it fits into one."""
     batch: list[Draft] = []
     size = 0
     for chain in _chains(drafts):
-        chain_size = sum(len(json.dumps(draft.fields, ensure_ascii=False).encode()) for draft in chain)
+        chain_size = sum(map(_size, chain))
+        if len(chain) > MAX_ITEMS or chain_size > MAX_BYTES:
+            yield from _divide(chain)
+            continue
         if batch and (len(batch) + len(chain) > MAX_ITEMS or size + chain_size > MAX_BYTES):
             yield batch
             batch, size = [], 0
@@ -190,22 +215,46 @@ def split(drafts: Sequence[Draft]) -> Iterator[list[Draft]]:
         yield batch
 
 
-def _chains(drafts: Sequence[Draft]) -> Iterable[list[Draft]]:
-    """Group drafts by the first task of their chain."""
+def _divide(chain: Sequence[Draft]) -> Iterator[list[Draft]]:
+    """Divide a chain into batches, predecessors first. Each has room for the stand-ins of its dry run."""
+    by_name = {draft.fields["name"]: draft for draft in chain}
+    ordered = chain_order.predecessors_first({name: predecessor_of(draft) for name, draft in by_name.items()})
+    batch: list[Draft] = []
+    sizes: dict[str, int] = {}
+    for name in dict.fromkeys([*ordered, *by_name]):  # the server reports a circle
+        draft = by_name[name]
+        needed = {each: _size(by_name[each]) for each in (name, predecessor_of(draft)) if each in by_name}
+        if batch and (len(sizes | needed) > MAX_ITEMS or sum((sizes | needed).values()) > MAX_BYTES):
+            yield batch
+            batch, sizes = [], {}
+        batch.append(draft)
+        sizes |= needed
+    yield batch
+
+
+def _size(draft: Draft) -> int:
+    return len(json.dumps(draft.fields, ensure_ascii=False).encode())
+
+
+def predecessor_of(draft: Draft) -> str:
+    """Return the name or ID that a follower's schedule gives, or an empty string."""
+    match draft.fields.get("schedule"):
+        case {"type": "after", "task": str(name)}:
+            return name
+    return ""
+
+
+def _chains(drafts: Sequence[Draft]) -> list[list[Draft]]:
+    """Group drafts by the first task of their chain. Those in or behind a circle form one group."""
     positions = {str(draft.fields.get("name")): position for position, draft in enumerate(drafts)}
-    predecessors = {}
+    predecessors = {position: positions.get(predecessor_of(draft)) for position, draft in enumerate(drafts)}
+    firsts: dict[int | None, int] = {}
+    for position in chain_order.predecessors_first(predecessors):
+        firsts[position] = firsts.get(predecessors[position], position)
+    chains: dict[int | None, list[Draft]] = {}
     for position, draft in enumerate(drafts):
-        match draft.fields.get("schedule"):
-            case {"type": "after", "task": str(name)} if name in positions:
-                predecessors[position] = positions[name]
-    chains: dict[int, list[Draft]] = {}
-    for position, draft in enumerate(drafts):
-        first, seen = position, set()
-        while first in predecessors and first not in seen:  # the server reports a cycle
-            seen.add(first)
-            first = predecessors[first]
-        chains.setdefault(first, []).append(draft)
-    return chains.values()
+        chains.setdefault(firsts.get(position), []).append(draft)
+    return list(chains.values())
 
 
 def _with_place(path: str, sentence: str, drafts: Mapping[str, Sequence[Draft]]) -> str:
@@ -228,7 +277,16 @@ def rows(outcome: Outcome) -> list[Json]:
     for updated_task in outcome.updated:
         fields: dict[str, Any] = updated_task["fields"]
         rows_ += [_row("update", updated_task["name"], name, **pair) for name, pair in fields.items()]
+    rows_ += [_row("link", name, "predecessor", after=_predecessor(link)) for name, link in outcome.links.items()]
     return rows_ + [_row("delete", name) for name in outcome.deleted]
+
+
+def _predecessor(link: Json) -> str:
+    """Describe a predecessor, so that the reader notices if it is another team's task of that name."""
+    if link["id"] is None:
+        return str(link["task"])
+    facts = [link["id"], *(f"{key}:{value}" for key, value in link["labels"].items())]
+    return f"{link['task']} ({', '.join(facts)})"
 
 
 def _row(action: str, name: str, field: str = "", before: Any = None, after: Any = None) -> Json:

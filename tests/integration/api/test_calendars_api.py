@@ -5,6 +5,7 @@ import json
 from datetime import UTC, date, datetime, timedelta
 
 import pytest
+from sqlalchemy import text
 from support.api_calls import BASE, assert_error
 from support.browsing import KEY, add_node
 from support.firing import now
@@ -201,7 +202,8 @@ def test_a_file_brings_its_calendars_together_with_its_tasks_or_not_at_all(ask, 
 def test_a_complete_export_fills_an_empty_system(ask, punctual, office, register):
     register(name="payroll", schedule=PAYROLL | {"also": ["0 8 10 * *"]})
     exported = punctual("export", "--complete").stdout
-    punctual("tasks", "delete", "payroll")
+    with db.transaction() as session:  # a deleted task would keep its ID
+        session.execute(text("DELETE FROM tasks"))
     punctual("calendars", "delete", "office")
     punctual("import", "-", "--dry-run", stdin=exported)
     punctual("import", "-", stdin=exported)

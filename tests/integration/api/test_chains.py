@@ -91,7 +91,7 @@ def test_an_export_recreates_the_chain(client):
 def test_an_export_can_be_imported_after_a_chain_has_ended(client, state):
     apply(client, item("a"), item("b", "a"), item("c", "b"), item("y", "z"), item("z"))
     set_state("a", state)
-    lines = [json.loads(line) for line in client.get(f"{TASKS}/export?complete=1").text.splitlines()]
+    lines = [json.loads(line) for line in client.get(f"{TASKS}/export").text.splitlines()]
     assert len(client.get(f"{TASKS}/export?state=active").text.splitlines()) == 4
     client.post(f"{TASKS}/bulk/delete", json={"label": "owner:file"})
     assert client.post(f"{TASKS}/import", json={"items": lines}).json.get("created") == ["y", "z"]

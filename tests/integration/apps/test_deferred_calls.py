@@ -96,6 +96,19 @@ def test_an_edit_changes_one_argument_and_the_others_keep_their_types(remind, st
     assert "expiration" not in message.properties
 
 
+def test_a_complete_export_names_the_calls_that_a_task_cannot_repeat(remind, store, client):
+    plain = remind.apply_async([1], countdown=3600)
+    remind.apply_async(["4111-1111"], countdown=3600, argsrepr="(hidden)")
+    remind.apply_async([Decimal("1.10")], countdown=3600)
+    remind.apply_async(countdown=3600, link=remind.s())
+    while len(tasks(client)) < 4:
+        store()
+    exported = client.get("/api/v1/tasks/export?complete=1").text
+    lines = [json.loads(line) for line in exported.splitlines()]
+    assert [line["origin"]["id"] for line in lines if "kind" not in line] == [plain.id]
+    assert (exported.count("Let the app send it again"), "4111-1111" in exported) == (3, False)
+
+
 def test_two_calls_with_one_id_are_two_tasks(remind, store, client):
     for _ in range(2):
         remind.apply_async(task_id="same", countdown=3600)

@@ -1,5 +1,6 @@
 """Chains, limits and calendars across shards."""
 
+import json
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from datetime import date, timedelta
@@ -10,7 +11,7 @@ from support import chains, receivers
 from support.callers import signed_in
 from support.chains import TASKS, after
 from support.past_runs import add_canary_run
-from support.shards import connect, create_in, post_task, scalar
+from support.shards import connect, create_in, post_task, scalar, shard_of
 from support.stores import poll
 
 from app import clock, db, errors, shards
@@ -104,6 +105,34 @@ def test_an_import_can_reverse_a_chain_across_shards(client):
     items = [{"name": name, "target": "debug.echo", "schedule": schedule} for name, schedule in schedules.items()]
     assert client.post(f"{TASKS}/import", json={"items": items}).status_code == 200
     assert [client.get(f"{TASKS}/by-name/{name}").json["schedule"]["task"] for name in "ab"] == ["b", "new"]
+
+
+def test_an_import_commits_a_new_chain_at_once(client):
+    create_in(client, 1, name="old")
+    schedules = {"verify": after("migrate"), "old": after("verify"), "migrate": {"type": "now"}}
+    items = [{"name": name, "target": "debug.echo", "schedule": schedule} for name, schedule in schedules.items()]
+    assert client.post(f"{TASKS}/import", json={"items": items}).status_code == 200
+    migrate, verify = (client.get(f"{TASKS}/by-name/{name}").json for name in ("migrate", "verify"))
+    assert (shard_of(migrate), migrate["created_at"]) == (shard_of(verify), verify["created_at"])
+
+
+def test_a_complete_export_of_shards_keeps_the_slots_and_the_completed_tasks(client, two):
+    for shard in (0, 1):
+        create_in(client, shard, name=f"first {shard}", jitter=600)
+        create_in(client, 1 - shard, name=f"second {shard}", schedule=after(f"first {shard}"))
+        create_in(client, shard, name=f"done {shard}", schedule={"type": "now"})
+        two.execute(shard, "UPDATE tasks SET state = 'completed', next_run_at = NULL WHERE name LIKE 'done _'")
+
+    def slots():
+        tasks = client.get(TASKS).json["items"]
+        return {task["name"]: client.get(f"{TASKS}/{task['id']}/upcoming").json["slots"] for task in tasks}
+
+    before = slots()
+    lines = [json.loads(line) for line in client.get(f"{TASKS}/export?complete=1").text.splitlines()]
+    for shard in (0, 1):
+        two.execute(shard, "DELETE FROM tasks")
+    assert len(client.post(f"{TASKS}/import", json={"items": lines}).json["created"]) == 6
+    assert slots() == before
 
 
 def test_a_backfill_of_a_follower_reads_the_runs_of_another_shard(client):

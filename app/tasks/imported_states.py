@@ -1,0 +1,175 @@
+"""Create the new tasks of an import, with the states that a complete export has given them."""
+
+from collections.abc import Mapping
+from datetime import datetime
+from typing import Any, NamedTuple
+from uuid import UUID
+
+from sqlalchemy import select
+from sqlalchemy.orm import Session
+
+from app import errors, redaction, shards
+from app.access import actors
+from app.dispatch import planning
+from app.enums import IN_USE, Role, TaskState
+from app.messages import SYSTEM_PREFIX
+from app.models import Task
+from app.monitoring import nodes
+from app.schedules import policies
+from app.tasks import arguments, calendars, chains, columns, lifecycle
+from punctual.errors import by_field
+
+Fields = Mapping[str, Any]
+
+FIELDS = ("state", "note", "run_count", "resumes_at", "skips", "origin")
+"""Fields of a complete export that are no part of a definition."""
+
+ENDED_WARNING = "It has no slot left, so it is imported as completed."
+OVERDUE_WARNING = "Its time has passed, so it runs at once, even if it has run in the old system since the export."
+
+
+class Created(NamedTuple):
+    """The new tasks by their index in the import, and the warnings about them by name."""
+
+    tasks: dict[int, Any]
+    warnings: dict[str, list[str]]
+
+
+def definition(item: Fields) -> dict[str, Any]:
+    return {name: value for name, value in item.items() if name not in FIELDS}
+
+
+def create(session: Session, now: datetime, items: Mapping[int, Fields]) -> Created:
+    """Create tasks, all or none. The caller must call `chains.link`. Errors name the index."""
+    is_timed = any(item.get("skips") or item.get("resumes_at") for item in items.values())
+    if is_timed and (refusal := nodes.upgrade_refusal(session)):
+        raise errors.Conflict(refusal)
+    ids = _free_ids(session, items)
+    tasks, problems = {}, {}
+    for index, item in items.items():
+        try:
+            tasks[index] = _new(session, now, item, ids.get(index))
+        except errors.Invalid as exc:
+            problems[index] = exc.errors
+    if problems:
+        raise errors.Invalid(errors={"items": problems})
+    warnings = _check(session, items)
+    for index, task in tasks.items():
+        if warning := _timing_warning(now, items[index], task):
+            warnings.setdefault(task.name, []).append(warning)
+    lifecycle.insert_all(session, now, tasks, [task.name for task in tasks.values() if task.state in IN_USE])
+    paused = {task.id: items[index] for index, task in tasks.items() if _stays_paused(items[index], task)}
+    _pause(session, now, paused)
+    return Created(tasks, warnings)
+
+
+def _is_trusted(session: Session, item: Fields) -> bool:
+    """Return whether an administrator imports a line of a complete export."""
+    actor = actors.current(session)
+    return "origin" in item and (actor is None or actor.role.includes(Role.ADMIN))
+
+
+def _free_ids(session: Session, items: Mapping[int, Fields]) -> dict[int, UUID]:
+    """Return the exported ids that the tasks can keep. Their jitter follows from them.
+
+    Other keys must not choose an id, because the followers and runs of a lost task would belong to the new one.
+    """
+    wanted = {item["origin"]["id"]: index for index, item in items.items() if _is_trusted(session, item)}
+    taken = set(session.scalars(select(Task.id).where(Task.id.in_(wanted)))) if wanted else set()
+    free = [task_id for task_id in wanted.keys() - taken if shards.of_task(task_id) == shards.current()]
+    return {wanted[task_id]: task_id for task_id in free}
+
+
+def _new(session: Session, now: datetime, item: Fields, task_id: UUID | None) -> Task:
+    task = columns.build(session, now, definition(item) | {"id": task_id})
+    calendars.attach(session, task)
+    task.run_count = item.get("run_count", 0)
+    task.last_run_at = item.get("origin", {}).get("last_run_at")
+    is_spent = task.max_runs is not None and task.run_count >= task.max_runs
+    if is_spent or item.get("state") == TaskState.COMPLETED:
+        task.state = TaskState.COMPLETED
+        return task
+    _set_next_slot(now, item, task)
+    skips = {}
+    for skip in item.get("skips", ()):
+        skips[policies.skip_key(_with_own_jitter(now, item, task, skip["slot"]))] = skip["by"]
+    task.skips = skips or None
+    return task
+
+
+def _set_next_slot(now: datetime, item: Fields, task: Task) -> None:
+    """Set the next slot. An active task catches up on none, because the old system may have fired them meanwhile."""
+    is_paused = item.get("state") == TaskState.PAUSED
+    try:
+        columns.set_next_slot(task, now)
+    except errors.Invalid as exc:
+        has_no_slot = "schedule" in exc.errors
+        if not has_no_slot or not (is_paused or "origin" in item):
+            raise
+    if chains.is_follower(task.schedule):
+        return
+    if slot := item.get("origin", {}).get("next_run_at"):
+        is_missed = slot <= now
+        if (is_missed and is_paused) or (not is_missed and calendars.moves_slots(task)):
+            task.next_run_at = _with_own_jitter(now, item, task, slot)
+    if task.next_run_at is None and not is_paused and not planning.timetable(task, now).is_endless:
+        task.state = TaskState.COMPLETED
+
+
+def _with_own_jitter(now: datetime, item: Fields, task: Task, slot: datetime) -> datetime:
+    """Return an exported slot as the new task has it. With another id, it has another jitter."""
+    if not task.jitter or task.id == item.get("origin", {}).get("id"):
+        return slot
+    timetable = planning.timetable(task, now)
+    return timetable.next_after(timetable.nominal(slot) - planning.MICROSECOND) or slot
+
+
+def _check(session: Session, items: Mapping[int, Fields]) -> dict[str, list[str]]:
+    """Check the calls of the tasks. Return as warnings those errors that a task may have had in the old system too.
+
+    A task stays when its function or channel is removed, or when the function gets other parameters.
+    """
+    indexes = list(items)
+    found = arguments.find_errors(session, [arguments.fields_to_check(item) for item in items.values()])
+    is_upgrading = bool(found) and nodes.upgrade_refusal(session) is not None
+    warnings, problems = {}, {}
+    for position, problem in found.items():
+        item = items[indexes[position]]
+        sentences = list(by_field(problem))
+        has_mask = any(sentence == redaction.MASKED_MESSAGE for _, sentence in sentences)
+        is_wrong = has_mask or "limit" in problem or item["target"].startswith(SYSTEM_PREFIX)
+        if is_wrong or is_upgrading or not _is_trusted(session, item):
+            problems[indexes[position]] = problem
+        elif item.get("state") != TaskState.COMPLETED:
+            warnings[item["name"]] = [f"{path}: {sentence}" for path, sentence in sentences]
+    if problems:
+        raise errors.Invalid(errors={"items": problems})
+    return warnings
+
+
+def _timing_warning(now: datetime, item: Fields, task: Task) -> str | None:
+    if "origin" not in item or item.get("state", TaskState.ACTIVE) != TaskState.ACTIVE:
+        return None
+    if task.state == TaskState.COMPLETED:
+        return ENDED_WARNING
+    return OVERDUE_WARNING if task.next_run_at and task.next_run_at <= now else None
+
+
+def _stays_paused(item: Fields, task: Task) -> bool:
+    return item.get("state") == TaskState.PAUSED and task.state != TaskState.COMPLETED
+
+
+def _pause(session: Session, now: datetime, items: Mapping[UUID, Fields]) -> None:
+    """Pause new tasks. No beat sees them as active, because they are not committed yet."""
+    if not items:
+        return
+    pauses: dict[tuple[Any, ...], list[Task]] = {}
+    tasks = session.scalars(select(Task).where(Task.id.in_(items))).all()
+    for task in tasks:
+        item = items[task.id]
+        maintenance = item.get("origin", {}).get("maintenance") if item.get("note") else None
+        pauses.setdefault((item.get("note"), item.get("resumes_at"), maintenance), []).append(task)
+    for pause, paused in pauses.items():
+        lifecycle.pause_all(session, now, paused, *pause)
+    for task in tasks:
+        task.auto_pause_reason = items[task.id].get("origin", {}).get("auto_pause_reason")
