@@ -294,3 +294,13 @@ def test_each_process_can_do_its_work_on_calendars(separate_databases):
     )
     execute("beat", "calendars.renew(session, 'c', 'DE', {'weekend': [0], 'exceptions': [], 'names': {}})")
     assert execute("beat", "retiming.retime_batch(session, now)") == "1"
+
+
+@pytest.mark.parametrize("user", ["web", "worker"])
+def test_a_process_that_changes_tasks_can_unlink_a_follower(databases, user):
+    code = (
+        "from uuid import uuid4\nfrom app import db, models\nfrom app.tasks import chains\n"
+        "with db.transaction() as session: chains.unlink(session, models.Task(id=uuid4(), predecessor_id=uuid4()))\n"
+        "print('unlinked')"
+    )
+    assert run(sys.executable, "-c", code, DATABASE_URL=databases[user]).splitlines()[-1] == "unlinked"
