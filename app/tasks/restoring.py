@@ -96,7 +96,7 @@ def _change_to(session: Session, now: datetime, task: Task, earlier: TaskVersion
 
 
 def _schedule_of(session: Session, task: Task, earlier: TaskVersion) -> dict[str, Any]:
-    """Return the schedule of a version. A follower returns to its predecessor, whichever task has that name now."""
+    """Return the schedule of a version. A follower returns to its predecessor, even if another task has its name."""
     schedule: dict[str, Any] = earlier.definition["schedule"]
     if earlier.predecessor_id is None:
         return schedule

@@ -123,7 +123,7 @@ def draw_tasks(system, dice, prefix):
 
 
 def operate(system, dice, task):
-    """Do what an operator might. The state of the task may forbid it."""
+    """Skip, pause or run a task. Its state may forbid that."""
     coming = slots(system, task) or [None]
     action, body = dice.choice(
         [
