@@ -270,22 +270,25 @@ class Run(Base):
     attempt_started_at: Mapped[datetime | None]
     finished_at: Mapped[datetime | None]
     claim_id: Mapped[UUID | None]
-    """Identifies the latest claim, so that a worker can repeat or undo its own claim and no other."""
+    """Identifies the latest claim, so that a worker can repeat or undo its own claim and no other. The ids of
+    a connected app are also ordered, and mark their end: see `id_range` and `ended_id` in `punctual.celery.claims`."""
     lease_until: Mapped[datetime | None]
-    """The end of the lease, unless a `Heartbeat` of the worker extends it. An unclaimed run is left to the worker that
-    has taken it until then."""
+    """The end of the lease, unless a `Heartbeat` of the worker extends it. For an unclaimed run, the end of a
+    worker's hold, see `run_conditions.IS_HELD_FOR_LOOP`."""
     time_limit: Mapped[timedelta | None]
     """The time after `attempt_started_at` in which the claimed execution must end, see `app.runs.attempts.backstop`.
     Null while Punctual knows no limit."""
     heartbeat_at: Mapped[datetime | None]
-    """The last sign of life for processes of releases without leases."""
+    """The last sign of life for processes of releases without leases. For a queued run, the time until which an app
+    holds its message, see `run_conditions.IS_HELD_BY_APP`."""
     overflow: Mapped[str | None]
     """The host or target for which a queued run waits without a message, see `app.dispatch.sweep`. It remains
     after the start, and explains the delay."""
     respects_overlap: Mapped[bool | None]
     """Whether a run that a person has retried must not execute beside another run of its task. Null for other runs."""
     resends: Mapped[int | None] = mapped_column(SmallInteger)
-    """How often the attempt was sent to a connected app again, see `app.runs.resends`."""
+    """How often the attempt was sent to a connected app again, see `app.runs.resends`. Null differs from 0, see
+    `run_conditions.IS_LEFT_TO_FIRING`."""
     returned_claims: Mapped[list[UUID] | None] = mapped_column(ARRAY(Uuid))
     """The claims for this attempt that a connected app has given up. A delayed repetition must not be granted."""
     sending: Mapped[JSON | None] = mapped_column(JSONB(none_as_null=True), deferred=True)

@@ -11,10 +11,10 @@ from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
 
-from sqlalchemy import ColumnElement, Select, and_, case, func, select, tuple_, update
+from sqlalchemy import ColumnElement, Select, Text, and_, case, func, select, tuple_, update
 from sqlalchemy.orm import Session
 
-from app import settings
+from app import db, settings
 from app.db import run_conditions
 from app.enums import NodeKind, Reason, RunState, Trigger
 from app.messages import EXTERNAL_GRACE, MAX_APP_ABSENCE, Message, RunReference
@@ -94,23 +94,23 @@ def _undelivered(reference: RunReference) -> attempts.Failure:
 
 def find_sweepable(session: Session, queues: Collection[str]) -> list[str]:
     """Return those queues that have runs for `sweep`."""
-    return [queue for queue in queues if session.scalar(select(Run.id).where(*_is_sweepable(queue)).limit(1))]
+    return _find_queues(session, queues, _is_sweepable())
 
 
 def sweep(session: Session, queue: str) -> list[UUID]:
     """Send the overdue runs of a queue again, because one of its workers has room."""
-    return resend(session, *_is_sweepable(queue))
+    return resend(session, Run.queue == queue, _is_sweepable())
 
 
-def _is_sweepable(queue: str) -> tuple[Any, ...]:
+def _is_sweepable() -> ColumnElement[bool]:
     doublings = func.greatest(func.coalesce(Run.resends, 0) - QUICK_RESENDS, 0)
     delay = func.make_interval(0, 0, 0, 0, 0, 0, OVERDUE_AFTER.total_seconds() * func.power(2, doublings))
     oldest_report = func.extract("epoch", func.statement_timestamp() - MAX_REPORT_AGE)
-    has_reported = _workers(queue).where(Node.details["reported_at"].as_float() > oldest_report).exists()
-    return (
-        *_is_unheld(queue, delay),
+    has_reported = _workers().where(Node.details["reported_at"].as_float() > oldest_report).exists()
+    return and_(
+        _is_unheld(delay),
         has_reported,
-        ~_has_worker_without_claims(queue),
+        ~_has_worker_without_claims(),
         external.connected_target(MAX_APP_ABSENCE).exists(),
         ~_is_at_most_once(),
     )
@@ -118,19 +118,27 @@ def _is_sweepable(queue: str) -> tuple[Any, ...]:
 
 def find_overdue(session: Session, queues: Collection[str]) -> list[str]:
     """Return those queues that have a run which no worker has fetched for a while."""
-    return [queue for queue in queues if session.scalar(select(Run.id).where(_is_overdue(queue)).limit(1))]
+    return _find_queues(session, queues, _is_overdue())
+
+
+def _find_queues(session: Session, queues: Collection[str], condition: ColumnElement[bool]) -> list[str]:
+    """Use one statement, because each idle worker of an app asks for all its queues every 2 s."""
+    wanted = db.parameter_table("wanted", queue=Text()).c.queue
+    query = select(wanted).where(select(Run.id).where(Run.queue == wanted, condition).limit(1).exists())
+    return list(session.scalars(query, db.table_values("wanted", queue=queues)))
 
 
 def resend_lost(session: Session, queue: str, sent_before: datetime) -> list[UUID]:
     """Send the runs again that no worker holds, although all messages from before this time have left the queue."""
-    return resend(session, _is_overdue(queue), Run.published_at < sent_before - external.MAX_REPORT_DELAY)
+    has_left = Run.published_at < sent_before - external.MAX_REPORT_DELAY
+    return resend(session, Run.queue == queue, _is_overdue(), has_left)
 
 
-def _is_overdue(queue: str) -> ColumnElement[bool]:
+def _is_overdue() -> ColumnElement[bool]:
     """Return the condition for a suspicion. It comes sooner for the runs that the sweep leaves out."""
     is_old = Run.published_at < func.statement_timestamp() - EXTERNAL_GRACE - external.MAX_REPORT_DELAY
-    is_left_out = _is_at_most_once() & ~_has_worker_without_claims(queue)
-    return and_(*_is_unheld(queue, external.MAX_REPORT_DELAY), is_old | is_left_out)
+    is_left_out = _is_at_most_once() & ~_has_worker_without_claims()
+    return _is_unheld(external.MAX_REPORT_DELAY) & (is_old | is_left_out)
 
 
 def hold_back(session: Session, pending: Sequence[Any]) -> list[Any]:
@@ -141,7 +149,7 @@ def hold_back(session: Session, pending: Sequence[Any]) -> list[Any]:
     if not pending or not settings.load().external_queues:
         return list(pending)
     # only firing sends a run without reserving it, and no backfill, resend or NEVER_SENT run comes from there
-    may_be_sent = Run.published_at.is_not(None) | (Run.resends.is_(None) & (Run.trigger != Trigger.BACKFILL))
+    may_be_sent = Run.published_at.is_not(None) | (run_conditions.IS_LEFT_TO_FIRING & (Run.trigger != Trigger.BACKFILL))
     held = session.scalars(
         select(Run.id).where(
             tuple_(Run.id, Run.scheduled_for).in_([(run.id, run.scheduled_for) for run in pending]),
@@ -149,7 +157,7 @@ def hold_back(session: Session, pending: Sequence[Any]) -> list[Any]:
             may_be_sent,
             _is_at_most_once(),
             external.connected_target(MAX_APP_ABSENCE).exists(),
-            ~_has_worker_without_claims(Run.queue),
+            ~_has_worker_without_claims(),
         )
     ).all()
     if keys := [(run.id, run.scheduled_for) for run in pending if run.id in held]:
@@ -171,14 +179,9 @@ def _update(session: Session, keys: Sequence[tuple[Any, ...]], **values: Any) ->
     session.execute(statement.execution_options(synchronize_session=False))
 
 
-def _is_unheld(queue: str, delay: Any) -> tuple[Any, ...]:
-    now = func.statement_timestamp()
-    return (
-        run_conditions.in_state(RunState.QUEUED),
-        Run.queue == queue,
-        Run.published_at < now - delay,
-        func.coalesce(Run.heartbeat_at, Run.published_at) < now,
-    )
+def _is_unheld(delay: Any) -> ColumnElement[bool]:
+    is_old = Run.published_at < func.statement_timestamp() - delay
+    return and_(run_conditions.in_state(RunState.QUEUED), is_old, ~run_conditions.IS_HELD_BY_APP)
 
 
 def _is_at_most_once() -> ColumnElement[bool]:
@@ -192,10 +195,10 @@ def _is_at_most_once() -> ColumnElement[bool]:
     return select(Task.id).where(Task.id == Run.task_id, is_zero).correlate(Run).exists()
 
 
-def _workers(queue: Any) -> Select[Any]:
-    """Return a subquery for the workers of a queue. A stopped worker stays listed for a minute."""
-    return select(Node.name).where(Node.kind == NodeKind.APP, Node.details["queues"].has_key(queue)).correlate(Run)
+def _workers() -> Select[Any]:
+    """Return a subquery for the workers of a run's queue. A stopped worker stays listed for a minute."""
+    return select(Node.name).where(Node.kind == NodeKind.APP, Node.details["queues"].has_key(Run.queue)).correlate(Run)
 
 
-def _has_worker_without_claims(queue: Any) -> ColumnElement[bool]:
-    return _workers(queue).where(~Node.details.has_key("claims")).exists()
+def _has_worker_without_claims() -> ColumnElement[bool]:
+    return _workers().where(~Node.details.has_key("claims")).exists()
