@@ -3,10 +3,10 @@
 from collections.abc import Mapping
 from datetime import datetime
 
-from sqlalchemy import select, update
+from sqlalchemy import Text, select, update
 from sqlalchemy.orm import Session
 
-from app import errors, models, settings, shards
+from app import db, errors, models, settings, shards
 from app.broker import queue_names
 from app.messages import DEFAULT_QUEUE
 from app.models import Target, Task
@@ -53,12 +53,17 @@ def follow_routes(session: Session, now: datetime, routes: Mapping[str, str]) ->
     Deferred calls stay, and so do tasks on another queue than the previous route, because somebody chose that one.
     """
     known = {row.name: row.queue for row in session.execute(select(Target.name, Target.queue))}
-    for target, queue in sorted(routes.items()):
-        previous = known.get(target) or settings.load().external_queue(target)
-        if queue != previous:
-            session.execute(
-                update(Task)
-                .where(Task.target == target, Task.queue == previous, Task.call_id.is_(None), models.is_in_use(Task))
-                .values(queue=queue, version=Task.version + 1, updated_at=now)
-                .execution_options(synchronize_session=False)
-            )
+    previous = {target: known.get(target) or settings.load().external_queue(target) for target in routes}
+    moved = [target for target in sorted(routes) if routes[target] != previous[target]]
+    if moved:
+        values = db.table_values(
+            "route", target=moved, previous=(previous[name] for name in moved), queue=(routes[name] for name in moved)
+        )
+        route = db.parameter_table("route", target=Text(), previous=Text(), queue=Text()).c
+        statement = (
+            update(Task)
+            .where(Task.target == route.target, Task.queue == route.previous)
+            .where(Task.call_id.is_(None), models.is_in_use(Task))
+            .values(queue=route.queue, version=Task.version + 1, updated_at=now)
+        )
+        db.execute(session, statement, values)

@@ -7,6 +7,7 @@ only report results, with Celery's callbacks.
 import logging
 import math
 import shlex
+import time
 from collections.abc import Iterable
 from datetime import datetime, timedelta
 from functools import partial
@@ -17,7 +18,7 @@ from uuid import UUID
 from celery import Task
 from sqlalchemy.orm import Session
 
-from app import db, messages, secrets, settings, shards
+from app import db, errors, messages, secrets, settings, shards
 from app.broker import run_signatures
 from app.broker.celery_app import celery_app
 from app.enums import Reason
@@ -45,6 +46,9 @@ REASONS = {
 
 MAX_TRANSFER = 5.0
 """Seconds that a report usually takes at most. A slower one has waited while Punctual was unavailable."""
+
+TOO_SLOW = 4.5
+"""Seconds after which a transaction has failed because of its time limit. Connections and locks fail after 3 s."""
 
 log = logging.getLogger(__name__)
 
@@ -84,7 +88,7 @@ def report(self: Task, *, reports: list[Fields], worker: str, sent_at: str | Non
     `sent_at` is the time of sending according to the previous answer, so that it does not depend on the app's clock.
     `shard` is set if another worker has forwarded these reports, because their shard was unavailable.
     """
-    record = partial(_record_all, worker=worker, sent_at=sent_at)
+    record = partial(_record_in_parts, worker=worker, sent_at=sent_at)
     if shard is not None or not shards.are_used():
         with shards.on(shard or shards.FIRST):
             return record(reports)
@@ -94,6 +98,31 @@ def report(self: Task, *, reports: list[Fields], worker: str, sent_at: str | Non
         shard_calls.forward(unavailable, REPORT, {"id": self.request.id, "args": [], "ignore_result": True}, kwargs)
 
     return shard_calls.report_to_each(reports, record, forward)
+
+
+def _record_in_parts(reports: list[Fields], worker: str, sent_at: str | None) -> Fields:
+    """Record reports together, or in halves if that takes too long. A repetition would be just as slow."""
+    began = time.monotonic()
+    try:
+        return _record_all(reports, worker, sent_at)
+    except errors.Unavailable:
+        # the report about a run must wait for PostgreSQL, because the app does not repeat it
+        if time.monotonic() - began < TOO_SLOW or (len(reports) == 1 and "run" in reports[0]):
+            raise
+    halves = _halves(reports)
+    consequence = "dividing them" if halves else "waiting for the next"
+    log.warning("recording %d reports of %s took too long, %s", len(reports), worker, consequence)
+    answer = shard_calls.merge([_record_in_parts(half, worker, sent_at) for half in halves])
+    return answer and answer | {"warning": None}  # a half of the targets may lack all that Punctual knows
+
+
+def _halves(reports: list[Fields]) -> list[list[Fields]]:
+    if middle := len(reports) // 2:
+        return [reports[:middle], reports[middle:]]
+    targets = reports[0].get("targets", ())
+    if middle := len(targets) // 2:
+        return [[reports[0] | {"targets": half}] for half in (targets[:middle], targets[middle:])]
+    return []
 
 
 def _record_all(reports: list[Fields], worker: str, sent_at: str | None) -> Fields:

@@ -57,6 +57,12 @@ def report_to_each(reports: Sequence[Fields], record: Callable[[list[Fields]], F
         except errors.Unavailable:
             if of_runs := [report for report in own if "run" in report]:
                 forward_rest(shard, of_runs)
+    return merge(answers)
+
+
+def merge(answers: Sequence[Fields]) -> Fields:
+    """Return one answer for reports that were recorded in parts."""
+    answers = [answer for answer in answers if answer]
     if not answers:
         return {}
     merged = {name: [each for answer in answers for each in answer[name]] for name in ("stop", "cancel", "drop")}
