@@ -38,6 +38,8 @@ class Queue:
     """Number of processes of the workers that consume it."""
     waiting: int
     """Number of fired runs that no worker has claimed, except runs that wait for a limit."""
+    backlog: int
+    """Number of those that were sent, and wait for nothing but a worker with room."""
     running: int
     """Number of running runs, including runs that occupy no process."""
     oldest: timedelta | None
@@ -89,6 +91,7 @@ def _queues(session: Session, now: datetime, workers: Sequence[Node]) -> list[Qu
                 name=name,
                 processes=processes[name],
                 waiting=row.waiting if row else 0,
+                backlog=row.backlog if row else 0,
                 running=row.running if row else 0,
                 oldest=oldest,
             )
@@ -97,13 +100,14 @@ def _queues(session: Session, now: datetime, workers: Sequence[Node]) -> list[Qu
 
 
 @cache
-def _count_runs() -> Select[str, int, datetime, int]:
+def _count_runs() -> Select[str, int, int, datetime, int]:
     is_waiting = Run.state != RunState.RUNNING
     # an index finds the runs that do not wait for a limit, however many others do
     is_unlimited = Run.waits_for.is_(None) | run_conditions.waits_for(Wait.RUN)
     query = select(
         Run.queue,
         func.count().filter(is_waiting).label("waiting"),
+        func.count().filter(is_waiting, Run.waits_for.is_(None)).label("backlog"),
         func.min(Run.fired_at).filter(is_waiting).label("since"),
         func.count().filter(Run.state == RunState.RUNNING).label("running"),
     ).where(run_conditions.in_state(RunState.PENDING, RunState.QUEUED, RunState.RUNNING), is_unlimited)

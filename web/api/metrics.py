@@ -248,6 +248,8 @@ def _queues(
     processes = {queue.name: float(queue.processes) for queue in queues if queue.name not in external}
     messages = {name: float(depth) for name, depth in depths.items() if depth is not None}
     yield gauge("punctual_queue_waiting", "Fired runs that no worker has claimed.", waiting, "queue")
+    backlog = {queue.name: float(queue.backlog) for queue in queues}
+    yield gauge("punctual_queue_backlog", "Unclaimed runs that wait only for a worker with room.", backlog, "queue")
     yield gauge(
         "punctual_queue_oldest_seconds", "Seconds for which the oldest unclaimed run has waited.", oldest, "queue"
     )

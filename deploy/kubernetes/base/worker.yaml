@@ -159,6 +159,14 @@ spec:
         query: max(punctual_forecast_processes{queue="default"})
         threshold: "48"  # the small processes that fit into the memory limit of a worker
         ignoreNullValues: "true"
+    # A worker that is behind drops the messages of its backlog, and pulls the runs from PostgreSQL.
+    - type: prometheus
+      metricType: AverageValue
+      metadata:
+        serverAddress: http://prometheus-operated.monitoring.svc:9090
+        query: max(punctual_queue_backlog{queue="default"})
+        threshold: "48"
+        ignoreNullValues: "true"
 ---
 apiVersion: keda.sh/v1alpha1
 kind: TriggerAuthentication
