@@ -151,8 +151,13 @@ class Stack:
 
     def control(self, command, timeout=60, **arguments):
         """Return the answer of the only worker to `celery control COMMAND` or `celery inspect COMMAND`."""
-        [answer] = self.app.control.broadcast(command, arguments=arguments, reply=True, timeout=timeout, limit=1)
-        return next(iter(answer.values()))
+        # A worker logs that it is ready just before it subscribes to commands on Redis, so the first may be lost.
+        for seconds in (min(5, timeout), timeout):
+            for answer in self.app.control.broadcast(
+                command, arguments=arguments, reply=True, timeout=seconds, limit=1
+            ):
+                return next(iter(answer.values()))
+        raise TimeoutError(f"no answer to {command}")
 
     @contextmanager
     def browser(self):
