@@ -13,6 +13,7 @@ import psutil
 
 MEMBERSHIP = Path("/proc/self/cgroup")
 GROUPS = Path("/sys/fs/cgroup")
+SCHEDULER_STATISTICS = Path("/proc/thread-self/schedstat")
 
 MEMORY_FILES = (
     ("memory.max", "memory.current", ""),
@@ -49,6 +50,26 @@ def processors() -> int:
                 if quota > 0:
                     counts.append(math.ceil(quota / period))
     return min(counts)
+
+
+def processor_times() -> tuple[float, float]:
+    """Return the seconds for which this process's processors were spare since the boot, and all their seconds.
+
+    The time of programs with a lower priority is spare, because these yield.
+    """
+    times = psutil.cpu_times(percpu=True)
+    if hasattr(os, "sched_getaffinity"):
+        times = [each for number, each in enumerate(times) if number in os.sched_getaffinity(0)] or times
+    spare = sum(each.idle + each.nice + getattr(each, "iowait", 0) for each in times)
+    return spare, spare + sum(each.user + each.system for each in times)
+
+
+def processor_wait() -> float:
+    """Return the seconds for which this thread has waited for a processor, or 0 if the system does not count them."""
+    try:
+        return int(_words(SCHEDULER_STATISTICS)[1]) / 1e9
+    except (OSError, LookupError, ValueError):
+        return 0.0
 
 
 def spare_memory() -> int:

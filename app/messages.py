@@ -79,7 +79,7 @@ MAX_APP_ABSENCE = timedelta(days=1)
 """Time without any sign of a connected app after which it counts as no longer connected."""
 
 START_TIMEOUT = timedelta(seconds=2)
-"""A worker may only start the runs of a batch within this time after it claimed the batch."""
+"""Time for which the runs of a batch may wait behind others before they are requeued."""
 
 PRELOAD_WINDOW = timedelta(seconds=3)
 """Time after a preloaded slot during which the beats leave its tasks to the workers."""
@@ -358,6 +358,12 @@ def references(message: Any) -> list[RunReference]:
     if isinstance(reference, int):
         return [each.reference for each in Batch.decode(message.payload[0][0]).messages]
     return [RunReference.decode(reference)]
+
+
+def first_reference(message: Any) -> RunReference:
+    """Return the first reference of a received message, and decode no other."""
+    reference = message.headers[HEADER]
+    return RunReference.decode(message.payload[0][0]["runs"][0][0] if isinstance(reference, int) else reference)
 
 
 BrokerMessage = Message | Batch

@@ -32,6 +32,7 @@ from app.shards import availability
 from app.telemetry import logs, metrics, metrics_server, tracing
 from punctual.celery import forks
 from workers import cancellation, task_modules
+from workers.apps import report_inbox
 from workers.apps.app_claims import AppClaims
 from workers.apps.deferred_calls import DeferredCallRouter, DeferredCalls
 from workers.attempt import child_processes, output
@@ -41,7 +42,9 @@ from workers.event_loop import process
 from workers.event_loop.consumer import AsyncRuns
 from workers.event_loop.pool import loops
 from workers.node import announcements, housekeeping
+from workers.node.consumer import RunConsumer
 from workers.pool import requests, sizing
+from workers.pool.recorder import recorder
 
 BUILT_IN = (
     "workers.apps.remote_api",
@@ -53,11 +56,8 @@ BUILT_IN = (
 )
 OPTIONAL = ("workers.targets.shell",) if settings.load().PUNCTUAL_SHELL else ()
 
-CONNECTED_PROCESSES = max(1, settings.load().PUNCTUAL_ASYNC_PROCESSES // 2)
-"""Pool processes with their own connections to PostgreSQL. All others use those of the main process."""
-
-MAIN_CONNECTIONS = 2 * CONNECTED_PROCESSES
-"""Connections of the main process for claims and records."""
+MAIN_CONNECTIONS = 2 * max(1, settings.load().PUNCTUAL_ASYNC_PROCESSES // 2)
+"""Connections that the threads of the main process share, also for the output of pool processes."""
 
 # The processes of a worker inherit memory, sockets and signal handlers. On macOS the default is `spawn`.
 billiard.set_start_method("fork", force=True)
@@ -79,7 +79,10 @@ warnings.filterwarnings("ignore", category=CPendingDeprecationWarning, module="c
 
 celery_app.steps["consumer"].add(AsyncRuns)
 
-_threads: list[Any] = [WriteQueue(), DeferredCalls(), AppClaims(), OldRedisKeys()]
+_reports = report_inbox.ReportInbox()
+RunConsumer.inboxes = dict.fromkeys(report_inbox.NAMES, _reports.put)
+
+_threads: list[Any] = [WriteQueue(), DeferredCalls(), AppClaims(), OldRedisKeys(), _reports]
 if shards.are_used():
     _threads.append(DeferredCallRouter())
 
@@ -172,8 +175,7 @@ def _start_pool_process(**_: Any) -> None:
     """Drop the parent's connections, and continue the metrics of the previous process with the same index."""
     signal.signal(cancellation.SIGNAL, signal.SIG_IGN)  # until the first target starts
     db.limit_connections(lookups=1)
-    if current_process().index >= CONNECTED_PROCESSES:
-        relay.use_parent()
+    relay.use_parent()
     metrics.reuse_name(f"child{current_process().index}")
     tracing.start("worker")
     child_processes.allow()
@@ -187,6 +189,7 @@ def _stop_pool_process(**_: Any) -> None:
 
 @signals.worker_ready.connect  # type: ignore[untyped-decorator]
 def _start(sender: Any, **_: Any) -> None:
+    recorder.start(sender.hostname)
     _threads.extend(housekeeping.routines(sender))
     for thread in _threads:
         thread.start()

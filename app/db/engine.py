@@ -110,6 +110,8 @@ class PoolSize(NamedTuple):
 
     kept: int
     extra: int = 0
+    timeout: float | None = 3
+    """Seconds to wait for a connection that is in use."""
 
 
 USUAL_SIZE = PoolSize(5, 10)
@@ -190,7 +192,7 @@ def make_engine(
         url.get_secret_value(),
         pool_size=size.kept,
         max_overflow=size.extra,
-        pool_timeout=3,
+        pool_timeout=size.timeout,
         pool_use_lifo=True,
         use_native_hstore=False,  # no column has that type, and looking it up takes three round trips
         json_deserializer=_read_json,
@@ -282,11 +284,14 @@ def discard_connections() -> None:
 
 
 def limit_connections(lookups: int) -> None:
-    """Give a process of a worker new, small pools."""
+    """Give a process of a worker new, small pools.
+
+    Claims and records wait for their connection without a limit, because they would only join the queue again.
+    """
     if engines.cache_info().currsize:
         discard_connections()
     engines.cache_clear()
-    _sizes.update(default=PoolSize(1, 1), lookups=PoolSize(lookups))
+    _sizes.update(default=PoolSize(1, 1), lookups=PoolSize(lookups, timeout=None))
 
 
 def reserve_connection() -> None:

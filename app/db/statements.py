@@ -135,12 +135,17 @@ class DriverStatement:
             self._cached = str(compiled), compiled.params
         return self._cached
 
-    def __call__(self, parameters: Mapping[str, Any], session: Session | None = None) -> list[tuple[Any, ...]]:
-        """Execute it, in the transaction of `session` if one is given, and return its rows. May raise Unavailable."""
+    def __call__(
+        self, parameters: Mapping[str, Any], session: Session | None = None, *, rows: int = 0
+    ) -> list[tuple[Any, ...]]:
+        """Execute it, in the transaction of `session` if one is given, and return its rows. May raise Unavailable.
+
+        `rows` is the size of its batch, if the parameters do not list the rows.
+        """
         if session is not None:
-            return [tuple(row) for row in execute(session, self.statement, parameters)]
+            return [tuple(row) for row in execute(session, self.statement, parameters, rows=rows)]
         text, constants = self._compiled
         with engine.driver_connection(engine.thread_engines().lookups) as connection:
-            if _needs_new_plans(connection, parameters):
+            if _needs_new_plans(connection, parameters, rows):
                 connection.execute("DISCARD PLANS")
             return connection.execute(text, {**constants, **parameters}, prepare=True).fetchall()

@@ -68,12 +68,6 @@ class Throughput:
     supervisors: Mapping[str, bool] = field(default_factory=dict)
     """Like `event_loops`, but whether these can also supervise threads and programs."""
 
-    def runs_per_batch(self, target: str) -> int:
-        """Return how many runs of a target fit into one message for a pool process."""
-        if target not in self.durations or target in self.unmeasured:
-            return 1
-        return max(1, _max_size(self.durations[target]))
-
     def uses_loop(self, message: Message, *, is_expected: bool) -> bool:
         """Return whether a run goes to an event loop. `is_expected` applies to queues whose workers are unknown."""
         if message.target in self.asynchronous:
@@ -151,15 +145,6 @@ def combine(messages: Sequence[Message], pace: Throughput) -> list[BrokerMessage
     return grouped + for_loops(asynchronous)
 
 
-def for_pool(messages: Sequence[Message], pace: Throughput) -> list[BrokerMessage]:
-    """Combine a part of a backlog into full batches for pool processes."""
-    groups = defaultdict(list)
-    for message in messages:
-        size = pace.runs_per_batch(message.target) if _may_share(message) else 1
-        groups[batch_key(message), size].append(message)
-    return [batch for (_, size), group in groups.items() for batch in split(group, size)]
-
-
 def for_loops(messages: Sequence[Message]) -> list[BrokerMessage]:
     """Combine messages into batches for event loops."""
     groups = defaultdict(list)
@@ -178,7 +163,7 @@ def _may_share(message: Message) -> bool:
     return message.is_batchable and message.reference.attempt == 1
 
 
-def _max_size(duration: float) -> int:
+def max_size(duration: float) -> int:
     """Return how many runs of this duration fit into a batch."""
     return int(MAX_DURATION / max(duration, MAX_DURATION / MAX_RUNS))
 
@@ -186,7 +171,7 @@ def _max_size(duration: float) -> int:
 def _size(count: int, duration: float, processes: int) -> int:
     """Return the number of runs per batch if `count` runs are due."""
     even_size = 1 if count < MIN_RUNS else math.ceil(count / (processes * BATCHES_PER_PROCESS))
-    return min(max(even_size, int(MESSAGE_OVERHEAD / max(duration, MAX_DURATION / MAX_RUNS))), _max_size(duration))
+    return min(max(even_size, int(MESSAGE_OVERHEAD / max(duration, MAX_DURATION / MAX_RUNS))), max_size(duration))
 
 
 def split(messages: Sequence[Message], size: int, *, is_async: bool = False) -> Iterator[BrokerMessage]:

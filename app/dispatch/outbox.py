@@ -213,7 +213,7 @@ def reserve_locked(session: Session, locked: Iterable[Any], **values: Any) -> li
         .execution_options(synchronize_session=False),
         _key_values(keys),
     )
-    rows = read_locked(session, keys)
+    rows = session.execute(_READ_LOCKED, _key_values(keys)).all()
     # A deletion cancels waiting runs, but a worker may requeue or fail a running one at the same moment or later.
     if deleted := [run for run, task in rows if task.state == TaskState.DELETED]:
         _cancel_deleted(session, deleted)
@@ -223,11 +223,6 @@ def reserve_locked(session: Session, locked: Iterable[Any], **values: Any) -> li
                 run.sending = None  # a message that its app has sent calls the former target
             run.target, run.queue = task.target, task.queue
     return [message(task, run) for run, task in rows if run.waits_for is None and task.state != TaskState.DELETED]
-
-
-def read_locked(session: Session, keys: Sequence[Any]) -> Sequence[Any]:
-    """Return each run with its task. A key begins with the id and slot of a run."""
-    return session.execute(_READ_LOCKED, _key_values(keys)).all() if keys else []
 
 
 def _key_values(keys: Sequence[Any]) -> dict[str, list[Any]]:

@@ -1,47 +1,60 @@
-"""The second path from a run to a worker: workers with room take unclaimed runs from PostgreSQL.
+"""The second path from a run to a worker: a worker that is behind pulls unclaimed runs from PostgreSQL.
 
-The sweep only creates messages. A run may therefore have two, and the claim lets one of them start it.
-
-The overflow takes the same path. These runs wait for a place on an event loop, because their host or target has all
-that it may have. Their messages would block the queue, so a worker acknowledges them.
+One statement chooses the runs, takes them, and returns the present definitions of their tasks.
 """
 
-from collections.abc import Collection, Mapping, Sequence
+import time
+from collections import defaultdict, namedtuple
+from collections.abc import Collection, Mapping
 from datetime import datetime, timedelta
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
+from uuid import UUID
 
 from sqlalchemy import DateTime, Text, func, text, update
-from sqlalchemy.orm import Session
 
 from app import db
 from app.db import run_conditions
-from app.dispatch import outbox
-from app.enums import CLAIMABLE, RunState, TaskState
+from app.dispatch import batching, outbox
+from app.enums import CLAIMABLE, RunState
 from app.messages import ASYNC_CANARY, CANARY, Message, RunReference
-from app.models import Run
+from app.models import Run, TaskLike
+from app.runs import attempts, limits
+from app.runs.attempts import claims
 
 HOLD_TIME = timedelta(seconds=2)
-"""Time for which other workers leave a run to the worker that has taken it."""
+"""Time for which other workers leave a run to the event loop for which it was taken."""
+
+MAX_COUNT = 32
+"""Runs of a line that are counted at most, so that a long backlog costs no more than a short one."""
+
+MAX_SKIPPED = 64
+"""Runs at the newest end of a line that a statement passes over because they must keep their order."""
 
 
 class Line(NamedTuple):
-    """The unclaimed runs that share these four values, and that no worker holds."""
+    """The unclaimed runs that share the first four values, and that no worker holds."""
 
     queue: str
     target: str
     resource: str
-    """The host or target for which the runs wait in the overflow. Empty for other runs."""
+    """The host or target for which an event loop had no place. Empty for other runs."""
     priority: int
     first_sent_at: datetime
     now: datetime
     """PostgreSQL's time when the line was read."""
+    runs: int
+    """Their number, up to MAX_COUNT."""
+    duration: timedelta | None
+    """The usual duration of a run, if it is known and the target permits batches."""
 
 
 class Share(NamedTuple):
-    """The runs to take from a line: the oldest ones, if they were sent by this time."""
+    """The places that a line gets. A place holds a batch of `size` runs, or one run that must not share it."""
 
-    runs: int
-    sent_by: datetime
+    places: int
+    newest: int = 0
+    """How many of the places are for the newest runs. The oldest runs get all that these leave."""
+    size: int = 1
 
 
 def find_lines(queues: Collection[str]) -> list[Line]:
@@ -49,48 +62,75 @@ def find_lines(queues: Collection[str]) -> list[Line]:
     return [Line(*row) for row in _FIND_LINES({"queues": list(queues)})]
 
 
-def take(shares: Mapping[Line, Share], hold_time: timedelta) -> list[Message]:
-    """Return messages for runs of these lines, with the present definitions of their tasks."""
-    messages = []
-    with db.lookups() as session:
-        for run, task in hold(session, shares, hold_time):
-            # a canary must pass through the broker, because it proves that this path works
-            if run.target in {CANARY, ASYNC_CANARY} or task.state == TaskState.DELETED or outbox.has_moved(run, task):
-                run.state = RunState.PENDING  # `publish_pending` sends or cancels it
-            else:
-                messages.append(outbox.message(task, run))
-    return messages
+def claim(shares: Mapping[Line, Share], worker: str, claim_id: UUID) -> tuple[dict[Line, list[Message]], claims.Claim]:
+    """Claim runs of these lines. A run that has a place of its own starts now.
+
+    After Unavailable the claim may have succeeded, so call `attempts.requeue_unstarted`.
+    """
+    monotonic = time.monotonic()
+    rows = _execute(_CLAIM, shares, {"worker": worker, "claim_id": claim_id, "for_pool": True})
+    taken = _messages(shares, rows)
+    runs = {message.id for messages in taken.values() for message in messages}
+    return taken, attempts.Claim(runs, rows[0][2] if rows else next(iter(shares)).now, monotonic)
 
 
-def hold(session: Session, shares: Mapping[Line, Share], hold_time: timedelta) -> Sequence[Any]:
-    """Hide runs from the sweeps of other workers for a time. Return each run with its task."""
-    values = db.table_values(
+def hold(shares: Mapping[Line, Share]) -> list[Message]:
+    """Take runs of these lines for an event loop. It claims them itself, because it must first know their hosts."""
+    taken = _messages(shares, _execute(_HOLD, shares, {"for_pool": False})) if shares else {}
+    return [message for messages in taken.values() for message in messages]
+
+
+def _execute(statement: db.DriverStatement, shares: Mapping[Line, Share], values: dict[str, Any]) -> list[Any]:
+    values |= db.table_values(
         "line",
         queue=(line.queue for line in shares),
         target=(line.target for line in shares),
         resource=(line.resource for line in shares),
         priority=(line.priority for line in shares),
-        runs=(share.runs for share in shares.values()),
-        sent_by=(share.sent_by for share in shares.values()),
+        places=(share.places for share in shares.values()),
+        newest=(share.newest for share in shares.values()),
+        size=(share.size for share in shares.values()),
     )
-    held = db.execute(session, _HOLD_OLDEST, values | {"hold_time": hold_time}, rows=sum(values["line_runs"])).all()
-    return outbox.read_locked(session, held)
+    rows = sum(share.places * share.size for share in shares.values())
+    return statement(values | {"hold_time": HOLD_TIME}, rows=rows)
+
+
+def _messages(shares: Mapping[Line, Share], rows: list[Any]) -> dict[Line, list[Message]]:
+    lines, taken = list(shares), defaultdict(list)
+    for position, may_share, _, *values in rows:
+        run = cast("Run", _RunRow(*values[: len(_RunRow._fields)]))
+        task = cast("TaskLike", _TaskRow(*values[len(_RunRow._fields) :]))
+        taken[lines[position - 1]].append(outbox.message(task, run)._replace(is_batchable=may_share))
+    return taken
 
 
 @db.relayed
 def add_overflow(resources: Mapping[RunReference, str]) -> None:
-    """Let unclaimed runs wait for these hosts or targets."""
+    """Move unclaimed runs to the lines of these hosts or targets, so that they do not block the runs of others."""
     sent_at = (reference.sent_at for reference in resources)
     _ADD_OVERFLOW(run_conditions.attempts_values(list(resources), resource=resources.values(), sent_at=sent_at))
 
 
+# The columns that `outbox.message` reads. Objects of the ORM would cost more than executing the runs.
+_RunRow = namedtuple(  # noqa: PYI024 - the models have the types
+    "_RunRow",
+    "id scheduled_for attempt target queue args kwargs limit trigger claim_id published_at expires_at caused_by"
+    " handover due_at",
+)
+_TaskRow = namedtuple(  # noqa: PYI024
+    "_TaskRow",
+    "id name version schedule inherited_timezone priority args kwargs timeout max_lost message_headers"
+    " message_priority sent_by",
+)
+
 # SQL statements, built once at import. These expressions are those of the index `ix_runs_unclaimed`.
 _LINE = "target, coalesce(overflow, ''), coalesce(priority, 5)"
 _SENT_AT = "coalesce(published_at, fired_at)"
-_IS_FREE = """
-    state IN ('pending', 'queued') AND waits_for IS NULL AND coalesce(lease_until, '-infinity') <= statement_timestamp()
+_IS_FREE = f"""
+    state IN ('pending', 'queued') AND waits_for IS NULL AND NOT {run_conditions.IS_HELD_FOR_LOOP}
     AND coalesce(expires_at, 'infinity') >= statement_timestamp()
 """
+_FROM_LINE = f"FROM runs WHERE (queue, {_LINE}) = (line_queue, line_target, resource, line_priority) AND {_IS_FREE}"
 
 # The recursion jumps from one line to the next in the index, because GROUP BY would read all waiting runs.
 _FIND_LINES = db.DriverStatement(
@@ -104,29 +144,97 @@ _FIND_LINES = db.DriverStatement(
                 ORDER BY {_LINE}, {_SENT_AT} LIMIT 1
             ) AS following
         )
-        SELECT *, statement_timestamp() FROM lines WHERE line_target <> '' ORDER BY line_priority DESC, first_sent_at
+        SELECT *, statement_timestamp(),
+            (SELECT count(*) FROM (SELECT {_FROM_LINE} ORDER BY {_SENT_AT} LIMIT {MAX_COUNT}) AS counted),
+            (SELECT duration FROM targets WHERE name = line_target AND is_batchable)
+        FROM lines WHERE line_target <> '' ORDER BY line_priority DESC, first_sent_at
     """)  # noqa: S608 - constants
 )
 
 # Locked runs are skipped, because another worker is taking or claiming them.
-_HOLD_OLDEST = text(f"""
-    WITH oldest AS MATERIALIZED (
-        SELECT id, slot
+_CANDIDATES = f"""
+    SELECT id, scheduled_for AS slot, task_id, target, queue, args, kwargs, handover, attempt, claim_id, "limit"
+    {_FROM_LINE}
+"""
+
+# A run must not overtake an older run of its task, or of its limit. For the range, see `run_conditions.open_runs`.
+# With NOT EXISTS, PostgreSQL may first read all open runs of the task.
+_NEWEST = f"""
+    SELECT * FROM (
+        {_CANDIDATES} ORDER BY {_SENT_AT} DESC, scheduled_for DESC
+        LIMIT newest * size + {MAX_SKIPPED} FOR UPDATE SKIP LOCKED
+    ) AS candidate
+    WHERE "limit" IS NULL AND (
+        SELECT id FROM runs WHERE task_id BETWEEN candidate.task_id AND candidate.task_id AND finished_at IS NULL
+            AND CASE WHEN scheduled_for < slot THEN state IN ('pending', 'queued') AND waits_for IS NULL END
+        ORDER BY task_id LIMIT 1
+    ) IS NULL
+    LIMIT newest * size
+"""  # noqa: S608 - constants
+_ROOM_FOR_OLDEST = "places * size - (SELECT coalesce(max(used), 0) FROM from_newest)"
+_OLDEST = f"""
+    {_CANDIDATES} AND id NOT IN (SELECT id FROM from_newest) ORDER BY {_SENT_AT}, scheduled_for
+    LIMIT {_ROOM_FOR_OLDEST} FOR UPDATE SKIP LOCKED
+"""  # noqa: S608 - constants
+
+# `used` is the room that a run and those before it take, where a place has `size`. `may_share` is the rule of
+# `outbox.message`. The beats send or cancel a run whose task has moved or was deleted, and a canary, because that
+# must prove that the broker delivers. OFFSET keeps the order of the runs.
+_MEASURED = f"""
+    SELECT id, slot, may_share, is_for_beats, sum(CASE
+        WHEN CAST(:for_pool AS boolean) AND NOT may_share THEN size
+        ELSE least(size, 1 + size * bytes / {batching.MAX_BYTES})
+    END) OVER (ROWS UNBOUNDED PRECEDING) AS used
+    FROM ({{runs}}) AS run, LATERAL (
+        SELECT
+            attempt = 1 AND claim_id IS NULL AND max_lost IS DISTINCT FROM 0 AND message_headers = '{{{{}}}}'
+                AS may_share,
+            state = 'deleted' OR target IN ('{CANARY}', '{ASYNC_CANARY}')
+                OR (target, queue) <> (run.target, run.queue) AND coalesce(run.args, run.kwargs) IS NULL
+                AS is_for_beats,
+            octet_length(concat(coalesce(run.args, args), coalesce(run.kwargs, kwargs), handover)) AS bytes
+        FROM tasks WHERE tasks.id = task_id OFFSET 0
+    ) AS task
+"""  # noqa: S608 - constants
+_HELD = "lease_until = statement_timestamp() + CAST(:hold_time AS interval)"
+_CHOOSE = f"""
+    WITH chosen AS MATERIALIZED (
+        SELECT position, size, picked.*
         FROM unnest(
             CAST(:line_queue AS text[]), CAST(:line_target AS text[]), CAST(:line_resource AS text[]),
-            CAST(:line_priority AS integer[]), CAST(:line_runs AS integer[]), CAST(:line_sent_by AS timestamptz[])
-        ) AS line (line_queue, line_target, resource, line_priority, wanted, sent_by),
+            CAST(:line_priority AS integer[]), CAST(:line_places AS integer[]), CAST(:line_newest AS integer[]),
+            CAST(:line_size AS integer[])
+        ) WITH ORDINALITY AS line (line_queue, line_target, resource, line_priority, places, newest, size, position),
         LATERAL (
-            SELECT id, scheduled_for AS slot FROM runs
-            WHERE (queue, {_LINE}) = (line_queue, line_target, resource, line_priority)
-                AND {_SENT_AT} <= sent_by AND {_IS_FREE}
-            ORDER BY {_SENT_AT}, scheduled_for LIMIT wanted FOR UPDATE SKIP LOCKED
-        ) AS chosen
+            WITH from_newest AS MATERIALIZED (
+                SELECT * FROM ({_MEASURED.format(runs=_NEWEST)}) AS measured WHERE used <= newest * size
+            )
+            SELECT * FROM from_newest
+            UNION ALL
+            SELECT * FROM ({_MEASURED.format(runs=_OLDEST)}) AS measured WHERE used <= {_ROOM_FOR_OLDEST}
+        ) AS picked
+    ), returned AS (
+        UPDATE runs SET state = 'pending', {_HELD}
+        FROM chosen WHERE runs.id = chosen.id AND scheduled_for = slot AND is_for_beats
     )
-    UPDATE runs SET lease_until = statement_timestamp() + CAST(:hold_time AS interval)
-    FROM oldest WHERE runs.id = oldest.id AND scheduled_for = slot
-    RETURNING runs.id, scheduled_for
-""")  # noqa: S608 - constants
+"""  # noqa: S608 - constants
+_TAKE_CHOSEN = f"""
+    FROM chosen WHERE runs.id = chosen.id AND scheduled_for = slot AND NOT is_for_beats
+    RETURNING position, may_share, task_id, {", ".join(f'runs."{name}"' for name in _RunRow._fields)}
+"""
+_READ = f"""
+    SELECT position, may_share, statement_timestamp(), {", ".join(f'claimed."{name}"' for name in _RunRow._fields)},
+        task.*
+    FROM claimed, LATERAL (SELECT {", ".join(_TaskRow._fields)} FROM tasks WHERE id = task_id OFFSET 0) AS task
+    ORDER BY scheduled_for
+"""  # noqa: S608 - constants
+_HOLD = db.DriverStatement(text(f"{_CHOOSE}, claimed AS (UPDATE runs SET {_HELD} {_TAKE_CHOSEN}) {_READ}"))  # noqa: S608
+_CLAIM = db.DriverStatement(
+    text(f"""
+        {_CHOOSE}, claimed AS (UPDATE runs SET {claims.values("size = 1 OR NOT may_share")} {_TAKE_CHOSEN}),
+        counted AS ({limits.COUNT_LATE_STARTS}) {_READ}
+    """)  # noqa: S608 - constants
+)
 
 _added = run_conditions.attempts_table(resource=Text(), sent_at=DateTime(timezone=True))
 _ADD_OVERFLOW = db.DriverStatement(

@@ -2,7 +2,7 @@
 
 In a beat: `fired` (runs are committed but not published), `published` (not yet confirmed), `confirmed` (PostgreSQL and
 Redis are not updated yet). In a worker: `claimed` (the target is not called yet), `called` (the result is not recorded
-yet), `recorded` (the message is not acknowledged yet).
+yet), `recorded` (the pool process has not answered yet).
 
 PUNCTUAL_FAIL_POINT enables one fail point. The setting is only accepted if the name of the database contains `drill` or
 `test`.

@@ -147,8 +147,8 @@ class TaskSchema(SizedSchema):
         9,
         load_default=5,
         metadata={
-            "description": "Among waiting runs, higher numbers start first; 9 is the highest. With Redis or RabbitMQ"
-            " before 4.3 as the broker, queues tell apart at most two levels: 0 to 5, and 6 to 9."
+            "description": "In a backlog, runs with higher numbers start first; 9 is the highest. In the queue of"
+            " another Celery app, its broker decides the order."
         },
     )
     schedule = JsonObject(

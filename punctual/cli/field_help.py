@@ -20,9 +20,8 @@ FIELD_HELP = {
         "The queue for the runs. A worker must read it. For a target of another app, the default "
         "is that app's queue. New tasks have `default`.",
     "priority":
-        "Among waiting runs, higher numbers start first; 9 is the highest. With Redis or RabbitMQ"
-        " before 4.3 as the broker, queues tell apart at most two levels: 0 to 5, and 6 to 9. New"
-        " tasks have `5`.",
+        "In a backlog, runs with higher numbers start first; 9 is the highest. In the queue of "
+        "another Celery app, its broker decides the order. New tasks have `5`.",
     "schedule":
         "When the task is due: now, once, at an interval, by a cron expression, by a recurrence "
         "rule, or after another task.",

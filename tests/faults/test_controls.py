@@ -65,11 +65,11 @@ class Courier:
         return list(batch)
 
     def deliver(self, message):
-        from app.messages import Batch  # noqa: PLC0415 - only after the environment stands
-        from workers.pool import execution  # noqa: PLC0415
+        from support import executor  # noqa: PLC0415 - only after the environment stands
+
         from workers.targets import http  # noqa: F401, PLC0415 - registers the target
 
-        execution.execute(Batch.of([message]).encode(), "control", uuid4())
+        executor.execute([message], "control")
 
 
 class Scene:

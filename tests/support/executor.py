@@ -5,12 +5,31 @@ from uuid import uuid4
 
 from sqlalchemy import select, update
 
+from app.messages import Batch
 from app.models import Heartbeat, Run
 from app.runs import attempts
+from workers.attempt import outcomes
+from workers.pool import execution, jobs
 
 
 def claim(reference, worker):
     return bool(attempts.claim([reference], worker, uuid4()).runs)
+
+
+def claim_job(messages, worker):
+    [job] = jobs.Claimer(worker).claim([Batch.of(messages)])
+    return job
+
+
+def record_for(worker):
+    """Return a function that records outcomes at once, in place of the worker's main process."""
+    return lambda ended, **_: outcomes.record(ended, worker)
+
+
+def execute(messages, worker="w@h"):
+    """Claim, execute and record the runs of one message in this process. Return None if no run could be claimed."""
+    job = claim_job(messages, worker)
+    return execution.execute(job, worker, record_for(worker)) if job.batch.messages else None
 
 
 def succeed(reference, result):

@@ -16,8 +16,7 @@ fire = firing.fire
 
 def sweep_all(queue="default"):
     """Return the messages that a worker with much room takes, however recently they were sent."""
-    shares = {line: sweep.Share(10_000, line.now) for line in sweep.find_lines([queue])}
-    return sweep.take(shares, sweep.HOLD_TIME)
+    return sweep.hold({line: sweep.Share(10_000) for line in sweep.find_lines([queue])})
 
 
 def burst_at(slot):

@@ -3,6 +3,7 @@
 import asyncio
 import base64
 import threading
+import time
 from contextlib import contextmanager, suppress
 from email import message_from_bytes
 from email.policy import default
@@ -87,6 +88,7 @@ class _Echo(BaseHTTPRequestHandler):
     def do_POST(self):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0))).decode()
         self.server.seen.append((self.path, dict(self.headers), body))
+        time.sleep(self.server.delay)
         everything = f"{self.path}\n{unquote(self.path)}\n{self.headers}\n{body}"
         answer = f"{everything}\n{base64.b64encode(everything.encode()).decode()}".encode()
         self.send_response(302 if "moved" in self.path else 200)
@@ -105,7 +107,7 @@ class _Echo(BaseHTTPRequestHandler):
 def echo():
     """Run a server that answers with the request, also in base64. A path with `moved` is redirected to itself."""
     with _served(_Echo) as server:
-        server.seen = []
+        server.seen, server.delay = [], 0
         yield server
 
 

@@ -27,9 +27,9 @@ def test_a_reader_never_sees_a_partly_written_page():
             return self.number
 
     try:
-        page.set_next(ReadingNumber(7))
+        page.set_next(ReadingNumber(7), 1.0)
         page.begin(ReadingNumber(7), at + timedelta(seconds=1))
-        page.set_next(ReadingNumber(8))
+        page.set_next(ReadingNumber(8), 1.0)
         page.begin(ReadingNumber(8), at + timedelta(seconds=2))
     finally:
         page.close()

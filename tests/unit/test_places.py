@@ -42,11 +42,17 @@ def test_only_the_runs_of_a_slow_host_overflow(places):
 
 def test_no_more_runs_are_fetched_than_can_start(places):
     running, _ = arrive(places, "slow", 500)
-    assert places.wanted(["slow"], 2.0) == {}
+    assert places.wanted({"slow": 5}, 2.0) == {}
     for run in running[:7]:
         places.release(run, "slow", 30.0)
-    assert places.wanted(["slow"], 30.0) == {"slow": 7}
-    assert sum(places.wanted(map(str, range(500)), 30.0).values()) == places.free
+    assert places.wanted({"slow": 5}, 30.0) == {"slow": 7}
+    assert sum(places.wanted(dict.fromkeys(map(str, range(500)), 5), 30.0).values()) == places.free
+
+
+def test_the_overflow_with_the_higher_priority_gets_the_free_places(places):
+    wanted = places.wanted({"usual": 5, "low": 0, "urgent": 9}, 0.0)
+    assert list(wanted) == ["urgent", "usual", "low"]
+    assert wanted["urgent"] > wanted["low"]
 
 
 def test_unused_hosts_are_forgotten(places):
@@ -83,9 +89,9 @@ def test_an_urgent_run_behind_a_low_one_precedes_preloaded_slots(places):
 def test_preloaded_slots_leave_the_places_of_a_slow_host_to_its_overflow(places):
     [first, *_], _ = arrive(places, "host", 500)
     places.add_preloaded("newer", "host", until=9.0)
-    assert places.wanted(["host"], 2.0) == {}
+    assert places.wanted({"host": 5}, 2.0) == {}
     places.release(first, "host", 2.5)
-    assert (places.assign(2.5), places.wanted(["host"], 3.0)) == (([], []), {"host": 1})
+    assert (places.assign(2.5), places.wanted({"host": 5}, 3.0)) == (([], []), {"host": 1})
     assert places.assign(6.0) == (["newer"], []), "the overflow is no longer offered"
 
 

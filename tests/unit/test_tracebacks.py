@@ -8,7 +8,7 @@ from uuid import uuid4
 import pytest
 
 from app.broker.celery_app import celery_app
-from app.messages import Batch, Message, RunReference
+from app.messages import Message, RunReference
 from workers.pool import time_limits
 from workers.pool.execution import Execution
 from workers.targets import debug, http
@@ -20,7 +20,7 @@ def error_of(function, *args):
     celery_app.tasks.pop("test.function", None)
     celery_app.task(function, name="test.function", shared=False)  # other tests create apps
     message = Message(reference, "test.function", "default", 5, [*args], {}, timedelta(minutes=1))
-    return Execution(Batch.of([message]), "w", message.id).call(message).error
+    return Execution(None, "w").call(message).error
 
 
 def divide():

@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any, NamedTuple
-from uuid import uuid4
+from uuid import UUID, uuid4
 
 from celery.exceptions import Retry, SoftTimeLimitExceeded
 
@@ -139,10 +139,10 @@ def _log_failures(ended: Sequence[EndedAttempt], states: Mapping[RunReference, R
         log.warning("%s %s: attempt %d: %s", subject, *failure)
 
 
-def reject(references: Sequence[RunReference], worker: str, exc: BaseException) -> None:
+def reject(references: Sequence[RunReference], worker: str, exc: BaseException, claim_id: UUID | None = None) -> None:
     """Fail runs that this worker cannot execute, unless another worker has claimed them."""
     error = {"type": type(exc).__name__, "message": str(exc), "traceback": None}
-    claimed = attempts.claim(references, worker, uuid4()).runs
+    claimed = attempts.claim(references, worker, claim_id or uuid4()).runs
     attempts.finish(
         [Failure(reference=each, reason=Reason.REJECTED, error=error) for each in references if each.run in claimed]
     )

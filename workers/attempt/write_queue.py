@@ -17,10 +17,10 @@ RETRY_INTERVAL = 0.5
 
 log = logging.getLogger(__name__)
 
-_writes: queue.SimpleQueue[Callable[[], None]] = queue.SimpleQueue()
+_writes: queue.SimpleQueue[Callable[[], object]] = queue.SimpleQueue()
 
 
-def put(job: Callable[[], None]) -> None:
+def put(job: Callable[[], object]) -> None:
     """Queue a database write."""
     _writes.put(job)
 
@@ -37,7 +37,7 @@ class WriteQueue(threading.Thread):
             with contextlib.suppress(queue.Empty):
                 self.execute(_writes.get(timeout=RETRY_INTERVAL))
 
-    def execute(self, job: Callable[[], None]) -> None:
+    def execute(self, job: Callable[[], object]) -> None:
         """Execute a write. Queue it again if PostgreSQL is unavailable."""
         try:
             job()

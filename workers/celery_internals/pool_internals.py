@@ -93,6 +93,22 @@ def idle_processes(pool: Any) -> list[Any]:
     ]
 
 
+def count_ready(task_pool: Any) -> int:
+    """Return the number of processes of Celery's pool that accept jobs, now or after their current one."""
+    return min(len(task_pool._pool._all_inqueues), len(task_pool._pool._pool))
+
+
+def withdraw(task_pool: Any, request: Any) -> bool:
+    """Take a message back from Celery's pool. Return False if a process has received it."""
+    job = request._apply_result and request._apply_result()
+    if request.worker_pid or (job is not None and job._write_to):
+        return False
+    with contextlib.suppress(ValueError):  # it waits for Celery's semaphore, which is cleared
+        task_pool._pool.outbound_buffer.remove(job)
+        job.discard()
+    return True
+
+
 def end_idle(pool: Any, count: int) -> int:
     """Request up to `count` idle processes to end. Return their number.
 

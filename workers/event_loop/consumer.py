@@ -35,10 +35,6 @@ class AsyncRequest(RunRequest):
     has_ended = False
     is_cancelled = False
 
-    def __init__(self, message: Any, **options: Any) -> None:
-        super().__init__(message, **options)
-        _ = self.references  # raises an exception for an invalid message
-
     def start(self, consumer: Any) -> None:
         """Pass the runs to an event loop process."""
         # a message may be acknowledged on Celery's own thread only

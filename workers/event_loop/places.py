@@ -7,7 +7,7 @@ only a small share, unless it has just proved to be quick. So there is room even
 import bisect
 import math
 from collections import defaultdict, deque
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
@@ -114,10 +114,14 @@ class Places(Generic[Run]):
         del self.resources[name].running[run]
         self.free += 1
 
-    def wanted(self, names: Iterable[str], now: float) -> dict[str, int]:
-        """Return how many runs to fetch from the overflow of these resources. Those with few places come first."""
+    def wanted(self, priorities: Mapping[str, int], now: float) -> dict[str, int]:
+        """Return how many runs to fetch from the overflow of these resources: by priority, then by few places."""
+
+        def order(name: str) -> tuple[int, int, float]:
+            return -priorities[name], len(self.resources[name].running), self.resources[name].last_end
+
         counts, free = {}, self.free
-        for name in sorted(names, key=lambda name: (len(self.resources[name].running), self.resources[name].last_end)):
+        for name in sorted(priorities, key=order):
             resource, places = self.resources[name], self._places(name, free, now)
             free -= places
             # a quick resource will free about as many places again before the next call

@@ -15,6 +15,7 @@ from typing import Any
 
 from app import db, errors, machine, settings
 from app.dispatch import batching, sweep
+from app.dispatch.shares import Shares
 from app.messages import Batch, RunReference
 from app.runs.attempts import Verdict
 from app.telemetry import logs
@@ -54,8 +55,10 @@ class LoopPool:
         self.max_commands: int | None = None
         """The operator's maximum of processes, if any."""
         self.wakes_sweep = threading.Event()
-        self.offered: dict[str, sweep.Line] = {}
-        """The line of the overflow from which each host or target gets its next runs."""
+        self.needs_search = False
+        self.offered: dict[str, list[sweep.Line]] = {}
+        """The lines of each host or target for which a process had no place, with the highest priority first."""
+        self.shares = Shares()
         self.fetching: set[LoopProcess] = set()
         """The processes for which runs are being fetched from the overflow."""
         self.is_stopping = False
@@ -136,20 +139,28 @@ class LoopPool:
         else:
             self.fork_outage.end("processes can be started again")
 
+    def search_soon(self, *_: Any) -> None:
+        """Wake the sweep, because there is room for pulled runs, or a new line."""
+        self.needs_search = True
+        self.wakes_sweep.set()
+
     def offer(self, lines: Sequence[sweep.Line]) -> None:
-        """Ask the processes how many runs of the overflow they can start. The first line of a resource gets them."""
-        self.offered = {line.resource: line for line in reversed(lines)}
-        by_kind = defaultdict(list)
-        for name in self.offered:
+        """Ask the processes how many runs of these hosts and targets they can start."""
+        offered = defaultdict(list)
+        for line in lines:
+            offered[line.resource].append(line)
+        self.offered = dict(offered)
+        by_kind: dict[Kind, dict[str, int]] = defaultdict(dict)
+        for name, [first, *_] in offered.items():
             shortages.note(*resources.bottleneck(name, has_maximum=self.max_commands is not None))
-            by_kind[resources.kind(name)].append(name)
+            by_kind[resources.kind(name)][name] = first.priority
         for kind, names in by_kind.items():
             if kind == Kind.ASYNC and self.min_size == self.size:  # nothing is forked, so it need not wait
                 self._offer(kind, names)
             else:
                 self.on_main_thread(partial(self._offer, kind, names))
 
-    def _offer(self, kind: Kind, names: Sequence[str]) -> None:
+    def _offer(self, kind: Kind, names: Mapping[str, int]) -> None:
         for each in self._provide(kind):
             each.command(offer=names)
 
@@ -157,7 +168,7 @@ class LoopPool:
         if "is_damaged" in report:
             self._spend(process)
         if "has_overflow" in report:
-            self.wakes_sweep.set()
+            self.search_soon()
         if "wanted" in report and process not in self.fetching and not self.is_stopping:
             self.fetching.add(process)
             write_queue.put(partial(self._fetch, process, report["wanted"]))
@@ -173,9 +184,11 @@ class LoopPool:
     def _fetch(self, process: LoopProcess, wanted: Mapping[str, int]) -> None:
         """Pass runs from the overflow to a process."""
         offered = self.offered  # the sweep may replace it meanwhile
-        shares = {offered[name]: sweep.Share(wanted[name], offered[name].now) for name in wanted.keys() & offered}
+        shares: dict[sweep.Line, sweep.Share] = {}
+        for name in wanted.keys() & offered:
+            shares |= self.shares.choose(offered[name], wanted[name], lambda _: 1)
         try:
-            for batch in batching.for_loops(sweep.take(shares, sweep.HOLD_TIME)):
+            for batch in batching.for_loops(sweep.hold(shares)):
                 runs = Batch.of(batch.messages)
                 process.submit(Delivery([message.reference for message in runs.messages], runs.encode()))
         finally:

@@ -31,11 +31,11 @@ from app.runs.attempts import preloads
 from app.telemetry import metrics, tracing
 from workers.attempt import child_processes, outcomes, output
 from workers.attempt.outcomes import EndedAttempt
+from workers.attempt.writer import Writer
 from workers.celery_internals import task_stack
 from workers.event_loop import own_logs, resources, threads, wire
 from workers.event_loop.places import Places
 from workers.event_loop.runs import QUICK_RUN, Execution, task_factory
-from workers.event_loop.writer import Writer
 
 HEARTBEAT_INTERVAL = 0.25
 """Seconds between two signs of life of the loop."""
@@ -148,7 +148,7 @@ class EventLoop:
         for number, position, reason in command.get("interrupt", ()):
             if each := self.running.get((number, position)):
                 each.interrupt(Reason(reason))
-        if wanted := self.places.wanted(command.get("offer", ()), now):
+        if wanted := self.places.wanted(command.get("offer", {}), now):
             self._report(wanted=wanted)
 
     def _hold(self, items: Sequence[Execution]) -> None:

@@ -5,21 +5,23 @@ kills a process, but asks it to end: see `pool_internals.end_idle` and docs/expl
 """
 
 import logging
+import math
 import time
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
-from celery.worker import autoscale, state
+from celery.worker import autoscale
 
-from app import settings
+from app import machine, settings
 from app.monitoring import bottlenecks
 from app.monitoring.bottlenecks import Capacity
 from workers.attempt import shortages
 from workers.celery_internals import pool_internals
 from workers.event_loop.pool import loops
-from workers.pool import requests, sizing
+from workers.pool import durations, requests, sizing
+from workers.pool.intake import intake
 
 TIMEOUT_SECONDS = 0.2
 """Seconds that a run must wait before a process is started, because starting a process costs more than executing a
@@ -31,8 +33,8 @@ MAX_STEP = 8
 PAUSE_SHARE = 0.25
 """The pause after forks, as a share of their duration."""
 
-URGENT_AFTER = 5.0
-"""Seconds of waiting after which a run gets a process although the processors are busy."""
+LONG_RUN = 5.0
+"""Seconds after which a run is replaced by a new process, although the processors are full."""
 
 log = logging.getLogger(__name__)
 
@@ -69,7 +71,7 @@ class ScalingPolicy:
         return self.peaks[0][1]
 
     def decide(self, now: float, processes: int, needed: int, room: Callable[[], int]) -> ScalingDecision | None:
-        """Decide on a change. `needed` is the number of messages that this worker holds, executing or waiting.
+        """Decide on a change. `needed` is the number of processes that executing and waiting work could use.
 
         `room` returns how many more processes the machine permits.
         """
@@ -95,25 +97,24 @@ class ScalingPolicy:
 
 
 class Autoscaler(autoscale.Autoscaler):  # type: ignore[misc]
-    """Celery's hook: `maybe_scale` is called in the worker's loop, for each message and by `ProcessChecks`.
-
-    The worker fetches as many messages as its maximum. Without a maximum from the operator, it begins with a low one
-    and doubles it, so that it does not hold messages that it cannot start while other workers are idle.
-    """
+    """Celery's hook: `maybe_scale` is called in the worker's loop, for each message and by `ProcessChecks`."""
 
     def __init__(self, its_pool: Any, max_concurrency: int, min_concurrency: int = 0, **kwargs: Any) -> None:
         super().__init__(its_pool, max_concurrency, min_concurrency, **kwargs)
-        cooldown = settings.load().PUNCTUAL_AUTOSCALE_COOLDOWN
-        self.policy = ScalingPolicy(min_processes=min_concurrency, max_processes=max_concurrency, cooldown=cooldown)
         self.base = max_concurrency
-        """The operator's maximum, or else the maximum of an idle worker."""
+        """The operator's maximum, or else the maximum for runs that compute. It is also the prefetch."""
         self.is_bounded = self.worker.options["max_processes"] is not None
+        self.policy = ScalingPolicy(
+            min_processes=min_concurrency,
+            max_processes=max_concurrency if self.is_bounded else sizing.MAX_PROCESSES,
+            cooldown=settings.load().PUNCTUAL_AUTOSCALE_COOLDOWN,
+        )
+        self.load = sizing.Load()
         self.forked_at: dict[int, float] = {}
 
     @property
     def qty(self) -> int:
-        """The number of messages that a pool process executes, or that wait for one."""
-        return sum(map(requests.needs_process, tuple(state.reserved_requests)))
+        return intake.needed()
 
     @property
     def capacity(self) -> int:
@@ -121,63 +122,58 @@ class Autoscaler(autoscale.Autoscaler):  # type: ignore[misc]
         return self.base if self.is_bounded else sizing.capacity(self.pool.limit)
 
     def maybe_scale(self, req: Any = None) -> None:
-        """Check once. A message only updates the peak, because the next check follows within a tenth of a second."""
+        """Check once. A message needs no check, because the next one follows within a tenth of a second."""
         if req is not None:
-            self.policy.note(time.monotonic(), self.qty)
             return
-        if decision := self.policy.decide(time.monotonic(), self.processes, self.qty, self._room):
+        now, needed = time.monotonic(), self.qty
+        self.load.update(now)
+        if needed > self.processes >= sizing.MAX_PROCESSES:
+            shortages.note(Capacity.POOL, bottlenecks.POOL)
+        if self.load.is_full and needed > (most := self._size_for_full_processors()):
+            shortages.note(Capacity.POOL, bottlenecks.PROCESSORS)
+            needed = most
+        if decision := self.policy.decide(now, self.processes, needed, self._room):
             self._apply(decision)
         pool_internals.close_spare_pipes(self.pool._pool)  # noqa: SLF001 - see `_apply`
-        if not self.is_bounded:
-            self._adapt_maximum()
+        # the message of an ordinary call is acknowledged only after its end
+        calls = 0 if self.is_bounded else len(requests.in_processes()) - len(requests.active())
+        self.worker.consumer.set_own_prefetch(self.base * (1 + calls // self.base))
 
     def update(self, max: int | None = None, min: int | None = None) -> tuple[int, int]:  # noqa: A002 - Celery's own
         """Set new bounds, for `celery control autoscale`. The next check applies them."""
         if max is not None:
-            self.is_bounded, self.base, loops.max_commands = True, max, max
-            self._set_maximum(max)
+            self.is_bounded, loops.max_commands = True, max
+            self.base = self.max_concurrency = self.policy.max_processes = max
         if min is not None:
             self.min_concurrency = self.policy.min_processes = min
         return self.max_concurrency, self.min_concurrency
 
-    def _adapt_maximum(self) -> None:
-        maximum = self.max_concurrency
-        if self.qty >= self.processes >= sizing.MAX_PROCESSES:
-            shortages.note(Capacity.POOL, bottlenecks.POOL)
-        if maximum < sizing.MAX_PROCESSES and min(self.processes, self.qty) >= maximum and self._room() > 0:
-            self._set_maximum(min(2 * maximum, sizing.MAX_PROCESSES))
-        elif (
-            maximum > self.base
-            and self.processes <= max(maximum // 4, self.policy.min_processes)
-            and self.qty < self.base
-        ):
-            self._set_maximum(max(self.base, maximum // 2))
+    @staticmethod
+    def _size_for_full_processors(*, is_computing: bool = False) -> int:
+        """Return one process for each processor, and one for each long run.
 
-    def _set_maximum(self, processes: int) -> None:
-        self.max_concurrency = self.policy.max_processes = processes
-        self.worker.consumer.set_own_prefetch(processes)
+        If a target has a long run and none has ended for as long, its younger runs count too. Otherwise a burst of
+        long runs that sleep would start only two at a time.
+        """
+        times = requests.times_in_targets()
+        long_targets = {target for target, seconds in times if seconds > LONG_RUN and not is_computing}
+        quiet_since = time.monotonic() - LONG_RUN
+        slow = {target for target in long_targets if durations.ended_at.get(target, -math.inf) < quiet_since}
+        return machine.processors() + sum(seconds > LONG_RUN or target in slow for target, seconds in times)
 
     def _room(self) -> int:
-        if any(request.waits_for_claim for request in requests.active()):
-            return 0  # further processes would only take messages from the workers that can reach PostgreSQL
+        """Return how many processes to add at most: one for each that waits in a target, and not for PostgreSQL."""
         now = time.monotonic()
         self.forked_at = {pid: at for pid, at in self.forked_at.items() if now - at < sizing.START_TIME}
-        active = set(requests.in_processes())
-        usage = sizing.measure(list({each.worker_pid for each in active} - self.forked_at.keys()), len(self.forked_at))
+        busy = {each.worker_pid for each in requests.in_processes()} - self.forked_at.keys()
+        usage = sizing.measure(list(busy), len(self.forked_at))
         if usage.is_computing or not usage.affordable:
             shortages.note(Capacity.POOL, bottlenecks.PROCESSORS if usage.is_computing else usage.bottleneck)
-        waiting = list(filter(requests.needs_process, set(state.reserved_requests) - active))
-        is_urgent = any(now - getattr(request, "received", now) > URGENT_AFTER for request in waiting)
         if usage.is_computing:
-            computing = {request.name for request in active}
-            is_urgent |= any(request.name not in computing for request in waiting)
-        elif 2 * requests.count_in_targets() >= self.processes:
-            return usage.affordable
+            useful = min(self._size_for_full_processors(is_computing=True), self.base) - int(self.processes)
         else:
-            # Most processes claim or record runs, through this process, so forks would delay them. But if the shortage
-            # lasts, PostgreSQL may be far away, and then more processes help.
-            is_urgent |= now - (self.policy.waiting_since or now) > URGENT_AFTER
-        return min(usage.affordable, self.base - int(self.processes)) if is_urgent else 0
+            useful = len(requests.times_in_targets()) if self.processes else 1
+        return min(usage.affordable, useful)
 
     def _apply(self, decision: ScalingDecision) -> None:
         previous, pool = self.processes, self.pool._pool  # noqa: SLF001 - Celery's own wraps billiard's
@@ -188,7 +184,8 @@ class Autoscaler(autoscale.Autoscaler):  # type: ignore[misc]
             self.forked_at |= dict.fromkeys(set(pool_internals.pids(pool)) - old_pids, time.monotonic())
             self.policy.pause(time.monotonic(), time.monotonic() - start)
         else:
-            pool_internals.end_idle(pool, -decision.change)
+            with intake.lock:  # a claim that is in flight must find its processes
+                pool_internals.end_idle(pool, min(-decision.change, intake.free()))
         self.pool.limit = self.processes  # the size that Flower and `inspect stats` show
         if self.processes != previous:
             log.info("changed from %d to %d processes: %s", previous, self.processes, decision.reason)

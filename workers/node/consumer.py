@@ -9,7 +9,8 @@ import logging
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, ClassVar
+from uuid import UUID
 
 from celery.app.task import Context
 from celery.exceptions import TaskRevokedError
@@ -27,8 +28,10 @@ from workers.celery_internals import pool_internals
 from workers.event_loop.consumer import AsyncRequest
 from workers.event_loop.pool import loops
 from workers.node import dead_letters, foreign_messages, shutdown
+from workers.node.handover import Handover
 from workers.node.process_checks import ProcessChecks
 from workers.node.sweeper import Sweeper
+from workers.pool.intake import intake
 from workers.pool.requests import PoolRequest
 
 CHECK_INTERVAL = 5
@@ -62,9 +65,13 @@ log = logging.getLogger(__name__)
 class RunConsumer(Consumer):  # type: ignore[misc]
     """The consumer of every worker."""
 
+    on_task_request: Callable[[Any], None]
     received = 0
     async_runs: Any = None
     """The bootstep that consumes the queues of asynchronous runs."""
+
+    inboxes: ClassVar[dict[str, Callable[[Any, Callable[[], object]], None]]] = {}
+    """The calls that a thread executes, by name. Each function gets a message and its acknowledgement."""
 
     events_at = 0.0
     """The time at which collected events are sent, on the monotonic clock."""
@@ -86,9 +93,11 @@ class RunConsumer(Consumer):  # type: ignore[misc]
         self.unavailable: set[str] = set()
         """Queues that this worker should consume but cannot."""
         self.foreign = foreign_messages.ForeignMessages(self)
-        self.sweeper = Sweeper(self)
-        self.missing_targets: set[str] = set()
+        self.handover = Handover(self, self.on_task_request)
+        self.on_task_request = intake.calls.append
+        self.sweeper = Sweeper(self.hostname, intake, self.handover)
         self.process_checks = ProcessChecks(self)
+        self.missing_targets: set[str] = set()
         """The targets that runs have asked for in vain. Each is logged once."""
 
     def connect(self) -> Any:
@@ -212,7 +221,7 @@ class RunConsumer(Consumer):  # type: ignore[misc]
         pool_internals.survive_refused_forks(self.pool._pool)  # noqa: SLF001 - see `on_close`
         pool_internals.fork_without_collecting(self.pool._pool)  # noqa: SLF001
         self.process_checks.start()
-        self.sweeper.register_with_event_loop(hub)
+        self.handover.open(hub)
 
     def loop_args(self) -> Any:
         """Called by Celery before its event loop starts."""
@@ -232,6 +241,7 @@ class RunConsumer(Consumer):  # type: ignore[misc]
         """Celery's hook for a lost connection or a stop. Celery then forgets the messages that no process has started,
         so first let the processes acknowledge the runs that they were sent."""
         pool_internals.wait_for_acknowledgements(self.pool._pool)  # noqa: SLF001 - billiard's pool inside Celery's
+        self.handover.close()
         super().on_close()
 
     def close(self) -> None:
@@ -243,6 +253,8 @@ class RunConsumer(Consumer):  # type: ignore[misc]
         if self.async_runs is not None:
             self.async_runs.stop(self)
         loops.drain()
+        pool_internals.wait_for_acknowledgements(self.pool._pool)  # noqa: SLF001
+        self.handover.close()
         for request in shutdown.begin(self.pool._pool):  # noqa: SLF001
             request.reject(requeue=True)
 
@@ -255,13 +267,18 @@ class RunConsumer(Consumer):  # type: ignore[misc]
 
     def start_runs(self, call: Callable[..., None], message: Any, body: Any, ack: Any, reject: Any, hooks: Any) -> None:
         """Start the runs of a message. A message without runs is an ordinary call, which Celery executes itself."""
-        if messages.HEADER not in message.headers:
+        name, acknowledge = message.headers.get("task"), partial(ack, log, self.connection_errors)
+        if name in self.inboxes:
+            self.inboxes[name](message, partial(self.handover.call, acknowledge))
+        elif messages.HEADER not in message.headers:
             call(message, body, ack, reject, hooks)
-            return
-        message.delivery_info["routing_key"] = queue_names.plain(message.delivery_info["routing_key"])
-        request = self.make_request(message, ack, reject)
-        self.sweeper.note(request)
-        self.start_request(request)
+        else:
+            route = message.delivery_info["routing_key"] = queue_names.plain(message.delivery_info["routing_key"])
+            backlog = self.sweeper.of_loops if route.endswith(messages.ASYNC_SUFFIX) else self.sweeper.of_pool
+            if backlog.covers(name, messages.first_reference(message)):
+                acknowledge()
+            else:
+                self.start_request(self.make_request(message, ack, reject))
 
     def make_request(self, message: Any, ack: Any, reject: Any) -> PoolRequest | AsyncRequest:
         is_async = message.delivery_info["routing_key"].endswith(messages.ASYNC_SUFFIX)
@@ -278,14 +295,21 @@ class RunConsumer(Consumer):  # type: ignore[misc]
 
     def start_request(self, request: PoolRequest | AsyncRequest) -> None:
         """Start the runs of a message from the broker or the sweep."""
-        if request.revoked():  # by `celery control revoke`; without an end, the sweep would take the runs
+        if not self.reject_if_revoked(request):
+            self.note_received(request)
+            request.start(self)
+
+    def reject_if_revoked(self, request: PoolRequest | AsyncRequest, claim_id: UUID | None = None) -> bool:
+        """Fail the runs after `celery control revoke`, because the sweep would take them. Return whether it did."""
+        if is_revoked := bool(request.revoked()):
             error = TaskRevokedError("Celery revoked this run.")
-            write_queue.put(partial(outcomes.reject, request.references, self.hostname, error))
-            return
+            write_queue.put(partial(outcomes.reject, request.references, self.hostname, error, claim_id))
+        return is_revoked
+
+    def note_received(self, request: PoolRequest | AsyncRequest) -> None:
         state.task_reserved(request)
         self.process_checks.note_message()
         request.send_event("task-received", name=request.name, args=request.argsrepr, kwargs=request.kwargsrepr)
-        request.start(self)
 
     def create_task_handler(self, **kwargs: Any) -> Callable[[Any], None]:
         handle = super().create_task_handler(**kwargs)

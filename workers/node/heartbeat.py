@@ -14,18 +14,22 @@ from app.runs import attempts
 from app.runs.attempts import Verdict
 from workers.event_loop.pool import loops
 from workers.pool import requests
+from workers.pool.intake import intake
 from workers.pool.interruptions import interruptions
 
 log = logging.getLogger(__name__)
 
 
 def beat(worker: str) -> None:
-    """Send one heartbeat. Its thread does nothing else and has its own connection, so that no lock delays it."""
+    """Send one heartbeat, from the beginning of a claim on.
+
+    Its thread does nothing else and has its own connection, so that no lock delays it.
+    """
     active = requests.active()
     references = [*requests.current_runs(active), *loops.in_hand()]
-    if references:
+    if references or intake.reserved or any(isinstance(each, requests.PoolRequest) for each in intake.busy()):
         interrupt(attempts.renew(worker, references))
-        attempts.record_starts(requests.current_runs(request for request in active if request.is_batch))
+        attempts.record_starts(requests.current_runs(request for request in active if not request.job.is_single))
 
 
 def interrupt(verdicts: Mapping[RunReference, Verdict]) -> None:
@@ -44,7 +48,7 @@ def stop_attempts(_state: Any, references: list[Any]) -> None:
 class ForgottenAttempts:
     """Ends attempts that this worker has claimed but does not execute, because its heartbeats would keep them forever.
 
-    This happens if a process dies during a claim, or gives up recording an outcome.
+    This happens if a process dies during a claim or before it begins a job, or if an outcome cannot be recorded.
     """
 
     def __init__(self, worker: str) -> None:
@@ -52,7 +56,10 @@ class ForgottenAttempts:
         self.suspects: set[RunReference] = set()
 
     def check(self) -> None:
-        known = {*(each for request in requests.active() for each in request.references), *loops.references()}
+        if intake.reserved:  # the runs of a claim in flight are not known yet
+            return
+        jobs = [request.job for request in intake.busy() if isinstance(request, requests.PoolRequest)]
+        known = {*(each for job in jobs for each in job.references), *loops.references()}
         if not known:  # then there are no heartbeats, and the leases expire
             return
         with db.lookups() as session:

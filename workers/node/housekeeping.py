@@ -12,7 +12,7 @@ from app.broker.celery_app import celery_app
 from app.runs import attempts
 from app.telemetry import logs
 from workers.event_loop.pool import loops
-from workers.node import announcements, heartbeat, readiness, sweeper
+from workers.node import announcements, heartbeat
 from workers.pool import durations, requests
 from workers.pool.interruptions import interruptions
 
@@ -51,7 +51,7 @@ def routines(consumer: Any) -> list[Routine]:
         Routine("supervision", 0.5, _supervise),
         Routine("batches", 0.5, requests.requeue_behind_slow_runs),
         Routine("forgotten attempts", 2, heartbeat.ForgottenAttempts(worker).check),
-        Routine("sweep", sweeper.MIN_INTERVAL, consumer.sweeper.step, has_connection=True),
+        Routine("sweep", 0, consumer.sweeper.step, has_connection=True),
         Routine("durations", 0.5, lambda: durations.store(durations.collect())),
         Routine("targets", announcements.TARGETS_INTERVAL, _announce_targets),
         Routine("status", 1, partial(announcements.announce_worker, consumer, time.monotonic())),
@@ -62,7 +62,6 @@ def _supervise() -> None:
     """Kill processes that hang or ignore an interruption. This must work without PostgreSQL."""
     loops.watch()
     interruptions.apply({})
-    readiness.watch()
 
 
 def _announce_targets() -> None:

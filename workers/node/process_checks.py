@@ -6,6 +6,7 @@ from typing import Any
 from celery.worker import state
 
 from workers.event_loop.pool import loops
+from workers.pool.intake import intake
 
 BUSY_INTERVAL = 0.1
 """Seconds between two checks. Calls that other threads pass to the main thread also wait up to this long."""
@@ -47,7 +48,7 @@ class ProcessChecks:
 
     def _check(self) -> None:
         now = time.monotonic()
-        if state.reserved_requests or loops.is_busy:
+        if state.reserved_requests or loops.is_busy or intake.backlog:
             self.busy_at = now
         self.start()  # first, so that an error in this check does not end all checks
         if now >= self.searched_at + SEARCH_INTERVAL:

@@ -86,7 +86,6 @@ class GracePeriod(threading.Thread):
 
 def begin(processes: Any) -> list[Any]:
     """Start the grace period. Return the requests that no process has started, which the caller must return."""
-    pool_internals.wait_for_acknowledgements(processes)
     grace = GracePeriod(processes, settings.load().PUNCTUAL_SHUTDOWN_GRACE)
     signal.signal(signal.SIGQUIT, grace.end_now)  # Celery's handler would kill the runs without requeueing them
     grace.start()

@@ -1,196 +1,203 @@
-"""A worker's sweep: takes overdue unclaimed runs from PostgreSQL, and treats them like messages from the broker.
+"""Chooses the next runs of a worker: fresh runs come by message, and a backlog is pulled from PostgreSQL.
 
-A thread reads PostgreSQL. Celery's main thread starts the messages, because only that thread may use the pool.
+One thread makes the statements. Celery's main thread starts the runs, because only that thread may use the pool.
 """
 
-import contextlib
 import logging
-import socket
+import math
 import time
-from collections import deque
-from collections.abc import Collection, Sequence
-from datetime import datetime
-from functools import partial
+from collections.abc import Sequence
+from datetime import UTC, datetime, timedelta
 from typing import Any
+from uuid import UUID
 
-import kombu
-from kombu.serialization import dumps
-
-from app import messages, settings
-from app.broker import envelopes
-from app.broker.celery_app import celery_app, is_amqp
+from app import errors, messages, settings
+from app.broker.celery_app import celery_app
 from app.dispatch import batching, sweep
+from app.dispatch.shares import Shares
 from app.dispatch.sweep import Line
-from app.messages import BrokerMessage
+from app.messages import RunReference
+from app.runs import attempts
 from workers.attempt import task_class
-from workers.celery_internals.requests import RunRequest
 from workers.event_loop.pool import loops
-from workers.node import announcements, sweep_shares
-from workers.pool import requests
+from workers.node import announcements
+from workers.node.handover import Handover
+from workers.pool.intake import Intake
+from workers.pool.jobs import Claimer, Job
+
+POOL_OVERDUE_AFTER = timedelta(seconds=1)
+"""Time after its sending from which an unclaimed run shows that the pool is behind."""
+
+LOOPS_OVERDUE_AFTER = timedelta(seconds=2)
+"""The same for event loops, in which a run may wait a second for a place. Both are shorter than `outbox.SEND_TIMEOUT`,
+so that a run which the broker refuses again and again becomes overdue between two tries."""
 
 MIN_INTERVAL = 0.05
-"""Seconds between two sweeps at least."""
+"""Seconds between two searches for lines at least."""
 
 BUSY_INTERVAL = 0.2
-"""Seconds between two sweeps while runs wait."""
+"""Seconds between two searches while runs wait."""
 
 IDLE_INTERVAL = 1.0
-"""Seconds between two sweeps while no run waits."""
+"""Seconds between two searches while no run waits."""
 
-PACE_TIME = 10.0
-"""Seconds for which the sweep keeps the size of its batches."""
-
-MAX_WAIT = 1.0
-"""Seconds for which a swept message may wait for a process before the sweep leaves further runs to other workers."""
+LOG_INTERVAL = 5.0
+"""Seconds between two log lines about a backlog."""
 
 log = logging.getLogger(__name__)
 
 
+class Backlog:
+    """The unclaimed runs for the pool, or those for the event loops."""
+
+    def __init__(self, overdue_after: timedelta) -> None:
+        self.overdue_after = overdue_after
+        self.shares = Shares()
+        self.lines: list[Line] = []
+        """All lines if a run is overdue, so that fresh runs compete too. Otherwise none."""
+        self.pulled_until = datetime.fromtimestamp(0, UTC)
+        """Runs that were sent by then are pulled, and their messages are dropped."""
+
+    def update(self, lines: Sequence[Line]) -> None:
+        is_behind = any(line.first_sent_at <= max(self.pulled_until, line.now - self.overdue_after) for line in lines)
+        self.lines = list(lines) if is_behind else []
+
+    def begin_to_pull(self) -> None:
+        """Call this only with room, because a full worker must leave the messages to the others."""
+        self.pulled_until = self.lines[0].now
+
+    def covers(self, target: str, reference: RunReference) -> bool:
+        """Return whether the message of a run is no longer needed."""
+        if reference.preload or target in {messages.CANARY, messages.ASYNC_CANARY}:
+            return False
+        return (reference.sent_at or reference.slot) <= self.pulled_until
+
+
 class Sweeper:
-    """The sweep of one worker."""
+    """The claims for the pool of one worker, and its search for runs that no message has started."""
 
-    def __init__(self, consumer: Any) -> None:
-        self.consumer = consumer
-        self.deliveries = sweep_shares.Deliveries()
-        self.pace: batching.Throughput | None = None
-        self.pace_read_at = 0.0
-        self.taken: deque[kombu.Message] = deque()
-        """Messages for the main thread. They stay here while it reconnects to the broker, and the sweep pauses."""
-        self.reader, self.writer = socket.socketpair()
-        self.reader.setblocking(False)  # noqa: FBT003 - has no keywords
-        self.woken = loops.wakes_sweep
-
-    # On the main thread
-
-    def register_with_event_loop(self, hub: Any) -> None:
-        hub.add_reader(self.reader, self._start_taken)
-
-    def note(self, request: RunRequest) -> None:
-        """Remember how far the broker has delivered a queue."""
-        if sent_at := request.sent_at:
-            rank = _rank(request.message.properties.get("priority") or 0)
-            self.deliveries.note(request.route, rank, sent_at, time.monotonic())
-
-    def _start_taken(self) -> None:
-        with contextlib.suppress(BlockingIOError):
-            self.reader.recv(1024)
-        taken = tuple(self.taken)
-        try:
-            for message in taken:
-                if not loops.is_stopping:
-                    request = self.consumer.make_request(message, self._wake, self._wake)
-                    request.is_swept = True
-                    self.consumer.start_request(request)
-        finally:
-            for _ in taken:  # last, so that the next sweep sees these messages as reserved
-                self.taken.popleft()
-
-    def _wake(self, *_: Any) -> None:
-        """Replace the acknowledgement of a message. Its place is free now."""
-        self.woken.set()
-
-    # On the thread of the sweep
+    def __init__(self, worker: str, intake: Intake, handover: Handover) -> None:
+        self.intake = intake
+        self.claimer = Claimer(worker)
+        self.handover = handover
+        self.of_pool, self.of_loops = Backlog(POOL_OVERDUE_AFTER), Backlog(LOOPS_OVERDUE_AFTER)
+        self.singles: set[tuple[Any, ...]] = set()
+        """The lines whose last runs could not share a process. A large batch would lock many of them in vain."""
+        self.searched_at = self.logged_at = -math.inf
+        self.interval = IDLE_INTERVAL
+        self.pulled = 0
 
     def step(self) -> None:
-        """Sweep once, and wait for the next turn."""
-        self.woken.clear()  # first, because runs may overflow during the search
-        is_busy = not loops.is_stopping and self.sweep()
-        self.woken.wait((BUSY_INTERVAL if is_busy else IDLE_INTERVAL) - MIN_INTERVAL)
+        """Do the due work, and wait for more."""
+        loops.wakes_sweep.clear()  # first, because work may arrive meanwhile
+        self.turn()
+        loops.wakes_sweep.wait(self._search_at() - time.monotonic())
 
-    def sweep(self) -> bool:
-        """Take the overdue runs for which this worker has room. Return whether runs are waiting."""
+    def turn(self) -> None:
+        try:
+            if time.monotonic() >= self._search_at():
+                self.search()
+            self._serve_pool()
+        except errors.Unavailable:
+            self.intake.can_claim, self.interval = False, 0.0
+            raise
+        self.intake.can_claim = True
+        self.intake.backlog = sum(math.ceil(line.runs / self._size(line)) for line in self.of_pool.lines)
+
+    def _search_at(self) -> float:
+        return self.searched_at + (MIN_INTERVAL if loops.needs_search else self.interval)
+
+    def search(self) -> None:
+        """Find the lines, and take runs for the event loops."""
+        loops.needs_search = False
+        self.claimer.undo_doubtful()
         queues = set(announcements.queues()) - settings.load().external_queues
         lines = [line for line in sweep.find_lines(queues) if line.target in celery_app.tasks]
-        overflow, for_loops, for_pool = [], [], []
-        for line in lines:
-            if not _needs_loop(line):
-                for_pool.append(line)
-            elif line.resource:
-                overflow.append(line)
-            else:
-                for_loops.append(line)
-        loops.offer(overflow)
-        if not self.taken:
-            self._hand_over([*self._take_for_loops(for_loops), *self._take_for_pool(for_pool)])
-        return bool(overflow) or any(line.now - line.first_sent_at > sweep_shares.OVERDUE_AFTER for line in lines)
+        self.searched_at = time.monotonic()
+        self.of_pool.update([line for line in lines if not _needs_loop(line)])
+        self.of_loops.update([line for line in lines if _needs_loop(line) and not line.resource])
+        is_busy = any(line.resource or (line.now - line.first_sent_at).total_seconds() > MIN_INTERVAL for line in lines)
+        self.interval = BUSY_INTERVAL if is_busy else IDLE_INTERVAL
+        if not loops.is_stopping:
+            loops.offer([line for line in lines if _needs_loop(line) and line.resource])
+            self._serve_loops()
 
-    def _take_for_loops(self, lines: Sequence[Line]) -> list[BrokerMessage]:
-        def delivered_until(line: Line) -> datetime:
-            return self.deliveries.reached(messages.async_queue(line.queue), time.monotonic())
+    def _serve_loops(self) -> None:
+        backlog = self.of_loops
+        if backlog.lines and self.handover.is_ready and (room := loops.room()):
+            backlog.begin_to_pull()
+            taken = sweep.hold(backlog.shares.choose(backlog.lines, room, lambda _: messages.ASYNC_BATCH_SIZE))
+            self.handover.start_on_loops(batching.for_loops(taken))
+            self._count(len(taken))
 
-        shares = sweep_shares.choose(lines, loops.room(), delivered_until, lambda _: messages.ASYNC_BATCH_SIZE)
-        return batching.for_loops(sweep.take(shares, sweep.HOLD_TIME)) if shares else []
+    def _serve_pool(self) -> None:
+        backlog = self.of_pool
+        if backlog.lines and self.intake.free():
+            backlog.begin_to_pull()
+        self.handover.drop(self.intake.take(lambda request: backlog.covers(request.name, request.references[0])))
+        # during a backlog, only the messages of canaries get a process, because these are never pulled
+        waiting = [each for each in tuple(self.intake.messages) if not backlog.lines or each.name == messages.CANARY]
+        if waiting:
+            self._claim_messages(waiting)
+        if backlog.lines:
+            self._pull()
 
-    def _take_for_pool(self, lines: Sequence[Line]) -> list[BrokerMessage]:
-        """Take up to a prefetch of its own. Otherwise new messages could keep the pool full, and lost runs waiting."""
-        waiting = requests.waiting()
-        stalled = [each for each in waiting if _is_swept(each) and time.monotonic() - each.received > MAX_WAIT]
-        if stalled or not lines:
-            return []
-        held = [*waiting, *requests.in_processes()]
-        prefetch = self.consumer.initial_prefetch_count
-        room = prefetch - sum(map(_is_swept, held))
-        delivered_until = partial(self._delivered_to_pool, waiting=waiting, is_full=len(held) >= prefetch)
-        shares = sweep_shares.choose(lines, room, delivered_until, self._runs_per_batch)
-        if not shares:
-            return []
-        return batching.for_pool(sweep.take(shares, sweep.HOLD_TIME), self._pace())
-
-    def _delivered_to_pool(self, line: Line, *, waiting: Sequence[Any], is_full: bool) -> datetime:
-        """Return how far the broker has come in the queue of a line."""
-        if is_full:
-            rank = _rank(envelopes.broker_priority(line.priority))
-            until = self.deliveries.passed(line.queue, rank)
-        else:
-            until = self.deliveries.reached(line.queue, time.monotonic())
-        # the runs of waiting messages are unclaimed too, and need no second message
+    def _claim_messages(self, waiting: Sequence[Any]) -> None:
+        # a message may arrive twice, and one claim would grant its runs to both
+        distinct = []
+        runs: set[UUID] = set()
         for request in waiting:
-            if isinstance(request, RunRequest) and not request.is_swept and request.route == line.queue:
-                until = min(until, request.sent_at or until)
-        return until
+            if runs.isdisjoint(ids := {reference.run for reference in request.references}):
+                distinct.append(request)
+            runs |= ids
+        places = self.intake.reserve(len(distinct))
+        requests = self.intake.take(distinct[:places].__contains__)
+        jobs: list[Job] = []
+        try:
+            jobs = self.claimer.claim([request.batch for request in requests])
+        finally:  # after an error, the runs are pulled later
+            self.handover.drop(requests[len(jobs) :])
+            self._start(list(zip(jobs, requests, strict=False)), places)
 
-    def _runs_per_batch(self, target: str) -> int:
-        return self._pace([target]).runs_per_batch(target)
+    def _pull(self) -> None:
+        backlog, places = self.of_pool, self.intake.reserve(self.intake.count_processes())
+        if not places:
+            return
+        jobs: dict[Line, list[Job]] = {}
+        try:
+            shares = backlog.shares.choose(
+                backlog.lines, places, self._size, [each.name for each in self.intake.busy()]
+            )
+            jobs = self.claimer.pull(shares)
+        finally:
+            self._start([(job, None) for of_line in jobs.values() for job in of_line], places)
+        for line, share in shares.items():
+            taken = [message for job in jobs.get(line, ()) for message in job.batch.messages]
+            self._count(len(taken))
+            self.singles.discard(line[:4])
+            if taken and not any(message.is_batchable for message in taken):
+                self.singles.add(line[:4])
+            if len(jobs.get(line, ())) < share.places or line.runs <= min(len(taken), sweep.MAX_COUNT - 1):
+                backlog.lines.remove(line)  # it is empty, until the next search finds newer runs
+        self.interval = MIN_INTERVAL
 
-    def _pace(self, targets: Collection[str] = ()) -> batching.Throughput:
-        """Return the durations of targets. They stay for a while, as they do for a burst that a beat sends at once.
+    def _start(self, jobs: Sequence[tuple[Job, Any]], places: int) -> None:
+        if places and not self.handover.start_in_pool(jobs, places) and jobs:
+            attempts.requeue_unstarted(jobs[0][0].claim_id)
 
-        Runs take longer while they load the machine. Smaller batches would then add to that load, and shrink further.
-        """
-        is_old = time.monotonic() > self.pace_read_at + PACE_TIME
-        if self.pace is None or is_old or self.pace.unmeasured.intersection(targets):
-            self.pace, self.pace_read_at = batching.throughput(), time.monotonic()
-        return self.pace
+    def _size(self, line: Line) -> int:
+        if line.duration is None or line[:4] in self.singles:
+            return 1
+        return max(1, batching.max_size(line.duration.total_seconds()))
 
-    def _hand_over(self, taken: Sequence[BrokerMessage]) -> None:
-        if taken:
-            log.info("the sweep took %d overdue runs", sum(len(each.messages) for each in taken))
-            self.taken.extend([_as_received(each, self.consumer.hostname) for each in taken])
-            self.writer.send(b".")
-
-
-def _rank(broker_priority: int) -> int:
-    """Return a number that is higher for messages which the broker delivers first."""
-    return broker_priority if is_amqp() else -broker_priority
-
-
-def _is_swept(request: Any) -> bool:
-    return isinstance(request, RunRequest) and request.is_swept
+    def _count(self, runs: int) -> None:
+        self.pulled += runs
+        if self.pulled and time.monotonic() > self.logged_at + LOG_INTERVAL:
+            log.info("the sweep took %d runs of a backlog", self.pulled)
+            self.pulled, self.logged_at = 0, time.monotonic()
 
 
 def _needs_loop(line: Line) -> bool:
     task = celery_app.tasks[line.target]
     has_loops = loops.size > 0 and line.queue != messages.CALLS_QUEUE
     return has_loops and (task_class.is_async(task) or task_class.is_supervised(task))
-
-
-def _as_received(outgoing: BrokerMessage, origin: str) -> kombu.Message:
-    body, headers = envelopes.envelope(outgoing, origin)
-    content_type, encoding, payload = dumps(body, serializer="json")
-    return kombu.Message(
-        payload,
-        content_type=content_type,
-        content_encoding=encoding,
-        headers=headers,
-        delivery_info={"exchange": "", "routing_key": outgoing.route},
-    )

@@ -33,12 +33,13 @@ PAGE_SIZE = 128 * 1024
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND = timedelta(microseconds=1)
 _HEAD = struct.Struct("=16sqdqqqq")
-"""Batch id; process id; time of the claim on the monotonic clock; position of the next run; position and
+"""Job id; process id; latest start of the run after the next; position of the next run; position and
 start of the last started run; length of the outcomes."""
 _NUMBERS = struct.Struct("=qq")
 _NUMBER = struct.Struct("=q")
-_ID, _NEXT, _STARTED, _LENGTH = 0, 32, 40, 56
-"""Offsets of fields in _HEAD: batch id, position of the next run, position of the last started run, length of the
+_TIME_AND_NUMBER = struct.Struct("=dq")
+_ID, _NEXT, _STARTED, _LENGTH = 0, 24, 40, 56
+"""Offsets of fields in _HEAD: job id, the two about the next run, position of the last started run, length of the
 outcomes."""
 
 MAX_TRIES = 100
@@ -81,11 +82,17 @@ class Progress:
     of the last run that it has started, or -1 if there is none.
     """
 
-    claimed_monotonic: float
+    start_by: float
+    """The runs after `next` do not start later than this, on the monotonic clock."""
     next: int
     started_position: int
     started_at: datetime
     ended_runs: list[EndedRun]
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether the last run that was started has ended."""
+        return any(run.position == self.started_position for run in self.ended_runs)
 
 
 class Page:
@@ -94,15 +101,15 @@ class Page:
     def __init__(self, index: int) -> None:
         self.start = index % PAGE_COUNT * PAGE_SIZE
 
-    def open(self, batch: UUID, claimed_monotonic: float) -> None:
-        """Start a batch that was just claimed."""
+    def open(self, batch: UUID, start_by: float) -> None:
+        """Start a job that was just claimed."""
         self.close()
-        self._write(_ID, _HEAD.pack(b"", os.getpid(), claimed_monotonic, -1, -1, 0, 0))
+        self._write(_ID, _HEAD.pack(b"", os.getpid(), start_by, -1, -1, 0, 0))
         self._write(_ID, batch.bytes)  # last, because it makes the page valid
 
-    def set_next(self, position: int) -> None:
+    def set_next(self, position: int, start_by: float) -> None:
         """Store the position of the next run. Call this before checking whether there is time to start the run."""
-        self._write(_NEXT, _NUMBER.pack(position))
+        self._write(_NEXT, _TIME_AND_NUMBER.pack(start_by, position))
 
     def begin(self, position: int, at: datetime) -> None:
         """Store the position and the start time of a run that starts now."""
@@ -120,7 +127,7 @@ class Page:
         return True
 
     def clear(self) -> None:
-        """Delete the outcomes, because they are recorded."""
+        """Delete the outcomes, because the main process has them."""
         self._write(_LENGTH, _NUMBER.pack(0))
 
     def close(self) -> None:
@@ -149,13 +156,13 @@ def read(batch: UUID, process: int) -> Progress | None:
 def _read(start: int, batch: UUID, process: int) -> Progress | None:
     for _ in range(MAX_TRIES):
         head = _memory[start : start + _HEAD.size]
-        batch_id, owner, claimed_monotonic, next_position, started_position, started_at, length = _HEAD.unpack(head)
+        batch_id, owner, start_by, next_position, started_position, started_at, length = _HEAD.unpack(head)
         if (batch_id, owner) != (batch.bytes, process):
             return None
         text = _memory[start + _HEAD.size : start + _HEAD.size + length]
         if _memory[start : start + _HEAD.size] == head:  # otherwise the child has changed it meanwhile
             return Progress(
-                claimed_monotonic=claimed_monotonic,
+                start_by=start_by,
                 next=next_position,
                 started_position=started_position,
                 started_at=_from_microseconds(started_at),

@@ -3,6 +3,7 @@
 Pool processes report the duration of their calls with each message. The worker stores the means.
 """
 
+import time
 from datetime import timedelta
 
 from sqlalchemy import Interval, Text, func, update
@@ -16,9 +17,13 @@ DECAY = 0.1
 _measured: dict[str, tuple[int, float]] = {}
 """Runs of each target and the total duration of their calls, in seconds."""
 
+ended_at: dict[str, float] = {}
+"""When a call of each target last ended, on the monotonic clock."""
+
 
 def add(target: str, runs: int, seconds: float) -> None:
     """Add the duration of some calls of a target."""
+    ended_at[target] = time.monotonic()
     previous = _measured.get(target, (0, 0.0))
     _measured[target] = previous[0] + runs, previous[1] + seconds
 

@@ -1,40 +1,30 @@
-"""Executes the runs of a message in a pool process: claim them, call their target for each, record the outcomes.
+"""Executes a job in a pool process: calls the target for each of its runs, and passes on the outcomes.
 
-A message has one or more runs of one target. One statement claims them, and one records their results. The worker's
-main process reads the progress of this process from `batch_progress`, and renews the leases.
+The worker's main process has claimed the runs. It also records the outcomes, renews the leases, and reads the progress
+of this process from `batch_progress`.
 """
 
 import contextlib
 import logging
 import os
 import time
-from collections.abc import Sequence
-from datetime import timedelta
+from collections.abc import Callable
+from functools import partial
 from typing import Any, NamedTuple
-from uuid import UUID
 
 from billiard.common import terminate_handler_fired
-from celery.exceptions import Ignore, Reject
 
-from app import db, errors, messages
+from app import db, machine, messages
 from app.broker.celery_app import celery_app
-from app.messages import Batch, Message
+from app.messages import Message
 from app.process import failpoints
 from app.runs import attempts
-from workers.attempt import coroutines, outcomes, run_context, task_class
+from workers.attempt import coroutines, outcomes, output, run_context, task_class
 from workers.attempt.outcomes import EndedAttempt, Outcome
-from workers.pool import batch_progress, time_limits
+from workers.pool import batch_progress, recorder, time_limits
 from workers.pool.batch_progress import EndedRun
+from workers.pool.jobs import Job
 from workers.programs import tracking
-
-CLAIM_TIMEOUT = timedelta(seconds=60)
-"""How long a worker waits for PostgreSQL before it returns an unclaimed message to the broker."""
-
-MAX_CLAIM_DELAY = messages.HARD_LIMIT_GRACE.total_seconds() / 2
-"""Seconds of waiting for PostgreSQL after which claimed runs are requeued and not started."""
-
-RECORD_TIMEOUT = timedelta(minutes=10)
-"""How long a worker keeps an outcome that it cannot record. Afterwards the run counts as lost and is retried."""
 
 RECORD_INTERVAL = 0.1
 """Seconds after which finished runs are recorded while the others continue."""
@@ -47,121 +37,95 @@ class MessageResult(NamedTuple):
 
     runs: int
     seconds: float
-    """The duration of all calls."""
+    """The duration of all calls, without the wait for a processor."""
     error: str | None
     """The type of the last exception, or None if all runs succeeded."""
     is_spent: bool = False
     """Whether the process must be replaced, because a target was interrupted: see `workers.cancellation`."""
 
 
-def execute(content: dict[str, Any], worker: str, claim_id: UUID) -> MessageResult:
-    """Execute the runs of a message: see `messages.read_content`.
-
-    Raise Ignore if no run could be claimed, because the message was delivered twice, or its runs were cancelled.
-    """
-    try:
-        batch = Batch.decode(content)
-    except messages.InvalidReference as exc:
-        raise Reject(exc, requeue=False) from exc  # moves the unchanged message to the dead letter queue
-    execution = Execution(batch, worker, claim_id)
-    positions = execution.claim()
-    if not positions:
-        raise Ignore
-    started = 0 if execution.is_late else execution.run(positions)
-    execution.record()
-    if started < len(positions):
-        execution.requeue(positions[started:])
+def execute(job: Job, worker: str, record: Callable[..., None] = recorder.record) -> MessageResult:
+    """Execute the runs of a job, and return when their outcomes are recorded."""
+    execution = Execution(job, worker, record)
+    started = execution.run()
+    seconds = execution.own_seconds()
+    if unstarted := job.references[started:]:
+        count = db.retry_while_unavailable(partial(attempts.requeue_unstarted, job.claim_id, unstarted))
+        log.info("message %s: requeued %d runs that were not started in time", job.batch.id, count)
+    execution.record(waits=True)
+    failpoints.check("recorded")
     # not in a `finally`, because the worker's main process must read the page if this process is killed
     execution.page.close()
-    return MessageResult(started, execution.seconds, execution.error, execution.is_spent)
+    return MessageResult(started, seconds, execution.error, execution.is_spent)
 
 
 class Execution:
-    """The runs of a message in this pool process."""
+    """The runs of a job in this pool process."""
 
-    def __init__(self, batch: Batch, worker: str, claim_id: UUID) -> None:
-        self.batch = batch
-        self.is_single = len(batch.messages) == 1
-        """Whether the run starts when it is claimed, so that the claim records its start."""
+    def __init__(self, job: Job, worker: str, record: Callable[..., None] = recorder.record) -> None:
+        self.job = job
         self.worker = worker
+        self.pass_on = record
         self.page = batch_progress.own_page()
         """Shared memory through which the worker's main process knows the progress, even if this process is killed."""
-        self.claim_id = claim_id
-        self.claimed: attempts.Claim
-        self.is_late = False
-        """Whether the claim took so long that the hard time limit, which includes it, could end a run too early."""
         self.ended: list[EndedAttempt] = []
-        """Runs that are not recorded yet."""
+        """Outcomes that the main process does not have yet."""
+        self.began, self.earlier_wait = time.monotonic(), machine.processor_wait()
         self.seconds = 0.0
         """The duration of the calls."""
         self.error: str | None = None
         self.is_spent = False
 
-    def claim(self) -> list[int]:
-        """Claim the runs and return the positions of the claimed ones."""
-        references = [message.reference for message in self.batch.messages]
-        latest_claim = time.monotonic() + MAX_CLAIM_DELAY
+    def run(self) -> int:
+        """Execute the runs in turn, until the time to start runs is over. Return how many were started."""
+        timeout = messages.START_TIMEOUT.total_seconds()
+        # a starved process may use half of the grace, because the hard time limit applies to the whole job
+        last_start = self.job.answered_at + timeout + messages.HARD_LIMIT_GRACE.total_seconds() / 2
+        start_by, recorded_at, is_stored = self.job.answered_at + timeout, time.monotonic(), True
+        self.page.open(self.job.id, start_by)
+        for position, message in enumerate(self.job.batch.messages):
+            # The page is written before the clock is read, while the worker reads the clock before the page. So a run
+            # that the worker requeues because it has not started will not start here.
+            previous, start_by = start_by, min(time.monotonic() + timeout, last_start)
+            self.page.set_next(position, start_by)
+            if self.is_spent or not (self.job.is_single or self._may_start(message, previous)):
+                return position
+            if not is_stored or (self.ended and time.monotonic() > recorded_at + RECORD_INTERVAL):
+                self.record(waits=False)
+                recorded_at = time.monotonic()
+            is_stored = self._run(position, message)
+        return len(self.job.batch.messages)
 
-        def step() -> attempts.Claim:
-            self.is_late = time.monotonic() > latest_claim
-            return attempts.claim(references, self.worker, self.claim_id, starts=self.is_single and not self.is_late)
+    def own_seconds(self) -> float:
+        """Return the duration of the calls, without their share of the wait for a processor."""
+        waited = (machine.processor_wait() - self.earlier_wait) / max(time.monotonic() - self.began, 1e-6)
+        return self.seconds * max(0.0, 1 - waited)
 
-        try:
-            self.claimed = db.retry_while_unavailable(step, CLAIM_TIMEOUT)
-        except errors.Unavailable as exc:
-            raise Reject(exc, requeue=True) from exc
-        return [position for position, reference in enumerate(references) if reference.run in self.claimed.runs]
-
-    def run(self, positions: Sequence[int]) -> int:
-        """Execute these runs in turn, until the time to start runs is over. Return how many were started."""
-        self.page.open(self.batch.id, self.claimed.monotonic)
-        recorded = time.monotonic()
-        for started, position in enumerate(positions):
-            # The next position is written before the clock is read, while the worker reads the clock before the
-            # position. So a run that the worker requeues because it has not started will not start here.
-            self.page.set_next(position)
-            if self.is_spent or not (self.is_single or self._may_start(position)):
-                return started
-            is_stored = self._run(position)
-            if not is_stored or time.monotonic() > recorded + RECORD_INTERVAL:
-                self.record()
-                recorded = time.monotonic()
-        return len(positions)
-
-    def _may_start(self, position: int) -> bool:
-        """Return whether a run that has waited behind others is within the time of its claim and its deadline."""
-        if time.monotonic() > self.claimed.monotonic + messages.START_TIMEOUT.total_seconds():
+    def _may_start(self, message: Message, start_by: float) -> bool:
+        """Return whether a run that has waited behind others is within the time of its batch and its deadline."""
+        timeout = messages.START_TIMEOUT.total_seconds()
+        if time.monotonic() > start_by or (self.seconds > timeout and self.own_seconds() > timeout):
             return False
-        expires_at = self.batch.messages[position].reference.expires_at
-        return expires_at is None or self.claimed.now() <= expires_at
+        return message.reference.expires_at is None or self.job.claim.now() <= message.reference.expires_at
 
-    def _run(self, position: int) -> bool:
+    def _run(self, position: int, message: Message) -> bool:
         """Execute a run. Return whether its outcome is safe if this process is killed."""
-        message = self.batch.messages[position]
-        started_at = self.claimed.now()
+        started_at = self.job.claim.now()
         self.page.begin(position, started_at)
         failpoints.check("claimed")
         outcome = self.call(message)
         failpoints.check("called")
-        ended = EndedAttempt(message, started_at, self.claimed.now(), outcome)
+        ended = EndedAttempt(message._replace(args=[], kwargs={}), started_at, self.job.claim.now(), outcome)
         self.ended.append(ended)
         self.error = outcome.error["type"] if outcome.error else self.error
         return self.page.add(EndedRun(position, started_at, ended.finished_at, outcome))
 
-    def record(self) -> None:
-        """Record the runs that have ended."""
-        ended, self.ended = self.ended, []
-        db.retry_while_unavailable(lambda: outcomes.record(ended, self.worker), RECORD_TIMEOUT)
+    def record(self, *, waits: bool) -> None:
+        """Pass the outcomes to the main process. The output comes first, so that a run which has ended has all."""
+        db.retry_while_unavailable(output.save)
+        db.retry_while_unavailable(partial(self.pass_on, self.ended, waits=waits))
+        self.ended = []
         self.page.clear()
-        failpoints.check("recorded")
-
-    def requeue(self, positions: Sequence[int]) -> None:
-        """Requeue claimed runs that this process did not start."""
-        references = [self.batch.messages[position].reference for position in positions]
-        count = db.retry_while_unavailable(
-            lambda: attempts.requeue_unstarted(references, self.claim_id), RECORD_TIMEOUT
-        )
-        log.info("message %s: requeued %d runs that were not started in time", self.batch.id, count)
 
     def call(self, message: Message) -> Outcome:
         """Call the target of a run."""

@@ -1,15 +1,13 @@
 """The messages that pool processes execute, as their worker's main process sees them."""
 
-import contextlib
 import logging
 import time
 from collections.abc import Iterable
-from datetime import datetime
-from functools import cached_property, partial
+from datetime import datetime, timedelta
+from functools import partial
 from typing import Any
-from uuid import UUID, uuid4
 
-from celery.exceptions import TaskRevokedError, WorkerLostError
+from celery.exceptions import WorkerLostError
 from celery.worker import state
 
 from app import errors, messages
@@ -24,14 +22,13 @@ from workers.celery_internals.requests import RunRequest
 from workers.pool import batch_progress, durations, execution
 from workers.pool.batch_progress import Progress
 from workers.pool.execution import MessageResult
+from workers.pool.intake import intake
+from workers.pool.jobs import Job
 from workers.programs import tracking
 
 REQUEUE_DELAY = 0.2
 """The worker waits this many seconds longer than START_TIMEOUT before it requeues runs that its child has not
 started."""
-
-SLOW_CLAIM = 1.5
-"""Seconds after which a process that has not claimed its runs waits for PostgreSQL."""
 
 log = logging.getLogger(__name__)
 
@@ -41,54 +38,40 @@ _requeue_outage = logs.Outage(log)
 class PoolRequest(RunRequest):
     """A message that a pool process executes. The main process watches it, and settles its runs if the process dies."""
 
+    job: Job
+    """The runs of the message that this worker has claimed. Set before the message gets a process."""
+
     is_settled = False
     """Whether the runs behind a hanging run are requeued."""
 
-    @cached_property
-    def claim_id(self) -> UUID:
-        return uuid4()
+    def start(self, _consumer: Any) -> None:
+        """Claim the runs as soon as a process is free."""
+        intake.messages.append(self)
 
-    @property
-    def is_batch(self) -> bool:
-        return len(self.content["runs"]) > 1
+    def drop(self) -> None:
+        """Forget a message whose runs are pulled, or belong to another worker."""
+        self.acknowledge()
+        state.task_ready(self)
 
-    @property
-    def waits_for_claim(self) -> bool:
-        return bool(time.time() - self.time_start > SLOW_CLAIM and self._read() is None)
-
-    @property
-    def is_in_target(self) -> bool:
-        """Whether the process executes a target now, and does not claim or record a run."""
+    def running_for(self) -> float | None:
+        """Return the seconds for which the process has been in its current call of the target, if it is in one."""
         progress = self._read()
-        if progress is None or progress.started_position < 0:
-            return False
-        return all(run.position != progress.started_position for run in progress.ended_runs)
-
-    @property
-    def recorded_position(self) -> int | None:
-        """The position of the last run that has ended, while the process records it."""
-        progress = self._read()
-        if progress and any(run.position == progress.started_position for run in progress.ended_runs):
-            return progress.started_position
-        return None
-
-    def start(self, consumer: Any) -> None:
-        """Execute the runs as soon as a process is free."""
-        consumer.on_task_request(self)
+        if progress is None or progress.started_position < 0 or progress.has_ended:
+            return None
+        return (self.job.claim.now() - progress.started_at).total_seconds()
 
     def execute_using_pool(self, pool: Any, **_: Any) -> Any:
         """Celery's step for a request that has a free process."""
-        if self.revoked():
-            raise TaskRevokedError(self.id)
         self.pool = pool
+        waits = timedelta(0) if self.job.is_single else messages.START_TIMEOUT
         result = pool.apply_async(
             execution.execute,
-            args=(self.content, self.hostname, self.claim_id),
+            args=(self.job, self.hostname),
             accept_callback=self.on_accepted,
             timeout_callback=self.on_timeout,
             callback=self.on_success,
             error_callback=self.on_failure,
-            timeout=self.time_limits[0],
+            timeout=(waits + self.job.batch.timeout + messages.HARD_LIMIT_GRACE).total_seconds(),
             correlation_id=self.id,
         )
         pool_internals.attach_job(self, result)
@@ -97,7 +80,6 @@ class PoolRequest(RunRequest):
     def on_success(self, report: MessageResult, **_: Any) -> None:
         if report.is_spent:  # now, because Celery sends it the next message in the next turn of its event loop
             pool_internals.replace(self.pool, self.worker_pid)
-        self.acknowledge()
         self.ended(report.error, report.seconds)
         if report.runs:
             durations.add(self.name, report.runs, report.seconds)
@@ -121,23 +103,21 @@ class PoolRequest(RunRequest):
         progress = self._read()
         if progress is None or progress.started_position < 0:
             return None
-        return RunReference.decode(self.content["runs"][progress.started_position][0]), progress.started_at
+        return self.job.batch.messages[progress.started_position].reference, progress.started_at
 
     def requeue_behind_slow_run(self) -> None:
         """If the current run hangs, requeue the runs after it."""
         now = time.monotonic()
-        progress = None if self.is_settled or not self.is_batch else self._read()
-        if (
-            progress
-            and progress.started_position >= 0
-            and now > progress.claimed_monotonic + messages.START_TIMEOUT.total_seconds() + REQUEUE_DELAY
-        ):
+        progress = None if self.is_settled or self.job.is_single else self._read()
+        if progress and progress.started_position >= 0 and now > progress.start_by + REQUEUE_DELAY:
+            seconds = self.running_for()
             self._record_and_requeue(progress, progress.next + 1)  # the child itself handles the next run
             self.is_settled = True
-            durations.add(self.name, 1, now - progress.claimed_monotonic)  # so that this target is not batched again
+            if seconds:
+                durations.add(self.name, 1, seconds)  # so that this target is not batched again
 
     def _read(self) -> Progress | None:
-        return batch_progress.read(UUID(self.id), self.worker_pid or 0)
+        return batch_progress.read(self.job.id, self.worker_pid or 0)
 
     def _record(self, reason: Reason, error: dict[str, Any]) -> None:
         """Fail the run that the process was executing when it died, and only that one."""
@@ -149,29 +129,16 @@ class PoolRequest(RunRequest):
 
     def _end(self, progress: Progress, outcome: Outcome) -> None:
         self._record_and_requeue(progress, progress.started_position + 1)
-        if progress.started_position >= 0 and progress.started_position not in {
-            run.position for run in progress.ended_runs
-        }:
-            outcomes.record(
-                [
-                    EndedAttempt(
-                        self.batch.messages[progress.started_position],
-                        progress.started_at,
-                        progress.started_at,
-                        outcome,
-                    )
-                ],
-                self.hostname,
-            )
+        if progress.started_position >= 0 and not progress.has_ended:
+            message = self.job.batch.messages[progress.started_position]
+            outcomes.record([EndedAttempt(message, progress.started_at, progress.started_at, outcome)], self.hostname)
 
     def _record_and_requeue(self, progress: Progress, first: int) -> None:
         """Record finished runs and requeue those from position `first` on. Repeating it does no harm."""
-        outcomes.record(
-            [EndedAttempt(self.batch.messages[run.position], *run[1:]) for run in progress.ended_runs], self.hostname
-        )
-        remaining_references = self.references[first:]
-        if remaining_references:
-            count = attempts.requeue_unstarted(remaining_references, self.claim_id)
+        ended = [EndedAttempt(self.job.batch.messages[run.position], *run[1:]) for run in progress.ended_runs]
+        outcomes.record(ended, self.hostname)
+        if remaining := self.job.references[first:]:
+            count = attempts.requeue_unstarted(self.job.claim_id, remaining)
             log.warning("message %s: requeued %d runs behind a slow or dead one", self.id, count)
 
 
@@ -186,25 +153,9 @@ def requeue_behind_slow_runs() -> None:
             _requeue_outage.begin("cannot requeue the other runs of message %s; retrying", request.id, exc_info=True)
 
 
-def needs_process(request: Any) -> bool:
-    """Return whether a message is for the pool: it has runs of a normal function, or is an ordinary Celery call."""
-    return isinstance(request, PoolRequest) or not isinstance(request, RunRequest)
-
-
 def in_processes() -> list[Any]:
-    """Return the messages that pool processes execute."""
-    while True:
-        # raises RuntimeError if Celery's main thread changes the set meanwhile
-        with contextlib.suppress(RuntimeError):
-            return [request for request in state.active_requests if needs_process(request)]
-
-
-def waiting() -> list[Any]:
-    """Return the messages that wait for a pool process."""
-    while True:
-        with contextlib.suppress(RuntimeError):  # see `in_processes`
-            reserved = [request for request in state.reserved_requests if needs_process(request)]
-            return [request for request in reserved if request not in state.active_requests]
+    """Return the messages that pool processes execute: those with runs, and ordinary Celery calls."""
+    return [request for request in intake.busy() if request.worker_pid]
 
 
 def active() -> list[PoolRequest]:
@@ -212,9 +163,15 @@ def active() -> list[PoolRequest]:
     return [request for request in in_processes() if isinstance(request, PoolRequest)]
 
 
-def count_in_targets() -> int:
-    """Return the number of pool processes that execute a target or an ordinary Celery call now."""
-    return sum(not isinstance(request, PoolRequest) or request.is_in_target for request in in_processes())
+def times_in_targets() -> list[tuple[str, float]]:
+    """Return the target of each pool process that is in a function of the user, and for how many seconds."""
+    times = []
+    for request in in_processes():
+        if isinstance(request, PoolRequest):
+            times.append((request.name, request.running_for()))
+        elif not request.name.startswith(messages.SYSTEM_PREFIX):
+            times.append((request.name, time.time() - request.time_start))
+    return [(target, seconds) for target, seconds in times if seconds is not None]
 
 
 def current_runs(requests: Iterable[Any]) -> dict[RunReference, datetime]:

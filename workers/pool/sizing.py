@@ -11,7 +11,7 @@ from app import machine
 from app.monitoring import bottlenecks
 
 BASE_PROCESSES = 16
-"""The size to which the pool may grow although the processors are busy, so that due runs still start in time."""
+"""The size to which the pool may grow for long runs that compute, so that due runs still start in time."""
 
 MAX_PROCESSES = 256
 
@@ -35,6 +35,26 @@ MAX_SAMPLE = 24
 
 START_TIME = 0.5
 """Seconds for which a new process prepares itself, so that its use of processor and memory means nothing yet."""
+
+LOAD_INTERVAL = 1.0
+"""Seconds over which the use of the processors is measured."""
+
+MIN_SPARE = 0.05
+"""The share of their time that the processors must have left, or they are full."""
+
+
+class Load:
+    """Whether the processors were full in the last interval."""
+
+    def __init__(self) -> None:
+        self.is_full = False
+        self.measured_at, self.times = 0.0, machine.processor_times()
+
+    def update(self, now: float) -> None:
+        if now >= self.measured_at + LOAD_INTERVAL:
+            (old_spare, old_total), (spare, total) = self.times, machine.processor_times()
+            self.is_full = spare - old_spare < MIN_SPARE * (total - old_total)
+            self.measured_at, self.times = now, (spare, total)
 
 
 class Usage(NamedTuple):

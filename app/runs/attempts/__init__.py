@@ -12,6 +12,7 @@ Every statement names the attempt. So a worker that was presumed dead cannot cha
 from app.runs.attempts.claims import Claim as Claim
 from app.runs.attempts.claims import claim as claim
 from app.runs.attempts.claims import claim_reported as claim_reported
+from app.runs.attempts.claims import is_outdated as is_outdated
 from app.runs.attempts.claims import record_starts as record_starts
 from app.runs.attempts.claims import requeue_unstarted as requeue_unstarted
 from app.runs.attempts.endings import Success as Success

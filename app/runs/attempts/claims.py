@@ -19,7 +19,9 @@ from app.runs.attempts import leases, preloads
 from punctual.celery.claims import id_range
 
 MAX_ANSWER_DELAY = leases.MIN_LEASE.total_seconds() / 2
-"""Seconds after which the answer to a claim is too old to start its runs."""
+"""Seconds by which the answer to a claim may be slower than the one before."""
+
+_last_duration = 0.0
 
 
 class Claim(NamedTuple):
@@ -45,19 +47,28 @@ def claim(references: Sequence[RunReference], worker: str, claim_id: UUID, *, st
     """
     claimant = {"worker": worker, "claim_id": claim_id, "starts": starts}
     claimed = _claim(references, claimant)
-    # This machine may have stalled after the claim, and the runs may have been rescued. A repetition finds that out.
-    return _claim(references, claimant) if time.monotonic() - claimed.monotonic > MAX_ANSWER_DELAY else claimed
+    return _claim(references, claimant) if is_outdated(claimed) else claimed
+
+
+def is_outdated(claimed: Claim) -> bool:
+    """Return whether to repeat a claim that was just answered, because its runs may have been rescued meanwhile.
+
+    A sudden delay may be a stall of this machine. If all answers are slow, a repetition would be just as old.
+    """
+    global _last_duration
+    previous, _last_duration = _last_duration, time.monotonic() - claimed.monotonic
+    return _last_duration > previous + MAX_ANSWER_DELAY
 
 
 def _claim(references: Sequence[RunReference], claimant: Mapping[str, Any]) -> Claim:
     recorded = [reference for reference in references if reference.preload is None]
     if len(recorded) == len(references):
-        values = run_conditions.attempts_values(
+        wanted = run_conditions.attempts_values(
             references,
             sent_at=(reference.sent_at for reference in references),
             version=(reference.version for reference in references),
         )
-        return _claim_recorded({**values, **claimant})
+        return _claim_recorded({**wanted, **claimant})
     monotonic = time.monotonic()
     runs, at = preloads.claim([reference for reference in references if reference.preload], claimant)
     return Claim({*runs, *(_claim(recorded, claimant).runs if recorded else ())}, at, monotonic)
@@ -119,27 +130,35 @@ def record_starts(starts: Mapping[RunReference, datetime]) -> None:
 
 
 @db.relayed
-def requeue_unstarted(references: Sequence[RunReference], claim_id: UUID) -> int:
-    """Make runs of a claim pending again if they never began. Return their number.
+def requeue_unstarted(claim_id: UUID, references: Sequence[RunReference] | None = None) -> int:
+    """Make these runs of a claim pending again, or else all its runs. They must not have begun. Return their number.
 
-    `publish_pending` sends them again as the same attempt. So only the id of the claim shows whether another worker has
-    claimed a run since.
+    They keep their attempt. So only the id of the claim shows whether another worker has claimed a run since.
     """
-    return len(_REQUEUE_UNSTARTED(run_conditions.attempts_values(references) | {"wanted_claim": claim_id}))
+    if references is None:
+        return len(_REQUEUE_CLAIM({"wanted_claim": claim_id}))
+    return len(_REQUEUE_RUNS(run_conditions.attempts_values(references) | {"wanted_claim": claim_id}))
 
 
-# SQL statements, built once at import. For the CASE, see `run_conditions.is_in_with_state`. `heartbeat_at` stays empty,
-# so that beats without leases do not rescue these runs.
+def values(starts: str) -> str:
+    """Return the SET clause of a claim. `starts` is the condition that a run starts at once.
+
+    `heartbeat_at` stays empty, so that beats without leases do not rescue these runs.
+    """
+    return f"""
+        state = 'running', worker = :worker, claim_id = :claim_id, heartbeat_at = NULL,
+        lease_until = statement_timestamp() + {db.interval(leases.MIN_LEASE)},
+        time_limit = (SELECT timeout FROM tasks WHERE tasks.id = task_id),
+        started_at = coalesce(started_at, CASE WHEN {starts} THEN statement_timestamp() END),
+        attempt_started_at = CASE WHEN {starts} THEN statement_timestamp() END
+    """  # noqa: S608 - constants
+
+
+# SQL statements, built once at import. For the CASE, see `run_conditions.is_in_with_state`.
 _CLAIM = db.DriverStatement(
     text(f"""
         WITH claimed AS (
-            UPDATE runs
-            SET state = 'running', worker = :worker, claim_id = :claim_id, heartbeat_at = NULL,
-                lease_until = statement_timestamp() + {db.interval(leases.MIN_LEASE)},
-                time_limit = (SELECT timeout FROM tasks WHERE tasks.id = task_id),
-                published_at = greatest(published_at, sent_at),
-                started_at = coalesce(started_at, CASE WHEN :starts THEN statement_timestamp() END),
-                attempt_started_at = CASE WHEN :starts THEN statement_timestamp() END
+            UPDATE runs SET {values(":starts")}, published_at = greatest(published_at, sent_at)
             FROM unnest(
                 {run_conditions.ATTEMPT_ARRAYS}, CAST(:wanted_sent_at AS timestamptz[]),
                 CAST(:wanted_version AS integer[])
@@ -176,10 +195,14 @@ _RECORD_STARTS = db.DriverStatement(
     .values(run_conditions.start_values(_unlocked.c.started_at))
     .returning(Run.id)
 )
-_REQUEUE_UNSTARTED = db.DriverStatement(
+_requeue = (
     update(Run)
-    .where(run_conditions.is_in_with_state(run_conditions.attempts_table(), {RunState.RUNNING}))
-    .where(Run.attempt_started_at.is_(None), Run.claim_id == bindparam("wanted_claim"), Run.heartbeat_at.is_(None))
-    .values(**run_conditions.requeue_values(RunState.PENDING), worker=None, lease_until=None)
+    .where(Run.claim_id == bindparam("wanted_claim"), Run.heartbeat_at.is_(None))
+    .values(**run_conditions.requeue_values(RunState.PENDING), worker=None, lease_until=None, attempt_started_at=None)
+    .values(started_at=func.nullif(Run.started_at, Run.attempt_started_at))
     .returning(Run.id)
+)
+_REQUEUE_CLAIM = db.DriverStatement(_requeue.where(run_conditions.in_state(RunState.RUNNING)))
+_REQUEUE_RUNS = db.DriverStatement(
+    _requeue.where(run_conditions.is_in_with_state(run_conditions.attempts_table(), {RunState.RUNNING}))
 )

@@ -1,20 +1,20 @@
 """Batches of runs of quick targets. Workers report the durations."""
 
 from datetime import timedelta
-from uuid import uuid4
 
 import pytest
 from sqlalchemy import select, update
-from support.firing import fire, sweep_all
+from support import executor
+from support.firing import fire
 
 from app import db
-from app.dispatch import batching
+from app.dispatch import batching, sweep
 from app.enums import NodeKind, RunState
 from app.messages import Batch
 from app.models import Node, Run, Target
 from app.monitoring import nodes
 from app.tasks import lifecycle
-from workers.pool import durations, execution
+from workers.pool import durations, jobs
 from workers.targets import debug  # noqa: F401 - registers debug.echo
 
 pytestmark = pytest.mark.usefixtures("database")
@@ -75,13 +75,15 @@ def test_a_burst_of_a_quick_target_is_sent_in_batches(fields, postbox):
     with db.transaction() as session:
         assert set(session.scalars(select(Run.state))) == {RunState.QUEUED}
     for outgoing in postbox.outgoings:
-        execution.execute(Batch.of(outgoing.messages).encode(), "w@h", uuid4())
+        executor.execute(outgoing.messages)
     with db.transaction() as session:
         assert set(session.scalars(select(Run.state))) == {RunState.SUCCEEDED}
 
 
 def test_the_sweep_takes_lost_runs_in_batches(fields, postbox):
     fire_burst(fields, postbox, 250)
-    batches = batching.for_pool(sweep_all(), batching.throughput())
+    [line] = sweep.find_lines(["default"])
+    pulled = jobs.Claimer("w@h").pull({line: sweep.Share(2, size=batching.max_size(line.duration.total_seconds()))})
+    batches = [job.batch for job in pulled[line]]
     assert [len(batch.messages) for batch in batches] == [200, 50]
     assert {message.id for batch in batches for message in batch.messages} == set(postbox.runs)

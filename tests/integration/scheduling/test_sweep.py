@@ -3,9 +3,11 @@
 from collections import Counter
 from dataclasses import replace
 from datetime import timedelta
+from functools import partial
+from uuid import uuid4
 
 import pytest
-from sqlalchemy import text, update
+from sqlalchemy import select, text, update
 from support import executor
 from support.firing import copy_runs, fire, make, now, sweep_all
 from support.run_rows import do, put, reread
@@ -18,6 +20,7 @@ from app.models import Run
 from app.runs import attempts, transitions
 from app.tasks import lifecycle
 from beat import chores
+from workers.pool import jobs
 
 pytestmark = pytest.mark.usefixtures("database")
 
@@ -113,12 +116,68 @@ def test_a_queued_run_gets_the_changed_priority_of_its_task(send):
     assert [line.priority for line in sweep.find_lines(["default"])] == [8]
 
 
-def test_a_share_has_the_oldest_runs_that_were_sent_by_its_time(send):
-    references = [send() for _ in range(4)]
+def pull(places, **share):
+    """Claim runs of the only line, and return the references of each job."""
     [line] = sweep.find_lines(["default"])
-    sent_by = reread(references[2]).published_at
-    taken = [sweep.take({line: sweep.Share(2, sent_by)}, sweep.HOLD_TIME) for _ in range(3)]
-    assert [{message.reference for message in each} for each in taken] == [{*references[:2]}, {references[2]}, set()]
+    pulled = jobs.Claimer("one@host").pull({line: sweep.Share(places, **share)})
+    return [job.references for job in pulled.get(line, ())]
+
+
+def test_a_share_has_the_oldest_and_the_newest_runs(send):
+    references = [send() for _ in range(6)]
+    assert pull(3, newest=1) == [[references[0]], [references[1]], [references[5]]]
+    assert pull(4, newest=2) == [[references[2]], [references[3]], [references[4]]]
+    runs = [reread(reference) for reference in references]
+    assert {(run.state, run.worker, run.attempt, bool(run.started_at)) for run in runs} == {
+        ("running", "one@host", 1, True)
+    }
+
+
+def test_a_batch_is_claimed_without_a_start(send):
+    references = [send() for _ in range(5)]
+    assert pull(2, size=2) == [references[:2], references[2:4]]
+    assert [(reread(each).state, reread(each).started_at) for each in references[3:]] == [
+        ("running", None),
+        ("queued", None),
+    ]
+
+
+@pytest.mark.parametrize(
+    "statement",
+    ["UPDATE tasks SET max_lost = 0", "UPDATE runs SET attempt = 2", "UPDATE runs SET claim_id = id"],
+    ids=["at most once", "retry", "requeued"],
+)
+def test_no_more_runs_are_claimed_than_have_a_place_if_they_must_not_share_one(send, statement):
+    references = [send() for _ in range(8)]
+    do(lambda session: session.execute(text(statement)))
+    assert [len(job) for job in pull(2, newest=1, size=100)] == [1, 1]
+    assert [bool(reread(each).started_at) for each in references] == [True, *[False] * 6, True]
+
+
+def test_runs_with_long_arguments_make_a_smaller_batch(send):
+    for _ in range(12):
+        send(kwargs={"text": "x" * 60_000})
+    assert [len(job) for job in pull(1, size=100)] == [8]
+
+
+def test_the_newest_run_of_a_task_does_not_overtake_its_older_run(send):
+    first, other, second = send(), send(), send()
+    do(lambda session: session.execute(update(Run).where(Run.id == second.run).values(task_id=first.task)))
+    taken = [job[0].run for _ in range(3) for job in pull(1, newest=1)]
+    assert taken == [other.run, first.run, second.run]
+
+
+def test_runs_under_a_limit_keep_their_order(send):
+    references = [send() for _ in range(3)]
+    change_runs(limit="crm")
+    assert [job[0].run for _ in range(3) for job in pull(1, newest=1)] == [each.run for each in references]
+
+
+def test_a_pull_skips_a_run_that_another_transaction_has_locked(send):
+    locked, free = send(), send()
+    with db.transaction() as session:
+        session.execute(select(Run.id).where(Run.id == locked.run).with_for_update())
+        assert pull(2) == [[free]]
 
 
 def test_a_changed_task_starts_with_its_present_arguments_and_timeout(send):
@@ -186,7 +245,7 @@ def test_the_sweep_leaves_some_runs_to_the_beats(send, statement, state):
 
 
 @pytest.mark.parametrize("analyzed", ["never", "during the burst", "after the burst"])
-def test_the_sweep_reads_few_rows_of_a_long_backlog(send, analyze, analyzed):
+def test_the_sweep_reads_few_rows_of_a_long_backlog(send, analyze, analyzed, monkeypatch):
     send()
     with db.transaction() as session:
         db.set_time_limit(session, db.TimeLimit(seconds=300, advice=""))
@@ -200,7 +259,8 @@ def test_the_sweep_reads_few_rows_of_a_long_backlog(send, analyze, analyzed):
     with db.lookups() as session:
         before = rows_read(session)
         [line] = [sweep.Line(*row) for row in sweep._FIND_LINES({"queues": ["default"]}, session)]
-        assert len(sweep.hold(session, {line: sweep.Share(10, line.now)}, sweep.HOLD_TIME)) == 10
+        monkeypatch.setattr(sweep, "_CLAIM", partial(sweep._CLAIM, session=session))
+        assert len(sweep.claim({line: sweep.Share(10, newest=5)}, "one@host", uuid4())[1].runs) == 10
         read = rows_read(session) - before
     assert read.total() < 200, read
 

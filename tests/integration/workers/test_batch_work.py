@@ -1,5 +1,6 @@
 """Executing a batch: the pool process and the worker's main process, both in this process with a real PostgreSQL."""
 
+import math
 import os
 import signal
 import sys
@@ -7,10 +8,9 @@ import time
 from contextlib import contextmanager
 from datetime import timedelta
 from types import SimpleNamespace
-from uuid import uuid4
+from unittest import mock
 
 import pytest
-from celery.exceptions import Ignore
 from celery.worker import state
 from kombu.message import Message as Delivery
 from kombu.serialization import dumps
@@ -34,11 +34,14 @@ from workers.attempt.outcomes import EndedAttempt, Outcome
 from workers.node import announcements, autoscaler, heartbeat
 from workers.pool import batch_progress, execution, requests, sizing
 from workers.pool.batch_progress import EndedRun
+from workers.pool.intake import intake
 from workers.pool.requests import PoolRequest
 from workers.targets import debug  # noqa: F401 - registers debug.echo
 
 pytestmark = pytest.mark.usefixtures("database")
 WORKER = "w@h"
+JOBS = {}
+"""The claimed runs of each batch, by its id."""
 NO_BACKOFF = {"backoff": timedelta(0), "backoff_max": timedelta(0), "jitter": False}
 
 
@@ -104,38 +107,48 @@ def request(batch):
     delivery = Delivery(body=body, headers=headers, content_type=content_type, content_encoding=encoding)
     delivery.accept = {"application/json"}
     request = PoolRequest(delivery, app=celery_app, hostname=WORKER)
-    request.claim_id = batch.id
+    request.job = JOBS.get(batch.id)
     request.worker_pid = os.getpid()
+    request.time_start = time.time()
     return request
 
 
 def work(batch, worker=WORKER):
-    """Execute a batch as a pool process does."""
-    return execution.execute(batch.encode(), worker, uuid4())
+    """Claim a batch, and execute it as a pool process does."""
+    return executor.execute(batch.messages, worker)
+
+
+@contextmanager
+def in_pool(*busy):
+    with mock.patch.object(state, "reserved_requests", {*busy}), mock.patch.object(intake, "placed", {*busy}):
+        yield
 
 
 def renew(request):
     """Renew the lease of the run in a pool process, as the worker does."""
-    state.active_requests.add(request)
-    heartbeat.beat(WORKER)
-    state.active_requests.discard(request)
+    with in_pool(request):
+        heartbeat.beat(WORKER)
 
 
 @contextmanager
 def partly_executed(batch, position, lines=()):
     """Return an execution that has claimed the batch and reached a position, with outcomes that it has not recorded."""
-    started_execution = execution.Execution(batch, WORKER, batch.id)
-    started_execution.claim()
-    started_execution.page.open(batch.id, started_execution.claimed.monotonic)
+    job = JOBS[batch.id] = executor.claim_job(batch.messages, WORKER)
+    started_execution = execution.Execution(job, WORKER, executor.record_for(WORKER))
+    start_by = job.answered_at + messages.START_TIMEOUT.total_seconds()
+    started_execution.page.open(job.id, start_by)
     for number, outcome in lines:
-        assert started_execution.page.add(
-            EndedRun(number, started_execution.claimed.at, started_execution.claimed.at, outcome)
-        )
+        assert started_execution.page.add(EndedRun(number, job.claim.at, job.claim.at, outcome))
     if position >= 0:
-        started_execution.page.set_next(position)
-        started_execution.page.begin(position, started_execution.claimed.at)
+        started_execution.page.set_next(position, start_by)
+        started_execution.page.begin(position, job.claim.at)
     yield started_execution
     started_execution.page.close()
+
+
+def requeue(started_execution, first):
+    job = started_execution.job
+    attempts.requeue_unstarted(job.claim_id, job.references[first:])
 
 
 def write_queued():
@@ -184,8 +197,7 @@ def test_a_batch_that_is_delivered_twice_is_executed_once(batched):
     batch = batched({}, {})
     work(batch)
     before = [run.finished_at for run in reread(batch)]
-    with pytest.raises(Ignore):
-        work(batch, "other@h")
+    assert work(batch, "other@h") is None
     assert [run.finished_at for run in reread(batch)] == before
 
 
@@ -241,26 +253,56 @@ def test_if_a_pool_process_is_killed_only_its_current_run_is_lost(batched):
     assert [run.state for run in others] == ["pending", "pending"]
 
 
-@pytest.mark.parametrize(
-    ("step", "waited", "room"),
-    [("claiming", 0, 0), ("calling", 0, 100), ("recording", 0, 0), ("recording", autoscaler.URGENT_AFTER + 1, 15)],
-)
-def test_the_pool_grows_for_a_process_that_waits_in_its_target(batched, monkeypatch, step, waited, room):
-    batch = batched({})
-    busy, waiting = request(batch), request(batch)
-    busy.time_start = time.time() + 3600  # so that the claim is not slow
-    waiting.received = float("inf")  # so that it is not urgent, however slow the test is
-    monkeypatch.setattr(state, "active_requests", {busy})
-    monkeypatch.setattr(state, "reserved_requests", {busy, waiting})
+@pytest.fixture
+def scaler(monkeypatch):
+    """The autoscaler of a worker with one process, on a machine with eight processors."""
     monkeypatch.setattr(sizing.machine, "processors", lambda: 8)
     monkeypatch.setattr(sizing.machine, "spare_memory", lambda: 100 * sizing.NEW_PROCESS_MEMORY)
-    pool = SimpleNamespace(num_processes=1)
     worker = SimpleNamespace(options={"max_processes": None})
-    scaler = autoscaler.Autoscaler(pool, sizing.BASE_PROCESSES, worker=worker)
-    scaler.policy.waiting_since = time.monotonic() - waited if waited else None
+    return autoscaler.Autoscaler(SimpleNamespace(num_processes=1), sizing.BASE_PROCESSES, worker=worker)
+
+
+@pytest.mark.parametrize(("step", "room"), [("starting", 0), ("calling", 1), ("recording", 0)])
+def test_the_pool_grows_only_for_a_process_that_waits_in_its_target(batched, scaler, step, room):
+    batch = batched({})
     outcomes = [(0, Outcome(result="1"))] if step == "recording" else []
-    with partly_executed(batch, -1 if step == "claiming" else 0, outcomes):
+    with partly_executed(batch, -1 if step == "starting" else 0, outcomes), in_pool(request(batch)):
         assert scaler._room() == room
+
+
+@pytest.mark.parametrize(("age", "size"), [(-60, 8), (autoscaler.LONG_RUN + 1, 9)])
+def test_full_processors_permit_one_process_each_and_one_for_each_long_run(batched, scaler, age, size):
+    batch = batched({})
+    with partly_executed(batch, 0) as started_execution, in_pool(request(batch)):
+        started_execution.page.begin(0, started_execution.job.claim.at - timedelta(seconds=age))
+        assert scaler._size_for_full_processors() == size
+
+
+@pytest.mark.parametrize(("ended_ago", "is_computing", "size"), [(60, False, 11), (-60, False, 9), (60, True, 9)])
+def test_young_runs_count_as_long_if_their_target_sleeps_and_none_of_its_runs_ends(
+    scaler, monkeypatch, ended_ago, is_computing, size
+):
+    times = [("export", autoscaler.LONG_RUN + 1), ("export", 0.1), ("export", 0.1), ("other", 0.1)]
+    monkeypatch.setattr(requests, "times_in_targets", lambda: times)
+    monkeypatch.setattr(autoscaler.durations, "ended_at", {"export": time.monotonic() - ended_ago})
+    assert scaler._size_for_full_processors(is_computing=is_computing) == size
+
+
+def test_the_duration_of_a_batch_leaves_out_the_wait_for_a_processor(batched, monkeypatch):
+    monkeypatch.setattr(execution.machine, "processor_wait", time.monotonic)  # it has waited all the time
+    assert work(batched({"seconds": 0.2})).seconds < 0.1
+
+
+def test_a_starved_process_starts_all_runs_of_its_batch_although_they_take_longer_together(batched, monkeypatch):
+    monkeypatch.setattr(execution.machine, "processor_wait", time.monotonic)
+    monkeypatch.setattr(messages, "HARD_LIMIT_GRACE", timedelta(minutes=1))
+    assert work(batched(*[{"seconds": 0.3}] * 9)).runs == 9
+
+
+def test_runs_behind_others_that_sleep_for_over_two_seconds_together_are_requeued(batched):
+    batch = batched(*[{"seconds": 0.8}] * 9)
+    assert work(batch).runs < 9
+    assert states(batch)[-1] == "pending"
 
 
 def test_a_hook_that_fails_does_not_hide_that_the_time_limit_was_exceeded(batched, monkeypatch):
@@ -296,7 +338,7 @@ def test_while_a_run_hangs_its_heartbeat_is_renewed_and_the_other_runs_are_reque
         assert states(batch) == ["succeeded", "running", "pending"]
         assert reread(batch)[1].started_at is not None
         # When the process continues, its outcomes were already recorded, and the next runs no longer belong to it.
-        assert started_execution.run([2]) == 0
+        assert started_execution.run() == 0
     assert states(batch) == ["succeeded", "running", "pending"]
 
 
@@ -305,19 +347,19 @@ def test_a_run_that_a_pool_process_was_about_to_start_counts_as_not_started(batc
     batch = batched({}, {}, {})
     with partly_executed(batch, 0) as started_execution:
         # there was no time for the second run, although the page names it as the next one
-        assert started_execution.run([1, 2]) == 0
+        assert started_execution.run() == 0
         looking = request(batch)
         looking.requeue_behind_slow_run()
         assert requests.current_runs([looking]) == {}
         assert {run.attempt_started_at for run in reread(batch)} == {None}
-        started_execution.requeue([1, 2])
+        requeue(started_execution, 1)
     assert states(batch) == ["running", "pending", "pending"]
 
 
 def test_if_a_pool_process_dies_before_it_starts_a_run_no_run_fails(batched):
     batch = batched({}, {}, {})
     with partly_executed(batch, 0, [(0, Outcome(result="1"))]) as started_execution:
-        started_execution.page.set_next(1)
+        started_execution.page.set_next(1, math.inf)
         request(batch)._record(Reason.LOST, attempts.LOST_ERROR)
     write_queued()
     assert states(batch) == ["succeeded", "pending", "pending"]
@@ -333,17 +375,17 @@ def test_a_target_that_calls_exit_fails_and_the_process_continues(batched):
 def test_a_requeued_run_that_another_worker_has_claimed_is_not_requeued_again(batched):
     batch = batched({}, {})
     with partly_executed(batch, 0) as started_execution:
-        started_execution.requeue([1])
+        requeue(started_execution, 1)
         again = Batch.of(batch.messages[1:])
         with partly_executed(again, 0):
-            started_execution.requeue([1])
+            requeue(started_execution, 1)
             assert states(batch) == ["running", "running"]
 
 
 def test_the_sweep_takes_requeued_runs_one_by_one(batched):
     batch = batched({}, {})
     with partly_executed(batch, 0) as started_execution:
-        started_execution.requeue([1])
+        requeue(started_execution, 1)
         assert [(message.id, message.is_batchable) for message in sweep_all()] == [(batch.messages[1].id, False)]
 
 
@@ -355,8 +397,7 @@ def test_a_run_of_a_dead_worker_is_repeated_if_it_may_not_have_started_even_with
         executor.pass_time(session, attempts.MIN_LEASE * 20)
         assert executor.rescue(session) == (1, 1)
     assert states(batch) == ["failed", "retrying"]
-    with pytest.raises(Ignore):
-        work(batch)  # the results of the old attempt are ignored
+    assert work(batch) is None  # the results of the old attempt are ignored
 
 
 def test_the_result_of_a_superseded_attempt_is_ignored(batched):
@@ -364,21 +405,21 @@ def test_the_result_of_a_superseded_attempt_is_ignored(batched):
     with partly_executed(batch, 1) as started_execution:
         with db.transaction() as session:
             session.execute(update(Run).where(Run.id == batch.messages[0].id).values(attempt=2))
-        timestamps = started_execution.claimed.at, started_execution.claimed.at
+        timestamps = started_execution.job.claim.at, started_execution.job.claim.at
         started_execution.ended = [
             EndedAttempt(message, *timestamps, Outcome(result="1")) for message in batch.messages
         ]
-        started_execution.record()
+        started_execution.record(waits=True)
     assert states(batch) == ["running", "succeeded"]
 
 
 def test_a_page_that_changes_while_it_is_read_is_read_again(batched):
     batch = batched({}, {})
     with partly_executed(batch, 1, [(0, Outcome(result="1"))]) as started_execution:
-        assert len(batch_progress.read(batch.id, os.getpid()).ended_runs) == 1
+        assert len(batch_progress.read(JOBS[batch.id].id, os.getpid()).ended_runs) == 1
         started_execution.page.clear()
-        assert batch_progress.read(batch.id, os.getpid()).ended_runs == []
-    assert batch_progress.read(batch.id, os.getpid()) is None
+        assert batch_progress.read(JOBS[batch.id].id, os.getpid()).ended_runs == []
+    assert batch_progress.read(JOBS[batch.id].id, os.getpid()) is None
 
 
 def test_runs_of_a_target_that_is_not_batchable_are_sent_one_by_one(monkeypatch, database):

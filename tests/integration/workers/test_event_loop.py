@@ -27,8 +27,8 @@ from app.dispatch import outbox
 from app.messages import Batch
 from app.models import Attempt
 from app.runs import attempts, transitions
+from workers.attempt.writer import Writer
 from workers.event_loop import handle, process, runs, wire
-from workers.event_loop.writer import Writer
 
 pytestmark = pytest.mark.usefixtures("database")
 loops, start = event_loops.loops, event_loops.start  # fixtures

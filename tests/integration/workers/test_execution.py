@@ -5,6 +5,7 @@ import pickle
 import signal
 import time
 from datetime import timedelta
+from functools import partial
 from typing import ClassVar
 from uuid import uuid4
 
@@ -21,11 +22,12 @@ from app.enums import Reason, RunState
 from app.messages import Batch
 from app.models import Run
 from app.runs import attempts, transitions
+from app.runs.attempts import claims
 from app.tasks import lifecycle
 from punctual import PermanentFailure, RetryLater
 from workers import cancellation
 from workers.attempt import outcomes
-from workers.pool import execution
+from workers.pool import jobs
 from workers.targets import debug
 
 RETRY = {"backoff": timedelta(0), "backoff_max": timedelta(0), "jitter": False}
@@ -57,7 +59,7 @@ def execute(monkeypatch):
 
     def call(message, function):
         monkeypatch.setattr(debug.echo, "run", lambda *_, **__: function())
-        return execution.execute(Batch.of([message]).encode(), "w@h", uuid4())
+        return executor.execute([message])
 
     return call
 
@@ -94,51 +96,62 @@ def test_a_result_is_recorded(message, execute):
 def test_a_message_that_is_delivered_again_is_ignored(message, execute):
     execute(message, lambda: 1)
     called = []
-    with pytest.raises(Ignore):
-        execute(message, lambda: called.append(1))
+    assert execute(message, lambda: called.append(1)) is None
     assert called == []
 
 
 @pytest.fixture
 def lose_answer(monkeypatch):
-    """Return a function that makes the next claim lose its connection after the commit."""
-    claim_all = attempts.claim
+    """Return a function that claims a message, loses the connection after the commit, and then reconnects."""
+    claim_all, claimer = attempts.claim, jobs.Claimer("w@h")
 
     def claim(*args, **options):
         monkeypatch.setattr(attempts, "claim", claim_all)
         claim_all(*args, **options)
         raise errors.Unavailable
 
-    return lambda: monkeypatch.setattr(attempts, "claim", claim)
+    def call(message):
+        monkeypatch.setattr(attempts, "claim", claim)
+        with pytest.raises(errors.Unavailable):
+            claimer.claim([Batch.of([message])])
+        claimer.undo_doubtful()
+
+    return call
 
 
-def test_a_claim_whose_answer_was_lost_is_repeated_as_the_same_attempt(message, execute, lose_answer):
-    lose_answer()
+def test_a_run_whose_claim_got_no_answer_executes_as_the_same_attempt(message, execute, lose_answer):
+    lose_answer(message)
+    assert (reread(message).state, reread(message).started_at) == (RunState.PENDING, None)
     execute(message, lambda: 1)
     assert (reread(message).state, reread(message).attempt) == (RunState.SUCCEEDED, 1)
 
 
-def test_a_repeated_claim_does_not_interrupt_the_same_run_in_another_process(message, execute, lose_answer):
+def test_a_claim_without_an_answer_does_not_interrupt_the_same_run_in_another_process(message, lose_answer):
     executor.claim(message.reference, "w@h")
-    lose_answer()
-    with pytest.raises(Ignore):
-        execute(message, lambda: 1)
+    lose_answer(message)
     assert (reread(message).state, reread(message).attempt) == (RunState.RUNNING, 1)
 
 
-def test_a_run_whose_claim_was_delayed_is_sent_again_so_that_it_has_its_whole_time(message, execute, monkeypatch):
-    claim_all, end = attempts.claim, time.monotonic() + 0.2
+def test_a_claim_that_postgresql_executes_after_its_connection_was_lost_is_undone_too(message, monkeypatch):
+    claimer, claim_all, late = jobs.Claimer("w@h"), attempts.claim, []
 
     def claim(*args, **options):
-        if time.monotonic() < end:
-            raise errors.Unavailable
-        return claim_all(*args, **options)
+        late.append(partial(claim_all, *args, **options))
+        raise errors.Unavailable
 
     monkeypatch.setattr(attempts, "claim", claim)
-    monkeypatch.setattr(execution, "MAX_CLAIM_DELAY", 0.1)
-    assert execute(message, lambda: 1).runs == 0
-    run = reread(message)
-    assert (run.state, run.attempt, run.attempt_started_at) == (RunState.PENDING, 1, None)
+    with pytest.raises(errors.Unavailable):
+        claimer.claim([Batch.of([message])])
+    claimer.undo_doubtful()
+    assert late[0]().runs == {message.id}
+    claimer.undo_doubtful()
+    assert reread(message).state == RunState.PENDING
+
+
+def test_only_a_claim_that_is_suddenly_slow_is_repeated(monkeypatch):
+    monkeypatch.setattr(claims, "_last_duration", 0.0)
+    answers = [attempts.Claim(set(), None, time.monotonic() - seconds) for seconds in (0, 60, 60, 60, 0)]
+    assert [attempts.is_outdated(answer) for answer in answers] == [False, True, False, False, False]
 
 
 def test_an_error_is_recorded_with_its_traceback_and_reported_to_flower(message, execute):
@@ -222,7 +235,7 @@ def test_hooks_and_signals_of_celery_work_for_recorded_runs(message):
         RecordingTask.seen.append(sender.name)
 
     signals.task_failure.connect(failed)
-    execution.execute(Batch.of([message._replace(target="test.watched")]).encode(), "w@h", uuid4())
+    executor.execute([message._replace(target="test.watched")])
     assert RecordingTask.seen == ["before_start", "call", (ZeroDivisionError, str(message.id)), "test.watched"]
 
 
@@ -240,7 +253,7 @@ def test_a_task_that_retries_itself_gets_another_attempt_and_sends_no_message(qu
     for signal_ in (signals.before_task_publish, signals.task_retry, signals.task_failure):
         signal_.connect(note)
     message = queue(retry={"max_attempts": 2} | RETRY)
-    execution.execute(Batch.of([message._replace(target="test.persistent")]).encode(), "w@h", uuid4())
+    executor.execute([message._replace(target="test.persistent")])
     run = reread(message)
     assert (run.state, run.error["type"], run.error["message"]) == (RunState.RETRYING, "OSError", "no answer")
     assert run.retry_at - run.attempt_started_at > timedelta(minutes=4)

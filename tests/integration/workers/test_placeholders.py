@@ -8,16 +8,15 @@ from urllib.parse import parse_qs, quote, unquote, urlsplit
 from uuid import UUID, uuid4
 
 import pytest
-from support import backups, receivers
+from support import backups, executor, receivers
 
 from app import db
 from app.dispatch import outbox
-from app.messages import Batch, RunReference
+from app.messages import RunReference
 from app.models import Target
 from app.outgoing import exchange
 from app.runs.output import split_by_mark
 from workers.attempt import output
-from workers.pool import execution
 from workers.targets import http, shell  # noqa: F401 - registers the targets
 
 HEAD, TAIL = "kJ8vR3nTq", "7mWp4LzD9"
@@ -52,7 +51,7 @@ def execute(client):
         for run in runs:
             with db.transaction() as session:
                 [message] = outbox.reserve_run(session, UUID(run["id"]))
-            execution.execute(Batch.of([message]).encode(), "w@h", uuid4())
+            executor.execute([message])
         return [client.get(f"/api/v1/runs/{run['id']}").json for run in runs]
 
     return call

@@ -43,7 +43,7 @@ class System:
         return app
 
     def close(self):
-        for part in (self.beat, *self.workers, *self.apps):
+        for part in (self.beat, *self.apps):
             part.close()
 
     # Steps

@@ -6,15 +6,15 @@ from datetime import UTC, datetime, timedelta
 
 from app import clock, db
 from app.broker import publisher
-from app.dispatch import batching
+from app.dispatch import batching, sweep
 from app.monitoring import incidents, rollups
 from app.runs.attempts import claims
 from beat import status
 from punctual.celery import sender
 from workers.node import sweeper
-from workers.pool import execution
+from workers.pool import execution, jobs
 
-READERS = (batching, claims, execution, incidents, publisher, rollups, sender, status, sweeper)
+READERS = (batching, claims, execution, incidents, jobs, publisher, rollups, sender, status, sweep, sweeper)
 """The modules whose decisions depend on `time.monotonic`. Sockets and libraries keep the real clock."""
 
 UPTIME = 1_000.0

@@ -3,26 +3,23 @@
 It has no event loops, so `async def` targets execute as they do in a pool process.
 """
 
-from collections import deque
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from datetime import timedelta
-from types import SimpleNamespace
 from typing import NamedTuple
 from unittest import mock
-from uuid import uuid4
-
-from celery.exceptions import Ignore
 
 from app import clock, messages
 from app.broker.celery_app import celery_app, queue
 from app.enums import NodeKind
 from app.monitoring import nodes
 from app.runs import attempts
+from support import executor
 from support.system.broker import PUNCTUAL
 from support.system.clock import Timer
 from workers.apps import app_reports
 from workers.node import announcements, sweeper
 from workers.pool import execution
+from workers.pool.intake import Intake
 from workers.targets import canary, debug, http, notifications
 
 TARGETS = (debug.echo, debug.fail, http.request)
@@ -35,8 +32,20 @@ CALLS = {call.name: call for call in (app_reports.report, app_reports.record_suc
 class _Busy(NamedTuple):
     """A process whose target has been called, but has not returned yet."""
 
-    execution: execution.Execution
+    name: str
+    ended: list
     until: float
+
+
+class _Received:
+    """A message with runs, in place of Celery's request."""
+
+    def __init__(self, message):
+        args, kwargs, _ = message.decode()
+        content = messages.read_content(message.headers | {"delivery_info": message.delivery_info}, args, kwargs)
+        self.batch = messages.Batch.decode(content)
+        self.name = self.batch.target
+        self.references = [each.reference for each in self.batch.messages]
 
 
 class Worker:
@@ -52,19 +61,22 @@ class Worker:
         self.durations = {}
         """Seconds for which a message occupies a process, by target. Others take no time."""
         self.busy = []
-        consumer = SimpleNamespace(hostname=name, initial_prefetch_count=processes)
-        self.sweeper = sweeper.Sweeper(consumer)
-        self.swept = deque()
+        self.jobs = []
+        """All jobs that it has started."""
+        self.intake = Intake()
+        self.intake.count_processes = lambda: self.processes
+        self.intake.busy = lambda: self.busy
+        self.intake.place = lambda _, places: setattr(self.intake, "reserved", self.intake.reserved - places)
+        self.sweeper = sweeper.Sweeper(name, self.intake, self)
         self.started_at = clock.monotonic()
         self.status_timer = Timer(1)
         self.targets_timer = Timer(announcements.TARGETS_INTERVAL)
-        self.sweep_timer = Timer(sweeper.BUSY_INTERVAL)
 
     def kill(self):
         """Fall silent and forget all runs. Clearing `is_silent` then starts it again."""
         self.is_silent = True
         self.busy.clear()
-        self.swept.clear()
+        self.intake.messages.clear()
 
     def stop(self):
         """Leave the cluster, as an idle worker does after SIGTERM."""
@@ -72,28 +84,20 @@ class Worker:
         self.kill()
         announcements.leave(self.name)
 
-    def close(self):
-        self.sweeper.reader.close()
-        self.sweeper.writer.close()
-
     def answers_claims(self):
         return not self.is_silent and messages.CALLS_QUEUE in self.queues and self.broker.is_reachable(PUNCTUAL)
 
     def step(self):
-        """Do all due work. Return whether a message was received."""
+        """Do all due work. Return whether a message was received, or a job started."""
         if self.is_silent:
             return False
         self.announce()
         self.finish()
         self.renew()
-        has_received = False
-        while self.receive():
-            has_received = True
-        if self.sweep_timer.take_turn():
-            self.sweep()
-        while self.receive():
-            has_received = True
-        return has_received
+        has_worked = False
+        while self.receive() | self.sweep():
+            has_worked = True
+        return has_worked
 
     def announce(self):
         if self.targets_timer.take_turn():
@@ -110,7 +114,7 @@ class Worker:
 
     def renew(self):
         """Send a heartbeat. It interrupts no target, so an attempt that is lost or cancelled runs to its end."""
-        references = [ended.message.reference for busy in self.busy for ended in busy.execution.ended]
+        references = [ended.message.reference for busy in self.busy for ended in busy.ended]
         if references:
             attempts.renew(self.name, references)
 
@@ -119,57 +123,50 @@ class Worker:
         for busy in list(self.busy):
             if busy.until <= clock.monotonic():
                 self.busy.remove(busy)
-                busy.execution.ended = [ended._replace(finished_at=clock.now()) for ended in busy.execution.ended]
-                busy.execution.record()
+                ended = [each._replace(finished_at=clock.now()) for each in busy.ended]
+                executor.record_for(self.name)(ended)
 
     def sweep(self):
-        if self.swept or len(self.busy) >= self.processes:
-            return
+        """Claim runs for the free processes. Return whether a job was started or a message dropped."""
+        before = len(self.jobs), len(self.intake.messages)
         with self._own_queues():
-            self.sweeper.sweep()
-        if self.sweeper.taken:
-            self.sweeper.reader.recv(1024)
-            self.swept.extend(self.sweeper.taken)
-            self.sweeper.taken.clear()
+            self.sweeper.turn()
+        return (len(self.jobs), len(self.intake.messages)) != before
 
     def receive(self):
-        """Start one message, if a process is free. Return whether there was one."""
-        if len(self.busy) >= self.processes:
+        """Receive one message, if a process is free for it. Return whether there was one."""
+        if len(self.intake.messages) >= self.intake.free() or not self.broker.is_reachable(PUNCTUAL):
             return False
-        message = self._next_message()
-        if message is None:
-            return False
-        if messages.HEADER in message.headers:
-            self._start_runs(message)
-        else:
-            self._answer(message)
+        for name in self.queues:
+            if message := self.broker.receive(name):
+                if messages.HEADER in message.headers:
+                    self.intake.messages.append(_Received(message))
+                else:
+                    self._answer(message)
+                return True
+        return False
+
+    # The sweep calls these two in place of those of `Handover`.
+
+    def drop(self, _requests):
+        pass
+
+    def start_in_pool(self, jobs, places):
+        self.intake.place([], places)
+        for job, _ in jobs:
+            if job.batch.messages:
+                self._execute(job)
         return True
 
-    def _next_message(self):
-        if self.swept:
-            return self.swept.popleft()
-        if self.broker.is_reachable(PUNCTUAL):
-            for name in self.queues:
-                if message := self.broker.receive(name):
-                    return message
-        return None
-
-    def _start_runs(self, message):
-        args, kwargs, _ = message.decode()
-        content = messages.read_content(message.headers | {"delivery_info": message.delivery_info}, args, kwargs)
-        if duration := self.durations.get(content["target"]):
-            self._occupy_process(content, duration)
-            return
-        with suppress(Ignore):  # no run could be claimed
-            execution.execute(content, self.name, uuid4())
-
-    def _occupy_process(self, content, duration):
-        """Call the target now, and leave the recording to `finish`."""
-        runs = execution.Execution(messages.Batch.decode(content), self.name, uuid4())
-        if positions := runs.claim():
-            runs.run(positions)
-            runs.page.close()
-            self.busy.append(_Busy(runs, clock.monotonic() + duration))
+    def _execute(self, job):
+        """Call the target now. If it has a duration, leave the recording to `finish`."""
+        self.jobs.append(job)
+        if duration := self.durations.get(job.batch.target):
+            busy = _Busy(job.batch.target, [], clock.monotonic() + duration)
+            self.busy.append(busy)
+            execution.execute(job, self.name, lambda ended, **_: busy.ended.extend(ended))
+        else:
+            execution.execute(job, self.name, executor.record_for(self.name))
 
     def _answer(self, message):
         args, kwargs, _ = message.decode()

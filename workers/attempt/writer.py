@@ -1,17 +1,27 @@
-"""A thread that writes to PostgreSQL for an event loop, because a statement must not block the loop."""
+"""A thread that writes to PostgreSQL for many runs at once, so that only one statement is in flight."""
 
 import logging
 import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
+from typing import Generic, Protocol, TypeVar
 
-from workers.event_loop.runs import Execution
+from app import db
+from app.messages import Message
 
 log = logging.getLogger(__name__)
 
 
-class Writer(threading.Thread):
+class _HasMessage(Protocol):
+    @property
+    def message(self) -> Message: ...
+
+
+Item = TypeVar("Item", bound=_HasMessage)
+
+
+class Writer(threading.Thread, Generic[Item]):
     """Collects runs and writes them together: each call of `write` receives all runs since the previous call.
 
     After an error, each run is written alone. If that fails too, `give_up` is called with the run. The thread waits
@@ -21,32 +31,37 @@ class Writer(threading.Thread):
     def __init__(
         self,
         name: str,
-        write: Callable[[Sequence[Execution]], None],
-        give_up: Callable[[Execution], None],
+        write: Callable[[Sequence[Item]], None],
+        give_up: Callable[[Item], None],
         interval: float = 0.0,
+        *,
+        has_connection: bool = False,
     ) -> None:
         super().__init__(name=name, daemon=True)
         self.write = write
         self.give_up = give_up
         self.interval = interval
-        self.pending: deque[Execution] = deque()
+        self.has_connection = has_connection
+        self.pending: deque[Item] = deque()
         self.wake = threading.Event()
 
-    def put(self, items: Sequence[Execution]) -> None:
+    def put(self, items: Sequence[Item]) -> None:
         self.pending += items
         if not self.wake.is_set():
             self.wake.set()
 
     def run(self) -> None:
+        if self.has_connection:
+            db.reserve_connection()
         while True:
             self.wake.wait()
             self.wake.clear()
-            # take a fixed number, because the loop's thread adds more meanwhile
+            # take a fixed number, because other threads add more meanwhile
             if items := [self.pending.popleft() for _ in range(len(self.pending))]:
                 self._write(items)
                 time.sleep(self.interval)
 
-    def _write(self, items: Sequence[Execution]) -> None:
+    def _write(self, items: Sequence[Item]) -> None:
         try:
             self.write(items)
         except Exception as exc:

@@ -1,0 +1,155 @@
+"""Passes work from other threads to Celery's main thread, which alone may use the pool and the broker's channel."""
+
+import contextlib
+import socket
+import threading
+from collections import deque
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any
+
+import kombu
+from celery.worker import state
+from kombu.serialization import dumps
+
+from app.broker import envelopes
+from app.messages import BrokerMessage
+from app.runs import attempts
+from workers.attempt import write_queue
+from workers.celery_internals import pool_internals
+from workers.event_loop.pool import loops
+from workers.pool.intake import intake
+from workers.pool.jobs import Job
+from workers.pool.requests import PoolRequest
+
+
+class Handover:
+    """It is closed while the worker reconnects to the broker or stops, because Celery's pool does not work then."""
+
+    def __init__(self, consumer: Any, execute: Callable[[Any], None]) -> None:
+        """`execute` is Celery's function that passes a message to the pool."""
+        self.consumer = consumer
+        self.execute = execute
+        self.lock = threading.Lock()
+        self.is_open = False
+        self.steps: deque[Callable[[], object]] = deque()
+        self.reader, self.writer = socket.socketpair()
+        self.reader.setblocking(False)  # noqa: FBT003 - has no keywords
+        self.writer.setblocking(False)  # noqa: FBT003
+        self.arriving = 0
+        """The handovers for the event loops that `loops.room` does not count yet."""
+
+    # On other threads
+
+    @property
+    def is_ready(self) -> bool:
+        return self.is_open and not self.arriving
+
+    def call(self, step: Callable[[], object]) -> bool:
+        """Let the main thread call this at once. Return False if it will not."""
+        with self.lock:
+            if not self.is_open:
+                return False
+            self.steps.append(step)
+        with contextlib.suppress(BlockingIOError):  # the unread bytes wake it too
+            self.writer.send(b".")
+        return True
+
+    def drop(self, requests: Sequence[PoolRequest]) -> None:
+        for request in requests:
+            self.call(request.drop)
+
+    def start_on_loops(self, batches: Sequence[BrokerMessage]) -> None:
+        self.arriving = len(batches)
+        if not self.call(partial(self._start_on_loops, [self._as_received(batch) for batch in batches])):
+            self.arriving = 0
+
+    def start_in_pool(self, jobs: Sequence[tuple[Job, PoolRequest | None]], places: int) -> bool:
+        """Start jobs, each with its message if it has one, in reserved processes. Return False if none will start."""
+        if self.call(partial(self._start_in_pool, jobs, places)):
+            return True
+        intake.place([], places)
+        return False
+
+    def _as_received(self, batch: BrokerMessage) -> kombu.Message:
+        """Return a message for pulled runs, so that they have the same arguments and events as all others."""
+        body, headers = envelopes.envelope(batch, self.consumer.hostname)
+        content_type, encoding, payload = dumps(body, serializer="json")
+        delivery_info = {"exchange": "", "routing_key": batch.route}
+        return kombu.Message(
+            payload, content_type=content_type, content_encoding=encoding, headers=headers, delivery_info=delivery_info
+        )
+
+    # On the main thread
+
+    def open(self, hub: Any) -> None:
+        hub.add_reader(self.reader, self._call_steps)
+        hub.on_tick.add(self._use_free_processes)
+        intake.count_processes = partial(pool_internals.count_ready, self.consumer.pool)
+        self.is_open = True
+
+    def close(self) -> None:
+        """Requeue the claimed runs that no process has received."""
+        with self.lock:
+            self.is_open = False
+        intake.close()
+        self._call_steps()
+        for request in intake.busy():
+            if isinstance(request, PoolRequest) and pool_internals.withdraw(self.consumer.pool, request):
+                _requeue(request.job)
+                request.drop()
+
+    def _call_steps(self) -> None:
+        with contextlib.suppress(BlockingIOError):
+            self.reader.recv(4096)
+        while self.steps:
+            self.steps.popleft()()
+
+    def _use_free_processes(self) -> None:
+        """Called before each wait of Celery's event loop."""
+        while call := intake.next_call():
+            self.execute(call)
+            self.call(lambda: None)  # the pool may have had its part of this turn already
+        if intake.waiting_runs and intake.free():
+            loops.wakes_sweep.set()
+
+    def _start_on_loops(self, received: Sequence[kombu.Message]) -> None:
+        try:
+            for message in received if self.is_open else ():
+                self.consumer.start_request(self.consumer.make_request(message, loops.search_soon, loops.search_soon))
+        finally:
+            self.arriving = 0
+
+    def _start_in_pool(self, jobs: Sequence[tuple[Job, PoolRequest | None]], places: int) -> None:
+        requests = []
+        try:
+            for job, received in jobs:
+                if not self.is_open:
+                    _requeue(job)
+                elif job.batch.messages:
+                    requests.append(self._attach(job, received))
+                elif received is not None:
+                    received.drop()
+        finally:
+            intake.place(requests, places)
+        for request in requests:
+            request.acknowledge()  # from the claim on, the lease protects the runs
+            if not self.consumer.reject_if_revoked(request, request.job.claim_id):
+                self.execute(request)
+
+    def _attach(self, job: Job, request: PoolRequest | None) -> PoolRequest:
+        if request is None:
+            request = self.consumer.make_request(self._as_received(job.batch), _ignore, _ignore)
+            job = job._replace(batch=request.batch)
+            self.consumer.note_received(request)
+        state.task_reserved(request)  # again, because Celery forgets its messages when it reconnects
+        request.job = job
+        return request
+
+
+def _requeue(job: Job) -> None:
+    write_queue.put(partial(attempts.requeue_unstarted, job.claim_id, job.references))
+
+
+def _ignore(*_: Any) -> None:
+    """Replace the acknowledgement of a message that did not come from the broker."""
