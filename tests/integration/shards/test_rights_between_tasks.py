@@ -4,6 +4,7 @@ The tasks of team a are in the first shard, and those of team b in the last one.
 """
 
 import json
+from contextlib import ExitStack
 from datetime import timedelta
 from uuid import UUID
 
@@ -12,7 +13,7 @@ from sqlalchemy import select, update
 from support import chains
 from support.callers import signed_in
 from support.chains import TASKS, after
-from support.shards import create_in, post_task, shard_of
+from support.shards import Databases, create_in, post_task, shard_of
 
 from app import db, shards
 from app.dispatch import outbox
@@ -25,13 +26,28 @@ YEARLY = {"type": "cron", "expression": "@yearly"}
 TEAM_A = {"team": "a"}
 TEAM_B = {"team": "b"}
 NEW_CALL = {"args": ["{{caused_by.result}}"]}
+TABLES = ("tasks", "task_versions", "runs", "attempts", "incidents", "due_followers", "outgoing_outcomes", "keys")
 
 
-@pytest.fixture(autouse=True, params=["one database", "two shards"])
-def last(request, database):
+@pytest.fixture(scope="module", params=["one database", "two shards"])
+def installation(request, app, template):
+    """The databases of all tests in this file, because a split takes longer than a test."""
+    with ExitStack() as stack:
+        databases = Databases(stack, template)
+        if request.param == "two shards":
+            databases.grow()
+        yield databases
+
+
+@pytest.fixture
+def database(installation):
+    for shard in range(shards.count()):
+        installation.execute(shard, "; ".join(f"DELETE FROM {table}" for table in TABLES))
+
+
+@pytest.fixture
+def last(database):
     """The number of the last shard."""
-    if request.param == "two shards":
-        request.getfixturevalue("two")
     return shards.count() - 1
 
 
@@ -57,8 +73,9 @@ def path(task):
 
 
 def succeed(client, task, result=SALARIES):
+    assert client.post(f"{path(task)}/run").status_code == 202  # not within its shard, because keys are in the first
     with shards.on(shard_of(task)):
-        chains.succeed(chains.start(client, task), result)
+        chains.succeed(chains.claimed(runs_of(task)[-1]), result)
         for other in range(shards.count()):
             if other != shard_of(task):
                 followers.deliver(other)
