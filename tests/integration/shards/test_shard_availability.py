@@ -31,7 +31,7 @@ def test_a_locked_table_does_not_make_its_shard_unavailable(two):
 
 def test_an_exhausted_pool_does_not_make_its_shard_unavailable(two):
     with ExitStack() as held:
-        for _ in range(sum(engine.USUAL_SIZE)):
+        for _ in range(engine.USUAL_SIZE.kept + engine.USUAL_SIZE.extra):
             held.enter_context(db.engines().default.connect())
         assert availability.find_unavailable() == [0]
     assert availability.find_unavailable() == []
