@@ -111,8 +111,9 @@ def change(
         chains.unlink(session, task)
     was_completed = task.state == TaskState.COMPLETED
     keeps_schedule = changed.get("schedule", task.schedule) == task.schedule
-    # a one-time task that has completed must not run again
-    has_run_once = was_completed and keeps_schedule and is_one_time(task.schedule)
+    # a one-time task that has fired must not run again. After `restore --hold`, it may be paused instead of completed
+    has_fired = was_completed or (task.state == TaskState.PAUSED and task.next_run_at is None)
+    has_run_once = has_fired and keeps_schedule and is_one_time(task.schedule)
     must_retime = fields.keys() & TIMING_FIELDS and not has_run_once
     since = _start_of_unfired(session, now, task) if must_retime and keeps_schedule else None
     previous_destination = (task.target, task.queue)

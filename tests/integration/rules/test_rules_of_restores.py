@@ -163,3 +163,13 @@ def test_the_hold_is_not_attributed_to_an_earlier_pause(system, hold):
     hold()
     [maintenance] = db.run_in_transaction(queries.maintenances)
     assert (maintenance.note, maintenance.health.paused_by) == (overdue.MAINTENANCE_NOTE, None)
+
+
+def test_a_held_one_time_task_that_has_fired_can_be_changed_and_runs_once(system, hold):
+    task = system.create(name="payment")
+    system.tick()
+    hold()
+    system.patch(f"/tasks/{task['id']}", jitter=5)
+    end_maintenance(system)
+    system.run_for(10)
+    assert states(system, task) == ["succeeded"]
