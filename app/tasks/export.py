@@ -14,8 +14,9 @@ from sqlalchemy.orm import Session
 
 from app import db, errors, queries, redaction, schemas
 from app.broker.deferred_calls import DeferredCall
+from app.db import run_conditions
 from app.dispatch import planning
-from app.enums import TaskState
+from app.enums import OPEN, TaskState, Wait
 from app.json_values import format_time
 from app.messages import SYSTEM_PREFIX
 from app.models import Calendar, Limit, Run, Task
@@ -28,6 +29,7 @@ MAX_NOTE = 1_000
 """Characters of a note that an import accepts. The note of an automatic pause may be longer."""
 
 OPEN_RUN = "The task is exported as completed, but its last run has not ended. Let it end here, or run it there."
+HELD_RUNS = "The task is exported without its runs that a restore holds. Resume it here first, or run it there."
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -43,6 +45,8 @@ class Batch:
     """The original messages of deferred calls."""
     unfinished: Collection[UUID]
     """The completed tasks that have an open run."""
+    held: Collection[UUID]
+    """The tasks whose runs `punctual restore --hold` holds."""
 
 
 def importable(session: Session, tasks: Sequence[Task]) -> list[Task]:
@@ -61,6 +65,8 @@ def read_batch(session: Session, tasks: Sequence[Task]) -> Batch:
     calls = select(Task.id, Task.call).where(Task.id.in_(task.id for task in chained), Task.call.is_not(None))
     completed = [task.id for task in tasks if task.state == TaskState.COMPLETED]
     unfinished = select(Run.task_id).where(Run.task_id.in_(completed), Run.finished_at.is_(None))
+    is_held = run_conditions.in_state(*OPEN) & run_conditions.waits_for(Wait.RESUME)
+    held = select(Run.task_id).where(Run.task_id.in_(task.id for task in tasks), is_held)
     return Batch(
         now=db.now(session),
         tasks=tasks,
@@ -68,6 +74,7 @@ def read_batch(session: Session, tasks: Sequence[Task]) -> Batch:
         ids_by_name=queries.ids_by_name(session, {task.name for task in chained}),
         calls=dict(session.execute(calls).all()),
         unfinished=set(session.scalars(unfinished)),
+        held=set(session.scalars(held)),
     )
 
 
@@ -94,6 +101,8 @@ def complete(batch: Batch, limits: Collection[str]) -> Iterator[Line]:
         yield lines[task.id] | _state(task, batch.now)
         if task.id in batch.unfinished:
             yield _omitted(task, OPEN_RUN)
+        elif task.id in batch.held:
+            yield _omitted(task, HELD_RUNS)
 
 
 def _obstacle(batch: Batch, task: Task, definition: Line) -> str | None:

@@ -17,6 +17,7 @@ from app.models import Task
 from app.monitoring import nodes
 from app.schedules import policies
 from app.tasks import arguments, calendars, chains, columns, lifecycle
+from app.tasks.one_time import is_one_time
 from punctual.errors import by_field
 
 Fields = Mapping[str, Any]
@@ -100,6 +101,9 @@ def _new(session: Session, now: datetime, item: Fields, task_id: UUID | None) ->
 def _set_next_slot(now: datetime, item: Fields, task: Task) -> None:
     """Set the next slot. An active task catches up on none, because the old system may have fired them meanwhile."""
     is_paused = item.get("state") == TaskState.PAUSED
+    has_no_slot_left = task.last_run_at is not None and "next_run_at" not in item["origin"]
+    if is_paused and has_no_slot_left and is_one_time(task.schedule):  # `restore --hold` has paused it after its slot
+        return
     try:
         columns.set_next_slot(task, now)
     except errors.Invalid as exc:

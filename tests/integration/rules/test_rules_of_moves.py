@@ -7,9 +7,11 @@ from datetime import timedelta
 import pytest
 from sqlalchemy import text
 from support.chains import after
+from support.shards import connect
 
 from app import db
 from app.tasks import versions
+from deploy import overdue
 
 HOUR = 3600
 DAY = 24 * HOUR
@@ -269,3 +271,45 @@ def test_a_completed_line_does_not_start_a_later_task_of_its_name(system, punctu
     later = system.create(name="mail", schedule=YEARLY)
     punctual("import", "-", stdin=exported)
     assert named(system, "mail")["schedule"] == later["schedule"]
+
+
+def hold(database):
+    with connect(database) as connection:
+        overdue.hold(connection)
+
+
+def test_a_one_time_task_whose_held_run_was_cancelled_does_not_run_after_a_move(system, move, database):
+    task = system.create(name="payment")
+    system.tick()
+    hold(database)
+    [run] = system.runs(task)
+    system.post(f"/runs/{run['id']}/cancel")
+    assert "not exported" not in move()
+    system.post("/tasks/bulk/resume", note=overdue.MAINTENANCE_NOTE)
+    system.run_for(5)
+    assert (system.runs(task), named(system, "payment")["state"]) == ([], "completed")
+
+
+def test_held_runs_are_named_because_no_export_has_them(system, move, database):
+    system.create(name="once")
+    system.create(name="last", schedule={"type": "interval", "every": 1}, max_runs=1)
+    system.post(f"/tasks/{system.create(name='yearly', schedule=YEARLY)['id']}/run")
+    system.advance(1)
+    system.tick()
+    hold(database)
+    warnings = move()
+    for name in ("once", "last", "yearly"):
+        assert f"not exported: {name}: The task is exported without its runs that a restore holds" in warnings
+
+
+@pytest.mark.parametrize("remind_after", [0, 90.5, "4h"])
+def test_remind_after_survives_a_move_and_the_next_apply(system, punctual, move, tmp_path, remind_after):
+    file = tmp_path / "tasks.yaml"
+    task = {"name": "mail", "target": "debug.echo", "schedule": {"type": "now"}}
+    file.write_text(json.dumps([task | {"notify": {"remind_after": remind_after}}]))
+    punctual("apply", str(file), "--owner", "shop")
+    system.ended(named(system, "mail"))
+    before = named(system, "mail")["notify"]
+    move()
+    assert named(system, "mail")["notify"] == before
+    assert "0 created, 0 updated" in punctual("apply", str(file), "--owner", "shop").stderr
