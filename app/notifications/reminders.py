@@ -7,7 +7,7 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from sqlalchemy import ARRAY, ColumnElement, Uuid, and_, any_, bindparam, case, func, literal_column, select, update
-from sqlalchemy.orm import Session
+from sqlalchemy.orm import Session, aliased
 
 from app import db, settings
 from app.enums import IncidentKind, Notified, TaskState
@@ -91,11 +91,19 @@ def _compose(session: Session, now: datetime, recipients: _Recipients, incidents
     }
 
 
-# A person who pauses a task knows its problem. If Punctual has paused it, the incident of that pause reminds.
+_pause = aliased(Incident)
+_HAS_UNNOTIFIED_PAUSE = (
+    select(_pause.id)
+    .where(_pause.task_id == Incident.task_id, _pause.kind == IncidentKind.PAUSED, _pause.closed_at.is_(None))
+    .where(_pause.notified == Notified.NOTHING)
+    .exists()
+)
+# A person who pauses a task knows its problem. If Punctual has paused it, the incident of that pause reminds, unless
+# the contacts do not want that kind.
 _PERSISTS = case(
     (Task.state == TaskState.DELETED, False),
     (Incident.kind == IncidentKind.PAUSED, Task.state == TaskState.PAUSED),
-    (Task.state == TaskState.PAUSED, False),
+    ((Task.state == TaskState.PAUSED) & ~_HAS_UNNOTIFIED_PAUSE, False),
     (Incident.kind == IncidentKind.FAILED, literal_column(f"NOT {recovery.HAS_SUCCEEDED}")),
     else_=Incident.last_seen_at > Incident.changed_at,
 )

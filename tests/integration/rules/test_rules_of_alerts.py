@@ -258,6 +258,14 @@ def test_reminders_end_with_a_pause_a_deletion_or_a_success_but_not_with_a_pause
     assert reminders == {"Reminder: stopped is still paused"}
 
 
+def test_a_task_that_punctual_has_paused_reminds_contacts_who_want_only_failures(team):
+    task = team.create("backup", notify={"on": ["failed"], "remind_after": 120}, pause_after_failures=1)
+    team.run(task, 500)
+    team.wait(30)
+    team.wait(200)
+    assert team.headlines() == ["backup failed", "Reminder: backup still fails"]
+
+
 def test_reminders_do_not_delay_the_message_about_another_task(team):
     team.run(team.create("noisy", notify={"remind_after": 10}), 500)
     for _ in range(7):
