@@ -11,13 +11,20 @@ from app.monitoring import causes, incidents, recovery
 
 
 def reopen_incidents(session: Session, task_id: UUID, deleted_at: datetime) -> list[incidents.Problem]:
-    """Reopen the incidents that the deletion has closed, and report runs that have failed since. Return that report."""
+    """Reopen the incidents that the deletion has closed, and report runs that have failed since.
+
+    Return the failures among both, because `notify.after_failures` may hold back their notification.
+    """
     parameters = {"task_id": task_id, "deleted_at": deleted_at}
     session.execute(_LOCK_OPEN, parameters)
-    session.execute(_REOPEN, parameters)
+    reopened = [
+        incidents.Problem(task_id=task_id, run_id=row.run_id)
+        for row in session.execute(_REOPEN, parameters)
+        if row.kind == IncidentKind.FAILED
+    ]
     failed = session.execute(_FAILED_WHILE_DELETED, parameters).all()
     if not failed:
-        return []
+        return reopened
     first, last = failed[0], failed[-1]
     problem = incidents.Problem(
         task_id=task_id,
@@ -28,7 +35,7 @@ def reopen_incidents(session: Session, task_id: UUID, deleted_at: datetime) -> l
         cause=causes.failure_cause(last.error or {}),
     )
     incidents.report(session, IncidentKind.FAILED, [problem])
-    return [problem]
+    return [*reopened, problem]
 
 
 # A chore that has just seen the task as deleted skips locked incidents.
@@ -51,6 +58,7 @@ _REOPEN = text(f"""
             ORDER BY opened_at DESC
             LIMIT 1
         )
+    RETURNING kind, run_id
 """)  # noqa: S608 - a constant
 
 # A deletion does not stop runs that have started, and their failures open no incident.

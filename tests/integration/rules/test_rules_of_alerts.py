@@ -266,6 +266,19 @@ def test_a_task_that_punctual_has_paused_reminds_contacts_who_want_only_failures
     assert team.headlines() == ["backup failed", "Reminder: backup still fails"]
 
 
+def test_a_restore_does_not_notify_a_failure_that_after_failures_holds_back(team):
+    task = team.create("sync", notify={"after_failures": 2})
+    for status in (500, 500, 204, 500):
+        team.run(task, status)
+        team.wait(10)
+        team.wait(30)
+    team.act(task, "delete")
+    team.wait(10)
+    team.act(task, "restore")
+    team.wait(60)
+    assert team.headlines() == ["sync failed", "sync recovered"]
+
+
 def test_reminders_do_not_delay_the_message_about_another_task(team):
     team.run(team.create("noisy", notify={"remind_after": 10}), 500)
     for _ in range(7):
