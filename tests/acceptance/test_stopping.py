@@ -217,7 +217,7 @@ def test_every_process_stops_in_time_while_no_database_and_no_broker_answers(sta
     poll(lambda: sum(beat["present"] for beat in stack.api.get("/cluster").json()["beats"]) == 2, within=30)
     poll(lambda: "Booting worker" in nodes["web"].container.logs(), within=30)
     poll(lambda: "Visit me" in nodes["flower"].container.logs(), within=30)
-    task = sleeper(stack, 600)
+    task = sleeper(stack, 600, retry={"max_lost": 0})  # a repetition would occupy the worker of the next module
     poll(lambda: running(stack, task))
     begin()
     time.sleep(1)
