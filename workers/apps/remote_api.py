@@ -85,7 +85,7 @@ class Call(Task):  # type: ignore[misc]
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
         try:
-            return db.retry_while_unavailable(lambda: self._try(args, kwargs), TIMEOUT_SECONDS)
+            return db.retry_while_unavailable(lambda: self.try_once(args, kwargs), TIMEOUT_SECONDS)
         except Ignore:
             raise
         except errors.Unavailable as exc:
@@ -98,7 +98,7 @@ class Call(Task):  # type: ignore[misc]
             log.exception("%s failed; its caller gets no details", self.name)
             raise RuntimeError(errors.PunctualError().message) from None
 
-    def _try(self, args: tuple[Any, ...], kwargs: Fields) -> Any:
+    def try_once(self, args: tuple[Any, ...], kwargs: Fields) -> Any:
         """Execute the call. If it needs another shard that is unavailable, leave it to that shard's workers."""
         try:
             return _execute(self.name, {"id": self.request.id, "origin": self.request.origin}, args, kwargs)

@@ -12,15 +12,15 @@ from typing import Any, NamedTuple
 
 from celery import states
 from celery.app.task import Context
-from celery.exceptions import Ignore, Reject
+from celery.exceptions import Ignore
 
-from app import messages
+from app import errors, messages
 from app.broker.celery_app import celery_app
 from punctual.celery.reports import REPORT
 
 NAMES = (REPORT, messages.RECORD_SUCCESS, messages.RECORD_FAILURE)
 
-POLL_INTERVAL = 0.5
+RETRY_INTERVAL = 0.5
 
 log = logging.getLogger(__name__)
 
@@ -46,21 +46,25 @@ class ReportInbox(threading.Thread):
         self.received.put(Received(request, acknowledge))
 
     def run(self) -> None:
-        while not self.stopping.is_set():
+        waiting: list[Received] = []
+        while not self.stopping.wait(RETRY_INTERVAL if waiting else 0):
             with contextlib.suppress(queue.Empty):
-                first = self.received.get(timeout=POLL_INTERVAL)
-                self.record([first, *(self.received.get() for _ in range(self.received.qsize()))])
+                waiting.append(self.received.get(timeout=0 if waiting else RETRY_INTERVAL))
+            waiting = self.record([*waiting, *(self.received.get() for _ in range(self.received.qsize()))])
 
-    def record(self, received: Sequence[Received]) -> None:
+    def record(self, received: Sequence[Received]) -> list[Received]:
+        """Try each message once, and return those that must wait. Only later ones of its sender wait behind one."""
         with contextlib.suppress(LookupError, TypeError, AttributeError):  # its own call reports an invalid message
             drop_superseded([each.request for each in received if each.request.task == REPORT])
-        for request, acknowledge in received:
-            try:
-                if request.kwargs.get("reports") != []:
-                    _call(request)
-            except Exception as exc:  # noqa: BLE001 - each transport raises other errors
-                log.warning("cannot answer the report %s: %r", request.id, exc)
-            acknowledge()
+        waiting: list[Received] = []
+        for each in received:
+            request = each.request
+            is_behind = bool(request.reply_to) and any(other.request.reply_to == request.reply_to for other in waiting)
+            if request.kwargs.get("reports") == [] or (not is_behind and _call(request)):
+                each.acknowledge()
+            else:
+                waiting.append(each)
+        return waiting
 
 
 def drop_superseded(requests: Sequence[Context]) -> None:
@@ -78,17 +82,23 @@ def drop_superseded(requests: Sequence[Context]) -> None:
         request.kwargs["reports"] = kept
 
 
-def _call(request: Context) -> None:
-    task = celery_app.tasks[request.task]
+def _call(request: Context) -> bool:
+    """Record a message and answer it. Return False if PostgreSQL is unavailable for it."""
+    task, result = celery_app.tasks[request.task], None
     task.push_request(**vars(request))
     try:
-        result = task(*request.args, **request.kwargs)
+        result = task.try_once(request.args, request.kwargs)
+    except errors.Unavailable:
+        return False
     except Ignore:  # a worker of another shard has it now
-        return
-    except Reject:  # PostgreSQL has been unavailable for a day
-        _call(request)
-        return
+        return True
+    except Exception:
+        log.exception("dropping the message %s of %s, because it cannot be recorded", request.id, request.origin)
     finally:
         task.pop_request()
-    if request.reply_to and not (task.ignore_result or request.ignore_result):
-        celery_app.backend.store_result(request.id, result, states.SUCCESS, request=request)
+    try:
+        if request.reply_to and not (task.ignore_result or request.ignore_result):
+            celery_app.backend.store_result(request.id, result, states.SUCCESS, request=request)
+    except Exception as exc:  # noqa: BLE001 - each transport raises other errors
+        log.warning("cannot answer the message %s, so its app may repeat it: %r", request.id, exc)
+    return True

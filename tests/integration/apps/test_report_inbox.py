@@ -13,6 +13,7 @@ from punctual.celery.reports import REPORT
 from workers.apps import app_reports, report_inbox
 
 HEARTBEAT = {"kind": "held", "runs": [], "dropped": [], "queues": []}
+SUCCESS = {"kind": "succeeded", "run": {}}
 
 
 @pytest.fixture(autouse=True)
@@ -43,25 +44,46 @@ def stored_targets():
         return session.scalars(select(Target.name).where(Target.name.startswith("shop."))).all()
 
 
+def receive(sent, acknowledged):
+    """Return the messages with these queues for replies and reports. Each names its number as its worker."""
+    inbox = report_inbox.ReportInbox()
+    for number, (replies, reports) in enumerate(sent):
+        body = [], {"reports": reports, "worker": number, "sent_at": None}, {}
+        headers = {"task": REPORT, "id": str(number), "ignore_result": True}
+        message = SimpleNamespace(decode=lambda body=body: body, headers=headers, properties={"reply_to": replies})
+        inbox.put(message, lambda number=number: acknowledged.append(number))
+    return [inbox.received.get() for _ in sent]
+
+
 def test_only_the_newest_heartbeat_of_each_worker_is_recorded_and_all_are_acknowledged(monkeypatch):
-    inbox, recorded, acknowledged = report_inbox.ReportInbox(), [], []
+    recorded, acknowledged = [], []
     monkeypatch.setattr(app_reports, "_record_all", lambda reports, worker, _: recorded.append((worker, len(reports))))
-    success = {"kind": "succeeded", "run": {}}
     sent = [
         ("one", [HEARTBEAT]),
-        ("one", [success, HEARTBEAT]),
+        ("one", [SUCCESS, HEARTBEAT]),
         ("two", [HEARTBEAT]),
         ("one", [HEARTBEAT | {"dropped": [{}]}]),
         ("one", [HEARTBEAT]),
     ]
-    for number, (replies, reports) in enumerate(sent):
-        body = [], {"reports": reports, "worker": f"message {number}", "sent_at": None}, {}
-        headers = {"task": REPORT, "id": str(number), "ignore_result": True}
-        message = SimpleNamespace(decode=lambda body=body: body, headers=headers, properties={"reply_to": replies})
-        inbox.put(message, lambda number=number: acknowledged.append(number))
-    inbox.record([inbox.received.get() for _ in sent])
-    assert recorded == [(f"message {number}", 1) for number in range(1, 5)]
+    assert report_inbox.ReportInbox().record(receive(sent, acknowledged)) == []
+    assert recorded == [(number, 1) for number in range(1, 5)]
     assert acknowledged == list(range(5))
+
+
+def test_a_blocked_report_holds_up_only_the_later_ones_of_its_worker(monkeypatch):
+    locked, acknowledged = {0}, []
+
+    def record(_reports, worker, _sent_at):
+        if worker in locked:
+            raise errors.Unavailable
+
+    monkeypatch.setattr(app_reports, "_record_all", record)
+    inbox = report_inbox.ReportInbox()
+    waiting = inbox.record(receive([("one", [SUCCESS]), ("one", [SUCCESS]), ("two", [HEARTBEAT])], acknowledged))
+    assert acknowledged == [2]
+    locked.clear()
+    assert inbox.record(waiting) == []
+    assert acknowledged == [2, 0, 1]
 
 
 @pytest.fixture
