@@ -40,9 +40,11 @@ class Intake:
         return [request for request in tuple(self.placed) if request in state.reserved_requests]
 
     def needed(self) -> int:
-        """Return the processes that this worker could use. Calls for Punctual itself only wait for PostgreSQL."""
-        calls = sum(not call.name.startswith(SYSTEM_PREFIX) for call in self.calls)
-        return len(self.busy()) + max(self.reserved, self.waiting_runs) + calls
+        """Return the processes that this worker could use."""
+        held = [*self.busy(), *self.calls]
+        # calls for Punctual itself only wait for PostgreSQL, so together they need one process
+        own_calls = sum(each.name.startswith(SYSTEM_PREFIX) and not hasattr(each, "job") for each in held)
+        return len(held) - own_calls + min(own_calls, 1) + max(self.reserved, self.waiting_runs)
 
     def free(self) -> int:
         return max(0, self.count_processes() - self.reserved - len(self.busy()))
