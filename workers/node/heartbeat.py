@@ -1,6 +1,7 @@
 """Renews the leases of a worker's attempts, and stops those that are cancelled or lost."""
 
 import logging
+import time
 from collections.abc import Mapping
 from typing import Any
 
@@ -16,6 +17,9 @@ from workers.event_loop.pool import loops
 from workers.pool import requests
 from workers.pool.intake import intake
 from workers.pool.interruptions import interruptions
+
+MAX_CLAIM_TIME = 15.0
+"""Seconds for which an unknown attempt may belong to a claim that has not reached its process yet."""
 
 log = logging.getLogger(__name__)
 
@@ -53,21 +57,22 @@ class ForgottenAttempts:
 
     def __init__(self, worker: str) -> None:
         self.worker = worker
-        self.suspects: set[RunReference] = set()
+        self.unknown_since: dict[RunReference, float] = {}
 
     def check(self) -> None:
-        if intake.reserved:  # the runs of a claim in flight are not known yet
-            return
         jobs = [request.job for request in intake.busy() if isinstance(request, requests.PoolRequest)]
         known = {*(each for job in jobs for each in job.references), *loops.references()}
-        if not known:  # then there are no heartbeats, and the leases expire
+        if not (known or intake.reserved):  # then there are no heartbeats, and the leases expire
             return
         with db.lookups() as session:
-            # an attempt must be unknown twice, because it may have begun or ended between the two readings
-            previous, self.suspects = self.suspects, attempts.held_by(session, self.worker) - known
+            unknown, now = attempts.held_by(session, self.worker) - known, time.monotonic()
+        # An attempt must be unknown twice, because it may have begun or ended between the two readings.
+        self.unknown_since = {each: self.unknown_since.get(each, now) for each in unknown}
+        timeout = MAX_CLAIM_TIME if intake.reserved else 0
         forgotten = [
             attempts.Failure(reference=each, reason=Reason.LOST, error=attempts.LOST_ERROR, worker=self.worker)
-            for each in previous & self.suspects
+            for each, since in self.unknown_since.items()
+            if now - since > timeout
         ]
         if states := attempts.finish(forgotten):
             log.warning("no process executes %d runs of this worker, they count as lost", len(states))

@@ -94,6 +94,7 @@ def begin(processes: Any) -> list[Any]:
 
 def _requeue(remaining: Iterable[Any]) -> None:
     """Requeue runs in PostgreSQL before their processes are stopped, so that the stop does not count as a failure."""
+    db.reserve_connection()  # other threads may wait for the shared ones without a limit
     try:
         with db.lookups() as session:
             attempts.requeue(session, [*requests.current_runs(remaining)], delay=CLEANUP_TIMEOUT)
