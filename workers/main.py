@@ -44,7 +44,7 @@ from workers.event_loop.pool import loops
 from workers.node import announcements, housekeeping
 from workers.node.consumer import RunConsumer
 from workers.pool import requests, sizing
-from workers.pool.recorder import recorder
+from workers.pool.recorder import record_output, recorder
 
 BUILT_IN = (
     "workers.apps.remote_api",
@@ -57,7 +57,7 @@ BUILT_IN = (
 OPTIONAL = ("workers.targets.shell",) if settings.load().PUNCTUAL_SHELL else ()
 
 MAIN_CONNECTIONS = 2 * max(1, settings.load().PUNCTUAL_ASYNC_PROCESSES // 2)
-"""Connections that the threads of the main process share, also for the output of pool processes."""
+"""Connections that the threads of the main process share, also for the processes of threaded functions."""
 
 # The processes of a worker inherit memory, sockets and signal handlers. On macOS the default is `spawn`.
 billiard.set_start_method("fork", force=True)
@@ -179,7 +179,7 @@ def _start_pool_process(**_: Any) -> None:
     metrics.reuse_name(f"child{current_process().index}")
     tracing.start("worker")
     child_processes.allow()
-    output.install(is_pool_process=True)
+    output.install(is_pool_process=True, pass_on=record_output)
 
 
 @signals.worker_process_shutdown.connect  # type: ignore[untyped-decorator]

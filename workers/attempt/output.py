@@ -48,6 +48,8 @@ class _Process:
 
     pid = 0
     page: int | None = None
+    pass_on: Callable[[list[Part]], None] | None = None
+    """Replaces `store` in a pool process, so that no run waits for PostgreSQL between the runs of its batch."""
 
 
 class Output:
@@ -148,7 +150,7 @@ def save() -> None:
     with _save_lock:
         with _lock:
             parts = dict(_unsaved)
-        store(list(parts.values()))
+        (_Process.pass_on or store)(list(parts.values()))
         with _lock:
             for key, part in parts.items():
                 if _unsaved.get(key) is part:
@@ -187,9 +189,9 @@ def _save_regularly() -> None:
             continue
 
 
-def install(*, is_pool_process: bool) -> None:
+def install(*, is_pool_process: bool, pass_on: Callable[[list[Part]], None] | None = None) -> None:
     """Capture the output of runs in this process. Call it once, after the fork."""
-    _Process.pid = os.getpid()
+    _Process.pid, _Process.pass_on = os.getpid(), pass_on
     _Process.page = own_page() if is_pool_process else None
     root = logging.getLogger()
     # the handlers of the worker's own log keep their level and write to the original streams

@@ -5,20 +5,13 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Generic, Protocol, TypeVar
+from typing import Generic, TypeVar
 
 from app import db
-from app.messages import Message
 
 log = logging.getLogger(__name__)
 
-
-class _HasMessage(Protocol):
-    @property
-    def message(self) -> Message: ...
-
-
-Item = TypeVar("Item", bound=_HasMessage)
+Item = TypeVar("Item")
 
 
 class Writer(threading.Thread, Generic[Item]):
@@ -66,7 +59,7 @@ class Writer(threading.Thread, Generic[Item]):
             self.write(items)
         except Exception as exc:
             if len(items) == 1:
-                log.exception("cannot write the %s of run %s, giving up", self.name, items[0].message.id)
+                log.exception("cannot write the %s of %s, giving up", self.name, items[0])
                 self.give_up(items[0])
                 return
             log.warning("cannot write the %s of %d runs together, trying each alone: %r", self.name, len(items), exc)

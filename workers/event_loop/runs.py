@@ -130,6 +130,9 @@ class Execution:
     outcome: Outcome = _NO_OUTCOME
     prepared: Callable[[], Coroutine[Any, Any, Any]] | None = None
 
+    def __str__(self) -> str:
+        return f"run {self.message.id}"
+
     def prepare(self) -> None:
         """Do the part of the call that has no effects, if the target permits that before the claim."""
         self.prepared = self.prepared or run_context.prepare(celery_app.tasks.get(self.message.target), self.message)

@@ -64,12 +64,13 @@ class Handover:
         if not self.call(partial(self._start_on_loops, [self._as_received(batch) for batch in batches])):
             self.arriving = 0
 
-    def start_in_pool(self, jobs: Sequence[tuple[Job, PoolRequest | None]], places: int) -> bool:
-        """Start jobs, each with its message if it has one, in reserved processes. Return False if none will start."""
-        if self.call(partial(self._start_in_pool, jobs, places)):
-            return True
-        intake.place([], places)
-        return False
+    def start_in_pool(self, jobs: Sequence[tuple[Job, PoolRequest | None]], places: int) -> None:
+        """Start jobs in reserved processes, each with its message if it has one."""
+        start = partial(self._start_in_pool, jobs, places)
+        if places and not self.call(start):
+            intake.place([], places)
+            for job, _ in jobs:
+                _requeue(job)
 
     def _as_received(self, batch: BrokerMessage) -> kombu.Message:
         """Return a message for pulled runs, so that they have the same arguments and events as all others."""

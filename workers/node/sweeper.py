@@ -17,7 +17,6 @@ from app.dispatch import batching, sweep
 from app.dispatch.shares import Shares
 from app.dispatch.sweep import Line
 from app.messages import RunReference
-from app.runs import attempts
 from workers.attempt import task_class
 from workers.event_loop.pool import loops
 from workers.node import announcements
@@ -70,7 +69,9 @@ class Backlog:
         """Return whether the message of a run is no longer needed."""
         if reference.preload or target in {messages.CANARY, messages.ASYNC_CANARY}:
             return False
-        return (reference.sent_at or reference.slot) <= self.pulled_until
+        if reference.sent_at is None:
+            return bool(self.lines) and reference.slot <= self.pulled_until
+        return reference.sent_at <= self.pulled_until
 
 
 class Sweeper:
@@ -85,6 +86,8 @@ class Sweeper:
         """The lines whose last runs could not share a process. A large batch would lock many of them in vain."""
         self.searched_at = self.logged_at = -math.inf
         self.interval = IDLE_INTERVAL
+        self.search_time = 0.0
+        """The duration of the last search. The pause after it is as long, so that claims get half of the time."""
         self.pulled = 0
 
     def step(self) -> None:
@@ -105,15 +108,19 @@ class Sweeper:
         self.intake.backlog = sum(math.ceil(line.runs / self._size(line)) for line in self.of_pool.lines)
 
     def _search_at(self) -> float:
-        return self.searched_at + (MIN_INTERVAL if loops.needs_search else self.interval)
+        return self.searched_at + max(self.search_time, MIN_INTERVAL if loops.needs_search else self.interval)
 
     def search(self) -> None:
         """Find the lines, and take runs for the event loops."""
         loops.needs_search = False
         self.claimer.undo_doubtful()
         queues = set(announcements.queues()) - settings.load().external_queues
-        lines = [line for line in sweep.find_lines(queues) if line.target in celery_app.tasks]
-        self.searched_at = time.monotonic()
+        began = time.monotonic()
+        try:
+            lines = [line for line in sweep.find_lines(queues) if line.target in celery_app.tasks]
+        finally:
+            self.searched_at = time.monotonic()
+            self.search_time = self.searched_at - began
         self.of_pool.update([line for line in lines if not _needs_loop(line)])
         self.of_loops.update([line for line in lines if _needs_loop(line) and not line.resource])
         is_busy = any(line.resource or (line.now - line.first_sent_at).total_seconds() > MIN_INTERVAL for line in lines)
@@ -157,7 +164,7 @@ class Sweeper:
             jobs = self.claimer.claim([request.batch for request in requests])
         finally:  # after an error, the runs are pulled later
             self.handover.drop(requests[len(jobs) :])
-            self._start(list(zip(jobs, requests, strict=False)), places)
+            self.handover.start_in_pool(list(zip(jobs, requests, strict=False)), places)
 
     def _pull(self) -> None:
         backlog, places = self.of_pool, self.intake.reserve(self.intake.count_processes())
@@ -170,7 +177,7 @@ class Sweeper:
             )
             jobs = self.claimer.pull(shares)
         finally:
-            self._start([(job, None) for of_line in jobs.values() for job in of_line], places)
+            self.handover.start_in_pool([(job, None) for of_line in jobs.values() for job in of_line], places)
         for line, share in shares.items():
             taken = [message for job in jobs.get(line, ()) for message in job.batch.messages]
             self._count(len(taken))
@@ -180,10 +187,6 @@ class Sweeper:
             if len(jobs.get(line, ())) < share.places or line.runs <= min(len(taken), sweep.MAX_COUNT - 1):
                 backlog.lines.remove(line)  # it is empty, until the next search finds newer runs
         self.interval = MIN_INTERVAL
-
-    def _start(self, jobs: Sequence[tuple[Job, Any]], places: int) -> None:
-        if places and not self.handover.start_in_pool(jobs, places) and jobs:
-            attempts.requeue_unstarted(jobs[0][0].claim_id)
 
     def _size(self, line: Line) -> int:
         if line.duration is None or line[:4] in self.singles:

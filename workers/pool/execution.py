@@ -14,8 +14,9 @@ from typing import Any, NamedTuple
 
 from billiard.common import terminate_handler_fired
 
-from app import db, machine, messages
+from app import db, errors, machine, messages
 from app.broker.celery_app import celery_app
+from app.dispatch import batching
 from app.messages import Message
 from app.process import failpoints
 from app.runs import attempts
@@ -50,7 +51,9 @@ def execute(job: Job, worker: str, record: Callable[..., None] = recorder.record
     started = execution.run()
     seconds = execution.own_seconds()
     if unstarted := job.references[started:]:
-        count = db.retry_while_unavailable(partial(attempts.requeue_unstarted, job.claim_id, unstarted))
+        may_be_slow = seconds > batching.MAX_DURATION
+        requeue = partial(attempts.requeue_unstarted, job.claim_id, unstarted, may_be_slow=may_be_slow)
+        count = db.retry_while_unavailable(requeue)
         log.info("message %s: requeued %d runs that were not started in time", job.batch.id, count)
     execution.record(waits=True)
     failpoints.check("recorded")
@@ -80,8 +83,10 @@ class Execution:
         """Execute the runs in turn, until the time to start runs is over. Return how many were started."""
         timeout = messages.START_TIMEOUT.total_seconds()
         # a starved process may use half of the grace, because the hard time limit applies to the whole job
-        last_start = self.job.answered_at + timeout + messages.HARD_LIMIT_GRACE.total_seconds() / 2
-        start_by, recorded_at, is_stored = self.job.answered_at + timeout, time.monotonic(), True
+        last_start = self.began + timeout + messages.HARD_LIMIT_GRACE.total_seconds() / 2
+        if not self.job.is_single and self.began > self.job.answered_at + timeout and not self._has_leases():
+            return 0
+        start_by, recorded_at, is_stored = min(time.monotonic() + timeout, last_start), time.monotonic(), True
         self.page.open(self.job.id, start_by)
         for position, message in enumerate(self.job.batch.messages):
             # The page is written before the clock is read, while the worker reads the clock before the page. So a run
@@ -100,6 +105,13 @@ class Execution:
         """Return the duration of the calls, without their share of the wait for a processor."""
         waited = (machine.processor_wait() - self.earlier_wait) / max(time.monotonic() - self.began, 1e-6)
         return self.seconds * max(0.0, 1 - waited)
+
+    def _has_leases(self) -> bool:
+        """Return whether a job that has arrived late still belongs to this worker, which may have been frozen."""
+        try:
+            return set(attempts.renew(self.worker, self.job.references).values()) == {attempts.Verdict.KEEP}
+        except errors.Unavailable:
+            return False
 
     def _may_start(self, message: Message, start_by: float) -> bool:
         """Return whether a run that has waited behind others is within the time of its batch and its deadline."""

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from uuid import UUID, uuid4
 
 from app import errors
-from app.dispatch import sweep
+from app.dispatch import batching, sweep
 from app.dispatch.sweep import Line, Share
 from app.messages import Batch, Message, RunReference
 from app.runs import attempts
@@ -96,6 +96,8 @@ def _divide(messages: Sequence[Message], share: Share) -> list[tuple[Batch, bool
     """Return a batch for each place that the runs need, and whether `sweep.claim` has recorded its start."""
     sharing = [message for message in messages if message.is_batchable and share.size > 1]
     parts = [(Batch.of([message]), True) for message in messages if not message.is_batchable or share.size == 1]
-    for first in range(0, len(sharing), share.size):
-        parts.append((Batch.of(sharing[first : first + share.size]), False))  # noqa: PERF401 - one step per line
+    if sharing:
+        places = min(share.places - len(parts), len(list(batching.split(sharing, share.size))))
+        size = math.ceil(len(sharing) / places)
+        parts += [(Batch.of(sharing[first : first + size]), False) for first in range(0, len(sharing), size)]
     return parts

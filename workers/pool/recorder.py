@@ -1,25 +1,26 @@
-"""Records the outcomes of all pool processes, in their worker's main process, with one statement at a time."""
+"""Records the output and outcomes of all pool processes, in their worker's main process."""
 
 import threading
 import time
 from collections.abc import Sequence
 from functools import partial
 from typing import NamedTuple
+from uuid import UUID
 
 from app import db
-from app.messages import Message
-from workers.attempt import outcomes
+from app.runs.output import Part
+from workers.attempt import outcomes, output
 from workers.attempt.outcomes import EndedAttempt
 from workers.attempt.writer import Writer
 
 
 class _Entry(NamedTuple):
-    ended: EndedAttempt
+    ended: EndedAttempt | None
+    """None if only output waits."""
     is_recorded: threading.Event
 
-    @property
-    def message(self) -> Message:
-        return self.ended.message
+    def __str__(self) -> str:
+        return f"run {self.ended.message.id}" if self.ended else "output"
 
 
 class Recorder:
@@ -29,6 +30,8 @@ class Recorder:
         self.worker = ""
         self.writer = Writer[_Entry]("records", self._write, lambda entry: entry.is_recorded.set(), has_connection=True)
         self.writing_since: float | None = None
+        self.parts: dict[tuple[UUID, int, int], Part] = {}
+        """The newest version of each part of output that is not stored yet."""
 
     def start(self, worker: str) -> None:
         self.worker = worker
@@ -42,7 +45,10 @@ class Recorder:
     def _write(self, entries: Sequence[_Entry]) -> None:
         self.writing_since = time.monotonic()
         try:
-            db.retry_while_unavailable(partial(outcomes.record, [entry.ended for entry in entries], self.worker))
+            # first, so that a run which has ended has all its output
+            db.retry_while_unavailable(partial(output.store, [self.parts.pop(key) for key in tuple(self.parts)]))
+            ended = [entry.ended for entry in entries if entry.ended]
+            db.retry_while_unavailable(partial(outcomes.record, ended, self.worker))
         finally:
             self.writing_since = None
         for entry in entries:
@@ -50,6 +56,14 @@ class Recorder:
 
 
 recorder = Recorder()
+
+
+@db.relayed
+def record_output(parts: list[Part]) -> None:
+    """Pass output to the main process."""
+    recorder.parts.update({(part.reference.run, part.reference.attempt, part.number): part for part in parts})
+    if not recorder.writer.pending:
+        recorder.writer.put([_Entry(None, threading.Event())])
 
 
 @db.relayed

@@ -111,7 +111,8 @@ class PoolRequest(RunRequest):
         progress = None if self.is_settled or self.job.is_single else self._read()
         if progress and progress.started_position >= 0 and now > progress.start_by + REQUEUE_DELAY:
             seconds = self.running_for()
-            self._record_and_requeue(progress, progress.next + 1)  # the child itself handles the next run
+            # the child itself handles the next run
+            self._record_and_requeue(progress, progress.next + 1, may_be_slow=True)
             self.is_settled = True
             if seconds:
                 durations.add(self.name, 1, seconds)  # so that this target is not batched again
@@ -133,12 +134,12 @@ class PoolRequest(RunRequest):
             message = self.job.batch.messages[progress.started_position]
             outcomes.record([EndedAttempt(message, progress.started_at, progress.started_at, outcome)], self.hostname)
 
-    def _record_and_requeue(self, progress: Progress, first: int) -> None:
+    def _record_and_requeue(self, progress: Progress, first: int, *, may_be_slow: bool = False) -> None:
         """Record finished runs and requeue those from position `first` on. Repeating it does no harm."""
         ended = [EndedAttempt(self.job.batch.messages[run.position], *run[1:]) for run in progress.ended_runs]
         outcomes.record(ended, self.hostname)
         if remaining := self.job.references[first:]:
-            count = attempts.requeue_unstarted(self.job.claim_id, remaining)
+            count = attempts.requeue_unstarted(self.job.claim_id, remaining, may_be_slow=may_be_slow)
             log.warning("message %s: requeued %d runs behind a slow or dead one", self.id, count)
 
 

@@ -130,14 +130,18 @@ def record_starts(starts: Mapping[RunReference, datetime]) -> None:
 
 
 @db.relayed
-def requeue_unstarted(claim_id: UUID, references: Sequence[RunReference] | None = None) -> int:
+def requeue_unstarted(
+    claim_id: UUID, references: Sequence[RunReference] | None = None, *, may_be_slow: bool = False
+) -> int:
     """Make these runs of a claim pending again, or else all its runs. They must not have begun. Return their number.
 
     They keep their attempt. So only the id of the claim shows whether another worker has claimed a run since.
+    Runs that waited behind a slow one `may_be_slow` too. They keep that id, and so do not share a process again.
     """
+    claim = {"wanted_claim": claim_id, "kept_claim": claim_id if may_be_slow else None}
     if references is None:
-        return len(_REQUEUE_CLAIM({"wanted_claim": claim_id}))
-    return len(_REQUEUE_RUNS(run_conditions.attempts_values(references) | {"wanted_claim": claim_id}))
+        return len(_REQUEUE_CLAIM(claim))
+    return len(_REQUEUE_RUNS(run_conditions.attempts_values(references) | claim))
 
 
 def values(starts: str) -> str:
@@ -199,7 +203,9 @@ _requeue = (
     update(Run)
     .where(Run.claim_id == bindparam("wanted_claim"), Run.heartbeat_at.is_(None))
     .values(**run_conditions.requeue_values(RunState.PENDING), worker=None, lease_until=None, attempt_started_at=None)
-    .values(started_at=func.nullif(Run.started_at, Run.attempt_started_at))
+    .values(
+        started_at=func.nullif(Run.started_at, Run.attempt_started_at), claim_id=bindparam("kept_claim", None, Uuid())
+    )
     .returning(Run.id)
 )
 _REQUEUE_CLAIM = db.DriverStatement(_requeue.where(run_conditions.in_state(RunState.RUNNING)))

@@ -56,6 +56,7 @@ class Rescue(NamedTuple):
     """The lost attempts of Punctual's own workers, which may still execute them."""
 
 
+@db.relayed
 def renew(worker: str, references: Sequence[RunReference]) -> dict[RunReference, Verdict]:
     """Renew all leases of a worker, and return the verdicts about these attempts. Waits for no lock of a run."""
     _HEARTBEAT({"worker": worker})

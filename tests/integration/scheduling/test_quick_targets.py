@@ -85,5 +85,5 @@ def test_the_sweep_takes_lost_runs_in_batches(fields, postbox):
     [line] = sweep.find_lines(["default"])
     pulled = jobs.Claimer("w@h").pull({line: sweep.Share(2, size=batching.max_size(line.duration.total_seconds()))})
     batches = [job.batch for job in pulled[line]]
-    assert [len(batch.messages) for batch in batches] == [200, 50]
+    assert [len(batch.messages) for batch in batches] == [125, 125]
     assert {message.id for batch in batches for message in batch.messages} == set(postbox.runs)

@@ -158,6 +158,9 @@ def test_runs_with_long_arguments_make_a_smaller_batch(send):
     for _ in range(12):
         send(kwargs={"text": "x" * 60_000})
     assert [len(job) for job in pull(1, size=100)] == [8]
+    for _ in range(12):
+        send(kwargs={"text": "x" * 60_000})
+    assert [len(job) for job in pull(2, size=100)] == [8, 8]
 
 
 def test_the_newest_run_of_a_task_does_not_overtake_its_older_run(send):

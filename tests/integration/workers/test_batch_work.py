@@ -148,7 +148,7 @@ def partly_executed(batch, position, lines=()):
 
 def requeue(started_execution, first):
     job = started_execution.job
-    attempts.requeue_unstarted(job.claim_id, job.references[first:])
+    attempts.requeue_unstarted(job.claim_id, job.references[first:], may_be_slow=True)
 
 
 def write_queued():
@@ -387,6 +387,25 @@ def test_the_sweep_takes_requeued_runs_one_by_one(batched):
     with partly_executed(batch, 0) as started_execution:
         requeue(started_execution, 1)
         assert [(message.id, message.is_batchable) for message in sweep_all()] == [(batch.messages[1].id, False)]
+
+
+def test_runs_whose_process_has_died_may_share_a_process_again(batched):
+    batch = batched({}, {}, {})
+    with partly_executed(batch, 0):
+        request(batch)._record(Reason.LOST, attempts.LOST_ERROR)
+    write_queued()
+    assert [message.is_batchable for message in sweep_all()] == [True, True]
+
+
+@pytest.mark.parametrize(("was_rescued", "started"), [(False, 2), (True, 0)])
+def test_a_batch_that_reaches_its_process_late_starts_unless_its_worker_has_lost_it(batched, was_rescued, started):
+    job = executor.claim_job(batched({}, {}).messages, WORKER)
+    if was_rescued:
+        with db.transaction() as session:
+            executor.pass_time(session, attempts.MIN_LEASE * 20)
+            assert executor.rescue(session) == (2, 0)
+    late = job._replace(answered_at=job.answered_at - 60)
+    assert execution.execute(late, WORKER, executor.record_for(WORKER)).runs == started
 
 
 def test_a_run_of_a_dead_worker_is_repeated_if_it_may_not_have_started_even_with_one_allowed_attempt(batched):

@@ -121,7 +121,8 @@ def lose_answer(monkeypatch):
 
 def test_a_run_whose_claim_got_no_answer_executes_as_the_same_attempt(message, execute, lose_answer):
     lose_answer(message)
-    assert (reread(message).state, reread(message).started_at) == (RunState.PENDING, None)
+    run = reread(message)
+    assert (run.state, run.started_at, run.claim_id) == (RunState.PENDING, None, None)
     execute(message, lambda: 1)
     assert (reread(message).state, reread(message).attempt) == (RunState.SUCCEEDED, 1)
 

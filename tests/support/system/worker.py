@@ -156,7 +156,6 @@ class Worker:
         for job, _ in jobs:
             if job.batch.messages:
                 self._execute(job)
-        return True
 
     def _execute(self, job):
         """Call the target now. If it has a duration, leave the recording to `finish`."""
