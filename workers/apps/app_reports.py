@@ -218,13 +218,14 @@ def _record_claimed_successes(session: Session, reports: list[_RunReport]) -> li
     """Record the successes together whose claims have recorded their starts. Return the other reports."""
     by_claim = {}
     for report in reports:
-        is_recent_success = report.fields["kind"] == "succeeded" and report.age <= MAX_TRANSFER
-        if is_recent_success and (claim_id := _claim_id(report.fields)):
+        if report.fields["kind"] == "succeeded" and (claim_id := _claim_id(report.fields)):
             by_claim[claim_id] = report
     if not by_claim:
         return reports
     held = app_claims.lock_held(session, {report.reference: claim_id for claim_id, report in by_claim.items()})
     attempts.finish_in(session, [_ending(by_claim[claim_id].reference, by_claim[claim_id].fields) for claim_id in held])
+    late = [by_claim[claim_id] for claim_id in held if by_claim[claim_id].age > MAX_TRANSFER]
+    attempts.correct_ends(session, {report.reference: timedelta(seconds=report.age) for report in late})
     return [each for each in reports if each.fields["kind"] == "output" or _claim_id(each.fields) not in held]
 
 
@@ -265,7 +266,7 @@ def _record_end(
     started_ago = age + report["duration"] if "duration" in report else None
     if external.finish(session, ending, worker, started_ago, claim_id):
         if age > MAX_TRANSFER:
-            attempts.correct_end(session, reference, timedelta(seconds=age))
+            attempts.correct_ends(session, {reference: timedelta(seconds=age)})
     elif claim_id and app_claims.record_repetition(session, ending, claim_id, worker, started_ago or 0.0):
         log.warning("run %s has executed twice, because a claim got no answer in time", reference.run)
     else:

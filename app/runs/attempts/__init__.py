@@ -16,7 +16,7 @@ from app.runs.attempts.claims import is_outdated as is_outdated
 from app.runs.attempts.claims import record_starts as record_starts
 from app.runs.attempts.claims import requeue_unstarted as requeue_unstarted
 from app.runs.attempts.endings import Success as Success
-from app.runs.attempts.endings import correct_end as correct_end
+from app.runs.attempts.endings import correct_ends as correct_ends
 from app.runs.attempts.endings import finish as finish
 from app.runs.attempts.endings import finish_in as finish_in
 from app.runs.attempts.failures import archive as archive

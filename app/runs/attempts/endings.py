@@ -5,7 +5,7 @@ from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from sqlalchemy import DateTime, Text, cast, func, null, text, update
+from sqlalchemy import DateTime, Interval, Text, cast, func, null, text, update
 from sqlalchemy.dialects.postgresql import JSONB
 from sqlalchemy.orm import Session
 
@@ -74,14 +74,10 @@ def finish_in(session: Session, endings: Sequence[Success | Failure]) -> dict[Ru
     return states | dict.fromkeys(succeeded, RunState.SUCCEEDED)
 
 
-def correct_end(session: Session, reference: RunReference, delay: timedelta) -> None:
-    """Set the end of a run to its real time, if its report was delayed."""
-    session.execute(
-        update(Run)
-        .where(*run_conditions.is_attempt(reference), Run.finished_at.is_not(None))
-        .values(finished_at=func.greatest(Run.finished_at - delay, Run.attempt_started_at))
-        .execution_options(synchronize_session=False)
-    )
+def correct_ends(session: Session, delays: Mapping[RunReference, timedelta]) -> None:
+    """Set the ends of runs to their real times, because their reports were delayed."""
+    if delays:
+        db.execute(session, _CORRECT_ENDS, run_conditions.attempts_values(list(delays), delay=delays.values()))
 
 
 def _values(successes: Sequence[Success]) -> dict[str, list[Any]]:
@@ -111,6 +107,12 @@ _SUCCEED = db.DriverStatement(
         **run_conditions.start_values(_successes.c.started_at),
     )
     .returning(Run.id, Run.attempt)
+)
+_delayed = run_conditions.attempts_table(delay=Interval())
+_CORRECT_ENDS = (
+    update(Run)
+    .where(run_conditions.is_in(_delayed), Run.finished_at.is_not(None))
+    .values(finished_at=func.greatest(Run.finished_at - _delayed.c.delay, Run.attempt_started_at))
 )
 
 # This races with the claim of the next attempt. Both check the state of the locked row, so only one of them succeeds.

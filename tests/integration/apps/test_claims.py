@@ -279,8 +279,8 @@ def printed(claim):
     return success(claim) | {"kind": "output", "parts": [[0, 0, "\x1e0.1 stdout\x1fhello\n"]]}
 
 
-@pytest.mark.parametrize("has_output", [False, True])
-def test_more_successes_in_a_message_need_no_more_statements(send, statements, has_output):
+@pytest.mark.parametrize(("has_output", "age"), [(False, 0), (True, 0), (False, 600)], ids=["plain", "output", "late"])
+def test_more_successes_in_a_message_need_no_more_statements(send, statements, has_output, age):
     counts = []
     for size in (1, 20):
         wanted = [entry(send()) for _ in range(size)]
@@ -288,7 +288,7 @@ def test_more_successes_in_a_message_need_no_more_statements(send, statements, h
         reports = []
         for number, claim in enumerate(wanted):
             reports += [printed(claim)] * has_output
-            reports.append(success(claim, number))
+            reports.append(success(claim, number) | {"age": age})
         with statements() as seen:
             app_reports.report(reports=reports, worker="celery@till", sent_at=None)
         outputs = sum("INSERT INTO output" in statement for statement in seen)
@@ -297,6 +297,7 @@ def test_more_successes_in_a_message_need_no_more_statements(send, statements, h
         assert [(row(claim["run"]).state, row(claim["run"]).result) for claim in wanted] == [
             ("succeeded", number) for number in range(size)
         ]
+        assert {row(claim["run"]).finished_at == row(claim["run"]).started_at for claim in wanted} == {age > 0}
     assert counts[0] == counts[1]
 
 
