@@ -3,6 +3,8 @@
 One statement chooses the runs, takes them, and returns the present definitions of their tasks.
 """
 
+import logging
+import math
 import time
 from collections import defaultdict, namedtuple
 from collections.abc import Collection, Mapping
@@ -29,6 +31,16 @@ MAX_COUNT = 32
 
 MAX_SKIPPED = 64
 """Runs at the newest end of a line that a statement passes over because they must keep their order."""
+
+LOG_INTERVAL = 5.0
+"""Seconds between two log lines about a backlog."""
+
+log = logging.getLogger(__name__)
+
+
+class _Unlogged:
+    runs = 0
+    since = -math.inf
 
 
 class Line(NamedTuple):
@@ -91,8 +103,13 @@ def _execute(statement: db.DriverStatement, shares: Mapping[Line, Share], values
         newest=(share.newest for share in shares.values()),
         size=(share.size for share in shares.values()),
     )
-    rows = sum(share.places * share.size for share in shares.values())
-    return statement(values | {"hold_time": HOLD_TIME}, rows=rows)
+    most = sum(share.places * share.size for share in shares.values())
+    rows = statement(values | {"hold_time": HOLD_TIME}, rows=most)
+    _Unlogged.runs += len(rows)
+    if rows and time.monotonic() > _Unlogged.since + LOG_INTERVAL:
+        log.info("runs pulled from a backlog: %d", _Unlogged.runs)
+        _Unlogged.runs, _Unlogged.since = 0, time.monotonic()
+    return rows
 
 
 def _messages(shares: Mapping[Line, Share], rows: list[Any]) -> dict[Line, list[Message]]:

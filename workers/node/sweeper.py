@@ -3,7 +3,6 @@
 One thread makes the statements. Celery's main thread starts the runs, because only that thread may use the pool.
 """
 
-import logging
 import math
 import time
 from collections.abc import Sequence
@@ -39,11 +38,6 @@ BUSY_INTERVAL = 0.2
 
 IDLE_INTERVAL = 1.0
 """Seconds between two searches while no run waits."""
-
-LOG_INTERVAL = 5.0
-"""Seconds between two log lines about a backlog."""
-
-log = logging.getLogger(__name__)
 
 
 class Backlog:
@@ -84,11 +78,10 @@ class Sweeper:
         self.of_pool, self.of_loops = Backlog(POOL_OVERDUE_AFTER), Backlog(LOOPS_OVERDUE_AFTER)
         self.singles: set[tuple[Any, ...]] = set()
         """The lines whose last runs could not share a process. A large batch would lock many of them in vain."""
-        self.searched_at = self.logged_at = -math.inf
+        self.searched_at = -math.inf
         self.interval = IDLE_INTERVAL
         self.search_time = 0.0
         """The duration of the last search. The pause after it is as long, so that claims get half of the time."""
-        self.pulled = 0
 
     def step(self) -> None:
         """Do the due work, and wait for more."""
@@ -135,7 +128,6 @@ class Sweeper:
             backlog.begin_to_pull()
             taken = sweep.hold(backlog.shares.choose(backlog.lines, room, lambda _: messages.ASYNC_BATCH_SIZE))
             self.handover.start_on_loops(batching.for_loops(taken))
-            self._count(len(taken))
 
     def _serve_pool(self) -> None:
         backlog = self.of_pool
@@ -180,7 +172,6 @@ class Sweeper:
             self.handover.start_in_pool([(job, None) for of_line in jobs.values() for job in of_line], places)
         for line, share in shares.items():
             taken = [message for job in jobs.get(line, ()) for message in job.batch.messages]
-            self._count(len(taken))
             self.singles.discard(line[:4])
             if taken and not any(message.is_batchable for message in taken):
                 self.singles.add(line[:4])
@@ -192,12 +183,6 @@ class Sweeper:
         if line.duration is None or line[:4] in self.singles:
             return 1
         return max(1, batching.max_size(line.duration.total_seconds()))
-
-    def _count(self, runs: int) -> None:
-        self.pulled += runs
-        if self.pulled and time.monotonic() > self.logged_at + LOG_INTERVAL:
-            log.info("the sweep took %d runs of a backlog", self.pulled)
-            self.pulled, self.logged_at = 0, time.monotonic()
 
 
 def _needs_loop(line: Line) -> bool:
