@@ -29,7 +29,7 @@ def _reason(run: Json) -> str | None:
     """Return why a run has failed, was skipped, or is waiting."""
     if run["error"]:
         return textwrap.shorten(f"{run['error']['type']}: {run['error']['message']}", MAX_REASON, placeholder=" …")
-    return run["reason"] or (f"waits for {run['waits_for']}" if run["waits_for"] else None)
+    return f"waits for {run['waits_for']}" if run["waits_for"] else run["reason"]
 
 
 COLUMNS: dict[str, output.Column] = {

@@ -131,7 +131,7 @@ class Call:
     def _error(self, response: exchange.Response, result: dict[str, Any]) -> Exception:
         location = response.headers.get("location") if response.status in REDIRECTS else None
         moved = f" to {location}, which is not followed" if location else ""
-        message = f"{self} answered {response.status}{moved}: {result['body'][:500]}"
+        message = f"{self} answered {response.status}{moved}: {result['body'][:500]}".removesuffix(": ")
         if (pause := retry_after.seconds(response)) is not None:
             return ReceiverBusy(message, after=pause)
         return UnexpectedStatus(message, result | {"body": result["body"][:MAX_ERROR_BODY]})
