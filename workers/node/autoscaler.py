@@ -153,13 +153,15 @@ class Autoscaler(autoscale.Autoscaler):  # type: ignore[misc]
         """Return one process for each processor, and one for each long run.
 
         If a target has a long run and none has ended for as long, its younger runs count too. Otherwise a burst of
-        long runs that sleep would start only two at a time.
+        long runs that sleep would start only two at a time. A further process is for waiting targets that have none,
+        because a few runs that sleep would otherwise stop their backlog for LONG_RUN.
         """
         times = requests.times_in_targets()
         long_targets = {target for target, seconds in times if seconds > LONG_RUN and not is_computing}
         quiet_since = time.monotonic() - LONG_RUN
         slow = {target for target in long_targets if durations.ended_at.get(target, -math.inf) < quiet_since}
-        return machine.processors() + sum(seconds > LONG_RUN or target in slow for target, seconds in times)
+        long_runs = sum(seconds > LONG_RUN or target in slow for target, seconds in times)
+        return machine.processors() + long_runs + min(1, intake.count_unserved())
 
     def _room(self) -> int:
         """Return how many processes to add at most: one for each that waits in a target, and not for PostgreSQL."""

@@ -99,6 +99,7 @@ class Sweeper:
             raise
         self.intake.can_claim = True
         self.intake.backlog = sum(math.ceil(line.runs / self._size(line)) for line in self.of_pool.lines)
+        self.intake.backlog_targets = {line.target for line in self.of_pool.lines}
 
     def _search_at(self) -> float:
         return self.searched_at + max(self.search_time, MIN_INTERVAL if loops.needs_search else self.interval)

@@ -23,6 +23,7 @@ class Intake:
         """Ordinary Celery calls, which need no claim."""
         self.backlog = 0
         """The processes that the runs in PostgreSQL could use, if the worker is behind."""
+        self.backlog_targets: set[str] = set()
         self.can_claim = True
         """Whether PostgreSQL has answered the last statement."""
         self.is_turn_of_calls = True
@@ -45,6 +46,10 @@ class Intake:
         # calls for Punctual itself only wait for PostgreSQL, so together they need one process
         own_calls = sum(each.name.startswith(SYSTEM_PREFIX) and not hasattr(each, "job") for each in held)
         return len(held) - own_calls + min(own_calls, 1) + max(self.reserved, self.waiting_runs)
+
+    def count_unserved(self) -> int:
+        """Return the number of targets that have a backlog, but no process."""
+        return len(self.backlog_targets - {request.name for request in self.busy()})
 
     def free(self) -> int:
         return max(0, self.count_processes() - self.reserved - len(self.busy()))

@@ -288,6 +288,13 @@ def test_young_runs_count_as_long_if_their_target_sleeps_and_none_of_its_runs_en
     assert scaler._size_for_full_processors(is_computing=is_computing) == size
 
 
+@pytest.mark.parametrize(("waiting", "size"), [({"test.each"}, 8), ({"test.each", "mail", "report"}, 9)])
+def test_full_processors_permit_one_more_process_for_waiting_targets_without_one(batched, scaler, waiting, size):
+    batch = batched({})
+    with partly_executed(batch, -1), in_pool(request(batch)), mock.patch.object(intake, "backlog_targets", waiting):
+        assert scaler._size_for_full_processors() == size
+
+
 def test_the_duration_of_a_batch_leaves_out_the_wait_for_a_processor(batched, monkeypatch):
     monkeypatch.setattr(execution.machine, "processor_wait", time.monotonic)  # it has waited all the time
     assert work(batched({"seconds": 0.2})).seconds < 0.1
