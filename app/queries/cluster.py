@@ -39,7 +39,7 @@ class Queue:
     waiting: int
     """Number of fired runs that no worker has claimed, except runs that wait for a limit."""
     backlog: int
-    """Number of those that were sent, and wait for nothing but a worker with room."""
+    """Number of waiting runs that need only a worker with room."""
     running: int
     """Number of running runs, including runs that occupy no process."""
     oldest: timedelta | None

@@ -44,7 +44,7 @@ class Intake:
         """Return the processes that this worker could use."""
         held = [*self.busy(), *self.calls]
         # calls for Punctual itself only wait for PostgreSQL, so together they need one process
-        own_calls = sum(each.name.startswith(SYSTEM_PREFIX) and not hasattr(each, "job") for each in held)
+        own_calls: int = sum(each.name.startswith(SYSTEM_PREFIX) and not hasattr(each, "job") for each in held)
         return len(held) - own_calls + min(own_calls, 1) + max(self.reserved, self.waiting_runs)
 
     def count_unserved(self) -> int:

@@ -13,7 +13,7 @@ from punctual.celery.reports import REPORT
 from workers.apps import app_reports, report_inbox
 
 HEARTBEAT = {"kind": "held", "runs": [], "dropped": [], "queues": []}
-SUCCESS = {"kind": "succeeded", "run": {}}
+SUCCESS = {"kind": "succeeded", "run": {}, "age": 0.5}
 
 
 @pytest.fixture(autouse=True)
@@ -48,7 +48,7 @@ def receive(sent, acknowledged):
     """Return the messages with these queues for replies and reports. Each names its number as its worker."""
     inbox = report_inbox.ReportInbox()
     for number, (replies, reports) in enumerate(sent):
-        body = [], {"reports": reports, "worker": number, "sent_at": None}, {}
+        body = [], {"reports": reports, "worker": number, "sent_at": f"2026-06-01T12:00:{number:02}+00:00"}, {}
         headers = {"task": REPORT, "id": str(number), "ignore_result": True}
         message = SimpleNamespace(decode=lambda body=body: body, headers=headers, properties={"reply_to": replies})
         inbox.put(message, lambda number=number: acknowledged.append(number))
@@ -66,12 +66,31 @@ def test_only_the_newest_heartbeat_of_each_worker_is_recorded_and_all_are_acknow
         ("one", [HEARTBEAT]),
     ]
     assert report_inbox.ReportInbox().record(receive(sent, acknowledged)) == []
-    assert recorded == [(number, 1) for number in range(1, 5)]
-    assert acknowledged == list(range(5))
+    assert recorded == [(3, 2), (2, 1), (4, 1)]
+    assert sorted(acknowledged) == list(range(5))
+
+
+def test_waiting_messages_of_a_worker_share_a_transaction_and_keep_their_ages(monkeypatch):
+    recorded = []
+    monkeypatch.setattr(
+        app_reports, "_record_all", lambda reports, *_: recorded.append([each["age"] for each in reports])
+    )
+    report_inbox.ReportInbox().record(receive([("one", [SUCCESS])] * 3, []))
+    assert recorded == [[2.5, 1.5, 0.5]]
+
+
+def test_a_message_that_cannot_be_recorded_does_not_cost_the_others_of_its_worker(monkeypatch):
+    recorded, acknowledged = [], []
+    monkeypatch.setattr(
+        app_reports, "_record_all", lambda reports, *_: recorded.extend([each["result"] for each in reports])
+    )
+    sent = [("one", [SUCCESS | {"result": 1}]), ("one", [SUCCESS]), ("one", [SUCCESS | {"result": 3}])]
+    report_inbox.ReportInbox().record(receive(sent, acknowledged))
+    assert (recorded, acknowledged) == ([1, 3], [0, 1, 2])
 
 
 def test_a_blocked_report_holds_up_only_the_later_ones_of_its_worker(monkeypatch):
-    locked, acknowledged = {0}, []
+    locked, acknowledged = {0, 1}, []
 
     def record(_reports, worker, _sent_at):
         if worker in locked:
