@@ -3,9 +3,10 @@
 import time
 
 import pytest
+from kombu import Queue
 from support import nodes
 from support.stack import at
-from support.stack_runs import running, with_modules
+from support.stack_runs import active, running, with_modules
 from support.stores import need, poll
 
 pytestmark = pytest.mark.timeout(900)
@@ -73,9 +74,26 @@ def test_a_run_that_exceeds_the_consumer_timeout_is_recorded_once_by_the_same_pr
     assert (run["state"], run["attempt"]) == ("succeeded", 1)
     assert len(stack.api.get(f"/runs/{run['id']}").json()["attempts"]) == 1
     assert processes(stack) == before
-    cut_off = "PRECONDITION_FAILED" in stack.tail("worker", lines=1000)
-    assert cut_off is (poll(node.container.server_version) < PER_QUEUE)
+    assert not was_cut_off(stack), "the message is acknowledged after its claim"
     poll(lambda: stack.depth() == 0)
+
+
+def was_cut_off(stack):
+    return "PRECONDITION_FAILED" in stack.tail("worker", lines=1000)
+
+
+def test_an_ordinary_call_that_exceeds_the_consumer_timeout_costs_no_run_its_attempt(stack, node, gate):
+    task = held_task(stack, gate)
+    stack.app.send_task("blocking.wait", [str(gate.path)], queue=Queue("default", no_declare=True), ignore_result=True)
+    if poll(node.container.server_version) < PER_QUEUE:
+        poll(lambda: was_cut_off(stack), within=60)
+    else:
+        time.sleep(CONSUMER_TIMEOUT * 3)
+        assert not was_cut_off(stack)
+    gate.open()
+    [run] = stack.ended(task, within=40)
+    assert (run["state"], run["attempt"]) == ("succeeded", 1)
+    poll(lambda: stack.depth() == 0 and not active(stack), within=30)
 
 
 def test_workers_consume_again_within_five_seconds_after_the_broker_is_available(stack, node, gate):
