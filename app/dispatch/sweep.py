@@ -75,7 +75,7 @@ def find_lines(queues: Collection[str]) -> list[Line]:
 
 
 def claim(shares: Mapping[Line, Share], worker: str, claim_id: UUID) -> tuple[dict[Line, list[Message]], claims.Claim]:
-    """Claim runs of these lines. A run that has a place of its own starts now.
+    """Claim runs of these lines. A run that shares no batch starts now.
 
     After Unavailable the claim may have succeeded, so call `attempts.requeue_unstarted`.
     """
@@ -194,7 +194,7 @@ _OLDEST = f"""
     LIMIT {_ROOM_FOR_OLDEST} FOR UPDATE SKIP LOCKED
 """  # noqa: S608 - constants
 
-# `used` is the room that a run and those before it take, where a place has `size`. `may_share` is the rule of
+# `used` is the total weight up to a run, and one place holds the weight `size`. `may_share` is the rule of
 # `outbox.message`. The beats send or cancel a run whose task has moved or was deleted, and a canary, because that
 # must prove that the broker delivers. OFFSET keeps the order of the runs.
 _MEASURED = f"""

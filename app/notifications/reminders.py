@@ -99,7 +99,7 @@ _HAS_UNNOTIFIED_PAUSE = (
     .exists()
 )
 # A person who pauses a task knows its problem. If Punctual has paused it, the incident of that pause reminds, unless
-# the contacts do not want that kind.
+# `notify.on` leaves out that kind.
 _PERSISTS = case(
     (Task.state == TaskState.DELETED, False),
     (Incident.kind == IncidentKind.PAUSED, Task.state == TaskState.PAUSED),

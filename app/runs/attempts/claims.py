@@ -19,7 +19,7 @@ from app.runs.attempts import leases, preloads
 from punctual.celery.claims import id_range
 
 MAX_ANSWER_DELAY = leases.MIN_LEASE.total_seconds() / 2
-"""Seconds by which the answer to a claim may be slower than the one before."""
+"""Seconds that a claim may take longer than the previous claim."""
 
 _last_duration = 0.0
 
