@@ -224,3 +224,31 @@ def test_a_converted_crontab_is_due_when_all_its_fields_match(fields, day):
 def test_the_table_of_changes_shows_no_value_of_a_header():
     row = upload._row("update", "report", "message_headers", {"token": "old-secret"}, {"token": "new-secret"})
     assert (row["before"], row["after"]) == ({"token": "***"}, {"token": "***"})
+
+
+@pytest.mark.parametrize("method", ["is_due", "remaining_estimate", "now"])
+@pytest.mark.parametrize("base", [celery_schedules.crontab, celery_schedules.schedule, celery_schedules.BaseSchedule])
+def test_a_schedule_with_its_own_timing_is_refused(base, method):
+    own = type("month_end", (base,), {method: lambda *_: None})
+    inheriting = type("payroll", (own,), {})
+
+    result = convert_entry(inheriting(5))
+
+    assert result.drafts == []
+    assert f"its own code decides when it is due (month_end.{method})" in reasons(result)[0]
+
+
+def test_a_schedule_whose_is_due_was_replaced_is_refused():
+    schedule = celery_schedules.crontab()
+    schedule.is_due = lambda _: (False, 5)
+
+    with pytest.raises(celery_beat.OwnTiming, match=r"crontab\.is_due"):
+        celery_beat.schedule(schedule, "UTC")
+
+
+def test_a_subclass_that_only_presets_fields_is_converted():
+    class Nightly(celery_schedules.crontab):
+        def __init__(self):
+            super().__init__(minute=0, hour=3)
+
+    assert celery_beat.schedule(Nightly(), "UTC")["expression"] == "0 3 * * *"

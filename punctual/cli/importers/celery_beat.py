@@ -37,9 +37,19 @@ UNSUPPORTED_OPTIONS = {
     "retry": "the task's `retry` controls retries",
     "retry_policy": "the task's `retry` controls retries",
 }
+TIMING_METHODS = ("is_due", "remaining_estimate", "remaining_delta", "now", "tz", "to_local", "maybe_make_aware")
+"""The attributes of a schedule that decide when it is due."""
+
+KNOWN_PACKAGES = ("celery", "django_celery_beat", "redbeat")
+"""The packages whose schedules do what their fields say."""
+
 _DAYS = ("SU", "MO", "TU", "WE", "TH", "FR", "SA")
 _RANGES = ((0, 59), (0, 23), (1, 31), (1, 12), (0, 6))
 _WEEKS = [frozenset(range(first, min(first + 7, 32))) for first in range(1, 32, 7)]
+
+
+class OwnTiming(Unconvertible):
+    """Raised for a schedule whose own code decides when it is due."""
 
 
 def convert(
@@ -150,11 +160,16 @@ def _expires(value: Any, notes: list[str]) -> Json:
 
 
 def schedule(value: Any, timezone: Any, *, relative: bool = False, last_run_at: datetime | None = None) -> Json:
-    """Convert a schedule. May raise Unconvertible."""
+    """Convert a schedule. May raise Unconvertible, or its subclass OwnTiming."""
+    if method := own_timing(value):
+        raise OwnTiming(
+            f"its own code decides when it is due ({method}). Use a plain crontab or interval,"
+            " and move the condition into the task"
+        )
     match value:
         case schedules.crontab():
-            if value.nowfun is not None:
-                raise Unconvertible(_nowfun_advice(value))
+            if value.nowfun is not None and not _is_known(value.nowfun):
+                raise OwnTiming(_nowfun_advice(value))
             return crontab(value, zone_name(getattr(value, "tz", None) if _has_zone(value) else timezone))
         case schedules.solar():
             raise Unconvertible("solar schedules are not supported")
@@ -165,6 +180,23 @@ def schedule(value: Any, timezone: Any, *, relative: bool = False, last_run_at: 
         case int() | float() if not isinstance(value, bool):
             return _interval(timedelta(seconds=value), timezone, last_run_at, relative=relative)
     raise Unconvertible(f"schedules of the type {type(value).__name__} are not supported")
+
+
+def own_timing(value: Any) -> str | None:
+    """Name the code of the app that decides when a schedule is due, such as `last_day.is_due`."""
+    if not hasattr(value, "is_due"):
+        return None
+    for name in TIMING_METHODS:
+        if callable(getattr(value, "__dict__", {}).get(name)):  # replaced in this object only
+            return f"{type(value).__name__}.{name}"
+        defining = next((each for each in type(value).__mro__ if name in vars(each)), None)
+        if defining and not _is_known(defining):
+            return f"{defining.__name__}.{name}"
+    return None
+
+
+def _is_known(code: Any) -> bool:
+    return str(getattr(code, "__module__", "")).partition(".")[0] in KNOWN_PACKAGES
 
 
 def _nowfun_advice(value: schedules.crontab) -> str:
