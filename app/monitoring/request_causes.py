@@ -8,6 +8,9 @@ from app.monitoring import causes
 from app.outgoing import safe_http
 from app.outgoing.exchange import Request, RequestFailed
 
+E_HTTP2_STREAM = 92
+"""libcurl's error for a stream that the receiver has reset. pycurl has no name for it."""
+
 CAUSES_BY_CODE = {
     pycurl.E_COULDNT_RESOLVE_HOST: causes.UNRESOLVED,
     pycurl.E_COULDNT_CONNECT: causes.UNREACHABLE,
@@ -16,6 +19,8 @@ CAUSES_BY_CODE = {
     pycurl.E_GOT_NOTHING: causes.DISCONNECTS,
     pycurl.E_SEND_ERROR: causes.DISCONNECTS,
     pycurl.E_RECV_ERROR: causes.DISCONNECTS,
+    pycurl.E_HTTP2: causes.DISCONNECTS,
+    E_HTTP2_STREAM: causes.DISCONNECTS,
 }
 
 

@@ -50,6 +50,7 @@ class Request(NamedTuple):
     header_lines: list[bytes]
     content: bytes | None
     ends_connection: bool
+    authority: str
 
     @classmethod
     def build(cls, method: str, url: str | httpx.URL, headers: Mapping[str, str], content: bytes) -> "Request":
@@ -66,6 +67,7 @@ class Request(NamedTuple):
             # `Connection: close` forbids further requests on the connection (RFC 9112, section 9.6), and `Connection:
             # Upgrade` may change its protocol, but libcurl would reuse it
             "connection" in map(str.lower, headers),
+            route.authority(str(url)),
         )
 
     def with_headers(self, headers: Mapping[str, str]) -> "Request":
@@ -76,7 +78,8 @@ class Request(NamedTuple):
 
 def _header_lines(headers: Mapping[str, str]) -> list[bytes]:
     # libcurl drops a header whose value is empty, unless a semicolon takes the place of the colon
-    return [(f"{name}: {value}" if value.strip() else f"{name};").encode() for name, value in headers.items()]
+    lines = [f"{name}: {value}" if value.strip() else f"{name};" for name, value in headers.items()]
+    return [line.encode().rstrip() for line in lines]  # HTTP/2 forbids spaces at the end of a value
 
 
 @lru_cache(maxsize=1024)  # most requests have the same headers with other values

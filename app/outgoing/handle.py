@@ -12,6 +12,7 @@ import pycurl
 
 from app.outgoing import route, safe_http
 from app.outgoing.exchange import Request, RequestFailed, Response, Unanswered
+from app.outgoing.hosts import IDLE_TIMEOUT, Host
 
 MAX_BODY = 1024 * 1024
 """Maximum number of bytes to read from a response body, unless the caller follows it with `on_body`."""
@@ -19,14 +20,13 @@ MAX_BODY = 1024 * 1024
 MAX_STORED_BODY = 128 * 1024
 """Maximum number of bytes of a body in a response, before and after decompression. The rest only goes to `on_body`."""
 
-IDLE_TIMEOUT = 3
-"""Seconds for which an idle connection is reused. Most servers close idle connections after 5 s or more, and a request
-that arrives at that moment is lost."""
-
 UPLOAD_BUFFER = 16 * 1024
 """libcurl's smallest upload buffer. Its default of 64 KiB would be most of the memory of a waiting request."""
 
 DURATION = re.compile(r" after \d+ (ms|milliseconds)")
+
+REFUSAL = re.compile(rb"HTTP/2 stream \d+ refused by server|Downgrades to HTTP/1\.1")
+"""The lines of libcurl's log for a request that the receiver has refused unprocessed. No other interface shows this."""
 
 
 class _Descriptor:
@@ -59,22 +59,24 @@ class Handle:
     def begin(
         self,
         request: Request,
+        host: Host,
         addresses: list[str],
         timeout: float,
         *,
         allow_private: bool,
+        offers_http2: bool,
         on_body: Callable[[bytes], None] | None,
     ) -> None:
         """Set the options for a request to one of these addresses."""
-        method, receiver, proxy, header_lines, content, ends_connection = request
-        if self.shape != (shape := (method, proxy, ends_connection, content is None)):
-            self._configure(method, proxy, ends_connection=ends_connection)
+        method, receiver, proxy, header_lines, content, ends_connection, _ = request
+        if self.shape != (shape := (method, proxy, ends_connection, offers_http2, content is None)):
+            self._configure(method, proxy, ends_connection=ends_connection, offers_http2=offers_http2)
             self.shape, self.addresses = shape, []
         setopt = self.curl.setopt
         if self.addresses is not addresses:  # each lookup has its own list, and libcurl keeps it for a minute
-            self.addresses, (_, host, port) = addresses, proxy or receiver
+            self.addresses, (_, name, port) = addresses, proxy or receiver
             # an IPv6 address as host needs no entry, and its colons would make the entry invalid
-            setopt(pycurl.RESOLVE, [] if ":" in host else [f"+{host}:{port}:{','.join(addresses)}"])
+            setopt(pycurl.RESOLVE, [] if ":" in name else [f"+{name}:{port}:{','.join(addresses)}"])
         milliseconds = max(1, int(timeout * 1000))
         setopt(pycurl.URL, receiver.url)
         setopt(pycurl.TIMEOUT_MS, milliseconds)
@@ -84,9 +86,16 @@ class Handle:
             setopt(pycurl.POSTFIELDS, content)
         if method == "HEAD":
             setopt(pycurl.NOBODY, 1)
-        self.allow_private, self.on_body = allow_private, on_body
+        if offers_http2:
+            # wait for a connection that is being opened; with HTTP/1.1, libcurl would also wait for its first answer
+            setopt(pycurl.PIPEWAIT, host.is_multiplexed)
+        self.host, self.allow_private, self.on_body = host, allow_private, on_body
+        self.is_http2: bool | None = None
+        """Whether the request was sent with HTTP/2. It is None before that, and if HTTP/2 was not offered."""
         self.refusal: Exception | None = None
         self.sent = self.received = 0
+        self.is_refused = self.has_status = False
+        host.start_timing(self)
 
     def end(self) -> Response:
         """Return the response, and remove it from the handle."""
@@ -99,14 +108,21 @@ class Handle:
         """Free the handle. Its callbacks refer to it, so it would otherwise wait for the garbage collector."""
         self.curl.close()
 
-    def _configure(self, method: str, proxy: route.Destination | None, *, ends_connection: bool) -> None:
+    def _configure(
+        self, method: str, proxy: route.Destination | None, *, ends_connection: bool, offers_http2: bool
+    ) -> None:
         curl = self.curl
         if self.shape:
             curl.reset()
         route.configure(curl, proxy)
         curl.setopt(pycurl.PROTOCOLS, pycurl.PROTO_HTTP | pycurl.PROTO_HTTPS)
         curl.setopt(pycurl.NOSIGNAL, 1)
-        curl.setopt(pycurl.HTTP_VERSION, pycurl.CURL_HTTP_VERSION_1_1)
+        if offers_http2:
+            curl.setopt(pycurl.HTTP_VERSION, pycurl.CURL_HTTP_VERSION_2TLS)
+            curl.setopt(pycurl.DEBUGFUNCTION, self.read_log)
+            curl.setopt(pycurl.VERBOSE, 1)
+        else:
+            curl.setopt(pycurl.HTTP_VERSION, pycurl.CURL_HTTP_VERSION_1_1)
         curl.setopt(pycurl.MAXAGE_CONN, IDLE_TIMEOUT)
         curl.setopt(pycurl.UPLOAD_BUFFERSIZE, UPLOAD_BUFFER)
         curl.setopt(pycurl.OPENSOCKETFUNCTION, self.open_socket)
@@ -132,9 +148,20 @@ class Handle:
 
     def before_request(self, address: str, *_: Any) -> int:
         """Check the address of a reused connection. Abort if libcurl tries to send the same request again."""
+        self.host.start_timing(self)  # each round trip of the handshake has included the delay of our loop
+        self.is_refused = False
         self.sent += 1
         is_first = self.sent == 1
         return int(pycurl.PREREQFUNC_OK if is_first and self._is_permitted(address) else pycurl.PREREQFUNC_ABORT)
+
+    def read_log(self, kind: int, text: bytes) -> None:
+        """Note the version of the request, and permit its repetition after a refusal. The text contains secrets."""
+        if kind == pycurl.INFOTYPE_TEXT:
+            if REFUSAL.match(text) and not self.has_status:
+                self.sent, self.is_http2, self.is_refused = 0, None, True
+        elif kind == pycurl.INFOTYPE_HEADER_OUT and self.is_http2 is None:
+            self.is_http2 = text.partition(b"\r\n")[0].endswith(b" HTTP/2")
+            self.host.note_version(is_http2=self.is_http2)
 
     def read_header(self, line: bytes) -> None:
         name, colon, value = line.decode("latin-1").partition(":")
@@ -143,6 +170,7 @@ class Handle:
             self.headers[key] = f"{self.headers[key]}, {value.strip()}" if key in self.headers else value.strip()
         elif name.startswith("HTTP/"):  # a new status line: drop the headers of an interim response
             self.headers.clear()
+            self.has_status = True
 
     def read_body(self, chunk: bytes) -> int:
         """Store the start of the body. Return 0 to end the transfer when MAX_BODY is reached."""

@@ -12,9 +12,12 @@ from typing import Any, Self
 import httpx
 import pycurl
 
+from app import settings
 from app.outgoing import route, safe_http
 from app.outgoing.exchange import Request, RequestFailed, Response
 from app.outgoing.handle import Handle
+from app.outgoing.hosts import Host, Hosts
+from app.outgoing.pace import Pace
 from app.outgoing.transfers import MAX_CONNECTIONS, Transfers
 
 DNS_CACHE_TTL = 5.0
@@ -35,6 +38,8 @@ class Client:
 
     def __init__(self) -> None:
         self._transfers = Transfers()
+        self.hosts = Hosts(self._transfers.read)
+        self._pace = Pace()
         self._idle: list[Handle] = []
         self._addresses: dict[tuple[str, int], tuple[float, asyncio.Future[list[str]]]] = {}
         self._prune_at = 0.0
@@ -48,6 +53,7 @@ class Client:
 
     def close(self) -> None:
         """Close all connections."""
+        self.hosts.close()
         self._transfers.close()
         while self._idle:
             self._idle.pop().close()
@@ -63,34 +69,78 @@ class Client:
     ) -> Response:
         """Send a request and return the response, even if its status is an error.
 
-        `timeout` is in seconds and includes the name lookup. `allow_private` also permits addresses outside the public
-        internet. `on_body` is called with each part of the body when it arrives. The body is then read to its end,
-        because closing the connection would stop a job that prints while it works.
+        `timeout` is in seconds. It includes the name lookup, but not the wait for a turn to connect. `allow_private`
+        also permits addresses outside the public internet. `on_body` is called with each part of the body when it
+        arrives. The body is then read to its end, because closing the connection would stop a job that prints while
+        it works.
 
         Raise `safe_http.AddressRefused`, TimeoutError, or RequestFailed.
         """
-        deadline = time.monotonic() + timeout
-        if request.proxy is not None and not allow_private:
-            await self._check_proxied(request.receiver, min(timeout / 2, PROXIED_LOOKUP_TIMEOUT))
-            allow_private, timeout = True, deadline - time.monotonic()  # the operator chose the proxy
-        addresses = await self._find(request.proxy or request.receiver, timeout, allow_private=allow_private)
+        host = self.hosts.enter(request.authority)
         handle = self._idle.pop() if self._idle else Handle()
         is_reusable = False
         try:
-            handle.begin(request, addresses, deadline - time.monotonic(), allow_private=allow_private, on_body=on_body)
-            try:
-                await self._transfers.perform(handle.curl)
-            except pycurl.error as exc:
-                if not handle.is_full:
-                    raise handle.reason(*exc.args) from None
-            response = handle.end()
+            deadline = time.monotonic() + timeout
+            host.start_timing(handle)
+            addresses = await self._find_peer(request, timeout, allow_private=allow_private)
+            allow_private = allow_private or request.proxy is not None  # the operator chose the proxy
+            is_encrypted = request.receiver.url.startswith("https:")
+            response = None
+            while response is None:
+                if is_encrypted:
+                    del host.awaited[handle]
+                    deadline += await self._wait_for_connection(request, host)
+                handle.begin(
+                    request,
+                    host,
+                    addresses,
+                    deadline - time.monotonic(),
+                    allow_private=allow_private,
+                    offers_http2=is_encrypted and _offers_http2(request, host),
+                    on_body=on_body,
+                )
+                response = await self._transfer(handle)
+            if is_encrypted and not handle.is_http2 and _leaves_connection(request, response):
+                host.release_connection()
             is_reusable = len(self._idle) < MAX_CONNECTIONS and len(request.content or b"") <= MAX_IDLE_BODY
         finally:
+            self.hosts.leave(host, handle)
             if is_reusable:
                 self._idle.append(handle)
             else:
                 handle.close()
         return response
+
+    async def _wait_for_connection(self, request: Request, host: Host) -> float:
+        """Return the seconds that the call has waited."""
+        started_at = time.monotonic()
+        await self._pace.wait(host, offers_http2=_offers_http2(request, host))
+        return time.monotonic() - started_at
+
+    async def _transfer(self, handle: Handle) -> Response | None:
+        """Return the response, or None if the request is unprocessed and must be sent with HTTP/1.1."""
+        try:
+            await self._transfers.perform(handle.curl)
+        except pycurl.error as exc:
+            if handle.is_full:
+                return handle.end()
+            if handle.is_refused and exc.args[0] != pycurl.E_OPERATION_TIMEDOUT:  # libcurl repeats only five times
+                handle.host.avoid_http2()
+                return None
+            if handle.is_http2:
+                # libcurl keeps adding calls to a shared connection that has gone silent, and all of them would fail
+                handle.host.avoid_http2()
+            raise handle.reason(*exc.args) from None
+        return handle.end()
+
+    async def _find_peer(self, request: Request, timeout: float, *, allow_private: bool) -> list[str]:
+        """Return the addresses of the receiver, or of its proxy."""
+        if request.proxy is None:
+            return await self._find(request.receiver, timeout, allow_private=allow_private)
+        deadline = time.monotonic() + timeout
+        if not allow_private:
+            await self._check_proxied(request.receiver, min(timeout / 2, PROXIED_LOOKUP_TIMEOUT))
+        return await self._find(request.proxy, deadline - time.monotonic(), allow_private=True)
 
     async def _check_proxied(self, url: route.Destination, timeout: float) -> None:
         """Check a host as far as this machine can. The proxy resolves its name again."""
@@ -161,6 +211,23 @@ def shared_client() -> Client:
             _shared.pop(closed).close()
         _shared[loop] = Client()
     return _shared[loop]
+
+
+def answer_time(host: str) -> float:
+    """Return the seconds that a host keeps the running loop's calls waiting, see `Hosts.answer_time`."""
+    client = _shared.get(asyncio.get_running_loop())
+    return client.hosts.answer_time(host) if client else 0.0
+
+
+def _offers_http2(request: Request, host: Host) -> bool:
+    """Return whether an encrypted request may use HTTP/2, which has no header `Connection`."""
+    if request.proxy is not None or request.ends_connection:
+        return False
+    return settings.load().PUNCTUAL_HTTP2 and time.monotonic() >= host.http1_until
+
+
+def _leaves_connection(request: Request, response: Response) -> bool:
+    return not request.ends_connection and response.headers.get("connection", "").lower() != "close"
 
 
 def _resolve(result: "Future[list[str]]", host: str, port: int) -> None:

@@ -16,6 +16,8 @@ from app.outgoing import safe_http
 PLAIN_URL = re.compile(r"(https?://[\w.:-]{1,300})(/[\w./?&=%+,:@~-]{0,4000})?", re.ASCII)
 """An origin, and a rest that needs no escaping."""
 
+AUTHORITY = re.compile(r"//([^/?#]*)")
+
 
 class Destination(NamedTuple):
     """A normalized URL with its host in ASCII, and its port."""
@@ -42,6 +44,12 @@ def destination(url: str | httpx.URL) -> Destination:
 @lru_cache(maxsize=4096)
 def _origin(origin: str) -> Destination:
     return destination(safe_http.parse(origin))
+
+
+def authority(url: str) -> str:
+    """Return the host and port as a URL spells them, in lower case. The URL need not be valid."""
+    found = AUTHORITY.search(url)
+    return found[1].lower() if found else ""
 
 
 def proxy_for(host: str) -> Destination | None:
@@ -76,10 +84,6 @@ def configure(curl: pycurl.Curl, proxy: Destination | None) -> None:
 
 @cache
 def authorities() -> tuple[str, str | None]:
-    """Return the file and the folder of trusted authorities.
-
-    The system's folder repeats its file, and with a folder libcurl reads the file again for each connection. So only
-    SSL_CERT_DIR adds one.
-    """
+    """Return the file and the folder of trusted authorities. The system's folder only repeats its file."""
     file = os.environ.get("SSL_CERT_FILE") or ssl.get_default_verify_paths().cafile or certifi.where()
     return file, os.environ.get("SSL_CERT_DIR")

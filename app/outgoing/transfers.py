@@ -32,7 +32,7 @@ class Transfers:
         self._timer: asyncio.TimerHandle | None = None
         self._continue_at = self._timer_at = math.inf
         self._sockets = _Poller()
-        self._loop.add_reader(self._sockets, self._on_ready)
+        self._loop.add_reader(self._sockets, self.read)
         self._multi = pycurl.CurlMulti()
         self._multi.setopt(pycurl.M_MAXCONNECTS, MAX_CONNECTIONS)
         self._multi.setopt(pycurl.M_SOCKETFUNCTION, self._watch)
@@ -51,6 +51,12 @@ class Transfers:
         finally:
             self._multi.remove_handle(curl)
             del self._results[curl]
+
+    def read(self) -> None:
+        """Continue the transfers whose sockets are ready."""
+        for descriptor, _ in self._sockets.poll(0):
+            self._continue(descriptor)
+        self._finish()
 
     def close(self) -> None:
         self._loop.remove_reader(self._sockets)
@@ -98,11 +104,6 @@ class Transfers:
     def _continue_due(self) -> None:
         self._unstarted = 0
         self._continue(pycurl.SOCKET_TIMEOUT)
-        self._finish()
-
-    def _on_ready(self) -> None:
-        for descriptor, _ in self._sockets.poll(0):
-            self._continue(descriptor)
         self._finish()
 
     def _continue(self, descriptor: int) -> None:

@@ -14,7 +14,7 @@ from app import secrets, settings
 from app.arguments import placeholders, validation
 from app.broker.celery_app import celery_app
 from app.monitoring import request_causes
-from app.outgoing import exchange, http_client, retry_after, safe_http
+from app.outgoing import exchange, http_client, retry_after, route, safe_http
 from punctual import CurrentRun, ReceiverBusy, results
 from workers.attempt import run_context
 
@@ -34,8 +34,6 @@ MAX_PROGRESS_LINE = 1024
 """Bytes of an unfinished line of a response that are kept, because it may report progress."""
 
 TIMEOUT = 30.0
-
-AUTHORITY = re.compile(r"//([^/?#]*)")
 
 MAX_JSON_PER_CHARACTER = 12
 
@@ -66,8 +64,7 @@ def _with_cause(error: Exception, cause: str | None) -> Exception:
 
 def _host(args: Sequence[Any], kwargs: Mapping[str, Any]) -> str:
     """Return the host that a call occupies a connection to."""
-    found = AUTHORITY.search(str(kwargs.get("url") or next(iter(args), "")))
-    return found[1].lower() if found else ""  # `request` reports the invalid URL
+    return route.authority(str(kwargs.get("url") or next(iter(args), "")))
 
 
 class Call:

@@ -14,8 +14,9 @@ import pytest
 from http_calls import PUBLIC
 from support.stores import need
 
-from app.outgoing import safe_http
+from app.outgoing import route, safe_http
 from deploy.local import supervisor
+from drill import nginx
 from workers.attempt import coroutines
 
 
@@ -155,3 +156,12 @@ def tls(server, tmp_path):
     context.load_cert_chain(certificate, key)
     server.socket = context.wrap_socket(server.socket, server_side=True)
     return certificate
+
+
+@pytest.fixture
+def trusted(tmp_path, monkeypatch):
+    """A folder with a key and a certificate for 127.0.0.1, which the client trusts."""
+    need("openssl", there=shutil.which("openssl"))
+    nginx.make_certificate(tmp_path, ["127.0.0.1"])
+    monkeypatch.setattr(route, "authorities", lambda: (str(tmp_path / "certificate.pem"), None))
+    return tmp_path
