@@ -45,7 +45,8 @@ def main() -> int:
         with environment.stores():
             # in turns, so that a busy minute does not affect only one benchmark
             for number in range(1, options.rounds + 1):
-                rounds += [_measure(name, number) for name in options.names]
+                names = [name for name in options.names if number <= BENCHMARKS[name].max_rounds]
+                rounds += [_measure(name, number) for name in names]
             _report(rounds, options)  # before the clean-up, which fails if a database has ended
     except KeyboardInterrupt:
         return 130

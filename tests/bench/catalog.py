@@ -1,5 +1,6 @@
 """The benchmarks by name, and their groups."""
 
+import sys
 import textwrap
 from collections.abc import Sequence
 from typing import NamedTuple
@@ -9,6 +10,7 @@ class Benchmark(NamedTuple):
     function: str
     """Measures once and returns figures. It is named as a string, because importing it reads the settings."""
     description: str
+    max_rounds: int = sys.maxsize
 
 
 BENCHMARKS = {
@@ -32,20 +34,20 @@ BENCHMARKS = {
     "http-bare": Benchmark("bench.peers:bare", "the same with bare pycurl"),
     "http-pg-boss": Benchmark("bench.peers:pg_boss", "the same with pg-boss; needs Node.js"),
     "http-graphile-worker": Benchmark("bench.peers:graphile_worker", "the same with graphile-worker; needs Node.js"),
-    "http-no-preload": Benchmark("bench.http:burst_without_preload", "10,000 calls with and without preloading"),
     "http-100k": Benchmark("bench.http:burst_100k", "worker's memory for 100,000 calls at once"),
     "http-slow": Benchmark("bench.http:slow", "1,000 calls that take a second"),
     "http-stalled": Benchmark("bench.http:stalled", "10,000 calls, of which 5 % take 30 s"),
-    "http-tls": Benchmark("bench.http:encrypted", "10,000 HTTPS calls to 50 hosts"),
-    "http-tls-one-host": Benchmark("bench.http:encrypted_to_one_host", "the same to one host"),
     "http-steady": Benchmark("bench.http:steady", "delay at 200 calls per second"),
     "http-steady-released": Benchmark("bench.http:steady_released", "the same on release 45c3071"),
+    "http-steady-previous": Benchmark("bench.http:steady_previous", "the same on the previous release"),
     "http-memory": Benchmark("bench.http:memory", "memory for 2,000 waiting calls"),
-    "peers-instant": Benchmark("bench.peers:instant", "10,000 calls at once with all programs; needs Node.js"),
+    "peers-instant": Benchmark("bench.peers:instant", "10,000 calls, also limited, and pg-boss; needs Node.js"),
     "peers-spread": Benchmark("bench.peers:spread", "the same, spread over one second"),
     "peers-1900": Benchmark("bench.peers:small", "the same with 1,900 calls at once"),
-    "peers-20k": Benchmark("bench.peers:double", "the same with 20,000 and 20,001"),
-    "peers-100k": Benchmark("bench.peers:huge", "the same with 100,000"),
+    "peers-20k": Benchmark("bench.peers:double", "the same with 20,000"),
+    "peers-100k": Benchmark("bench.peers:huge", "the same with 100,000; only one round", max_rounds=1),
+    "peers-https": Benchmark("bench.peers:https", "10,000 HTTPS calls, with HTTP/2 and without; needs Debian"),
+    "peers-https-50": Benchmark("bench.peers:https_50", "the same to 50 hosts"),
     "defaults-commands": Benchmark("bench.defaults:commands", "500 commands of 40 s, with default settings"),
     "defaults-functions": Benchmark("bench.defaults:functions", "100 functions that wait 8 s"),
     "defaults-threads": Benchmark("bench.defaults:threads", "1,000 threaded functions that wait 5 s"),
@@ -86,9 +88,14 @@ BENCHMARKS = {
 ON_REQUEST = {"idle-after-burst", "idle-hour", "size-10m"}
 """Benchmarks that run only if they are named, because they wait for a long time, or need very much memory."""
 
-OLD_NAMES = {"backlog-packed": "backlog-batched"}
+OLD_NAMES = {
+    "backlog-packed": "backlog-batched",
+    "http-no-preload": "http-burst",
+    "http-tls": "peers-https-50",
+    "http-tls-one-host": "peers-https",
+}
 
-HEADLINE = ("burst", "stock-burst", "http-burst", "http-tls", "http-tls-one-host", "peers-instant", "peers-spread")
+HEADLINE = ("peers-https-50",)
 """The benchmarks behind the README's figures. One round of them must end within 15 minutes on two slow cores."""
 
 GROUPS = {
@@ -96,7 +103,7 @@ GROUPS = {
     "apps": tuple(name for name in BENCHMARKS if name.startswith("app-")),
     "defaults": tuple(name for name in BENCHMARKS if name.startswith("defaults-")),
     "http": tuple(name for name in BENCHMARKS if name.startswith("http-")),
-    "peers": tuple(name for name in BENCHMARKS if name.startswith("peers-")),
+    "peers": ("peers-instant", "peers-spread", "peers-20k", "peers-100k", "peers-https", "peers-https-50"),
     "stock": ("burst", "stock-burst", "steady", "stock-steady"),
     "backlogs": ("backlog", "backlog-batched", "stock-backlog"),
     "size": ("size-1k", "size-100k", "size-1m"),

@@ -4,6 +4,7 @@ Redis and the queues are emptied before each measurement. So a given Redis or br
 refuses to use it otherwise.
 """
 
+import math
 import os
 import secrets
 import shlex
@@ -104,7 +105,14 @@ def running(lines: Mapping[str, str], env: Mapping[str, str] | None = None) -> I
         supervisor.stop(processes)
 
 
-def wait(ready: Callable[[], bool], *, within: float, missing: Callable[[], str], every: float = 0.1) -> None:
+def wait(
+    ready: Callable[[], bool],
+    *,
+    within: float,
+    missing: Callable[[], str],
+    every: float = 0.1,
+    max_pause: float = math.inf,
+) -> None:
     """Poll until ready. Raise Missing at the deadline.
 
     A slow check is repeated less often, so that polling does not affect the measurement.
@@ -117,7 +125,8 @@ def wait(ready: Callable[[], bool], *, within: float, missing: Callable[[], str]
             return
         if started > end:
             raise NotReached(f"after {within:.0f} s {missing()}")
-        time.sleep(max(every, 20 * (time.monotonic() - started)))
+        pause = max(every, 20 * (time.monotonic() - started))
+        time.sleep(min(pause, max_pause))
 
 
 def _record_output(name: str, line: str) -> None:

@@ -8,6 +8,9 @@ from pathlib import Path
 
 PUNCTUAL, STOCK = "punctual", "stock"
 
+CONNECTIONS = "connections"
+"""The only unit of the peers' figures that is no time."""
+
 
 @dataclass(frozen=True, kw_only=True)
 class Figure:
@@ -68,7 +71,7 @@ def _comparisons(measured: Sequence[Row]) -> list[str]:
     return [
         f"{row.name}: Punctual takes {own[row.name] / row.median:.2f} times as long as {row.system}"
         for row in measured
-        if row.system not in {PUNCTUAL, STOCK} and row.name in own and row.median > 0
+        if row.system not in {PUNCTUAL, STOCK} and row.name in own and row.median > 0 and row.unit != CONNECTIONS
     ]
 
 

@@ -1,36 +1,35 @@
 """HTTP calls: how long after its slot each one reaches the server, and what memory they take."""
 
+import itertools
 import json
-import ssl
-import subprocess
 import tempfile
 import time
 import urllib.request
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from functools import partial
 from pathlib import Path
 from typing import Any
 from uuid import uuid4
 
-from app import clock, db, settings
-from app.messages import PRELOAD_WINDOW
+from app import clock, db, machine
 from app.runs import limits
 from bench import environment, lateness, load, scale, shapes, usage
 from bench.app_starts import RELEASE
-from bench.figures import Figure
+from bench.figures import CONNECTIONS, PUNCTUAL, Figure
 from bench.receiver import HOSTS
 from bench.shapes import Shape
 from deploy.local import supervisor
-from drill import previous_release
+from drill import nginx, previous_release
 
 TARGET = "http.request"
-CALLS = scale.count(shapes.INSTANT.count)
 QUICK = "/100/0"
 IN_FLIGHT = scale.count(2_000)
 STEADY = f"{lateness.PER_SECOND} HTTP calls/s for {lateness.SECONDS} s"
+
+METER_LEAD = 1.0
+"""Seconds before the slot from which processor time counts. Creating the tasks is no cost of the calls."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -38,10 +37,14 @@ class Receiver:
     """A server that notes when each call arrived."""
 
     port: int
-    certificate: Path | None = None
+
+    @property
+    def certificate(self) -> str:
+        """The file that a caller must trust, if there is one."""
+        return ""
 
     def url(self, host: str = HOSTS[0]) -> str:
-        return f"{'https' if self.certificate else 'http'}://{host}:{self.port}"
+        return f"http://{host}:{self.port}"
 
     def call(self, path: str, host: str = HOSTS[0]) -> dict[str, Any]:
         """Return the arguments of a call. It has its own URL and body, so that no cache can answer for it."""
@@ -49,47 +52,81 @@ class Receiver:
         body = {"event": "order.due", "order": order}
         return {"method": "POST", "url": f"{self.url(host)}{path}?order={order}", "json": body, "timeout": 60}
 
+    def calls(self, path: str, hosts: Sequence[str]) -> Callable[[], dict[str, Any]]:
+        """Return a function that returns the arguments of a call to each host in turn."""
+        turns = itertools.cycle(hosts)
+        return lambda: self.call(path, next(turns))
+
+    def count(self) -> int:
+        return int(self._get("/count"))
+
     def arrivals(self) -> dict[str, float]:
         """Return the time at which the call of each run arrived first."""
         return dict(reversed(self._get("/")))
 
+    def connections(self, shape: Shape, system: str = PUNCTUAL) -> list[Figure]:  # noqa: ARG002
+        """Return the figure for the connections that carried calls, if the server counts them."""
+        return []
+
     def wait_for(self, count: int, *, within: float) -> dict[str, float]:
         """Return the arrivals of so many calls. Polling the database instead would delay them."""
         end = time.monotonic() + within
-        while self._get("/count") < count and time.monotonic() < end:
+        while self.count() < count and time.monotonic() < end:
             time.sleep(0.25)
         if len(arrivals := self.arrivals()) != count:
             raise environment.NotReached(f"{len(arrivals)} of {count} calls reached the server")
         return arrivals
 
     def _get(self, path: str) -> Any:
-        trust = ssl.create_default_context(cafile=self.certificate) if self.certificate else None
-        with urllib.request.urlopen(self.url() + path, context=trust) as response:
+        with urllib.request.urlopen(self.url() + path) as response:
             return json.load(response)
 
 
+@dataclass(frozen=True, kw_only=True)
+class EncryptedReceiver(Receiver):
+    """nginx, because a server in Python would take the processors for its handshakes, and lacks HTTP/2."""
+
+    server: nginx.Nginx
+
+    @property
+    def certificate(self) -> str:
+        return str(self.server.certificate)
+
+    def url(self, host: str = HOSTS[0]) -> str:
+        return f"https://{host}:{self.port}"
+
+    def count(self) -> int:
+        return self.server.count()
+
+    def arrivals(self) -> dict[str, float]:
+        calls = self.server.calls()
+        arrivals = {call.key: call.arrived_at for call in calls}
+        if len(arrivals) < len(calls):
+            raise environment.NotReached(f"{len(calls) - len(arrivals)} calls arrived twice")
+        return arrivals
+
+    def connections(self, shape: Shape, system: str = PUNCTUAL) -> list[Figure]:
+        # nginx numbers all connections, also those without a call; the first one only checked that it listens
+        opened = max(call.connection for call in self.server.calls()) - 1
+        return [Figure(name=shape.connections_name, value=opened, unit=CONNECTIONS, system=system)]
+
+
 def burst(shape: Shape = shapes.INSTANT) -> list[Figure]:
-    """Measure a burst. Its processor time includes the preloading, and the removal of its entries from Redis."""
-    with _running() as receiver:
+    """Measure a burst. Its processor time includes the removal of its entries from Redis."""
+    with _running(shape) as receiver:
         with db.transaction() as session:
             limits.save(session, db.now(session), shapes.LIMIT, {"concurrency": 100_000, "per_second": None})
         first = slot_ahead(shape.count)
         slots = [first + timedelta(seconds=delay) for delay in shape.delays()]
-        _fill(receiver, slots, QUICK, HOSTS[:1], **shape.fields)
-        time.sleep(max(0.0, (first - clock.now()).total_seconds() - settings.load().PUNCTUAL_PRELOAD_LEAD))
+        _fill(receiver, slots, QUICK, HOSTS[: shape.hosts], **shape.fields)
+        time.sleep(max(0.0, (first - clock.now()).total_seconds() - METER_LEAD))
         meter = usage.Meter(usage.punctual())
+        if clock.now() > first and not scale.is_tiny():
+            raise environment.NotReached("Punctual was not ready at the slot")
         arrivals = _arrivals(receiver, slots)
-        load.wait_until_unscheduled(due_by=slots[-1] + PRELOAD_WINDOW)
-        return [shape.last_arrival(max(arrivals.values()) - first.timestamp()), *meter.per_call(shape)]
-
-
-def burst_without_preload() -> list[Figure]:
-    """Measure a burst with preloading and without, because only figures of the same minutes are comparable."""
-    preloaded = shapes.INSTANT.last_arrival(max(_burst(CALLS, QUICK)))
-    environment.clean()
-    with receiving() as receiver, load.running(env={"PUNCTUAL_PRELOAD_LEAD": "0"}):
-        delays = _send(receiver, [slot_ahead(CALLS)] * CALLS, QUICK)
-    return [preloaded, shapes.INSTANT.last_arrival(max(delays), "no preloading")]
+        load.wait_until_unscheduled(due_by=slots[-1] + timedelta(seconds=1))
+        costs = meter.per_call(shape)
+        return [shape.last_arrival(max(arrivals.values()) - first.timestamp()), *receiver.connections(shape), *costs]
 
 
 def burst_100k() -> list[Figure]:
@@ -108,29 +145,23 @@ def stalled() -> list[Figure]:
     return [Figure(name="10,000 HTTP calls, 5 % take 30 s: last arrival", value=max(delays), unit="s")]
 
 
-def encrypted() -> list[Figure]:
-    delays = _burst(CALLS, QUICK, HOSTS, is_encrypted=True)
-    return [Figure(name=f"10,000 HTTPS calls to {len(HOSTS)} hosts: last arrival", value=max(delays), unit="s")]
-
-
-def encrypted_to_one_host() -> list[Figure]:
-    delays = _burst(CALLS, QUICK, is_encrypted=True)
-    return [Figure(name="10,000 HTTPS calls to one host: last arrival", value=max(delays), unit="s")]
-
-
 def steady() -> list[Figure]:
     """Calls at random instants."""
     with _running() as receiver:
         return lateness.spread(STEADY, _send_steadily(receiver))
 
 
-def steady_released() -> list[Figure]:
-    """The same with the beats and the worker of RELEASE, on the present schema."""
+def steady_previous() -> list[Figure]:
+    return steady_released(previous_release.previous())
+
+
+def steady_released(release: str = RELEASE) -> list[Figure]:
+    """The same with the beats and the worker of a release, on the present schema."""
     with tempfile.TemporaryDirectory() as folder, receiving() as receiver:
-        code = previous_release.extract(Path(folder, "code"), RELEASE)
+        code = previous_release.extract(Path(folder, "code"), release)
         beat, worker = (line.replace("celery ", f"celery --workdir {code} ", 1) for line in (load.BEAT, load.WORKER))
         with load.running(beat=beat, worker=worker, env={"PYTHONPATH": str(code), "PYTHONSAFEPATH": "1"}):
-            return lateness.spread(STEADY, _send_steadily(receiver), RELEASE)
+            return lateness.spread(STEADY, _send_steadily(receiver), release)
 
 
 def _send_steadily(receiver: Receiver) -> list[float]:
@@ -152,17 +183,17 @@ def memory() -> list[Figure]:
 
 
 def slot_ahead(count: int) -> datetime:
-    """Return a whole second that leaves an idle machine enough time to create and preload `count` tasks."""
+    """Return a whole second that leaves an idle machine enough time to create and sync `count` tasks."""
     return (clock.now() + timedelta(seconds=6 + scale.count(count) / 1_800)).replace(microsecond=0)
 
 
-def _burst(count: int, path: str, hosts: Sequence[str] = HOSTS[:1], *, is_encrypted: bool = False) -> list[float]:
-    with _running(is_encrypted=is_encrypted) as receiver:
-        return _send(receiver, [slot_ahead(count)] * scale.count(count), path, hosts)
+def _burst(count: int, path: str) -> list[float]:
+    with _running() as receiver:
+        return _send(receiver, [slot_ahead(count)] * scale.count(count), path)
 
 
-def _send(receiver: Receiver, slots: Sequence[datetime], path: str, hosts: Sequence[str] = HOSTS[:1]) -> list[float]:
-    _fill(receiver, slots, path, hosts)
+def _send(receiver: Receiver, slots: Sequence[datetime], path: str) -> list[float]:
+    _fill(receiver, slots, path, HOSTS[:1])
     return _delays(receiver, slots)
 
 
@@ -182,49 +213,34 @@ def _arrivals(receiver: Receiver, slots: Sequence[datetime]) -> dict[str, float]
 
 
 def _fill(receiver: Receiver, slots: Sequence[datetime], path: str, hosts: Sequence[str], **fields: Any) -> None:
-    for host, part in zip(hosts, _shares(slots, len(hosts)), strict=True):
-        load.fill(part, target=TARGET, own_kwargs=partial(receiver.call, path, host), **fields)
+    load.fill(slots, target=TARGET, own_kwargs=receiver.calls(path, hosts), **fields)
     load.wait_until_synced(before=slots[0])
 
 
-def _shares(slots: Sequence[datetime], count: int) -> list[Sequence[datetime]]:
-    return [slots[number::count] for number in range(count)]
-
-
 @contextmanager
-def _running(*, is_encrypted: bool = False) -> Iterator[Receiver]:
+def _running(shape: Shape = shapes.INSTANT) -> Iterator[Receiver]:
     """Run a receiver, beats and a worker."""
-    with receiving(is_encrypted=is_encrypted) as receiver:
-        # with the machine's SSL_CERT_DIR, libcurl would read the authorities again for each connection
-        env = {"SSL_CERT_FILE": str(receiver.certificate), "SSL_CERT_DIR": ""} if receiver.certificate else {}
+    with receiving(shape) as receiver:
+        env = {"SSL_CERT_FILE": receiver.certificate} if receiver.certificate else {}
         with load.running(env=env):
             yield receiver
 
 
 @contextmanager
-def receiving(*, is_encrypted: bool = False) -> Iterator[Receiver]:
-    with tempfile.TemporaryDirectory() as folder:
-        certificate = _certificate(Path(folder)) if is_encrypted else None
-        receiver = Receiver(port=supervisor.free_port(), certificate=certificate)
-        line = f"bench.receiver {receiver.port} {certificate or ''}"
+def receiving(shape: Shape = shapes.INSTANT) -> Iterator[Receiver]:
+    if shape.is_encrypted:
+        machine.allow_many_files()
+        with nginx.running(HOSTS, http2=shape.has_http2) as server:
+            yield EncryptedReceiver(port=server.port, server=server)
+        return
+    receiver = Receiver(port=supervisor.free_port())
 
-        def answers() -> bool:
-            try:
-                return receiver.arrivals() == {}
-            except OSError:
-                return False
+    def answers() -> bool:
+        try:
+            return receiver.arrivals() == {}
+        except OSError:
+            return False
 
-        with environment.running({"receiver": line}):
-            environment.wait(answers, within=20, missing=lambda: "the receiver did not start")
-            yield receiver
-
-
-def _certificate(folder: Path) -> Path:
-    """Make a certificate for all hosts, in one file with its key."""
-    combined_file = folder / "receiver.pem"
-    names = ",".join(f"IP:{host}" for host in HOSTS)
-    command = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
-    command += ["-subj", "/CN=receiver", "-addext", f"subjectAltName={names}", "-keyout", "key.pem", "-out", "cert.pem"]
-    subprocess.run(command, cwd=folder, check=True, capture_output=True)
-    combined_file.write_text((folder / "key.pem").read_text() + (folder / "cert.pem").read_text())
-    return combined_file
+    with environment.running({"receiver": f"bench.receiver {receiver.port}"}):
+        environment.wait(answers, within=20, missing=lambda: "the receiver did not start")
+        yield receiver

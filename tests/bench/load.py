@@ -47,7 +47,10 @@ def running(
 
     with environment.running(lines, env):
         environment.wait(
-            ready, within=60, missing=lambda: f"{beats} beats did not lead all buckets, or no worker was up"
+            ready,
+            within=60,
+            missing=lambda: f"{beats} beats did not lead all buckets, or no worker was up",
+            max_pause=0.3,
         )
         yield
 
@@ -104,6 +107,7 @@ def wait_until_synced(before: datetime) -> None:
         lambda: scalar(unsynced) == 0,
         within=seconds_left,
         missing=lambda: f"{scalar(unsynced)} tasks had no entry yet, a second before their slot",
+        max_pause=2,
     )
 
 

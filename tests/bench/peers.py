@@ -25,6 +25,7 @@ from app import machine
 from bench import environment, http, scale, shapes, usage
 from bench.environment import NotReached
 from bench.figures import Figure
+from bench.receiver import HOSTS
 from bench.shapes import Shape
 
 NODE_PEERS = Path(__file__).parent / "node_peers"
@@ -32,12 +33,15 @@ NODE_PEERS = Path(__file__).parent / "node_peers"
 CONNECTIONS = 1_000
 """As many as a worker with default settings opens to one host."""
 
+ENCRYPTED_CONNECTIONS = 500
+"""For all hosts together. With more, the handshakes make the peers slower."""
+
 TIMEOUT = 300.0
 
 
 def compare(shape: Shape, *variants: Shape) -> list[Figure]:
-    """Measure a shape with all programs. The peers' figures also count for the variants, which they do not run."""
-    others = [*bare(shape), *pg_boss(shape), *graphile_worker(shape)]
+    """Measure a shape beside pg-boss. Its figures also count for the variants, which it does not run."""
+    others = pg_boss(shape)
     figures = []
     for each in (shape, *variants):
         environment.clean()
@@ -46,11 +50,13 @@ def compare(shape: Shape, *variants: Shape) -> list[Figure]:
     return figures
 
 
-instant = partial(compare, shapes.INSTANT, shapes.PRIORITY, shapes.LIMITED)
+instant = partial(compare, shapes.INSTANT, shapes.LIMITED)
 spread = partial(compare, shapes.SPREAD)
 small = partial(compare, shapes.SMALL)
-double = partial(compare, shapes.DOUBLE, shapes.OVER_DOUBLE)
+double = partial(compare, shapes.DOUBLE)
 huge = partial(compare, shapes.HUGE)
+https = partial(compare, shapes.HTTPS, shapes.HTTP2)
+https_50 = partial(compare, shapes.HTTPS_50, shapes.HTTP2_50)
 
 
 def bare(shape: Shape = shapes.INSTANT) -> list[Figure]:
@@ -85,10 +91,12 @@ def _burst(
 ) -> list[Figure]:
     machine.allow_many_files()
     database = make_url(os.environ["DATABASE_URL"]).set(drivername="postgresql").render_as_string(hide_password=False)
-    with http.receiving() as receiver, ExitStack() as stack:
-        calls = [receiver.call(http.QUICK) | {"delay": delay} for delay in shape.delays()]
+    with http.receiving(shape) as receiver, ExitStack() as stack:
+        next_call = receiver.calls(http.QUICK, HOSTS[: shape.hosts])
+        calls = [next_call() | {"delay": delay} for delay in shape.delays()]
         slot = time.time() + 6 + len(calls) / 10_000  # time to start, and to store the jobs
-        work = {"slot": slot, "connections": CONNECTIONS // processes, "database": database}
+        connections = ENCRYPTED_CONNECTIONS // shape.hosts if shape.is_encrypted else CONNECTIONS // processes
+        work = {"slot": slot, "connections": connections, "database": database, "certificate": receiver.certificate}
         clients = [
             stack.enter_context(_running(command, work | {"calls": calls[number::processes]}))
             for number in range(processes)
@@ -100,8 +108,8 @@ def _burst(
             raise NotReached(f"{system} was not ready at the slot")
         _expect(clients, "done")
         costs = meter.per_call(shape, system)
-        last = max(receiver.wait_for(len(calls), within=0).values())
-    return [shape.last_arrival(last - slot, system), *costs]
+        last = max(receiver.wait_for(len(calls), within=5).values())
+        return [shape.last_arrival(last - slot, system), *receiver.connections(shape, system), *costs]
 
 
 @contextmanager

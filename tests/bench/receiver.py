@@ -1,6 +1,6 @@
 """An HTTP server that answers after a delay and notes when each run's request arrived.
 
-`python -m bench.receiver PORT [CERTIFICATE]` listens on all HOSTS.
+`python -m bench.receiver PORT` listens on all HOSTS.
 
 The path contains the delay in ms, and how many of a hundred requests wait 30 s instead: `/100/5`. A status may
 follow. The query is ignored. `GET /` returns the arrivals as JSON and deletes them; `GET /count` returns their number.
@@ -10,7 +10,6 @@ import asyncio
 import json
 import math
 import random
-import ssl
 import sys
 import time
 from collections import defaultdict
@@ -87,14 +86,10 @@ def _send_answers(due: int) -> None:
         answer()
 
 
-async def serve(port: int, certificate: str | None) -> None:
-    context = None
-    if certificate:
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        context.load_cert_chain(certificate)
-    server = await asyncio.get_running_loop().create_server(Connection, HOSTS, port, backlog=4096, ssl=context)
+async def serve(port: int) -> None:
+    server = await asyncio.get_running_loop().create_server(Connection, HOSTS, port, backlog=4096)
     await server.serve_forever()
 
 
 if __name__ == "__main__":
-    asyncio.run(serve(int(sys.argv[1]), sys.argv[2] if len(sys.argv) > 2 else None))
+    asyncio.run(serve(int(sys.argv[1])))

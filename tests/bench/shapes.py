@@ -18,15 +18,28 @@ class Shape:
     """Seconds from the first slot to the last one."""
     fields: dict[str, Any] = field(default_factory=dict)
     """Further fields of each task."""
+    hosts: int = 1
+    is_encrypted: bool = False
+    has_http2: bool = False
+    """Whether the receiver supports HTTP/2."""
     remark: str = ""
 
     @property
     def name(self) -> str:
-        return f"{self.count:,} HTTP calls of 100 ms{self.remark}"
+        scheme = "HTTPS" if self.is_encrypted else "HTTP"
+        return f"{self.count:,} {scheme} calls of 100 ms{self.remark}"
 
     @property
     def arrival_name(self) -> str:
         return f"{self.name}: last arrival"
+
+    @property
+    def connections_name(self) -> str:
+        return f"{self.name}: connections"
+
+    @property
+    def processor_name(self) -> str:
+        return f"{self.name}: processor, all"
 
     def delays(self) -> list[float]:
         """Return the seconds from the first slot to each one, in whole milliseconds like the API's."""
@@ -40,9 +53,11 @@ class Shape:
 
 INSTANT = Shape()
 SPREAD = Shape(spread=1.0, remark=" in 1 s")
-PRIORITY = Shape(fields={"priority": 7}, remark=", priority 7")
 LIMITED = Shape(fields={"limit": LIMIT}, remark=", limited")
 SMALL = Shape(count=1_900)
 DOUBLE = Shape(count=20_000)
-OVER_DOUBLE = Shape(count=20_001)
 HUGE = Shape(count=100_000)
+HTTPS = Shape(is_encrypted=True, remark=" to one host")
+HTTP2 = Shape(is_encrypted=True, has_http2=True, remark=" to one host, HTTP/2")
+HTTPS_50 = Shape(is_encrypted=True, hosts=50, remark=" to 50 hosts")
+HTTP2_50 = Shape(is_encrypted=True, hosts=50, has_http2=True, remark=" to 50 hosts, HTTP/2")

@@ -40,7 +40,7 @@ http {{
         ssl_certificate_key key.pem;
         {directives}
         add_header X-Key $http_idempotency_key;
-        location ~ ^/(\\d*)(\\d\\d\\d)$ {{
+        location ~ ^/(\\d*)(\\d\\d\\d)(/|$) {{
             echo_read_request_body;
             echo_sleep 0$1.$2;
             echo ok;

@@ -1,6 +1,7 @@
 """The results of `script/bench` and `script/drill` are saved, and become the figures of the manual."""
 
 import contextlib
+import json
 import shutil
 import socket
 
@@ -10,7 +11,7 @@ from manual.measured import bursts, faults, pages, store
 from manual.measured.lookup import Lookup
 
 from bench import __main__ as bench
-from bench import catalog, environment, scale
+from bench import catalog, environment, saved, scale
 from bench.figures import Figure
 from drill import __main__ as drill
 from drill import checker, runner
@@ -75,11 +76,27 @@ def test_saving_replaces_only_the_benchmarks_that_ran(run_bench, tmp_path):
 def test_a_saved_delay_appears_in_the_pages_with_its_machine_and_is_bold_above_the_bound(run_bench, monkeypatch):
     monkeypatch.setattr(store, "machine", lambda: {"processor": "Abacus", "cores": 7})
     run_bench("--rounds=1", "--save", values=[12.34])
-    readme = " ".join(pages.render(README).split())
-    assert "10,000 empty functions took 12.3 s" in readme
-    assert "7 cores (Abacus)" in readme
     assert "| 10,000 empty functions at once | **12.3 s** |" in pages.render(PERFORMANCE)
     assert "Measured on 7 cores (Abacus): `burst`, one round." in pages.render(PERFORMANCE)
+
+
+def test_the_first_result_of_a_benchmark_replaces_the_note_in_the_readme(monkeypatch):
+    results = store.load(store.BENCH)
+    results.pop("peers-https-50", None)
+    store.BENCH.write_text(json.dumps(results))
+    assert "Not measured yet. Run `script/bench peers-https-50 --save`." in pages.render(README)
+    monkeypatch.setattr(store, "machine", lambda: {"processor": "Abacus", "cores": 7})
+    shown = pages.shown_figures("peers-https-50")
+    saved.save("peers-https-50", [Figure(name=name, system=system, value=12.34, unit="s") for name, system in shown], 1)
+    readme = " ".join(pages.render(README).split())
+    assert "On 7 cores (Abacus), the last of 10,000 HTTPS calls" in readme
+    assert "after 12.3 s" in readme
+
+
+def test_a_long_benchmark_has_only_its_own_number_of_rounds(run_bench, monkeypatch):
+    monkeypatch.setitem(catalog.BENCHMARKS, "burst", catalog.BENCHMARKS["burst"]._replace(max_rounds=1))
+    assert run_bench("--rounds=3", "--save", values=[1.0, 2.0, 3.0]) == 0
+    assert store.load(store.BENCH)["burst"]["rounds"] == 1
 
 
 def test_a_benchmark_is_not_saved_without_the_option_or_with_a_failed_round(run_bench):
@@ -117,9 +134,9 @@ def test_a_tiny_run_fails_if_it_lacks_a_figure_of_the_manual(run_bench, capsys):
 
 
 def test_the_headline_measures_exactly_the_benchmarks_of_the_readme():
-    saved = Lookup()
-    bursts.headline(saved)
-    assert set(saved.used) == set(catalog.HEADLINE)
+    lookup = Lookup()
+    bursts.headline(lookup)
+    assert set(lookup.used) == set(catalog.HEADLINE)
 
 
 def test_each_measured_part_is_in_a_page():
@@ -129,8 +146,8 @@ def test_each_measured_part_is_in_a_page():
 
 
 def test_a_missing_result_names_the_command_that_measures_it():
-    store.save(store.BENCH, "http-tls", {"figures": []})
-    with pytest.raises(Undescribed, match="script/bench http-tls --save"):
+    store.save(store.BENCH, "peers-https-50", {"figures": []})
+    with pytest.raises(Undescribed, match="script/bench peers-https-50 --save"):
         pages.render(README)
 
 
@@ -155,7 +172,7 @@ def test_a_saved_fault_replaces_its_row_and_shows_its_missed_bound(run_drill):
     assert run_drill(result) == 1
     assert store.load(store.DRILL) == before
     assert run_drill(result, "--full", "--save") == 1
-    assert [name for name, saved in store.load(store.DRILL).items() if saved != before[name]] == ["leader killed"]
+    assert [name for name, entry in store.load(store.DRILL).items() if entry != before[name]] == ["leader killed"]
     page = pages.render(RELIABILITY)
     assert "| **leader killed** | 0 | 0.0 s | 8 s |" in page
     assert "“leader killed”: **Missed:** 2 processes ended." in page

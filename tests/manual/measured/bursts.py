@@ -3,29 +3,29 @@
 from bench import chart, shapes
 from bench.figures import PUNCTUAL, STOCK, Row
 from manual import markdown
-from manual.measured import wording
 from manual.measured.lookup import Lookup
 
-PEERS = ("pg-boss", "graphile-worker")
-OTHERS = ("bare pycurl", *PEERS)
+PEER = "pg-boss"
 
 ARRIVAL = shapes.INSTANT.arrival_name
 PROCESSOR = f"{shapes.INSTANT.name}: processor"
 FUNCTIONS = "burst of 10,000: last started"
-HTTPS_ONE_HOST = ("http-tls-one-host", "10,000 HTTPS calls to one host: last arrival")
-HTTPS_50_HOSTS = ("http-tls", "10,000 HTTPS calls to 50 hosts: last arrival")
 
-SHAPES = (
-    ("1,900 at once", "peers-1900", shapes.SMALL, OTHERS),
-    ("10,000 at once", "peers-instant", shapes.INSTANT, OTHERS),
-    ("the same with priority 7", "peers-instant", shapes.PRIORITY, ()),
-    ("the same under a limit that is never reached", "peers-instant", shapes.LIMITED, ()),
-    ("10,000 spread over one second", "peers-spread", shapes.SPREAD, OTHERS),
-    ("20,000 at once", "peers-20k", shapes.DOUBLE, OTHERS),
-    ("20,001 at once", "peers-20k", shapes.OVER_DOUBLE, ()),
-    ("100,000 at once", "peers-100k", shapes.HUGE, OTHERS),
+PLAIN = (
+    ("10,000 at once", "peers-instant", shapes.INSTANT, shapes.INSTANT),
+    ("the same under a limit that is never reached", "peers-instant", shapes.LIMITED, shapes.INSTANT),
+    ("10,000 spread over one second", "peers-spread", shapes.SPREAD, shapes.SPREAD),
+    ("20,000 at once", "peers-20k", shapes.DOUBLE, shapes.DOUBLE),
+    ("100,000 at once", "peers-100k", shapes.HUGE, shapes.HUGE),
 )
-"""The title, benchmark and shape of each row, and the other programs that run it."""
+"""The title and benchmark of each row, Punctual's shape, and the shape of its peer."""
+
+ENCRYPTED = (
+    ("one host with HTTP/2", "peers-https", shapes.HTTP2, shapes.HTTPS),
+    ("one host without", "peers-https", shapes.HTTPS, shapes.HTTPS),
+    ("50 hosts with HTTP/2", "peers-https-50", shapes.HTTP2_50, shapes.HTTPS_50),
+    ("50 hosts without", "peers-https-50", shapes.HTTPS_50, shapes.HTTPS_50),
+)
 
 PROCESSES = (
     ("Punctual's event loops", "calling processes", PUNCTUAL),
@@ -34,37 +34,24 @@ PROCESSES = (
     ("its PostgreSQL", "PostgreSQL", PUNCTUAL),
     ("its RabbitMQ and Redis", "RabbitMQ and Redis", PUNCTUAL),
     ("all of Punctual", "all", PUNCTUAL),
-    ("pg-boss with PostgreSQL", "all", "pg-boss"),
-    ("graphile-worker with PostgreSQL", "all", "graphile-worker"),
+    ("pg-boss with PostgreSQL", "all", PEER),
 )
 
 
 def headline(saved):
-    own, peers = [], []
-    for _, benchmark, shape, others in SHAPES:
-        if shape.count != shapes.INSTANT.count:
-            continue
-        own.append(saved.median(benchmark, shape.arrival_name))
-        peers += [saved.median(benchmark, shape.arrival_name, peer) for peer in PEERS if peer in others]
-    own_time = saved.median("peers-instant", f"{PROCESSOR}, all")
-    shares = [round(100 * saved.median("peers-instant", f"{PROCESSOR}, all", peer) / own_time) for peer in PEERS]
-    https_ratio = saved.median(*HTTPS_ONE_HOST) / saved.median("http-burst", ARRIVAL)
-    https_time = saved.text(*HTTPS_50_HOSTS)
-    functions = saved.text("burst", FUNCTIONS)
-    stock_functions = saved.text("stock-burst", FUNCTIONS, STOCK)
+    with_http2 = saved.text("peers-https-50", shapes.HTTP2_50.arrival_name)
+    without = saved.text("peers-https-50", shapes.HTTPS_50.arrival_name)
+    peer = saved.text("peers-https-50", shapes.HTTPS_50.arrival_name, PEER)
     return markdown.wrap(
-        f"On {saved.machines()}, the last of 10,000 HTTP calls arrived after {wording.span(own)} s, depending on the"
-        f" shape of the burst. pg-boss and graphile-worker took {wording.span(peers)} s, with {wording.span(shares)} %"
-        " of the processor time. They are faster with larger bursts or slower cores."
-        f" Over HTTPS, Punctual took {https_ratio:.1f} times as long for one host, and {https_time} for 50 hosts."
-        f" 10,000 empty functions took {functions}, and {stock_functions} with celery-redbeat."
+        f"On {saved.machines()}, the last of 10,000 HTTPS calls that were due at once reached its host after"
+        f" {with_http2}. The calls went to 50 hosts. If these lacked HTTP/2, it took {without}, and {peer} with {PEER}."
     )
 
 
 def picture():
     saved = Lookup()
     rows = []
-    for system in (PUNCTUAL, *OTHERS):
+    for system in (PUNCTUAL, PEER):
         entry = saved.entry("peers-instant", ARRIVAL, system)
         values = entry.get("values", [entry["median"]])
         rows.append(Row(name=ARRIVAL, unit=entry["unit"], system=system, values=values))
@@ -72,20 +59,8 @@ def picture():
 
 
 def peers(saved):
-    rows = []
-    for title, benchmark, shape, others in SHAPES:
-        own = saved.delay(benchmark, shape.arrival_name)
-        cells = dict.fromkeys(OTHERS, "")
-        for system in others:
-            cells[system] = saved.text(benchmark, shape.arrival_name, system)
-        rows.append([title, own, *cells.values(), f"`{benchmark}`"])
-    return markdown.table(["burst", "Punctual", *OTHERS, "benchmark"], rows)
-
-
-def preloading(saved):
-    preloaded = saved.text("http-no-preload", ARRIVAL)
-    fired = saved.text("http-no-preload", ARRIVAL, "no preloading")
-    return f"Without preloading, 10,000 calls took {fired} instead of {preloaded}."
+    rows = [[title, *_arrivals(saved, *figures)] for title, *figures in PLAIN]
+    return markdown.table(["burst", "Punctual", PEER, "ratio"], rows)
 
 
 def processor_time(saved):
@@ -108,10 +83,20 @@ def functions(saved):
 
 
 def https(saved):
-    figures = (("http-burst", ARRIVAL), HTTPS_ONE_HOST, HTTPS_50_HOSTS)
-    rows = [["median", *(saved.delay(*figure) for figure in figures)]]
-    ranges = [saved.spread(*figure) for figure in figures]
-    if any(ranges):
-        rows.append(["range", *ranges])
-    headings = ["last arrival of 10,000 calls", "HTTP to one host", "HTTPS to one host", "HTTPS to 50 hosts"]
-    return markdown.table(headings, rows)
+    rows = []
+    for title, benchmark, shape, peer_shape in ENCRYPTED:
+        own_time = saved.text(benchmark, shape.processor_name)
+        peer_time = saved.text(benchmark, peer_shape.processor_name, PEER)
+        own_count = saved.count(benchmark, shape.connections_name)
+        peer_count = saved.count(benchmark, peer_shape.connections_name, PEER)
+        arrivals = _arrivals(saved, benchmark, shape, peer_shape)
+        rows.append([title, *arrivals, f"{own_time} ({peer_time})", f"{own_count} ({peer_count})"])
+    headings = ["10,000 calls to", "Punctual", PEER, "ratio", f"processor time per call ({PEER})"]
+    return markdown.table([*headings, f"connections ({PEER})"], rows)
+
+
+def _arrivals(saved, benchmark, shape, peer_shape):
+    """Return the cells for the last arrival with Punctual and with its peer, and for their ratio."""
+    own = (benchmark, shape.arrival_name)
+    peer = (benchmark, peer_shape.arrival_name, PEER)
+    return [saved.delay(*own), saved.text(*peer), f"{saved.median(*own) / saved.median(*peer):.2f}"]

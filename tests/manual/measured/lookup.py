@@ -1,5 +1,6 @@
 """Finds the saved figures of benchmarks for one part of a page, and describes their origin."""
 
+import math
 from collections import defaultdict
 
 from bench.figures import PUNCTUAL
@@ -16,10 +17,15 @@ class Lookup:
     def __init__(self):
         self.results = store.load(store.BENCH)
         self.used = defaultdict(set)
+        self.unmeasured = set()
+        """The benchmarks that were read but never saved. Their entries are placeholders, which no page may show."""
 
     def entry(self, benchmark, name, system=PUNCTUAL):
         self.used[benchmark].add((name, system))
-        for entry in self.results.get(benchmark, {}).get("figures", ()):
+        if benchmark not in self.results:  # its first result can be saved only after its figures were listed
+            self.unmeasured.add(benchmark)
+            return {"median": math.nan, "unit": ""}
+        for entry in self.results[benchmark]["figures"]:
             if (entry["name"], entry["system"]) == (name, system):
                 return entry
         raise Undescribed(f"No result for {name!r} of {system}. Run `script/bench {benchmark} --save`.")
@@ -32,8 +38,8 @@ class Lookup:
         entry = self.entry(benchmark, name, system)
         return f"{wording.number(entry['median'])} {entry['unit']}"
 
-    def count(self, benchmark, name):
-        return f"{self.median(benchmark, name):,.0f}"
+    def count(self, benchmark, name, system=PUNCTUAL):
+        return f"{self.median(benchmark, name, system):,.0f}"
 
     def delay(self, benchmark, name, system=PUNCTUAL):
         """Return a delay in seconds. It is bold if Punctual missed its bound."""
@@ -54,7 +60,8 @@ class Lookup:
         return f"{wording.span([entry['least'], entry['most']])} {entry['unit']}"
 
     def machines(self):
-        names = [wording.machine(self.results[benchmark]["machine"]) for benchmark in self.used]
+        measured = [benchmark for benchmark in self.used if benchmark in self.results]
+        names = [wording.machine(self.results[benchmark]["machine"]) for benchmark in measured]
         return " or ".join(dict.fromkeys(names))
 
     def caption(self):

@@ -24,7 +24,6 @@ PAGES = (
 BENCHMARK_PARTS = {
     "headline": bursts.headline,
     "peers": bursts.peers,
-    "preloading": bursts.preloading,
     "processor time": bursts.processor_time,
     "functions": bursts.functions,
     "https": bursts.https,
@@ -64,6 +63,8 @@ def _part(name):
         raise markdown.Undescribed(f"Unknown measured part {name!r}. Add it to tests/manual/measured/pages.py.")
     saved = Lookup()
     text = BENCHMARK_PARTS[name](saved)
+    if saved.unmeasured:
+        return f"Not measured yet. Run `script/bench {' '.join(sorted(saved.unmeasured))} --save`."
     if name == "headline":  # it names its machine itself
         return text
     return f"{text}\n\n{markdown.wrap(saved.caption())}"
