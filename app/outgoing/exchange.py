@@ -77,9 +77,9 @@ class Request(NamedTuple):
 
 
 def _header_lines(headers: Mapping[str, str]) -> list[bytes]:
-    # libcurl drops a header whose value is empty, unless a semicolon takes the place of the colon
-    lines = [f"{name}: {value}" if value.strip() else f"{name};" for name, value in headers.items()]
-    return [line.encode().rstrip() for line in lines]  # HTTP/2 forbids spaces at the end of a value
+    # libcurl drops a header whose value is empty, unless a semicolon takes the place of the colon,
+    # and HTTP/2 forbids spaces at the end of a value
+    return [(f"{name}: {value}" if value.strip() else f"{name};").encode().rstrip() for name, value in headers.items()]
 
 
 @lru_cache(maxsize=1024)  # most requests have the same headers with other values
