@@ -1,7 +1,7 @@
 """Opens encrypted connections only as fast as the event loop has time for them.
 
 A handshake costs as much as ten calls. A loop that connects for each call gets slower, so more calls are in flight, and
-these need more connections. Here a call waits for a used connection or for its turn to open one, whichever is first.
+these need more connections. Here a call waits until a connection is free, or until its turn to open one.
 """
 
 import asyncio

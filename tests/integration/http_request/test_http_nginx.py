@@ -36,7 +36,7 @@ def logged(server, count):
     deadline = time.monotonic() + 30
     while server.count() < count and time.monotonic() < deadline:
         time.sleep(0.02)
-    time.sleep(0.2)  # a repeated call would be logged by now
+    time.sleep(0.2)  # time for a repeated call to appear
     return server.calls()
 
 
@@ -89,7 +89,7 @@ def test_a_call_does_not_wait_for_the_answers_to_earlier_calls(start, http2, dir
         async with http_client.Client() as client:
             slow = [asyncio.ensure_future(post(client, f"{origin}/100000", "slow")) for _ in range(120)]
             await asyncio.sleep(0)
-            assert (await post(client, f"{origin}/001", "quick")).status == 200
+            assert (await asyncio.wait_for(post(client, f"{origin}/001", "quick"), 30)).status == 200
             assert not any(call.done() for call in slow)
             for call in slow:
                 call.cancel()
