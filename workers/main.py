@@ -30,7 +30,6 @@ from app.notifications import channel_urls
 from app.process import deadline
 from app.shards import availability
 from app.telemetry import logs, metrics, metrics_server, tracing
-from punctual.celery import forks
 from workers import cancellation, task_modules
 from workers.apps import report_inbox
 from workers.apps.app_claims import AppClaims
@@ -38,6 +37,7 @@ from workers.apps.deferred_calls import DeferredCallRouter, DeferredCalls
 from workers.attempt import child_processes, output
 from workers.attempt.task_class import TargetTask
 from workers.attempt.write_queue import WriteQueue
+from workers.celery_internals import forks
 from workers.event_loop import process
 from workers.event_loop.consumer import AsyncRuns
 from workers.event_loop.pool import loops

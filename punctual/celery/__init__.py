@@ -11,7 +11,7 @@ from datetime import timedelta
 
 from celery import Celery
 
-from punctual.celery import caller, deferral
+from punctual.celery import deferral
 from punctual.celery.reporter import Reporter
 
 
@@ -26,4 +26,3 @@ def connect(app: Celery, *, defer_after: float | timedelta | None = None) -> Non
             raise ValueError(f"defer_after: must be a number of seconds, such as 60, not {defer_after!r}")
         deferral.install(app, seconds)
     Reporter(app).listen()
-    caller.install()

@@ -162,7 +162,7 @@ def _describe(app: Celery, call: _Call, published: Json) -> Json:
 
 
 def _close_databases() -> None:
-    """Close Django's connections of this thread, because they would go stale, and pool processes would inherit them."""
+    """Close Django's connections of this thread, because they would go stale."""
     if database := sys.modules.get("django.db"):
         with contextlib.suppress(Exception):  # each database raises other errors
             database.connections.close_all()

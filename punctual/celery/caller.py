@@ -1,17 +1,16 @@
-"""The thread in a worker's main process that sends calls on Punctual's request, see `punctual.celery.sending`."""
+"""The thread in a worker's helper process that sends calls on Punctual's request, see `punctual.celery.sending`."""
 
 import contextlib
 import json
 import logging
-import os
 import threading
 import time
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 from uuid import uuid4
 
-from celery import Celery, signals
+from celery import Celery
 from kombu import Connection, Consumer, Producer, Queue
 
 from punctual.celery import beat_calls, claims, sending
@@ -30,59 +29,22 @@ QUEUE_LIFETIME = 86_400
 MAX_REPEAT_INTERVAL = 10.0
 """Seconds between two repetitions of an entry while Punctual is silent."""
 
-STOP_TIMEOUT = 3.0
-"""Seconds that a stopping worker has to finish the call that it is sending."""
-
-FORK_TIMEOUT = 2.0
-"""Seconds for which a new pool process waits for the end of the app's sending code."""
-
 log = logging.getLogger(__name__)
 
 
-def install() -> None:
-    """Start the thread in each worker of this process, once that is ready."""
-    signals.worker_ready.connect(_start, weak=False, dispatch_uid="punctual.caller")
-
-
-def _start(sender: Any, **_: Any) -> None:
-    Caller(sender.app, str(sender.hostname)).open()
-
-
 class Caller(threading.Thread):
-    """Has its own queues and connection, so that calls are sent on time while the pool is busy.
+    """Has its own queues and connection, so that calls are sent on time while the pool is busy."""
 
-    With gevent and eventlet this is a greenlet, because the app's code shares locks and sockets with its tasks.
-    """
-
-    def __init__(self, app: Celery, worker: str) -> None:
+    def __init__(self, app: Celery, worker: str, app_queues: Callable[[], list[str]]) -> None:
         super().__init__(name="punctual-caller", daemon=True)
         self.app = app
         self.worker = worker
+        self.app_queues = app_queues
         self.stopping = threading.Event()
         self.requests: deque[Any] = deque()
         self.entry: Json | None = None
         """The claim or outcome that Punctual has not answered yet. It survives a lost connection."""
         self.answer: Json | None = None
-        self.in_app_code = threading.RLock()
-
-    def open(self) -> None:
-        beat_calls.observe()
-        os.register_at_fork(before=self._before_fork, after_in_parent=self._after_fork)
-        signals.worker_shutdown.connect(self.close, weak=False)
-        self.start()
-
-    def close(self, **_: Any) -> None:
-        self.stopping.set()
-        self.join(STOP_TIMEOUT)
-
-    def _before_fork(self) -> None:
-        """A child that is forked while the app's code holds a lock, as during an import, waits for it forever."""
-        if self.is_alive():
-            self.in_app_code.acquire(timeout=FORK_TIMEOUT)
-
-    def _after_fork(self) -> None:
-        with contextlib.suppress(RuntimeError):  # the wait has timed out
-            self.in_app_code.release()
 
     def run(self) -> None:
         self.app.set_current()
@@ -106,9 +68,7 @@ class Caller(threading.Thread):
 
     def _queues(self) -> list[str]:
         """Return the queues of requests. Remote control can change the queues of a worker."""
-        consumed = dict(self.app.amqp.queues.consume_from)
-        # a broadcast queue has another name in each worker, and the broker deletes it with that worker
-        return sorted(name + sending.SUFFIX for name, queue in consumed.items() if not queue.auto_delete)
+        return sorted(name + sending.SUFFIX for name in self.app_queues())
 
     @contextlib.contextmanager
     def _connect(self) -> Iterator[tuple[Connection, Producer]]:
@@ -145,8 +105,7 @@ class Caller(threading.Thread):
     def _follow(self, entry: Json, answer: Json | None) -> None:
         self.entry = None
         if answer and entry["kind"] == Step.CLAIM and answer["answer"] == Answer.GRANTED:
-            with self.in_app_code:
-                self.entry = entry | beat_calls.send(self.app, answer["call"])
+            self.entry = entry | beat_calls.send(self.app, answer["call"])
 
     def _ask(self, connection: Connection, producer: Producer, entry: Json) -> Json | None:
         """Repeat an entry until Punctual answers. Return None if the worker stops first."""

@@ -1,38 +1,44 @@
 """Drops the messages of runs that were cancelled while they waited in the app's queue."""
 
+import time
 from collections.abc import Iterable
 
 from celery.worker import state
 
-from punctual.celery import threads
-
-MAX_RUNS = 20_000
+from punctual.celery.spawning import MAX_CANCELLED_RUNS, Channels
 
 FIRST_ANSWER_TIMEOUT = 2.0
 """Seconds for which the first run of a worker waits for the list of cancelled runs."""
 
 
 class CancelledRuns:
-    """The runs that Punctual's answers have named, in the main process of a worker."""
+    """The runs that Punctual's answers have named. The helper process adds them, and the main process reads them."""
 
-    def __init__(self) -> None:
+    def __init__(self, channels: Channels) -> None:
         self.runs: dict[str, None] = {}
-        self.is_known = threads.Flag()
+        self.memory = channels.cancelled_runs
+        self.is_known = channels.has_answer
 
     def add(self, runs: Iterable[str]) -> None:
-        self.runs.update(dict.fromkeys(runs))
-        while len(self.runs) > MAX_RUNS:
-            del self.runs[next(iter(self.runs))]
-        self.is_known.set()
+        if new := [run for run in runs if run not in self.runs]:
+            self.runs = dict.fromkeys([*self.runs, *new][-MAX_CANCELLED_RUNS:])
+            lines = "".join(f"{run}\n" for run in self.runs).encode()
+            self.memory[: len(lines)] = lines  # if the main process misses a run meanwhile, its claim is refused
+        self.is_known[0] = 1
 
     def revoke(self, run: str, message_id: str) -> None:
         """Let Celery drop a message if its run is cancelled."""
-        self.is_known.wait(FIRST_ANSWER_TIMEOUT)
-        self.is_known.set()  # Punctual may be unavailable
-        if run in self.runs:
+        end = time.monotonic() + FIRST_ANSWER_TIMEOUT
+        while not self.is_known[0] and time.monotonic() < end:
+            time.sleep(0.02)
+        self.is_known[0] = 1  # Punctual may be unavailable
+        if self._has(run):
             state.revoked.add(message_id)
 
     def forget(self, run: str, message_id: str) -> None:
         """Accept the id of a dropped message again, because all runs of a deferred call share it."""
-        if run in self.runs:
+        if self._has(run):
             state.revoked.discard(message_id)
+
+    def _has(self, run: str) -> bool:
+        return self.memory.find(f"{run}\n".encode(), 0, self.memory.find(b"\0", 0)) >= 0

@@ -1,9 +1,10 @@
-"""Copies what the tasks of an app print and log. The app's own log stays as it is."""
+"""Copies what the tasks of an app print, log and store. The app's own log stays as it is."""
 
 import contextlib
 import logging
 import sys
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from celery.exceptions import SoftTimeLimitExceeded
@@ -56,3 +57,17 @@ def _copy_output(printed: Printed, file: Any, stream: str) -> None:
 
     with contextlib.suppress(AttributeError):  # the app has replaced the file by an object that cannot be changed
         file.write = copy
+
+
+def watch_states(backend: Any, stored: Callable[[str, str, Any], None]) -> None:
+    """Call `stored(task_id, state, result)` for each state. Reading it back could return that of an earlier attempt."""
+    if "punctual_watches" in vars(backend):
+        return
+    replaced = vars(backend).get("store_result")
+
+    def store_result(task_id: str, result: Any, state: str, *args: Any, **options: Any) -> Any:
+        stored(task_id, state, result)
+        store = replaced or partial(type(backend).store_result, backend)
+        return store(task_id, result, state, *args, **options)
+
+    vars(backend).update(store_result=store_result, punctual_watches=True)

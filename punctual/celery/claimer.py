@@ -1,4 +1,4 @@
-"""The thread in a worker's main process that sends the claims of all its processes to Punctual, in batches.
+"""The thread in a worker's helper process that sends the claims of all its processes to Punctual, in batches.
 
 A process hands over its claim together with a socket, on which it waits for the answer.
 """
@@ -10,6 +10,7 @@ import logging
 import math
 import select
 import socket
+import threading
 import time
 from collections.abc import Callable
 from typing import Any, NamedTuple
@@ -18,8 +19,8 @@ from uuid import uuid4
 from celery import Celery
 from kombu import Connection, Consumer, Producer, Queue
 
-from punctual.celery import claims, threads
-from punctual.celery.spawning import SharedMemory, SharedSocket
+from punctual.celery import claims
+from punctual.celery.spawning import Channels
 from punctual.types import Json
 
 ANSWER_TIMEOUT = 3.0
@@ -54,16 +55,12 @@ class _Waiting(NamedTuple):
 class Claimant:
     """The part that works in all processes of the worker."""
 
-    def __init__(self, outbox: _socket.socket, memory: SharedMemory) -> None:
-        self.outbox = outbox
-        self.memory = memory
-        numbers: Any = memoryview(memory).cast("d")
+    def __init__(self, channels: Channels) -> None:
+        self.outbox = channels.claims.outbox
+        numbers: Any = memoryview(channels.claim_numbers).cast("d")
         self.unanswered_since = numbers[:1]
         """When the oldest message since the last answer was sent, on the monotonic clock."""
         self.supported = numbers[1:]
-
-    def __reduce__(self) -> Any:
-        return Claimant, (SharedSocket(self.outbox), self.memory)
 
     def ask(self, claim: Json, timeout: float) -> Json | None:
         """Return Punctual's `answer` to a claim with any `changes` of its message, or None if there is none in time."""
@@ -92,18 +89,14 @@ class Claimant:
 
 
 class Claimer(Claimant):
-    """The part in the main process. `run` is its thread."""
+    """The part in the helper process. `run` is its thread."""
 
-    def __init__(self, app: Celery, worker: str, queues_with_room: Callable[[], list[str]]) -> None:
-        self.inbox, outbox = threads.socket_pair()
-        super().__init__(outbox, SharedMemory.create(16))
+    def __init__(self, app: Celery, worker: str, queues_with_room: Callable[[], list[str]], channels: Channels) -> None:
+        super().__init__(channels)
+        self.inbox = channels.claims.inbox
         self.app = app
         self.worker = worker
         self.queues_with_room = queues_with_room
-        self.inbox.setblocking(False)  # noqa: FBT003
-        self.outbox.settimeout(REPEAT_INTERVAL)
-        self.unanswered_since[0] = math.inf
-        self.supported[0] = 1.0
         self.answered_at = -math.inf
         self.sweep_at = 0.0
         self.waiting: dict[str, _Waiting] = {}
@@ -111,7 +104,7 @@ class Claimer(Claimant):
         """Starts without an answer, and dropped messages, until they are sent."""
         self.granted: dict[str, Json] = {}
         """The references of granted claims, by id, until their processes report a start or send a notice."""
-        self.stopping = threads.Flag()
+        self.stopping = threading.Event()
         self.replies = Queue(str(uuid4()), exclusive=True, auto_delete=True, durable=False)
 
     def note_support(self, *, is_supported: bool) -> None:

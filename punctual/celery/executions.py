@@ -1,6 +1,5 @@
-"""Follows each execution of a run in the process that executes it, and reports it to the worker's main process."""
+"""Follows each execution of a run in the process that executes it, and reports it to the worker's helper process."""
 
-import _socket
 import contextlib
 import errno
 import inspect
@@ -8,6 +7,7 @@ import json
 import os
 import re
 import signal
+import socket
 import time
 from collections import deque
 from collections.abc import Mapping
@@ -23,6 +23,7 @@ from celery.exceptions import Reject, SoftTimeLimitExceeded
 from punctual import context, exceptions
 from punctual.celery import canvas, capture, claims, coroutines, interruptions, reports
 from punctual.celery.reports import HEADER, IS_DEFERRED, OUTPUT_HEADER
+from punctual.celery.spawning import Channels
 from punctual.output import MAX_LINE_LENGTH
 from punctual.types import Json
 
@@ -35,7 +36,7 @@ MAX_REPEATED_LINES, MAX_REPEATED_CHARACTERS = 20, 400
 _PIECE = re.compile(rf".{{1,{MAX_LINE_LENGTH}}}\n?|\n")
 
 FULL_SOCKET_INTERVAL = 0.005
-"""Seconds between two tries to send to a full socket. Linux waits by itself, but macOS raises an error."""
+"""Seconds between two tries to send to a full socket. Linux waits a second by itself, but macOS raises an error."""
 
 FULL_SOCKET_TIMEOUT = 10.0
 """Seconds after which a report for a full socket is dropped."""
@@ -56,6 +57,8 @@ class _Execution:
     current: contextlib.AbstractContextManager[None]
     """Makes `punctual.current_run` return this run."""
     error: Json | None = None
+    stored_failure: Json | None = None
+    """The error, if the last state that the task has stored in its result backend is FAILURE."""
     printed: deque[tuple[str, str]] = field(default_factory=lambda: deque(maxlen=MAX_REPEATED_LINES))
     """The last lines of output with their streams. They are repeated if the run continues in another process."""
     is_continued: bool = False
@@ -81,15 +84,18 @@ start in another thread before the previous one has ended.
 class Executions:
     """Receives Celery's signals in the process that executes a task."""
 
-    def __init__(self, orders: interruptions.Orders) -> None:
-        self.orders = orders
+    def __init__(self) -> None:
+        self.main_process = 0
+        self.is_stalled = False
+        """Whether the last report was dropped. Then no report waits, so that tasks continue without a helper."""
         self.capturing_process = 0
         """The process that captures output. A forked process must prepare it again."""
 
-    def open(self, outbox: _socket.socket, main_process: int | None = None) -> None:
-        """Set the socket for reports, before the first task starts. By default, this is the main process."""
-        self.outbox = outbox
-        self.main_process = main_process or os.getpid()
+    def open(self, channels: Channels, main_process: int) -> None:
+        """Set the channels of the worker, before the first task starts."""
+        self.outbox = channels.reports.outbox
+        self.orders = interruptions.Orders(channels.orders, main_process)
+        self.main_process = main_process
 
     def started(self, task: Any, **_: Any) -> None:
         """Report the start of a run."""
@@ -102,6 +108,7 @@ class Executions:
         if os.getpid() != self.main_process:  # other pools execute several tasks in one process
             interruptions.mark_programs(interruptions.attempt_of(reference))
         self._capture_output()
+        capture.watch_states(task.backend, _note_state)
         current = context.running(_current_run(reference))
         execution = _Execution(
             reference=dict(reference), started_at=time.monotonic(), current=current, orders=self.orders
@@ -179,6 +186,8 @@ class Executions:
             send("waiting", seconds=seconds, process=os.getpid())
         elif state == "SUCCESS":
             send("succeeded", result=reports.result(retval))
+        elif state == "IGNORED" and execution.stored_failure:
+            send("failed", error=execution.stored_failure)
         elif state == "IGNORED":
             send("succeeded", result=None)
         else:
@@ -227,7 +236,7 @@ class Executions:
             raise SoftTimeLimitExceeded
 
     def send(self, kind: str, reference: Mapping[str, Any], **fields: Any) -> SoftTimeLimitExceeded | None:
-        """Hand a report to the main process. The kernel delivers it even if this process dies right afterwards.
+        """Hand a report to the helper process. The kernel delivers it even if this process dies right afterwards.
 
         A time limit can interrupt this call, but the report must be sent. Then return the exception.
         """
@@ -237,8 +246,9 @@ class Executions:
         interruption, end = None, time.monotonic() + FULL_SOCKET_TIMEOUT
         while True:
             try:
-                while not self._try_sending(report) and time.monotonic() < end:
+                while not (is_sent := self._try_sending(report)) and not self.is_stalled and time.monotonic() < end:
                     time.sleep(FULL_SOCKET_INTERVAL)
+                self.is_stalled = not is_sent
             except SoftTimeLimitExceeded as exc:
                 interruption = exc
             else:
@@ -247,12 +257,17 @@ class Executions:
     def _try_sending(self, report: bytes) -> bool:
         """Return False if the socket is full. Drop the report after another error, which must not reach the task."""
         try:
-            self.outbox.send(report)
+            self.outbox.send(report, socket.MSG_DONTWAIT if self.is_stalled else 0)
         except OSError as exc:
             if exc.errno is None:  # from a signal handler of the task, such as its own TimeoutError
                 raise
             return exc.errno not in {errno.ENOBUFS, errno.EAGAIN}
         return True
+
+
+def _note_state(task_id: str, state: str, result: Any) -> None:
+    if execution := _current_execution(task_id):
+        execution.stored_failure = reports.stored_error(result) if state == "FAILURE" else None
 
 
 def may_hand_over(task_id: str) -> bool:

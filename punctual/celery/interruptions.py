@@ -4,7 +4,6 @@ import contextlib
 import os
 import signal
 from collections.abc import Iterator, Mapping
-from functools import cached_property
 from typing import Any
 from uuid import UUID
 
@@ -12,8 +11,6 @@ from punctual import program_marks
 from punctual.celery.spawning import SharedMemory
 
 SIGNAL = getattr(signal, "SIGUSR2", 0)  # on Windows, an app may send calls, but its worker is refused
-
-MEMORY_SIZE = 16 * 1024
 
 INTERRUPTED = frozenset({"SoftTimeLimitExceeded", "TimeLimitExceeded", "WorkerLostError"})
 """The errors after which the programs of a task are killed, because the task could not wait for them."""
@@ -27,16 +24,13 @@ def attempt_of(reference: Mapping[str, Any]) -> Attempt:
 
 
 class Orders:
-    """Punctual's verdicts, `cancel` or `lost`, in memory that the main process shares with its pool."""
+    """Punctual's verdicts, `cancel` or `lost`, in memory that the helper process shares with its pool."""
 
-    def __init__(self) -> None:
+    def __init__(self, memory: SharedMemory, main_process: int) -> None:
+        self.memory = memory
+        self.main_process = main_process
         self.executions: dict[tuple[Attempt, str], int] = {}
         """The process that executes each message of an attempt, by attempt and message id."""
-
-    @cached_property
-    def memory(self) -> SharedMemory:
-        """Created when a worker starts, because other processes of the app need none."""
-        return SharedMemory.create(MEMORY_SIZE)
 
     def track(self, report: Mapping[str, Any], message_id: str) -> None:
         """Note that an execution has started, was handed on, or has ended."""
@@ -51,16 +45,16 @@ class Orders:
             if process and report["kind"] == "failed" and report["error"].get("type") in INTERRUPTED:
                 kill_programs(attempt, process)
 
-    def is_executing(self, report: Mapping[str, Any], message_id: str) -> bool:
-        return bool(self.executions.get((attempt_of(report["run"]), message_id)) == report["process"])
+    def process_of(self, reference: Mapping[str, Any], message_id: str) -> int | None:
+        return self.executions.get((attempt_of(reference), message_id))
 
-    def dead_processes(self) -> Iterator[tuple[str, int]]:
-        """Yield the message id and the process of each execution whose process no longer exists."""
-        for (_, message_id), process in self.executions.copy().items():
+    def dead_processes(self) -> Iterator[tuple[Attempt, str, int]]:
+        """Yield the attempt, message id and process of each execution whose process no longer exists."""
+        for (attempt, message_id), process in self.executions.copy().items():
             try:
                 os.kill(process, 0)
             except OSError:
-                yield message_id, process
+                yield attempt, message_id, process
 
     def follow(self, answer: Mapping[str, Any]) -> None:
         """Interrupt the attempts that an answer of Punctual names. Older releases name only their runs."""
@@ -72,8 +66,8 @@ class Orders:
         attempts = {process: attempt for (attempt, _), process in self.executions.copy().items() if attempt in verdicts}
         if attempts:
             lines = b"".join(_line(attempt, verdicts[attempt]) for attempt in attempts.values())
-            self.memory[:] = lines[:MEMORY_SIZE].ljust(MEMORY_SIZE)
-        for process in attempts.keys() - {os.getpid()}:
+            self.memory[:] = lines[: len(self.memory)].ljust(len(self.memory))
+        for process in attempts.keys() - {self.main_process}:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(process, SIGNAL)
 

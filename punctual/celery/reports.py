@@ -49,6 +49,19 @@ def error(exc: Any) -> Json:
     }
 
 
+def stored_error(value: Any) -> Json:
+    """Return the error for the result of the state FAILURE: an exception, Celery's dict for one, or anything else."""
+    if isinstance(value, BaseException):
+        return error(value)
+    kind = "TaskFailed"
+    if isinstance(value, dict) and "exc_type" in value:
+        kind, value = results.to_text(value["exc_type"], str), value.get("exc_message")
+    if isinstance(value, list | tuple) and len(value) == 1:  # the arguments of an exception
+        [value] = value
+    message = "The task stored the state FAILURE." if value is None else results.to_text(value, str)
+    return {"type": kind[:200], "message": message[: MAX_TEXT // 8], "traceback": None}
+
+
 def result(value: Any) -> Any:
     """Return a result as JSON values, or a note with its start if it is long."""
     return json.loads(results.truncate(results.encode(value)))

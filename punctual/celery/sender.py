@@ -1,7 +1,8 @@
-"""The thread in a worker's main process that sends its reports to Punctual, over its own connection to the broker."""
+"""The thread in a worker's helper process that sends its reports to Punctual, over its own connection to the broker."""
 
 import contextlib
 import logging
+import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -10,12 +11,12 @@ from typing import Any
 from uuid import uuid4
 
 from celery import Celery
-from celery.worker import state
 from kombu import Connection, Consumer, Producer, Queue
 
-from punctual.celery import routes, threads
-from punctual.celery.reports import HEADER, REPORT
+from punctual.celery import routes
+from punctual.celery.reports import REPORT
 from punctual.celery.unanswered import Unanswered
+from punctual.celery.worker_state import WorkerState
 from punctual.output import Parts, ProcessMemory, clean
 from punctual.signatures import describe_task, time_limit
 from punctual.types import Json
@@ -46,14 +47,17 @@ log = logging.getLogger(__name__)
 class Sender:
     """Sends reports in batches, and repeats a batch until the broker has confirmed it. `run` is its thread."""
 
-    def __init__(self, app: Celery, worker: str, cancel: Callable[[Mapping[str, Any]], None]) -> None:
+    def __init__(
+        self, app: Celery, worker: str, cancel: Callable[[Mapping[str, Any]], None], state: WorkerState
+    ) -> None:
+        self.state = state
         self.app = app
         self.worker = worker
         self.cancel = cancel
         """Interrupts the runs that Punctual names in its answer."""
         self.waiting: deque[Json] = deque()
         self.unanswered = Unanswered()
-        self.stopping = threads.Flag()
+        self.stopping = threading.Event()
         self.outputs: dict[str, tuple[Json, Parts]] = {}
         """The output of each run that is executing, with its reference."""
         self.connection: Connection | None = None
@@ -61,14 +65,8 @@ class Sender:
         self.exchange = ""
         self.replies = Queue(str(uuid4()), exclusive=True, auto_delete=True, durable=False)
         self.heartbeat_at = 0.0
-        self.announce_at = float("inf")
+        self.announce_at = 0.0
         self.is_failing = False
-        self.is_solo = False
-        """Whether the tasks block Celery's main thread."""
-        self.greenlets = threads.Greenlets()
-        self.pool: Any = None
-        self.buckets: Mapping[str, Any] = {}
-        """The requests that wait for the `rate_limit` of their task, as Celery keeps them, by task name."""
         self.held_references: dict[str, Json] = {}
         """The references of the last heartbeat, by message id."""
         self.answer: tuple[datetime, float] | None = None
@@ -89,15 +87,6 @@ class Sender:
             self.waiting.extend(_output_reports([output]))  # before the run ends
         self.waiting.append(report)
 
-    def queues_with_room(self) -> list[str]:
-        """Return the queues of this worker, if it could start another task now."""
-        if self.pool is None or _is_stopping() or self.greenlets.are_blocked():
-            return []
-        # the gevent pool of older Celery versions counts only busy greenlets, and `--autoscale` may leave no process
-        size = max(self.pool.num_processes, self.pool.limit or 1)
-        has_room = len(state.reserved_requests) < size
-        return list(self.app.amqp.queues.consume_from) if has_room else []
-
     def run(self) -> None:
         while self.waiting or not self.stopping.is_set():
             try:
@@ -116,14 +105,15 @@ class Sender:
         connection = self.connection or self._connect()
         now = time.monotonic()
         self.waiting.extendleft(reversed(self.unanswered.take_overdue(now)))
-        is_due = self.heartbeat_at <= now
+        # a frozen worker must lose its runs, because it may never finish them
+        is_due = self.heartbeat_at <= now and not self.state.is_frozen()
+        references = self.held_references
         if is_due:
+            references = self.state.held_references()  # first, because the end of a run must precede its absence here
             self.waiting.extend(_output_reports([*self.outputs.values()]))
         reports = [self.waiting[index] for index in range(min(len(self.waiting), BATCH))]
         messages = [report | {"age": now - report["at"]} for report in reports]
-        references = self.held_references
-        if is_due and len(reports) == len(self.waiting):  # so that the end of a run precedes its absence here
-            references = dict(self._current_references())
+        if is_due := is_due and len(reports) == len(self.waiting):
             messages.append(self._heartbeat(references))
             self.heartbeat_at = now + HEARTBEAT_INTERVAL
         if must_announce := self.announce_at <= now:
@@ -133,7 +123,8 @@ class Sender:
             self.unanswered.add(message_id, reports, now)
         if must_announce:  # only now, so that a failed announcement is repeated at once
             self.announce_at = now + ANNOUNCE_INTERVAL
-        self.held_references = references
+        if is_due:
+            self.held_references = references
         for _ in reports:
             self.waiting.popleft()
         self._read_answers(connection, until=now + MIN_INTERVAL)
@@ -151,9 +142,6 @@ class Sender:
 
     def _heartbeat(self, references: dict[str, Json]) -> Json:
         """Return a report of all runs that this worker holds, and of those that it dropped after a lost connection."""
-        is_blocked = self.is_solo and state.active_requests  # then Celery does not see the messages that it fetched
-        is_blocked = is_blocked or self.greenlets.are_blocked()
-        is_blocked = is_blocked or _is_stopping()  # then Celery forgets them, but returns them only when it exits
         markers, self.markers = self.markers, {}
         return {
             "kind": "held",
@@ -161,27 +149,11 @@ class Sender:
             "sends": True,
             "markers": markers,
             "since": self.answer and self.answer[0].isoformat(),
-            "consumes": list(self.app.amqp.queues.consume_from),
+            "consumes": self.state.latest["queues"],
             "runs": list(references.values()),
             "dropped": [reference for task_id, reference in self.held_references.items() if task_id not in references],
-            "queues": [] if is_blocked else list(self.app.amqp.queues.consume_from),
+            "queues": self.state.latest["queues"] if self.state.is_receiving() else [],
         }
-
-    def _current_references(self) -> Iterator[tuple[str, Json]]:
-        """Yield the runs that this worker holds, with the ids of their messages.
-
-        Celery also fetches messages that wait behind a long task.
-        """
-        while True:
-            with contextlib.suppress(RuntimeError):  # Celery's main thread may change the sets meanwhile
-                # first, because they become reserved when they leave their bucket
-                requests = {request for bucket in filter(None, self.buckets.values()) for request, _ in bucket.contents}
-                # after a lost connection, Celery 5.4 lists executing tasks only as active
-                requests |= {*state.reserved_requests, *state.active_requests}
-                break
-        for request in requests:
-            if isinstance(reference := request.request_dict.get(HEADER), Mapping):
-                yield request.id, dict(reference)
 
     def _publish(self, reports: list[Json], expiration: float | None) -> str:
         """Send a message, and return its id."""
@@ -238,10 +210,6 @@ def _connection_advice(connection: Connection) -> str:
     if prefix := connection.transport_options.get("global_keyprefix"):
         return f"{advice}, and set PUNCTUAL_BROKER_KEY_PREFIX={prefix}"
     return advice
-
-
-def _is_stopping() -> bool:
-    return state.should_stop is not None or state.should_terminate is not None  # the exit code, which may be 0
 
 
 def _output_reports(outputs: Iterable[tuple[Json, Parts]]) -> Iterator[Json]:

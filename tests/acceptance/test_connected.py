@@ -50,6 +50,26 @@ def test_no_report_is_lost_if_each_process_executes_one_task(stack):
     assert [run["state"] for run in runs] == ["succeeded"] * 20
 
 
+@pytest.mark.parametrize("pool", ["prefork", "threads"])
+def test_a_run_ends_once_if_the_helper_is_killed_and_its_successor_gets_sigterm(stack, tmp_path, pool):
+    release = tmp_path / "release"
+    with serving(stack, "-P", pool, "--concurrency=1") as worker:
+        task = stack.create(target="shop.wait_for", args=[str(release)], schedule={"type": "now"})
+        [run] = poll(lambda: stack.runs(task, state="running"))
+        poll(lambda: "waiting" in stack.api.get(f"/runs/{run['id']}/output").text)
+
+        def helpers():
+            return [child for child in worker.container.process.children() if child.num_threads() > 3]
+
+        [first] = helpers()
+        first.kill()
+        [second] = poll(lambda: [helper for helper in helpers() if helper != first], within=20)
+        second.terminate()
+        worker.kill(signal.SIGTERM)
+        release.touch()
+        assert [(run["state"], run["attempt"]) for run in stack.ended(task)] == [("succeeded", 1)]
+
+
 def test_a_run_has_its_start_result_and_context(stack, shop):
     run = ended(stack, "shop.sell", "tea")
     assert (run["state"], run["result"]["item"], run["result"]["run"]) == ("succeeded", "tea", run["id"])
@@ -76,6 +96,7 @@ def test_a_large_result_passes_through_a_chain_of_the_app_and_punctuals_worker(s
         ("shop.retry", [], "succeeded", None),
         ("shop.replace", [], "succeeded", None),
         ("shop.ignore", [], "succeeded", None),
+        ("shop.decline", [], "failed", "Declined"),
         ("shop.reject", [], "failed", "Reject"),
         ("shop.leave", [], "failed", "WorkerLostError"),
         ("shop.die", [], "failed", "WorkerLostError"),

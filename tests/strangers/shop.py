@@ -134,3 +134,16 @@ def double():
 @app.task(name="shop.measure")
 def measure():
     return len(punctual.current_run().caused_by.result)
+
+
+@app.task(name="shop.decline", bind=True)
+def decline(self):
+    self.update_state(state="FAILURE", meta={"exc_type": "Declined", "exc_message": "no tea"})
+    raise Ignore
+
+
+@app.task(name="shop.wait_for")
+def wait_for(path):
+    print("waiting")
+    while not Path(path).exists():
+        time.sleep(0.1)

@@ -7,15 +7,14 @@ import pytest
 from support.stores import ROOT
 
 
-def run(program, folder=ROOT):
-    """Return the output of a program that finds the modules in `folder` first."""
+def run(program):
     env = {"PYTHONPATH": str(ROOT)}
-    return subprocess.check_output([sys.executable, "-c", program], cwd=folder, env=env, text=True).split()
+    return subprocess.check_output([sys.executable, "-c", program], cwd=ROOT, env=env, text=True).split()
 
 
 PROGRAM = """
 import importlib._bootstrap, celery
-from punctual.celery import forks
+from workers.celery_internals import forks
 
 app = celery.Celery(broker="amqp://127.0.0.1")
 forks.import_for_connections(app)
@@ -32,7 +31,7 @@ def test_a_new_connection_takes_no_import_lock():
 FORK_WHILE_LOCKED = """
 import os, signal, threading, celery, redis
 from kombu.transport.redis import Channel
-from punctual.celery import forks
+from workers.celery_internals import forks
 
 app = celery.Celery(broker="redis://127.0.0.1")
 pool = redis.ConnectionPool()
@@ -62,7 +61,7 @@ def test_a_child_does_not_wait_for_a_lock_that_a_thread_held_during_the_fork(loc
 
 FORK_WHILE_LOGGING = """
 import logging, os, threading, time, celery
-from punctual.celery import forks
+from workers.celery_internals import forks
 
 is_writing = threading.Event()
 
@@ -90,17 +89,12 @@ def test_a_fork_waits_for_a_thread_that_writes_a_log_line():
 
 PREPARE = """
 import sys, celery
-from punctual.celery import forks
+from workers.celery_internals import forks
 
 {before}
-forks.prepare(celery.Celery(broker="memory://", task_routes={routes}))
-print("routing" in sys.modules)
+forks.prepare(celery.Celery(broker="memory://"))
+print("done")
 """
-
-
-def test_the_routers_of_an_app_are_imported_before_the_threads_start(tmp_path):
-    (tmp_path / "routing.py").write_text("def route(*args, **kwargs): ...")
-    assert run(PREPARE.format(before="", routes=["routing.route", "missing.route"]), tmp_path) == ["True"]
 
 
 @pytest.mark.parametrize(
@@ -108,4 +102,4 @@ def test_the_routers_of_an_app_are_imported_before_the_threads_start(tmp_path):
     ["sys.modules['redis'] = type(sys)('redis')", "sys.modules['lazy'] = celery.local.Proxy(lambda: sys.exit(1))"],
 )
 def test_unusual_modules_of_an_app_do_not_stop_the_preparation(before):
-    assert run(PREPARE.format(before=before, routes=None)) == ["False"]
+    assert run(PREPARE.format(before=before)) == ["done"]

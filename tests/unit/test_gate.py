@@ -5,31 +5,27 @@ import signal
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
 from decimal import Decimal
 from types import SimpleNamespace
 from unittest.mock import Mock
 from uuid import uuid4
 
 import pytest
-from celery import Celery
 from celery.exceptions import SoftTimeLimitExceeded
 from kombu.utils import json
+from support.relays import relay  # noqa: F401 - a fixture
 
 from punctual.celery import gate
-from punctual.celery.claimer import ANSWER_TIMEOUT, Claimer
-from punctual.celery.reporter import Reporter
+from punctual.celery.claimer import ANSWER_TIMEOUT
 from punctual.celery.reports import HEADER, OUTPUT_HEADER
 
 
 @pytest.fixture
-def claimer(monkeypatch):
+def claimer(monkeypatch, relay):
     monkeypatch.setattr(gate, "ANSWER_TIMEOUT", 30)  # for a slow machine
-    claimer = Claimer(Celery("shop", set_as_current=False), "celery@shop", list)
-    with closing(claimer.inbox), closing(claimer.outbox):
-        yield claimer
-        for waiting in claimer.waiting.values():
-            waiting.process.close()
+    yield relay.claimer
+    for waiting in relay.claimer.waiting.values():
+        waiting.process.close()
 
 
 def execute(claimer, **headers):
@@ -123,9 +119,7 @@ def test_no_call_waits_while_punctual_is_silent(claimer):
     assert handed_over(claimer) == ["started"]
 
 
-def test_no_call_waits_for_a_server_without_claims(claimer):
-    reporter = Reporter(claimer.app)
-    reporter.claimer = claimer
-    reporter.cancel({"stop": [], "cancel": [], "drop": [], "warning": None})  # the answer of 45c3071 to a report
+def test_no_call_waits_for_a_server_without_claims(claimer, relay):
+    relay.cancel({"stop": [], "cancel": [], "drop": [], "warning": None})  # the answer of 45c3071 to a report
     assert execute(claimer)
     assert handed_over(claimer) == []

@@ -22,6 +22,8 @@ app.Worker(pool="solo", quiet=True).start()
         ("app.conf.accept_content = ['yaml']", "Add 'json' to the setting `accept_content`"),
         ("app.conf.broker_url = 'filesystem://'", "Use RabbitMQ or Redis"),
         ("celery.VERSION = (5, 3, 6)", "Install Celery 5.4 or newer"),
+        ("import celery.worker.request as r; del r.Request._context", "Request._context, which `connect` needs"),
+        ("import celery.worker.request as r; r.Request._announce_revoked = lambda self: 0", "Upgrade the package"),
     ],
 )
 def test_the_worker_ends_with_one_line(change, advice):

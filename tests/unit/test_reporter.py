@@ -4,22 +4,22 @@ import errno
 import json
 import logging
 import os
-import socket
 import threading
-from contextlib import closing
+import time
 from types import SimpleNamespace
 from unittest.mock import Mock
 from uuid import uuid4
 
 import pytest
 from celery import Celery
-from celery.exceptions import Reject, SoftTimeLimitExceeded
+from celery.exceptions import Ignore, Reject, SoftTimeLimitExceeded
 from kombu.utils.limits import TokenBucket
+from support.relays import relay  # noqa: F401 - a fixture
 
+from punctual.celery import executions, worker_state
 from punctual.celery.capture import OutputHandler
-from punctual.celery.claimer import Claimer
 from punctual.celery.reporter import Reporter
-from punctual.celery.reports import HEADER, MAX_TEXT
+from punctual.celery.reports import HEADER
 from punctual.celery.sender import Sender
 
 
@@ -40,17 +40,15 @@ def task():
 
 
 @pytest.fixture
-def reporter(task):
+def reporter(task, relay):
     reporter = Reporter(task.app)
     reporter.executions.capturing_process = os.getpid()  # so that it leaves the output of the tests alone
-    reporter.inbox, outbox = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
-    reporter.executions.open(outbox)
+    reporter.executions.open(relay.channels, os.getpid())
+    reporter.helper = SimpleNamespace(revive=lambda _state: False)
+    reporter.inbox = relay.channels.reports.inbox
     reporter.inbox.setblocking(False)
-    reporter.sender = Sender(task.app, "w", cancel=print)
-    reporter.claimer = Claimer(task.app, "w", list)
-    with reporter.inbox, outbox, closing(reporter.claimer.inbox), closing(reporter.claimer.outbox):
-        yield reporter
-        reporter.executions.ended(task.request.id, task, None, None)  # otherwise later tests would have a current run
+    yield reporter
+    reporter.executions.ended(task.request.id, task, None, None)  # otherwise later tests would have a current run
 
 
 def read(reporter):
@@ -125,7 +123,6 @@ def test_values_that_cannot_be_printed_do_not_prevent_a_report(reporter, task):
 @pytest.mark.parametrize("character", ["a", "\N{BOMB}", "\0", '"', "\ud800"])
 def test_a_report_with_any_long_text_fits_into_a_datagram(reporter, task, character):
     text = 30_000 * character
-    reporter.executions.outbox.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4 * MAX_TEXT)
     reporter.executions.started(task)
     assert read(reporter)["kind"] == "started"
     reporter.executions.printed("stdout", f"{text[:10_000]}\n")
@@ -171,7 +168,7 @@ def test_the_callbacks_report_a_run_that_cannot_be_followed(reporter, task):
 
 def test_a_worker_without_any_answer_names_its_key_prefix_once(caplog):
     app = Celery(broker="memory://", set_as_current=False, broker_transport_options={"global_keyprefix": "shop:"})
-    sender = Sender(app, "w", cancel=print)
+    sender = Sender(app, "w", cancel=print, state=worker_state.WorkerState())
     sender.warn_at = 0.0
     sender._step()
     sender._step()
@@ -202,15 +199,12 @@ def test_a_time_limit_interrupts_a_task_that_logs(reporter, task):
         log(reporter, "%s", Slow())
 
 
-def test_a_line_that_a_thread_prints_while_the_run_ends_does_not_replace_earlier_output(reporter, task):
-    reporter.inbox.setblocking(True)
-    reference = task.request.punctual
-    reporter.references[task.request.id] = reference
-    for kind in ("started", "printed", "succeeded", "printed", "closed"):
-        reporter.executions.send(kind, reference, process=1, seconds=0.1, stream="stdout", text="a line")
-    reporter._read()
-    assert [report["kind"] for report in reporter.sender.waiting] == ["started", "output", "succeeded"]
-    assert reporter.sender.outputs == {}
+def test_a_line_that_a_thread_prints_while_the_run_ends_does_not_replace_earlier_output(reporter, relay, task):
+    for kind in ("received", "started", "printed", "succeeded", "printed", "closed"):
+        reporter.executions.send(kind, reference_of(task), process=1, seconds=0.1, stream="stdout", text="a line")
+    relay.finish()
+    assert [report["kind"] for report in relay.sender.waiting] == ["started", "output", "succeeded"]
+    assert relay.sender.outputs == {}
 
 
 @pytest.mark.parametrize(
@@ -218,12 +212,16 @@ def test_a_line_that_a_thread_prints_while_the_run_ends_does_not_replace_earlier
     [([], ["failed"]), (["started"], ["failed"]), (["started", "succeeded"], ["succeeded"])],
     ids=["claimed", "started", "ended"],
 )
-def test_a_stopping_worker_ends_each_claimed_run_once(reporter, task, unread, sent):
-    reference = reporter.references[task.request.id] = reporter.claimer.granted["claim"] = task.request.punctual
-    for kind in (*unread, "closed"):
+def test_a_stopping_worker_ends_each_claimed_run_once(reporter, relay, task, unread, sent):
+    reference = relay.claimer.granted["claim"] = reference_of(task)
+    for kind in ("received", *unread, "closed"):
         reporter.executions.send(kind, reference | {"claim": "claim", "is_granted": True}, process=None)
-    reporter._read()
-    assert [report["kind"] for report in reporter.sender.waiting] == sent
+    relay.finish()
+    assert [report["kind"] for report in relay.sender.waiting] == sent
+
+
+def reference_of(task):
+    return task.request.punctual | {"message": task.request.id}
 
 
 class Waiting:
@@ -233,18 +231,73 @@ class Waiting:
         self.id, self.request_dict = task.request.id, {HEADER: task.request.punctual}
 
 
-def test_heartbeats_include_the_runs_that_wait_for_a_rate_limit(task):
+def consumer_of(task, limit=1, **buckets):
+    task.app.amqp.queues.select(["shop"])
+    return SimpleNamespace(app=task.app, pool=SimpleNamespace(num_processes=0, limit=limit), task_buckets=buckets)
+
+
+def held(relay):
+    relay._read_waiting()
+    return list(relay.state.held_references().values())
+
+
+def test_heartbeats_include_the_runs_that_wait_for_a_rate_limit(reporter, relay, task):
     """Otherwise Punctual would send them again."""
-    sender = Sender(task.app, "w", cancel=print)
     bucket = TokenBucket(1)
     bucket.add((Waiting(task), 1))
-    sender.buckets = {"shop.sell": bucket, "shop.count": None}
-    assert dict(sender._current_references()) == {task.request.id: task.request.punctual}
+    reporter.executions.send("received", reference_of(task))
+    reporter.pass_state(consumer_of(task, sell=bucket, count=None))
+    assert held(relay) == [reference_of(task)]
+    reporter.pass_state(consumer_of(task))
+    assert held(relay) == []
+
+
+@pytest.mark.parametrize("end", ["succeeded", "waiting"])
+def test_heartbeats_follow_an_execution_while_the_main_process_is_blocked(reporter, relay, task, end):
+    for kind in ("received", "started"):
+        reporter.executions.send(kind, reference_of(task), process=1)
+    reporter.executions.send("received", reference_of(task) | {"attempt": 0})  # a late copy with the same id
+    assert held(relay) == [reference_of(task)]
+    reporter.executions.send(end, reference_of(task), process=1)
+    assert held(relay) == []
 
 
 @pytest.mark.parametrize("limit", [100, 0], ids=["gevent", "autoscale"])
-def test_an_idle_pool_without_processes_has_room(task, limit):
-    task.app.amqp.queues.select(["shop"])
-    sender = Sender(task.app, "w", cancel=print)
-    sender.pool = SimpleNamespace(num_processes=0, limit=limit)
-    assert sender.queues_with_room() == ["shop"]
+def test_an_idle_pool_without_processes_has_room_until_it_is_blocked(reporter, relay, task, limit):
+    reporter.pass_state(consumer_of(task, limit))
+    relay._read_waiting()
+    relay.state.latest["at"] += 600  # however slow the machine is
+    assert relay.state.queues_with_room() == ["shop"]
+    relay.state.latest["at"] -= 600 + worker_state.BLOCKED_AFTER
+    assert relay.state.queues_with_room() == []
+
+
+def test_a_task_waits_only_once_for_a_helper_that_does_not_read(reporter, task, monkeypatch):
+    monkeypatch.setattr(executions, "FULL_SOCKET_TIMEOUT", 0)
+    reporter.executions.started(task)
+    started_at = time.monotonic()
+    reporter.executions.printed("stdout", 3_000 * "a line\n")
+    assert reporter.executions.is_stalled
+    assert time.monotonic() - started_at < 60  # otherwise each line would wait for a second
+
+
+@pytest.mark.parametrize(
+    ("stored", "error"),
+    [
+        ([], None),
+        ([("FAILURE", None), ("SUCCESS", 1)], None),
+        ([("FAILURE", None)], ("TaskFailed", "The task stored the state FAILURE.")),
+        ([("FAILURE", {"code": 3})], ("TaskFailed", "{'code': 3}")),
+        ([("FAILURE", {"exc_type": "JobError", "exc_message": ["no tea"]})], ("JobError", "no tea")),
+        ([("FAILURE", ValueError("no tea"))], ("ValueError", "no tea")),
+    ],
+)
+def test_a_task_that_raises_ignore_has_failed_if_it_stored_failure(reporter, task, stored, error):
+    reporter.executions.started(task)
+    task.update_state("another call", "FAILURE")
+    for state, meta in stored:
+        task.update_state(state=state, meta=meta)
+    reporter.executions.ended(task.request.id, task, "IGNORED", Ignore())
+    _, report = read(reporter), read(reporter)
+    assert report["kind"] == ("failed" if error else "succeeded")
+    assert not error or (report["error"]["type"], report["error"]["message"]) == error

@@ -27,6 +27,7 @@ from app.runs import attempts, external, transitions
 from app.tasks import lifecycle
 from beat.rescue import Rescue
 from punctual.celery.sender import BATCH, POLL_INTERVAL, Sender
+from punctual.celery.worker_state import WorkerState
 from workers.apps import app_reports
 
 NO_DELAY = timedelta(0)
@@ -358,7 +359,7 @@ def test_receiving_reports_does_not_change_them(send):
 def test_waiting_reports_are_sent_without_pauses(monkeypatch):
     pauses = []
     monkeypatch.setattr("kombu.Connection.drain_events", lambda _connection, timeout: pauses.append(timeout))
-    sender = Sender(celery_app, "celery@shop", cancel=lambda _runs: None)
+    sender = Sender(celery_app, "celery@shop", cancel=lambda _runs: None, state=WorkerState())
     sender.waiting.extend({"kind": "started", "run": {}, "at": 0.0} for _ in range(60 * BATCH))
     sender.stopping.set()  # ends the thread when all reports are sent
     with celery_app.connection_for_write() as connection:
@@ -383,7 +384,7 @@ def test_a_busy_app_catches_up_with_the_answers_after_an_outage(monkeypatch):
 
     monkeypatch.setattr("kombu.Connection.drain_events", drain_events)
     monkeypatch.setattr("punctual.celery.sender.MIN_INTERVAL", 300)  # however slow the machine is
-    sender = Sender(celery_app, "celery@shop", cancel=lambda _runs: None)
+    sender = Sender(celery_app, "celery@shop", cancel=lambda _runs: None, state=WorkerState())
     sender.waiting.append({"kind": "started", "run": {}, "at": 0.0})
     with celery_app.connection_for_write() as connection:
         calls = queue(CALLS_QUEUE)(connection.default_channel)

@@ -14,6 +14,7 @@ from app import clock
 from punctual.celery import claimer, gate
 from punctual.celery.reports import HEADER, MARKER_HEADER
 from punctual.celery.sender import Sender
+from punctual.celery.worker_state import WorkerState
 from support.system.broker import url_of
 from support.system.clock import Timer
 from workers.apps import app_claims
@@ -159,9 +160,7 @@ class _Sender(Sender):
     """Sends the reports of a `ConnectedApp`. It ignores the orders to stop runs."""
 
     def __init__(self, owner):
-        super().__init__(owner.celery, owner.name, cancel=lambda _answer: None)
-        self.owner = owner
-        self.announce_at = clock.monotonic()
+        super().__init__(owner.celery, owner.name, cancel=lambda _answer: None, state=_State(owner))
 
     def step(self):
         try:
@@ -169,6 +168,16 @@ class _Sender(Sender):
         except (ConnectionError, OperationalError):
             self._disconnect()
 
-    def _current_references(self):
-        for request in self.owner.requests():
-            yield request["id"], request[HEADER]
+
+class _State(WorkerState):
+    """Reads the lists of a `ConnectedApp`."""
+
+    def __init__(self, owner):
+        super().__init__({"queues": [QUEUE]})
+        self.owner = owner
+
+    def is_receiving(self):
+        return True
+
+    def held_references(self):
+        return {request["id"]: request[HEADER] for request in self.owner.requests()}

@@ -1,7 +1,6 @@
 """Prepares a worker whose threads connect to the broker while its main thread forks pool processes."""
 
 import codecs
-import contextlib
 import functools
 import importlib.util
 import logging
@@ -12,8 +11,6 @@ from collections.abc import Iterator
 from typing import Any
 
 from celery import Celery
-from celery.app import routes
-from kombu.utils.functional import maybe_evaluate
 from kombu.utils.objects import cached_property
 
 
@@ -23,7 +20,6 @@ def prepare(app: Celery) -> None:
     The thread does not exist in the child, so it never releases the lock there.
     """
     import_for_connections(app)
-    _import_routers(app)
     _hold_logs_during_forks()
     _renew_property_locks()
     if pool_class := getattr(sys.modules.get("redis"), "ConnectionPool", None):  # an app may have its own `redis`
@@ -37,13 +33,6 @@ def import_for_connections(app: Celery) -> None:
         sys.modules["librabbitmq"] = None  # type: ignore[assignment]
     app.connection_for_write().get_transport_cls()
     codecs.lookup("idna")  # for host names
-
-
-def _import_routers(app: Celery) -> None:
-    """Import the routers that `task_routes` names. Otherwise the thread that announces the app's tasks does that."""
-    with contextlib.suppress(Exception):  # Celery raises the same error when the app sends a call
-        for router in routes.prepare(app.conf.task_routes):
-            maybe_evaluate(router)
 
 
 def _hold_logs_during_forks() -> None:
