@@ -22,8 +22,8 @@ SECTIONS = {
     ),
     "Tasks as files": (
         ("apply", "apply", "Create and update the tasks of code or YAML files."),
-        ("import", "import_export", "Import tasks from a file, cron or Celery beat."),
-        ("export", "import_export", "Export tasks as JSON lines."),
+        ("import", "importing", "Import tasks from a file, cron or Celery beat."),
+        ("export", "export", "Export tasks as JSON lines."),
     ),
     "Monitoring": (
         ("incidents", "status", "List failing and late tasks."),

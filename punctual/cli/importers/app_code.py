@@ -21,6 +21,8 @@ REDIS_LISTS = {"priority_steps": [0, 3, 6, 9], "sep": "\x06\x16"}
 
 MONITORS = "Sentry's monitors"
 
+FOLLOW_ADVICE = "Use `celery beat -S punctual.celery:Scheduler` instead, which follows the app's own scheduler"
+
 
 def default_entries(app: Celery) -> dict[str, Json]:
     """Return the entry that `celery beat` adds if the result backend does not delete old results itself."""
@@ -56,7 +58,7 @@ def complete(conversion: Conversion, app: Celery, source: str, entries: Mapping[
         )
     scheduler = app.conf.beat_scheduler
     if not str(getattr(scheduler, "__module__", scheduler)).startswith(PLAIN_SCHEDULERS):
-        conversion.note(source, f"the code of its scheduler {scheduler} no longer runs")
+        conversion.note(source, f"the code of its scheduler {scheduler} no longer runs. {FOLLOW_ADVICE}")
 
 
 def _add_options(conversion: Conversion, draft: Draft, app: Celery) -> None:

@@ -4,7 +4,6 @@ import ast
 import dbm
 import inspect
 import shelve
-import sys
 from collections.abc import Mapping
 from datetime import datetime
 from types import FunctionType, ModuleType
@@ -14,7 +13,7 @@ from celery import Celery
 
 from punctual.celery import routes
 from punctual.cli.errors import CliError
-from punctual.cli.importers import app_code, celery_beat, python_code
+from punctual.cli.importers import app_code, celery_beat, django_tables, python_code
 from punctual.cli.importers.conversion import EPOCH, Conversion
 
 APPS = ("app", "celery", "celery_app")
@@ -103,8 +102,12 @@ def load_tasks(app: Celery) -> None:
 
 def _convert_app(app: Celery, source: str, sent_by: str | None) -> Conversion:
     load_tasks(app)
-    entries = dict(app.conf.beat_schedule or {}) | app_code.default_entries(app)
-    conversion = celery_beat.convert(entries, timezone=app.timezone, last_runs=_last_runs(app))
+    if model := django_tables.scheduler_model(app, source):
+        entries = {}
+        conversion = django_tables.convert(app, model, source)
+    else:
+        entries = dict(app.conf.beat_schedule or {}) | app_code.default_entries(app)
+        conversion = celery_beat.convert(entries, timezone=app.timezone, last_runs=_last_runs(app))
     app_code.complete(conversion, app, source, entries, sent_by)
     for draft in conversion.drafts:
         schedule, queue = draft.fields["schedule"], routes.queue_of(app, draft.fields["target"])
@@ -117,7 +120,7 @@ def _convert_app(app: Celery, source: str, sent_by: str | None) -> Conversion:
     scheduler = str(app.conf.beat_scheduler).lower()
     if "redbeat" in scheduler or app.conf.get("redbeat_redis_url"):
         conversion.note(source, "entries that exist only in RedBeat's Redis are left out; add them with --from redbeat")
-    if "django_celery_beat" in scheduler or "django_celery_beat" in sys.modules:
+    if "django_celery_beat" in scheduler and not model:
         conversion.note(
             source,
             "entries in Django's database are left out; import the output of"

@@ -163,8 +163,8 @@ def schedule(value: Any, timezone: Any, *, relative: bool = False, last_run_at: 
     """Convert a schedule. May raise Unconvertible, or its subclass OwnTiming."""
     if method := own_timing(value):
         raise OwnTiming(
-            f"its own code decides when it is due ({method}). Use a plain crontab or interval,"
-            " and move the condition into the task"
+            f"its own code decides when it is due ({method}). Move the condition into the task,"
+            " or use `celery beat -S punctual.celery:Scheduler`, which asks that code"
         )
     match value:
         case schedules.crontab():

@@ -24,6 +24,8 @@ The timeout is a day, the maximum."""
 CLEANUP = "celery.backend_cleanup"
 """The task that Celery's schedulers create to delete old results from a result backend."""
 
+IS_DISABLED = "is disabled"
+
 EPOCH = "2000-01-01T00:00:00Z"
 """Start of intervals that define none. It is constant, so that a second import changes nothing."""
 
@@ -73,6 +75,10 @@ class Conversion:
     problems: list[Problem] = field(default_factory=list)
     notes: list[Problem] = field(default_factory=list)
     names: Names = field(default_factory=Names, compare=False)
+    disabled: dict[str, str] = field(default_factory=dict)
+    """The targets of the entries that are switched off, by the entry's name."""
+    ended: list[str] = field(default_factory=list)
+    """The names of the other entries that have no slot left."""
     has_read_app: bool = False
     """Whether the drafts include what the code of their Celery app adds to each call."""
 
@@ -83,6 +89,19 @@ class Conversion:
         """Add an entry of another scheduler. It gets a number if an earlier one has its name."""
         fields = {"name": self.names.unique(name)} | fields
         self.drafts.append(Draft(place=place, fields=fields, base_name=_tidy(name)))
+
+    def leave_out(self, name: str, reason: str, target: Any = None) -> None:
+        """Note an entry that needs no new task."""
+        self.note(name, f"it {reason}, and is left out")
+        if reason == IS_DISABLED and isinstance(target, str) and target:
+            self.disabled[name] = target
+        else:
+            self.ended.append(name)
+
+    def has_entries(self) -> bool:
+        """Return whether the source has any entry, besides the one that Celery's schedulers add by themselves."""
+        targets = [*(draft.fields.get("target") for draft in self.drafts), *self.disabled.values()]
+        return bool(self.problems or self.ended or any(target != CLEANUP for target in targets))
 
     def add_problem(self, place: str, reason: str) -> None:
         self.problems.append(Problem(place=place, reason=reason))
@@ -97,6 +116,10 @@ class Unconvertible(Exception):
 
 def _tidy(name: str) -> str:
     return " ".join(name.split())[:MAX_NAME]
+
+
+def task_name(prefix: str, entry_name: str) -> str:
+    return (prefix + _tidy(entry_name))[:MAX_NAME]
 
 
 def numbered(base_name: str, number: int) -> str:

@@ -7,7 +7,7 @@ from zoneinfo import ZoneInfo
 from celery.schedules import ParseException, crontab
 
 from punctual.cli.importers import celery_beat, django_rows
-from punctual.cli.importers.conversion import EPOCH, LENIENT_SETTINGS, Conversion, Unconvertible, interval
+from punctual.cli.importers.conversion import EPOCH, IS_DISABLED, LENIENT_SETTINGS, Conversion, Unconvertible, interval
 from punctual.cli.importers.django_rows import APP, DUMP_ADVICE, TASK, Rows
 from punctual.types import Json
 
@@ -38,7 +38,7 @@ def convert(objects: list[Any], *, now: datetime, timezone: str | None = None) -
         try:
             row = django_rows.typed(fields)
             if reason := _reason_to_skip(row, rows, now, timezone):
-                conversion.note(place, f"it {reason}, and is left out")
+                conversion.leave_out(place, reason, row.get("task"))
                 continue
             task, notes = _task(row, rows, timezone)
             conversion.add_entry(place, place, task)
@@ -76,7 +76,7 @@ def _time(text: str, timezone: str | None) -> str:
 def _reason_to_skip(fields: Json, rows: Rows, now: datetime, timezone: str | None) -> str | None:
     """Return why a task is not imported, or None if it is."""
     if not fields.get("enabled", True):
-        return "is disabled"
+        return IS_DISABLED
     if fields.get("expires") and datetime.fromisoformat(_time(fields["expires"], timezone)) <= now:
         return "has expired"
     if fields.get("clocked") and datetime.fromisoformat(_schedule(fields, rows, timezone)["at"]) <= now:

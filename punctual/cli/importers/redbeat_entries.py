@@ -11,7 +11,7 @@ from dateutil import rrule
 
 from punctual.cli.errors import CliError
 from punctual.cli.importers import app_code, celery_app, celery_beat, fixed_offsets, python_code
-from punctual.cli.importers.conversion import Conversion, Unconvertible
+from punctual.cli.importers.conversion import IS_DISABLED, Conversion, Unconvertible
 from punctual.types import Json
 
 DEFAULT_PREFIX = "redbeat:"
@@ -23,6 +23,10 @@ INVALID = (LookupError, TypeError, ValueError, AttributeError, OverflowError, Re
 
 class LeftOut(Exception):
     """Raised with the reason why an entry needs no task."""
+
+    def __init__(self, reason: str, target: Any = None) -> None:
+        super().__init__(reason)
+        self.target = target
 
 
 def read(source: str, *, zone: str | None, prefix: str | None, sent_by: str | None = None) -> Conversion:
@@ -79,7 +83,7 @@ def _convert(entries: list[tuple[str, list[Any]]], zone: str) -> Conversion:
         try:
             fields, notes = _task(definition, meta, zone)
         except LeftOut as exc:
-            conversion.note(name, f"it {exc}, and is left out")
+            conversion.leave_out(name, str(exc), exc.target)
         except Unconvertible as exc:
             conversion.add_problem(name, str(exc))
         except INVALID as exc:
@@ -96,7 +100,7 @@ def _task(definition: Any, meta: Any, zone: str) -> tuple[Json, list[str]]:
         raise LeftOut("was deleted")
     entry = json.loads(definition, object_hook=_decode)
     if not entry.get("enabled", True):
-        raise LeftOut("is disabled")
+        raise LeftOut(IS_DISABLED, entry.get("task"))
     last_run_at = json.loads(meta or "{}", object_hook=_decode).get("last_run_at")
     parts = entry["schedule"]
     match kind := parts.pop("__type__"):

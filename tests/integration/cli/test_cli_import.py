@@ -155,7 +155,7 @@ SUN = '"dusk": {"task": "lamps.on", "schedule": solar("sunset", 48.8, 2.3)},'
 def test_the_schedule_of_a_celery_app_is_imported_from_its_file(punctual, tmp_path, attribute):
     (tmp_path / "celery.py").write_text(APP % "")
     words = ["import", f"{tmp_path}/celery.py{attribute}", "--from", "celery", "--json"]
-    result = punctual({"POST /tasks/import": import_result}, *words)
+    result = punctual({"POST /tasks/import": import_result, "GET /tasks": EMPTY}, *words)
     charge, *check = result.script.requests[0]["body"]["items"]
     zone = "UTC" if "beat_schedule" in attribute else "Europe/Paris"
     assert charge["schedule"] == {"type": "cron", "expression": "30 7 * * *", "timezone": zone}
@@ -203,7 +203,9 @@ def test_entries_that_included_modules_add_are_imported(punctual, tmp_path, monk
         "def more(sender, **_):\n"
         "    sender.add_periodic_task(90.0, sender.signature('bakery.bake'), name='bake')\n"
     )
-    result = punctual({"POST /tasks/import": import_result}, "import", "app_of_a_bakery", "--from", "celery")
+    result = punctual(
+        {"POST /tasks/import": import_result, "GET /tasks": EMPTY}, "import", "app_of_a_bakery", "--from", "celery"
+    )
     assert [task["name"] for task in result.script.requests[0]["body"]["items"]] == ["bake"]
 
 
@@ -215,7 +217,9 @@ def test_a_schedule_dict_uses_the_time_zone_in_the_same_module(punctual, tmp_pat
         "CELERY_BEAT_SCHEDULE = {'a': {'task': 'x', 'schedule': crontab()}}\n"
     )
     (tmp_path / "settings_of_a_shop.py").write_text(text)
-    result = punctual({"POST /tasks/import": import_result}, "import", "settings_of_a_shop", "--from", "celery")
+    result = punctual(
+        {"POST /tasks/import": import_result, "GET /tasks": EMPTY}, "import", "settings_of_a_shop", "--from", "celery"
+    )
     assert result.script.requests[0]["body"]["items"][0]["schedule"]["timezone"] == "Asia/Tokyo"
 
 
@@ -234,12 +238,12 @@ def test_a_fixture_of_django_celery_beat_is_imported(punctual, tmp_path):
     ]
     (tmp_path / "dump.json").write_text(json.dumps(rows))
     words = ["import", f"{tmp_path}/dump.json", "--from", "django-celery-beat"]
-    result = punctual({"POST /tasks/import": import_result}, *words)
+    result = punctual({"POST /tasks/import": import_result, "GET /tasks": EMPTY}, *words)
     assert result.script.requests[0]["body"]["items"][0]["schedule"]["every"] == 7200
     rows[0] = {"model": "django_celery_beat.crontabschedule", "pk": 1, "fields": {"hour": "7"}}
     rows[1]["fields"] = {"name": "a", "task": "x", "crontab": 1}
     (tmp_path / "dump.json").write_text(json.dumps(rows))
-    result = punctual({"POST /tasks/import": import_result}, *words, "--timezone", "Asia/Tokyo")
+    result = punctual({"POST /tasks/import": import_result, "GET /tasks": EMPTY}, *words, "--timezone", "Asia/Tokyo")
     assert result.script.requests[0]["body"]["items"][0]["schedule"]["timezone"] == "Asia/Tokyo"
     (tmp_path / "dump.json").write_text("{}")
     assert "not a fixture" in punctual({}, *words, code=1).stderr

@@ -1,10 +1,6 @@
-"""`punctual export` and `punctual import`: tasks as files, and from other schedulers."""
+"""`punctual import`: tasks from files and from other schedulers."""
 
-import json
 import os
-import shutil
-import tempfile
-from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
@@ -13,11 +9,11 @@ from typing import Any
 import click
 
 from punctual._http import segment
-from punctual.cli import filters, param_types
+from punctual.cli import export, param_types
 from punctual.cli.console import Command, Console, pass_console
-from punctual.cli.errors import CliError, clean_json
-from punctual.cli.importers import conversion, crontab, earlier_imports, upload
-from punctual.cli.importers.conversion import Conversion
+from punctual.cli.errors import CliError
+from punctual.cli.importers import conversion, crontab, earlier_imports, inactive_entries, upload
+from punctual.cli.importers.conversion import Conversion, Draft
 from punctual.types import Json
 
 FORMATS = ("json", "crontab", "celery", "django-celery-beat", "redbeat")
@@ -30,62 +26,14 @@ UNREAD_APP_NOTE = (
     "the app's code was not read. If its tasks have their own apply_async, expires, priority or serializer, or the app"
     " uses before_task_publish or Sentry's monitors, connect it and import with --sent-by app"
 )
+NO_ENTRIES = (
+    "Found no entries, so nothing was changed. Check that this is the right source. If the app's scheduler keeps them"
+    " elsewhere, use `celery beat -S punctual.celery:Scheduler` instead of an import."
+)
 CLEANUP_NOTE = (
     "it deletes old results and is left out, because Punctual does not send to its queue. Add the queue to"
     " PUNCTUAL_EXTERNAL_TARGETS, or schedule a task of your app that calls `app.backend.cleanup()`"
 )
-
-
-@click.command("export")
-@filters.task_filters
-@click.option(
-    "--complete",
-    is_flag=True,
-    help="Include limits, calendars, states, completed tasks and secrets. For administrators.",
-)
-@click.option("--output", metavar="FILE", help="Write to this file. It is replaced only if the export succeeds.")
-@pass_console
-def export(console: Console, /, *, complete: bool, output: str | None, **filters_: Any) -> None:
-    """Export the matching tasks as JSON lines, which `import` reads."""
-    if output is not None and not output.strip():
-        raise click.UsageError("--output is empty. Name a file, or leave the option out.")
-    received = console.api.lines("/tasks/export", filters_ | {"complete": "1" if complete else None})
-    lines = _name_omitted(console, map(clean_json, received))
-    if output is None or output == "-":
-        for line in lines:
-            click.echo(line)
-        return
-    try:
-        _replace(Path(output).resolve(), lines)
-    except OSError as exc:
-        raise CliError(f"{output}: cannot be written: {exc.strerror}") from None
-
-
-def _name_omitted(console: Console, lines: Iterable[str]) -> Iterator[str]:
-    for line in lines:
-        if line.startswith('{"kind": "omitted"'):
-            console.say(_omission(json.loads(line)))
-        yield line
-
-
-def _omission(line: Json) -> str:
-    return f"not exported: {line['name']}: {line.get('reason')}"
-
-
-def _replace(path: Path, lines: Iterable[str]) -> None:
-    """Write a file completely or not at all. A new one is private, because an export may contain secrets."""
-    if path.exists() and not path.is_file():
-        raise CliError(f"{path} is not a regular file. Name a file, or leave --output out.")
-    with tempfile.TemporaryDirectory(prefix=".punctual-", dir=path.parent) as folder:
-        draft = Path(folder, path.name)
-        draft.touch(0o600)
-        with draft.open("w", encoding="utf-8") as file:
-            file.writelines(f"{line}\n" for line in lines)
-            file.flush()
-            os.fsync(file.fileno())
-        if path.exists():
-            shutil.copymode(path, draft)
-        draft.replace(path)
 
 
 @click.command("import", cls=Command)
@@ -115,6 +63,8 @@ def _replace(path: Path, lines: Iterable[str]) -> None:
     metavar="KEY:VALUE",
     help="Label for all imported tasks.",
 )
+@click.option("--owner", help="Label of these tasks. Only tasks with this label are changed.")
+@click.option("--prune", is_flag=True, help="Delete tasks of this owner that are no longer in FILE.")
 @pass_console
 def import_(console: Console, /, source: str, format_: str, **options: Any) -> None:
     """Create and update tasks by name from FILE. Use - for standard input.
@@ -122,8 +72,10 @@ def import_(console: Console, /, source: str, format_: str, **options: Any) -> N
     With --from celery, FILE is a module or a Python file, which is executed. Add :attribute to select the app or the
     dict in it. With --from redbeat, FILE is such an app or the URL of its Redis.
     """
+    _check_options(format_, options)
     conversion_ = _read(source, format_, options)
     _take_omitted(console, conversion_)
+    _check_empty(console, conversion_, source, format_)
     limits = [draft.fields for draft in conversion.take_kind(conversion_, "limit")]
     # exports of earlier releases have Punctual's own limits
     limits = [limit for limit in limits if not limit["name"].startswith("punctual.")]
@@ -148,20 +100,48 @@ def import_(console: Console, /, source: str, format_: str, **options: Any) -> N
     names = {draft.fields["name"] for draft in conversion_.drafts}
     if limits:
         _import_limits(console, limits, conversion_, dry_run=options["dry_run"])
+    _send(console, conversion_, calendars, options)
+    if format_ in OF_CELERY:
+        owner = options["owner"] or dict(options["labels"]).get("owner")
+        inactive_entries.follow(console, conversion_, prefix=options["prefix"], owner=owner, dry_run=options["dry_run"])
+    if format_ == "crontab" and not (options["prune"] and names):
+        _note_removed_lines(console, source, names, options)
+
+
+def _check_empty(console: Console, conversion_: Conversion, source: str, format_: str) -> None:
+    """Fail if a Celery schedule has no entries, because they are probably in a place that was not read."""
+    if format_ in OF_CELERY and not conversion_.has_entries():
+        for note in conversion_.notes:
+            console.say(f"note: {note}")
+        raise CliError(NO_ENTRIES)
+    if not conversion_.drafts and not conversion_.problems and format_ not in OF_CELERY:
+        console.say(f"warning: {source} has no tasks, so nothing is imported or deleted")
+
+
+def _send(console: Console, conversion_: Conversion, calendars: list[Draft], options: Json) -> None:
+    """Upload the drafts. `--prune` keeps the task of each entry that is disabled or skipped."""
+    left_out = {*conversion_.disabled, *(problem.place for problem in conversion_.problems)}
     if options["skip_unconvertible"]:
+        left_out |= {draft.place for draft in conversion_.drafts}
         conversion_.drafts, reasons = upload.check_each(console.api, conversion_.drafts, calendars)
         for reason in reasons:
             console.say(f"not imported: {reason}")
-    upload.send(console, conversion_.drafts, calendars=calendars, dry_run=options["dry_run"])
-    if format_ == "crontab":
-        _note_removed_lines(console, source, names, options)
+    drafts, owner = list(conversion_.drafts), options["owner"]
+    prune = options["prune"] and any(draft.fields.get("target") != conversion.CLEANUP for draft in drafts)
+    if prune:
+        names = {draft.fields["name"] for draft in drafts}
+        spared = inactive_entries.spared(console.api, left_out, prefix=options["prefix"], owner=owner)
+        drafts += [draft for draft in spared if draft.fields["name"] not in names]
+    elif options["prune"]:
+        console.say("warning: --prune deletes nothing, because no task is imported")
+    upload.send(console, drafts, calendars=calendars, dry_run=options["dry_run"], owner=owner, prune=prune)
 
 
 def _take_omitted(console: Console, conversion_: Conversion) -> None:
     """Remove and print the lines with which a complete export names the tasks that it lacks."""
     for draft in conversion_.drafts:
         if draft.fields.get("kind") == "omitted":
-            console.say(_omission(draft.fields))
+            console.say(export.omission(draft.fields))
     conversion_.drafts = [draft for draft in conversion_.drafts if draft.fields.get("kind") != "omitted"]
 
 
@@ -206,7 +186,11 @@ def _import_limits(console: Console, limits: list[Json], conversion_: Conversion
             draft.fields["limit"] = None  # the server would reject it
 
 
-def _read(source: str, format_: str, options: Json) -> Conversion:
+def _check_options(format_: str, options: Json) -> None:
+    if options["prune"] and not options["owner"]:
+        raise click.UsageError("--prune requires --owner, because it deletes that owner's tasks.")
+    if options["prune"] and options["skip_unconvertible"] and format_ not in OF_CELERY:
+        raise click.UsageError("--prune would delete the tasks of the lines that --skip-unconvertible skips. Use one.")
     if options["system"] and format_ != "crontab":
         raise click.UsageError("--system requires --from crontab.")
     if options["timezone"] and format_ not in WITH_TIMEZONE:
@@ -215,6 +199,9 @@ def _read(source: str, format_: str, options: Json) -> Conversion:
         raise click.UsageError("--key-prefix requires --from redbeat.")
     if options["sent_by"] and format_ not in OF_CELERY:
         raise click.UsageError(f"--sent-by requires --from {' or '.join(OF_CELERY)}.")
+
+
+def _read(source: str, format_: str, options: Json) -> Conversion:
     match format_:
         case "redbeat":
             return _redbeat(source, options)
@@ -277,3 +264,5 @@ def _add_options(conversion_: Conversion, options: Json) -> None:
             fields["sent_by"] = "app"
         if options["labels"]:
             fields["labels"] = dict(options["labels"]) | dict(fields.get("labels") or {})
+        if options["owner"]:  # the server adds it too, but not to the dry runs that check single tasks
+            fields["labels"] = dict(fields.get("labels") or {}) | {"owner": options["owner"]}

@@ -1,0 +1,68 @@
+"""`punctual export`: tasks as JSON lines."""
+
+import json
+import os
+import shutil
+import tempfile
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Any
+
+import click
+
+from punctual.cli import filters
+from punctual.cli.console import Console, pass_console
+from punctual.cli.errors import CliError, clean_json
+from punctual.types import Json
+
+
+@click.command("export")
+@filters.task_filters
+@click.option(
+    "--complete",
+    is_flag=True,
+    help="Include limits, calendars, states, completed tasks and secrets. For administrators.",
+)
+@click.option("--output", metavar="FILE", help="Write to this file. It is replaced only if the export succeeds.")
+@pass_console
+def export(console: Console, /, *, complete: bool, output: str | None, **filters_: Any) -> None:
+    """Export the matching tasks as JSON lines, which `import` reads."""
+    if output is not None and not output.strip():
+        raise click.UsageError("--output is empty. Name a file, or leave the option out.")
+    received = console.api.lines("/tasks/export", filters_ | {"complete": "1" if complete else None})
+    lines = _name_omitted(console, map(clean_json, received))
+    if output is None or output == "-":
+        for line in lines:
+            click.echo(line)
+        return
+    try:
+        _replace(Path(output).resolve(), lines)
+    except OSError as exc:
+        raise CliError(f"{output}: cannot be written: {exc.strerror}") from None
+
+
+def _name_omitted(console: Console, lines: Iterable[str]) -> Iterator[str]:
+    for line in lines:
+        if line.startswith('{"kind": "omitted"'):
+            console.say(omission(json.loads(line)))
+        yield line
+
+
+def omission(line: Json) -> str:
+    return f"not exported: {line['name']}: {line.get('reason')}"
+
+
+def _replace(path: Path, lines: Iterable[str]) -> None:
+    """Write a file completely or not at all. A new one is private, because an export may contain secrets."""
+    if path.exists() and not path.is_file():
+        raise CliError(f"{path} is not a regular file. Name a file, or leave --output out.")
+    with tempfile.TemporaryDirectory(prefix=".punctual-", dir=path.parent) as folder:
+        draft = Path(folder, path.name)
+        draft.touch(0o600)
+        with draft.open("w", encoding="utf-8") as file:
+            file.writelines(f"{line}\n" for line in lines)
+            file.flush()
+            os.fsync(file.fileno())
+        if path.exists():
+            shutil.copymode(path, draft)
+        draft.replace(path)
