@@ -35,7 +35,7 @@ log = logging.getLogger(__name__)
 class Caller(threading.Thread):
     """Has its own queues and connection, so that calls are sent on time while the pool is busy."""
 
-    def __init__(self, app: Celery, worker: str, app_queues: Callable[[], list[str]]) -> None:
+    def __init__(self, app: Celery, worker: str, app_queues: Callable[[], list[str]] = list) -> None:
         super().__init__(name="punctual-caller", daemon=True)
         self.app = app
         self.worker = worker
