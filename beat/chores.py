@@ -14,6 +14,7 @@ from app.dispatch import firing
 from app.monitoring import clocks, durations, incidents, recovery, rollups
 from app.notifications import clock_incident, reminders, sender
 from app.runs import retention
+from app.sources import health
 from app.tasks import canary, retiming
 from beat import work
 from beat.turns import Chore, ChoreThread, TurnResult, batch_result
@@ -29,6 +30,7 @@ class Chores(ChoreThread):
             Chore(name="make_partitions", interval=3600, step=make_partitions),
             Chore(name="recount_tables", interval=1, step=recount_tables),
             Chore(name="watch_clock", interval=5, step=watch_clock),
+            Chore(name="watch_sources", interval=5, step=watch_sources, required_work="sources"),
             Chore(name="keep_canaries", interval=5, idle_interval=15, step=keep_canaries),
             Chore(name="find_late", interval=5, step=find_late, max_share=0.1),
             Chore(
@@ -104,6 +106,12 @@ def watch_clock() -> TurnResult:
     if restored:
         log.warning("the clock was ahead: restored the next slots of %d tasks", restored)
     return TurnResult(has_changed + restored, more=restored >= firing.BATCH)
+
+
+def watch_sources() -> TurnResult:
+    """Open and close the incidents about the schedules of apps."""
+    with db.transaction() as session:
+        return TurnResult(health.update_incidents(session, db.now(session)))
 
 
 def keep_canaries() -> TurnResult:

@@ -19,6 +19,7 @@ from app.access import idempotency
 from app.monitoring import clocks, incidents, rollups
 from app.runs import archive, retention
 from app.shards import followers
+from app.sources import retention as source_retention
 from app.tasks import versions
 from app.telemetry import logs, metrics
 from beat import calendar_renewal
@@ -100,6 +101,7 @@ class RetentionJob(threading.Thread):
             retention.delete_keys,
             retention.delete_audit_entries,
             versions.delete_old,
+            source_retention.delete_old,
             idempotency.delete_old,
             incidents.delete_old,
             rollups.delete_old,

@@ -11,7 +11,7 @@ from app.access import audit_log
 from app.db import run_conditions
 from app.dispatch import firing, outbox
 from app.enums import Wait
-from app.models import Calendar, DueFollower, Incident, Run, Task
+from app.models import Calendar, DueFollower, Incident, Run, Source, Task
 from app.runs import expiry
 from app.runs.attempts import backstop, leases
 from app.tasks import restored_runs, timed_pauses
@@ -70,6 +70,7 @@ def _chores_query() -> str:
         open_incidents=exists().where(Incident.closed_at.is_(None)),
         new_incidents=exists().where(Incident.notify_pending),
         edited_calendars=exists().where(Calendar.is_retiming),
+        sources=exists().select_from(Source),
         unsealed_entries=exists().where(audit_log.IS_UNSEALED),
     )
 

@@ -121,6 +121,9 @@ EDITOR = dict.fromkeys(
     (
         "calendars.delete",
         "calendars.put",
+        "sources.release",
+        "sources.renew_lease",
+        "sources.sync",
         "tasks.change",
         "tasks.change_named",
         "tasks.create",

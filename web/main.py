@@ -24,6 +24,7 @@ from web.api import (
     notifications,
     runs,
     schedules,
+    sources,
     stats,
     targets,
     task_bulk,  # noqa: F401 - adds routes to the blueprint of `tasks`
@@ -48,6 +49,7 @@ RESOURCES = (
     keys,
     limits,
     calendars,
+    sources,
     audit,
     health,
     metrics,

@@ -22,6 +22,9 @@ from app.models.search import TaskTerms as TaskTerms
 from app.models.shards import FollowedTask as FollowedTask
 from app.models.shards import OutgoingOutcome as OutgoingOutcome
 from app.models.shards import ShardMembership as ShardMembership
+from app.models.sources import AppQueue as AppQueue
+from app.models.sources import Source as Source
+from app.models.sources import SourceEntry as SourceEntry
 from app.models.task_like import TaskLike as TaskLike
 from app.models.task_like import timezone_of as timezone_of
 from app.models.tasks import Attempt as Attempt

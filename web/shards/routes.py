@@ -28,7 +28,10 @@ COPIED = frozenset(
 )
 """These change the first shard, and the others get a copy."""
 
-IN_FIRST = COPIED | {"keys.create", "keys.revoke", "ui.create_key", "ui.revoke_key"}
+IN_FIRST = COPIED | {
+    *("keys.create", "keys.revoke", "ui.create_key", "ui.revoke_key"),
+    *("sources.release", "sources.renew_lease", "sources.sync"),
+}
 
 IN_ANY = frozenset(
     {

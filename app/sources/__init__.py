@@ -1,0 +1,1 @@
+"""Sources: the schedules of Celery apps, which `punctual.celery.Scheduler` keeps copying to tasks."""

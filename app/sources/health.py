@@ -1,0 +1,92 @@
+"""Shows whether a source is still followed, and opens incidents if it is not.
+
+As for a wrong clock, each incident belongs to a system task, which is paused for as long as the problem lasts.
+"""
+
+from datetime import datetime, timedelta
+from uuid import UUID
+
+from sqlalchemy import select, update
+from sqlalchemy.orm import Session
+
+from app import models, queries, shards
+from app.enums import IncidentKind, TaskState
+from app.json_values import format_time
+from app.messages import SYSTEM_PREFIX
+from app.models import Source, SourceEntry, Task
+from app.monitoring import incidents
+from app.shards import sessions
+from app.tasks import bulk, system_tasks
+
+MAX_SILENCE = timedelta(minutes=2)
+"""Time without a complete reading after which an incident opens. A deploy of the app takes less."""
+
+PROBLEM_GRACE = timedelta(seconds=10)
+"""Time for which an entry may be rejected without an incident, because its queue may not be announced yet."""
+
+TARGET = f"{SYSTEM_PREFIX}source"
+
+
+def of_task(session: Session, task_id: UUID) -> Source | None:
+    """Return the source that manages a task."""
+    name = session.scalar(select(SourceEntry.source).where(SourceEntry.task_id == task_id))
+    if name is None:
+        return None
+    with sessions.beside(session, shards.FIRST) as first:
+        return first.get(Source, name)
+
+
+def is_silent(source: Source, now: datetime) -> bool:
+    return source.released_at is None and source.compared_at < now - MAX_SILENCE
+
+
+@shards.reads_everywhere
+def has_tasks(session: Session, name: str) -> bool:
+    candidates = queries.candidates(session, label=[(bulk.OWNER, name)])
+    query = select(Task.id).where(models.is_in_use(Task), Task.labels.contains({bulk.OWNER: name}), candidates.include())
+    return session.scalar(query.limit(1)) is not None
+
+
+def update_incidents(session: Session, now: datetime) -> int:
+    """Open, update and close the incidents of all sources. Return the number of changes."""
+    # a split leaves outdated copies of the sources in the new shards
+    reasons = _find_reasons(session, now) if shards.current() == shards.FIRST else {}
+    is_ours = models.is_system(Task) & (Task.target == TARGET) & (Task.state != TaskState.DELETED)
+    noted = dict(session.execute(select(Task.name, Task.note).where(is_ours)).all())
+    changes = 0
+    for name in sorted(reasons.keys() | noted.keys()):  # sorted, so that two beats cannot deadlock
+        reason = reasons.get(name)
+        if reason == noted.get(name):
+            continue
+        description = "Paused while the schedule of an app is not followed completely."
+        fields = {"description": description, "target": TARGET, "schedule": {"type": "now"}}
+        task_id = system_tasks.register(session, now, name, has_slots=False, **fields)  # type: ignore[arg-type]
+        state = TaskState.PAUSED if reason else TaskState.COMPLETED
+        statement = update(Task).where(Task.id == task_id, Task.note.is_distinct_from(reason))
+        statement = statement.values(state=state, note=reason, auto_pause_reason=reason, updated_at=now)
+        if session.scalar(statement.returning(Task.id)) is None:  # another beat was first
+            continue
+        changes += 1
+        if reason:
+            incidents.report(session, IncidentKind.PAUSED, [incidents.Problem(task_id=task_id, note=reason)])
+    return changes
+
+
+def _find_reasons(session: Session, now: datetime) -> dict[str, str]:
+    """Return the problems of the sources, by the names of their system tasks."""
+    reasons = {}
+    for source in session.scalars(select(Source).where(Source.released_at.is_(None))).all():
+        if is_silent(source, now):
+            if has_tasks(session, source.name):
+                reasons[f"{SYSTEM_PREFIX}scheduler.{source.name}"] = _describe_silence(source)
+        elif source.problem and source.problem_since and source.problem_since < now - PROBLEM_GRACE:
+            reasons[f"{SYSTEM_PREFIX}entries.{source.name}"] = source.problem
+    return reasons
+
+
+def _describe_silence(source: Source) -> str:
+    since = format_time(source.compared_at.replace(microsecond=0))
+    fact = f"The schedule of {source.name} was last compared at {since}, so changes in the app have no effect."
+    if source.error:
+        return f"{fact} Reading it fails with {source.error}; see the log of {source.holder}."
+    return f"{fact} Start `celery beat -S punctual.celery:Scheduler`."

@@ -1,0 +1,27 @@
+"""Deletes what Punctual knows about apps that no longer use it."""
+
+from datetime import datetime, timedelta
+
+from sqlalchemy import delete, exists, select
+from sqlalchemy.orm import Session
+
+from app import models, shards
+from app.models import AppQueue, Source, SourceEntry, Task
+from app.sources import health
+
+RETENTION = timedelta(days=90)
+"""Time after which a silent source or queue is deleted, unless it still has tasks."""
+
+BATCH = 5_000
+
+
+def delete_old(session: Session, now: datetime) -> int:
+    """Delete unused sources and queues, and the entries of removed tasks. Return the number of entries."""
+    for name in session.scalars(select(Source.name).where(Source.lease_until < now - RETENTION)).all():
+        if shards.current() != shards.FIRST or not health.has_tasks(session, name):
+            session.execute(delete(Source).where(Source.name == name, Source.lease_until < now - RETENTION))
+    is_used = exists().where(Task.queue == AppQueue.name, models.is_in_use(Task))
+    session.execute(delete(AppQueue).where(AppQueue.seen_at < now - RETENTION, ~is_used))
+    orphans = select(SourceEntry.task_id).where(~exists().where(Task.id == SourceEntry.task_id)).limit(BATCH)
+    deleted = delete(SourceEntry).where(SourceEntry.task_id.in_(orphans)).returning(SourceEntry.task_id)
+    return len(session.execute(deleted.execution_options(synchronize_session=False)).all())

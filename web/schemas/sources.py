@@ -1,0 +1,127 @@
+"""Schemas of `/sources`, with which `punctual.celery.Scheduler` copies the schedule of an app."""
+
+from typing import Any
+
+from marshmallow import fields, validate
+
+from app.schemas import Schema
+from app.schemas.fields import Boolean, Integer, Seconds, ShortDict, ShortList, Text, Time, VisibleText
+from web.schemas.common import MAX_BULK_BODY
+
+MAX_ENTRIES = 200
+"""Entries of each kind in one request. Their tasks are locked until it ends."""
+
+MAX_AGE = 10**9
+MAX_COUNT = 2**53
+
+
+def _about(description: str) -> dict[str, Any]:
+    return {"metadata": {"description": description}}
+
+
+def _keys(description: str) -> ShortList:
+    return ShortList(Text(1, 255), load_default=list, validate=validate.Length(max=MAX_ENTRIES), **_about(description))
+
+
+def _by_key(values: fields.Field[Any], description: str) -> ShortDict:
+    limit = validate.Length(max=MAX_ENTRIES)
+    return ShortDict(keys=Text(1, 255), values=values, load_default=dict, validate=limit, **_about(description))
+
+
+class SourceNameSchema(Schema):
+    """The name of a source."""
+
+    name = Text(1, 100, pattern=r"^[\w.\-]+$", error_messages={"pattern": "Use only letters, digits and _ . -"})
+
+
+class LeaseRequestSchema(Schema):
+    """A process that asks for the lease of a source."""
+
+    process = VisibleText(255, required=True, **_about("Its name, which differs after each start."))
+    age = Seconds(0, MAX_AGE, required=True, **_about("Seconds since its start."))
+    is_leaving = Boolean(load_default=False, **_about("End its lease now."))
+
+
+class LeaseSchema(Schema):
+    """The holder of a lease."""
+
+    holder = fields.String(**_about("The process that may copy the schedule."))
+    released_at = Time(allow_none=True, **_about("When the app's own scheduler took over. Then no process may copy."))
+
+
+class SourceEntrySchema(Schema):
+    """A new or changed entry."""
+
+    key = Text(1, 255, required=True, **_about("Identifies the entry, even if it is renamed."))
+    name = Text(1, 200, required=True, **_about("The name of its task."))
+    target = Text(0, 255, required=True, **_about("The target of its task."))
+    task = fields.Dict(required=True, allow_none=True, **_about("The other fields of its task. null: it is disabled."))
+    digest = Text(1, 64, required=True, **_about("A text that changes with the entry."))
+    is_static = Boolean(load_default=False, **_about("Whether the app's code writes it at each start."))
+    last_run_at = Time(allow_none=True, load_default=None, **_about("A new task continues after this time."))
+    total_run_count = Integer(0, MAX_COUNT, load_default=0, **_about("The app's count of its runs."))
+
+
+class ReadingSchema(Schema):
+    """The outcome of the latest reading."""
+
+    age = Seconds(0, MAX_AGE, required=True, **_about("Seconds since it began."))
+    error = Text(1, 200, allow_none=True, load_default=None, **_about("The type of its exception, if it failed."))
+    problem = Text(1, 1000, allow_none=True, load_default=None, **_about("The entries that cannot be followed."))
+
+
+class WrittenSchema(Schema):
+    """The runs that the app has stored."""
+
+    written = _by_key(Integer(0, MAX_COUNT), "The stored counts of runs, by key.")
+
+
+class SyncSchema(WrittenSchema):
+    """The changes of a schedule since the last request."""
+
+    max_body = MAX_BULK_BODY
+
+    process = VisibleText(255, required=True, **_about("The holder of the lease."))
+    version = Integer(
+        0, MAX_COUNT, required=True, allow_none=True, **_about("That of the last response. null: list all entries.")
+    )
+    entries = ShortList(
+        fields.Nested(SourceEntrySchema),
+        load_default=list,
+        validate=validate.Length(max=MAX_ENTRIES),
+        **_about("New and changed entries."),
+    )
+    removed = _keys("The keys of deleted entries. Their tasks are deleted.")
+    missing = _keys("The keys of entries that have vanished together. Their tasks are kept.")
+    due = _by_key(Time(), "When the own `is_due` of entries has agreed, by key. Each starts one run.")
+    reading = fields.Nested(ReadingSchema, load_default=None, **_about("Given once all its changes are sent."))
+
+
+class EntryStateSchema(Schema):
+    """An entry as Punctual has it."""
+
+    key = fields.String(**_about("Identifies the entry."))
+    name = fields.String(**_about("The name of its task."))
+    digest = fields.String(**_about("The digest that was last saved."))
+    is_edited = fields.Boolean(**_about("Whether its task has changed since."))
+    is_deleted = fields.Boolean(**_about("Whether its task was deleted in Punctual."))
+    is_static = fields.Boolean(**_about("Whether the app's code writes it at each start."))
+    is_missing = fields.Boolean(**_about("Whether it has vanished together with all others."))
+    last_run_at = Time(allow_none=True, **_about("Its last run."))
+    total_run_count = fields.Integer(**_about("Its count of runs, including those before Punctual."))
+    is_written = fields.Boolean(**_about("Whether the app has stored this count."))
+
+
+class SyncedSchema(Schema):
+    """The result of a request with changes."""
+
+    version = fields.Integer(**_about("The next request must name it."))
+    problems = fields.Dict(keys=fields.String(), values=fields.String(), **_about("Why entries were rejected, by key."))
+    entries = fields.List(fields.Nested(EntryStateSchema), **_about("All entries, or some with new runs or edits."))
+
+
+class ReleasedSchema(Schema):
+    """The result of a return to the app's own scheduler."""
+
+    more = fields.Boolean(**_about("Whether some tasks are not paused yet. Repeat the request for these."))
+    entries = fields.List(fields.Nested(EntryStateSchema), **_about("All entries, once no task is left."))
