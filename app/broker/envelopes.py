@@ -38,7 +38,9 @@ class Envelopes:
     def routing_key(self, outgoing: BrokerMessage) -> str:
         """Return the broker's name for the queue of a message."""
         name = queue_names.on_broker(outgoing.route)
-        return name + sending.SUFFIX if self._is_request(outgoing) else name
+        if not self._is_request(outgoing):
+            return name
+        return (sending.find_scheduler_queue(outgoing.messages[0].headers) or name) + sending.SUFFIX
 
     def prepare(self, channel: Any, outgoing: BrokerMessage) -> Any:
         """Return the message to publish. Raise EncodeError, TypeError or ValueError if it cannot be encoded."""

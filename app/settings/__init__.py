@@ -6,6 +6,7 @@ unknown name that begins with `PUNCTUAL_` ends the process at start with one lin
 
 from app.settings.fields import MAX_BUCKETS, MAX_DEFAULT_LOOPS, MAX_SHARDS
 from app.settings.formats import (
+    ANY_QUEUE,
     APP_DEFAULT_QUEUE,
     BROKER_SCHEMES,
     CHANNEL_PATTERN,
@@ -40,6 +41,7 @@ from app.settings.variables import (
 )
 
 __all__ = [
+    "ANY_QUEUE",
     "APP_DEFAULT_QUEUE",
     "BROKER_SCHEMES",
     "CHANNEL_PATTERN",

@@ -85,7 +85,7 @@ class Fields(BaseModel):
     """The Python modules with [your own targets](docs/guides/targets.md), which workers import at their start."""
     PUNCTUAL_EXTERNAL_TARGETS: tuple[tuple[str, str], ...] = ()
     """The tasks of [other Celery apps](docs/guides/celery-messages.md#being-called), each as a pattern of names and a
-    queue: `billing.*@billing`."""
+    queue: `billing.*@billing`. For a connected app, `billing.*@*` accepts each queue that the app announces."""
     PUNCTUAL_QUEUE_PREFIX: str = ""
     """A prefix for Punctual's queues on a [shared broker](docs/guides/celery.md#connect-your-app), such as
     `punctual.q.`"""

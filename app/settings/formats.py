@@ -11,9 +11,12 @@ DATABASE_SCHEMES = ("postgresql+psycopg://", "postgresql://", "postgres://")
 BROKER_SCHEMES = ("amqp://", "amqps://", "redis://", "rediss://", "redis+socket://")
 EXTERNAL_TARGET_PATTERN = re.compile(
     r"(?!celery\.(?!backend_cleanup@)|punctual\.)[A-Za-z0-9_*][A-Za-z0-9_.*?\-]*"
-    r"@(?!amq\.|punctual)[A-Za-z0-9_.\-]{1,64}"
+    r"@(?!amq\.|punctual)([A-Za-z0-9_.\-]{1,64}|\*)"
 )
-"""A name pattern with * and ?, an @, and the queue of another app. Neither pattern nor queue may belong to Punctual."""
+"""A name pattern with * and ?, an @, and the queue of another app, or *. None of them may belong to Punctual."""
+
+ANY_QUEUE = "*"
+"""Stands for the queues that connected apps announce, and for Celery's default queue."""
 
 BUILT_IN_TARGET_PATTERN = re.compile(
     r"(celery|punctual)\..*|http\.request|shell\.run|debug\.(echo|sleep|fail)", re.DOTALL

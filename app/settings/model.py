@@ -3,10 +3,10 @@
 import os
 import re
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from fnmatch import fnmatchcase
 from functools import cache
-from typing import Any, Self
+from typing import Any, ClassVar, NamedTuple, Self
 from urllib.parse import urlsplit
 
 from pydantic import SecretStr, ValidationError, field_validator, model_validator
@@ -18,8 +18,17 @@ SECRET_LENGTH = 32
 """Minimum length of secrets that give full access."""
 
 
+class AnnouncedQueues(NamedTuple):
+    known: frozenset[str] = frozenset()
+    usable: tuple[str, ...] = ()
+    """Those that all processes know."""
+
+
 class Settings(Fields):
     """The validated settings."""
+
+    announced_queues: ClassVar[Callable[[], AnnouncedQueues]] = AnnouncedQueues
+    """Returns the queues for `@*`. They are in PostgreSQL, so `app.broker` provides this function."""
 
     @field_validator(
         "PUNCTUAL_TASK_MODULES",
@@ -112,7 +121,7 @@ class Settings(Fields):
                 "PUNCTUAL_QUEUE_PREFIX: must be up to 64 letters, digits and _ . : -, such as punctual.q.,"
                 " and must not begin with amq."
             )
-        if formats.APP_DEFAULT_QUEUE in self.external_queues and not self.PUNCTUAL_QUEUE_PREFIX:
+        if formats.APP_DEFAULT_QUEUE in self.listed_queues and not self.PUNCTUAL_QUEUE_PREFIX:
             raise ValueError(
                 "PUNCTUAL_EXTERNAL_TARGETS: Punctual has a queue `default` too."
                 " Set PUNCTUAL_QUEUE_PREFIX=punctual.q. to keep the two apart"
@@ -261,9 +270,16 @@ class Settings(Fields):
         return formats.decode_signing_keys(self.PUNCTUAL_NOTIFY_SECRET) if self.PUNCTUAL_NOTIFY_SECRET else ()
 
     @property
+    def listed_queues(self) -> frozenset[str]:
+        return frozenset(queue for _, queue in self.PUNCTUAL_EXTERNAL_TARGETS)
+
+    @property
     def external_queues(self) -> frozenset[str]:
         """The queues of other apps, which declare and consume them."""
-        return frozenset(queue for _, queue in self.PUNCTUAL_EXTERNAL_TARGETS)
+        listed = self.listed_queues
+        if formats.ANY_QUEUE not in listed:
+            return listed
+        return listed - {formats.ANY_QUEUE} | {"celery"} | Settings.announced_queues().known
 
     def external_queue(self, target: str) -> str | None:
         """Return the queue of the app that owns a target, or None if the target belongs to Punctual."""
@@ -271,6 +287,16 @@ class Settings(Fields):
 
     def allowed_queues(self, target: str) -> list[str]:
         """Return the queues that a target of another app may use, beginning with `external_queue`.
+
+        With `@*`, that is Celery's default queue until the app announces another route.
+        """
+        queues = []
+        for queue in self.queue_patterns(target):
+            queues += ["celery", *Settings.announced_queues().usable] if queue == formats.ANY_QUEUE else [queue]
+        return list(dict.fromkeys(queues))
+
+    def queue_patterns(self, target: str) -> list[str]:
+        """Return the queues that the setting lists for a target, possibly with `*`.
 
         A wider pattern after the first match adds none, because the first one is an exception to it.
         """

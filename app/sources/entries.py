@@ -52,7 +52,10 @@ def note_written(session: Session, source: str, counts: Mapping[str, int]) -> No
 def note_missing(session: Session, source: str, keys: Collection[str]) -> None:
     """Mark entries that a suspicious reading lacks. They lose the mark when they are saved again."""
     if keys:
-        session.execute(update(SourceEntry).where(*_among(source, keys)).values(is_missing=True))
+        # a deleted task stays among the news, so that its entry is removed
+        statement = update(SourceEntry).where(Task.id == SourceEntry.task_id, Task.state != TaskState.DELETED)
+        statement = statement.where(*_among(source, keys)).values(is_missing=True, task_version=Task.version)
+        session.execute(statement.execution_options(synchronize_session=False))
 
 
 def remove(session: Session, now: datetime, source: str, keys: Collection[str]) -> dict[str, str]:

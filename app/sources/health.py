@@ -4,7 +4,7 @@ As for a wrong clock, each incident belongs to a system task, which is paused fo
 """
 
 from datetime import datetime, timedelta
-from uuid import UUID
+from typing import NamedTuple
 
 from sqlalchemy import select, update
 from sqlalchemy.orm import Session
@@ -17,6 +17,7 @@ from app.models import Source, SourceEntry, Task
 from app.monitoring import incidents
 from app.shards import sessions
 from app.tasks import bulk, system_tasks
+from punctual.celery import sending
 
 MAX_SILENCE = timedelta(minutes=2)
 """Time without a complete reading after which an incident opens. A deploy of the app takes less."""
@@ -27,13 +28,27 @@ PROBLEM_GRACE = timedelta(seconds=10)
 TARGET = f"{SYSTEM_PREFIX}source"
 
 
-def of_task(session: Session, task_id: UUID) -> Source | None:
-    """Return the source that manages a task."""
-    name = session.scalar(select(SourceEntry.source).where(SourceEntry.task_id == task_id))
-    if name is None:
+class Management(NamedTuple):
+    """How an app manages a task."""
+
+    name: str
+    compared_at: datetime
+    released_at: datetime | None
+    is_silent: bool
+    is_asked: bool
+    """Whether the app starts each run, so that the schedule of the task means nothing."""
+
+
+def of_task(session: Session, now: datetime, task: Task) -> Management | None:
+    name = task.labels.get(bulk.OWNER)
+    if name is None or session.get(SourceEntry, task.id) is None:
         return None
     with sessions.beside(session, shards.FIRST) as first:
-        return first.get(Source, name)
+        source = first.get(Source, name)
+        if source is None:
+            return None
+        is_asked = task.schedule == sending.NO_SLOTS
+        return Management(name, source.compared_at, source.released_at, is_silent(source, now), is_asked)
 
 
 def is_silent(source: Source, now: datetime) -> bool:

@@ -18,7 +18,7 @@ from app.dispatch import planning
 from app.enums import IN_USE, TaskState
 from app.models import SourceEntry, Task
 from app.sources import entries
-from app.tasks import arguments, bulk, columns, lifecycle
+from app.tasks import arguments, bulk, calendars, columns, lifecycle
 from app.tasks.one_time import is_one_time
 from punctual.errors import by_field
 
@@ -88,7 +88,7 @@ def create(session: Session, now: datetime, batch: Batch) -> None:
         try:
             if item["task"] is not None:
                 definition = _load(session, batch.source, item)
-                task = columns.build(session, now, definition)
+                task = _build(session, now, definition)
                 if _continue_after(task, now, item["last_run_at"]):
                     definitions[key], tasks[key] = definition, task
         except _REJECTIONS as exc:
@@ -201,7 +201,13 @@ def _differences(now: datetime, task: Task, definition: Fields) -> dict[str, Any
 
 
 def _has_ended(session: Session, now: datetime, definition: Fields) -> bool:
-    return not _continue_after(columns.build(session, now, definition), now, None)
+    return not _continue_after(_build(session, now, definition), now, None)
+
+
+def _build(session: Session, now: datetime, definition: Fields) -> Task:
+    task = columns.build(session, now, definition)
+    calendars.attach(session, task)
+    return task
 
 
 def _continue_after(task: Task, now: datetime, last_run_at: datetime | None) -> bool:

@@ -8,12 +8,14 @@ from sqlalchemy.orm import Session
 
 from app import db, errors, redaction, settings
 from app.arguments import placeholders, validation
+from app.enums import SentBy
 from app.json_values import is_equal
 from app.models import Target, Task
 from app.monitoring import nodes
 from app.runs import limits
 from app.schemas import signatures
 from app.tasks import message_options
+from punctual.celery import sending
 
 Fields = Mapping[str, Any]
 
@@ -118,7 +120,9 @@ def find_errors(session: Session, calls: Sequence[Fields]) -> Mapping[int, Mappi
     refusal = nodes.upgrade_refusal(session) if any(call["after_failures"] > 1 for call in calls) else None
     problems = {}
     for index, call in enumerate(calls):
-        problem = _call_errors(parameters_by_target, call["target"], call["args"], call["kwargs"])
+        # the arguments are only for display if the app's own scheduler makes the call
+        is_shown = call["sent_by"] == SentBy.APP and sending.find_scheduler_queue(call["message_headers"])
+        problem = {} if is_shown else _call_errors(parameters_by_target, call["target"], call["args"], call["kwargs"])
         problem = {**problem, **message_options.find_errors(session, call)}
         if call["limit"] in unknown_limits:
             problem = {**problem, "limit": [f"Unknown limit {call['limit']!r}. GET /limits lists the existing limits."]}

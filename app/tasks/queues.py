@@ -1,15 +1,17 @@
 """The queue of a task. A task of another app uses the queue that the app announces, if the settings allow it."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from datetime import datetime
+from typing import Any
 
 from sqlalchemy import Text, select, update
 from sqlalchemy.orm import Session
 
 from app import db, errors, models, settings, shards
-from app.broker import queue_names
+from app.broker import app_queues, queue_names
 from app.messages import DEFAULT_QUEUE
 from app.models import Target, Task
+from app.monitoring import nodes
 
 
 def choose(session: Session | None, target: str, queue: str, *, is_given: bool) -> str:
@@ -45,6 +47,16 @@ def _own_queue(queue: str, *, is_given: bool) -> str:
             errors={"queue": [f"With its prefix this is {name}, which is reserved. Use another name."]}
         )
     return queue
+
+
+def note_announced(session: Session, targets: Sequence[Mapping[str, Any]], consumed: Sequence[str]) -> set[str]:
+    """Accept the routes and queues of an app that the settings allow with `@*`. Return their names."""
+    patterns = settings.load().queue_patterns
+    matching = [target for target in targets if settings.ANY_QUEUE in patterns(target["name"])]
+    if not matching:
+        return set()
+    names = {*consumed, *(target["queue"] for target in matching if target.get("queue"))}
+    return app_queues.store(session, names, nodes.processes(session))
 
 
 def follow_routes(session: Session, now: datetime, routes: Mapping[str, str]) -> None:

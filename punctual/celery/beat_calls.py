@@ -6,6 +6,7 @@ The call goes through Celery's `Scheduler.apply_entry`, because Sentry's monitor
 import base64
 import contextlib
 import sys
+from collections.abc import Callable
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -60,12 +61,12 @@ def observe() -> None:
     signals.after_task_publish.connect(_note_message, weak=False, dispatch_uid="punctual.note_message")
 
 
-def send(app: Celery, fields: Json) -> Json:
+def send(app: Celery, fields: Json, apply: Callable[[Celery, Json], BaseException | None] | None = None) -> Json:
     """Send the call that Punctual has granted, and return the outcome for Punctual."""
     call = _Call(target=fields["target"], reference=fields["run"])
     token = _call.set(call)
     try:
-        error = _apply(app, fields)
+        error = (apply or _apply)(app, fields)
     except (Exception, SystemExit) as exc:  # noqa: BLE001 - the app's own code
         error = exc
     finally:

@@ -26,7 +26,7 @@ from deploy import embedded_stores
 from deploy.local import supervisor
 
 ROOT = Path(__file__).parents[2]
-TABLES = "tasks, task_terms, runs, attempts, rollups, incidents, keys, audit"
+TABLES = "tasks, task_terms, runs, attempts, rollups, incidents, keys, audit, sources, source_entries"
 STOCK_QUEUE = "stock"
 
 LAST_OUTPUT: deque[str] = deque(maxlen=30)

@@ -6,6 +6,7 @@ from marshmallow import fields, validate
 
 from app.schemas import Schema
 from app.schemas.fields import Boolean, Integer, Seconds, ShortDict, ShortList, Text, Time, VisibleText
+from app.schemas.schema import RowSchema
 from web.schemas.common import MAX_BULK_BODY
 
 MAX_ENTRIES = 200
@@ -97,7 +98,7 @@ class SyncSchema(WrittenSchema):
     reading = fields.Nested(ReadingSchema, load_default=None, **_about("Given once all its changes are sent."))
 
 
-class EntryStateSchema(Schema):
+class EntryStateSchema(RowSchema):
     """An entry as Punctual has it."""
 
     key = fields.String(**_about("Identifies the entry."))

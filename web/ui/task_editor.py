@@ -22,6 +22,7 @@ from app.monitoring import nodes
 from app.schedules import timezones
 from app.schemas import signatures
 from app.schemas.signatures import Parameter
+from app.sources import health as source_health
 from app.tasks import arguments, calendars, lifecycle, near_misses
 from web import auth
 from web.ui import form_values, forms, once, rendering, wording
@@ -225,6 +226,7 @@ def _show(session: Session, form: forms.TaskForm, effect: Effect | None = None, 
         status=status,
         form=form,
         task=form.task,
+        source=source_health.of_task(session, now, form.task) if form.task else None,
         has_curl=curl.is_command(form.exact_text("url")),
         functions=sorted(functions, key=lambda name: (name.startswith("debug."), name)),
         has_commands=calls.TARGETS["command"] in names,

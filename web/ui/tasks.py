@@ -13,6 +13,7 @@ from app.enums import IncidentKind, Role, RunState, TaskState
 from app.models import Run
 from app.monitoring import durations
 from app.notifications import contacts, deliveries
+from app.sources import health as source_health
 from app.tasks import chains, lifecycle, upcoming
 from web import auth
 from web.ui import changes, charts, filters, form_values, once, rendering, skips, task_actions, task_list, wording
@@ -62,6 +63,7 @@ def show_task(task_id: UUID) -> flask.Response:
         coming = skips.coming(session, task, now)
         predecessor = next(iter(chains.predecessors(session, task)), None)
         followers = chains.followers(session, task_id, FOLLOWERS + 1)
+        source = source_health.of_task(session, now, task)
         last_changes = changes.latest(session, task_id, CHANGES) if may_audit else []
     zone, states = rendering.zone().key, [run.state for run in reversed(runs)]
     return page(
@@ -88,6 +90,7 @@ def show_task(task_id: UUID) -> flask.Response:
         max_followers=FOLLOWERS,
         zone=zone,
         changes=last_changes,
+        source=source,
     )
 
 

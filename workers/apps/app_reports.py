@@ -138,7 +138,7 @@ def _record_all(reports: list[Fields], worker: str, sent_at: str | None) -> Fiel
         for group, alike in groupby(reports, key=_group_of):
             if group == "targets":
                 for report_ in alike:
-                    warning = _store_targets(session, report_["targets"])
+                    warning = _store_targets(session, report_["targets"], report_.get("consumes", []))
             elif group == "held":
                 for report_ in alike:
                     verdicts |= _record_held_runs(session, report_)
@@ -298,16 +298,17 @@ def _store_output(session: Session, reference: RunReference, parts: list[list[An
     output.store(session, output_parts)
 
 
-def _store_targets(session: Session, targets: list[Fields]) -> str | None:
+def _store_targets(session: Session, targets: list[Fields], consumed: list[str]) -> str | None:
     """Store the signatures and routes of another app's targets. Return a warning if the settings do not fit them."""
     rows, routes, refused = [], {}, []
+    announced = queues.note_announced(session, targets, consumed)
     for target in targets:
         name, route = target["name"], target.get("queue")
         if not (allowed := settings.load().allowed_queues(name)):
             continue
         if route and settings.app_queue(route) in allowed:
             routes[name] = settings.app_queue(route)
-        elif route:
+        elif route and settings.app_queue(route) not in announced:  # a new queue applies from the next announcement
             refused.append(f"{name}@{route}")
         rows.append(
             {field: target[field] for field in ("name", "signature", "parameters", "documentation")}

@@ -61,6 +61,15 @@ def complete(conversion: Conversion, app: Celery, source: str, entries: Mapping[
         conversion.note(source, f"the code of its scheduler {scheduler} no longer runs. {FOLLOW_ADVICE}")
 
 
+def has_beat_init() -> bool:
+    """Return whether the app has its own receivers of `beat_init`."""
+    return bool(_foreign_receivers(signals.beat_init))
+
+
+def is_connected(app: Celery) -> bool:
+    return _can_send(app)
+
+
 def _add_options(conversion: Conversion, draft: Draft, app: Celery) -> None:
     """Add the options of the task and its route, unless the entry has its own."""
     fields, task = draft.fields, app.tasks.get(draft.fields["target"])

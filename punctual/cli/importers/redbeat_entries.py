@@ -119,6 +119,15 @@ def _task(definition: Any, meta: Any, zone: str) -> tuple[Json, list[str]]:
     return fields, notes
 
 
+def rule_of(schedule: Any) -> Json:
+    """Convert an object of RedBeat's class `rrule`. May raise Unconvertible or LeftOut."""
+    from redbeat.decoder import RedBeatJSONEncoder  # noqa: PLC0415 - only an app has such an object
+
+    parts = json.loads(json.dumps(schedule, cls=RedBeatJSONEncoder), object_hook=_decode)
+    del parts["__type__"]
+    return _rule(parts)
+
+
 def _decode(value: Json) -> Any:
     if value.get("__type__") == "weekday":
         return value["wkday"]

@@ -1,0 +1,156 @@
+"""Read the entries of an app's scheduler, and write their runs back. `django_rows` has a further reader."""
+
+import copy
+import threading
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any, NamedTuple
+
+from celery.utils.time import maybe_make_aware
+
+
+@dataclass(frozen=True, kw_only=True)
+class Found:
+    """An entry as a reader has loaded it."""
+
+    key: str
+    name: str
+    target: str
+    entry: Any = None
+    """Celery's object. None if the entry is disabled or invalid."""
+    is_enabled: bool = True
+    error: Exception | None = None
+
+
+class LastRun(NamedTuple):
+    key: str
+    at: datetime
+    total: int
+
+
+class Reader:
+    """Reads any scheduler through the entries that it shows to Celery."""
+
+    is_shared = False
+    """Whether all processes see the runs that one of them has written back."""
+
+    def __init__(self, scheduler: Any, *, has_own_sending: bool, has_own_timing: bool, has_own_selection: bool) -> None:
+        self.scheduler = scheduler
+        self.app = scheduler.app
+        self.has_own_sending = has_own_sending
+        self.has_own_timing = has_own_timing
+        self.has_own_selection = has_own_selection
+        self.entries: dict[str, Any] | None = None
+        self.lock = threading.RLock()
+        """The thread that sends calls loads entries too."""
+
+    def marker(self) -> object:
+        """Return a value that is cheap to read, and that changes with most edits."""
+        return None
+
+    def scan(self) -> Mapping[str, object]:
+        """Return a value for each entry, by key, that changes with its definition."""
+        fingerprints = {}
+        for name, entry in self._read_all().items():
+            row = getattr(entry, "model", None)
+            of_row = [getattr(row, field, None) for field in ("one_off", "start_time", "description")]
+            fingerprints[name] = repr((entry.task, entry.args, entry.kwargs, entry.options, entry.schedule, of_row))
+        return fingerprints
+
+    def load(self, keys: Collection[str], *, also_disabled: bool = False) -> Iterator[Found]:  # noqa: ARG002
+        """Yield those of the entries that still exist."""
+        entries = self.entries
+        if entries is None or not entries.keys() >= set(keys):  # a process without the lease does not scan
+            entries = self._read_all()
+        for key in keys:
+            if entry := entries.get(key):
+                yield Found(key=key, name=key, target=str(entry.task), entry=copy_entry(entry))
+
+    def write(self, runs: Collection[LastRun]) -> None:
+        """Store runs, so that the app shows them, and its own scheduler continues after them."""
+        with self.lock:
+            entries = self._read_all()
+            for run in runs:
+                entry = entries.get(run.key)
+                if entry is not None and hasattr(entry, "model"):  # of a subclass of django-celery-beat
+                    _save_model(entry, run)
+                elif entry is not None and is_later(run, entry.last_run_at):
+                    entry.last_run_at, entry.total_run_count = run.at, run.total
+            self.scheduler.sync()
+            self._read_all()  # a file has forgotten its objects, and some files can be read only in this thread
+
+    def _read_all(self) -> dict[str, Any]:
+        with self.lock:
+            is_django = hasattr(self.scheduler, "Model")
+            self.entries = dict(self.scheduler.all_as_schedule() if is_django else self.scheduler.schedule)
+            return self.entries
+
+
+class RedBeatReader(Reader):
+    """Reads RedBeat's keys, because its `schedule` shows only the entries that are due."""
+
+    is_shared = True
+
+    def __init__(self, scheduler: Any, **traits: bool) -> None:
+        from redbeat import schedulers  # noqa: PLC0415 - only such an app has it
+
+        super().__init__(scheduler, **traits)
+        self.redis = schedulers.get_redis(self.app)
+        self.prefix = self.app.redbeat_conf.key_prefix
+
+    def scan(self) -> Mapping[str, object]:
+        keys = self.redis.zrange(self.app.redbeat_conf.schedule_key, 0, -1)
+        with self.redis.pipeline(transaction=False) as pipeline:
+            for key in keys:
+                pipeline.hget(key, "definition")
+            definitions = zip(keys, pipeline.execute(), strict=True)
+        return {key.removeprefix(self.prefix): definition for key, definition in definitions if definition}
+
+    def load(self, keys: Collection[str], *, also_disabled: bool = False) -> Iterator[Found]:  # noqa: ARG002
+        from redis import RedisError  # noqa: PLC0415 - as above
+
+        for key in keys:
+            try:
+                entry = self.scheduler.Entry.from_key(self.prefix + key, app=self.app)
+            except RedisError:
+                raise
+            except Exception as exc:  # noqa: BLE001 - the definition may contain anything
+                if self.redis.hexists(self.prefix + key, "definition"):
+                    yield Found(key=key, name=key, target="", error=exc)
+            else:
+                yield Found(key=key, name=key, target=str(entry.task), entry=entry, is_enabled=bool(entry.enabled))
+
+    def write(self, runs: Collection[LastRun]) -> None:
+        by_key = {run.key: run for run in runs}
+        for found in self.load(by_key):
+            run = by_key[found.key]
+            if found.entry is not None and is_later(run, found.entry.last_run_at):
+                found.entry.total_run_count = run.total - 1
+                # If the app deletes the entry meanwhile, a key without a definition remains. RedBeat removes it.
+                found.entry.next(last_run_at=run.at)
+
+
+def is_later(run: LastRun, stored: datetime | None) -> bool:
+    """Return whether a run is news, because a process that was frozen must not overwrite a later one."""
+    return stored is None or maybe_make_aware(stored) <= run.at
+
+
+def copy_entry(entry: Any) -> Any:
+    """Return a copy with its own options, which Celery changes when it sends a call."""
+    duplicate = object.__new__(type(entry))  # `copy.copy` would call the constructor with Celery's arguments
+    vars(duplicate).update(vars(entry), options=copy.copy(entry.options))
+    if "headers" in duplicate.options:
+        duplicate.options["headers"] = copy.copy(entry.options["headers"])
+    return duplicate
+
+
+def _save_model(entry: Any, run: LastRun) -> None:
+    """Save through the entry, which may know more about the place of its row, such as a tenant."""
+    row = entry.model
+    clocked_time = getattr(entry.schedule, "clocked_time", None)
+    if clocked_time == run.at or (clocked_time is None and is_later(run, row.last_run_at)):
+        row.last_run_at, row.total_run_count, row.no_changes = run.at, run.total, True
+        entry.save()
+        if row.one_off:
+            entry.is_due()  # this disables it

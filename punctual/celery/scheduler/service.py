@@ -1,0 +1,117 @@
+"""The scheduler that `celery beat` runs: the app's own class, without its clock."""
+
+import logging
+import threading
+from typing import Any
+
+from celery import Celery, beat
+
+from punctual.celery.scheduler import choice, own_calls
+from punctual.celery.scheduler.copier import Copier
+from punctual.celery.scheduler.lease import Lease
+from punctual.client import Client
+from punctual.errors import Misconfigured
+
+STOP_TIMEOUT = 3.0
+"""Seconds that a stopping process has to finish a call, and to return its lease."""
+
+
+class Scheduler(beat.Scheduler):  # type: ignore[misc]
+    """Follows the scheduler that the app's setting `beat_scheduler` names.
+
+    The result is an instance of that class too, because the app's code and its receivers of `beat_init` expect one.
+    """
+
+    def __new__(cls, app: Celery, *args: Any, **options: Any) -> Any:
+        configured = choice.configured_class(app)
+        library = choice.library_class(configured)
+        if choice.is_own(configured, "maybe_due"):
+            raise SystemExit(f"punctual: cannot follow {configured.__name__}. Move its `maybe_due` into `is_due`")
+        # below the app's class, so that its own `tick` still runs, and reaches ours through `super()`
+        clock = type("Clock", (_Clock, library), {})
+        bases = (_Following, clock) if configured is library else (_Following, configured, clock)
+        return type("Scheduler", bases, {"__module__": "punctual.celery", "followed": configured})(app, *args, **options)
+
+
+class _Clock:
+    copier: Copier
+
+    def tick(self, *_: Any, **__: Any) -> float:
+        return self.copier.step()
+
+
+class _Following(beat.Scheduler):  # type: ignore[misc]
+    followed: type
+    is_following = True
+
+    def __init__(self, app: Celery, *args: Any, lazy: bool = False, **options: Any) -> None:
+        self.owner = choice.owner(app)
+        self.lease: Lease | None = None
+        self.caller: own_calls.OwnCaller | None = None
+        self.sending_error: BaseException | None = None
+        if not lazy:
+            choice.refuse_unnamed(app)
+            self.lease = Lease(_connect(), self.owner)
+            logging.getLogger("httpx").addFilter(_is_about_other_request)
+        super().__init__(app, *args, lazy=lazy, **options)
+        self.lock_key = None  # RedBeat would let only one process start
+        if self.lease:
+            self.copier = Copier(_connect(), self.lease, choice.reader(self, self.followed))
+
+    @property
+    def info(self) -> str:
+        return f"    . follows -> {self.followed.__module__}.{self.followed.__name__}\n    . owner -> {self.owner}"
+
+    def tick(self, *args: Any, **options: Any) -> float:
+        if self.lease and self.caller is None:  # only now, because the receivers of `beat_init` come first
+            self.caller = own_calls.OwnCaller(self, self.copier.reader, self.lease.process)
+            self.caller.start()
+            self.lease.start()
+        return float(super().tick(*args, **options))
+
+    def all_as_schedule(self) -> Any:
+        """Spare django-celery-beat the loading of all rows at its start, unless the app's own code may need them."""
+        return {} if self.followed is choice.library_class(self.followed) else super().all_as_schedule()
+
+    def _get_crontab_exclude_query(self) -> Any:
+        """Exclude nothing, because django-celery-beat hides the crontabs that are not due within two hours."""
+        from django.db.models import Q  # noqa: PLC0415 - only django-celery-beat calls this method
+
+        return Q(pk__in=[])
+
+    def apply_async(self, *args: Any, **options: Any) -> Any:
+        """Keep the exception of a call, which Celery would only log."""
+        if threading.current_thread() is not self.caller:
+            raise SystemExit(
+                f"punctual: {self.followed.__name__} sends calls by itself, so they would arrive twice."
+                " Its `tick` must leave the sending to `super().tick()`"
+            )
+        try:
+            return super().apply_async(*args, **options)
+        except Exception as exc:
+            self.sending_error = (exc.__context__ or exc) if isinstance(exc, beat.SchedulingError) else exc
+            raise
+
+    def should_sync(self) -> bool:
+        """Leave this to the reader, because a file must not be written from the thread that sends calls."""
+        return False
+
+    def close(self) -> None:
+        if self.lease and self.caller:
+            for thread in (self.lease, self.caller):
+                thread.stopping.set()
+            for thread in (self.lease, self.caller):
+                thread.join(STOP_TIMEOUT)
+        super().close()
+
+
+def _is_about_other_request(record: logging.LogRecord) -> bool:
+    """Keep our requests out of the log, because httpx would write a line each second."""
+    return "/api/v1/sources/" not in record.getMessage()
+
+
+def _connect() -> Client:
+    try:
+        return Client()
+    except Misconfigured as exc:
+        raise SystemExit(f"punctual: {exc}") from None

@@ -1,0 +1,252 @@
+"""`/sources`: the server's side of `punctual.celery:Scheduler`."""
+
+from datetime import UTC, datetime, timedelta
+
+import pytest
+from sqlalchemy import text
+from support.callers import signed_in
+
+from app import db, settings
+from app.broker import app_queues
+from app.sources import health, retention
+from app.tasks import queues
+
+API = "/api/v1"
+HOURLY = {"type": "interval", "every": 3600}
+
+
+class Process:
+    """The requests of one `celery beat`."""
+
+    def __init__(self, client, name="first", source="shop-beat"):
+        self.client, self.name, self.path = client, name, f"{API}/sources/{source}"
+        self.version = None
+
+    def lease(self, age=0, **fields):
+        return self.client.post(f"{self.path}/lease", json={"process": self.name, "age": age} | fields)
+
+    def send(self, **fields):
+        return self.client.post(f"{self.path}/sync", json={"process": self.name, "version": self.version} | fields)
+
+    def sync(self, *entries, **fields):
+        response = self.send(entries=entries, **fields)
+        assert response.status_code == 200, response.json
+        self.version = response.json["version"]
+        return response.json
+
+
+def entry(key, *, is_enabled=True, name=None, target="debug.echo", last_run_at=None, **task):
+    definition = {"schedule": HOURLY} | task if is_enabled else None
+    return {"key": key, "name": name or key, "target": target, "task": definition, "digest": "d"} | {
+        "last_run_at": last_run_at
+    }
+
+
+def execute(statement):
+    with db.transaction() as session:
+        session.execute(text(statement))
+
+
+def watch():
+    with db.transaction() as session:
+        health.update_incidents(session, db.now(session))
+
+
+@pytest.fixture
+def process(client):
+    process = Process(client)
+    assert process.lease().json["holder"] == "first"
+    return process
+
+
+@pytest.fixture
+def tasks(client):
+    return lambda: {task["name"]: task for task in client.get(f"{API}/tasks").json["items"]}
+
+
+def test_a_second_process_gets_the_lease_only_after_it_has_ended(client, process):
+    second = Process(client, "second")
+    execute("UPDATE sources SET lease_until = now() + interval '1 hour'")
+    assert second.lease().json["holder"] == "first"
+    assert second.send().status_code == 409
+
+    process.lease(is_leaving=True)
+
+    assert second.lease().json["holder"] == "second"
+    assert process.send(entries=[entry("report")]).status_code == 409
+
+
+def test_a_delayed_request_of_the_holder_does_not_overwrite_a_newer_reading(process, tasks):
+    delayed = process.sync(entry("report", args=[1]))["version"]
+    process.version = None
+    process.sync(entry("report", args=[3]))
+
+    assert process.send(version=delayed, entries=[entry("report", args=[2])]).status_code == 409
+    assert tasks()["report"]["args"] == [3]
+
+
+def test_an_edit_keeps_the_task_its_rhythm_and_the_fields_that_people_have_set(client, process, tasks):
+    process.sync(entry("1", name="report"))
+    before = tasks()["report"]
+    client.patch(f"{API}/tasks/{before['id']}", json={"retry": {"max_attempts": 3}, "args": ["by hand"]})
+    assert [state["key"] for state in process.sync()["entries"] if state["is_edited"]] == ["1"]
+
+    process.sync(entry("1", name="renamed", schedule=HOURLY | {"anchor": "2020-01-01T00:17:00Z"}))
+
+    after = tasks()["renamed"]
+    assert (after["id"], after["next_run_at"], after["args"]) == (before["id"], before["next_run_at"], [])
+    assert after["retry"]["max_attempts"] == 3
+    assert process.sync()["entries"] == []
+
+
+def test_a_row_that_is_deleted_and_created_again_keeps_its_task(process, tasks):
+    process.sync(entry("1", name="report"))
+    before = tasks()["report"]["id"]
+
+    process.sync(entry("2", name="report"), removed=["1"])
+
+    assert tasks()["report"]["id"] == before
+
+
+def test_enabling_an_entry_ends_only_the_pause_of_its_disabling(client, process, tasks):
+    process.sync(entry("disabled"), entry("paused"), entry("never enabled", is_enabled=False))
+    client.post(f"{API}/tasks/{tasks()['paused']['id']}/pause", json={"note": "by hand"})
+    process.sync(entry("disabled", is_enabled=False))
+    assert tasks()["disabled"]["note"] == "Disabled in the app."
+
+    process.sync(entry("disabled"), entry("paused", args=[1]))
+
+    assert {name: task["state"] for name, task in tasks().items()} == {"disabled": "active", "paused": "paused"}
+
+
+def test_tasks_of_an_earlier_import_are_taken_over_and_other_tasks_are_left_alone(process, register, tasks):
+    imported = [register(name="report"), register(name="shop: mail", args=[1]), register(name="disabled")]
+    other = register(name="backup", target="debug.fail")
+
+    response = process.sync(entry("report"), entry("mail", args=[1]), entry("disabled", is_enabled=False), entry("backup"))
+
+    found = tasks()
+    assert [found[name]["id"] for name in ("report", "mail", "disabled")] == [task["id"] for task in imported]
+    assert (len(found), found["disabled"]["state"], found["backup"]["version"]) == (4, "paused", other["version"])
+    assert response["problems"] == {"backup": "Another task has this name. Rename or delete one of the two."}
+
+
+def test_a_rejected_entry_pauses_its_task_and_holds_up_no_other(process, tasks):
+    process.sync(entry("report"))
+
+    response = process.sync(entry("report", target="gone"), entry("new", priority=99), entry("fine"))
+
+    assert response["problems"].keys() == {"report", "new"}
+    assert {name: task["state"] for name, task in tasks().items()} == {"report": "paused", "fine": "active"}
+    process.sync(entry("report"))
+    assert tasks()["report"]["state"] == "active"
+
+
+def test_a_new_task_continues_after_the_last_run_of_the_app(process, tasks):
+    last = datetime.now(UTC).replace(microsecond=0) - timedelta(minutes=90)
+
+    process.sync(entry("report", last_run_at=last.isoformat(), schedule=HOURLY | {"anchor": last.isoformat()}))
+
+    assert datetime.fromisoformat(tasks()["report"]["next_run_at"]) == last + timedelta(hours=1)
+
+
+def test_a_finished_one_time_entry_runs_again_only_after_it_was_enabled_again(process, tasks):
+    once = entry("once", schedule={"type": "once", "at": "2020-01-01T00:00:00Z"})
+    process.sync(once)
+    execute("UPDATE tasks SET state = 'completed', run_count = 1, last_run_at = next_run_at, next_run_at = NULL")
+    [state] = process.sync(once)["entries"]
+    assert (state["total_run_count"], state["is_written"], tasks()["once"]["state"]) == (1, False, "completed")
+    assert process.sync(entry("once", is_enabled=False), written={"once": 1})["entries"] == []
+
+    process.sync(once)
+
+    assert "active" in {task["state"] for task in process.client.get(f"{API}/tasks").json["items"]}
+
+
+def test_a_repeated_answer_of_is_due_starts_one_run(client, process):
+    process.sync(entry("payroll"))
+
+    for _ in range(2):
+        process.sync(due={"payroll": "2026-01-31T18:00:00Z"})
+
+    assert len(client.get(f"{API}/runs").json["items"]) == 1
+
+
+def test_after_the_way_back_only_a_new_process_resumes_the_tasks(client, process, tasks):
+    process.sync(entry("report"))
+
+    [state] = client.post(f"{process.path}/release", json={}).json["entries"]
+
+    assert (state["key"], tasks()["report"]["state"]) == ("report", "paused")
+    assert process.lease(age=60).json["released_at"]
+    assert process.send().status_code == 409
+    later = Process(client, "later")
+    later.lease(age=0)
+    later.sync(entry("report"))
+    assert tasks()["report"]["state"] == "active"
+
+
+def test_a_restricted_key_labels_its_tasks_and_cannot_use_the_source_of_another(app, make_key, process, tasks):
+    restricted = signed_in(app, make_key("editor", labels={"team": "billing"})["key"])
+    assert Process(restricted).lease().status_code == 403
+
+    own = Process(restricted, source="billing-beat")
+    own.lease()
+    own.sync(entry("invoices"))
+
+    assert tasks()["invoices"]["labels"] == {"team": "billing", "owner": "billing-beat"}
+
+
+def test_silence_and_rejected_entries_open_incidents_that_end_with_their_cause(client, browser, process, tasks):
+    def reasons():
+        watch()
+        with db.transaction() as session:
+            paused = "SELECT tasks.note FROM incidents JOIN tasks ON tasks.id = task_id WHERE state = 'paused'"
+            return list(session.scalars(text(paused)))
+
+    process.sync(entry("report"), reading={"age": 0, "problem": "1 entry cannot be followed."})
+    page = f"/tasks/{tasks()['report']['id']}"
+    assert reasons() == []
+    assert "Managed by the app shop-beat, last compared" in browser.get(page).text
+    assert "Managed by the app shop-beat" in browser.get(f"{page}/edit").text
+
+    execute("UPDATE sources SET problem_since = now() - interval '1 minute'")
+    assert reasons() == ["1 entry cannot be followed."]
+
+    execute("UPDATE sources SET compared_at = now() - interval '3 minutes'")
+    process.sync(reading={"age": 0, "error": "OperationalError"})
+    [reason] = reasons()
+    assert "Reading it fails with OperationalError" in reason
+    assert "Changes in the app have no effect" in browser.get(page).text
+
+    process.sync(reading={"age": 0})
+    assert reasons() == []
+
+
+def test_an_old_source_is_deleted_once_it_has_no_tasks(process):
+    def delete_old():
+        with db.transaction() as session:
+            retention.delete_old(session, db.now(session) + timedelta(days=91))
+
+    process.sync(entry("report"))
+    delete_old()
+    process.sync(removed=["report"])
+
+    delete_old()
+
+    assert process.send().status_code == 404
+
+
+def test_a_star_accepts_the_queues_that_an_app_announces_once_all_processes_know_them(client, configure, monkeypatch):
+    configure(PUNCTUAL_EXTERNAL_TARGETS="shop.*@*")
+    monkeypatch.setattr(app_queues, "CACHE_TIME", 0)
+    monkeypatch.setattr(app_queues, "SETTLING_TIME", timedelta(hours=1))
+    routes = {"shop.mail": "mail", "shop.own": "default", "shop.bad": "punctual.dead", "other.job": "other"}
+    with db.transaction() as session:
+        queues.note_announced(session, [{"name": name, "queue": queue} for name, queue in routes.items()], ["urgent"])
+    task = {"target": "shop.mail", "queue": "urgent", "schedule": HOURLY}
+
+    assert settings.load().external_queues == {"celery", "mail", "urgent"}
+    assert client.post(f"{API}/tasks", json=task).status_code == 422
+    execute("UPDATE app_queues SET created_at = now() - interval '2 hours'")
+    assert client.post(f"{API}/tasks", json=task).json["queue"] == "urgent"
