@@ -66,7 +66,8 @@ def adopt(session: Session, now: datetime, batch: Batch) -> None:
         item = batch.unsaved[key]
         is_ours = entry is not None and entry.source == batch.source
         is_imported = entry is None and task.target == item["target"]
-        if task.state == TaskState.COMPLETED and not is_imported:
+        has_replaced = task.labels.get(bulk.OWNER) == batch.source
+        if task.state == TaskState.COMPLETED and (has_replaced or not is_imported):
             continue  # its name is free
         if not is_ours and not is_imported:
             if item["task"] is not None:
@@ -197,7 +198,11 @@ def _differences(now: datetime, task: Task, definition: Fields) -> dict[str, Any
     """Return the fields of a definition that would change its task. May raise Invalid."""
     fields = {name: definition[name] for name in MANAGED_FIELDS} | {"labels": task.labels | definition["labels"]}
     merged = columns.merge(task, fields, now)
-    return {name: fields[name] for name in fields if not json_values.is_equal(merged[name], getattr(task, name))}
+    return {name: fields[name] for name in fields if not _is_equal(merged[name], getattr(task, name))}
+
+
+def _is_equal(new: Any, stored: Any) -> bool:
+    return json_values.is_equal(new, stored) if isinstance(new, dict | list) else bool(new == stored)
 
 
 def _has_ended(session: Session, now: datetime, definition: Fields) -> bool:

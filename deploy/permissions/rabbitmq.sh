@@ -14,7 +14,7 @@ shard='shard[0-9]+'
 queues="$prefix($shard\.)?(${QUEUES:-default})(\.async)?|$prefix$shard\.punctual"
 deferred="punctual\.deferred\.$shard"
 # The queues of other apps, each after a |. Workers read their lengths to find lost runs.
-apps=$(printf %s "${PUNCTUAL_EXTERNAL_TARGETS-}" | sed 's/[^,]*@/|/g; s/[, ]//g; s/\./\\./g')
+apps=$(printf %s "${PUNCTUAL_EXTERNAL_TARGETS-}" | sed 's/[^,]*@/|/g; s/[, ]//g; s/\./\\./g; s/\*/.*/g')
 
 # Celery's remote control: an exchange for commands, one for replies, and a queue for each listener.
 uuid='[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}'

@@ -78,7 +78,7 @@ def tasks_of(stack, agenda):
 
 
 def wait_for_calls(agenda, case, count=1, since=0):
-    poll(lambda: len(agenda.calls(case, since)) >= count, within=60, every=0.2)
+    poll(lambda: len(agenda.calls(case, since)) >= count, within=20, every=0.2)
     return agenda.calls(case, since)
 
 
@@ -118,7 +118,7 @@ def test_edits_have_the_same_effect_as_with_the_apps_own_beat(stack, agenda_with
     follower.wait(30)
     wait_for_calls(moved, "last")
     moved.start("beat")
-    poll(lambda: [call["slot"] for call in moved.calls("unchanged")].count(None) >= 2, within=60, every=0.2)
+    poll(lambda: [call["slot"] for call in moved.calls("unchanged")].count(None) >= 2, within=20, every=0.2)
 
     assert "active" not in {task["state"] for task in tasks_of(stack, moved).values()}
     assert len(moved.calls("last")) == len(moved.calls("one-time")) == 1
@@ -134,7 +134,7 @@ def test_no_slot_is_lost_or_doubled_while_one_of_two_processes_freezes_or_dies(s
     first = agenda.follow()
     wait_for_calls(agenda, "steady")
     second = agenda.follow()
-    poll(lambda: "standing by" in agenda.log(), within=60, every=0.2)
+    poll(lambda: "standing by" in agenda.log(), within=20, every=0.2)
 
     def edit_and_wait(text):
         agenda.edit("change", "edited", description=text)
@@ -186,7 +186,7 @@ def test_an_emptied_redis_deletes_no_task(stack, agenda_with):
     for name in ("first", "second"):
         agenda.edit("create", name, every=3600)
     agenda.follow()
-    poll(lambda: len(tasks_of(stack, agenda)) == 2, within=60, every=0.2)
+    poll(lambda: len(tasks_of(stack, agenda)) == 2, within=20, every=0.2)
 
     agenda.edit("empty")
     agenda.edit("create", "third", every=1)

@@ -64,6 +64,7 @@ BENCHMARKS = {
     "app-start-released": Benchmark("bench.app_starts:steady_released", "the same on release 45c3071, without claims"),
     "app-burst": Benchmark("bench.app_starts:burst", "2,000 deferred calls at once in a connected app"),
     "app-burst-released": Benchmark("bench.app_starts:burst_released", "the same on release 45c3071"),
+    "app-schedule": Benchmark("bench.app_schedule:many_rows", "edits and idle cost with 20,000 rows of an app"),
     "size-1k": Benchmark("bench.sizes:size_1k", "ticks, memory and rebuild with 1,000 tasks"),
     "size-100k": Benchmark("bench.sizes:size_100k", "the same with 100,000"),
     "size-1m": Benchmark("bench.sizes:size_1m", "the same with 1,000,000"),

@@ -25,7 +25,7 @@ punctual.celery.connect(app)
 
 @app.task(name="agenda.note", bind=True)
 def note(self, name, case, text=""):
-    run = punctual.current_run()
+    run = punctual.current_run() if self.request.get("punctual") else None
     call = {"name": name, "case": case, "text": text, "at": time.time(), "slot": run and run.scheduled_for.timestamp()}
     call["headers"] = {key: value for key, value in (self.request.headers or {}).items() if "punctual" not in key}
     with (FOLDER / "calls").open("a") as journal:

@@ -1,0 +1,68 @@
+"""How `punctual.celery:Scheduler` converts the entries of an app, and which tasks a reading deletes."""
+
+from datetime import UTC, datetime, timedelta
+
+import pytest
+from celery import Celery, beat, schedules
+
+from punctual.celery.scheduler import choice, items, removals
+from punctual.celery.scheduler.removals import Removals
+
+
+def state(name, **flags):
+    return {"name": name, "is_static": False, "is_missing": False, "is_deleted": False} | flags
+
+
+EARLIER = {"1": state("a"), "2": state("b"), "code": state("code", is_static=True)}
+
+
+@pytest.mark.parametrize(
+    ("earlier", "present", "is_first", "expected"),
+    [
+        (EARLIER, {"1": "a", "code": "code"}, True, Removals(deleted=["2"])),
+        (EARLIER, {"code": "code"}, False, Removals(deleted=["1", "2"])),
+        (EARLIER, {"code": "code"}, True, Removals(kept=["1", "2"])),
+        (EARLIER, {}, True, Removals(kept=["1", "2", "code"])),
+        (EARLIER, {"9": "new"}, False, Removals(kept=["1", "2", "code"])),
+        (EARLIER, {"1": "a", "2": "b"}, True, Removals(deleted=["code"])),
+        ({"1": state("a")}, {}, False, Removals(paused=["1"])),
+        ({"1": state("a", is_missing=True), "9": state("new")}, {"9": "new"}, False, Removals()),
+        ({"1": state("a", is_missing=True, is_deleted=True)}, {}, False, Removals(deleted=["1"])),
+    ],
+)
+def test_a_reading_deletes_tasks_only_if_an_earlier_entry_remains(earlier, present, is_first, expected):
+    assert removals.decide(earlier, present.keys(), present.values(), is_first=is_first) == expected
+
+
+@pytest.fixture
+def convert():
+    app = Celery("shop", broker="memory://", set_as_current=False)
+    app.conf.task_routes = {"shop.mail": {"queue": "mail"}}
+
+    def call(**entry):
+        app.conf.beat_schedule = {"entry": {"task": "shop.mail", "schedule": 60} | entry}
+        reader = choice.reader(beat.Scheduler(app), beat.Scheduler)
+        [found] = reader.load(["entry"])
+        return items.Converter(reader, "shop-beat").convert(found)
+
+    return call
+
+
+def test_a_task_gets_the_queue_of_its_route(convert):
+    assert convert().fields["task"]["queue"] == "mail"
+
+
+def test_the_digest_follows_the_definition_and_not_the_last_run(convert):
+    earlier = datetime.now(UTC) - timedelta(hours=1)
+
+    assert convert().fields["digest"] == convert(last_run_at=earlier).fields["digest"]
+    assert convert().fields["digest"] != convert(args=[1]).fields["digest"]
+
+
+def test_a_crontab_with_its_own_is_due_is_asked(convert):
+    class LastDay(schedules.crontab):
+        def is_due(self, _last_run_at):
+            return False, 60
+
+    assert convert(schedule=LastDay(0, 18)).is_asked
+    assert not convert(schedule=schedules.crontab(0, 18)).is_asked
