@@ -37,7 +37,9 @@ def store(session: Session, names: Collection[str], own_queues: Collection[str])
         now = func.clock_timestamp()
         # sorted, so that two workers cannot deadlock
         rows = [{"name": name, "created_at": now, "seen_at": now} for name in sorted(free)]
-        session.execute(insert(AppQueue).values(rows).on_conflict_do_update(index_elements=["name"], set_={"seen_at": now}))
+        session.execute(
+            insert(AppQueue).values(rows).on_conflict_do_update(index_elements=["name"], set_={"seen_at": now})
+        )
     return free
 
 

@@ -58,7 +58,9 @@ def is_silent(source: Source, now: datetime) -> bool:
 @shards.reads_everywhere
 def has_tasks(session: Session, name: str) -> bool:
     candidates = queries.candidates(session, label=[(bulk.OWNER, name)])
-    query = select(Task.id).where(models.is_in_use(Task), Task.labels.contains({bulk.OWNER: name}), candidates.include())
+    query = select(Task.id).where(
+        models.is_in_use(Task), Task.labels.contains({bulk.OWNER: name}), candidates.include()
+    )
     return session.scalar(query.limit(1)) is not None
 
 

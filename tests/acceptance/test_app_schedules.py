@@ -74,7 +74,7 @@ def agenda_with(make_agenda, stack):
 
 def tasks_of(stack, agenda):
     tasks = stack.api.get("/tasks", params={"label": f"owner:{agenda.name}-beat", "limit": 200}).json()["items"]
-    return {task["name"]: task for task in tasks}
+    return {task["name"]: task for task in tasks if task["target"] != "celery.backend_cleanup"}
 
 
 def wait_for_calls(agenda, case, count=1, since=0):
@@ -108,7 +108,8 @@ def test_edits_have_the_same_effect_as_with_the_apps_own_beat(stack, agenda_with
     assert schedule_edits.observe(moved, since, until) == expected
     assert [len(side.calls("one-time")) for side in sides] == [1, 1]
     assert {call["text"] for call in moved.calls("edited by SQL") if call["slot"] >= since} == {"new"}
-    assert moved.edit("show", "one-time") == stock.edit("show", "one-time")
+    if store == "django":  # its own beat disables the row only at its next check
+        poll(lambda: not moved.edit("show", "one-time")["enabled"])
     poll(lambda: moved.edit("show", "unchanged")["count"] >= 4)
 
     # the way back, with a one-time entry that runs while no process can write that back

@@ -1,4 +1,4 @@
-"""`punctual.celery:Scheduler` with many rows of django-celery-beat, in SQLite: the delay of an edit, and the idle cost."""
+"""`punctual.celery:Scheduler` with many rows of django-celery-beat in SQLite: delay of edits, and idle cost."""
 
 import os
 import socket

@@ -36,7 +36,7 @@ class Switched(schedules.schedule):
     """Is due only while a file exists."""
 
     def is_due(self, last_run_at):
-        return super().is_due(last_run_at) if (FOLDER / "switch").exists() else schedules.schedstate(False, 0.5)  # noqa: FBT003
+        return super().is_due(last_run_at) if (FOLDER / "switch").exists() else schedules.schedstate(False, 0.5)
 
 
 if STORE == "file":

@@ -86,7 +86,9 @@ class Copier:
         states = self._post({})["entries"]
         self.states = {state["key"]: state for state in states}
         self.earlier = set(self.states)
-        self.saved = {each["key"]: each["digest"] for each in states if not each["is_edited"] and not each["is_missing"]}
+        self.saved = {
+            each["key"]: each["digest"] for each in states if not each["is_edited"] and not each["is_missing"]
+        }
         self.unwritten = {state["key"]: state for state in states if not state["is_written"]}
         self.removals, self.written = removals.Removals(), {}
         self.is_first, self.is_settled = True, False
@@ -210,7 +212,9 @@ class Copier:
         return {"key": key, "name": self.states[key]["name"], "target": "", "task": None, "digest": "deleted"}
 
     def _post(self, body: Json) -> Any:
-        response = post(self.client, self.lease.owner, "sync", body | {"process": self.lease.process, "version": self.version})
+        response = post(
+            self.client, self.lease.owner, "sync", body | {"process": self.lease.process, "version": self.version}
+        )
         self.version = response["version"]
         return response
 

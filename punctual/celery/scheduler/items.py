@@ -68,7 +68,8 @@ class Converter:
     def _definition(self, found: Found) -> Json:
         entry, row = found.entry, getattr(found.entry, "model", None)
         last_run_at = maybe_make_aware(entry.last_run_at) if entry.last_run_at else None
-        starts_at = maybe_make_aware(row.start_time) if getattr(row, "start_time", None) else None
+        start_time = getattr(row, "start_time", None)
+        starts_at = maybe_make_aware(start_time) if start_time else None
         schedule = self._schedule(entry, max(filter(None, [last_run_at, starts_at]), default=None))
         task = self._call(found) | {"schedule": schedule, "description": (getattr(row, "description", "") or "")[:2000]}
         if schedule is NO_SLOTS:
@@ -120,7 +121,14 @@ class Converter:
     def _additions(self, fields: Json) -> Json:
         """Return the fields for the options of the task, its route and its sending code. May raise Unconvertible."""
         is_static = all(isinstance(route, MapRoute) for route in self.app.amqp.routes or ())
-        names = ["target", "queue", "expires", "ends_at", "message_priority", *(() if is_static else ("args", "kwargs"))]
+        names = [
+            "target",
+            "queue",
+            "expires",
+            "ends_at",
+            "message_priority",
+            *(() if is_static else ("args", "kwargs")),
+        ]
         key = json.dumps([fields.get(name) for name in names])
         if is_static and key in self.additions:
             return self.additions[key]

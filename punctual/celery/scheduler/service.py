@@ -30,7 +30,9 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
         # below the app's class, so that its own `tick` still runs, and reaches ours through `super()`
         clock = type("Clock", (_Clock, library), {})
         bases = (_Following, clock) if configured is library else (_Following, configured, clock)
-        return type("Scheduler", bases, {"__module__": "punctual.celery", "followed": configured})(app, *args, **options)
+        return type("Scheduler", bases, {"__module__": "punctual.celery", "followed": configured})(
+            app, *args, **options
+        )
 
 
 class _Clock:

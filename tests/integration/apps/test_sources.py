@@ -123,7 +123,9 @@ def test_tasks_of_an_earlier_import_are_taken_over_and_other_tasks_are_left_alon
     imported = [register(name="report"), register(name="shop: mail", args=[1]), register(name="disabled")]
     other = register(name="backup", target="debug.fail")
 
-    response = process.sync(entry("report"), entry("mail", args=[1]), entry("disabled", is_enabled=False), entry("backup"))
+    response = process.sync(
+        entry("report"), entry("mail", args=[1]), entry("disabled", is_enabled=False), entry("backup")
+    )
 
     found = tasks()
     assert [found[name]["id"] for name in ("report", "mail", "disabled")] == [task["id"] for task in imported]
