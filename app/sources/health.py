@@ -9,7 +9,7 @@ from typing import NamedTuple
 from sqlalchemy import select, update
 from sqlalchemy.orm import Session
 
-from app import models, queries, shards
+from app import models, shards
 from app.enums import IncidentKind, TaskState
 from app.json_values import format_time
 from app.messages import SYSTEM_PREFIX
@@ -55,13 +55,9 @@ def is_silent(source: Source, now: datetime) -> bool:
     return source.released_at is None and source.compared_at < now - MAX_SILENCE
 
 
-@shards.reads_everywhere
 def has_tasks(session: Session, name: str) -> bool:
-    candidates = queries.candidates(session, label=[(bulk.OWNER, name)])
-    query = select(Task.id).where(
-        models.is_in_use(Task), Task.labels.contains({bulk.OWNER: name}), candidates.include()
-    )
-    return session.scalar(query.limit(1)) is not None
+    query = select(Task.id).join(SourceEntry, SourceEntry.task_id == Task.id).where(SourceEntry.source == name)
+    return any(shards.ask_each(session, lambda each: each.scalar(query.where(models.is_in_use(Task)).limit(1))))
 
 
 def update_incidents(session: Session, now: datetime) -> int:

@@ -26,7 +26,10 @@ blp = Blueprint("sources", "The schedules of Celery apps. `punctual.celery:Sched
 @blp.response(200, source_schemas.LeaseSchema)
 @blp.error_responses(403)
 def renew_lease(fields: Fields, name: str) -> Source:
-    """Ask for the right to copy a schedule, or renew it. One process has it at a time."""
+    """Ask for the right to copy a schedule, or renew it.
+
+    One process has it at a time.
+    """
     schemas.load(source_schemas.SourceNameSchema(), {"name": name})
     with auth.transaction() as session:
         return leases.renew(session, name, **fields)

@@ -269,6 +269,17 @@ def test_other_users_cannot_connect_to_the_database(databases):
             connect(url)
 
 
+SOURCE_IMPORTS = """
+from datetime import timedelta
+from app import clock, db
+from app.broker import app_queues
+from app.sources import entries, health, leases, retention, saving
+now = clock.now()
+later = now + timedelta(days=100)
+item = {"key": "1", "name": "e", "target": "t", "task": {"schedule": {"type": "interval", "every": 60}}, "digest": "d"}
+batch = saving.Batch("s", {"1": item | {"is_static": False, "last_run_at": None, "total_run_count": 0}})
+"""
+
 IMPORTS = """
 from app import clock, db, schemas
 from app.tasks import calendars, lifecycle, retiming
@@ -294,6 +305,24 @@ def test_each_process_can_do_its_work_on_calendars(separate_databases):
     )
     execute("beat", "calendars.renew(session, 'c', 'DE', {'weekend': [0], 'exceptions': [], 'names': {}})")
     assert execute("beat", "retiming.retime_batch(session, now)") == "1"
+
+
+def test_each_process_can_do_its_work_on_the_schedules_of_apps(separate_databases):
+    def execute(user, statements):
+        code = f"{SOURCE_IMPORTS}with db.transaction() as session: {statements}"
+        return run(sys.executable, "-c", code, DATABASE_URL=separate_databases[user]).splitlines()[-1]
+
+    with connect(separate_databases["admin"]) as server:
+        server.execute(
+            "INSERT INTO targets (name, queue, signature, documentation, last_seen_at)"
+            " VALUES ('t', 'default', '', '', now())"
+        )
+    copy = "leases.renew(session, 's', 'p', later - now, is_leaving=False); saving.create(session, now, batch)"
+    assert execute("web", f"{copy}; print(len(entries.describe(session, 's', only_news=False)))") == "1"
+    assert execute("worker", "print(app_queues.store(session, ['mail'], []))") == "{'mail'}"
+    assert (
+        execute("beat", "print(health.update_incidents(session, later), retention.delete_old(session, later))") == "1 0"
+    )
 
 
 @pytest.mark.parametrize("user", ["web", "worker"])

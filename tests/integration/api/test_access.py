@@ -36,6 +36,9 @@ BODIES = {
     "keys.create": {"name": "another", "role": "viewer"},
     "calendars.put": {"weekend": ["SUN"]},
     "limits.put": LIMIT,
+    "sources.renew_lease": {"process": "beat", "age": 0},
+    "sources.sync": {"process": "beat", "version": None},
+    "sources.release": {},
     "runs.cancel_many": {"task_id": str(uuid4())},
     "runs.retry_many": {"task_id": str(uuid4())},
 }
@@ -86,6 +89,7 @@ def test_each_call_is_allowed_exactly_for_the_roles_of_its_rule(app, make_key, r
         task = register(**TEAM)
         client.put("/api/v1/limits/crm", json=LIMIT)
         client.put("/api/v1/calendars/crm", json={"weekend": []})
+        caller.call("POST", "/api/v1/sources/crm/lease", json=BODIES["sources.renew_lease"])
         run = client.post(f"/api/v1/tasks/{task['id']}/run").json
         if endpoint == "tasks.unskip":
             client.post(f"/api/v1/tasks/{task['id']}/skip")
@@ -111,7 +115,7 @@ def test_each_call_is_allowed_exactly_for_the_roles_of_its_rule(app, make_key, r
             assert answer.status_code == 403
             continue
         assert answer.status_code < 300 or endpoint == "runs.retry", (address, answer.json)
-        if others and endpoint == "tasks.put_named":
+        if others and endpoint.startswith(("tasks.put_named", "sources.")):
             assert other_answer.status_code == 403, "it would lie outside of their bounds"
         elif others and re.search("task_id|run_id|incident_id|name:", rule):
             assert other_answer.status_code == 404, (address, other_answer.json)

@@ -260,3 +260,23 @@ def test_each_endpoint_that_may_write_has_a_shard(app):
         and "/by-name/" not in rule.rule
     }
     assert unlisted == routes.IN_FIRST | routes.IN_ANY | routes.SENDING_TESTS | choose_by_themselves
+
+
+def test_the_schedule_of_an_app_takes_over_and_changes_tasks_in_each_shard(client, browser):
+    imported = [create_in(client, shard, name=f"report {shard}") for shard in (0, 1)]
+    source, process = "/api/v1/sources/shop-beat", {"process": "beat"}
+    task = {"schedule": HOURLY["schedule"], "args": [1]}
+    entries = [
+        {"key": name, "name": name, "target": "debug.echo", "task": task, "digest": "d"} for name in names(client)
+    ]
+    client.post(f"{source}/lease", json=process | {"age": 0})
+
+    new = entries[0] | {"key": "new", "name": "new"}
+    synced = client.post(f"{source}/sync", json=process | {"version": None, "entries": [*entries, new]}).json
+
+    assert (len(synced["entries"]), synced["problems"]) == (3, {})
+    assert [client.get(f"{TASKS}/{each['id']}").json["args"] for each in imported] == [[1], [1]]
+    assert "Managed by the app shop-beat" in browser.get(f"/tasks/{imported[1]['id']}").text
+    client.post(f"{source}/sync", json=process | {"version": synced["version"], "removed": ["report 1"]})
+    client.post(f"{source}/release", json={})
+    assert sorted(names(client, "state=paused")) == sorted(names(client)) == ["new", "report 0"]
