@@ -117,7 +117,8 @@ class Sender:
             messages.append(self._heartbeat(references))
             self.heartbeat_at = now + HEARTBEAT_INTERVAL
         if must_announce := self.announce_at <= now:
-            messages.append({"kind": "targets", "targets": list(_targets(self.app))})
+            targets = list(_targets(self.app))
+            messages.append({"kind": "targets", "targets": targets, "consumes": self.state.latest["lasting_queues"]})
         if messages:
             message_id = self._publish(messages, expiration=None if reports else HEARTBEAT_EXPIRATION)
             self.unanswered.add(message_id, reports, now)

@@ -151,19 +151,25 @@ def test_no_slot_is_lost_or_doubled_while_one_of_two_processes_freezes_or_dies(s
     second.kill()
     edit_and_wait("after the kill")
 
+    agenda.edit("create", "hourly", every=3600)
+    poll(lambda: "hourly" in tasks_of(stack, agenda), every=0.2)
+    agenda.edit("change_interval_silently", 3600, 7200)
+    poll(lambda: tasks_of(stack, agenda)["hourly"]["schedule"]["every"] == 7200, every=0.2)
+
     assert (agenda.folder / "alive").exists()
     for case in ("while frozen", "after the thaw", "after the kill"):
         assert [call["text"] for call in agenda.calls(case)] == [f"row {case}"]
     end = time.time()
     for case in ("steady", "edited"):
         task = tasks_of(stack, agenda)[case]
-        # the killed process may have claimed a call; that attempt is repeated only after 30 s
-        slots = sorted(call["slot"] for call in wait_for_calls(agenda, case, since=end) and agenda.calls(case))
+        wait_for_calls(agenda, case, since=end)
+        slots = [call["slot"] for call in agenda.calls(case)]
         assert len(slots) == len(set(slots))
         runs = stack.api.get(f"/tasks/{task['id']}/runs", params={"limit": 200}).json()["items"]
         recorded = sorted(parse(run["scheduled_for"]).timestamp() for run in runs)
         assert {later - earlier for earlier, later in itertools.pairwise(recorded)} == {1}
-        assert {run["state"] for run in runs} <= {"succeeded", "running", "queued", "pending"}
+        # the killed process may have claimed a call, whose attempt is repeated only after 30 s
+        assert {run["state"] for run in runs} <= {"succeeded", "running", "queued", "pending", "retrying"}
         assert set(slots) <= set(recorded)
 
 
@@ -182,13 +188,15 @@ def test_entries_with_own_code_run_in_the_beat_and_plain_ones_without_it(stack, 
     assert not [call for call in agenda.calls("switched") if call["slot"] > since]
 
 
-def test_an_emptied_redis_deletes_no_task(stack, agenda_with):
+def test_an_unreadable_or_emptied_redis_deletes_no_task(stack, agenda_with):
     agenda = agenda_with("emptied", "redbeat")
     for name in ("first", "second"):
         agenda.edit("create", name, every=3600)
     agenda.follow()
     poll(lambda: len(tasks_of(stack, agenda)) == 2, within=20, every=0.2)
 
+    agenda.edit("damage")
+    poll(lambda: "cannot read the schedule, so its tasks stay as they are" in agenda.log(), every=0.2)
     agenda.edit("empty")
     agenda.edit("create", "third", every=1)
     wait_for_calls(agenda, "third", count=2)

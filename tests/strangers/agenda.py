@@ -111,6 +111,9 @@ class Rows:
     def change_silently(self, name, text):
         self.rows.filter(name=name).update(kwargs=json.dumps({"text": text}))
 
+    def change_interval_silently(self, every, new):
+        models.IntervalSchedule.objects.filter(every=every).update(every=new)
+
     def delete(self, name):
         self.rows.get(name=name).delete()
 
@@ -145,6 +148,11 @@ class Keys:
         from redbeat.schedulers import get_redis  # noqa: PLC0415
 
         get_redis(app).delete(*get_redis(app).keys(f"{NAME}:*"))
+
+    def damage(self):
+        from redbeat.schedulers import get_redis  # noqa: PLC0415
+
+        get_redis(app).set(f"{NAME}::schedule", "no sorted set")
 
     def show(self, name):
         entry = self._load(name)

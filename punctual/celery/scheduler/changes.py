@@ -8,7 +8,7 @@ from punctual.celery.scheduler.readers import Reader
 
 MIN_SCAN_INTERVAL = 1.0
 
-IDLE_SHARE = 0.025
+IDLE_SHARE = 0.035
 """The share of a processor that scans may use while the marker shows no edit."""
 
 BUSY_SHARE = 0.25

@@ -1,18 +1,15 @@
 """Reads the table of django-celery-beat, or that of an app's subclass."""
 
 from collections.abc import Collection, Iterator, Mapping
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from typing import Any
 
-from punctual.celery.scheduler.readers import Found, LastRun, Reader
+from punctual.celery.scheduler.readers import Found, LastRun, Reader, has_run
 
 RUN_COLUMNS = frozenset({"last_run_at", "total_run_count", "date_changed", "last_updated"})
 """The columns that change without an edit of the definition."""
 
 SCHEDULE_TABLES = frozenset({"interval", "crontab", "solar", "clocked"})
-
-PRECISION = timedelta(milliseconds=1)
-"""The precision of Punctual's slots."""
 
 
 class DjangoReader(Reader):
@@ -86,12 +83,11 @@ class DjangoReader(Reader):
                 recurring.update(last_run_at=at, total_run_count=run.total)
 
     def _finish(self, row: Any, run: LastRun) -> None:
-        """Disable a one-time row with the scheduler's own code, unless the app has given it a later time."""
+        """Disable a one-time row with the scheduler's own code."""
         if not row.enabled:
             return
         entry = self.scheduler.Entry(row, app=self.app)
-        clocked_time = getattr(entry.schedule, "clocked_time", None)
-        if clocked_time is None or clocked_time <= run.at + PRECISION:
+        if has_run(entry, run):
             row.last_run_at, row.total_run_count = self._stored(run.at), max(run.total, 1)
             entry.is_due()
 

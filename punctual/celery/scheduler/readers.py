@@ -4,10 +4,13 @@ import copy
 import threading
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
 from celery.utils.time import maybe_make_aware
+
+PRECISION = timedelta(milliseconds=1)
+"""The precision of the times in Punctual's responses."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -136,6 +139,12 @@ def is_later(run: LastRun, stored: datetime | None) -> bool:
     return stored is None or maybe_make_aware(stored) <= run.at
 
 
+def has_run(entry: Any, run: LastRun) -> bool:
+    """Return whether a run has finished a one-time entry. The app may have given it a later time since."""
+    clocked_time = getattr(entry.schedule, "clocked_time", None)
+    return clocked_time is None or bool(clocked_time <= run.at + PRECISION)
+
+
 def copy_entry(entry: Any) -> Any:
     """Return a copy with its own options, which Celery changes when it sends a call."""
     duplicate = object.__new__(type(entry))  # `copy.copy` would call the constructor with Celery's arguments
@@ -148,8 +157,7 @@ def copy_entry(entry: Any) -> Any:
 def _save_model(entry: Any, run: LastRun) -> None:
     """Save through the entry, which may know more about the place of its row, such as a tenant."""
     row = entry.model
-    clocked_time = getattr(entry.schedule, "clocked_time", None)
-    if clocked_time == run.at or (clocked_time is None and is_later(run, row.last_run_at)):
+    if has_run(entry, run) if row.one_off else is_later(run, row.last_run_at):
         row.last_run_at, row.total_run_count, row.no_changes = run.at, run.total, True
         entry.save()
         if row.one_off:

@@ -165,6 +165,28 @@ def test_a_finished_one_time_entry_runs_again_only_after_it_was_enabled_again(pr
     assert "active" in {task["state"] for task in process.client.get(f"{API}/tasks").json["items"]}
 
 
+def test_a_deleted_entry_whose_task_has_a_follower_is_paused_and_reported(process, register, tasks):
+    process.sync(entry("extract"))
+    register(name="load", schedule={"type": "after", "task": "extract"})
+
+    response = process.sync(removed=["extract"])
+
+    assert "it was deleted in the app, so its task is paused" in response["problems"]["extract"]
+    assert tasks()["extract"]["state"] == "paused"
+
+
+def test_a_calendar_that_a_person_has_added_outlasts_an_edit(client, process, tasks):
+    daily = {"type": "cron", "expression": "0 7 * * *", "timezone": "UTC"}
+    process.sync(entry("report", schedule=daily))
+    client.put(f"{API}/calendars/office", json={"weekend": ["SUN"]})
+    client.patch(f"{API}/tasks/by-name/report", json={"schedule": daily | {"calendar": "office"}})
+
+    process.sync(entry("report", schedule=daily | {"expression": "0 8 * * *"}))
+
+    schedule = tasks()["report"]["schedule"]
+    assert (schedule["expression"], schedule["calendar"]) == ("0 8 * * *", "office")
+
+
 def test_a_repeated_answer_of_is_due_starts_one_run(client, process):
     process.sync(entry("payroll"))
 
