@@ -1,4 +1,4 @@
-"""What Punctual knows about other Celery apps: their schedules and their queues."""
+"""The schedules and the queues of other Celery apps."""
 
 from datetime import datetime
 from uuid import UUID

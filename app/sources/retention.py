@@ -1,4 +1,4 @@
-"""Deletes what Punctual knows about apps that no longer use it."""
+"""Deletes the sources and queues of apps that no longer use Punctual."""
 
 from datetime import datetime, timedelta
 

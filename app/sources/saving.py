@@ -130,7 +130,7 @@ def _follow(session: Session, now: datetime, batch: Batch, entry: SourceEntry, t
             if not needs_task and task.state in IN_USE:
                 _change(session, now, task, definition, item, entry, is_new=is_new)
     is_rejected = key in batch.problems
-    if is_rejected:  # the app no longer wants the old call
+    if is_rejected:  # its task still has the call that the app has replaced
         _disable(session, now, task, REJECTED_NOTE)
     if needs_task or task.state == TaskState.DELETED:
         session.delete(entry)

@@ -1,4 +1,4 @@
-"""Decides what becomes of the tasks whose entries a reading lacks. Pure."""
+"""Decides whether to delete, pause or keep the tasks whose entries a reading lacks. Pure."""
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field

@@ -242,6 +242,9 @@ def test_silence_and_rejected_entries_open_incidents_that_end_with_their_cause(c
     [reason] = reasons()
     assert "Reading it fails with OperationalError" in reason
     assert "Changes in the app have no effect" in browser.get(page).text
+    incidents = browser.get("/incidents").text
+    assert "punctual.scheduler.shop-beat" in incidents
+    assert '/resume"' not in incidents, "nobody can resume a system task"
 
     process.sync(reading={"age": 0})
     assert reasons() == []
