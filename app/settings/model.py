@@ -21,7 +21,7 @@ SECRET_LENGTH = 32
 class AnnouncedQueues(NamedTuple):
     known: frozenset[str] = frozenset()
     usable: tuple[str, ...] = ()
-    """Those that all processes know."""
+    """The queues that all processes know."""
 
 
 class Settings(Fields):

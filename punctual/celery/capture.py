@@ -1,4 +1,4 @@
-"""Copies what the tasks of an app print, log and store. The app's own log stays as it is."""
+"""Copies the output, log lines and stored states of an app's tasks. The app's own log stays as it is."""
 
 import contextlib
 import logging

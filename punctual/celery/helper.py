@@ -120,7 +120,7 @@ def _disconnect_inherited_sockets() -> None:
     broken, peer = _socket.socketpair()
     peer.close()
     for descriptor in map(int, os.listdir("/dev/fd")):  # noqa: PTH208
-        with contextlib.suppress(OSError):  # the descriptor of the listing itself is closed by now
+        with contextlib.suppress(OSError):  # the descriptor of the listing itself is already closed
             if descriptor > 2 and stat.S_ISSOCK(os.fstat(descriptor).st_mode):  # noqa: PLR2004 - the standard streams
                 socket = _socket.socket(fileno=descriptor)
                 is_connection = socket.type == _socket.SOCK_STREAM

@@ -143,7 +143,7 @@ class Relay:
             self.state.held.discard(key)  # a heartbeat would shorten the lease of the waiting run
 
     def _report_interrupted(self) -> None:
-        """Fail the runs that are executing, and those that Punctual counts as running because of their claims."""
+        """Fail the executing runs, and the claimed runs that have not started."""
         interrupted = []
         for attempt, task_id in self.orders.executions:
             reference = self.state.references.get(Key(task_id, *attempt))

@@ -26,7 +26,7 @@ INTERNALS: dict[str, tuple[str, ...]] = {
     "celery.worker.state:should_terminate": (),
     "celery.worker.state:task_ready": (),
 }
-"""The undocumented parts of Celery that a worker uses, with the parameters of those that it overrides."""
+"""The undocumented parts of Celery that a worker uses. Overridden methods have their parameters."""
 
 
 def check(app: Celery) -> None:

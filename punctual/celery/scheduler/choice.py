@@ -7,10 +7,10 @@ import sys
 from typing import Any
 
 from celery import Celery, beat
-from celery.utils.imports import load_extension_class_names, symbol_by_name
 
 from punctual.celery.scheduler import django_rows, readers
-from punctual.cli.importers.celery_beat import KNOWN_PACKAGES
+from punctual.cli.importers import app_code
+from punctual.cli.importers.celery_beat import is_known
 from punctual.cli.importers.conversion import CLEANUP
 
 UNNAMED = ("celery.beat:PersistentScheduler", "punctual.celery:Scheduler", "punctual.celery.Scheduler")
@@ -26,25 +26,19 @@ def owner(app: Celery) -> str:
 
 
 def configured_class(app: Celery) -> type:
-    name = app.conf.beat_scheduler
-    if name in UNNAMED:
+    if app.conf.beat_scheduler in UNNAMED:
         return beat.PersistentScheduler  # type: ignore[no-any-return]
-    aliases = dict(load_extension_class_names("celery.beat_schedulers"))
-    return symbol_by_name(name, aliases=aliases)  # type: ignore[no-any-return]
+    return app_code.scheduler_class(app)  # type: ignore[no-any-return]
 
 
 def library_class(configured: type) -> type:
     """Return the class of Celery, django-celery-beat or RedBeat from which a scheduler derives."""
-    return next((each for each in configured.__mro__ if _is_known(each)), beat.Scheduler)
+    return next((each for each in configured.__mro__ if is_known(each)), beat.Scheduler)
 
 
 def is_own(kind: type, *methods: str) -> bool:
     """Return whether the app's own code defines one of these methods."""
-    return any(not _is_known(each) and vars(each).keys() & methods for each in kind.__mro__)
-
-
-def _is_known(kind: type) -> bool:
-    return kind.__module__.partition(".")[0] in KNOWN_PACKAGES
+    return any(not is_known(each) and vars(each).keys() & methods for each in kind.__mro__)
 
 
 def reader(scheduler: Any, kind: type) -> readers.Reader:

@@ -147,7 +147,7 @@ class Converter:
 
     def _own_call(self, found: Found) -> Json:
         """Return the fields of a task whose calls the app's scheduler makes. Its arguments are only for display."""
-        if not app_code.is_connected(self.app):
+        if not app_code.can_send(self.app):
             raise Unconvertible("only the app's scheduler can send its calls. Call punctual.celery.connect(app)")
         entry = found.entry
         arguments = {"args": list(entry.args or ()), "kwargs": dict(entry.kwargs or {})}

@@ -8,6 +8,7 @@ from celery.app import backends
 from celery.backends.base import DisabledBackend
 from celery.schedules import crontab
 from celery.utils.dispatch import Signal
+from celery.utils.imports import load_extension_class_names, symbol_by_name
 
 from punctual.celery import routes
 from punctual.cli.importers import celery_beat
@@ -66,8 +67,10 @@ def has_beat_init() -> bool:
     return bool(_foreign_receivers(signals.beat_init))
 
 
-def is_connected(app: Celery) -> bool:
-    return _can_send(app)
+def scheduler_class(app: Celery) -> Any:
+    """Import the class that the setting `beat_scheduler` names."""
+    aliases = dict(load_extension_class_names("celery.beat_schedulers"))
+    return symbol_by_name(app.conf.beat_scheduler, aliases=aliases)
 
 
 def _add_options(conversion: Conversion, draft: Draft, app: Celery) -> None:
@@ -107,9 +110,9 @@ def _choose_sender(conversion: Conversion, draft: Draft, app: Celery, sent_by: s
     listed = " and ".join(code)
     if fields["target"] not in app.tasks:
         conversion.note(draft.place, f"its task belongs to another app, so its calls skip {listed}")
-    elif sent_by == "punctual" or (fields["target"] == CLEANUP and not sent_by and not _can_send(app)):
+    elif sent_by == "punctual" or (fields["target"] == CLEANUP and not sent_by and not can_send(app)):
         conversion.note(draft.place, f"its calls skip {listed}")
-    elif sent_by == "app" or _can_send(app):
+    elif sent_by == "app" or can_send(app):
         fields["sent_by"] = "app"
         conversion.note(draft.place, f'the app sends its calls ("sent_by": "app"), because of {listed}')
     else:
@@ -151,7 +154,7 @@ def _note_arguments(conversion: Conversion, draft: Draft, app: Celery, entry: An
         conversion.note(draft.place, "its arguments are stored as JSON: tuples become lists, and keys become text")
 
 
-def _can_send(app: Celery) -> bool:
+def can_send(app: Celery) -> bool:
     is_connected = any(name.startswith("punctual.") for name in _receivers(signals.worker_init))
     return is_connected and app.conf.task_protocol != 1
 

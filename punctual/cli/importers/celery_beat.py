@@ -41,7 +41,7 @@ TIMING_METHODS = ("is_due", "remaining_estimate", "remaining_delta", "now", "tz"
 """The attributes of a schedule that decide when it is due."""
 
 KNOWN_PACKAGES = ("celery", "django_celery_beat", "redbeat")
-"""The packages whose schedules do what their fields say."""
+"""The packages whose schedules depend only on their fields."""
 
 _DAYS = ("SU", "MO", "TU", "WE", "TH", "FR", "SA")
 _RANGES = ((0, 59), (0, 23), (1, 31), (1, 12), (0, 6))
@@ -168,7 +168,7 @@ def schedule(value: Any, timezone: Any, *, relative: bool = False, last_run_at: 
         )
     match value:
         case schedules.crontab():
-            if value.nowfun is not None and not _is_known(value.nowfun):
+            if value.nowfun is not None and not is_known(value.nowfun):
                 raise OwnTiming(_nowfun_advice(value))
             return crontab(value, zone_name(getattr(value, "tz", None) if _has_zone(value) else timezone))
         case schedules.solar():
@@ -190,12 +190,13 @@ def own_timing(value: Any) -> str | None:
         if callable(getattr(value, "__dict__", {}).get(name)):  # replaced in this object only
             return f"{type(value).__name__}.{name}"
         defining = next((each for each in type(value).__mro__ if name in vars(each)), None)
-        if defining and not _is_known(defining):
+        if defining and not is_known(defining):
             return f"{defining.__name__}.{name}"
     return None
 
 
-def _is_known(code: Any) -> bool:
+def is_known(code: Any) -> bool:
+    """Return whether a class or function belongs to one of the KNOWN_PACKAGES, and not to the app."""
     return str(getattr(code, "__module__", "")).partition(".")[0] in KNOWN_PACKAGES
 
 
@@ -220,7 +221,7 @@ def _has_zone(value: Any) -> bool:
 
 def zone_name(zone: Any) -> str:
     """Return the name of a time zone. May raise Unconvertible."""
-    name = zone if isinstance(zone, str) else zone.key if isinstance(zone, ZoneInfo) else str(zone)
+    name = zone.key if isinstance(zone, ZoneInfo) else str(zone)
     if name not in zones():
         raise Unconvertible(f"the time zone {name!r} has no IANA name; set the app's `timezone`")
     return name

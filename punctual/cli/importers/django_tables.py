@@ -1,6 +1,6 @@
 """Read django-celery-beat's tables through a loaded app, together with its `beat_schedule`. Nothing is written.
 
-The result is what its scheduler would have after a start: the code defines an entry, and the row keeps its state.
+As after a start of its scheduler, the code defines an entry, and the row keeps its state.
 """
 
 import importlib
@@ -11,7 +11,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 from celery import Celery, schedules
-from celery.utils.imports import load_extension_class_names, symbol_by_name
+from celery.utils.imports import symbol_by_name
 
 from punctual.cli.errors import CliError
 from punctual.cli.importers import app_code, celery_beat, django_celery_beat
@@ -36,8 +36,7 @@ def scheduler_model(app: Celery, source: str) -> Any:
     if models is None:
         return None
     if app.conf.beat_scheduler != DEFAULT_SCHEDULER:
-        aliases = dict(load_extension_class_names("celery.beat_schedulers"))
-        scheduler = symbol_by_name(app.conf.beat_scheduler, aliases=aliases)
+        scheduler = app_code.scheduler_class(app)
         return scheduler.Model if issubclass(scheduler, symbol_by_name(SCHEDULER)) else None
     if any(each["fields"]["task"] != CLEANUP for each in _dump(models.PeriodicTask, source)):
         raise CliError(
