@@ -93,8 +93,13 @@ def test_edits_have_the_same_effect_as_with_the_apps_own_beat(stack, agenda_with
     for side in sides:
         wait_for_calls(side, "deleted")
 
-    for side in sides:
-        schedule_edits.edit(side)
+    # After each edit, django-celery-beat reads its rows and saves them whole. That would undo the next edit.
+    if store == "django":
+        stock.edit("begin")
+    schedule_edits.edit(stock)
+    if store == "django":
+        stock.edit("commit")
+    schedule_edits.edit(moved)
     moved.edit("change_silently", "edited by SQL", text="new")
     since = time.time() + EFFECT_TIME
     until = since + 2 * schedule_edits.EVERY

@@ -84,6 +84,13 @@ class Rows:
                 for model in django.apps.apps.get_models():
                     editor.create_model(model)
 
+    def begin(self):
+        django.db.transaction.set_autocommit(False)
+
+    def commit(self):
+        django.db.transaction.commit()
+        django.db.transaction.set_autocommit(True)
+
     def create(self, name, every=None, after=None, **fields):
         if every:
             fields["interval"], _ = models.IntervalSchedule.objects.get_or_create(every=every, period="seconds")
