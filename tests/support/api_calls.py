@@ -60,6 +60,9 @@ CALLS = [
     ("GET", "/limits"),
     ("PUT", "/limits/x"),
     ("DELETE", "/limits/x"),
+    ("POST", "/sources/x/lease"),
+    ("POST", "/sources/x/sync"),
+    ("POST", "/sources/x/release"),
 ]
 """All calls of the API. `test_api_errors` compares this list with the routes of the app."""
 
@@ -75,6 +78,8 @@ BODIES = {
     ("POST", "/runs/bulk/cancel"): {"task_id": NOBODY},
     ("POST", "/runs/bulk/retry"): {"task_id": NOBODY},
     ("PUT", "/limits/x"): {"concurrency": 1, "per_second": None},
+    ("POST", "/sources/x/lease"): {"process": "beat", "age": 1},
+    ("POST", "/sources/x/sync"): {"process": "beat", "version": None},
     ("PUT", "/calendars/x"): {"weekend": ["SUN"]},
     ("PATCH", f"/tasks/{NOBODY}"): {"priority": 1},
     ("POST", f"/tasks/{NOBODY}/backfill"): {"since": "2026-01-01T00:00:00Z", "until": "2026-01-02T00:00:00Z"},

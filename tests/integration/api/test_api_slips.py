@@ -29,11 +29,14 @@ BODIES = {
     "POST /runs/bulk/cancel": {"state": "pending"},
     "POST /schedules/preview": {"schedule": HOURLY},
     "POST /keys": {"name": "new", "role": "viewer"},
+    "POST /sources/{name}/lease": {"process": "beat", "age": 1},
+    "POST /sources/{name}/sync": {"process": "beat", "version": None},
 }
 """A valid body for each route that needs one."""
 
 CONTENT = "is stored or passed to the target, and selects nothing"
 PARTS = "may be an empty object, which means the defaults"
+CHANGES = "lists changes, so that an empty value changes nothing"
 TASK_FIELDS = {"description": CONTENT, "labels": CONTENT, "args": CONTENT, "kwargs": CONTENT}
 TASK_FIELDS |= {"message_headers": CONTENT, "catchup": PARTS, "retry": PARTS, "notify": PARTS}
 CHANGE_FIELDS = TASK_FIELDS | {"schedule": "may be an empty object, which changes no part of the schedule"}
@@ -50,6 +53,8 @@ MAY_BE_EMPTY = {
     "POST /tasks/{task_id}/run": {"args": CONTENT, "kwargs": CONTENT},
     "POST /runs/{run_id}/retry": {"args": CONTENT, "kwargs": CONTENT},
     "POST /keys": {"labels": "is empty by default, for a key without a restriction"},
+    "POST /sources/{name}/sync": dict.fromkeys(("entries", "removed", "missing", "due", "written"), CHANGES),
+    "POST /sources/{name}/release": {"written": CHANGES},
 }
 """The fields that accept an empty value, each with the reason. All others must reject it."""
 
@@ -91,7 +96,8 @@ def routes(client, objects):
                 schema = operation["requestBody"]["content"]["application/json"]["schema"]
                 fields, body = list(schema["properties"]), BODIES.get(name, {})
                 assert body.keys() >= set(schema.get("required", ())), f"add {name} to BODIES"
-            address = path.format(**objects | ({"name": "mail"} if "/limits/" in path or "/calendars/" in path else {}))
+            is_about_task = not any(kind in path for kind in ("/limits/", "/calendars/", "/sources/"))
+            address = path.format(**objects | ({} if is_about_task else {"name": "mail"}))
             found.append(Route(name, method.upper(), address, query, fields, body))
     assert {route.name for route in found} >= BODIES.keys() | MAY_BE_EMPTY.keys()
     return found

@@ -82,5 +82,5 @@ def test_a_connected_app_is_warned_of_its_time_limit_but_retries_by_itself(clien
     app.conf.task_time_limit = limit
     app.task(export, name="billing.export", shared=False, autoretry_for=(OSError,))
     with db.transaction() as session:
-        app_reports._store_targets(session, list(sender._targets(app)))
+        app_reports._store_targets(session, list(sender._targets(app)), [])
     assert client.post(URL, json=TASK).json.get("warnings") == expected

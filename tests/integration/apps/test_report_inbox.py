@@ -110,10 +110,10 @@ def most_targets(monkeypatch):
     """Let a transaction exceed its time limit if it stores more targets than the returned list says."""
     most, store = [], app_reports._store_targets
 
-    def store_few(session, targets):
+    def store_few(session, targets, consumed):
         if len(targets) > most[0]:
             raise errors.TimedOut
-        return store(session, targets)
+        return store(session, targets, consumed)
 
     monkeypatch.setattr(app_reports, "TOO_SLOW", 0)
     monkeypatch.setattr(app_reports, "_store_targets", store_few)

@@ -43,6 +43,12 @@ LEFT_BEHIND = {
         "task, 1, '{}', '{}', now(), name",
     ),
     "durations": ("task_id, target, seconds, runs, newest, computed_at", "task, 'debug.echo', 1, 1, now(), now()"),
+    "sources": ("name, scope, holder, lease_until, version, compared_at", "name, '{}', name, now(), 0, now()"),
+    "source_entries": (
+        "task_id, source, key, digest, task_version, is_enabled, is_static, is_missing, count_offset, written_count",
+        "task, name, name, '', 1, false, false, false, 0, 0",
+    ),
+    "app_queues": ("name, created_at, seen_at", "name, now(), now()"),
 }
 """For each table, the columns and values of a row that is no longer in use."""
 

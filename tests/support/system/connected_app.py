@@ -173,7 +173,7 @@ class _State(WorkerState):
     """Reads the lists of a `ConnectedApp`."""
 
     def __init__(self, owner):
-        super().__init__({"queues": [QUEUE]})
+        super().__init__({"queues": [QUEUE], "lasting_queues": [QUEUE]})
         self.owner = owner
 
     def is_receiving(self):
