@@ -5,6 +5,7 @@ import signal
 import time
 from urllib.parse import urlsplit
 
+import psutil
 import pytest
 import redis
 from comparison import schedule_edits
@@ -85,34 +86,34 @@ def wait_for_calls(agenda, case, count=1, since=0):
 @pytest.mark.parametrize("store", ["django", "redbeat"])
 def test_edits_have_the_same_effect_as_with_the_apps_own_beat(stack, agenda_with, store):
     sides = stock, moved = agenda_with(f"stock-{store}", store), agenda_with(f"moved-{store}", store)
+    began = time.time()
     for side in sides:
         schedule_edits.prepare(side)
     moved.edit("create", "edited by SQL", every=2)
     stock.start("beat")
     follower = moved.follow()
-    for side in sides:
-        wait_for_calls(side, "deleted")
-
-    # After each edit, django-celery-beat reads its rows and saves them whole. That would undo the next edit.
-    if store == "django":
-        stock.edit("begin")
-    schedule_edits.edit(stock)
-    if store == "django":
-        stock.edit("commit")
+    # django-celery-beat loads and saves whole rows after its first call and after each edit, which can undo an edit.
+    # So the edits follow its second call, and it sees them all at once.
+    wait_for_calls(stock, "deleted", count=2)
+    wait_for_calls(moved, "deleted")
+    with stock.transaction():
+        schedule_edits.edit(stock)
     schedule_edits.edit(moved)
     moved.edit("change_silently", "edited by SQL", text="new")
     since = time.time() + EFFECT_TIME
-    until = since + 2 * schedule_edits.EVERY
-    for side in sides:
-        wait_for_calls(side, "unchanged", since=until)
 
-    expected = schedule_edits.observe(stock, since, until)
+    # the app's own beat has no deadline, and its second call of the new entry shows that it has read all edits
+    stock_since = wait_for_calls(stock, "created", count=2)[1]["at"]
+    expected = poll(lambda: schedule_edits.observe(stock, max(since, stock_since)), within=20, every=0.2)
     assert {case: {text for text, _ in calls} for case, calls in expected.items()} == {
         case: row.texts for case, row in schedule_edits.ROWS.items()
     }
-    assert schedule_edits.observe(moved, since, until) == expected
-    assert [len(side.calls("one-time")) for side in sides] == [1, 1]
-    assert {call["text"] for call in moved.calls("edited by SQL") if call["slot"] >= since} == {"new"}
+    assert poll(lambda: schedule_edits.observe(moved, since), within=20, every=0.2) == expected
+    for side in sides:
+        schedule_edits.check_rhythm(side, began, since)
+        assert len(wait_for_calls(side, "one-time")) == 1
+    by_sql = poll(lambda: [call for call in moved.calls("edited by SQL") if call["slot"] >= since], every=0.2)
+    assert {call["text"] for call in by_sql} == {"new"}
     if store == "django":  # its own beat disables the row only at its next check
         poll(lambda: not moved.edit("show", "one-time")["enabled"])
     poll(lambda: moved.edit("show", "unchanged")["count"] >= 4)
@@ -149,7 +150,9 @@ def test_no_slot_is_lost_or_doubled_while_one_of_two_processes_freezes_or_dies(s
         wait_for_calls(agenda, text)
 
     agenda.edit("change", "edited", description="seen by the first")
-    first.send_signal(signal.SIGSTOP)
+    with agenda.transaction():  # a process that froze with SQLite's lock would block all others
+        first.send_signal(signal.SIGSTOP)
+        poll(lambda: psutil.Process(first.pid).status() == psutil.STATUS_STOPPED)
     edit_and_wait("while frozen")
     first.send_signal(signal.SIGCONT)
     edit_and_wait("after the thaw")
@@ -188,7 +191,10 @@ def test_entries_with_own_code_run_in_the_beat_and_plain_ones_without_it(stack, 
     assert all(call["slot"] for call in wait_for_calls(agenda, "switched", count=2))
 
     follower.kill()
-    since = time.time() + 1
+    # the last request of the killed process may still be on its way, until another process has the lease
+    lease = {"process": "test", "age": 0}
+    poll(lambda: stack.api.post("/sources/code-beat/lease", json=lease).json()["holder"] == "test", every=0.5)
+    since = time.time()
     wait_for_calls(agenda, "plain", count=2, since=since)
     assert not [call for call in agenda.calls("switched") if call["slot"] > since]
 

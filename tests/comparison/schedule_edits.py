@@ -3,6 +3,8 @@
 It needs two beats instead of two workers, so `acceptance/test_app_schedules.py` runs it, with `strangers/agenda.py`.
 """
 
+import itertools
+import time
 from typing import NamedTuple
 
 EVERY = 2
@@ -41,11 +43,29 @@ def edit(agenda):
         agenda.edit(row.action, case, **row.options)
 
 
-def observe(agenda, since, until):
-    """Return the different calls of each case in a period. Fail if a case was called more often than it was due."""
+def time_of(call):
+    """Return the slot of a call. The app's own beat names none, so its calls count when they are executed."""
+    return call["slot"] or call["at"]
+
+
+def observe(agenda, since):
+    """Return the different calls of each case from a time on, or None until each expected case has had two."""
     seen = {}
-    for case in ROWS:
-        calls = [call for call in agenda.calls(case) if since <= (call["slot"] or call["at"]) < until]
-        assert len(calls) <= (until - since) // EVERY + 1, calls
+    for case, row in ROWS.items():
+        calls = [call for call in agenda.calls(case) if time_of(call) >= since]
+        if row.texts and len(calls) < 2:
+            return None
         seen[case] = {(call["text"], repr(sorted(call["headers"].items()))) for call in calls}
     return seen
+
+
+def check_rhythm(agenda, began, since):
+    """Fail if a case was called more often than it was due since `began`. The edits have taken effect at `since`."""
+    for case in ROWS:
+        calls = agenda.calls(case)
+        slots = sorted(call["slot"] for call in calls if call["slot"])
+        # only the number, because a busy worker may execute two calls at once
+        assert len(calls) - len(slots) <= (time.time() - began) // EVERY + 1, calls
+        if case == "renamed":  # RedBeat needs two steps, and a reading between them finds a deleted entry
+            slots = [slot for slot in slots if slot >= since]
+        assert all(later - earlier >= EVERY for earlier, later in itertools.pairwise(slots)), calls

@@ -55,7 +55,7 @@ elif STORE in {"django", "subclass", "unnamed"}:
     from django.conf import settings
 
     database = {"ENGINE": "django.db.backends.sqlite3", "NAME": FOLDER / f"{NAME}.sqlite3"}
-    database["OPTIONS"] = {"timeout": 30, "transaction_mode": "IMMEDIATE", "init_command": "PRAGMA synchronous=OFF"}
+    database["OPTIONS"] = {"timeout": 30, "transaction_mode": "EXCLUSIVE", "init_command": "PRAGMA synchronous=OFF"}
     settings.configure(INSTALLED_APPS=["django_celery_beat"], DATABASES={"default": database}, TIME_ZONE="UTC")
     django.setup()
 
@@ -85,11 +85,12 @@ class Rows:
                     editor.create_model(model)
 
     def begin(self):
-        django.db.transaction.set_autocommit(False)
+        """Lock the database until `commit`. Without `atomic`, SQLite would commit with Django's first savepoint."""
+        self.transaction = django.db.transaction.atomic()
+        self.transaction.__enter__()
 
     def commit(self):
-        django.db.transaction.commit()
-        django.db.transaction.set_autocommit(True)
+        self.transaction.__exit__(None, None, None)
 
     def create(self, name, every=None, after=None, **fields):
         if every:
@@ -133,6 +134,11 @@ class Rows:
 
 
 class Keys:
+    def begin(self):
+        """Do nothing, because RedBeat never writes the definition of an entry back."""
+
+    commit = begin
+
     def create(self, name, every=None, after=None, enabled=True):
         from redbeat.schedules import rrule  # noqa: PLC0415
 

@@ -1,5 +1,6 @@
 """Runs the programs of `strangers/agenda.py`, an app that changes its schedule while it runs."""
 
+import contextlib
 import json
 import os
 import subprocess
@@ -49,6 +50,13 @@ class Agenda:
             self.editor = subprocess.Popen([sys.executable, "-m", "agenda"], env=self.env, cwd=self.folder, **pipes)
         print(json.dumps([action, *arguments, options]), file=self.editor.stdin, flush=True)
         return json.loads(self.editor.stdout.readline())
+
+    @contextlib.contextmanager
+    def transaction(self):
+        """Make edits visible together. Meanwhile, no other process has a lock in the app's database."""
+        self.edit("begin")
+        yield
+        self.edit("commit")
 
     def calls(self, case, since=0):
         *lines, _unfinished = (self.folder / "calls").read_text().split("\n")
