@@ -54,7 +54,14 @@ class Batch:
 
 def update_known(session: Session, now: datetime, batch: Batch) -> None:
     """Update the tasks that the entries already have."""
-    for entry, task in session.execute(entries.locked(batch.source, batch.unsaved)).all():
+    renamed = {item["previous_key"]: key for key, item in batch.unsaved.items() if "previous_key" in item}
+    rows = session.execute(entries.locked(batch.source, [*batch.unsaved, *renamed])).all()
+    taken = {entry.key for entry, _ in rows}
+    for entry, task in rows:
+        if entry.key not in batch.unsaved:
+            if renamed[entry.key] in taken:
+                continue
+            entry.key = renamed[entry.key]
         _follow(session, now, batch, entry, task, is_new=False)
 
 

@@ -54,6 +54,7 @@ class SourceEntrySchema(Schema):
     """A new or changed entry."""
 
     key = Text(1, 255, required=True, **_about("Identifies the entry, even if it is renamed."))
+    previous_key = Text(1, 255, **_about("Its key before a renaming that has changed the key."))
     name = Text(1, 200, required=True, **_about("The name of its task."))
     target = Text(0, 255, required=True, **_about("The target of its task."))
     task = fields.Dict(required=True, allow_none=True, **_about("The other fields of its task. null: it is disabled."))

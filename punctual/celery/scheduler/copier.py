@@ -10,7 +10,7 @@ from typing import Any
 from punctual.celery.scheduler import removals
 from punctual.celery.scheduler.asking import Asker
 from punctual.celery.scheduler.changes import Changes
-from punctual.celery.scheduler.items import Converter, Item
+from punctual.celery.scheduler.items import Converter, Item, without_name
 from punctual.celery.scheduler.lease import Lease, post
 from punctual.celery.scheduler.problems import Problems
 from punctual.celery.scheduler.readers import LastRun, Reader
@@ -50,6 +50,8 @@ class Copier:
         """The entries that have tasks, as Punctual describes them."""
         self.earlier: set[str] = set()
         """The keys of `states` before the present reading."""
+        self.vanished: dict[str, str] = {}
+        """The keys that the present reading has lost, by their calls. In RedBeat, a new name is a new key."""
         self.saved: dict[str, str] = {}
         """The digests that Punctual has accepted, including those of entries that need no task."""
         self.removals = removals.Removals()
@@ -120,10 +122,13 @@ class Copier:
 
     def _read(self) -> list[Item]:
         """Return some entries that differ from their tasks. Nothing here calls Punctual."""
+        if not self.is_settled and all(key in self.changes.keys for key in self.states):
+            self.earlier = set(self.states)  # so that a long first copy also proves the next reading right
         for key in self.changes.poll():
             self.asker.watch(key, is_asked=False)
             self.problems.note(key, None)
-            self.saved.pop(key, None)
+            if digest := self.saved.pop(key, None):
+                self.vanished[without_name(digest)] = key
             self.is_settled = False
         self._write_back()
         self.changes.add(self.problems.take_retries())
@@ -132,6 +137,8 @@ class Copier:
             key = item.fields["key"]
             self.is_settled = False
             self.asker.watch(key, is_asked=item.is_asked)
+            if key not in self.states and item.fields["task"]:
+                self._find_previous_key(item)
             if self.saved.get(key) != item.fields["digest"]:
                 items.append(item)
         # only after all entries are saved, because a new row takes over the task of a deleted one with its name
@@ -141,13 +148,19 @@ class Copier:
             self.asker.ask(self.states, BATCH)
         return items
 
+    def _find_previous_key(self, item: Item) -> None:
+        """Let a renamed entry keep its task. A new task would repeat the runs that are not written back yet."""
+        key = self.vanished.pop(without_name(item.fields["digest"]), None)
+        if key is not None and key not in self.changes.keys:
+            item.fields["previous_key"] = key
+
     def _settle(self) -> None:
-        earlier = {key: self.states[key] for key in self.earlier if key in self.states}
+        # an entry that this reading has added is no proof that the reading is complete
+        added = (self.states.keys() - self.earlier).intersection(self.changes.keys)
+        earlier = {key: state for key, state in self.states.items() if key not in added}
         names = set(self.changes.names.values())
         self.removals = removals.decide(earlier, self.changes.keys, names, is_first=self.is_first)
-        # these were saved and deleted again during this reading
-        self.removals.deleted += [key for key in self.states if key not in earlier and key not in self.changes.keys]
-        self.earlier = set(self.states)
+        self.earlier, self.vanished = set(self.states), {}
         self.is_first, self.is_settled = False, True
 
     def _write_back(self) -> None:
@@ -167,6 +180,9 @@ class Copier:
                 self.saved.pop(key, None)
                 continue
             self.saved[key] = item.fields["digest"]
+            if previous := self.states.pop(item.fields.get("previous_key", ""), None):
+                self.states[key] = previous
+                self.earlier.add(key)
             if item.fields["task"] or key in self.states:
                 facts = {"name": name, "is_static": item.fields["is_static"], "is_missing": False, "is_deleted": False}
                 self.states[key] = {"last_run_at": None} | self.states.get(key, {}) | facts

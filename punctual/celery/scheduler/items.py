@@ -95,7 +95,8 @@ class Converter:
             if clocked_time := getattr(value, "clocked_time", None):
                 return {"type": "once", "at": clocked_time.isoformat()}
             if type(value).__module__.startswith("redbeat."):
-                return redbeat_entries.rule_of(value)
+                # not the present time, because RedBeat also sends a last slot that has just passed
+                return redbeat_entries.rule_of(value, after=last_run_at or datetime.now(UTC))
             return celery_beat.schedule(value, self.app.timezone, last_run_at=last_run_at)
         except Unconvertible:
             return NO_SLOTS
@@ -187,5 +188,15 @@ def _with_digest(fields: Json) -> Json:
     task = fields["task"]
     if task and "anchor" in task["schedule"]:
         task = task | {"schedule": task["schedule"] | {"anchor": None}}
-    text = json.dumps([fields["name"], fields["target"], fields["is_static"], task], sort_keys=True, default=str)
-    return fields | {"digest": hashlib.sha256(text.encode()).hexdigest()[:24]}
+    call = _hash([fields["target"], task])
+    return fields | {"digest": f"{call}.{_hash([fields['name'], fields['is_static']])}"}
+
+
+def without_name(digest: str) -> str:
+    """Return the part of a digest that a renaming does not change."""
+    return digest.partition(".")[0]
+
+
+def _hash(value: Any) -> str:
+    text = json.dumps(value, sort_keys=True, default=str)
+    return hashlib.sha256(text.encode()).hexdigest()[:16]

@@ -42,7 +42,7 @@ class Lease(threading.Thread):
         while not self.stopping.is_set():
             now = time.monotonic()
             if now - self.stepped_at < MAX_STEP_DURATION and now >= self.resting_until:
-                self._renew()
+                self.renew()
             self.stopping.wait(RENEW_INTERVAL)
         if self.is_held:
             with contextlib.suppress(PunctualError):  # it expires anyway
@@ -53,7 +53,7 @@ class Lease(threading.Thread):
         self.resting_until = time.monotonic() + seconds
         self.is_held = False
 
-    def _renew(self) -> None:
+    def renew(self) -> None:
         try:
             lease = self._ask()
         except PunctualError as exc:

@@ -110,7 +110,7 @@ def _task(definition: Any, meta: Any, zone: str) -> tuple[Json, list[str]]:
         case "crontab":
             schedule = celery_beat.schedule(schedules.crontab(**parts), zone)
         case "rrule":
-            schedule = _rule(parts)
+            schedule = _rule(parts, datetime.now(UTC))
         case _:
             raise Unconvertible(f"schedules of the type {kind} are not supported")
     fields, notes = celery_beat.task(entry, schedule)
@@ -119,13 +119,13 @@ def _task(definition: Any, meta: Any, zone: str) -> tuple[Json, list[str]]:
     return fields, notes
 
 
-def rule_of(schedule: Any) -> Json:
-    """Convert an object of RedBeat's class `rrule`. May raise Unconvertible or LeftOut."""
+def rule_of(schedule: Any, after: datetime) -> Json:
+    """Convert an object of RedBeat's class `rrule`. Raise Unconvertible, or LeftOut if no slot follows `after`."""
     from redbeat.decoder import RedBeatJSONEncoder  # noqa: PLC0415 - only an app has such an object
 
     parts = json.loads(json.dumps(schedule, cls=RedBeatJSONEncoder), object_hook=_decode)
     del parts["__type__"]
-    return _rule(parts)
+    return _rule(parts, after)
 
 
 def _decode(value: Json) -> Any:
@@ -138,7 +138,7 @@ def _decode(value: Json) -> Any:
     return datetime(**parts, tzinfo=ZoneInfo(zone) if isinstance(zone, str) else timezone(timedelta(seconds=zone)))
 
 
-def _rule(stored: Json) -> Json:
+def _rule(stored: Json, after: datetime) -> Json:
     """Convert a recurrence rule, which RedBeat stores as the arguments of dateutil's `rrule`."""
     parts = {name: value for name, value in stored.items() if value not in (None, []) and name != "until_tz"}
     if "byeaster" in parts:
@@ -152,7 +152,7 @@ def _rule(stored: Json) -> Json:
         last = max(slots, default=starts).astimezone(UTC)
         parts["until"] = min(last, parts.get("until", last))
         del parts["count"]
-    if "until" in parts and parts["until"] <= datetime.now(UTC):
+    if "until" in parts and parts["until"] <= after:
         raise LeftOut("has ended")
     parts, starts, zone = fixed_offsets.in_zone(parts, starts)
     rule = ";".join(_rule_part(name, value) for name, value in parts.items())
