@@ -17,7 +17,7 @@ class Source(Base):
     name: Mapped[str] = mapped_column(primary_key=True)
     """The label `owner` of its tasks."""
     scope: Mapped[JSON]
-    """The restrictions of the key that created it. Keys with other restrictions cannot use it."""
+    """The restrictions of the key that first had the lease. Keys with other restrictions cannot use it."""
     holder: Mapped[str]
     """The process that has, or last had, the lease."""
     lease_until: Mapped[datetime]
@@ -30,8 +30,9 @@ class Source(Base):
     problem: Mapped[str | None]
     """Describes the entries that cannot be followed."""
     problem_since: Mapped[datetime | None]
+    """While the source is released: since when processes have been waiting for the lease."""
     released_at: Mapped[datetime | None]
-    """When the app's own scheduler took over again. Null while Punctual keeps the time."""
+    """The last request of the app's own scheduler. Null while Punctual keeps the time."""
 
 
 class SourceEntry(Base):

@@ -16,6 +16,7 @@ from app.messages import SYSTEM_PREFIX
 from app.models import Source, SourceEntry, Task
 from app.monitoring import incidents
 from app.shards import sessions
+from app.sources import leases
 from app.tasks import bulk, system_tasks
 from punctual.celery import sending
 
@@ -24,6 +25,9 @@ MAX_SILENCE = timedelta(minutes=2)
 
 PROBLEM_GRACE = timedelta(seconds=10)
 """Time for which an entry may be rejected without an incident, because its queue may not be announced yet."""
+
+MAX_OVERLAP = timedelta(minutes=1)
+"""Time for which a process may wait for the app's own scheduler without an incident, as during a deploy."""
 
 TARGET = f"{SYSTEM_PREFIX}source"
 
@@ -88,13 +92,30 @@ def update_incidents(session: Session, now: datetime) -> int:
 def _find_reasons(session: Session, now: datetime) -> dict[str, str]:
     """Return the problems of the sources, by the names of their system tasks."""
     reasons = {}
-    for source in session.scalars(select(Source).where(Source.released_at.is_(None))).all():
-        if is_silent(source, now):
+    for source in session.scalars(select(Source)).all():
+        if source.released_at is not None:
+            if _has_both_beats(source, now):
+                reasons[f"{SYSTEM_PREFIX}scheduler.{source.name}"] = _describe_both_beats(source)
+        elif is_silent(source, now):
             if has_tasks(session, source.name):
                 reasons[f"{SYSTEM_PREFIX}scheduler.{source.name}"] = _describe_silence(source)
         elif source.problem and source.problem_since and source.problem_since < now - PROBLEM_GRACE:
             reasons[f"{SYSTEM_PREFIX}entries.{source.name}"] = source.problem
     return reasons
+
+
+def _has_both_beats(source: Source, now: datetime) -> bool:
+    """Return whether a process has waited for long, and still waits, for the end of the app's own scheduler."""
+    if source.problem_since is None or source.lease_until < now - leases.MAX_WAITING_GAP:
+        return False
+    return source.lease_until - source.problem_since > MAX_OVERLAP
+
+
+def _describe_both_beats(source: Source) -> str:
+    return (
+        f"The tasks of {source.name} are paused, because a `celery beat` without `-S punctual.celery:Scheduler` runs"
+        " beside the ones with this option. Stop one of the two kinds."
+    )
 
 
 def _describe_silence(source: Source) -> str:

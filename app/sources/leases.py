@@ -1,7 +1,7 @@
 """Lets one process at a time copy a source, and rejects the requests of earlier readings."""
 
 from datetime import datetime, timedelta
-from typing import Any
+from typing import Any, NamedTuple
 
 from sqlalchemy import select
 from sqlalchemy.dialects.postgresql import insert
@@ -13,22 +13,44 @@ from app.models import Source
 
 LEASE_DURATION = timedelta(seconds=4)
 
+RELEASE_DURATION = timedelta(seconds=8)
+"""Time after the last request of the app's own scheduler for which no process gets the lease."""
 
-def renew(session: Session, name: str, process: str, age: timedelta, *, is_leaving: bool) -> Source:
-    """Give the lease to a process that has run for `age`, unless another one has it. May raise Forbidden."""
-    now = db.now(session)
-    values = {"scope": _scope(session), "holder": process, "lease_until": now, "version": 0, "compared_at": now}
-    session.execute(insert(Source).values(name=name, **values).on_conflict_do_nothing())
-    source = lock(session, name)
+MAX_WAITING_GAP = timedelta(seconds=30)
+"""Time without a request for the lease after which no process counts as waiting for the app's own scheduler."""
+
+
+class Lease(NamedTuple):
+    holder: str | None
+    """None while the app's own scheduler runs."""
+    released_at: datetime | None
+
+
+def renew(session: Session, name: str, process: str, *, is_leaving: bool) -> Lease:
+    """Give the lease to a process, unless another one has it or the app's own scheduler runs. May raise Forbidden."""
+    source = _lock_or_create(session, name)
     now = db.now(session)  # after the wait for the lock
-    if source.released_at is not None and now - age <= source.released_at:
-        return source  # during a deploy, this process may outlive the start of the app's own scheduler
-    if source.released_at is not None or (source.holder != process and source.lease_until <= now):
-        source.holder, source.released_at = process, None
+    released_at = source.released_at
+    if released_at is not None and now < released_at + RELEASE_DURATION:
+        _note_waiting(source, now)
+        return Lease(None, released_at)
+    if released_at is not None:
+        source.released_at, source.problem_since, source.compared_at = None, None, now
+    if source.version == 0:  # the app's own scheduler may have created the source with another key
+        source.scope = _scope(session)
+    if released_at is not None or (source.holder != process and source.lease_until <= now):
+        source.holder = process
         source.version += 1
     if source.holder == process:
         source.lease_until = now if is_leaving else now + LEASE_DURATION
-    return source
+    return Lease(source.holder, released_at)
+
+
+def _note_waiting(source: Source, now: datetime) -> None:
+    """Record since when processes have waited for the app's own scheduler, so that an incident can open."""
+    if source.problem_since is None or source.lease_until < now - MAX_WAITING_GAP:
+        source.problem_since = now
+    source.lease_until = now
 
 
 def advance(session: Session, name: str, process: str, version: int | None) -> Source:
@@ -43,9 +65,12 @@ def advance(session: Session, name: str, process: str, version: int | None) -> S
     return source
 
 
-def release(session: Session, now: datetime, name: str) -> None:
-    """Reject all processes that run now, because the app's own scheduler has started."""
-    lock(session, name).released_at = now
+def release(session: Session, name: str) -> None:
+    """Reject all processes for RELEASE_DURATION, because the app's own scheduler is running."""
+    source = _lock_or_create(session, name)
+    if source.released_at is None:
+        source.problem, source.problem_since = None, None
+    source.released_at = db.now(session)
 
 
 def note_reading(source: Source, now: datetime, reading: dict[str, Any]) -> None:
@@ -57,13 +82,20 @@ def note_reading(source: Source, now: datetime, reading: dict[str, Any]) -> None
     source.problem_since = (source.problem_since or now) if source.problem else None
 
 
+def _lock_or_create(session: Session, name: str) -> Source:
+    now = db.now(session)
+    values = {"scope": {}, "holder": "", "lease_until": now, "version": 0, "compared_at": now}
+    session.execute(insert(Source).values(name=name, **values).on_conflict_do_nothing())
+    return lock(session, name)
+
+
 def lock(session: Session, name: str) -> Source:
-    """Lock a source. Raise NotFound, or Forbidden if a key with other restrictions has created it."""
+    """Lock a source. Raise NotFound, or Forbidden if a key with other restrictions follows it."""
     source = session.scalars(select(Source).where(Source.name == name).with_for_update()).one_or_none()
     if source is None:
         raise errors.NotFound("There is no such source.")
     scope = _scope(session)
-    if scope and scope != source.scope:
+    if scope and source.version and scope != source.scope:
         raise errors.Forbidden(
             f"A key with other restrictions follows {name}. Use that key, or another `punctual_owner` in the app."
         )

@@ -134,6 +134,22 @@ def test_edits_have_the_same_effect_as_with_the_apps_own_beat(stack, agenda_with
     assert min(call["at"] for call in calls if call["slot"] is None) >= last_slot + schedule_edits.EVERY
 
 
+def test_punctual_keeps_the_time_only_while_no_ordinary_beat_runs(stack, agenda_with):
+    agenda = agenda_with("overlap", "redbeat")
+    agenda.edit("create", "report", every=1)
+    old_beat = agenda.start("beat")
+    wait_for_calls(agenda, "report")
+
+    agenda.follow()
+    poll(lambda: "standing by until the app's own scheduler" in agenda.log(), within=20, every=0.2)
+    wait_for_calls(agenda, "report", count=2, since=time.time())
+    assert not tasks_of(stack, agenda)
+
+    old_beat.terminate()
+    old_beat.wait(30)
+    poll(lambda: any(call["slot"] for call in agenda.calls("report")), within=20, every=0.2)
+
+
 def test_no_slot_is_lost_or_doubled_while_one_of_two_processes_freezes_or_dies(stack, agenda_with):
     agenda = agenda_with("pair", "subclass")
     agenda.edit("create", "steady", every=1)
@@ -192,7 +208,7 @@ def test_entries_with_own_code_run_in_the_beat_and_plain_ones_without_it(stack, 
 
     follower.kill()
     # the last request of the killed process may still be on its way, until another process has the lease
-    lease = {"process": "test", "age": 0}
+    lease = {"process": "test"}
     poll(lambda: stack.api.post("/sources/code-beat/lease", json=lease).json()["holder"] == "test", every=0.5)
     since = time.time()
     wait_for_calls(agenda, "plain", count=2, since=since)

@@ -78,7 +78,7 @@ BODIES = {
     ("POST", "/runs/bulk/cancel"): {"task_id": NOBODY},
     ("POST", "/runs/bulk/retry"): {"task_id": NOBODY},
     ("PUT", "/limits/x"): {"concurrency": 1, "per_second": None},
-    ("POST", "/sources/x/lease"): {"process": "beat", "age": 1},
+    ("POST", "/sources/x/lease"): {"process": "beat"},
     ("POST", "/sources/x/sync"): {"process": "beat", "version": None},
     ("PUT", "/calendars/x"): {"weekend": ["SUN"]},
     ("PATCH", f"/tasks/{NOBODY}"): {"priority": 1},

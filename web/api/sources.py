@@ -8,7 +8,6 @@ from typing import Any
 from sqlalchemy.orm import Session
 
 from app import db, schemas, shards
-from app.models import Source
 from app.shards import routing
 from app.sources import entries, leases, saving
 from web import auth
@@ -25,14 +24,14 @@ blp = Blueprint("sources", "The schedules of Celery apps. `punctual.celery:Sched
 @blp.arguments(source_schemas.LeaseRequestSchema)
 @blp.response(200, source_schemas.LeaseSchema)
 @blp.error_responses(403)
-def renew_lease(fields: Fields, name: str) -> Source:
+def renew_lease(fields: Fields, name: str) -> Fields:
     """Ask for the right to copy a schedule, or renew it.
 
     One process has it at a time.
     """
     schemas.load(source_schemas.SourceNameSchema(), {"name": name})
     with auth.transaction() as session:
-        return leases.renew(session, name, **fields)
+        return leases.renew(session, name, **fields)._asdict()
 
 
 @blp.view("POST", "/sources/<string:name>/sync")
@@ -73,20 +72,20 @@ def _exchange(fields: Fields, batch: saving.Batch, session: Session, now: dateti
 
 
 @blp.view("POST", "/sources/<string:name>/release")
-@blp.arguments(source_schemas.WrittenSchema)
+@blp.arguments(source_schemas.ReleaseSchema)
 @blp.response(200, source_schemas.ReleasedSchema)
-@blp.error_responses(403, 404)
+@blp.error_responses(403)
 def release(fields: Fields, name: str) -> Fields:
-    """Pause the tasks of a schedule, because the app's own scheduler has started.
+    """Pause the tasks of a schedule, because the app's own scheduler is running.
 
-    They resume when a new process takes the lease.
+    It repeats this request every 2 s. Once it has been silent for 8 s, a process can take the lease and resume them.
     """
     schemas.load(source_schemas.SourceNameSchema(), {"name": name})
     with auth.bulk_transaction() as session:
-        leases.release(session, db.now(session), name)
+        leases.release(session, name)
         shard_bulk.in_each(lambda each, _now: entries.note_written(each, name, fields["written"]))
         more = any(shard_bulk.in_each(partial(entries.pause_released, source=name)))
-        if more or fields["written"]:
+        if more or not fields["with_entries"]:
             return {"more": more, "entries": []}
         states = shard_bulk.in_each(lambda each, _now: entries.describe(each, name, only_news=False))
         return {"more": False, "entries": list(chain(*states))}

@@ -39,15 +39,14 @@ class LeaseRequestSchema(Schema):
     """A process that asks for the lease of a source."""
 
     process = VisibleText(255, required=True, **_about("Its name, which differs after each start."))
-    age = Seconds(0, MAX_AGE, required=True, **_about("Seconds since its start."))
     is_leaving = Boolean(load_default=False, **_about("End its lease now."))
 
 
 class LeaseSchema(Schema):
     """The holder of a lease."""
 
-    holder = fields.String(**_about("The process that may copy the schedule."))
-    released_at = Time(allow_none=True, **_about("When the app's own scheduler took over. Then no process may copy."))
+    holder = fields.String(allow_none=True, **_about("The process that may copy. null: the app's own scheduler runs."))
+    released_at = Time(allow_none=True, **_about("When the app's own scheduler was last seen, until one copies again."))
 
 
 class SourceEntrySchema(Schema):
@@ -76,6 +75,12 @@ class WrittenSchema(Schema):
     """The runs that the app has stored."""
 
     written = _by_key(Integer(0, MAX_COUNT), "The stored counts of runs, by key.")
+
+
+class ReleaseSchema(WrittenSchema):
+    """A request of the app's own scheduler."""
+
+    with_entries = Boolean(load_default=False, **_about("List all entries in the response."))
 
 
 class SyncSchema(WrittenSchema):
@@ -126,4 +131,4 @@ class ReleasedSchema(Schema):
     """The result of a return to the app's own scheduler."""
 
     more = fields.Boolean(**_about("Whether some tasks are not paused yet. Repeat the request for these."))
-    entries = fields.List(fields.Nested(EntryStateSchema), **_about("All entries, once no task is left."))
+    entries = fields.List(fields.Nested(EntryStateSchema), **_about("All entries if asked for, once no task is left."))

@@ -94,6 +94,7 @@ class Copier:
         self.unwritten = {state["key"]: state for state in states if not state["is_written"]}
         self.removals, self.written = removals.Removals(), {}
         self.is_first, self.is_settled = True, False
+        self.converter.released_at = self.lease.released_at
         self.asker.begin(self.states)
         self.changes.begin(self.saved)
 

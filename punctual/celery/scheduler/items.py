@@ -44,6 +44,8 @@ class Converter:
         self.queue = sending.scheduler_queue(self.app.conf.task_default_queue, owner)
         self.additions: dict[str, Json] = {}
         """The fields that the app's code adds to a call. Finding them takes longer than all the rest."""
+        self.released_at: datetime | None = None
+        """Until when the app's own scheduler has sent the calls."""
 
     def convert(self, found: Found) -> Item:
         name = " ".join("".join(each if each.isprintable() else " " for each in found.name).split())
@@ -83,6 +85,8 @@ class Converter:
             last_run_at = datetime.now(UTC) - timedelta(seconds=schedule.get("every", 0))
             if "anchor" in schedule:
                 schedule["anchor"] = last_run_at.isoformat(timespec="milliseconds")
+        if self.released_at and not self.reader.is_shared:  # that scheduler may have had another file
+            last_run_at = max(last_run_at, self.released_at)
         if starts_at and last_run_at <= starts_at:
             last_run_at = starts_at.replace(microsecond=0) - MILLISECOND
         return {"task": task, "last_run_at": last_run_at, "total_run_count": entry.total_run_count or 0}

@@ -7,6 +7,7 @@ import secrets
 import socket
 import threading
 import time
+from datetime import datetime
 from typing import Any
 
 from punctual import _http
@@ -32,9 +33,11 @@ class Lease(threading.Thread):
         self.client = client
         self.owner = owner
         self.process = f"{socket.gethostname()[:200]}:{os.getpid()}:{secrets.token_hex(3)}"
-        self.started_at = self.stepped_at = time.monotonic()
+        self.stepped_at = time.monotonic()
         self.resting_until = 0.0
         self.is_held = False
+        self.released_at: datetime | None = None
+        """Until when the app's own scheduler has sent the calls."""
         self.stopping = threading.Event()
         self.status = ""
 
@@ -59,17 +62,18 @@ class Lease(threading.Thread):
         except PunctualError as exc:
             self._log(logging.WARNING, f"cannot reach the schedule {self.owner} in Punctual, retrying: {exc}")
             return
-        self.is_held = lease["holder"] == self.process and not lease["released_at"]
         if lease["released_at"]:
-            self._log(logging.WARNING, f"the app's own scheduler has taken {self.owner} back; restart to follow it")
+            self.released_at = datetime.fromisoformat(lease["released_at"])
+        self.is_held = lease["holder"] == self.process
+        if lease["holder"] is None:
+            self._log(logging.WARNING, f"standing by until the app's own scheduler of {self.owner} has stopped")
         elif self.is_held:
             self._log(logging.INFO, f"copying the schedule {self.owner} to Punctual")
         else:
             self._log(logging.INFO, f"standing by, because {lease['holder']} copies the schedule {self.owner}")
 
     def _ask(self, *, is_leaving: bool = False) -> Any:
-        age = round(time.monotonic() - self.started_at, 3)
-        return post(self.client, self.owner, "lease", {"process": self.process, "age": age, "is_leaving": is_leaving})
+        return post(self.client, self.owner, "lease", {"process": self.process, "is_leaving": is_leaving})
 
     def _log(self, level: int, status: str) -> None:
         if status != self.status:
@@ -77,6 +81,16 @@ class Lease(threading.Thread):
         self.status = status
 
 
-def post(client: Client, owner: str, action: str, body: Any) -> Any:
+def post(client: Client, owner: str, action: str, body: Any, timeout: float = _http.TIMEOUT) -> Any:
     """Send a request about a source. It has no idempotency key, because Punctual would store each response."""
-    return client.send(_http.Request(method="POST", path=f"/sources/{owner}/{action}", body=body, is_repeatable=False))
+    path = f"/sources/{owner}/{action}"
+    return client.send(_http.Request(method="POST", path=path, body=body, timeout=timeout, is_repeatable=False))
+
+
+def hide_requests() -> None:
+    """Keep these requests out of the log, because httpx would write a line each second."""
+    logging.getLogger("httpx").addFilter(_is_about_other_request)
+
+
+def _is_about_other_request(record: logging.LogRecord) -> bool:
+    return "/api/v1/sources/" not in record.getMessage()

@@ -1,6 +1,5 @@
 """The scheduler that `celery beat` runs: the app's own class, without its clock."""
 
-import logging
 import threading
 from typing import Any
 
@@ -8,7 +7,7 @@ from celery import Celery, beat
 
 from punctual.celery.scheduler import choice, own_calls
 from punctual.celery.scheduler.copier import Copier
-from punctual.celery.scheduler.lease import Lease
+from punctual.celery.scheduler.lease import Lease, hide_requests
 from punctual.client import Client
 from punctual.errors import Misconfigured
 
@@ -54,7 +53,7 @@ class _Following(beat.Scheduler):  # type: ignore[misc]
         if not lazy:
             choice.refuse_unnamed(app)
             self.lease = Lease(_connect(), self.owner)
-            logging.getLogger("httpx").addFilter(_is_about_other_request)
+            hide_requests()
         super().__init__(app, *args, lazy=lazy, **options)
         self.lock_key = None  # RedBeat would let only one process start
         if self.lease:
@@ -105,11 +104,6 @@ class _Following(beat.Scheduler):  # type: ignore[misc]
             for thread in (self.lease, self.caller):
                 thread.join(STOP_TIMEOUT)
         super().close()
-
-
-def _is_about_other_request(record: logging.LogRecord) -> bool:
-    """Keep our requests out of the log, because httpx would write a line each second."""
-    return "/api/v1/sources/" not in record.getMessage()
 
 
 def _connect() -> Client:

@@ -317,7 +317,7 @@ def test_each_process_can_do_its_work_on_the_schedules_of_apps(separate_database
             "INSERT INTO targets (name, queue, signature, documentation, last_seen_at)"
             " VALUES ('t', 'default', '', '', now())"
         )
-    copy = "leases.renew(session, 's', 'p', later - now, is_leaving=False); saving.create(session, now, batch)"
+    copy = "leases.renew(session, 's', 'p', is_leaving=False); saving.create(session, now, batch)"
     assert execute("web", f"{copy}; print(len(entries.describe(session, 's', only_news=False)))") == "1"
     assert execute("worker", "print(app_queues.store(session, ['mail'], []))") == "{'mail'}"
     assert (

@@ -36,7 +36,7 @@ BODIES = {
     "keys.create": {"name": "another", "role": "viewer"},
     "calendars.put": {"weekend": ["SUN"]},
     "limits.put": LIMIT,
-    "sources.renew_lease": {"process": "beat", "age": 0},
+    "sources.renew_lease": {"process": "beat"},
     "sources.sync": {"process": "beat", "version": None},
     "sources.release": {},
     "runs.cancel_many": {"task_id": str(uuid4())},

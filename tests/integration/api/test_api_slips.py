@@ -29,7 +29,7 @@ BODIES = {
     "POST /runs/bulk/cancel": {"state": "pending"},
     "POST /schedules/preview": {"schedule": HOURLY},
     "POST /keys": {"name": "new", "role": "viewer"},
-    "POST /sources/{name}/lease": {"process": "beat", "age": 1},
+    "POST /sources/{name}/lease": {"process": "beat"},
     "POST /sources/{name}/sync": {"process": "beat", "version": None},
 }
 """A valid body for each route that needs one."""

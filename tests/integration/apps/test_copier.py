@@ -13,7 +13,7 @@ from support.stores import GIVEN
 
 from app import db
 from punctual import Client
-from punctual.celery.scheduler import choice
+from punctual.celery.scheduler import choice, way_back
 from punctual.celery.scheduler.copier import Copier
 from punctual.celery.scheduler.lease import Lease
 
@@ -33,7 +33,7 @@ class Follower:
         """Renew the lease, and take steps that each scan the schedule."""
         self.lease.renew()
         for _ in range(times):
-            self.copier.changes.idle_scan_at = 0
+            self.copier.changes.idle_scan_at = self.copier.sync_at = 0
             self.copier.step()
 
 
@@ -126,3 +126,17 @@ def test_a_rule_that_ended_before_it_was_read_gets_a_task_if_it_is_still_due(
     Follower(api, RedBeatScheduler(redbeat_app)).step(2)
 
     assert [datetime.fromisoformat(task["next_run_at"]) for task in tasks().values()] == [now - HOUR] * count
+
+
+def test_tasks_resume_after_the_slots_that_a_beat_with_another_file_has_sent(api, follower, tasks):
+    follower.add("report", last_run_at=datetime.now(UTC) - 1.5 * HOUR)
+    follower.step(2)
+    overdue = datetime.fromisoformat(tasks()["report"]["next_run_at"])
+
+    way_back.Release(api, follower.lease.owner).pause()
+    assert states(tasks) == {"report": "paused"}
+    execute("UPDATE sources SET released_at = released_at - interval '9 seconds'")
+    follower.step(3)
+
+    assert states(tasks) == {"report": "active"}
+    assert datetime.fromisoformat(tasks()["report"]["next_run_at"]) == overdue + HOUR

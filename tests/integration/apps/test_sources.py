@@ -22,8 +22,8 @@ class Process:
         self.client, self.name, self.path = client, name, f"{API}/sources/{source}"
         self.version = None
 
-    def lease(self, age=0, **fields):
-        return self.client.post(f"{self.path}/lease", json={"process": self.name, "age": age} | fields)
+    def lease(self, **fields):
+        return self.client.post(f"{self.path}/lease", json={"process": self.name} | fields)
 
     def send(self, **fields):
         return self.client.post(f"{self.path}/sync", json={"process": self.name, "version": self.version} | fields)
@@ -47,9 +47,12 @@ def execute(statement):
         session.execute(text(statement))
 
 
-def watch():
+def reasons():
+    """Update the incidents of all sources, and return the texts of the open ones."""
     with db.transaction() as session:
         health.update_incidents(session, db.now(session))
+        paused = "SELECT tasks.note FROM incidents JOIN tasks ON tasks.id = task_id WHERE state = 'paused'"
+        return list(session.scalars(text(paused)))
 
 
 @pytest.fixture
@@ -196,18 +199,48 @@ def test_a_repeated_answer_of_is_due_starts_one_run(client, process):
     assert len(client.get(f"{API}/runs").json["items"]) == 1
 
 
-def test_after_the_way_back_only_a_new_process_resumes_the_tasks(client, process, tasks):
+def test_tasks_are_paused_for_as_long_as_the_apps_own_scheduler_runs(client, process, tasks):
     process.sync(entry("report"))
 
-    [state] = client.post(f"{process.path}/release", json={}).json["entries"]
+    [state] = client.post(f"{process.path}/release", json={"with_entries": True}).json["entries"]
 
     assert (state["key"], tasks()["report"]["state"]) == ("report", "paused")
-    assert process.lease(age=60).json["released_at"]
+    execute("UPDATE sources SET released_at = now() + interval '1 hour'")
+    assert process.lease().json["holder"] is Process(client, "later").lease().json["holder"] is None
     assert process.send().status_code == 409
-    later = Process(client, "later")
-    later.lease(age=0)
-    later.sync(entry("report"))
+    execute("UPDATE sources SET released_at = now() - interval '9 seconds'")
+    assert process.lease().json["holder"] == "first"
+    process.version = None
+    process.sync(entry("report"))
     assert tasks()["report"]["state"] == "active"
+
+
+def test_the_first_process_waits_for_the_apps_own_scheduler_whatever_key_that_has(app, client, make_key):
+    process = Process(signed_in(app, make_key("editor", labels={"team": "billing"})["key"]))
+    client.post(f"{process.path}/release", json={})
+    execute("UPDATE sources SET released_at = released_at + interval '1 hour'")
+    assert process.lease().json["holder"] is None
+
+    execute("UPDATE sources SET released_at = now() - interval '9 seconds'")
+
+    assert process.lease().json["holder"] == "first"
+    other = signed_in(app, make_key("editor", labels={"team": "sales"})["key"])
+    assert other.post(f"{process.path}/release", json={}).status_code == 403
+
+
+def test_an_incident_is_open_while_both_kinds_of_beat_run_for_longer_than_a_deploy(client, process):
+    process.sync(entry("report"))
+    client.post(f"{process.path}/release", json={})
+    execute("UPDATE sources SET released_at = now() + interval '1 hour'")
+    process.lease()
+    assert reasons() == []
+
+    execute("UPDATE sources SET problem_since = problem_since - interval '61 seconds'")
+    [reason] = reasons()
+    assert "Stop one of the two kinds" in reason
+
+    execute("UPDATE sources SET lease_until = lease_until - interval '31 s', problem_since = now() - interval '1 hour'")
+    assert reasons() == []
 
 
 def test_a_restricted_key_labels_its_tasks_and_cannot_use_the_source_of_another(app, make_key, process, tasks):
@@ -222,12 +255,6 @@ def test_a_restricted_key_labels_its_tasks_and_cannot_use_the_source_of_another(
 
 
 def test_silence_and_rejected_entries_open_incidents_that_end_with_their_cause(client, browser, process, tasks):
-    def reasons():
-        watch()
-        with db.transaction() as session:
-            paused = "SELECT tasks.note FROM incidents JOIN tasks ON tasks.id = task_id WHERE state = 'paused'"
-            return list(session.scalars(text(paused)))
-
     process.sync(entry("report"), reading={"age": 0, "problem": "1 entry cannot be followed."})
     page = f"/tasks/{tasks()['report']['id']}"
     assert reasons() == []

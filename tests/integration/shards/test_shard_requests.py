@@ -269,7 +269,7 @@ def test_the_schedule_of_an_app_takes_over_and_changes_tasks_in_each_shard(clien
     entries = [
         {"key": name, "name": name, "target": "debug.echo", "task": task, "digest": "d"} for name in names(client)
     ]
-    client.post(f"{source}/lease", json=process | {"age": 0})
+    client.post(f"{source}/lease", json=process)
 
     new = entries[0] | {"key": "new", "name": "new"}
     synced = client.post(f"{source}/sync", json=process | {"version": None, "entries": [*entries, new]}).json
