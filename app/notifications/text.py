@@ -9,6 +9,7 @@ from zoneinfo import ZoneInfo
 
 from app import redaction
 from app.enums import Notified
+from app.messages import SYSTEM_PREFIX
 from app.notifications import digest
 from app.schedules import timezones
 
@@ -18,7 +19,13 @@ Notice = Mapping[str, Any]
 MAX_NAME = 120
 """Characters of a task's name in a subject."""
 
-SUBJECTS = {"failed": "failed", "late": "is late", "missed": "missed {slots}", "paused": "is paused"}
+SUBJECTS = {
+    "failed": "failed",
+    "late": "is late",
+    "missed": "missed {slots}",
+    "paused": "is paused",
+    "system": "has a problem",
+}
 """The text after the name of a task in a subject, by kind of incident."""
 
 GROUP_SUBJECTS = {"failed": "failed", "late": "are late", "missed": "missed slots", "paused": "are paused"}
@@ -29,6 +36,7 @@ REMINDER_SUBJECTS = {
     "late": "is still late",
     "missed": "still misses slots",
     "paused": "is still paused",
+    "system": "still has a problem",
 }
 """The text after the name of a task in the subject of a reminder, by kind of incident."""
 
@@ -37,6 +45,7 @@ OPENED_TEXTS = {
     "late": "a run did not start within 10 s of its slot",
     "missed": "slots passed without a run",
     "paused": "Punctual paused the task; resume it when the cause is fixed",
+    "system": "Punctual found a problem",
 }
 """The text after the name of a task in the body of a mail, for an open incident of each kind."""
 CLOSED_TEXTS = {
@@ -44,6 +53,7 @@ CLOSED_TEXTS = {
     "late": "runs start on time again, or no run is waiting",
     "missed": "slots fire on time again",
     "paused": "the task was resumed",
+    "system": "the problem has ended",
 }
 """The text after the name of a task in the body of a mail, for a closed incident of each kind."""
 
@@ -177,7 +187,7 @@ def _headline(notice: Notice) -> str:
     if notice["total"] > 1:
         return f"Reminder: {_news(notice)}"
     [incident] = notice["incidents"]
-    return f"Reminder: {single_line(incident['task_name'], MAX_NAME)} {REMINDER_SUBJECTS[incident['kind']]}"
+    return f"Reminder: {single_line(incident['task_name'], MAX_NAME)} {REMINDER_SUBJECTS[_kind(incident)]}"
 
 
 def _news(notice: Notice) -> str:
@@ -196,10 +206,17 @@ def _by_count(kinds: Mapping[str, int]) -> Sequence[tuple[str, int]]:
     return sorted(kinds.items(), key=lambda pair: (-pair[1], pair[0]))
 
 
+def _kind(incident: Notice) -> str:
+    """Return the key of an incident's texts. A system task is paused only to show a problem, and nobody resumes it."""
+    if incident["kind"] == "paused" and incident["task_name"].startswith(SYSTEM_PREFIX):
+        return "system"
+    return str(incident["kind"])
+
+
 def _summary(incident: Notice) -> str:
     slots = "a slot" if incident["occurrences"] == 1 else f"{incident['occurrences']:,} slots"
     again = " again" if incident["reopened"] else ""
-    return SUBJECTS[incident["kind"]].format(slots=slots) + again
+    return SUBJECTS[_kind(incident)].format(slots=slots) + again
 
 
 def _summary_of_cause(incident: Notice) -> str:
@@ -226,7 +243,7 @@ def _about_cause(group: Sequence[Notice], notice: Notice, site_url: str) -> _Par
 def _about_incident(incident: Notice, notice: Notice, site_url: str) -> _Paragraph:
     name, links = single_line(incident["task_name"]), _links(incident, notice, site_url)
     if _is_closed(notice):
-        return _Paragraph(f"{name}: {CLOSED_TEXTS[incident['kind']]}", _past_facts(incident), links)
+        return _Paragraph(f"{name}: {CLOSED_TEXTS[_kind(incident)]}", _past_facts(incident), links)
     facts = {"since": _time(incident, "opened_at")}
     if incident["scheduled_for"]:
         facts["slot"] = _time(incident, "scheduled_for")
@@ -234,7 +251,7 @@ def _about_incident(incident: Notice, notice: Notice, site_url: str) -> _Paragra
         facts["times"] = f"{incident['occurrences']:,}"
     if incident["why"]:
         facts["why"] = single_line(redaction.without_secrets(incident["why"]))
-    return _Paragraph(f"{name}: {OPENED_TEXTS[incident['kind']]}", facts, links)
+    return _Paragraph(f"{name}: {OPENED_TEXTS[_kind(incident)]}", facts, links)
 
 
 def _past_facts(incident: Notice) -> dict[str, str]:

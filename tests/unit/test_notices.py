@@ -186,6 +186,7 @@ def test_times_are_in_the_zone_of_the_schedule(zone, time):
         (row(kind="missed"), Notified.OPENED, "task-1 missed a slot"),
         (row(kind="missed", occurrences=1204), Notified.OPENED, "task-1 missed 1,204 slots"),
         (row(kind="paused"), Notified.OPENED, "task-1 is paused"),
+        (row(kind="paused", task_name="punctual.entries.a"), Notified.OPENED, "punctual.entries.a has a problem"),
         (row(closed_at=NOW), Notified.CLOSED, "task-1 recovered"),
     ],
 )
