@@ -19,6 +19,7 @@ STORE, NAME, FOLDER = os.environ["AGENDA_STORE"], os.environ["AGENDA_NAME"], Pat
 
 app = Celery(NAME, broker=os.environ["AGENDA_BROKER"])
 app.conf.update(task_default_queue="agenda", control_exchange="agenda", beat_max_loop_interval=1)
+app.conf.punctual_owner = f"{NAME}-beat"
 app.conf.beat_schedule_filename = str(FOLDER / f"{NAME}.beat")
 punctual.celery.connect(app)
 

@@ -66,3 +66,19 @@ def test_a_crontab_with_its_own_is_due_is_asked(convert):
 
     assert convert(schedule=LastDay(0, 18)).is_asked
     assert not convert(schedule=schedules.crontab(0, 18)).is_asked
+
+
+@pytest.mark.parametrize(
+    ("settings", "owner"),
+    [
+        ({}, "tasks-beat"),
+        ({"task_default_queue": "tasks"}, "tasks-beat"),
+        ({"task_default_queue": "billing"}, "tasks-billing-beat"),
+        ({"task_default_queue": "billing", "punctual_owner": "billing"}, "billing"),
+    ],
+)
+def test_apps_with_the_same_name_get_different_owners_from_their_queues(settings, owner):
+    app = Celery("tasks", set_as_current=False)
+    app.conf.update(settings)
+
+    assert choice.owner(app) == owner

@@ -20,9 +20,15 @@ log = logging.getLogger(__name__)
 
 
 def owner(app: Celery) -> str:
-    """Return the name of the app's schedule in Punctual."""
-    name = app.conf.get("punctual_owner") or f"{app.main or 'celery'}-beat"
-    return re.sub(r"[^\w.\-]", "-", str(name), flags=re.ASCII)[:100]
+    """Return the name of the app's schedule in Punctual.
+
+    It includes the default queue, because names such as `tasks` are common, and apps on one broker have own queues.
+    """
+    name = app.main or "celery"
+    if app.conf.task_default_queue not in {"celery", name}:
+        name = f"{name}-{app.conf.task_default_queue}"
+    chosen = app.conf.get("punctual_owner") or f"{name}-beat"
+    return re.sub(r"[^\w.\-]", "-", str(chosen), flags=re.ASCII)[:100]
 
 
 def configured_class(app: Celery) -> type:
