@@ -124,11 +124,15 @@ def test_edits_have_the_same_effect_as_with_the_apps_own_beat(stack, agenda_with
     follower.terminate()
     follower.wait(30)
     wait_for_calls(moved, "last")
+    if store == "django":  # disabling the one-time row must not make its beat send this one twice
+        moved.edit("create", "overdue", every=3600, last_run_at="2020-01-01T00:00:00Z")
     moved.start("beat")
     poll(lambda: [call["slot"] for call in moved.calls("unchanged")].count(None) >= 2, within=20, every=0.2)
 
     assert "active" not in {task["state"] for task in tasks_of(stack, moved).values()}
     assert len(moved.calls("last")) == len(moved.calls("one-time")) == 1
+    if store == "django":
+        assert len(wait_for_calls(moved, "overdue")) == 1
     calls = moved.calls("unchanged")
     last_slot = max(call["slot"] or 0 for call in calls)
     assert min(call["at"] for call in calls if call["slot"] is None) >= last_slot + schedule_edits.EVERY

@@ -35,7 +35,10 @@ def release(scheduler: Any) -> None:
     atexit.register(thread.note_end)
     if states:
         log.warning("paused the tasks of %s in Punctual, because this beat sends their calls again", thread.owner)
-        _write_back(scheduler, thread.client, thread.owner, states)
+        try:
+            _write_back(scheduler, thread.client, thread.owner, states)
+        finally:
+            _reload(scheduler)
 
 
 class Release(threading.Thread):
@@ -87,11 +90,16 @@ class Release(threading.Thread):
 
 
 def _write_back(scheduler: Any, client: Client, owner: str, states: list[Json]) -> None:
-    if hasattr(scheduler, "Model"):
-        scheduler._initial_read = True  # noqa: SLF001 - django-celery-beat has loaded its rows before this signal
     reader = choice.reader(scheduler, type(scheduler))
     states = [state for state in states if not state["is_written"] or not reader.is_shared]
     for start in range(0, len(states), BATCH):
         batch = states[start : start + BATCH]
         reader.write(last_runs(batch))
         post(client, owner, "release", {"written": {state["key"]: state["total_run_count"] for state in batch}})
+
+
+def _reload(scheduler: Any) -> None:
+    """Let django-celery-beat load its rows again, because it has loaded them before the runs were written."""
+    if hasattr(scheduler, "Model"):
+        scheduler.schedule_changed()  # if it noticed our edits within its first tick, it would send a due row twice
+        scheduler._initial_read = True  # noqa: SLF001 - it has no public way
