@@ -78,7 +78,7 @@ def note_reading(source: Source, now: datetime, reading: dict[str, Any]) -> None
     source.error = reading["error"]
     if reading["error"] is None:
         source.compared_at = now - reading["age"]
-    source.problem = reading["problem"]
+    source.problem = reading.get("problem", source.problem)
     source.problem_since = (source.problem_since or now) if source.problem else None
 
 

@@ -4,12 +4,12 @@ Pass the entries to `update_known`, then to `adopt`, each in all shards. `create
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import exists, insert, select
+from sqlalchemy import exists, func, insert, or_, select
 from sqlalchemy.orm import Session
 
 from app import errors, json_values, models, queries, schemas
@@ -17,6 +17,7 @@ from app.access import actors
 from app.dispatch import planning
 from app.enums import IN_USE, TaskState
 from app.models import SourceEntry, Task
+from app.schedules import policies
 from app.sources import entries
 from app.tasks import arguments, bulk, calendars, columns, lifecycle
 from app.tasks.one_time import is_one_time
@@ -32,6 +33,7 @@ MANAGED_FIELDS = (
 
 REJECTED_NOTE = "Its entry in the app cannot be followed."
 
+_OWN_NOTES = frozenset({entries.DISABLED_NOTE, entries.RELEASED_NOTE, REJECTED_NOTE})
 _REJECTIONS = (errors.Invalid, errors.Conflict, errors.Forbidden)
 _SCHEMA = schemas.TaskSchema()
 
@@ -56,6 +58,7 @@ def update_known(session: Session, now: datetime, batch: Batch) -> None:
     """Update the tasks that the entries already have."""
     renamed = {item["previous_key"]: key for key, item in batch.unsaved.items() if "previous_key" in item}
     rows = session.execute(entries.locked(batch.source, [*batch.unsaved, *renamed])).all()
+    _free_names(session, now, batch, rows)
     taken = {entry.key for entry, _ in rows}
     for entry, task in rows:
         if entry.key not in batch.unsaved:
@@ -63,6 +66,16 @@ def update_known(session: Session, now: datetime, batch: Batch) -> None:
                 continue
             entry.key = renamed[entry.key]
         _follow(session, now, batch, entry, task, is_new=False)
+
+
+def _free_names(session: Session, now: datetime, batch: Batch, rows: Sequence[Any]) -> None:
+    """Rename the tasks whose names other entries need, because two entries may have swapped them."""
+    keys_by_name = {item["name"]: key for key, item in batch.unsaved.items()}
+    for entry, task in rows:
+        item = batch.unsaved.get(entry.key)
+        if item and item["name"] != task.name and task.name in keys_by_name and task.state in IN_USE:
+            with _rejecting(session, batch, []):
+                lifecycle.change(session, now, task.id, {"name": f"{item['name'][:150]} ({task.id})"})
 
 
 def adopt(session: Session, now: datetime, batch: Batch) -> None:
@@ -73,8 +86,8 @@ def adopt(session: Session, now: datetime, batch: Batch) -> None:
         item = batch.unsaved[key]
         is_ours = entry is not None and entry.source == batch.source
         is_imported = entry is None and task.target == item["target"]
-        has_replaced = task.labels.get(bulk.OWNER) == batch.source
-        if task.state == TaskState.COMPLETED and (has_replaced or not is_imported):
+        is_labelled = task.labels.get(bulk.OWNER) == batch.source
+        if task.state == TaskState.COMPLETED and (is_labelled or not is_imported):
             continue  # its name is free
         if not is_ours and not is_imported:
             if item["task"] is not None:
@@ -86,7 +99,8 @@ def adopt(session: Session, now: datetime, batch: Batch) -> None:
         else:
             entry.key = key
             _count_from(entry, task, item)
-        _follow(session, now, batch, entry, task, is_new=is_imported)
+        # an export from another server has the label, and its pauses still apply
+        _follow(session, now, batch, entry, task, is_new=is_imported and not is_labelled)
 
 
 def create(session: Session, now: datetime, batch: Batch) -> None:
@@ -130,7 +144,7 @@ def _follow(session: Session, now: datetime, batch: Batch, entry: SourceEntry, t
     needs_task = False
     with _rejecting(session, batch, [key]):
         if item["task"] is None:
-            _disable(session, now, task)
+            _disable(session, now, task, replaces_pause=is_new)
         else:
             definition = _load(session, batch.source, item)
             needs_task = _is_spent(now, entry, task, definition)
@@ -187,8 +201,15 @@ def _count_from(entry: SourceEntry, task: Task, item: Fields) -> None:
     entry.written_count = item["total_run_count"]
 
 
-def _disable(session: Session, now: datetime, task: Task, note: str = entries.DISABLED_NOTE) -> None:
-    if task.state == TaskState.ACTIVE or (task.state == TaskState.PAUSED and task.note != note):
+def _disable(
+    session: Session, now: datetime, task: Task, note: str = entries.DISABLED_NOTE, *, replaces_pause: bool = False
+) -> None:
+    """Pause a task. A person's pause without an end stays as it is, so that the app cannot end it."""
+    if task.state == TaskState.PAUSED:
+        is_replaceable = replaces_pause or task.note in _OWN_NOTES or task.maintenance or task.resumes_at
+        if task.note == note or not is_replaceable:
+            return
+    if task.state in IN_USE:
         lifecycle.pause_all(session, now, [task], note)
 
 
@@ -225,12 +246,16 @@ def _build(session: Session, now: datetime, definition: Fields) -> Task:
 def _continue_after(task: Task, now: datetime, last_run_at: datetime | None) -> bool:
     """Set the slot that follows the app's last run. Return whether there is one.
 
-    If it has passed, the catch-up policy runs the entry once, as a restarted `celery beat` does.
+    Of the slots that have passed, only the newest counts, because a restarted `celery beat` sends one call.
     """
     if is_one_time(task.schedule):
         columns.set_next_slot(task, now)
-    else:
-        task.next_run_at = planning.timetable(task, now).next_after(last_run_at or now)
+        return task.next_run_at is not None
+    timetable = planning.timetable(task, now)
+    task.next_run_at = timetable.next_after(last_run_at or now)
+    if task.next_run_at is not None and task.next_run_at < now:
+        with suppress(errors.TooSlow):  # the catch-up policy then decides
+            task.next_run_at = max(policies.newest_slots(timetable, task.next_run_at, now, 1), default=task.next_run_at)
     return task.next_run_at is not None
 
 
@@ -265,22 +290,31 @@ def _find_earlier(session: Session, batch: Batch) -> dict[str, Any]:
         return {}
     by_name = queries.ids_by_name(session, [item["name"] for item in items])
     found = {item["key"]: by_name[item["name"]] for item in items if item["name"] in by_name}
+    # a disabled entry comes without its arguments
+    unmatched = {item["name"]: item for item in items if item["key"] not in found and item["task"] is not None}
+    if not unmatched:
+        return found
+    names_by_length: dict[int, list[str]] = {}
+    for name in unmatched:
+        names_by_length.setdefault(len(name), []).append(name)
     query = select(Task.id, Task.name, Task.target, Task.args, Task.kwargs).where(
-        Task.target.in_({item["target"] for item in items}),
+        Task.target.in_({item["target"] for item in unmatched.values()}),
+        or_(*(func.right(Task.name, length).in_(names) for length, names in names_by_length.items())),
         Task.call_id.is_(None),
         models.is_in_use(Task),
         ~Task.labels.contains({bulk.OWNER: batch.source}),
         ~exists().where(SourceEntry.task_id == Task.id),
     )
+    taken = set(found.values())
     for task in session.execute(query).all():
-        for item in items:
-            if task.name.endswith(item["name"]) and _has_call(item, task) and task.id not in found.values():
-                found.setdefault(item["key"], task.id)
+        for length in sorted(names_by_length, reverse=True):  # "daily report" before "report"
+            item = unmatched.get(task.name[-length:])
+            if item and item["key"] not in found and task.id not in taken and _has_call(item, task):
+                found[item["key"]] = task.id
+                taken.add(task.id)
     return found
 
 
 def _has_call(item: Fields, task: Any) -> bool:
     call = item["task"]
-    if call is None:  # a disabled entry comes without its arguments
-        return False
     return (item["target"], call.get("args", []), call.get("kwargs", {})) == (task.target, task.args, task.kwargs)

@@ -68,7 +68,7 @@ class ReadingSchema(Schema):
 
     age = Seconds(0, MAX_AGE, required=True, **_about("Seconds since it began."))
     error = Text(1, 200, allow_none=True, load_default=None, **_about("The type of its exception, if it failed."))
-    problem = Text(1, 1000, allow_none=True, load_default=None, **_about("The entries that cannot be followed."))
+    problem = Text(1, 1000, allow_none=True, **_about("The entries that cannot be followed. Omitted: not yet known."))
 
 
 class WrittenSchema(Schema):

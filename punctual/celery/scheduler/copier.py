@@ -115,7 +115,9 @@ class Copier:
             return
         missing = [state["name"] for state in self.states.values() if state["is_missing"]]
         problem = self.problems.describe(self.lease.owner, self.changes.names, self.asker.problems, missing)
-        reading = {"age": round(time.monotonic() - self.changes.scanned_at, 3), "problem": problem}
+        reading: Json = {"age": round(time.monotonic() - self.changes.scanned_at, 3)}
+        if problem or not self.is_first:  # otherwise a new holder would close the incident of its predecessor
+            reading["problem"] = problem
         response = self._post(request | {"written": self.written, "reading": reading})
         self.sync_at, self.written = time.monotonic() + SYNC_INTERVAL, {}
         self._note_saved(items, request, response["problems"])

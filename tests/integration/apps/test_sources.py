@@ -155,6 +155,46 @@ def test_a_new_task_continues_after_the_last_run_of_the_app(process, tasks):
     assert datetime.fromisoformat(tasks()["report"]["next_run_at"]) == last + timedelta(hours=1)
 
 
+def test_an_overdue_entry_has_one_slot_to_catch_up(process, tasks):
+    """The catch-up policy alone would run all slots of the last 10 s, and one before them."""
+    began = datetime.now(UTC).replace(microsecond=0)
+    last = (began - timedelta(seconds=62)).isoformat()
+
+    process.sync(entry("report", last_run_at=last, schedule={"type": "interval", "every": 10, "anchor": last}))
+
+    assert datetime.fromisoformat(tasks()["report"]["next_run_at"]) >= began - timedelta(seconds=2)
+
+
+def test_two_entries_can_swap_their_names(process, tasks):
+    process.sync(entry("1", name="a"), entry("2", name="b"))
+    before = tasks()
+
+    assert process.sync(entry("1", name="b"), entry("2", name="a"))["problems"] == {}
+
+    assert (tasks()["a"]["id"], tasks()["b"]["id"]) == (before["b"]["id"], before["a"]["id"])
+
+
+def test_a_pause_by_hand_outlasts_the_disabling_and_enabling_of_its_entry(client, process, tasks):
+    process.sync(entry("report"))
+    client.post(f"{API}/tasks/{tasks()['report']['id']}/pause", json={"note": "by hand"})
+
+    process.sync(entry("report", is_enabled=False))
+    process.sync(entry("report"))
+
+    assert (tasks()["report"]["state"], tasks()["report"]["note"]) == ("paused", "by hand")
+
+
+def test_a_pause_by_hand_outlasts_the_move_to_another_server(client, process, register, tasks):
+    """An export has the label and the state of a task, but not its entry."""
+    for name, note in {"report": "by hand", "mail": "Disabled in the app."}.items():
+        task = register(name=name, labels={"owner": "shop-beat"})
+        client.post(f"{API}/tasks/{task['id']}/pause", json={"note": note})
+
+    process.sync(entry("report"), entry("mail"))
+
+    assert {name: task["state"] for name, task in tasks().items()} == {"report": "paused", "mail": "active"}
+
+
 def test_a_finished_one_time_entry_runs_again_only_after_it_was_enabled_again(process, tasks):
     once = entry("once", schedule={"type": "once", "at": "2020-01-01T00:00:00Z"})
     process.sync(once)
@@ -273,7 +313,9 @@ def test_silence_and_rejected_entries_open_incidents_that_end_with_their_cause(c
     assert "punctual.scheduler.shop-beat" in incidents
     assert '/resume"' not in incidents, "nobody can resume a system task"
 
-    process.sync(reading={"age": 0})
+    process.sync(reading={"age": 0})  # a new holder does not know the rejected entries yet
+    assert reasons() == ["1 entry cannot be followed."]
+    process.sync(reading={"age": 0, "problem": None})
     assert reasons() == []
 
 
