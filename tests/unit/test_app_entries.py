@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from celery import Celery, beat, schedules
 
-from punctual.celery.scheduler import choice, items, removals
+from punctual.celery.scheduler import choice, items, own_calls, removals
 from punctual.celery.scheduler.removals import Removals
 
 
@@ -82,3 +82,17 @@ def test_apps_with_the_same_name_get_different_owners_from_their_queues(settings
     app.conf.update(settings)
 
     assert choice.owner(app) == owner
+
+
+def test_the_scheduler_sends_no_entry_for_a_run_of_another_target():
+    """Anybody who may create a task can give it the key of an entry as a header."""
+    app = Celery("shop", broker="memory://", set_as_current=False)
+    app.conf.beat_schedule = {"refund": {"task": "shop.refund", "schedule": 60}}
+    scheduler = beat.Scheduler(app)
+    sent = []
+    scheduler.apply_entry = sent.append
+    caller = own_calls.OwnCaller(scheduler, choice.reader(scheduler, beat.Scheduler), "beat")
+
+    error = caller._apply(app, {"target": "shop.mail", "options": {"headers": {"beat_entry": "refund"}}})
+
+    assert (sent, str(error)) == ([], "The entry in the app now has another target.")

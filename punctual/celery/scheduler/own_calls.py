@@ -37,6 +37,8 @@ class OwnCaller(Caller):
             return LookupError("The app no longer has this entry.")
         if found.error:
             return found.error
+        if found.target != fields["target"]:  # the call would belong to no run, and bypass the restrictions of a key
+            return LookupError("The entry in the app now has another target.")
         self.scheduler.sending_error = None
         self.scheduler.apply_entry(found.entry)
         return self.scheduler.sending_error  # type: ignore[no-any-return]
