@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 from uuid import UUID, uuid4
 
 import pytest
-from sqlalchemy import text
+from sqlalchemy import delete, text
 from support.callers import Caller
 from support.incident_rows import report_delay
 from support.stores import ROOT
@@ -14,6 +14,7 @@ from support.stores import ROOT
 from app import db
 from app.dispatch import outbox, wakeup
 from app.enums import Role
+from app.models import Source
 from app.tasks import lifecycle
 from web import auth
 
@@ -89,6 +90,8 @@ def test_each_call_is_allowed_exactly_for_the_roles_of_its_rule(app, make_key, r
         task = register(**TEAM)
         client.put("/api/v1/limits/crm", json=LIMIT)
         client.put("/api/v1/calendars/crm", json={"weekend": []})
+        with db.transaction() as session:  # an earlier call has released the source
+            session.execute(delete(Source))
         caller.call("POST", "/api/v1/sources/crm/lease", json=BODIES["sources.renew_lease"])
         run = client.post(f"/api/v1/tasks/{task['id']}/run").json
         if endpoint == "tasks.unskip":
