@@ -207,7 +207,7 @@ def _by_count(kinds: Mapping[str, int]) -> Sequence[tuple[str, int]]:
 
 
 def _kind(incident: Notice) -> str:
-    """Return the key of an incident's texts. A system task is paused only to show a problem, and nobody resumes it."""
+    """Return the key of an incident's texts. A system task is paused only to show a problem, and cannot be resumed."""
     if incident["kind"] == "paused" and incident["task_name"].startswith(SYSTEM_PREFIX):
         return "system"
     return str(incident["kind"])
