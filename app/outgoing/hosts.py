@@ -78,7 +78,7 @@ class Host:
 
 
 class Hosts:
-    """The hosts of one event loop, by `route.authority`. A host is forgotten when its connections have expired.
+    """The hosts of one event loop, by `messages.authority`. A host is forgotten when its connections have expired.
 
     A busy loop reads answers late, so libcurl's times would make a quick host look slow. Here a call counts as
     unanswered only until the latest check that found no answer.
@@ -115,11 +115,15 @@ class Hosts:
         if not host.calls:
             host.expires_at = max(time.monotonic() + IDLE_TIMEOUT, host.http1_until)
 
-    def answer_time(self, name: str) -> float:
-        """Return the seconds that a host took for its latest call, or has taken for its oldest one if that is more."""
+    def answer_time(self, name: str) -> float | None:
+        """Return the seconds that a host took for its latest call, or has taken for its oldest one if that is more.
+
+        Return None for an unknown host.
+        """
         host = self._find(name)
-        if host is None:
-            return 0.0
+        return None if host is None else self.time_of(host)
+
+    def time_of(self, host: Host) -> float:
         oldest = next(iter(host.awaited.values()), math.inf)
         return max(host.last_answer_time, self._checked_at - oldest)
 

@@ -39,7 +39,7 @@ class Client:
     def __init__(self) -> None:
         self._transfers = Transfers()
         self.hosts = Hosts(self._transfers.read)
-        self._pace = Pace()
+        self._pace = Pace(self.hosts.time_of)
         self._idle: list[Handle] = []
         self._addresses: dict[tuple[str, int], tuple[float, asyncio.Future[list[str]]]] = {}
         self._prune_at = 0.0
@@ -213,10 +213,10 @@ def shared_client() -> Client:
     return _shared[loop]
 
 
-def answer_time(host: str) -> float:
+def answer_time(host: str) -> float | None:
     """Return the seconds that a host keeps the running loop's calls waiting, see `Hosts.answer_time`."""
     client = _shared.get(asyncio.get_running_loop())
-    return client.hosts.answer_time(host) if client else 0.0
+    return client.hosts.answer_time(host) if client else None
 
 
 def _offers_http2(request: Request, host: Host) -> bool:

@@ -6,11 +6,24 @@ these need more connections. Here a call waits until a connection is free, or un
 
 import asyncio
 import time
+from collections.abc import Callable
 
 from app.outgoing.hosts import Host
 
 MIN_PER_SECOND = 50
 """New connections per second on a loop with long steps. Otherwise each step opens one, so an idle loop hardly waits."""
+
+WAIT_IN_STEPS = 20
+"""A host gets another connection if its calls would otherwise wait for more than this number of the loop's steps."""
+
+MAX_WAIT = 2.0
+"""Seconds that these steps count at most."""
+
+HALF_LIFE = 0.1
+"""Seconds after which a long step counts half, because a busy loop also has short ones."""
+
+CHECK_INTERVAL = 0.005
+"""Seconds between two checks while no host needs a connection."""
 
 FIRST_CONNECTION_TIMEOUT = 1.0
 """Seconds for which calls wait for the first handshake with a host, which shows whether they can share a connection."""
@@ -19,8 +32,12 @@ FIRST_CONNECTION_TIMEOUT = 1.0
 class Pace:
     """The new connections of one event loop. Hosts take turns, and no turn waits for the handshake of another host."""
 
-    def __init__(self) -> None:
+    def __init__(self, answer_time: Callable[[Host], float]) -> None:
         self._loop = asyncio.get_running_loop()
+        self._answer_time = answer_time
+        self._step_time = 0.0
+        """The seconds of the longest recent step."""
+        self._measured_at = time.monotonic()
         self._queue: dict[Host, None] = {}
         """The hosts with waiting calls, in the order of their turns."""
 
@@ -48,15 +65,33 @@ class Pace:
         host.turns.append(turn)
         await turn
 
-    def _step(self, previous_at: float) -> None:
+    def _step(self, due_at: float) -> None:
         now = time.monotonic()
-        count = max(1, int((now - previous_at) * MIN_PER_SECOND))
-        while self._queue and count:
+        faded = self._step_time * 0.5 ** ((now - self._measured_at) / HALF_LIFE)
+        self._step_time, self._measured_at = max(faded, now - due_at), now
+        if self._open(max(1, int((now - due_at) * MIN_PER_SECOND))):
+            self._loop.call_soon(self._step, now)
+        elif self._queue:
+            self._loop.call_later(CHECK_INTERVAL, self._step, now + CHECK_INTERVAL)
+
+    def _open(self, count: int) -> bool:
+        """Let up to so many calls open a connection. Return whether further ones may need that at once."""
+        declined = 0
+        while count and declined < len(self._queue):
             host = next(iter(self._queue))
             del self._queue[host]
-            if host.wake():
+            if not self._needs_connection(host):
+                declined += bool(host.turns)
+            elif host.wake():
                 count -= 1
             if host.turns:
                 self._queue[host] = None
-        if self._queue:
-            self._loop.call_soon(self._step, now)
+        return bool(self._queue) and not count
+
+    def _needs_connection(self, host: Host) -> bool:
+        """Return False if the calls wait for the loop rather than for the host, which a handshake would only worsen."""
+        if not host.awaited:
+            return True
+        one_call = self._answer_time(host) + 2 * self._step_time
+        wait = one_call * len(host.turns) / len(host.awaited)
+        return wait > min(WAIT_IN_STEPS * self._step_time, MAX_WAIT)

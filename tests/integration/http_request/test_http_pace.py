@@ -40,6 +40,24 @@ def test_no_call_to_a_host_without_http2_waits_for_the_answer_to_another(trusted
     assert asyncio.run(bursts()) == ["HTTP/1.1"] * 50
 
 
+@pytest.mark.parametrize(
+    ("step_time", "answer_time", "waiting", "opens"),
+    [(0.2, 0.1, 20, False), (0.001, 0.1, 20, True), (0.2, 2.0, 20, True), (0.2, 0.1, 500, True)],
+    ids=["busy loop", "idle loop", "slow host", "long line"],
+)
+def test_a_busy_loop_opens_a_connection_only_if_calls_would_wait_for_long(step_time, answer_time, waiting, opens):
+    async def step():
+        host, paced = hosts.Host(), pace.Pace(lambda _: answer_time)
+        for call in range(10):
+            host.start_timing(call)
+        host.turns.extend(asyncio.get_running_loop().create_future() for _ in range(waiting))
+        paced._queue[host], paced._step_time = None, step_time
+        paced._open(1)
+        return waiting - len(host.turns)
+
+    assert asyncio.run(step()) == opens
+
+
 def test_a_host_that_hangs_in_its_handshakes_does_not_take_the_turns_of_another(trusted, one_per_step, monkeypatch):
     monkeypatch.setattr(pace, "FIRST_CONNECTION_TIMEOUT", 0)
 
@@ -101,8 +119,8 @@ def test_a_silent_host_is_slow_before_and_after_its_answer_until_it_is_forgotten
                 host.may_answer.set()
                 await started
                 assert http_client.answer_time(host.name) > 0.3
-                assert http_client.answer_time("other.example") == 0
-                await until(lambda: http_client.answer_time(host.name) == 0)
+                assert http_client.answer_time("other.example") is None
+                await until(lambda: http_client.answer_time(host.name) is None)
 
     asyncio.run(call())
     http_client._shared.clear()
