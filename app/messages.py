@@ -1,11 +1,15 @@
 """Messages on the broker: task and queue names, and the header that identifies the run of a message."""
 
+import json
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from typing import Any, NamedTuple
 from uuid import UUID, uuid4
+
+from punctual import results
 
 HEADER = "punctual"
 """The header of messages with runs. It contains the run reference, or the number of runs if the message has several.
@@ -46,7 +50,9 @@ CLEANUP = "celery.backend_cleanup"
 
 COMMAND = "shell.run"
 
-BUILT_IN_TARGETS = frozenset({CANARY, ASYNC_CANARY, WEBHOOK, EMAIL, CHANNEL, COMMAND, "http.request", "debug.sleep"})
+HTTP_REQUEST = "http.request"
+
+BUILT_IN_TARGETS = frozenset({CANARY, ASYNC_CANARY, WEBHOOK, EMAIL, CHANNEL, COMMAND, HTTP_REQUEST, "debug.sleep"})
 """Punctual's own targets with `batchable=False`. Unlike those of users, they are repeated after a crash."""
 
 DEFAULT_QUEUE = "default"
@@ -81,22 +87,28 @@ MAX_APP_ABSENCE = timedelta(days=1)
 START_TIMEOUT = timedelta(seconds=2)
 """Time for which the runs of a batch may wait behind others before they are requeued."""
 
-PRELOAD_WINDOW = timedelta(seconds=3)
-"""Time after a preloaded slot during which the beats leave its tasks to the workers."""
+DEFAULT_PRIORITY = 5
+
+MAX_CAUSE_ERROR = 4 * 1024
+"""Bytes of a predecessor's error message that its follower receives."""
+
+HOST_PREFIX = "host "
+"""The start of the name of a resource that is a host."""
+
+MAX_RESOURCE = 260
+"""Characters of a resource's name, which must fit into an index."""
+
+_AUTHORITY = re.compile(r"//([^/?#]*)")
 
 
 @lru_cache(maxsize=64)  # runs in a batch often share their slot and time of sending
-def _format(moment: datetime) -> str:
+def format_time(moment: datetime) -> str:
     return moment.astimezone(UTC).isoformat()
 
 
 @lru_cache(maxsize=64)
-def _parse(text: str) -> datetime:
+def parse_time(text: str) -> datetime:
     return datetime.fromisoformat(text)
-
-
-ASYNC_BATCH_SIZE = 50
-"""Maximum number of runs of an asynchronous target in one message."""
 
 
 ASYNC_SUFFIX = ".async"
@@ -115,21 +127,50 @@ class InvalidReference(ValueError):
         self.raw = raw
 
 
-class Preload(NamedTuple):
-    """The values with which a worker can fire a slot itself, see `app.dispatch.preloading`."""
+def authority(url: str) -> str:
+    """Return the host and port as a URL spells them, in lower case. The URL need not be valid."""
+    found = _AUTHORITY.search(url)
+    return found[1].lower() if found else ""
 
-    version: int
-    """The version of the task that the message describes."""
-    next_slot: datetime | None
 
-    def encode(self) -> dict[str, Any]:
-        # A worker of an earlier release must not claim the run with these arguments, which may be outdated by then. No
-        # run has attempt 0.
-        return {"attempt": 0, "preload": [self.version, self.next_slot and _format(self.next_slot)]}
+def resource_of(target: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> str:
+    """Return the host that a run calls, as its line names it. It is empty for other targets than HTTP_REQUEST."""
+    if target != HTTP_REQUEST:
+        return ""
+    url = kwargs.get("url") or next(iter(args), "")
+    return f"{HOST_PREFIX}{authority(str(url))}"[:MAX_RESOURCE]
 
-    @classmethod
-    def decode(cls, version: int, next_slot: str | None) -> "Preload":
-        return cls(int(version), _parse(next_slot) if next_slot else None)
+
+def encode_cause(run_id: UUID | None, handover: Mapping[str, Any] | None) -> str:
+    """Return the `caused_by` of a reference, given the run of the predecessor and how it ended."""
+    if handover is None:
+        return ""
+    # PostgreSQL writes numbers such as 1e300 in full, so the result may have grown beyond the size of a header
+    result = json.loads(results.truncate(json.dumps(handover["result"])))
+    if error := handover["error"]:
+        error = {name: results.start(str(error.get(name)), MAX_CAUSE_ERROR) for name in ("type", "message")}
+    return json.dumps({**handover, "id": str(run_id), "result": result, "error": error})
+
+
+class LineKey(NamedTuple):
+    """The values that the runs of a line share, see `app.dispatch.sweep`."""
+
+    queue: str
+    target: str
+    resource: str
+    """See `resource_of`."""
+    priority: int
+
+
+class RunKey(NamedTuple):
+    """The part of a message with which a worker claims a run. The claim returns everything else."""
+
+    run: UUID
+    slot: datetime
+    attempt: int
+    sent_at: datetime | None
+    line: LineKey | None = None
+    """If it is known, the claim fails for a run that has moved to another queue or target."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -152,7 +193,7 @@ class RunReference:
     signature: str = field(default="", compare=False)
     """Proves that a report of another app belongs to a message that it received, see `app.broker.run_signatures`."""
     version: int | None = field(default=None, compare=False)
-    """The version of the task that the message describes. Beats of 0.3.0 send none."""
+    """The version of the task that the message describes, for connected apps and for the workers of 0.4.0."""
     is_copy: bool = field(default=False, compare=False)
     """Whether another app may have received an earlier message for this attempt, see `app.runs.resends`."""
     is_sent_by_app: bool = field(default=False, compare=False)
@@ -163,8 +204,6 @@ class RunReference:
     """For a follower, the fields of its `punctual.Cause`. They are JSON, because headers cannot hold every value."""
     due_at: datetime | None = field(default=None, compare=False)
     """When the run of its predecessor ended."""
-    preload: Preload | None = field(default=None, compare=False)
-    """Set if the message was sent before the slot, so that the claim must first record the run."""
 
     def __hash__(self) -> int:
         return hash(self.run.int)  # the generated method takes several times as long
@@ -174,6 +213,10 @@ class RunReference:
         """Whether the start of this attempt counts for lateness."""
         return self.attempt == 1 and not self.may_be_late
 
+    @property
+    def key(self) -> RunKey:
+        return RunKey(self.run, self.slot, self.attempt, self.sent_at)
+
     def log_fields(self) -> dict[str, Any]:
         """Return the ids for logs and traces."""
         return {"task": str(self.task), "run": str(self.run), "attempt": self.attempt}
@@ -182,18 +225,16 @@ class RunReference:
         encoded: dict[str, Any] = {
             "task": str(self.task),
             "run": str(self.run),
-            "slot": _format(self.slot),
+            "slot": format_time(self.slot),
             "attempt": self.attempt,
-            "sent_at": _format(self.sent_at) if self.sent_at else None,
+            "sent_at": format_time(self.sent_at) if self.sent_at else None,
             "task_name": self.task_name,
             "timezone": self.timezone,
         }
         if self.expires_at:
-            encoded["expires_at"] = _format(self.expires_at)
+            encoded["expires_at"] = format_time(self.expires_at)
         if self.caused_by:
-            encoded |= {"caused_by": self.caused_by, "due_at": self.due_at and _format(self.due_at)}
-        if self.preload:
-            encoded |= self.preload.encode()
+            encoded |= {"caused_by": self.caused_by, "due_at": self.due_at and format_time(self.due_at)}
         for name in ("may_be_late", "signature", "version", "is_copy", "is_sent_by_app", "headers_digest"):
             if value := getattr(self, name):
                 encoded[name] = value
@@ -205,25 +246,24 @@ class RunReference:
         if not isinstance(raw, Mapping):
             raise InvalidReference(raw)
         try:
-            sent_at, preload, version = raw.get("sent_at"), raw.get("preload"), raw.get("version")
+            sent_at, version = raw.get("sent_at"), raw.get("version")
             return cls(
                 task=UUID(raw["task"]),
                 run=UUID(raw["run"]),
-                slot=_parse(raw["slot"]),
-                attempt=1 if preload else int(raw["attempt"]),
-                sent_at=_parse(sent_at) if sent_at else None,
+                slot=parse_time(raw["slot"]),
+                attempt=int(raw["attempt"]),
+                sent_at=parse_time(sent_at) if sent_at else None,
                 may_be_late=bool(raw.get("may_be_late")),
                 task_name=raw.get("task_name", ""),
                 timezone=raw.get("timezone", "UTC"),
-                expires_at=_parse(raw["expires_at"]) if raw.get("expires_at") else None,
+                expires_at=parse_time(raw["expires_at"]) if raw.get("expires_at") else None,
                 signature=str(raw.get("signature", "")),
                 version=int(version) if version else None,
                 is_copy=bool(raw.get("is_copy")),
                 is_sent_by_app=bool(raw.get("is_sent_by_app")),
                 headers_digest=str(raw.get("headers_digest", "")),
                 caused_by=str(raw.get("caused_by", "")),
-                due_at=_parse(raw["due_at"]) if raw.get("due_at") else None,
-                preload=Preload.decode(*preload) if preload else None,
+                due_at=parse_time(raw["due_at"]) if raw.get("due_at") else None,
             )
         except (KeyError, TypeError, ValueError, AttributeError) as exc:
             raise InvalidReference(raw) from exc
@@ -265,6 +305,14 @@ class Message(NamedTuple):
         return self.queue
 
     @property
+    def resource(self) -> str:
+        return resource_of(self.target, self.args, self.kwargs)
+
+    @property
+    def key(self) -> RunKey:
+        return self.reference.key._replace(line=LineKey(self.queue, self.target, self.resource, self.priority))
+
+    @property
     def messages(self) -> tuple["Message", ...]:
         """Only this message, so that callers can treat it like a `Batch`."""
         return (self,)
@@ -278,6 +326,8 @@ class Batch:
     messages: tuple[Message, ...]
     is_async: bool = False
     """Whether an event loop executes the runs concurrently."""
+    is_short: bool = False
+    """Whether a message with several runs only names them. Workers of 0.4.0 and earlier need their arguments too."""
 
     @property
     def target(self) -> str:
@@ -302,68 +352,10 @@ class Batch:
         return max(message.timeout for message in self.messages)
 
     @classmethod
-    def of(cls, messages: Sequence[Message], *, is_async: bool = False) -> "Batch":
+    def of(cls, messages: Sequence[Message], *, is_async: bool = False, is_short: bool = False) -> "Batch":
         # a single run keeps its id, so that Celery's tools can find it
-        return cls(id=uuid4() if len(messages) > 1 else messages[0].id, messages=tuple(messages), is_async=is_async)
-
-    def encode(self) -> dict[str, Any]:
-        return {
-            "id": str(self.id),
-            "target": self.target,
-            "queue": self.queue,
-            "priority": self.priority,
-            "runs": [
-                [message.reference.encode(), message.args, message.kwargs, message.timeout.total_seconds()]
-                for message in self.messages
-            ],
-        }
-
-    @classmethod
-    def decode(cls, raw: object) -> "Batch":
-        """Raise InvalidReference if `raw` is not a result of `encode`."""
-        if not isinstance(raw, Mapping):
-            raise InvalidReference(raw)
-        try:
-            common = {name: raw[name] for name in ("target", "queue", "priority")}
-            messages = [
-                Message(
-                    reference=RunReference.decode(reference),
-                    args=args,
-                    kwargs=kwargs,
-                    timeout=timedelta(seconds=timeout),
-                    **common,
-                )
-                for reference, args, kwargs, timeout in raw["runs"]
-            ]
-            return cls(id=UUID(raw["id"]), messages=tuple(messages))
-        except (KeyError, TypeError, ValueError, AttributeError) as exc:
-            raise InvalidReference(raw) from exc
-
-
-def read_content(headers: Mapping[str, Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the runs of a message that a worker received, in the form of `Batch.encode`."""
-    reference = headers[HEADER]
-    if isinstance(reference, int):
-        encoded: dict[str, Any] = args[0]
-        return encoded
-    _, timeout = headers["timelimit"]
-    common = {"id": headers["id"], "target": headers["task"], "queue": headers["delivery_info"]["routing_key"]}
-    return common | {"priority": 5, "runs": [[reference, args, kwargs, timeout]]}
-
-
-def references(message: Any) -> list[RunReference]:
-    """Return the references of a received message, even if its target is unknown. Raise an exception if there are
-    none, or if they cannot be read."""
-    reference = message.headers[HEADER]
-    if isinstance(reference, int):
-        return [each.reference for each in Batch.decode(message.payload[0][0]).messages]
-    return [RunReference.decode(reference)]
-
-
-def first_reference(message: Any) -> RunReference:
-    """Return the first reference of a received message, and decode no other."""
-    reference = message.headers[HEADER]
-    return RunReference.decode(message.payload[0][0]["runs"][0][0] if isinstance(reference, int) else reference)
+        batch_id = uuid4() if len(messages) > 1 else messages[0].id
+        return cls(id=batch_id, messages=tuple(messages), is_async=is_async, is_short=is_short)
 
 
 BrokerMessage = Message | Batch

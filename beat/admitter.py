@@ -73,4 +73,4 @@ class Admitter(threading.Thread):
                 with db.transaction() as session:
                     messages, waiting = outbox.reserve_limited(session, ready)
                 self.next_checks.update({name: now + delay for name, delay in waiting.items()})
-                firing.send(self.publisher.publish, messages)
+                firing.send_queued(self.publisher.publish, messages)

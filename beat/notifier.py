@@ -69,7 +69,7 @@ class Notifier(threading.Thread):
 
 def _claim_and_send(message: Message) -> None:
     with logs.Outage(log).log_errors("notifier"):
-        claim = partial(attempts.claim, [message.reference], status.NAME, uuid4())
+        claim = partial(attempts.claim, [message.key], status.NAME, uuid4())
         if db.retry_while_unavailable(claim, message.timeout).runs:
             log.warning("no worker claimed the notification of run %s, this beat sends it", message.reference.run)
             # repeated, because a notification that was sent would otherwise count as lost and be sent again

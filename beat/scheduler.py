@@ -31,7 +31,6 @@ from beat.forecaster import Forecaster
 from beat.leases import Leases
 from beat.notifier import Notifier
 from beat.pinger import Pinger
-from beat.preloader import Preloader
 from beat.redbeat_entries import Entries, Entry
 from beat.redbeat_sync import Synchronizer
 from beat.repairs import Repairs
@@ -107,7 +106,6 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
         self.leases = leases
         self.publisher = run_publisher
         self.synchronizer = Synchronizer(self.entries, leases)
-        self.preloader = Preloader(self.synchronizer, run_publisher.publish)
         self.admitter = Admitter(publisher.Publisher())
         self.wakeups = client.pubsub(ignore_subscribe_messages=True)
         self.unavailable: set[str] = set()
@@ -155,10 +153,8 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
             if self.woken or clock.monotonic() >= self.next_maintenance_at:
                 self._maintain()
             decision = self._fire_due()
-            is_behind = decision.action is pacing.Action.FIRE_MORE
-            is_preloading = not is_behind and self.preloader.step(self.node.now(), decision.delay)
         self._log_available()
-        if not self.woken and not is_preloading:  # otherwise more entries must be synced or preloaded first
+        if not self.woken:  # otherwise more entries must be synced first
             self.woken = self._wait_for_wakeup(min(deadline, clock.monotonic() + decision.delay))
 
     def _maintain(self) -> None:

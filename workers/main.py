@@ -44,6 +44,7 @@ from workers.event_loop.pool import loops
 from workers.node import announcements, housekeeping
 from workers.node.consumer import RunConsumer
 from workers.pool import requests, sizing
+from workers.pool.intake import intake
 from workers.pool.recorder import record_output, recorder
 
 BUILT_IN = (
@@ -216,7 +217,7 @@ def _stop(sender: Any, **_: Any) -> None:
     loops.stop()
     for thread in _threads:
         thread.stopping.set()
-    loops.wakes_sweep.set()  # after its `stopping`, or it would wait again
+    intake.wakes_sweep.set()  # after its `stopping`, or it would wait again
     end = time.monotonic() + 5
     for thread in _threads:
         if thread.is_alive():

@@ -10,13 +10,11 @@ from kombu.serialization import dumps
 from sqlalchemy import func, select
 
 from app import db, messages, settings
-from app.broker import celery_app, deferred_calls, queue_names, run_signatures, sent_calls
-from app.messages import CALLS_QUEUE, BrokerMessage, Message
+from app.broker import celery_app, deferred_calls, notices, queue_names, run_signatures, sent_calls
+from app.messages import CALLS_QUEUE, DEFAULT_PRIORITY, BrokerMessage, Message
 from app.models import Target
 from app.telemetry import tracing
 from punctual.celery import sending
-
-DEFAULT_PRIORITY = 5
 
 MAX_LIFETIME = messages.MAX_TIMEOUT / 2
 """Replaces EXTERNAL_GRACE for tasks with the longest timeout, as imported ones have, so that they outlast a deploy."""
@@ -132,7 +130,10 @@ def envelope(outgoing: BrokerMessage, origin: str) -> tuple[Any, dict[str, Any]]
         **time_limits(message),
         **_callbacks(message) if is_external else {"ignore_result": True},
     )
-    return task.body, own_headers | task.headers | {messages.HEADER: message.reference.encode()}
+    header = message.reference.encode()
+    if not is_external:  # the broker knows fewer priorities
+        header["priority"] = message.priority
+    return task.body, own_headers | task.headers | {messages.HEADER: header}
 
 
 def time_limits(message: Message) -> dict[str, float]:
@@ -194,7 +195,7 @@ def _batch_envelope(batch: Any, origin: str) -> tuple[Any, dict[str, Any]]:
     task = celery_app.celery_app.amqp.as_task_v2(
         str(batch.id),
         batch.target,
-        [batch.encode()],
+        [notices.encode(batch)],
         time_limit=longest.total_seconds(),
         ignore_result=True,
         origin=origin,

@@ -35,9 +35,6 @@ LOWEST_PRIORITY = -1
 ATTEMPT_ARRAYS = "CAST(:wanted_id AS uuid[]), CAST(:wanted_slot AS timestamptz[]), CAST(:wanted_attempt AS smallint[])"
 """The parameters from `attempts_values`, as arguments of `unnest` in SQL text."""
 
-IS_HELD_FOR_LOOP = "coalesce(lease_until > statement_timestamp(), false)"
-"""For an unclaimed run, as SQL text: a worker has taken it for an event loop, and other workers must leave it alone."""
-
 IS_HELD_BY_APP = func.coalesce(Run.heartbeat_at >= func.statement_timestamp(), false())
 """For a queued run: a worker of a connected app has its message, so no copy is needed."""
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from sqlalchemy import select
 
 from app import db, errors, settings
-from app.messages import ASYNC_BATCH_SIZE, ASYNC_CANARY, Batch, BrokerMessage, Message
+from app.messages import ASYNC_CANARY, Batch, BrokerMessage, Message
 from app.models import Target
 from app.monitoring import nodes
 
@@ -38,6 +38,12 @@ MESSAGE_OVERHEAD = 0.005
 
 BATCHES_PER_PROCESS = 2
 """Number of batches to aim for per process. With only one, a slow run would delay all other runs of its process."""
+
+MIN_LOOP_BATCH = 50
+"""Runs of an asynchronous target that share a message, unless they need more than MAX_LOOP_BATCHES messages."""
+
+MAX_LOOP_BATCHES = 8
+"""Messages to aim for if many runs of an asynchronous target are due, so that several event loops get some."""
 
 THROUGHPUT_TTL = 2.0
 """Seconds for which a process caches the result of `throughput`."""
@@ -67,6 +73,8 @@ class Throughput:
     """Targets that execute in a thread or as a program."""
     supervisors: Mapping[str, bool] = field(default_factory=dict)
     """Like `event_loops`, but whether these can also supervise threads and programs."""
+    short_queues: frozenset[str] = frozenset()
+    """The queues whose workers are all known to read short batches."""
 
     def uses_loop(self, message: Message, *, is_expected: bool) -> bool:
         """Return whether a run goes to an event loop. `is_expected` applies to queues whose workers are unknown."""
@@ -102,6 +110,7 @@ def _read(known: Throughput) -> Throughput:
         processes = nodes.processes(session)
         event_loops = {**known.event_loops, **nodes.event_loop_support(session)}
         supervisors = {**known.supervisors, **nodes.event_loop_support(session, "commands")}
+        reads_short = nodes.event_loop_support(session, "short_messages")
     return Throughput(
         durations={
             target.name: UNKNOWN_DURATION if target.duration is None else target.duration.total_seconds()
@@ -113,6 +122,7 @@ def _read(known: Throughput) -> Throughput:
         event_loops=event_loops,
         supervised=frozenset(target.name for target in targets if target.is_supervised),
         supervisors=supervisors,
+        short_queues=frozenset(queue for queue, is_supported in reads_short.items() if is_supported),
         unmeasured=frozenset(target.name for target in targets if target.duration is None),
     )
 
@@ -128,12 +138,12 @@ def combine(messages: Sequence[Message], pace: Throughput) -> list[BrokerMessage
     external = config.external_queues
     grouped: list[BrokerMessage] = []
     quick: dict[tuple[str, str, int], list[Message]] = defaultdict(list)
-    asynchronous: list[Message] = []
+    asynchronous: dict[tuple[str, str, int], list[Message]] = defaultdict(list)
     for message in messages:
         # a queue is unknown until its first worker has started, and the settings decide whether that has event loops
         is_expected = config.PUNCTUAL_ASYNC_PROCESSES > 0 and message.queue not in external
         if pace.uses_loop(message, is_expected=is_expected):
-            asynchronous.append(message)
+            asynchronous[batch_key(message)].append(message)
         elif message.target in pace.durations and _may_share(message) and message.queue not in external:
             quick[batch_key(message)].append(message)
         else:
@@ -141,16 +151,23 @@ def combine(messages: Sequence[Message], pace: Throughput) -> list[BrokerMessage
     for (target, queue, _), group in quick.items():
         size = _size(len(group), pace.durations[target], pace.processes.get(queue) or 1)
         may_be_slow = target in pace.unmeasured and len(group) < MIN_UNMEASURED_RUNS
-        grouped += split(group, size) if size > 1 and not may_be_slow else group
-    return grouped + for_loops(asynchronous)
+        if size == 1 or may_be_slow:
+            grouped += group
+            continue
+        for part in split(group, size):
+            grouped.append(Batch.of(part, is_short=queue in pace.short_queues) if len(part) > 1 else part[0])
+    for (_, queue, _), group in asynchronous.items():
+        grouped += _for_loops(group, is_short=queue in pace.short_queues)
+    return grouped
 
 
-def for_loops(messages: Sequence[Message]) -> list[BrokerMessage]:
-    """Combine messages into batches for event loops."""
-    groups = defaultdict(list)
-    for message in messages:
-        groups[batch_key(message)].append(message)
-    return [batch for group in groups.values() for batch in split(group, ASYNC_BATCH_SIZE, is_async=True)]
+def _for_loops(group: Sequence[Message], *, is_short: bool) -> list[Batch]:
+    if is_short:
+        size = min(max(MIN_LOOP_BATCH, math.ceil(len(group) / MAX_LOOP_BATCHES)), MAX_RUNS)
+        parts = [group[first : first + size] for first in range(0, len(group), size)]
+    else:
+        parts = list(split(group, MIN_LOOP_BATCH))
+    return [Batch.of(part, is_async=True, is_short=is_short) for part in parts]
 
 
 def batch_key(message: Message) -> tuple[str, str, int]:
@@ -174,21 +191,17 @@ def _size(count: int, duration: float, processes: int) -> int:
     return min(max(even_size, int(MESSAGE_OVERHEAD / max(duration, MAX_DURATION / MAX_RUNS))), max_size(duration))
 
 
-def split(messages: Sequence[Message], size: int, *, is_async: bool = False) -> Iterator[BrokerMessage]:
-    """Yield batches of `size` runs, or fewer if their arguments are long."""
+def split(messages: Sequence[Message], size: int) -> Iterator[Sequence[Message]]:
+    """Yield parts of `size` runs, or fewer if their arguments are long."""
     part: list[Message] = []
     length = 0
     for message in messages:
         message_size = len(json.dumps([message.args, message.kwargs])) if message.args or message.kwargs else 0
         message_size += len(message.reference.caused_by)
         if part and (len(part) >= size or length + message_size > MAX_BYTES):
-            yield _make_message(part, is_async=is_async)
+            yield part
             part, length = [], 0
         part.append(message)
         length += message_size
     if part:
-        yield _make_message(part, is_async=is_async)
-
-
-def _make_message(part: Sequence[Message], *, is_async: bool) -> BrokerMessage:
-    return Batch.of(part, is_async=is_async) if is_async or len(part) > 1 else part[0]
+        yield part

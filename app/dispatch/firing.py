@@ -12,7 +12,7 @@ the second one finds no due slot, or a slot whose run is already recorded.
 """
 
 import logging
-from collections import Counter
+from collections import Counter, namedtuple
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
@@ -29,23 +29,22 @@ from sqlalchemy import (
     any_,
     bindparam,
     case,
-    false,
     func,
+    literal_column,
     select,
-    true,
     union_all,
     update,
 )
 from sqlalchemy.orm import Session
 
 from app import clock, db, errors, settings
-from app.dispatch import admission, batching, outbox, planning
+from app.dispatch import batching, outbox, planning
 from app.enums import IncidentKind, Overlap, Reason, TaskState, Trigger
 from app.messages import BrokerMessage, Message
 from app.models import Run, Task, TaskLike
 from app.monitoring import clocks, incidents
 from app.process import failpoints, liveness
-from app.runs import kept_slots, recording, transitions
+from app.runs import kept_slots, transitions
 from app.schedules import policies
 from app.schedules.policies import SlotDecision
 
@@ -63,6 +62,9 @@ Publish = Callable[[Sequence[BrokerMessage]], list[BrokerMessage]]
 log = logging.getLogger(__name__)
 
 COLUMNS = [getattr(Task, name).label(name) for name in TaskLike.__annotations__]
+
+# Reading an attribute of SQLAlchemy's rows takes six times as long.
+_TaskRow = namedtuple("_TaskRow", [*TaskLike.__annotations__, "now"])  # type: ignore[misc]  # noqa: PYI024
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -89,12 +91,17 @@ def fire(publish: Publish, task_ids: Collection[UUID]) -> FiringResult:
     this beat dies before it has sent them, the workers' sweep takes them.
     """
     with db.lookups() as session:
-        rows, read_at = _lock_due(session, task_ids), clock.monotonic()
+        rows, read_at = _lock(session, task_ids), clock.monotonic()
         now = rows[0].now if rows else db.now(session)
         clocks.require_agreement(session, now)
         fired = _record_due(session, now, task_ids, rows, queues_own=True)
     sent_at = now + timedelta(seconds=clock.monotonic() - read_at)
-    messages = fired.messages(sent_at)
+    send_queued(publish, fired.messages(sent_at))
+    return fired
+
+
+def send_queued(publish: Publish, messages: Sequence[Message]) -> None:
+    """Like `send`, if the runs for Punctual's workers are queued already. The unconfirmed ones become pending."""
     confirmed = {message.id for message in publish_all(publish, messages)}
     external_queues = settings.load().external_queues
     mark_queued([each for each in messages if each.id in confirmed and each.queue in external_queues])
@@ -103,7 +110,6 @@ def fire(publish: Publish, task_ids: Collection[UUID]) -> FiringResult:
     ]:
         with db.lookups() as session:
             transitions.mark_unsent(session, unsent)
-    return fired
 
 
 def fire_overdue(publish: Publish, overdue: timedelta, limit: int = BATCH) -> FiringResult:
@@ -188,12 +194,9 @@ def record_due(session: Session, now: datetime, task_ids: Collection[UUID]) -> F
 
 def _lock(session: Session, task_ids: Collection[UUID]) -> Sequence[Any]:
     """Lock the tasks that no other process has locked. Each row includes PostgreSQL's time, to save a round trip."""
-    return db.execute(session, _LOCK, {"task_ids": list(task_ids)}).all() if task_ids else []
-
-
-def _lock_due(session: Session, task_ids: Collection[UUID]) -> Sequence[Any]:
-    """Like `_lock`, but leave out the tasks that are not due, such as a burst that the workers have fired."""
-    return db.execute(session, _LOCK_DUE, {"task_ids": list(task_ids)}).all() if task_ids else []
+    if not task_ids:
+        return []
+    return [_TaskRow._make(row) for row in db.execute(session, _LOCK, {"task_ids": list(task_ids)}).all()]
 
 
 def _record_due(
@@ -218,15 +221,13 @@ def _record(
 ) -> tuple[list[transitions.NewRun], Counter[UUID]]:
     """Record the planned runs and set the next slots. Return the runs to execute, and their number per task."""
     planned = plan_runs(session, now, plans)
-    if queues_own:
-        planned = admission.admit(session, planned)
     recorded = transitions.record(session, now, planned, queues_own=queues_own)
     incidents.report_missed(session, [run for run in planned if run.id in recorded and run.missed_slots])
     new_runs = [run for run in planned if run.id in recorded and not run.skipped]
     kept_slots.skip_oldest(session, now, [run.task for run in new_runs if run.held])
     run_counts = Counter(run.task.id for run in new_runs)
     _advance(session, plans, run_counts, {run.task.id: run.slot for run in planned})
-    return admission.confirm(session, new_runs), run_counts
+    return new_runs, run_counts
 
 
 def send(publish: Publish, batch: Sequence[Message]) -> int:
@@ -362,8 +363,6 @@ _SKIPPED = {SlotDecision.MISS: Reason.MISSED, SlotDecision.SKIP: Reason.OVERLAP,
 # SQL statements, built once at import.
 _HAS_ID = Task.id == any_(bindparam("task_ids", type_=ARRAY(Uuid())))
 _LOCK = select(*COLUMNS, func.clock_timestamp().label("now")).where(_HAS_ID).with_for_update(skip_locked=True)
-# The CASE keeps PostgreSQL from reading the whole index of due tasks.
-_LOCK_DUE = _LOCK.where(case((is_due(func.clock_timestamp()), true()), else_=false()))
 _NEXT_SLOTS = select(Task.id, Task.state, Task.next_run_at).where(_HAS_ID)
 _LIMIT = bindparam("limit", type_=Integer())
 _IS_ON_TIME = Task.next_run_at >= bindparam("on_time_from", type_=DateTime(timezone=True))
@@ -390,10 +389,13 @@ _planned = db.parameter_table(
     new_runs=Integer(),
     has_ended=Boolean(),
 )
-_ADVANCE = recording.advance(
-    _planned.c.id,
-    next_run_at=_planned.c.next_run_at,
-    last_run_at=_planned.c.last_run_at,
-    new_runs=_planned.c.new_runs,
-    has_ended=_planned.c.has_ended,
+_ADVANCE = (
+    update(Task)
+    .where(Task.id == _planned.c.id)
+    .values(
+        next_run_at=_planned.c.next_run_at,
+        last_run_at=_planned.c.last_run_at,
+        run_count=Task.run_count + _planned.c.new_runs,
+        state=case((_planned.c.has_ended, literal_column("'completed'")), else_=Task.state),
+    )
 )

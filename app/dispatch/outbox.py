@@ -4,34 +4,30 @@ A reservation expires after SEND_TIMEOUT. If the run is still pending then, it i
 therefore be sent twice, but only one of the two messages can start it.
 """
 
-import json
+from collections import namedtuple
 from collections.abc import Collection, Iterable, Sequence
 from datetime import datetime, timedelta
 from functools import partial
 from typing import Any
 from uuid import UUID
 
-from sqlalchemy import ColumnElement, DateTime, Select, Uuid, case, func, select, tuple_, update
+from sqlalchemy import ColumnElement, DateTime, Select, Text, Uuid, case, func, select, tuple_, update
 from sqlalchemy.orm import Session, aliased
 
 from app import db, models, settings
 from app.db import run_conditions
 from app.enums import WAITING, Reason, RunState, SentBy, TaskState, Trigger, Wait
-from app.messages import Message, RunReference
+from app.messages import Message, RunReference, encode_cause
 from app.models import Limit, Run, Task, TaskLike
 from app.runs import limits, resends
 from app.runs.transitions import NewRun
 from app.telemetry import metrics
-from punctual import results
 
 SEND_TIMEOUT = timedelta(seconds=3)
 """Time that a process has to send a reserved run before another process may reserve it."""
 
 BATCH = 500
 """Maximum number of runs that one call reserves."""
-
-MAX_CAUSE_ERROR = 4 * 1024
-"""Bytes of a predecessor's error message that its follower receives."""
 
 _EXPIRY = func.statement_timestamp() - SEND_TIMEOUT
 _MUST_BE_SENT = run_conditions.in_state(RunState.PENDING) & Run.waits_for.is_(None)
@@ -55,6 +51,18 @@ _LIMIT_VALUES = {
 }
 """Values for a run whose next attempt is due: it waits for the present limit of its task. Without one, runs that were
 retried together wait for their own limit."""
+
+# The columns that a reservation reads. Objects of the ORM would cost more than executing the runs.
+_RunRow = namedtuple(  # noqa: PYI024 - the models have the types
+    "_RunRow",
+    "id scheduled_for attempt target queue overflow args kwargs limit trigger claim_id published_at expires_at"
+    " caused_by handover due_at waits_for",
+)
+_TaskRow = namedtuple(  # noqa: PYI024
+    "_TaskRow",
+    "id name state version target queue schedule inherited_timezone priority args kwargs timeout max_lost"
+    " message_headers message_priority sent_by",
+)
 
 _TAKES_TURNS = Run.respects_overlap.is_(True)
 
@@ -118,9 +126,13 @@ def reserve_held(session: Session) -> list[Message]:
 
 
 def reserve_limited(session: Session, names: Collection[str]) -> tuple[list[Message], dict[str, float]]:
-    """Reserve the runs that these limits now permit. Return their messages, and when to check which limit again."""
+    """Reserve the runs that these limits now permit. Return their messages, and when to check which limit again.
+
+    Send the messages with `firing.send_queued`. That saves a write for each run of a burst.
+    """
     runs, waiting = limits.choose_runs(session, names)
-    return reserve_locked(session, runs, waits_for=None, limited_for=_LIMITED_FOR), waiting
+    state = case((Run.queue.in_(settings.load().external_queues), RunState.PENDING), else_=RunState.QUEUED)
+    return reserve_locked(session, runs, state=state, waits_for=None, limited_for=_LIMITED_FOR), waiting
 
 
 def update_waiting(session: Session, task: Task) -> None:
@@ -137,7 +149,7 @@ def update_waiting(session: Session, task: Task) -> None:
 
 
 def send_again(session: Session, task: Task) -> None:
-    """Let `publish_pending` send the queued runs of a task to its present target and queue.
+    """Let `publish_pending` send the queued runs of a task to its present target, queue and host.
 
     Runs of other apps stay, because an app that is not connected would execute both messages.
     """
@@ -168,7 +180,7 @@ def message(task: TaskLike, run: Run | NewRun, sent_at: datetime | None = None) 
             task_name=task.name,
             version=task.version,
             timezone=models.timezone_of(task),
-            caused_by="" if isinstance(run, NewRun) else encode_cause(run),
+            caused_by="" if isinstance(run, NewRun) else encode_cause(run.caused_by, run.handover),
             due_at=None if isinstance(run, NewRun) else run.due_at,
         ),
         target=source.target,
@@ -182,17 +194,6 @@ def message(task: TaskLike, run: Run | NewRun, sent_at: datetime | None = None) 
         message_priority=task.message_priority,
         is_sent_by_app=task.sent_by == SentBy.APP,
     )
-
-
-def encode_cause(run: Run) -> str:
-    """Return the `caused_by` of a run's reference."""
-    if run.handover is None:
-        return ""
-    # PostgreSQL writes numbers such as 1e300 in full, so the result may have grown beyond the size of a header
-    result = json.loads(results.truncate(json.dumps(run.handover["result"])))
-    if error := run.handover["error"]:
-        error = {name: results.start(str(error.get(name)), MAX_CAUSE_ERROR) for name in ("type", "message")}
-    return json.dumps(run.handover | {"id": str(run.caused_by), "result": result, "error": error})
 
 
 def _reserve(session: Session, chosen: Select[UUID, datetime], **values: Any) -> list[Message]:
@@ -209,20 +210,44 @@ def reserve_locked(session: Session, locked: Iterable[Any], **values: Any) -> li
     session.execute(
         update(Run)
         .where(_IS_AMONG_KEYS)
-        .values({"state": RunState.PENDING, "published_at": func.statement_timestamp(), "overflow": None} | values)
+        .values({"state": RunState.PENDING, "published_at": func.statement_timestamp()} | values)
         .execution_options(synchronize_session=False),
         _key_values(keys),
     )
-    rows = session.execute(_READ_LOCKED, _key_values(keys)).all()
-    # A deletion cancels waiting runs, but a worker may requeue or fail a running one at the same moment or later.
-    if deleted := [run for run, task in rows if task.state == TaskState.DELETED]:
-        _cancel_deleted(session, deleted)
-    for run, task in rows:
+    messages, moved, deleted = [], [], []
+    for row in db.execute(session, _READ_LOCKED, _key_values(keys)).all():
+        run: Any = _RunRow._make(row[: len(_RunRow._fields)])
+        task: Any = _TaskRow._make(row[len(_RunRow._fields) :])
+        # A deletion cancels waiting runs, but a worker may requeue or fail a running one at the same moment or later.
+        if task.state == TaskState.DELETED:
+            deleted.append((run.id, run.scheduled_for))
+            continue
+        old_line = run.target, run.queue, run.overflow or ""
         if has_moved(run, task):
-            if run.target != task.target:
-                run.sending = None  # a message that its app has sent calls the former target
-            run.target, run.queue = task.target, task.queue
-    return [message(task, run) for run, task in rows if run.waits_for is None and task.state != TaskState.DELETED]
+            run = run._replace(target=task.target, queue=task.queue)
+        outgoing = message(task, run)
+        if (outgoing.target, outgoing.queue, outgoing.resource) != old_line:
+            moved.append(outgoing)
+        if run.waits_for is None:
+            messages.append(outgoing)
+    _cancel_deleted(session, deleted)
+    _move(session, moved)
+    return messages
+
+
+def _move(session: Session, moved: Sequence[Message]) -> None:
+    """Let reserved runs follow their tasks to other targets, queues or hosts."""
+    if not moved:
+        return
+    values = db.table_values(
+        "moved",
+        id=(each.id for each in moved),
+        slot=(each.reference.slot for each in moved),
+        target=(each.target for each in moved),
+        queue=(each.queue for each in moved),
+        resource=(each.resource or None for each in moved),
+    )
+    db.execute(session, _MOVE, values)
 
 
 def _key_values(keys: Sequence[Any]) -> dict[str, list[Any]]:
@@ -238,17 +263,19 @@ def has_moved(run: Run, task: Task) -> bool:
     return not has_arguments and (run.target, run.queue) != (task.target, task.queue)
 
 
-def _cancel_deleted(session: Session, runs: Sequence[Run]) -> None:
+def _cancel_deleted(session: Session, keys: Sequence[Any]) -> None:
     """Cancel reserved runs of deleted tasks."""
+    if not keys:
+        return
     cancelled = {"state": RunState.CANCELLED, "reason": Reason.TASK_DELETED, "waits_for": None}
     session.execute(
         update(Run)
         .where(_IS_AMONG_KEYS)
         .values(cancelled | {"finished_at": func.statement_timestamp()})
         .execution_options(synchronize_session=False),
-        _key_values([(run.id, run.scheduled_for) for run in runs]),
+        _key_values(keys),
     )
-    db.after_commit(session, partial(metrics.count_runs, RunState.CANCELLED, Reason.TASK_DELETED, len(runs)))
+    db.after_commit(session, partial(metrics.count_runs, RunState.CANCELLED, Reason.TASK_DELETED, len(keys)))
 
 
 # SQL statements, built once at import.
@@ -261,5 +288,21 @@ _LOCK_PENDING = (
     .with_for_update(skip_locked=True)
 )
 _READ_LOCKED = (
-    select(Run, Task).join(Task, Task.id == Run.task_id).where(_IS_AMONG_KEYS).execution_options(populate_existing=True)
+    select(*(getattr(Run, name) for name in _RunRow._fields), *(getattr(Task, name) for name in _TaskRow._fields))
+    .join_from(Run, Task, Task.id == Run.task_id)
+    .where(_IS_AMONG_KEYS)
+)
+_moved = db.parameter_table(
+    "moved", id=Uuid(), slot=DateTime(timezone=True), target=Text(), queue=Text(), resource=Text()
+)
+_MOVE = (
+    update(Run)
+    .where(Run.id == _moved.c.id, Run.scheduled_for == _moved.c.slot)
+    .values(
+        state=RunState.PENDING,  # the new queue may belong to another app
+        target=_moved.c.target,
+        queue=_moved.c.queue,
+        overflow=_moved.c.resource,
+        sending=case((Run.target == _moved.c.target, Run.sending)),  # the app's message calls the former target
+    )
 )

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Sequence
 from operator import attrgetter
 
 from app.dispatch.sweep import MAX_COUNT, Line, Share
+from app.messages import LineKey
 
 MAX_REMEMBERED = 10_000
 """Lines whose turns are remembered. Any client can add one, by calling another host."""
@@ -16,8 +17,8 @@ class Shares:
 
     def __init__(self) -> None:
         self.turns = itertools.count(1)
-        self.last_turns: dict[tuple[object, ...], int] = {}
-        self.places_given = Counter[tuple[object, ...]]()
+        self.last_turns: dict[LineKey, int] = {}
+        self.places_given = Counter[LineKey]()
 
     def choose(
         self, lines: Sequence[Line], places: int, size: Callable[[Line], int], busy: Iterable[str] = ()
@@ -31,7 +32,7 @@ class Shares:
         for _, equals in itertools.groupby(sorted(lines, key=lambda line: -line.priority), attrgetter("priority")):
             waiting = list(equals)
             while places > 0 and waiting:
-                line = min(waiting, key=lambda line: (occupied[line.target], self.last_turns.get(line[:4], 0)))
+                line = min(waiting, key=lambda line: (occupied[line.target], self.last_turns.get(line.key, 0)))
                 share = shares[line] = self._add_place(line, shares.get(line) or Share(0, size=size(line)))
                 occupied[line.target] += 1
                 places -= 1
@@ -40,7 +41,7 @@ class Shares:
         return shares
 
     def _add_place(self, line: Line, share: Share) -> Share:
-        key = line[:4]
+        key = line.key
         is_for_newest = self.places_given[key] % 2
         self.places_given[key] += 1
         self.last_turns[key] = next(self.turns)

@@ -1,30 +1,29 @@
 """The second path from a run to a worker: a worker that is behind pulls unclaimed runs from PostgreSQL.
 
-One statement chooses the runs, takes them, and returns the present definitions of their tasks.
+One statement chooses the runs, claims them, and returns the present definitions of their tasks.
 """
 
 import logging
 import math
 import time
-from collections import defaultdict, namedtuple
+from collections import defaultdict
 from collections.abc import Collection, Mapping
 from datetime import datetime, timedelta
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple
 from uuid import UUID
 
-from sqlalchemy import DateTime, Text, func, text, update
+from sqlalchemy import text
 
 from app import db
-from app.db import run_conditions
-from app.dispatch import batching, outbox
-from app.enums import CLAIMABLE, RunState
-from app.messages import ASYNC_CANARY, CANARY, Message, RunReference
-from app.models import Run, TaskLike
-from app.runs import attempts, limits
+from app.dispatch import batching
+from app.messages import ASYNC_CANARY, CANARY, HTTP_REQUEST, LineKey, Message
 from app.runs.attempts import claims
 
-HOLD_TIME = timedelta(seconds=2)
-"""Time for which other workers leave a run to the event loop for which it was taken."""
+RETURN_TIME = timedelta(seconds=2)
+"""Time for which workers ignore a run that a pull has left to the beats."""
+
+MAX_HOSTS = 200
+"""Lines of HTTP calls that one search finds in a queue, because each call may have its own host."""
 
 MAX_COUNT = 32
 """Runs of a line that are counted at most, so that a long backlog costs no more than a short one."""
@@ -44,12 +43,12 @@ class _Unlogged:
 
 
 class Line(NamedTuple):
-    """The unclaimed runs that share the first four values, and that no worker holds."""
+    """The unclaimed runs that share the first four values."""
 
     queue: str
     target: str
     resource: str
-    """The host or target for which an event loop had no place. Empty for other runs."""
+    """See `messages.resource_of`."""
     priority: int
     first_sent_at: datetime
     now: datetime
@@ -58,6 +57,10 @@ class Line(NamedTuple):
     """Their number, up to MAX_COUNT."""
     duration: timedelta | None
     """The usual duration of a run, if it is known and the target permits batches."""
+
+    @property
+    def key(self) -> LineKey:
+        return LineKey(self.queue, self.target, self.resource, self.priority)
 
 
 class Share(NamedTuple):
@@ -69,102 +72,96 @@ class Share(NamedTuple):
     size: int = 1
 
 
-def find_lines(queues: Collection[str]) -> list[Line]:
-    """Return the lines of these queues: by priority, and then by the longest wait."""
-    return [Line(*row) for row in _FIND_LINES({"queues": list(queues)})]
+class Search:
+    """Finds the lines of a worker. Each search continues with the last host that the previous one has found."""
+
+    def __init__(self) -> None:
+        self.last_hosts: dict[str, str] = {}
+
+    def find_lines(self, queues: Collection[str]) -> list[Line]:
+        """Return the lines of these queues: by priority, and then by the longest wait."""
+        values = db.table_values("searched", queue=queues, after=(self.last_hosts.get(queue, "") for queue in queues))
+        self.last_hosts = {}
+        lines = []
+        for number, *columns in _FIND_LINES(values):
+            line = Line(*columns)
+            lines.append(line)
+            if number == MAX_HOSTS and line.target == HTTP_REQUEST:
+                self.last_hosts[line.queue] = line.resource
+        return lines
 
 
-def claim(shares: Mapping[Line, Share], worker: str, claim_id: UUID) -> tuple[dict[Line, list[Message]], claims.Claim]:
+@db.relayed
+def claim(
+    shares: Mapping[LineKey, Share], worker: str, claim_id: UUID
+) -> tuple[dict[LineKey, list[Message]], claims.Claim]:
     """Claim runs of these lines. A run that shares no batch starts now.
 
     After Unavailable the claim may have succeeded, so call `attempts.requeue_unstarted`.
     """
-    monotonic = time.monotonic()
-    rows = _execute(_CLAIM, shares, {"worker": worker, "claim_id": claim_id, "for_pool": True})
-    taken = _messages(shares, rows)
-    runs = {message.id for messages in taken.values() for message in messages}
-    return taken, attempts.Claim(runs, rows[0][2] if rows else next(iter(shares)).now, monotonic)
-
-
-def hold(shares: Mapping[Line, Share]) -> list[Message]:
-    """Take runs of these lines for an event loop. It claims them itself, because it must first know their hosts."""
-    taken = _messages(shares, _execute(_HOLD, shares, {"for_pool": False})) if shares else {}
-    return [message for messages in taken.values() for message in messages]
-
-
-def _execute(statement: db.DriverStatement, shares: Mapping[Line, Share], values: dict[str, Any]) -> list[Any]:
-    values |= db.table_values(
+    lines = list(shares)
+    values: dict[str, Any] = db.table_values(
         "line",
-        queue=(line.queue for line in shares),
-        target=(line.target for line in shares),
-        resource=(line.resource for line in shares),
-        priority=(line.priority for line in shares),
+        queue=(line.queue for line in lines),
+        target=(line.target for line in lines),
+        resource=(line.resource for line in lines),
+        priority=(line.priority for line in lines),
         places=(share.places for share in shares.values()),
         newest=(share.newest for share in shares.values()),
         size=(share.size for share in shares.values()),
     )
     most = sum(share.places * share.size for share in shares.values())
-    rows = statement(values | {"hold_time": HOLD_TIME}, rows=most)
-    _Unlogged.runs += len(rows)
-    if rows and time.monotonic() > _Unlogged.since + LOG_INTERVAL:
+    claimed, positions = claims.execute(_CLAIM, values | {"worker": worker, "claim_id": claim_id}, most)
+    taken = defaultdict(list)
+    for position, message in zip(positions, claimed.runs.values(), strict=True):
+        taken[lines[position - 1]].append(message)
+    _log_pulled(len(positions))
+    return dict(taken), claimed
+
+
+def _log_pulled(runs: int) -> None:
+    _Unlogged.runs += runs
+    if runs and time.monotonic() > _Unlogged.since + LOG_INTERVAL:
         log.info("runs pulled from a backlog: %d", _Unlogged.runs)
         _Unlogged.runs, _Unlogged.since = 0, time.monotonic()
-    return rows
 
-
-def _messages(shares: Mapping[Line, Share], rows: list[Any]) -> dict[Line, list[Message]]:
-    lines, taken = list(shares), defaultdict(list)
-    for position, may_share, _, *values in rows:
-        run = cast("Run", _RunRow(*values[: len(_RunRow._fields)]))
-        task = cast("TaskLike", _TaskRow(*values[len(_RunRow._fields) :]))
-        taken[lines[position - 1]].append(outbox.message(task, run)._replace(is_batchable=may_share))
-    return taken
-
-
-@db.relayed
-def add_overflow(resources: Mapping[RunReference, str]) -> None:
-    """Move unclaimed runs to the lines of these hosts or targets, so that they do not block the runs of others."""
-    sent_at = (reference.sent_at for reference in resources)
-    _ADD_OVERFLOW(run_conditions.attempts_values(list(resources), resource=resources.values(), sent_at=sent_at))
-
-
-# The columns that `outbox.message` reads. Objects of the ORM would cost more than executing the runs.
-_RunRow = namedtuple(  # noqa: PYI024 - the models have the types
-    "_RunRow",
-    "id scheduled_for attempt target queue args kwargs limit trigger claim_id published_at expires_at caused_by"
-    " handover due_at",
-)
-_TaskRow = namedtuple(  # noqa: PYI024
-    "_TaskRow",
-    "id name version schedule inherited_timezone priority args kwargs timeout max_lost message_headers"
-    " message_priority sent_by",
-)
 
 # SQL statements, built once at import. These expressions are those of the index `ix_runs_unclaimed`.
-_LINE = "target, coalesce(overflow, ''), coalesce(priority, 5)"
+_IN_TARGET = "coalesce(overflow, ''), coalesce(priority, 5)"
 _SENT_AT = "coalesce(published_at, fired_at)"
-_IS_FREE = f"""
-    state IN ('pending', 'queued') AND waits_for IS NULL AND NOT {run_conditions.IS_HELD_FOR_LOOP}
+_IS_FREE = """
+    state IN ('pending', 'queued') AND waits_for IS NULL AND coalesce(lease_until <= statement_timestamp(), true)
     AND coalesce(expires_at, 'infinity') >= statement_timestamp()
 """
-_FROM_LINE = f"FROM runs WHERE (queue, {_LINE}) = (line_queue, line_target, resource, line_priority) AND {_IS_FREE}"
+_FROM_TARGET = f"FROM runs WHERE (queue, target) = (line_queue, line_target) AND {_IS_FREE}"
+_FROM_LINE = f"{_FROM_TARGET} AND ({_IN_TARGET}) = (resource, line_priority)"
 
-# The recursion jumps from one line to the next in the index, because GROUP BY would read all waiting runs.
+# The recursions jump from one target or line to the next in the index, because GROUP BY would read all waiting runs.
+# The first row of each is only a starting point.
 _FIND_LINES = db.DriverStatement(
     text(f"""
-        WITH RECURSIVE lines (line_queue, line_target, resource, line_priority, first_sent_at) AS (
-            SELECT unnest(CAST(:queues AS text[])), '', '', 0, CAST(NULL AS timestamptz)
+        WITH RECURSIVE waiting (line_queue, after, line_target) AS (
+            SELECT *, '' FROM unnest(CAST(:searched_queue AS text[]), CAST(:searched_after AS text[]))
             UNION ALL
-            SELECT line_queue, following.* FROM lines, LATERAL (
-                SELECT {_LINE}, {_SENT_AT} FROM runs
-                WHERE queue = line_queue AND ({_LINE}) > (line_target, resource, line_priority) AND {_IS_FREE}
-                ORDER BY {_LINE}, {_SENT_AT} LIMIT 1
+            SELECT line_queue, after, following.target FROM waiting, LATERAL (
+                SELECT target FROM runs WHERE queue = line_queue AND target > line_target AND {_IS_FREE}
+                ORDER BY target, {_IN_TARGET}, {_SENT_AT} LIMIT 1
             ) AS following
+        ), lines (number, line_queue, line_target, resource, line_priority, first_sent_at) AS (
+            SELECT 0, line_queue, line_target, CASE WHEN line_target = '{HTTP_REQUEST}' THEN after ELSE '' END, -2,
+                CAST(NULL AS timestamptz)
+            FROM waiting WHERE line_target <> ''
+            UNION ALL
+            SELECT number + 1, line_queue, line_target, following.* FROM lines, LATERAL (
+                SELECT {_IN_TARGET}, {_SENT_AT} {_FROM_TARGET} AND ({_IN_TARGET}) > (resource, line_priority)
+                ORDER BY {_IN_TARGET}, {_SENT_AT} LIMIT 1
+            ) AS following
+            WHERE number < {MAX_HOSTS}
         )
         SELECT *, statement_timestamp(),
             (SELECT count(*) FROM (SELECT {_FROM_LINE} ORDER BY {_SENT_AT} LIMIT {MAX_COUNT}) AS counted),
             (SELECT duration FROM targets WHERE name = line_target AND is_batchable)
-        FROM lines WHERE line_target <> '' ORDER BY line_priority DESC, first_sent_at
+        FROM lines WHERE number > 0 ORDER BY line_priority DESC, first_sent_at
     """)  # noqa: S608 - constants
 )
 
@@ -195,28 +192,27 @@ _OLDEST = f"""
 """  # noqa: S608 - constants
 
 # `used` is the total weight up to a run, and one place holds the weight `size`. `may_share` is the rule of
-# `outbox.message`. The beats send or cancel a run whose task has moved or was deleted, and a canary, because that
-# must prove that the broker delivers. OFFSET keeps the order of the runs.
+# `outbox.message`. A canary is left to the beats, because it must prove that the broker delivers.
+# OFFSET keeps the order of the runs.
 _MEASURED = f"""
     SELECT id, slot, may_share, is_for_beats, sum(CASE
-        WHEN CAST(:for_pool AS boolean) AND NOT may_share THEN size
+        WHEN size = 1 OR NOT may_share THEN size
         ELSE least(size, 1 + size * bytes / {batching.MAX_BYTES})
     END) OVER (ROWS UNBOUNDED PRECEDING) AS used
     FROM ({{runs}}) AS run, LATERAL (
         SELECT
             attempt = 1 AND claim_id IS NULL AND max_lost IS DISTINCT FROM 0 AND message_headers = '{{{{}}}}'
                 AS may_share,
-            state = 'deleted' OR target IN ('{CANARY}', '{ASYNC_CANARY}')
-                OR (target, queue) <> (run.target, run.queue) AND coalesce(run.args, run.kwargs) IS NULL
-                AS is_for_beats,
-            octet_length(concat(coalesce(run.args, args), coalesce(run.kwargs, kwargs), handover)) AS bytes
+            {claims.IS_LEFT_BEHIND} OR target IN ('{CANARY}', '{ASYNC_CANARY}') AS is_for_beats,
+            CASE WHEN size > 1 THEN
+                octet_length(concat(coalesce(run.args, args), coalesce(run.kwargs, kwargs), handover))
+            END AS bytes
         FROM tasks WHERE tasks.id = task_id OFFSET 0
     ) AS task
 """  # noqa: S608 - constants
-_HELD = "lease_until = statement_timestamp() + CAST(:hold_time AS interval)"
 _CHOOSE = f"""
-    WITH chosen AS MATERIALIZED (
-        SELECT position, size, picked.*
+    chosen AS MATERIALIZED (
+        SELECT position, size, CAST(NULL AS timestamptz) AS sent_at, picked.*
         FROM unnest(
             CAST(:line_queue AS text[]), CAST(:line_target AS text[]), CAST(:line_resource AS text[]),
             CAST(:line_priority AS integer[]), CAST(:line_places AS integer[]), CAST(:line_newest AS integer[]),
@@ -231,37 +227,8 @@ _CHOOSE = f"""
             SELECT * FROM ({_MEASURED.format(runs=_OLDEST)}) AS measured WHERE used <= {_ROOM_FOR_OLDEST}
         ) AS picked
     ), returned AS (
-        UPDATE runs SET state = 'pending', {_HELD}
+        UPDATE runs SET state = 'pending', lease_until = statement_timestamp() + {db.interval(RETURN_TIME)}
         FROM chosen WHERE runs.id = chosen.id AND scheduled_for = slot AND is_for_beats
     )
 """  # noqa: S608 - constants
-_TAKE_CHOSEN = f"""
-    FROM chosen WHERE runs.id = chosen.id AND scheduled_for = slot AND NOT is_for_beats
-    RETURNING position, may_share, task_id, {", ".join(f'runs."{name}"' for name in _RunRow._fields)}
-"""
-_READ = f"""
-    SELECT position, may_share, statement_timestamp(), {", ".join(f'claimed."{name}"' for name in _RunRow._fields)},
-        task.*
-    FROM claimed, LATERAL (SELECT {", ".join(_TaskRow._fields)} FROM tasks WHERE id = task_id OFFSET 0) AS task
-    ORDER BY scheduled_for
-"""  # noqa: S608 - constants
-_HOLD = db.DriverStatement(text(f"{_CHOOSE}, claimed AS (UPDATE runs SET {_HELD} {_TAKE_CHOSEN}) {_READ}"))  # noqa: S608
-_CLAIM = db.DriverStatement(
-    text(f"""
-        {_CHOOSE}, claimed AS (UPDATE runs SET {claims.values("size = 1 OR NOT may_share")} {_TAKE_CHOSEN}),
-        counted AS ({limits.COUNT_LATE_STARTS}) {_READ}
-    """)  # noqa: S608 - constants
-)
-
-_added = run_conditions.attempts_table(resource=Text(), sent_at=DateTime(timezone=True))
-_ADD_OVERFLOW = db.DriverStatement(
-    update(Run)
-    .where(run_conditions.is_in_with_state(_added, CLAIMABLE), Run.waits_for.is_(None))
-    .values(
-        state=RunState.QUEUED,
-        overflow=_added.c.resource,
-        lease_until=None,
-        published_at=func.coalesce(Run.published_at, _added.c.sent_at, func.statement_timestamp()),
-    )
-    .returning(Run.id)
-)
+_CLAIM = claims.build(_CHOOSE, starts="size = 1 OR NOT may_share", is_claimable="NOT is_for_beats")

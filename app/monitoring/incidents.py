@@ -256,7 +256,7 @@ _FIND_LATE_TASKS = text(f"""
             task_id, id, scheduled_for, queue, target,
             CASE
                 WHEN fired_at > {rollups.DUE_AT} + CAST(:tolerance AS interval) THEN 'fired'
-                WHEN overflow IS NOT NULL OR state <> 'pending'
+                WHEN state <> 'pending'
                     AND least(published_at, started_at) <= {rollups.DUE_AT} + CAST(:tolerance AS interval)
                     THEN 'started'
                 WHEN (

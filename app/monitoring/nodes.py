@@ -97,8 +97,8 @@ def upgrade_refusal(session: Session) -> str | None:
 def event_loop_support(session: Session, capacity: str = "event_loops") -> dict[str, bool]:
     """Return for each queue whether all its live workers have event loops for asynchronous runs.
 
-    With the capacity `commands`, these must also supervise programs and threads. With `preloads`, they must accept
-    preloaded slots. Earlier releases can do neither.
+    With the capacity `commands`, these must also supervise programs and threads. With `short_messages`, they must
+    read batches without arguments. Earlier releases can do neither.
     """
     has_loops = func.coalesce(Node.details[capacity].as_integer() > 0, false())
     # event loops take no runs from CALLS_QUEUE

@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 import httpx
 
+from app import messages
 from app.outgoing import route, safe_http
 
 DEFAULT_HEADERS = (b"Expect", b"Accept", b"User-Agent", b"Content-Type")
@@ -67,7 +68,7 @@ class Request(NamedTuple):
             # `Connection: close` forbids further requests on the connection (RFC 9112, section 9.6), and `Connection:
             # Upgrade` may change its protocol, but libcurl would reuse it
             "connection" in map(str.lower, headers),
-            route.authority(str(url)),
+            messages.authority(str(url)),
         )
 
     def with_headers(self, headers: Mapping[str, str]) -> "Request":

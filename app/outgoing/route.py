@@ -16,8 +16,6 @@ from app.outgoing import safe_http
 PLAIN_URL = re.compile(r"(https?://[\w.:-]{1,300})(/[\w./?&=%+,:@~-]{0,4000})?", re.ASCII)
 """An origin, and a rest that needs no escaping."""
 
-AUTHORITY = re.compile(r"//([^/?#]*)")
-
 
 class Destination(NamedTuple):
     """A normalized URL with its host in ASCII, and its port."""
@@ -44,12 +42,6 @@ def destination(url: str | httpx.URL) -> Destination:
 @lru_cache(maxsize=4096)
 def _origin(origin: str) -> Destination:
     return destination(safe_http.parse(origin))
-
-
-def authority(url: str) -> str:
-    """Return the host and port as a URL spells them, in lower case. The URL need not be valid."""
-    found = AUTHORITY.search(url)
-    return found[1].lower() if found else ""
 
 
 def proxy_for(host: str) -> Destination | None:

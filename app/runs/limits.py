@@ -27,7 +27,7 @@ from app import db, errors, settings, shards
 from app.access import audit_log
 from app.db import run_conditions
 from app.enums import Action, RunState, Wait
-from app.messages import ASYNC_SUFFIX, COMMAND, SYSTEM_PREFIX, RunReference
+from app.messages import ASYNC_SUFFIX, COMMAND, HOST_PREFIX, SYSTEM_PREFIX, RunReference
 from app.models import Limit, Run
 from app.monitoring import nodes
 
@@ -179,19 +179,6 @@ def _delay_if_full(limit: Any) -> float:
     return opens_in or SHARED_END_INTERVAL
 
 
-def find_roomy(session: Session, wanted: Mapping[str, int]) -> set[str]:
-    """Return the limits with more free places than wanted, and without a rate, a pause or waiting runs."""
-    names = set(wanted).difference(find_waiting(session))
-    return {
-        limit.name
-        for limit in _read_free(session, names)
-        if limit.concurrency is not None
-        and limit.concurrency - limit.running > wanted[limit.name]
-        and limit.per_second is None
-        and limit.open_at <= limit.now
-    }
-
-
 def served_queues(session: Session) -> list[str]:
     """Return the queues whose runs can start. If there are none, no run can block another, and all are sent."""
     own_queues = nodes.processes(session)
@@ -327,15 +314,19 @@ COUNT_LATE_STARTS = _COUNT_STARTS.format(
     )"""  # noqa: S608 - constants
 )
 
+# An HTTP call may wait for the other calls to its host, which is no reason to hold back the calls to other hosts.
 _HAS_DELAYED_RUNS = text("""
     SELECT EXISTS (
         SELECT FROM runs
         LEFT JOIN targets ON targets.name = runs.target
-        WHERE state IN ('pending', 'queued') AND waits_for IS NULL AND (overflow IS NULL OR target = :command)
+        WHERE state IN ('pending', 'queued') AND waits_for IS NULL AND (
+                NOT starts_with(coalesce(overflow, ''), :host)
+                OR overflow NOT IN (SELECT overflow FROM runs WHERE state = 'running' AND overflow IS NOT NULL)
+            )
             AND runs.queue = :queue AND coalesce(is_async OR is_supervised AND target <> :command, false) = :is_async
             AND coalesce(published_at, fired_at) < statement_timestamp() - :start_delay
     )
-""").bindparams(command=COMMAND)
+""").bindparams(command=COMMAND, host=HOST_PREFIX)
 
 # For each limit, this also returns one run without a place, to find out whether more runs wait.
 _LOCK_WAITING = text("""

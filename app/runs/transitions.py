@@ -28,17 +28,16 @@ from sqlalchemy import (
     true,
     update,
 )
-from sqlalchemy.dialects.postgresql import JSONB
+from sqlalchemy.dialects.postgresql import JSONB, insert
 from sqlalchemy.orm import Session
 
 from app import db, errors, settings
 from app.access import audit_log
 from app.db import run_conditions
 from app.enums import OPEN, WAITING, Action, Reason, RunState, Trigger, Wait
-from app.messages import RunReference
+from app.messages import RunReference, resource_of
 from app.models import Run, Task, TaskLike
 from app.monitoring import rollups
-from app.runs import recording
 from app.telemetry import metrics, tracing
 from punctual.celery import claims
 
@@ -65,8 +64,6 @@ class NewRun(NamedTuple):
     skipped_by: str | None = None
     held: bool = False
     """Whether it waits until another run of its task has ended. `outbox.reserve_held` then sends it."""
-    admitted: bool = False
-    """Whether it gets a place in its limit at once, see `app.dispatch.admission`."""
     args: list[Any] | None = None
     kwargs: dict[str, Any] | None = None
 
@@ -88,11 +85,17 @@ class NewRun(NamedTuple):
     @property
     def must_wait(self) -> bool:
         """Whether it must not be sent yet, see `Wait`."""
-        return self.held or (self.task.limit is not None and not self.admitted)
+        return self.held or self.task.limit is not None
 
     @property
     def is_ready(self) -> bool:
         return not (self.skipped or self.must_wait)
+
+    @property
+    def resource(self) -> str:
+        args = self.task.args if self.args is None else self.args
+        kwargs = self.task.kwargs if self.kwargs is None else self.kwargs
+        return resource_of(self.task.target, args, kwargs)
 
 
 def record(
@@ -124,6 +127,7 @@ def record(
         skipped=(run.skipped for run in new_runs),
         held=(run.held for run in new_runs),
         queued=(queues_own and run.is_ready and run.task.queue not in external_queues for run in new_runs),
+        resource=(run.resource or None for run in new_runs),
         args=(_json(run.args) for run in new_runs),
         kwargs=(_json(run.kwargs) for run in new_runs),
     )
@@ -279,31 +283,48 @@ _new = db.parameter_table(
     skipped=Text(),
     held=Boolean(),
     queued=Boolean(),
+    resource=Text(),
     args=Text(),
     kwargs=Text(),
 )
 _at = bindparam("at", type_=DateTime(timezone=True))
-_INSERT = recording.insert(
-    _new,
-    trigger=_new.c.trigger,
-    missed=_new.c.missed,
-    args=cast(_new.c.args, JSONB),
-    kwargs=cast(_new.c.kwargs, JSONB),
-    state=case((_new.c.queued, RunState.QUEUED), (_new.c.skipped.is_(None), RunState.PENDING), else_=RunState.SKIPPED),
-    reason=_new.c.skipped,
-    waits_for=case(
+_VALUES = {
+    "id": _new.c.id,
+    "task_id": _new.c.task_id,
+    "scheduled_for": _new.c.slot,
+    "trigger": _new.c.trigger,
+    "attempt": literal_column("1"),
+    "task_name": Task.name,
+    "target": Task.target,
+    "queue": Task.queue,
+    "limit": Task.limit,
+    "priority": Task.priority,
+    "expires_at": case((_new.c.trigger != literal_column(f"'{Trigger.BACKFILL}'"), _new.c.slot + Task.expires)),
+    "missed": _new.c.missed,
+    "overflow": _new.c.resource,
+    "args": cast(_new.c.args, JSONB),
+    "kwargs": cast(_new.c.kwargs, JSONB),
+    "state": case(
+        (_new.c.queued, RunState.QUEUED), (_new.c.skipped.is_(None), RunState.PENDING), else_=RunState.SKIPPED
+    ),
+    "reason": _new.c.skipped,
+    "waits_for": case(
         (_new.c.queued | _new.c.skipped.is_not(None), None),
         (_new.c.held, Wait.RUN),
         (Task.limit.is_not(None), Wait.LIMIT),
     ),
-    fired_at=_at,
-    published_at=case((_new.c.queued, _at)),
-    finished_at=case((_new.c.skipped.is_not(None), _at)),
+    "fired_at": _at,
+    "published_at": case((_new.c.queued, _at)),
+    "finished_at": case((_new.c.skipped.is_not(None), _at)),
+}
+_INSERT = insert(Run).from_select(
+    list(_VALUES), select(*_VALUES.values()).join_from(_new, Task, Task.id == _new.c.task_id)
 )
-_RECORD = recording.once(_INSERT)
+_ONE_PER_SLOT = "uq_runs_task_slot"
+_RECORD = _INSERT.on_conflict_do_nothing(constraint=_ONE_PER_SLOT).returning(Run.id)
 _REPLACED = ("trigger", "state", "reason", "limit", "priority", "waits_for", "fired_at", "finished_at", "expires_at")
 _RECORD_OR_REPLACE = _INSERT.on_conflict_do_update(
-    constraint=recording.ONE_PER_SLOT,
+    constraint=_ONE_PER_SLOT,
     set_={name: _INSERT.excluded[name] for name in (*_REPLACED, "skipped_by")},
     where=Run.state == RunState.SKIPPED,
 ).returning(Run.id)

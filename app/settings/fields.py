@@ -166,9 +166,6 @@ class Fields(BaseModel):
     """Concurrent runs per event loop process. A fifth of them is [reserved](docs/guides/async.md#slow-hosts)."""
     PUNCTUAL_ASYNC_RUNS_PER_HOST: Annotated[int, Field(ge=1, le=10_000)] = 500
     """Concurrent calls of `http.request` to one host, per event loop process."""
-    PUNCTUAL_PRELOAD_LEAD: Annotated[float, Field(ge=0, le=30)] = 5.0
-    """Seconds before a burst at which beats [preload](docs/explanation/decisions/throughput.md#preloading) it. 0 turns
-    that off."""
     PUNCTUAL_FAIL_POINT: str = ""
     """For tests: kills or pauses the process at a step, such as `claimed:3:kill` or `fired:1:pause=15`. The database's
     name must contain `drill` or `test`."""

@@ -15,7 +15,13 @@ OLD_NAMES = {
 }
 """The old name of a setting, which is read if the present one is not set."""
 
-REMOVED = ("PUNCTUAL_KEEP_RUNS_PER_TASK", "PUNCTUAL_PACKS", "PUNCTUAL_AUTOSCALE_CPU", "PUNCTUAL_AUTOSCALE_MEMORY")
+REMOVED = (
+    "PUNCTUAL_KEEP_RUNS_PER_TASK",
+    "PUNCTUAL_PACKS",
+    "PUNCTUAL_AUTOSCALE_CPU",
+    "PUNCTUAL_AUTOSCALE_MEMORY",
+    "PUNCTUAL_PRELOAD_LEAD",
+)
 
 ACCEPTED = frozenset({*OLD_NAMES.values(), *REMOVED})
 

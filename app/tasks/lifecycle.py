@@ -19,7 +19,7 @@ from app import db, errors, models, shards
 from app.access import actors, api_keys, audit_log
 from app.dispatch import firing, followers, outbox, wakeup
 from app.enums import IN_USE, Action, Reason, Role, TaskState, Trigger
-from app.messages import SYSTEM_PREFIX
+from app.messages import SYSTEM_PREFIX, resource_of
 from app.models import Run, Task
 from app.monitoring import nodes
 from app.runs import expiry, resends, transitions
@@ -116,7 +116,7 @@ def change(
     has_run_once = has_fired and keeps_schedule and is_one_time(task.schedule)
     must_retime = fields.keys() & TIMING_FIELDS and not has_run_once
     since = _start_of_unfired(session, now, task) if must_retime and keeps_schedule else None
-    previous_destination = (task.target, task.queue)
+    previous_destination = _destination(task)
     passed_on = (task.name, models.timezone_of(task))
     try:
         with (
@@ -155,12 +155,16 @@ def _check_change(session: Session, task: Task, fields: Fields) -> None:
         arguments.check_channels(session, fields, task)
 
 
-def _update_open_runs(session: Session, task: Task, fields: Fields, previous_destination: tuple[str, str]) -> None:
+def _destination(task: Task) -> tuple[str, ...]:
+    return task.target, task.queue, resource_of(task.target, task.args, task.kwargs)
+
+
+def _update_open_runs(session: Session, task: Task, fields: Fields, previous_destination: tuple[str, ...]) -> None:
     if fields.keys() & {"limit", "priority"}:
         outbox.update_waiting(session, task)
     if "expires" in fields:
         expiry.update_deadlines(session, task)
-    if (task.target, task.queue) != previous_destination:
+    if _destination(task) != previous_destination:
         outbox.send_again(session, task)
 
 

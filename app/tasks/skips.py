@@ -84,7 +84,7 @@ def unskip(
 
 
 def _save(session: Session, now: datetime, task: Task, action: Action, slot: datetime) -> None:
-    # The new version makes preloaded messages invalid. `updated_at` stays, because it resets `pause_after_failures`.
+    # `updated_at` stays, because it resets `pause_after_failures`.
     task.version += 1
     audit_log.record(session, now, action, [task], [(None, {"slot": format_time(slot)})])
 

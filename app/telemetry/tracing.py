@@ -77,7 +77,7 @@ def fired(task: UUID, run: UUID, slot: datetime) -> None:
 
 def sent(reference: RunReference, queue: str, headers: dict[str, Any]) -> None:
     """Trace that a run's message is sent. Add the trace to the headers, for workers of other apps."""
-    if _Tracing.tracer is None or reference.preload or not is_sampled(reference.run):
+    if _Tracing.tracer is None or not is_sampled(reference.run):
         return
     attributes = _attributes(reference) | {
         "messaging.system": "celery",

@@ -29,7 +29,6 @@ SHARED_MODULES = (
     "app.notifications.webhook",
     "beat.chores",
     "beat.forecaster",
-    "beat.preloader",
     "beat.repairs",
     "beat.rescue",
     "beat.retention",

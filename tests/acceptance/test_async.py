@@ -6,6 +6,7 @@ import signal
 import time
 
 import pytest
+from support import receivers
 from support.stack_runs import active, running
 from support.stores import BROKER, ROOT, poll
 
@@ -31,11 +32,6 @@ async def nap(seconds=0.0, stubborn=False):
 async def nap_until(path):
     while not os.path.exists(path):
         await asyncio.sleep(0.1)
-
-
-@shared_task(name="nap-at", connects_to=staticmethod(lambda args, kwargs: kwargs["host"]))
-async def nap_at(host, seconds):
-    await asyncio.sleep(seconds)
 """
 BULK = 500
 
@@ -103,17 +99,18 @@ def test_runs_of_a_queue_that_is_added_later_are_executed_concurrently(stack, tm
 
 
 def test_runs_for_a_hanging_host_do_not_delay_runs_for_other_hosts(stack):
-    def nap_at(host, seconds):
-        kwargs = {"host": host, "seconds": seconds}
-        return stack.create(target="nap-at", kwargs=kwargs, schedule={"type": "now"})
+    def call(url):
+        return stack.create(target="http.request", kwargs={"url": url, "timeout": 300}, schedule={"type": "now"})
 
-    hanging = [nap_at("hanging", 600) for _ in range(30)]  # each in a separate message, more than a worker fetches
-    poll(lambda: sum(bool(running(stack, task)) for task in hanging) == 2)
-    [run] = stack.ended(nap_at("healthy", 0))
-    assert run["state"] == "succeeded"
-    for task in hanging:
-        [run] = stack.runs(task)
-        stack.api.post(f"/runs/{run['id']}/cancel").raise_for_status()
+    with receivers.slow() as hanging_host, receivers.slow() as healthy_host:
+        healthy_host.may_answer.set()
+        hanging = [call(hanging_host.url) for _ in range(30)]  # each in a separate message, more than a worker fetches
+        poll(lambda: sum(bool(running(stack, task)) for task in hanging) == 2)
+        [run] = stack.ended(call(healthy_host.url))
+        assert run["state"] == "succeeded"
+        for task in hanging:
+            [run] = stack.runs(task)
+            stack.api.post(f"/runs/{run['id']}/cancel").raise_for_status()
     poll(lambda: stack.control("active") == [])
 
 

@@ -34,7 +34,7 @@ QUEUE = "default"
 BACKLOG = 1000
 
 MIN_QUEUED_SHARE = 0.75
-"""A fifth of the backlog are HTTP calls. They may be preloaded, and then never reach the queue."""
+"""A fifth of the backlog are HTTP calls. They go to the queue of the event loops."""
 
 BACKLOG_AHEAD = 18.0
 """Seconds to register a backlog before its slot. That takes up to 5 s on two free cores."""

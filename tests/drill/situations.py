@@ -1,12 +1,10 @@
-"""Injects a fault at a bad moment: amid calls, amid commands, or around the slot of a preloaded burst."""
+"""Injects a fault at a bad moment: amid calls, amid commands, or around the slot of a burst."""
 
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 
-from app.messages import PRELOAD_WINDOW
-from beat import redbeat_entries
 from drill import jobs, servers
 from drill.injections import (
     FAIL_POINT_TIMEOUT,
@@ -15,7 +13,6 @@ from drill.injections import (
     require_registered_before,
     sleep_until,
 )
-from drill.stack import BUCKETS
 
 CALLS = 500
 CALLS_AHEAD = 4.0
@@ -31,10 +28,7 @@ FULL_LEASE_AGE = 14.0
 
 BURST_CALLS = 4_000
 BURST_AHEAD = 50.0
-"""Seconds to register and preload a burst. Registering takes 6 s on two free cores, and 24 s on busy ones."""
-
-PRELOAD_LEAD = timedelta(seconds=5)
-"""The default of PUNCTUAL_PRELOAD_LEAD."""
+"""Seconds to register a burst. Registering takes 6 s on two free cores, and 24 s on busy ones."""
 
 
 def amid_calls(inject: Injection) -> Injection:
@@ -66,20 +60,14 @@ def _amid(inject: Injection, job: jobs.Job, number: int, seconds: int, age: floa
 
 
 def around_burst(inject: Injection, offset: float) -> Injection:
-    """Inject a fault `offset` seconds after the slot of a burst, which the beats must have preloaded."""
+    """Inject a fault `offset` seconds after the slot of a burst."""
 
     @contextmanager
     def around(context: DrillContext) -> Iterator[None]:
         at = (datetime.now(UTC) + timedelta(seconds=BURST_AHEAD)).replace(microsecond=0)
         context.workload.register_jobs(jobs.request, BURST_CALLS, at, 0)
-        require_registered_before(at - PRELOAD_LEAD)
+        require_registered_before(at - timedelta(seconds=1))
         sleep_until(at + timedelta(seconds=offset))
-        postponed = (at + PRELOAD_WINDOW).timestamp()
-        with context.stack.redis.client() as client:
-            keys = map(redbeat_entries.schedule_key, range(BUCKETS))
-            preloaded = sum(client.zcount(key, postponed, postponed) for key in keys)
-        if preloaded < BURST_CALLS // 2:
-            raise RuntimeError(f"only {preloaded} of {BURST_CALLS} calls were preloaded")
         with inject(context):
             yield
 

@@ -106,4 +106,4 @@ AROUND_BURSTS = (
     _fault_around_burst("Redis emptied", injections.empty_redis, BEFORE, Bound(worst=10)),
     _fault_around_burst("PostgreSQL gone", injections.stop_database, DURING, _UNHARMED),
 )
-"""With 4,000 preloaded calls on two workers."""
+"""With 4,000 calls on two workers."""

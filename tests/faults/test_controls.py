@@ -159,12 +159,12 @@ def test_without_a_fault_the_checker_finds_nothing(scene):
 
 
 def test_with_the_sweep_of_a_worker_a_dropped_message_is_no_violation(scene):
-    from support.firing import sweep_all  # noqa: PLC0415
+    from support.firing import sweep_and_return  # noqa: PLC0415
 
     scene.register(now())
     scene.fire(Courier(drops=1))
     assert len(scene.seen.starts(scene.prefix)) == TASKS - 1
-    Courier().publish(sweep_all())
+    Courier().publish(sweep_and_return())
     verdict = scene.verdict(until=now() + timedelta(seconds=11))
     assert verdict.violations == ()
     assert verdict.on_time == TASKS

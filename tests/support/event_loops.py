@@ -1,6 +1,7 @@
 """Fixtures that execute runs in a real event loop process."""
 
 import asyncio
+import json
 import sys
 import threading
 import time
@@ -11,21 +12,21 @@ from sqlalchemy import select
 
 import punctual
 from app import db
+from app.broker import envelopes
 from app.broker.celery_app import celery_app
 from app.db import relay
-from app.dispatch import sweep
 from app.enums import Reason
 from app.messages import Batch
 from app.models import Run, Target
 from app.runs import attempts
 from app.tasks import lifecycle
-from support.firing import fire
+from support.firing import find_lines, fire
 from support.stores import poll
 from workers import cancellation
-from workers.attempt import write_queue
-from workers.event_loop import handle, process
-from workers.event_loop.delivery import Delivery
+from workers.event_loop import pool, process
 from workers.event_loop.pool import LoopPool
+from workers.node import sweeper
+from workers.targets import http  # noqa: F401 - registers the target
 
 WORKER = "w@h"
 serve_children = cache(relay.serve_children)
@@ -61,9 +62,10 @@ async def target(self, behaviour="return", seconds=0.0):
 def loops(configure, monkeypatch):
     """One event loop process, with heartbeats as its worker sends them."""
     configure(PUNCTUAL_ASYNC_RUNS_PER_HOST="5", PUNCTUAL_ASYNC_PROCESSES="1", PUNCTUAL_SHUTDOWN_GRACE="0.5")
+    configure(PUNCTUAL_HTTP_ALLOW_PRIVATE="on")
     monkeypatch.setitem(cancellation.STOP_TIMEOUT, Reason.TIMEOUT, 0.5)
     serve_children()
-    monkeypatch.setattr(handle, "FIRST_HEARTBEAT_AFTER", 0.0)
+    monkeypatch.setattr(pool, "FIRST_HEARTBEAT_AFTER", 0.0)
     loop_pool = LoopPool()
     loop_pool.on_main_thread = lambda step: step()
     loop_pool.start(WORKER, process.main)
@@ -74,9 +76,8 @@ def loops(configure, monkeypatch):
             loop_pool.watch()
             if references := loop_pool.in_hand():
                 loop_pool.interrupt(attempts.renew(WORKER, references))
-            loop_pool.offer([line for line in sweep.find_lines(["default"]) if line.resource])
-            while not write_queue._writes.empty():
-                write_queue._writes.get()()
+            overdue = [line for line in find_lines() if line.first_sent_at < line.now - sweeper.OVERDUE_AFTER]
+            loop_pool.offer(overdue)
 
     beating = threading.Thread(target=beat)
     beating.start()
@@ -87,8 +88,10 @@ def loops(configure, monkeypatch):
     loop_pool.stop()
 
 
-def delivery_of(batch, *, settled=lambda: None, ended=lambda: None):
-    return Delivery([each.reference for each in batch.messages], batch.encode(), settled, ended)
+def deliver(loops, batch):
+    """Pass a message to the event loops, as the worker's consumer does."""
+    body, headers = envelopes.envelope(batch, "beat")
+    loops.submit(headers, batch.queue, json.dumps(body))
 
 
 @pytest.fixture
@@ -107,9 +110,8 @@ def start(loops, fields, postbox):
         order = {task.id: number for number, task in enumerate(tasks)}
         sent = [message for message in postbox.sent if message.reference.task in order]
         messages = sorted(sent, key=lambda message: order[message.reference.task])
-        batch = Batch.of(messages, is_async=True)
-        call.batch, call.delivery = batch, delivery_of(batch)
-        loops.submit(call.delivery)
+        call.batch = Batch.of(messages, is_async=True, is_short=True)
+        deliver(loops, call.batch)
         return [each.id for each in messages]
 
     return call

@@ -5,7 +5,6 @@ from uuid import uuid4
 
 from sqlalchemy import select, update
 
-from app.messages import Batch
 from app.models import Heartbeat, Run
 from app.runs import attempts
 from workers.attempt import outcomes
@@ -13,11 +12,11 @@ from workers.pool import execution, jobs
 
 
 def claim(reference, worker):
-    return bool(attempts.claim([reference], worker, uuid4()).runs)
+    return bool(attempts.claim([reference.key], worker, uuid4()).runs)
 
 
 def claim_job(messages, worker):
-    [job] = jobs.Claimer(worker).claim([Batch.of(messages)])
+    [job] = jobs.Claimer(worker).claim([[message.key for message in messages]])
     return job
 
 

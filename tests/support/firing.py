@@ -1,27 +1,37 @@
 """Functions that create due tasks, and do a beat's work without waiting for its turns."""
 
 from datetime import timedelta
-from uuid import UUID
+from uuid import uuid4
 
 from sqlalchemy import select, text, update
 
 from app import db
-from app.dispatch import firing, preloading, sweep
+from app.dispatch import firing, sweep
 from app.models import Node, Run, Task
+from app.runs import attempts
 from app.tasks import lifecycle
 from beat import chores
 
 fire = firing.fire
 
 
-def sweep_all(queue="default"):
-    """Return the messages that a worker with much room takes, however recently they were sent."""
-    return sweep.hold({line: sweep.Share(10_000) for line in sweep.find_lines([queue])})
+def find_lines(queue="default"):
+    return sweep.Search().find_lines([queue])
 
 
-def burst_at(slot):
-    """Return a burst with all tasks of a slot, however few they are."""
-    return preloading.Burst(preloading.Position(slot, UUID(int=0)), preloading.Position(slot, UUID(int=2**128 - 1)), 0)
+def sweep_all(queue="default", worker="one@host"):
+    """Return the messages that a worker with much room claims, however recently they were sent."""
+    shares = {line.key: sweep.Share(10_000) for line in find_lines(queue)}
+    return list(sweep.claim(shares, worker, uuid4())[1].runs.values())
+
+
+def sweep_and_return(queue="default"):
+    """Like `sweep_all`, but leave the runs unclaimed."""
+    claim_id = uuid4()
+    shares = {line.key: sweep.Share(10_000) for line in find_lines(queue)}
+    _, claim = sweep.claim(shares, "one@host", claim_id)
+    attempts.requeue_unstarted(claim_id)
+    return list(claim.runs.values())
 
 
 def compute_rollups():

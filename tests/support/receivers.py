@@ -113,6 +113,7 @@ def echo():
 
 class _Slow(BaseHTTPRequestHandler):
     def do_POST(self):
+        self.server.paths.append(self.path)
         self.server.may_answer.wait()
         with suppress(OSError):  # the caller may have been killed
             self.send_response(204)
@@ -128,7 +129,7 @@ class _Slow(BaseHTTPRequestHandler):
 def slow():
     """Run a server that answers no request until its event `may_answer` is set."""
     with _served(_Slow) as server:
-        server.may_answer = threading.Event()
+        server.may_answer, server.paths = threading.Event(), []
         try:
             yield server
         finally:

@@ -1,13 +1,15 @@
 """Which runs share a message, and how many."""
 
+import json
 from datetime import UTC, datetime, timedelta
 from uuid import uuid4
 
 import pytest
 
 from app import messages
+from app.broker import envelopes, notices
 from app.dispatch import batching
-from app.messages import Batch, InvalidReference, Message, RunReference
+from app.messages import Batch, InvalidReference, LineKey, Message, RunKey, RunReference
 
 NOW = datetime(2026, 11, 24, tzinfo=UTC)
 
@@ -82,20 +84,42 @@ def test_large_arguments_lead_to_small_batches():
     assert max(len(batch_.messages) for batch_ in batches) * 30_000 <= batching.MAX_BYTES
 
 
-def test_decoding_an_encoded_batch_returns_an_equal_batch():
-    sent = Batch.of(batch(3, args=[1], kwargs={"n": None}))
-    assert Batch.decode(sent.encode()) == sent
-    assert Batch.decode(sent.encode()).messages[0].reference.sent_at == NOW
+def received(outgoing):
+    """Return the keys that a worker reads in the message."""
+    body, headers = envelopes.envelope(outgoing, "beat")
+    args, kwargs, _ = json.loads(json.dumps(body))
+    return notices.read(headers, outgoing.queue, args, kwargs)
 
 
-def test_a_message_with_a_single_run_is_read_like_a_batch_of_one_run():
-    sent = message(args=[1], kwargs={"n": None})
-    headers = {"id": str(sent.id), "task": "quick", "timelimit": [14, 9], "delivery_info": {"routing_key": "default"}}
-    received = messages.read_content(headers | {messages.HEADER: sent.reference.encode()}, [1], {"n": None})
-    assert Batch.decode(received) == Batch.of([sent])
+@pytest.mark.parametrize(("count", "is_short"), [(1, False), (3, False), (3, True)])
+def test_a_worker_reads_the_runs_their_host_and_their_priority_in_each_kind_of_message(count, is_short):
+    sent = batch(count, target="http.request", kwargs={"url": "https://API.example:8443/a"}, priority=2)
+    line = LineKey("default", "http.request", "host api.example:8443", 2)
+    assert received(Batch.of(sent, is_short=is_short)) == [RunKey(each.id, NOW, 1, NOW, line) for each in sent]
 
 
-@pytest.mark.parametrize("raw", [None, "batch", {}, {"id": "1"}, Batch.of(batch(1)).encode() | {"runs": [["x"]]}])
+@pytest.mark.parametrize("target", ["quick", "http.request"])
+@pytest.mark.parametrize("is_short", [True, False])
+def test_a_batch_has_arguments_only_if_a_worker_of_its_queue_needs_them(target, is_short):
+    throughput = batching.Throughput(
+        durations={"quick": 0.0001},
+        processes={"default": 1},
+        asynchronous=frozenset({"http.request"}),
+        short_queues=frozenset({"default"} if is_short else ()),
+    )
+    [sent, *_] = batching.combine(batch(20, target=target, args=["https://example.com/needle"]), throughput)
+    assert ("needle" not in json.dumps(notices.encode(sent))) is is_short
+
+
+@pytest.mark.parametrize(("count", "expected"), [(60, [50, 10]), (800, [100] * 8), (5_000, [500] * 10)])
+def test_a_burst_of_calls_is_divided_for_several_event_loops(count, expected):
+    throughput = batching.Throughput(
+        durations={}, processes={}, asynchronous=frozenset({"quick"}), short_queues=frozenset({"default"})
+    )
+    assert [len(each.messages) for each in batching.combine(batch(count), throughput)] == expected
+
+
+@pytest.mark.parametrize("raw", [None, "batch", {}, {"keys": []}, {"keys": [["x"]]}, {"runs": [["x"]]}])
 def test_an_invalid_batch_is_rejected(raw):
     with pytest.raises(InvalidReference):
-        Batch.decode(raw)
+        notices.read({"task": "quick", messages.HEADER: 2}, "default", [raw], {})

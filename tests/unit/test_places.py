@@ -1,111 +1,188 @@
-"""Which runs of an event loop get a place."""
+"""Which runs of an event loop get a place, and whether they are claimed by key or pulled."""
 
-from typing import NamedTuple
+from collections import Counter
+from datetime import UTC, datetime
+from uuid import uuid4
 
 import pytest
 
+from app.dispatch.sweep import MAX_COUNT, Share
+from app.messages import ASYNC_CANARY, LineKey, RunKey
+from workers.event_loop import demand as demands
+from workers.event_loop.demand import Demand
 from workers.event_loop.places import Places
 
-
-class Ranked(NamedTuple):
-    name: str
-    priority: int
+NOW = datetime(2026, 11, 24, tzinfo=UTC)
 
 
 @pytest.fixture
-def places():
-    return Places(1250, lambda _, starts: 500 - len(starts), lambda run: getattr(run, "priority", 5))
+def answer_times():
+    return {}
+
+
+@pytest.fixture
+def places(answer_times):
+    return Places(1250, lambda _, starts: 500 - len(starts), answer_times.get)
+
+
+@pytest.fixture
+def demand(places):
+    return Demand(places)
+
+
+def line(host, priority=5):
+    return LineKey("default", "http.request", host, priority)
+
+
+def keys(host, count, priority=5):
+    return [RunKey(uuid4(), NOW, 1, NOW, line(host, priority)) for _ in range(count)]
 
 
 def arrive(places, host, count, now=0.0):
-    for _ in range(count):
-        places.add(object(), host, now)
-    return places.assign(now)
+    return places.assign({line(host): count}, now).get(line(host), [])
+
+
+def use_up_ordinary_places(places):
+    arrive(places, "hanging 1", 500)
+    arrive(places, "hanging 2", 500)
 
 
 @pytest.mark.parametrize("hosts", [1, 4, 20, 40])
 def test_hanging_hosts_leave_places_for_a_healthy_one(places, hosts):
     for host in range(hosts):
         arrive(places, f"hanging {host}", 1000)
-    places.assign(2.0)
-    first, overflow = arrive(places, "healthy", 20, 2.0)
-    for run in first:
-        places.release(run, "healthy", 2.1)
-    assert (len(first) + len(places.assign(2.1)[0]) >= 10, overflow) == (True, [])
+    first = arrive(places, "healthy", 20, 2.0)
+    for place in first:
+        places.release(place, 2.1)
+    assert len(first) + len(arrive(places, "healthy", 20 - len(first), 2.1) if len(first) < 20 else []) >= 10
 
 
-def test_only_the_runs_of_a_slow_host_overflow(places):
-    assert [len(runs) for runs in arrive(places, "host", 600)] == [500, 0]
-    assert [len(runs) for runs in places.assign(1.1)] == [0, 100]
-    assert [len(runs) for runs in arrive(places, "host", 50, 1.2)] == [0, 50]
+def test_hosts_get_equal_shares_and_the_higher_priority_goes_first(places):
+    given = places.assign({line("low", 0): 900, line("a"): 900, line("b"): 900, line("urgent", 9): 400}, 0.0)
+    counts = {key.resource: len(each) for key, each in given.items()}
+    assert (counts["urgent"], counts["a"], counts["b"]) == (400, 300, 300)
+    assert counts["low"] < 15
 
 
-def test_no_more_runs_are_fetched_than_can_start(places):
-    running, _ = arrive(places, "slow", 500)
-    assert places.wanted({"slow": 5}, 2.0) == {}
-    for run in running[:7]:
-        places.release(run, "slow", 30.0)
-    assert places.wanted({"slow": 5}, 30.0) == {"slow": 7}
-    assert sum(places.wanted(dict.fromkeys(map(str, range(500)), 5), 30.0).values()) == places.free
+def serve(demand, turns):
+    """Let lines that never end take turns, and return the line of each start."""
+    started = []
+    for _ in range(turns):
+        turn = demand.next_turn(0.0)
+        demand.end_turn(turn, {key: len(places) for key, places in turn.places.items()})
+        for key, places in turn.places.items():
+            started += [key] * len(places)
+            for place in places:
+                demand.places.release(place, 0.0)
+    return started
 
 
-def test_the_overflow_with_the_higher_priority_gets_the_free_places(places):
-    wanted = places.wanted({"usual": 5, "low": 0, "urgent": 9}, 0.0)
-    assert list(wanted) == ["urgent", "usual", "low"]
-    assert wanted["urgent"] > wanted["low"]
+def test_of_more_hosts_than_places_the_oldest_and_the_newest_go_first_and_all_get_turns():
+    demand = Demand(Places(4, lambda *_: 1, lambda _: None))
+    for number in range(100):
+        demand.offer(line(str(number)), MAX_COUNT)
+    started = [key.resource for key in serve(demand, 25)]
+    assert (set(started[:4]), len(set(started))) == ({"0", "1", "98", "99"}, 100)
+
+
+def test_two_queues_take_turns_at_the_only_place_of_their_host():
+    demand = Demand(Places(1250, lambda _, starts: 1 - len(starts), lambda _: None))
+    for queue in ("default", "reports"):
+        demand.offer(line("host")._replace(queue=queue), MAX_COUNT)
+    assert Counter(key.queue for key in serve(demand, 10)) == {"default": 5, "reports": 5}
+
+
+def test_a_pull_has_a_bounded_number_of_lines_and_the_others_keep_no_place(demand, places):
+    for number in range(300):
+        demand.offer(line(str(number)), 1)
+    turn = demand.next_turn(0.0)
+    assert (len(turn.shares), places.free) == (demands.MAX_PULLED, 1250 - 2 * demands.MAX_PULLED)
+
+
+def test_a_canary_without_a_place_keeps_its_message():
+    demand = Demand(Places(1, lambda *_: 1, lambda _: None))
+    [place] = arrive(demand.places, "host", 1)
+    canary = RunKey(uuid4(), NOW, 1, NOW, LineKey("default", ASYNC_CANARY, "", 5))
+    demand.add([canary])
+    assert demand.next_turn(0.0) is None
+    demand.offer(canary.line, 1)
+    demand.places.release(place, 1.0)
+    assert demand.next_turn(1.0).keys == [canary]
+
+
+@pytest.mark.parametrize(("answer_time", "is_quick"), [(0.1, True), (4.0, False), (None, False)])
+def test_a_host_is_judged_by_its_own_time_and_not_by_the_delay_of_the_loop(places, answer_times, answer_time, is_quick):
+    [place] = arrive(places, "host", 1)
+    use_up_ordinary_places(places)
+    answer_times["host"] = answer_time
+    places.release(place, 5.0)
+    assert (len(arrive(places, "host", 500, 5.0)) > 50) is is_quick
+
+
+def test_a_run_that_did_not_start_does_not_make_a_slow_host_quick(places):
+    [slow] = arrive(places, "host", 1)
+    use_up_ordinary_places(places)
+    places.release(slow, 5.0)
+    [dropped] = arrive(places, "host", 1, 5.0)
+    places.withdraw(dropped)
+    assert len(arrive(places, "host", 500, 5.0)) < 15
 
 
 def test_unused_hosts_are_forgotten(places):
-    [run], _ = arrive(places, "once", 1)
+    [place] = arrive(places, "once", 1)
     arrive(places, "hanging", 1)
-    places.release(run, "once", 1.0)
+    places.release(place, 1.0)
     places.forget_unused(60.0)
     assert list(places.resources) == ["hanging"]
 
 
-def test_recorded_runs_get_places_before_preloaded_slots(places):
-    for number in range(600):
-        places.add_preloaded(number, "host", until=6.0)
-    places.add("recorded", "host", 0.0)
-    assert places.assign(0.0) == (["recorded", *range(499)], [])
+def test_runs_without_a_place_are_pulled_from_both_ends_as_places_become_free(demand, places):
+    named = keys("host", 600)
+    demand.add(named)
+    first = demand.next_turn(0.0)
+    assert (first.keys, first.shares) == (named[:500], {})
+    demand.end_turn(first, {})
+    assert demand.next_turn(0.0) is None
+    shares = []
+    for count in (6, 1, 1):
+        for _ in range(count):
+            places.release(first.places[line("host")].pop(), 30.0)
+        turn = demand.next_turn(30.0)
+        demand.end_turn(turn, {line("host"): count})
+        shares.append(turn.shares[line("host")])
+    assert shares == [Share(6, newest=3), Share(1, newest=0), Share(1, newest=1)]
 
 
-def test_preloaded_slots_get_places_by_priority(places):
-    places.add("recorded", "host", 0.0)
-    low, usual, high, also_high = Ranked("low", 1), Ranked("usual", 5), Ranked("high", 7), Ranked("also high", 7)
-    for run in (low, high, usual, also_high):
-        places.add_preloaded(run, "host", until=6.0)
-    assert places.assign(0.0) == ([high, also_high, "recorded", usual, low], [])
+def test_a_message_does_not_overtake_the_backlog_of_its_line_but_that_of_another_host(demand):
+    demand.offer(line("busy"), MAX_COUNT)
+    fresh = keys("other", 1)
+    demand.add(keys("busy", 1) + fresh)
+    turn = demand.next_turn(0.0)
+    assert (turn.keys, list(turn.shares)) == (fresh, [line("busy")])
 
 
-def test_an_urgent_run_behind_a_low_one_precedes_preloaded_slots(places):
-    low, urgent = Ranked("low", 1), Ranked("urgent", 9)
-    places.add_preloaded("usual", "host", until=6.0)
-    places.add(low, "host", 0.0)
-    places.add(urgent, "host", 0.0)
-    assert places.assign(0.0) == ([low, urgent, "usual"], [])
+def test_a_line_is_forgotten_once_a_pull_leaves_a_place_unused(demand):
+    demand.offer(line("host"), 3)
+    turn = demand.next_turn(0.0)
+    assert turn.shares[line("host")].places == 4
+    demand.end_turn(turn, {line("host"): 4})
+    demand.end_turn(demand.next_turn(0.0), {line("host"): 1})
+    assert not demand
 
 
-def test_preloaded_slots_leave_the_places_of_a_slow_host_to_its_overflow(places):
-    [first, *_], _ = arrive(places, "host", 500)
-    places.add_preloaded("newer", "host", until=9.0)
-    assert places.wanted({"host": 5}, 2.0) == {}
-    places.release(first, "host", 2.5)
-    assert (places.assign(2.5), places.wanted({"host": 5}, 3.0)) == (([], []), {"host": 1})
-    assert places.assign(6.0) == (["newer"], []), "the overflow is no longer offered"
+def test_a_run_that_is_named_while_its_line_is_found_empty_is_not_forgotten(demand):
+    demand.offer(line("host"), 1)
+    turn = demand.next_turn(0.0)
+    demand.add(keys("host", 1))
+    demand.end_turn(turn, {})
+    assert list(demand.next_turn(0.0).shares) == [line("host")]
 
 
-def test_preloaded_slots_of_a_slow_host_do_not_overflow_but_expire(places):
-    for number in range(502):
-        places.add_preloaded(number, "host", until=6.0)
-    places.assign(0.0)
-    assert (places.assign(5.0), places.expire(5.0)) == (([], []), [])
-    assert (places.expire(6.0), places.awaited) == ([500, 501], {})
-
-
-def test_a_run_that_did_not_start_does_not_make_a_slow_host_quick(places):
-    [slow], _ = arrive(places, "host", 1)
-    places.release(slow, "host", 5.0)
-    [dropped], _ = arrive(places, "host", 1, 5.0)
-    places.withdraw(dropped, "host")
-    assert [len(runs) for runs in arrive(places, "host", 501, 5.0)] == [500, 1]
+def test_the_memory_is_bounded_while_a_claim_hangs(demand, monkeypatch):
+    monkeypatch.setattr(demands, "MAX_KEYS", 10)
+    monkeypatch.setattr(demands, "MAX_LINES", 20)
+    for host in range(100):
+        demand.add(keys(str(host), 5))
+    assert (sum(map(len, demand.named.values())), len(demand.lines)) == (10, 20)
+    demand.add(keys("urgent", 1, priority=9))
+    assert next(iter(demand.next_turn(0.0).places)) == line("urgent", 9)

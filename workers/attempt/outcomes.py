@@ -12,7 +12,7 @@ from celery.exceptions import Retry, SoftTimeLimitExceeded
 
 from app import redaction, secrets
 from app.enums import Reason, RunState
-from app.messages import Message, RunReference
+from app.messages import Message, RunKey, RunReference
 from app.runs import attempts
 from app.runs.attempts import Failure
 from app.telemetry import metrics
@@ -139,13 +139,11 @@ def _log_failures(ended: Sequence[EndedAttempt], states: Mapping[RunReference, R
         log.warning("%s %s: attempt %d: %s", subject, *failure)
 
 
-def reject(references: Sequence[RunReference], worker: str, exc: BaseException, claim_id: UUID | None = None) -> None:
+def reject(keys: Sequence[RunKey], worker: str, exc: BaseException, claim_id: UUID | None = None) -> None:
     """Fail runs that this worker cannot execute, unless another worker has claimed them."""
     error = {"type": type(exc).__name__, "message": str(exc), "traceback": None}
-    claimed = attempts.claim(references, worker, claim_id or uuid4()).runs
-    attempts.finish(
-        [Failure(reference=each, reason=Reason.REJECTED, error=error) for each in references if each.run in claimed]
-    )
+    claimed = attempts.claim(keys, worker, claim_id or uuid4()).runs.values()
+    attempts.finish([Failure(reference=each.reference, reason=Reason.REJECTED, error=error) for each in claimed])
 
 
 def describe(exc: BaseException, message: str | None = None) -> dict[str, Any]:

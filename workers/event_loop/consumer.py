@@ -1,27 +1,30 @@
 """Consumes the queues of asynchronous runs beside the ordinary ones, with a separate prefetch.
 
-The runs of a message are claimed at once, and then the message is acknowledged: heartbeats protect them from there on.
-So a slow call never holds up the calls behind it. A run that waits for a slow host is not claimed, but its message is
-acknowledged too: see `app.dispatch.sweep`.
+A message is acknowledged as soon as it is passed to an event loop, because its runs also wait in PostgreSQL. Celery's
+tools see the runs from their claim on.
 """
 
 import logging
 import os
-import time
 from functools import partial
 from typing import Any
 
 import kombu
 from celery import bootsteps
+from celery.worker import state
 from celery.worker.consumer.tasks import Tasks
 from kombu.common import ignore_errors
 
+from app import messages
 from app.broker import celery_app
-from app.messages import CALLS_QUEUE, async_queue
+from app.messages import CALLS_QUEUE, RunReference, async_queue
 from app.runs.attempts import Verdict
 from workers.celery_internals.requests import RunRequest
-from workers.event_loop.delivery import Delivery
-from workers.event_loop.pool import PREFETCH_PER_PROCESS, loops
+from workers.event_loop.groups import Group
+from workers.event_loop.pool import loops
+
+PREFETCH_PER_PROCESS = 8
+"""The number of messages that the worker fetches for each event loop process."""
 
 RETRY_INTERVAL = 5
 """Seconds between two attempts to consume a queue that the broker refuses."""
@@ -30,40 +33,41 @@ log = logging.getLogger(__name__)
 
 
 class AsyncRequest(RunRequest):
-    """A message of asynchronous runs, for Celery's events and remote control."""
+    """Claimed runs of an event loop, for Celery's events and remote control."""
 
-    has_ended = False
-    is_cancelled = False
-
-    def start(self, consumer: Any) -> None:
-        """Pass the runs to an event loop process."""
-        # a message may be acknowledged on Celery's own thread only
-        steps = (partial(consumer.hub.call_soon, step) for step in (self.settled, self.finish))
-        self.delivery = Delivery(self.references, self.content, *steps)
-        loops.submit(self.delivery)
-        if self.references[0].preload:  # losing it is harmless, and it must not occupy the prefetch until its slot
-            self.acknowledge()
-
-    def settled(self) -> None:
-        """Report the message as started, because all its runs are claimed or need not be executed."""
-        self.acknowledge()
-        if not self.has_ended:  # `ended` may run first, and then Celery would show the message as active forever
-            self.on_accepted(os.getpid(), time.monotonic())
-        if self.is_cancelled:
-            self.terminate(None)
-
-    def finish(self) -> None:
-        """Report the message as done, because its last run has ended."""
-        self.has_ended = True
-        self.ended(self.delivery.error, time.time() - (self.time_start or time.time()))
+    def __init__(self, group: Group, consumer: Any) -> None:
+        route = {"exchange": "", "routing_key": async_queue(group.queue)}
+        super().__init__(
+            kombu.Message(headers={"id": group.id, "task": group.target}, delivery_info=route),
+            body=(group.args, group.kwargs, {}),
+            decoded=True,
+            app=consumer.app,
+            hostname=consumer.hostname,
+            eventer=consumer.event_dispatcher,
+        )
+        self.group = group
+        self.runs = len(group.keys)
 
     def terminate(self, pool: Any, signal: Any = None) -> None:  # noqa: ARG002 - Celery's own signature
-        """Cancel the runs of this message, for `celery control revoke --terminate`. Unclaimed runs are cancelled after
-        their claim."""
-        self.is_cancelled = True
-        loops.interrupt(dict.fromkeys(self.references, Verdict.CANCEL))
+        """Cancel the runs, for `celery control revoke --terminate`."""
+        loops.interrupt(dict.fromkeys(self.group.references().values(), Verdict.CANCEL))
 
     cancel = terminate
+
+
+def _show(consumer: Any, group: Group) -> None:
+    """Report that runs have started, and perhaps ended. Celery makes the two calls for a group in any order."""
+    if group.is_shown:
+        return
+    if group.request is None:
+        group.request = AsyncRequest(group, consumer)
+        group.request.received()
+        group.request.on_accepted(os.getpid(), group.claimed_at)
+        if group.id in state.revoked:  # it was pulled, so its message could not be refused
+            group.request.terminate(None)
+    if group.seconds is not None:
+        group.request.ended(group.error, group.seconds)
+        group.request, group.is_shown = None, True
 
 
 class AsyncRuns(bootsteps.StartStopStep):  # type: ignore[misc]
@@ -81,6 +85,7 @@ class AsyncRuns(bootsteps.StartStopStep):  # type: ignore[misc]
         """Begin to consume, after each new connection to the broker."""
         consumer.async_runs = self
         loops.on_main_thread = consumer.hub.call_soon
+        loops.on_group = lambda group: loops.on_main_thread(partial(_show, consumer, group))
         loops.replace_dead()
         if loops.size:
             self.consumer = kombu.Consumer(
@@ -91,6 +96,15 @@ class AsyncRuns(bootsteps.StartStopStep):  # type: ignore[misc]
                 auto_declare=False,
             )
             self.follow(consumer)
+
+    def forward(self, message: Any) -> None:
+        """Pass a message to an event loop, without decoding its body. Raise an exception for an invalid header."""
+        headers = {name: message.headers[name] for name in ("task", messages.HEADER)}
+        if not isinstance(headers[messages.HEADER], int):
+            RunReference.decode(headers[messages.HEADER])
+        body = message.body if isinstance(message.body, str) else bytes(message.body).decode()
+        queue = message.delivery_info["routing_key"].removesuffix(messages.ASYNC_SUFFIX)
+        loops.submit(headers, queue, body)
 
     def follow(self, consumer: Any) -> None:
         """Consume `NAME.async` for each queue NAME that this worker consumes now, and no other."""
@@ -112,7 +126,6 @@ class AsyncRuns(bootsteps.StartStopStep):  # type: ignore[misc]
             consumer.timer.call_after(RETRY_INTERVAL, self.follow, (consumer,))
 
     def stop(self, consumer: Any) -> None:
-        """Stop receiving messages. Messages without a claimed run return to the queue with the connection."""
         if self.consumer is not None:
             ignore_errors(consumer.connection or consumer, self.consumer.close)
             self.consumer = None

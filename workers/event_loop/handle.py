@@ -1,7 +1,6 @@
-"""One event loop process as its worker sees it: its messages, its claimed runs, and its end."""
+"""One event loop process as its worker sees it: its commands, its claimed runs, and its end."""
 
 import contextlib
-import itertools
 import logging
 import math
 import os
@@ -10,8 +9,7 @@ import signal
 import socket
 import threading
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping
 from typing import Any
 from uuid import UUID
 
@@ -24,7 +22,7 @@ from app.runs import attempts
 from app.runs.attempts import Failure, Verdict
 from workers import cancellation, programs
 from workers.event_loop import wire
-from workers.event_loop.delivery import Delivery
+from workers.event_loop.groups import Group
 from workers.programs import tracking
 
 BLOCKED_AFTER = 1.0
@@ -33,9 +31,6 @@ BLOCKED_AFTER = 1.0
 KILL_AFTER = 10.0
 """Seconds after which the process of a blocked event loop is killed. The run that blocks the loop fails, and the other
 runs are requeued."""
-
-FIRST_HEARTBEAT_AFTER = 0.5
-"""Seconds after its claim during which a run needs no heartbeat, because most calls end sooner."""
 
 MAX_VERDICTS = 40
 """Heartbeats that may demand the end of a run before its process is killed. They are counted instead of seconds,
@@ -47,23 +42,9 @@ EXIT_TIMEOUT = 1.0
 Main = Callable[..., None]
 """The function that an event loop process executes: `workers.event_loop.process.main`."""
 
-OnReport = Callable[["LoopProcess", dict[str, Any]], None]
+Callback = Callable[["LoopProcess"], None]
 
 log = logging.getLogger(__name__)
-
-
-Key = tuple[int, int]
-"""Identifies a run in an event loop process: the number of its message, and the run's position in the message."""
-
-
-@dataclass(slots=True)
-class Claim:
-    """A run that an event loop process executes, and when the claim was reported, on the monotonic clock."""
-
-    reference: RunReference
-    at: float
-    verdicts: int = 0
-    """How many heartbeats have answered that the run must stop."""
 
 
 class LoopProcess:
@@ -77,11 +58,15 @@ class LoopProcess:
         self.stop_delay = programs.GRACE + 0.5 if kind == wire.Kind.COMMANDS else 0.0
         """Seconds for which its runs may outlive the process, so that their next attempts must wait."""
         self.page = wire.Page()
-        self.numbers = itertools.count()
-        self.deliveries: dict[int, Delivery] = {}
-        """The messages whose runs the process executes. The main thread adds messages, and the thread that reads
-        reports removes them."""
-        self.claimed: dict[Key, Claim] = {}
+        self.submitted = self.settled = 0
+        """The number of commands that have named runs or lines, and of those for which no claim is left to make."""
+        self.claim_id: UUID | None = None
+        """The claim that the process has begun, until it reports its runs. None of them starts before that."""
+        self.doubtful: list[UUID] = []
+        """Its claims that got no answer, and that it is still undoing."""
+        self.groups: dict[int, Group] = {}
+        """The groups with runs that have not ended, by number. Only the thread that reads reports changes them."""
+        self.has_read_all = threading.Event()
         self.lock = threading.Lock()
         self.has_ended = False
         """Whether the process has ended and accepts no further messages. Guarded by `lock`."""
@@ -108,11 +93,14 @@ class LoopProcess:
             self.process.start()
             on_error.pop_all()
 
-    def listen(self, on_report: OnReport, on_end: Callable[["LoopProcess"], None]) -> None:
-        """Start a thread that writes to the process and a thread that reads from it. The reading thread calls `on_end`
-        when the process has ended."""
+    def listen(self, on_group: Callable[[Group], object], on_damage: Callback, on_end: Callback) -> None:
+        """Start a thread that writes to the process and a thread that reads from it.
+
+        The reading thread calls `on_group` at the start and at the end of each group.
+        """
+        self.on_group, self.on_damage, self.on_end = on_group, on_damage, on_end
         writer = threading.Thread(target=self._write, name=f"{self.name} commands", daemon=True)
-        reader = threading.Thread(target=self._read, args=(on_report, on_end), name=f"{self.name} reports", daemon=True)
+        reader = threading.Thread(target=self._read, name=f"{self.name} reports", daemon=True)
         try:
             writer.start()
             reader.start()
@@ -123,14 +111,13 @@ class LoopProcess:
             self.process.join()
             raise
 
-    def submit(self, delivery: Delivery) -> bool:
-        """Send a message's runs to the process. Return False if the process has ended."""
+    def submit(self, **content: Any) -> bool:
+        """Send a message or lines to the process. Return False if it has ended."""
         with self.lock:
             if self.has_ended:
                 return False
-            number = next(self.numbers)
-            self.deliveries[number] = delivery
-        self.command(delivery=number, runs=delivery.content)
+            self.submitted += 1
+            self.command(submitted=self.submitted, **content)
         return True
 
     @property
@@ -138,15 +125,19 @@ class LoopProcess:
         return not (self.is_spent or self.has_ended)
 
     @property
-    def unsettled(self) -> int:
-        """The number of messages whose runs wait for a place or a claim. Preloaded slots wait for their time."""
-        deliveries = tuple(self.deliveries.values())
-        return sum(bool(each.unclaimed) and not each.references[0].preload for each in deliveries)
+    def is_busy(self) -> bool:
+        # in this order, because a group is reported before the command that caused it is settled
+        return self.submitted > self.settled or bool(self.groups or self.doubtful)
+
+    @property
+    def count(self) -> int:
+        """The number of runs that it executes."""
+        return sum(len(group.unfinished) for group in tuple(self.groups.values()))
 
     def retire(self, idle_for: float) -> None:
         """End the process if it has had no message for so many seconds. It may first send its traces."""
         with self.lock:  # the main thread may be submitting a message
-            if self.deliveries or self.has_ended or time.monotonic() < self.used_at + idle_for:
+            if self.is_busy or self.has_ended or time.monotonic() < self.used_at + idle_for:
                 return
             self.has_ended = True
         self.kill_at = time.monotonic() + EXIT_TIMEOUT
@@ -156,30 +147,27 @@ class LoopProcess:
     def interrupt(self, verdicts: Mapping[RunReference, Verdict]) -> None:
         """Ask the process to stop its runs with these verdicts. Kill it if it does not record their end."""
         reasons = {}
-        for key, claim in tuple(self.claimed.items()):
-            if reason := cancellation.REASONS.get(verdicts.get(claim.reference, Verdict.KEEP)):
-                reasons[key] = reason
-                claim.verdicts += 1
-                self.is_stuck |= claim.verdicts > MAX_VERDICTS
+        for number, group in tuple(self.groups.items()):
+            for position, reference in group.references().items():
+                if reason := cancellation.REASONS.get(verdicts.get(reference, Verdict.KEEP)):
+                    reasons[number, position] = reason
+                    group.verdicts[position] += 1
+                    self.is_stuck |= group.verdicts[position] > MAX_VERDICTS
         if reasons and self.is_stuck:
             log.error("killing %s: it does not stop its runs, or does not record them", self.name)
             self.kill()
         elif reasons:
             self.command(interrupt=[[*key, reason] for key, reason in reasons.items()])
 
-    def references(self) -> list[RunReference]:
-        """Return the runs that the process may have claimed, even if it has not reported the claim."""
-        deliveries = tuple(self.deliveries.values())
-        return [each.references[position] for each in deliveries for position in tuple(each.unfinished)]
+    def references(self, min_age: float = -math.inf) -> list[RunReference]:
+        """Return the runs that the process executes, and has claimed at least so many seconds ago."""
+        claimed_before = time.monotonic() - min_age
+        groups = [group for group in tuple(self.groups.values()) if group.claimed_at < claimed_before]
+        return [reference for group in groups for reference in group.references().values()]
 
     def drain(self) -> None:
         """Make the process stop claiming runs."""
         self.command(stop=True)
-
-    def in_hand(self) -> list[RunReference]:
-        """Return the runs that need a heartbeat."""
-        claimed_before = time.monotonic() - FIRST_HEARTBEAT_AFTER
-        return [claim.reference for claim in tuple(self.claimed.values()) if claim.at < claimed_before]
 
     def watch(self) -> None:
         """Report a blocked event loop, and kill its process if the loop stays blocked."""
@@ -188,8 +176,8 @@ class LoopProcess:
             self._signal(signal.SIGKILL)
         # if the whole machine was paused, no run blocked the loop, so each check counts at most BLOCKED_AFTER seconds
         elapsed, self.watched_at = min(now - self.watched_at, BLOCKED_AFTER), now
-        # not `claimed`, because a run may block the loop after its end, and then no further run is claimed
-        if self.page.age() < BLOCKED_AFTER or not self.deliveries or self.has_ended:
+        # not only with groups, because a run may block the loop after its end, and then no further run is claimed
+        if self.page.age() < BLOCKED_AFTER or not self.is_busy or self.has_ended:
             self.blocked_for = 0.0
             return
         run = self.page.run
@@ -225,54 +213,63 @@ class LoopProcess:
             while True:
                 self.connection.sendall(self.commands.get())
 
-    def _read(self, on_report: OnReport, died: Callable[["LoopProcess"], None]) -> None:
+    def _read(self) -> None:
         for report in wire.frames(self.connection):
-            claimed, dropped, ended = (
-                [(number, position) for number, position in report.get(key, ())]
-                for key in ("claimed", "dropped", "ended")
-            )
-            now = self.used_at = time.monotonic()
-            for number, position in claimed:
-                self.claimed[number, position] = Claim(self.deliveries[number].references[position], now)
-            for number, error in report.get("failed", ()):
-                self.deliveries[number].error = error
-            self.is_damaged |= "is_damaged" in report
-            self._mark_claimed(claimed + dropped)
-            self._finish(dropped + ended)
-            on_report(self, report)
+            self._handle(report)
+        self.has_read_all.set()
         self.commands.put(b"")  # lets `_write` notice the closed connection
         self.process.join()
         self.is_collected = True
         with self.lock:
             self.has_ended = True
-        if self.is_damaged or self.deliveries:
+        if self.is_damaged or self.groups:
             tracking.kill_programs(self.process.pid, self.references())
-        died(self)
+        self.on_end(self)
 
-    def _mark_claimed(self, keys: Sequence[Key]) -> None:
-        for number, position in keys:
-            if delivery := self.deliveries.get(number):
-                delivery.claim(position)
+    def _handle(self, report: dict[str, Any]) -> None:
+        self.used_at = time.monotonic()
+        for number, content in report.get("groups", ()):
+            self.groups[number] = Group(content)
+            self.on_group(self.groups[number])
+        if "claim_id" in report:
+            self.claim_id = report["claim_id"] and UUID(report["claim_id"])
+        if "doubtful" in report:
+            self.doubtful = [UUID(each) for each in report["doubtful"]]
+        self.settled = report.get("settled", self.settled)
+        for number, error in report.get("failed", ()):
+            self.groups[number].error = error
+        for number, position in report.get("ended", ()):
+            group = self.groups[number]
+            group.unfinished.remove(position)
+            if not group.unfinished:
+                self._end_group(number)
+        if "is_damaged" in report:
+            self.is_damaged = True
+            self.on_damage(self)
 
-    def _finish(self, keys: Sequence[Key]) -> None:
-        for number, position in keys:
-            self.claimed.pop((number, position), None)
-            if delivery := self.deliveries.get(number):
-                delivery.finish(position)
-                if not delivery.unfinished:
-                    del self.deliveries[number]
+    def _end_group(self, number: int) -> None:
+        group = self.groups.pop(number)
+        group.seconds = time.monotonic() - group.claimed_at
+        self.on_group(group)
 
-    def requeue(self, others: Collection[RunReference] = ()) -> int:
-        """Requeue the runs that the process had claimed. Return their number.
+    def forget_runs(self) -> None:
+        """End the groups of the dead process."""
+        self.claim_id, self.doubtful = None, []
+        for number, group in tuple(self.groups.items()):
+            group.error = attempts.LOST_ERROR["type"]
+            self._end_group(number)
 
-        The broker may have delivered a run twice. The runs in `others` belong to another process of this worker.
-        """
-        if not (references := [each for each in self.references() if each not in others]):
+    def requeue(self) -> int:
+        """Requeue the runs of the killed process. Return the number of those that had started."""
+        self.has_read_all.wait(EXIT_TIMEOUT)  # its last report may name further runs
+        for claim_id in filter(None, [self.claim_id, *self.doubtful]):
+            attempts.requeue_unstarted(claim_id)
+        if not (references := self.references()):
             return 0
         with db.lookups() as session:
             return attempts.requeue(session, references, self.worker, delay=self.stop_delay)
 
-    def settle(self, others: Collection[RunReference]) -> None:
+    def settle(self) -> None:
         """Fail the runs that may have caused the death of the process, and requeue the others."""
         culprit = self.page.run
         error = BLOCKING_ERROR if culprit is not None and culprit == self.blocking_run else attempts.LOST_ERROR
@@ -287,12 +284,11 @@ class LoopProcess:
             for reference in self._suspects(culprit)
         ]
         attempts.finish(suspects)
-        log.warning("%s ended; %d runs are lost, %d are requeued", self.name, len(suspects), self.requeue(others))
-        self._finish(list(self.claimed))
+        log.warning("%s ended; %d runs are lost, %d are requeued", self.name, len(suspects), self.requeue())
 
     def _suspects(self, culprit: UUID | None) -> list[RunReference]:
         """Return the run whose code the loop was executing, or else all. No run is the cause of a stuck process."""
-        claimed = [] if self.is_stuck else [claim.reference for claim in self.claimed.values()]
+        claimed = [] if self.is_stuck else self.references()
         return [reference for reference in claimed if culprit in {None, reference.run}]
 
 

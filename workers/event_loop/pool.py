@@ -6,7 +6,6 @@ can end a long backup, and no interrupted thread can harm an HTTP call.
 
 import itertools
 import logging
-import threading
 import time
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
@@ -14,21 +13,20 @@ from functools import partial
 from typing import Any
 
 from app import db, errors, machine, settings
-from app.dispatch import batching, sweep
-from app.dispatch.shares import Shares
-from app.messages import Batch, RunReference
+from app.dispatch import sweep
+from app.messages import LineKey, RunReference
 from app.runs.attempts import Verdict
 from app.telemetry import logs
-from workers.attempt import shortages, write_queue
+from workers.attempt import shortages
 from workers.celery_internals import pool_internals
-from workers.event_loop import resources
-from workers.event_loop.delivery import Delivery
+from workers.event_loop import places, resources
+from workers.event_loop.groups import Group
 from workers.event_loop.handle import LoopProcess, Main
 from workers.event_loop.wire import Kind
 from workers.pool import sizing
 
-PREFETCH_PER_PROCESS = 8
-"""The number of messages with unclaimed runs that the worker fetches for each event loop process."""
+FIRST_HEARTBEAT_AFTER = 0.5
+"""Seconds after its claim during which a run needs no heartbeat, because most calls end sooner."""
 
 MIN_RESTART_INTERVAL = 1.0
 """The least number of seconds between the start of a process and the start of its successor. This limits the number of
@@ -50,21 +48,16 @@ class LoopPool:
         self.min_size = 0
         """The processes for `async def` targets that are kept without work."""
         self.fork_outage = logs.Outage(log)
-        self.held: list[Delivery] = []
-        """Messages that arrived while no event loop process could accept them."""
         self.max_commands: int | None = None
         """The operator's maximum of processes, if any."""
-        self.wakes_sweep = threading.Event()
-        self.needs_search = False
-        self.offered: dict[str, list[sweep.Line]] = {}
-        """The lines of each host or target for which a process had no place, with the highest priority first."""
-        self.shares = Shares()
-        self.fetching: set[LoopProcess] = set()
-        """The processes for which runs are being fetched from the overflow."""
+        self.offered: set[LineKey] = set()
+        """The overdue lines of the last search."""
         self.is_stopping = False
         self.stop_at = 0.0
         self.on_main_thread: Callable[[Callable[[], None]], object] = lambda _: None
         """Calls a function on the worker's main thread, which alone may fork."""
+        self.on_group: Callable[[Group], object] = lambda _: None
+        """Is called when runs have been claimed, and when the last of them has ended."""
 
     def start(self, worker: str, main: Main) -> None:
         """Fork the processes. No other thread may run yet, because a fork copies the locks that it holds."""
@@ -74,7 +67,13 @@ class LoopPool:
         names = [f"{Kind.ASYNC}{number}" for number in range(self.min_size)]
         self.processes = [LoopProcess(Kind.ASYNC, name, worker, main) for name in names]
         for each in self.processes:
-            each.listen(self._handle_report, self._replace)
+            self._listen(each)
+
+    def _listen(self, process: LoopProcess) -> None:
+        process.listen(self._report_group, self._spend, self._replace)
+
+    def _report_group(self, group: Group) -> None:
+        self.on_group(group)  # the consumer sets it only after the first processes have started
 
     def usable(self, kind: Kind) -> list[LoopProcess]:
         """Return the processes of a kind that take new runs."""
@@ -82,28 +81,25 @@ class LoopPool:
 
     @property
     def running_commands(self) -> int:
-        return sum(len(each.claimed) for each in self.processes if each.kind == Kind.COMMANDS)
+        return sum(each.count for each in self.processes if each.kind == Kind.COMMANDS)
 
     @property
     def is_busy(self) -> bool:
-        return bool(self.offered) or any(each.deliveries for each in self.processes)
+        return bool(self.offered) or any(each.is_busy for each in self.processes)
 
-    def submit(self, delivery: Delivery) -> None:
-        """Give a message to the process with the fewest messages. Called on the main thread."""
-        kind = resources.kind(delivery.content["target"])
-        for each in sorted(self._provide(kind), key=lambda each: (each.blocked_for > 0, len(each.deliveries))):
-            if each.submit(delivery):
+    @property
+    def is_claiming(self) -> bool:
+        return any(each.claim_id for each in self.processes)
+
+    def submit(self, headers: dict[str, Any], queue: str, body: str) -> None:
+        """Give a message to the process with the least work. Called on the main thread.
+
+        If no process accepts it, the sweep finds its runs.
+        """
+        usable = self._provide(resources.kind(headers["task"]))
+        for each in sorted(usable, key=lambda each: (each.blocked_for > 0, each.submitted - each.settled, each.count)):
+            if each.submit(message=[headers, queue, body]):
                 return
-        if kind == Kind.ASYNC:
-            self.held.append(delivery)
-        else:  # its message must not keep those of HTTP calls out of the prefetch
-            delivery.drop()
-
-    def room(self) -> int:
-        """Return how many more messages the processes can claim soon."""
-        working = [each for each in self.usable(Kind.ASYNC) if not each.blocked_for]
-        waiting = sum(each.unsettled for each in self.processes if each in working or each.kind != Kind.ASYNC)
-        return max(0, PREFETCH_PER_PROCESS * len(working) - waiting)
 
     def _provide(self, kind: Kind) -> list[LoopProcess]:
         """Return the processes for new runs of a kind. Fork one if that is useful. Called on the main thread."""
@@ -111,9 +107,9 @@ class LoopPool:
         if kind == Kind.COMMANDS and not usable:
             self._fork(kind)
         elif kind == Kind.ASYNC:
-            if self.min_size <= self._count_async() < self.size and all(each.deliveries for each in usable):
+            if self.min_size <= self._count_async() < self.size and all(each.is_busy for each in usable):
                 self._fork(kind)
-        elif kind == Kind.THREADS and len(usable) < self.size and all(each.deliveries for each in usable):
+        elif kind == Kind.THREADS and len(usable) < self.size and all(each.is_busy for each in usable):
             # the first one ignores the memory, so that the work is late but gets done
             is_first = not any(each.kind == kind for each in self.processes)
             if is_first or machine.spare_memory() > sizing.NEW_PROCESS_MEMORY:
@@ -132,75 +128,49 @@ class LoopPool:
             pool_internals.probe_for_fork()
             process = LoopProcess(kind, name, self.worker, self.main)
             self.processes = [*others, process]  # a new list, because other threads read it
-            process.listen(self._handle_report, self._replace)
+            self._listen(process)
         except (OSError, RuntimeError) as exc:
             self.processes = others
             self.fork_outage.begin("cannot start a process, so runs wait: %s", exc)
         else:
             self.fork_outage.end("processes can be started again")
 
-    def search_soon(self, *_: Any) -> None:
-        """Wake the sweep, because there is room for pulled runs, or a new line."""
-        self.needs_search = True
-        self.wakes_sweep.set()
-
     def offer(self, lines: Sequence[sweep.Line]) -> None:
-        """Ask the processes how many runs of these hosts and targets they can start."""
-        offered = defaultdict(list)
+        """Let the processes pull from these overdue lines."""
+        by_kind = defaultdict(list)
         for line in lines:
-            offered[line.resource].append(line)
-        self.offered = dict(offered)
-        by_kind: dict[Kind, dict[str, int]] = defaultdict(dict)
-        for name, [first, *_] in offered.items():
-            shortages.note(*resources.bottleneck(name, has_maximum=self.max_commands is not None))
-            by_kind[resources.kind(name)][name] = first.priority
-        for kind, names in by_kind.items():
+            by_kind[resources.kind(line.target)].append([*line.key, line.runs])
+            if line.key in self.offered:  # otherwise only its message may have been lost
+                has_maximum = self.max_commands is not None
+                shortages.note(*resources.bottleneck(places.resource_name(line.key), has_maximum=has_maximum))
+        self.offered = {line.key for line in lines}
+        for kind, offers in by_kind.items():
             if kind == Kind.ASYNC and self.min_size == self.size:  # nothing is forked, so it need not wait
-                self._offer(kind, names)
+                self._offer(kind, offers)
             else:
-                self.on_main_thread(partial(self._offer, kind, names))
+                self.on_main_thread(partial(self._offer, kind, offers))
 
-    def _offer(self, kind: Kind, names: Mapping[str, int]) -> None:
-        for each in self._provide(kind):
-            each.command(offer=names)
-
-    def _handle_report(self, process: LoopProcess, report: dict[str, Any]) -> None:
-        if "is_damaged" in report:
-            self._spend(process)
-        if "has_overflow" in report:
-            self.search_soon()
-        if "wanted" in report and process not in self.fetching and not self.is_stopping:
-            self.fetching.add(process)
-            write_queue.put(partial(self._fetch, process, report["wanted"]))
+    def _offer(self, kind: Kind, offers: Sequence[Any]) -> None:
+        if not self.is_stopping:
+            for each in self._provide(kind):
+                each.submit(lines=offers)
 
     def _spend(self, process: LoopProcess) -> None:
         """Give a damaged process no new runs, unless too many spent ones still wait for their last runs."""
         others = sum(each.kind == process.kind and each.is_spent and not each.has_ended for each in self.processes)
-        if process.is_usable and (others < MAX_SPENT[process.kind] or not process.deliveries):
+        if process.is_usable and (others < MAX_SPENT[process.kind] or not process.is_busy):
             process.is_spent = True
+            process.drain()
             log.info("%s takes no new runs, because a run was interrupted or abandoned in it", process.name)
             self.on_main_thread(self.replace_dead)
 
-    def _fetch(self, process: LoopProcess, wanted: Mapping[str, int]) -> None:
-        """Pass runs from the overflow to a process."""
-        offered = self.offered  # the sweep may replace it meanwhile
-        shares: dict[sweep.Line, sweep.Share] = {}
-        for name in wanted.keys() & offered:
-            shares |= self.shares.choose(offered[name], wanted[name], lambda _: 1)
-        try:
-            for batch in batching.for_loops(sweep.hold(shares)):
-                runs = Batch.of(batch.messages)
-                process.submit(Delivery([message.reference for message in runs.messages], runs.encode()))
-        finally:
-            self.fetching.discard(process)
-
     def references(self) -> list[RunReference]:
-        """Return the runs that the processes may have claimed."""
+        """Return the runs that the processes execute."""
         return [reference for each in self.processes for reference in each.references()]
 
     def in_hand(self) -> list[RunReference]:
         """Return the runs that need a heartbeat."""
-        return [reference for each in tuple(self.processes) for reference in each.in_hand()]
+        return [reference for each in tuple(self.processes) for reference in each.references(FIRST_HEARTBEAT_AFTER)]
 
     def interrupt(self, verdicts: Mapping[RunReference, Verdict]) -> None:
         for each in self.processes:
@@ -236,12 +206,12 @@ class LoopPool:
     @property
     def count(self) -> int:
         """The number of runs that are executed now."""
-        return sum(len(each.claimed) for each in tuple(self.processes))
+        return sum(each.count for each in tuple(self.processes))
 
     def stop(self) -> None:
         """Wait for the runs until the grace period is over, end the processes, and requeue the runs that are left."""
         self.is_stopping = True  # a cold shutdown drains nothing
-        while self.count and time.monotonic() < self.stop_at:
+        while (self.count or self.is_claiming) and time.monotonic() < self.stop_at:
             time.sleep(0.05)
         if self.count:
             log.warning("requeueing %d asynchronous runs that did not end within the grace period", self.count)
@@ -256,32 +226,26 @@ class LoopPool:
     def _replace(self, dead: LoopProcess) -> None:
         """Settle the runs of a dead process, then request its replacement. Called on the thread that read its
         reports."""
-        others = {
-            claim.reference for each in self.processes if each is not dead for claim in tuple(each.claimed.values())
-        }
+        if self.is_stopping:
+            return
         try:
-            if dead.deliveries and not self.is_stopping:
-                db.retry_while_unavailable(partial(dead.settle, others))
+            if dead.is_busy:
+                db.retry_while_unavailable(dead.settle)
         except Exception:
             log.exception("cannot settle the runs of %s; they count as lost", dead.name)
-            dead.claimed.clear()
+        dead.forget_runs()
         time.sleep(max(0.0, dead.started + MIN_RESTART_INTERVAL - time.monotonic()))
         dead.is_settled = True
         self.on_main_thread(self.replace_dead)
 
     def replace_dead(self) -> None:
-        """Fork successors of spent and ended processes, and hand waiting messages over. Called on the main thread."""
+        """Fork successors of spent and ended processes. Called on the main thread."""
         if self.is_stopping:
             return
         ended = [each for each in self.processes if each.is_settled]
         for _ in range(self._count_missing()):
             self._fork(Kind.ASYNC)
         self.processes = [each for each in self.processes if each not in ended]
-        for dead in ended:
-            self.held += [delivery for delivery in dead.deliveries.values() if delivery.unclaimed]
-        held, self.held = self.held, []
-        for delivery in held:
-            self.submit(delivery)
 
 
 loops = LoopPool()

@@ -1,39 +1,40 @@
 """The event loop process: claim runs, execute their coroutines concurrently, record the outcomes.
 
-The loop's thread executes targets. Other threads write claims, outcomes and the overflow to PostgreSQL.
-Each statement handles all runs that have gathered since the previous one.
+The loop's thread executes targets. Other threads write claims and outcomes to PostgreSQL. Each statement handles all
+runs that have gathered since the previous one.
 """
 
 import asyncio
 import contextlib
 import faulthandler
 import gc
+import json
+import logging
 import os
 import signal
 import socket
 import sys
 import threading
 import time
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from functools import partial
-from itertools import groupby
 from typing import Any
-from uuid import uuid4
 
 from app import db, machine
+from app.broker import notices
 from app.broker.celery_app import celery_app
 from app.db import relay
-from app.dispatch import sweep
 from app.enums import Reason
-from app.messages import PRELOAD_WINDOW, Batch
-from app.runs import attempts
-from app.runs.attempts import preloads
+from app.messages import LineKey
 from app.telemetry import metrics, tracing
 from workers.attempt import child_processes, outcomes, output
 from workers.attempt.outcomes import EndedAttempt
 from workers.attempt.writer import Writer
 from workers.celery_internals import task_stack
 from workers.event_loop import own_logs, resources, threads, wire
+from workers.event_loop.claimer import Claimed, Claimer
+from workers.event_loop.demand import Demand, Turn
 from workers.event_loop.places import Places
 from workers.event_loop.runs import QUICK_RUN, Execution, task_factory
 
@@ -44,12 +45,6 @@ RECORD_INTERVAL = 0.05
 """Seconds between two statements that record outcomes. If the process is killed, the runs that ended meanwhile are
 executed again, which is a recorded attempt."""
 
-PRELOAD_EXPIRY = 2 * PRELOAD_WINDOW.total_seconds()
-"""Seconds for which a due preloaded slot waits for a place. The beats need some time to fire the rest of a burst."""
-
-HOLD_INTERVAL = 0.2
-"""Seconds between two readings of PostgreSQL's clock while preloaded slots arrive."""
-
 GC_THRESHOLD = 50_000
 """Python's garbage collector runs after this many new objects. With the default of 700, it would scan the objects of
 waiting runs again and again."""
@@ -57,6 +52,8 @@ waiting runs again and again."""
 SWITCH_INTERVAL = 0.0005
 """Seconds after which a thread that executes Python code lets another one continue. libcurl releases Python's lock in
 each call, and with the default of 5 ms, the loop would often wait for the threads that write."""
+
+log = logging.getLogger(__name__)
 
 
 class EventLoop:
@@ -75,31 +72,25 @@ class EventLoop:
         # asyncio's own executor has few threads, so runs that use `asyncio.to_thread` would wait for each other
         self.loop.set_default_executor(threads.Executor(limit))
         self.max_commands: int | None = None
-        self.places = Places[Execution](
-            limit,
-            room=lambda name, starts: resources.room(name, starts, self.max_commands),
-            priority=lambda each: each.message.priority,
+        self.places = Places(
+            limit, lambda name, starts: resources.room(name, starts, self.max_commands), resources.answer_time
         )
+        self.demand = Demand(self.places)
+        self.submitted = self.settled = 0
+        """See `LoopProcess`."""
         self.running: dict[tuple[int, int], Execution] = {}
         self.is_stopping = False
         self.is_damaged = False
         self.is_claiming = False
         """Whether a claim is in flight. Further runs are claimed together after it."""
         self.reporting = threading.Lock()
-        self.overflow = Writer("overflow", self._overflow, self._discard)
-        self.arrivals = Writer("arrivals", self._hold, self._discard, HOLD_INTERVAL)
-        self.claims = Writer("claims", self._claim, self._drop)
+        self.claimer = Claimer(worker, self._report)
+        self.claims = Writer("claims", self._claim, partial(self._start_soon, claimed=[]))
         self.records = Writer("records", self._record, self._forget, RECORD_INTERVAL)
 
     def run(self) -> None:
         """Execute runs until this process is killed, or its worker ends."""
-        for thread in (
-            self.claims,
-            self.records,
-            self.overflow,
-            self.arrivals,
-            threading.Thread(target=self._read, name="commands", daemon=True),
-        ):
+        for thread in (self.claims, self.records, threading.Thread(target=self._read, name="commands", daemon=True)):
             thread.start()
         self._heartbeat()
         while True:
@@ -124,45 +115,32 @@ class EventLoop:
         if os.getppid() != self.parent:  # another fork may keep the socket open
             os._exit(0)
         self.page.beat()
-        now = time.monotonic()
-        if expired := self.places.expire(now):
-            self._report(dropped=[each.key for each in expired])
-        self.places.forget_unused(now)
-        self._schedule_claim()  # a host may have become slow, or memory free
+        self.places.forget_unused(time.monotonic())
+        if self.claimer.ids.doubtful and not self.is_claiming:
+            self.is_claiming = True
+            self.claims.put([Turn([], {}, {}, {})])  # it only undoes them
+        self._schedule_claim()  # memory may have become free
         self.loop.call_later(HEARTBEAT_INTERVAL, self._heartbeat)
 
     def _handle_command(self, command: dict[str, Any]) -> None:
         self.max_commands = command.get("max_commands", self.max_commands)
+        self.submitted = command.get("submitted", self.submitted)
         self.is_stopping |= "stop" in command
-        now = time.monotonic()
-        if "runs" in command:
-            for position, message in enumerate(Batch.decode(command["runs"]).messages):
-                key = command["delivery"], position
-                execution = Execution(key, message, resources.name(message), self._finish, self._report_damage)
-                if message.reference.preload:
-                    execution.prepare()
-                    self.arrivals.put([execution])
-                else:
-                    self.places.add(execution, execution.resource, now)
-            self._schedule_claim()
+        if "message" in command:
+            self._receive(*command["message"])
+        for *line, runs in command.get("lines", ()):
+            self.demand.offer(LineKey(*line), runs)
         for number, position, reason in command.get("interrupt", ()):
             if each := self.running.get((number, position)):
                 each.interrupt(Reason(reason))
-        if wanted := self.places.wanted(command.get("offer", {}), now):
-            self._report(wanted=wanted)
-
-    def _hold(self, items: Sequence[Execution]) -> None:
-        """Keep preloaded slots until they are due by PostgreSQL's clock. Called on the thread of `arrivals`."""
-        # this machine's clock is read second, so that the claim is never too early
-        now, monotonic = db.retry_while_unavailable(preloads.warm_up), time.monotonic()
-        for slot, group in groupby(items, lambda each: each.message.reference.slot):
-            due = monotonic + (slot - now).total_seconds()
-            self.loop.call_soon_threadsafe(self.loop.call_at, due, self._admit, list(group), due)
-
-    def _admit(self, items: Sequence[Execution], due: float) -> None:
-        for each in items:
-            self.places.add_preloaded(each, each.resource, due + PRELOAD_EXPIRY)
         self._schedule_claim()
+
+    def _receive(self, headers: dict[str, Any], queue: str, body: str) -> None:
+        try:
+            args, kwargs, _ = json.loads(body)
+            self.demand.add(notices.read(headers, queue, args, kwargs))
+        except (ValueError, TypeError):
+            log.warning("cannot read a message for %s; its runs will be pulled", headers["task"])
 
     def _report_damage(self) -> None:
         """Ask the worker to replace this process. It then gets no new runs, and is ended after its last one."""
@@ -171,76 +149,66 @@ class EventLoop:
             self._report(is_damaged=True)
 
     def _schedule_claim(self) -> None:
-        if self.places.awaited and not self.is_claiming and not self.is_stopping:
+        if self.is_stopping:
+            self.demand.clear()
+        if self.is_claiming:
+            return
+        if self.demand:
             self.is_claiming = True
             # so that runs which end in the same step of the loop free their places
             self.loop.call_soon(self._claim_next)
+        else:
+            self._settle()
 
     def _claim_next(self) -> None:
-        """Claim the waiting runs that get a place. The overflow of slow hosts waits in PostgreSQL instead."""
-        chosen, others = self.places.assign(time.monotonic())
-        self.is_claiming = bool(chosen)
-        if chosen:
-            self.claims.put(chosen)
-        if others:
-            self.overflow.put(others)
+        if turn := self.demand.next_turn(time.monotonic()):
+            self.claims.put([turn])
+        else:
+            self.is_claiming = False
 
-    def _overflow(self, items: Sequence[Execution]) -> None:
-        """Called on the thread of `overflow`."""
-        resources_by_run = {each.message.reference: each.resource for each in items}
-        db.retry_while_unavailable(partial(sweep.add_overflow, resources_by_run))
-        self._report(dropped=[each.key for each in items], has_overflow=True)
+    def _settle(self) -> None:
+        if self.settled < self.submitted:
+            self.settled = self.submitted
+            self._report(settled=self.settled)
 
-    def _claim(self, items: Sequence[Execution]) -> None:
-        """Claim runs, then start the claimed ones. Called on the thread of `claims`."""
-        # a run can be here twice, also with an earlier attempt or version, or as a preloaded slot
-        newest = {each.message.id: each for each in sorted(items, key=_precedence)}
-        references = [each.message.reference for each in newest.values()]
-        claim = db.retry_while_unavailable(partial(attempts.claim, references, self.worker, uuid4()))
-        claimed = [each for run, each in newest.items() if run in claim.runs]
-        dropped = set(items).difference(claimed)
-        self._report(claimed=[each.key for each in claimed], dropped=[each.key for each in dropped])
-        self.loop.call_soon_threadsafe(self._start, claimed, claim)
-        self.loop.call_soon_threadsafe(self._end_claim, dropped)
+    def _claim(self, turns: Sequence[Turn]) -> None:
+        """Called on the thread of `claims`."""
+        [turn] = turns
+        self._start_soon(turn, self.claimer.claim(turn))
 
-    def _discard(self, each: Execution) -> None:
-        """Forget a run that has no place. The sweep takes it later."""
-        self._report(dropped=[each.key])
-
-    def _drop(self, each: Execution) -> None:
-        """Forget a run that cannot be claimed, and free its place."""
-        self._discard(each)
-        self.loop.call_soon_threadsafe(self._end_claim, [each])
+    def _start_soon(self, turn: Turn, claimed: Sequence[Claimed]) -> None:
+        self.loop.call_soon_threadsafe(self._start, turn, claimed)
 
     def _forget(self, each: Execution) -> None:
         """Forget a run whose outcome cannot be recorded, so that it counts as lost."""
         self._report(ended=[each.key])
 
-    def _start(self, items: Sequence[Execution], claim: attempts.Claim) -> None:
-        started, started_at = time.monotonic(), claim.now()
-        for each in items:
-            each.started, each.started_at = started, started_at
-            self.running[each.key] = each
+    def _start(self, turn: Turn, claimed: Sequence[Claimed]) -> None:
+        """Start the claimed runs, and free the other places of their turn."""
+        for key, line, message, claim in claimed:
+            each = Execution(key, message, turn.places[line].pop(0), self._finish, self._report_damage)
+            each.started, each.started_at = time.monotonic(), claim.now()
+            self.running[key] = each
             each.start(self.worker, self.page)
-        self.loop.call_later(QUICK_RUN, self._watch_timeouts, [each.key for each in items])
+        self.loop.call_later(QUICK_RUN, self._watch_timeouts, [each.key for each in claimed])
+        for places in turn.places.values():
+            for place in places:
+                self.places.withdraw(place)
+        self.demand.end_turn(turn, Counter(each.line for each in claimed))
+        self.is_claiming = False
+        self._schedule_claim()
 
     def _watch_timeouts(self, keys: Iterable[tuple[int, int]]) -> None:
         for key in keys:
             if each := self.running.get(key):
                 each.watch_timeout()
 
-    def _end_claim(self, dropped: Iterable[Execution]) -> None:
-        for each in dropped:
-            self.places.withdraw(each, each.resource)
-        self.is_claiming = False
-        self._schedule_claim()
-
     def _finish(self, each: Execution) -> None:
         self.page.beat()
         del self.running[each.key]
-        self.places.release(each, each.resource, time.monotonic())
+        self.places.release(each.place, time.monotonic())
         if each.outcome.had_no_room:
-            resources.note_shortage(each.resource, len(self.places.resources[each.resource].running))
+            resources.note_shortage(each.place.resource, self.places.count(each.place.resource))
         self.records.put([each])
         self._schedule_claim()
 
@@ -253,11 +221,6 @@ class EventLoop:
             ended=[each.key for each in items],
             failed=[[each.key[0], each.outcome.error["type"]] for each in items if each.outcome.error],
         )
-
-
-def _precedence(each: Execution) -> tuple[int, int]:
-    reference = each.message.reference
-    return (0, 0) if reference.preload else (reference.attempt, reference.version or 0)
 
 
 def main(

@@ -6,17 +6,13 @@ from collections.abc import Collection
 
 from app import machine, settings
 from app.broker.celery_app import celery_app
-from app.messages import COMMAND, Message
+from app.messages import COMMAND, HOST_PREFIX, HTTP_REQUEST
 from app.monitoring import bottlenecks
 from app.monitoring.bottlenecks import Capacity
+from app.outgoing import http_client
 from workers.attempt import task_class
 from workers.event_loop import wire
 from workers.pool import sizing
-
-HOST_PREFIX = "host "
-
-MAX_NAME = 260
-"""Characters of a resource's name, which must fit into an index."""
 
 NEW_THREAD_MEMORY = 1024**2
 """Bytes that a new thread is assumed to take until its own use can be seen."""
@@ -41,7 +37,7 @@ _shortages: dict[str, tuple[float, int]] = {}
 
 
 def kind(target: str) -> wire.Kind:
-    """Return the kind of process for the runs of a target, or of a host."""
+    """Return the kind of process for the runs of a target."""
     if target == COMMAND:
         return wire.Kind.COMMANDS
     return wire.Kind.THREADS if _is_threaded(target) else wire.Kind.ASYNC
@@ -58,16 +54,17 @@ def note_shortage(resource: str, running: int) -> None:
     _shortages[resource] = time.monotonic(), running
 
 
-def name(message: Message) -> str:
-    """Return the host of a run if its target names one, otherwise its target."""
-    host_of = getattr(celery_app.tasks.get(message.target), "connects_to", None)
-    return f"{HOST_PREFIX}{host_of(message.args, message.kwargs)}"[:MAX_NAME] if host_of else message.target
+def answer_time(resource: str) -> float | None:
+    """Return the seconds for which a host keeps the calls of the running loop waiting, or None if that is unknown."""
+    if not resource.startswith(HOST_PREFIX):
+        return None
+    return http_client.answer_time(resource.removeprefix(HOST_PREFIX))
 
 
 def room(resource: str, starts: Collection[float], max_commands: int | None) -> int:
     """Return how many more runs of a resource may start, beside those that started at these times."""
     config = settings.load()
-    if resource.startswith(HOST_PREFIX):
+    if resource.startswith(HOST_PREFIX) or resource == HTTP_REQUEST:  # the beats of 0.4.0 record no hosts
         return config.PUNCTUAL_ASYNC_RUNS_PER_HOST - len(starts)
     if resource == COMMAND:
         most = max_commands or config.PUNCTUAL_ASYNC_RUNS
@@ -78,7 +75,7 @@ def room(resource: str, starts: Collection[float], max_commands: int | None) -> 
 
 
 def bottleneck(resource: str, *, has_maximum: bool) -> tuple[Capacity, str]:
-    """Return why the runs of a resource overflow."""
+    """Return why the runs of a resource wait."""
     if resource.startswith(HOST_PREFIX):
         return Capacity.LOOPS, bottlenecks.HOST
     # with little memory, `_affordable` also spreads the starts over time

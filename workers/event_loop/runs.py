@@ -22,6 +22,7 @@ from workers.attempt import coroutines, outcomes, output, run_context, task_clas
 from workers.attempt.outcomes import Outcome
 from workers.cancellation import STOP_TIMEOUT, Cancelled
 from workers.event_loop import threads, wire
+from workers.event_loop.places import Place
 from workers.event_loop.threads import RunThread
 from workers.programs import process_reaper, tracking
 
@@ -105,11 +106,9 @@ class Execution:
     """One run in this process."""
 
     key: tuple[int, int]
-    """The number of the message, and the run's position in it. The worker's main process identifies the run by this
-    key."""
+    """The number of its group, and its position in the group. The worker's main process identifies it by this key."""
     message: Message
-    resource: str
-    """The host or target of which the run occupies a place."""
+    place: Place
     ended: "Callable[[Execution], None]"
     """Called once, when the outcome is known."""
     report_damage: Callable[[], None] = lambda: None
@@ -128,14 +127,9 @@ class Execution:
     has_ended: bool = False
     is_abandoned: bool = False
     outcome: Outcome = _NO_OUTCOME
-    prepared: Callable[[], Coroutine[Any, Any, Any]] | None = None
 
     def __str__(self) -> str:
         return f"run {self.message.id}"
-
-    def prepare(self) -> None:
-        """Do the part of the call that has no effects, if the target permits that before the claim."""
-        self.prepared = self.prepared or run_context.prepare(celery_app.tasks.get(self.message.target), self.message)
 
     def start(self, worker: str, page: wire.Page) -> None:
         """Start the target. Called on the loop, which must call `watch_timeout` after QUICK_RUN."""
@@ -166,11 +160,10 @@ class Execution:
 
     async def _execute(self, worker: str) -> Any:
         message = self.message
-        self.prepare()
-        if self.prepared is not None:
-            with output.Output(message.reference):
-                return await self.prepared()
         task = celery_app.tasks[message.target]
+        if prepared := run_context.prepare(task, message):
+            with output.Output(message.reference):
+                return await prepared()
         self.programs, self.thread_calls = tracking.Programs(message.reference), set()
         tracking.current.set(self.programs)
         threads.calls.set(self.thread_calls)

@@ -20,12 +20,11 @@ from celery.worker.state import maybe_shutdown
 from kombu.common import ignore_errors
 
 from app import messages
-from app.broker import celery_app, queue_names
+from app.broker import celery_app, notices, queue_names
 from app.messages import CALLS_QUEUE
 from punctual.celery.reports import REPORT
 from workers.attempt import outcomes, write_queue
 from workers.celery_internals import pool_internals
-from workers.event_loop.consumer import AsyncRequest
 from workers.event_loop.pool import loops
 from workers.node import dead_letters, foreign_messages, shutdown
 from workers.node.handover import Handover
@@ -274,16 +273,15 @@ class RunConsumer(Consumer):  # type: ignore[misc]
             call(message, body, ack, reject, hooks)
         else:
             route = message.delivery_info["routing_key"] = queue_names.plain(message.delivery_info["routing_key"])
-            backlog = self.sweeper.of_loops if route.endswith(messages.ASYNC_SUFFIX) else self.sweeper.of_pool
-            if backlog.covers(name, messages.first_reference(message)):
+            if route.endswith(messages.ASYNC_SUFFIX) and message.headers["id"] not in state.revoked:
+                self.async_runs.forward(message)
+                self.process_checks.note_message()
                 acknowledge()
             else:
-                self.start_request(self.make_request(message, ack, reject))
+                self.start_in_pool(self.make_request(message, ack, reject))
 
-    def make_request(self, message: Any, ack: Any, reject: Any) -> PoolRequest | AsyncRequest:
-        is_async = message.delivery_info["routing_key"].endswith(messages.ASYNC_SUFFIX)
-        request_class: type[PoolRequest | AsyncRequest] = AsyncRequest if is_async else PoolRequest
-        return request_class(
+    def make_request(self, message: Any, ack: Any, reject: Any) -> PoolRequest:
+        return PoolRequest(
             message,
             on_ack=ack,
             on_reject=reject,
@@ -293,23 +291,26 @@ class RunConsumer(Consumer):  # type: ignore[misc]
             connection_errors=self.connection_errors,
         )
 
-    def start_request(self, request: PoolRequest | AsyncRequest) -> None:
-        """Start the runs of a message from the broker or the sweep."""
-        if not self.reject_if_revoked(request):
+    def start_in_pool(self, request: PoolRequest) -> None:
+        """Claim the runs of a message as soon as a process is free, unless they are pulled or revoked."""
+        if self.reject_if_revoked(request):
+            return
+        if self.sweeper.backlog.covers(request.name, request.keys[0]):
+            request.acknowledge()
+        else:
             self.note_received(request)
-            request.start(self)
+            intake.messages.append(request)
 
-    def reject_if_revoked(self, request: PoolRequest | AsyncRequest, claim_id: UUID | None = None) -> bool:
+    def reject_if_revoked(self, request: PoolRequest, claim_id: UUID | None = None) -> bool:
         """Fail the runs after `celery control revoke`, because the sweep would take them. Return whether it did."""
         if is_revoked := bool(request.revoked()):
             error = TaskRevokedError("Celery revoked this run.")
-            write_queue.put(partial(outcomes.reject, request.references, self.hostname, error, claim_id))
+            write_queue.put(partial(outcomes.reject, request.keys, self.hostname, error, claim_id))
         return is_revoked
 
-    def note_received(self, request: PoolRequest | AsyncRequest) -> None:
-        state.task_reserved(request)
+    def note_received(self, request: PoolRequest) -> None:
         self.process_checks.note_message()
-        request.send_event("task-received", name=request.name, args=request.argsrepr, kwargs=request.kwargsrepr)
+        request.received()
 
     def create_task_handler(self, **kwargs: Any) -> Callable[[Any], None]:
         handle = super().create_task_handler(**kwargs)
@@ -361,8 +362,5 @@ class RunConsumer(Consumer):  # type: ignore[misc]
     def dead_letter(self, message: Any, exc: Exception) -> None:
         """Move a message to the dead letter queue, and fail its runs."""
         dead_letters.move(self, message, exc)
-        try:
-            references = messages.references(message)
-        except Exception:  # noqa: BLE001 - anybody can send anything
-            return
-        write_queue.put(partial(outcomes.reject, references, self.hostname, exc))
+        if keys := notices.salvage(message):
+            write_queue.put(partial(outcomes.reject, keys, self.hostname, exc))

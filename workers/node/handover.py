@@ -17,7 +17,6 @@ from app.messages import BrokerMessage
 from app.runs import attempts
 from workers.attempt import write_queue
 from workers.celery_internals import pool_internals
-from workers.event_loop.pool import loops
 from workers.pool.intake import intake
 from workers.pool.jobs import Job
 from workers.pool.requests import PoolRequest
@@ -36,14 +35,8 @@ class Handover:
         self.reader, self.writer = socket.socketpair()
         self.reader.setblocking(False)  # noqa: FBT003 - has no keywords
         self.writer.setblocking(False)  # noqa: FBT003
-        self.arriving = 0
-        """The handovers for the event loops that `loops.room` does not count yet."""
 
     # On other threads
-
-    @property
-    def is_ready(self) -> bool:
-        return self.is_open and not self.arriving
 
     def call(self, step: Callable[[], object]) -> bool:
         """Let the main thread call this at once. Return False if it will not."""
@@ -59,11 +52,6 @@ class Handover:
         for request in requests:
             self.call(request.drop)
 
-    def start_on_loops(self, batches: Sequence[BrokerMessage]) -> None:
-        self.arriving = len(batches)
-        if not self.call(partial(self._start_on_loops, [self._as_received(batch) for batch in batches])):
-            self.arriving = 0
-
     def start_in_pool(self, jobs: Sequence[tuple[Job, PoolRequest | None]], places: int) -> None:
         """Start jobs in reserved processes, each with its message if it has one."""
         start = partial(self._start_in_pool, jobs, places)
@@ -73,7 +61,7 @@ class Handover:
                 _requeue(job)
 
     def _as_received(self, batch: BrokerMessage) -> kombu.Message:
-        """Return a message for pulled runs, so that they have the same arguments and events as all others."""
+        """Return a message for pulled runs, so that they have the same events as all others."""
         body, headers = envelopes.envelope(batch, self.consumer.hostname)
         content_type, encoding, payload = dumps(body, serializer="json")
         delivery_info = {"exchange": "", "routing_key": batch.route}
@@ -112,14 +100,7 @@ class Handover:
             self.execute(call)
             self.call(lambda: None)  # the pool may have had its part of this turn already
         if intake.waiting_runs and intake.free():
-            loops.wakes_sweep.set()
-
-    def _start_on_loops(self, received: Sequence[kombu.Message]) -> None:
-        try:
-            for message in received if self.is_open else ():
-                self.consumer.start_request(self.consumer.make_request(message, loops.search_soon, loops.search_soon))
-        finally:
-            self.arriving = 0
+            intake.wakes_sweep.set()
 
     def _start_in_pool(self, jobs: Sequence[tuple[Job, PoolRequest | None]], places: int) -> None:
         requests = []
@@ -141,7 +122,6 @@ class Handover:
     def _attach(self, job: Job, request: PoolRequest | None) -> PoolRequest:
         if request is None:
             request = self.consumer.make_request(self._as_received(job.batch), _ignore, _ignore)
-            job = job._replace(batch=request.batch)
             self.consumer.note_received(request)
         state.task_reserved(request)  # again, because Celery forgets its messages when it reconnects
         request.job = job

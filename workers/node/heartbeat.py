@@ -31,7 +31,8 @@ def beat(worker: str) -> None:
     """
     active = requests.active()
     references = [*requests.current_runs(active), *loops.in_hand()]
-    if references or intake.reserved or any(isinstance(each, requests.PoolRequest) for each in intake.busy()):
+    is_claiming = intake.reserved or loops.is_claiming
+    if references or is_claiming or any(isinstance(each, requests.PoolRequest) for each in intake.busy()):
         interrupt(attempts.renew(worker, references))
         attempts.record_starts(requests.current_runs(request for request in active if not request.job.is_single))
 
@@ -62,13 +63,14 @@ class ForgottenAttempts:
     def check(self) -> None:
         jobs = [request.job for request in intake.busy() if isinstance(request, requests.PoolRequest)]
         known = {*(each for job in jobs for each in job.references), *loops.references()}
-        if not (known or intake.reserved):  # then there are no heartbeats, and the leases expire
+        is_claiming = intake.reserved or loops.is_claiming
+        if not (known or is_claiming):  # then there are no heartbeats, and the leases expire
             return
         with db.lookups() as session:
             unknown, now = attempts.held_by(session, self.worker) - known, time.monotonic()
         # An attempt must be unknown twice, because it may have begun or ended between the two readings.
         self.unknown_since = {each: self.unknown_since.get(each, now) for each in unknown}
-        timeout = MAX_CLAIM_TIME if intake.reserved else 0
+        timeout = MAX_CLAIM_TIME if is_claiming else 0
         forgotten = [
             attempts.Failure(reference=each, reason=Reason.LOST, error=attempts.LOST_ERROR, worker=self.worker)
             for each, since in self.unknown_since.items()

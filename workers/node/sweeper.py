@@ -15,7 +15,7 @@ from app.broker.celery_app import celery_app
 from app.dispatch import batching, sweep
 from app.dispatch.shares import Shares
 from app.dispatch.sweep import Line
-from app.messages import RunReference
+from app.messages import LineKey, RunKey
 from workers.attempt import task_class
 from workers.event_loop.pool import loops
 from workers.node import announcements
@@ -23,12 +23,9 @@ from workers.node.handover import Handover
 from workers.pool.intake import Intake
 from workers.pool.jobs import Claimer, Job
 
-POOL_OVERDUE_AFTER = timedelta(seconds=1)
-"""Time after its sending from which an unclaimed run shows that the pool is behind."""
-
-LOOPS_OVERDUE_AFTER = timedelta(seconds=2)
-"""The same for event loops, in which a run may wait a second for a place. Both are shorter than `outbox.SEND_TIMEOUT`,
-so that a run which the broker refuses again and again becomes overdue between two tries."""
+OVERDUE_AFTER = timedelta(seconds=1)
+"""Time after its sending from which an unclaimed run shows that the workers are behind. It is shorter than
+`outbox.SEND_TIMEOUT`, so that a run which the broker refuses again and again becomes overdue between two tries."""
 
 MIN_INTERVAL = 0.05
 """Seconds between two searches for lines at least."""
@@ -41,10 +38,9 @@ IDLE_INTERVAL = 1.0
 
 
 class Backlog:
-    """The unclaimed runs for the pool, or those for the event loops."""
+    """The unclaimed runs for the pool."""
 
-    def __init__(self, overdue_after: timedelta) -> None:
-        self.overdue_after = overdue_after
+    def __init__(self) -> None:
         self.shares = Shares()
         self.lines: list[Line] = []
         """All lines if a run is overdue, so that fresh runs compete too. Otherwise none."""
@@ -52,20 +48,20 @@ class Backlog:
         """Runs that were sent by then are pulled, and their messages are dropped."""
 
     def update(self, lines: Sequence[Line]) -> None:
-        is_behind = any(line.first_sent_at <= max(self.pulled_until, line.now - self.overdue_after) for line in lines)
+        is_behind = any(line.first_sent_at <= max(self.pulled_until, line.now - OVERDUE_AFTER) for line in lines)
         self.lines = list(lines) if is_behind else []
 
     def begin_to_pull(self) -> None:
         """Call this only with room, because a full worker must leave the messages to the others."""
         self.pulled_until = self.lines[0].now
 
-    def covers(self, target: str, reference: RunReference) -> bool:
+    def covers(self, target: str, key: RunKey) -> bool:
         """Return whether the message of a run is no longer needed."""
-        if reference.preload or target in {messages.CANARY, messages.ASYNC_CANARY}:
+        if target in {messages.CANARY, messages.ASYNC_CANARY}:
             return False
-        if reference.sent_at is None:
-            return bool(self.lines) and reference.slot <= self.pulled_until
-        return reference.sent_at <= self.pulled_until
+        if key.sent_at is None:
+            return bool(self.lines) and key.slot <= self.pulled_until
+        return key.sent_at <= self.pulled_until
 
 
 class Sweeper:
@@ -75,8 +71,9 @@ class Sweeper:
         self.intake = intake
         self.claimer = Claimer(worker)
         self.handover = handover
-        self.of_pool, self.of_loops = Backlog(POOL_OVERDUE_AFTER), Backlog(LOOPS_OVERDUE_AFTER)
-        self.singles: set[tuple[Any, ...]] = set()
+        self.backlog = Backlog()
+        self.searches = sweep.Search()
+        self.singles: set[LineKey] = set()
         """The lines whose last runs could not share a process. A large batch would lock many of them in vain."""
         self.searched_at = -math.inf
         self.interval = IDLE_INTERVAL
@@ -85,9 +82,9 @@ class Sweeper:
 
     def step(self) -> None:
         """Do the due work, and wait for more."""
-        loops.wakes_sweep.clear()  # first, because work may arrive meanwhile
+        self.intake.wakes_sweep.clear()  # first, because work may arrive meanwhile
         self.turn()
-        loops.wakes_sweep.wait(self._search_at() - time.monotonic())
+        self.intake.wakes_sweep.wait(self._search_at() - time.monotonic())
 
     def turn(self) -> None:
         try:
@@ -98,43 +95,35 @@ class Sweeper:
             self.intake.can_claim, self.interval = False, 0.0
             raise
         self.intake.can_claim = True
-        self.intake.backlog = sum(math.ceil(line.runs / self._size(line)) for line in self.of_pool.lines)
-        self.intake.backlog_targets = {line.target for line in self.of_pool.lines}
+        self.intake.backlog = sum(math.ceil(line.runs / self._size(line)) for line in self.backlog.lines)
+        self.intake.backlog_targets = {line.target for line in self.backlog.lines}
 
     def _search_at(self) -> float:
-        return self.searched_at + max(self.search_time, MIN_INTERVAL if loops.needs_search else self.interval)
+        return self.searched_at + max(self.search_time, self.interval)
 
     def search(self) -> None:
-        """Find the lines, and take runs for the event loops."""
-        loops.needs_search = False
-        self.claimer.undo_doubtful()
+        """Find the lines, and offer the overdue ones to the event loops."""
+        self.claimer.ids.undo_doubtful()
         queues = set(announcements.queues()) - settings.load().external_queues
         began = time.monotonic()
         try:
-            lines = [line for line in sweep.find_lines(queues) if line.target in celery_app.tasks]
+            lines = [line for line in self.searches.find_lines(queues) if line.target in celery_app.tasks]
         finally:
             self.searched_at = time.monotonic()
             self.search_time = self.searched_at - began
-        self.of_pool.update([line for line in lines if not _needs_loop(line)])
-        self.of_loops.update([line for line in lines if _needs_loop(line) and not line.resource])
-        is_busy = any(line.resource or (line.now - line.first_sent_at).total_seconds() > MIN_INTERVAL for line in lines)
+        self.backlog.update([line for line in lines if not _needs_loop(line)])
+        is_busy = any((line.now - line.first_sent_at).total_seconds() > MIN_INTERVAL for line in lines)
         self.interval = BUSY_INTERVAL if is_busy else IDLE_INTERVAL
-        if not loops.is_stopping:
-            loops.offer([line for line in lines if _needs_loop(line) and line.resource])
-            self._serve_loops()
-
-    def _serve_loops(self) -> None:
-        backlog = self.of_loops
-        if backlog.lines and self.handover.is_ready and (room := loops.room()):
-            backlog.begin_to_pull()
-            taken = sweep.hold(backlog.shares.choose(backlog.lines, room, lambda _: messages.ASYNC_BATCH_SIZE))
-            self.handover.start_on_loops(batching.for_loops(taken))
+        if self.searches.last_hosts:  # further hosts wait
+            self.interval = MIN_INTERVAL
+        if self.handover.is_open:
+            loops.offer([line for line in lines if _needs_loop(line) and line.first_sent_at < line.now - OVERDUE_AFTER])
 
     def _serve_pool(self) -> None:
-        backlog = self.of_pool
+        backlog = self.backlog
         if backlog.lines and self.intake.free():
             backlog.begin_to_pull()
-        self.handover.drop(self.intake.take(lambda request: backlog.covers(request.name, request.references[0])))
+        self.handover.drop(self.intake.take(lambda request: backlog.covers(request.name, request.keys[0])))
         # during a backlog, only the messages of canaries get a process, because these are never pulled
         waiting = [each for each in tuple(self.intake.messages) if not backlog.lines or each.name == messages.CANARY]
         if waiting:
@@ -147,20 +136,20 @@ class Sweeper:
         distinct = []
         runs: set[UUID] = set()
         for request in waiting:
-            if runs.isdisjoint(ids := {reference.run for reference in request.references}):
+            if runs.isdisjoint(ids := {key.run for key in request.keys}):
                 distinct.append(request)
             runs |= ids
         places = self.intake.reserve(len(distinct))
         requests = self.intake.take(distinct[:places].__contains__)
         jobs: list[Job] = []
         try:
-            jobs = self.claimer.claim([request.batch for request in requests])
+            jobs = self.claimer.claim([request.keys for request in requests])
         finally:  # after an error, the runs are pulled later
             self.handover.drop(requests[len(jobs) :])
             self.handover.start_in_pool(list(zip(jobs, requests, strict=False)), places)
 
     def _pull(self) -> None:
-        backlog, places = self.of_pool, self.intake.reserve(self.intake.count_processes())
+        backlog, places = self.backlog, self.intake.reserve(self.intake.count_processes())
         if not places:
             return
         jobs: dict[Line, list[Job]] = {}
@@ -173,15 +162,15 @@ class Sweeper:
             self.handover.start_in_pool([(job, None) for of_line in jobs.values() for job in of_line], places)
         for line, share in shares.items():
             taken = [message for job in jobs.get(line, ()) for message in job.batch.messages]
-            self.singles.discard(line[:4])
+            self.singles.discard(line.key)
             if taken and not any(message.is_batchable for message in taken):
-                self.singles.add(line[:4])
+                self.singles.add(line.key)
             if len(jobs.get(line, ())) < share.places or line.runs <= min(len(taken), sweep.MAX_COUNT - 1):
                 backlog.lines.remove(line)  # it is empty, until the next search finds newer runs
         self.interval = MIN_INTERVAL
 
     def _size(self, line: Line) -> int:
-        if line.duration is None or line[:4] in self.singles:
+        if line.duration is None or line.key in self.singles:
             return 1
         return max(1, batching.max_size(line.duration.total_seconds()))
 

@@ -30,6 +30,7 @@ class Intake:
         self.reserved = 0
         """The processes for the claim that is in flight, and for jobs that the main thread has not started yet."""
         self.placed: set[Any] = set()
+        self.wakes_sweep = threading.Event()
 
     @property
     def waiting_runs(self) -> int:

@@ -11,6 +11,7 @@ from celery.exceptions import WorkerLostError
 from celery.worker import state
 
 from app import errors, messages
+from app.broker import notices
 from app.enums import Reason
 from app.messages import RunReference
 from app.runs import attempts
@@ -44,9 +45,12 @@ class PoolRequest(RunRequest):
     is_settled = False
     """Whether the runs behind a hanging run are requeued."""
 
-    def start(self, _consumer: Any) -> None:
-        """Claim the runs as soon as a process is free."""
-        intake.messages.append(self)
+    def __init__(self, message: Any, **options: Any) -> None:
+        """Raise an exception for an invalid message."""
+        super().__init__(message, **options)
+        queue = self.delivery_info["routing_key"].removesuffix(messages.ASYNC_SUFFIX)
+        self.keys = notices.read(self.request_dict, queue, self.args, self.kwargs)
+        self.runs = len(self.keys)
 
     def drop(self) -> None:
         """Forget a message whose runs are pulled, or belong to another worker."""

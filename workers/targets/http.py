@@ -2,7 +2,7 @@
 
 import codecs
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from contextvars import copy_context
 from email.message import Message
 from functools import lru_cache
@@ -14,7 +14,7 @@ from app import secrets, settings
 from app.arguments import placeholders, validation
 from app.broker.celery_app import celery_app
 from app.monitoring import request_causes
-from app.outgoing import exchange, http_client, retry_after, route, safe_http
+from app.outgoing import exchange, http_client, retry_after, safe_http
 from punctual import CurrentRun, ReceiverBusy, results
 from workers.attempt import run_context
 
@@ -60,11 +60,6 @@ def _with_cause(error: Exception, cause: str | None) -> Exception:
     """Add the cause to the details that are stored with an error, see `app.monitoring.causes`."""
     vars(error).setdefault("punctual_details", {})["cause"] = cause
     return error
-
-
-def _host(args: Sequence[Any], kwargs: Mapping[str, Any]) -> str:
-    """Return the host that a call occupies a connection to."""
-    return route.authority(str(kwargs.get("url") or next(iter(args), "")))
 
 
 class Call:
@@ -134,7 +129,7 @@ class Call:
         return UnexpectedStatus(message, result | {"body": result["body"][:MAX_ERROR_BODY]})
 
 
-@celery_app.task(name="http.request", bind=True, batchable=False, connects_to=staticmethod(_host), prepared_call=Call)  # type: ignore[untyped-decorator]
+@celery_app.task(name="http.request", bind=True, batchable=False, prepared_call=Call)  # type: ignore[untyped-decorator]
 async def request(
     self: Any,
     url: str,

@@ -1,6 +1,7 @@
 """The beginning of an attempt: a worker claims it, and starts or returns it."""
 
 import time
+from collections import namedtuple
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
@@ -9,13 +10,13 @@ from uuid import UUID
 from sqlalchemy import DateTime, Uuid, bindparam, case, func, literal, select, text, update
 from sqlalchemy.orm import Session
 
-from app import db, settings
+from app import clock, db, settings
 from app.db import run_conditions
 from app.enums import CLAIMABLE, RunState
-from app.messages import RunReference
+from app.messages import Message, RunKey, RunReference, encode_cause
 from app.models import Run
 from app.runs import limits
-from app.runs.attempts import leases, preloads
+from app.runs.attempts import leases
 from punctual.celery.claims import id_range
 
 MAX_ANSWER_DELAY = leases.MIN_LEASE.total_seconds() / 2
@@ -27,7 +28,8 @@ _last_duration = 0.0
 class Claim(NamedTuple):
     """The runs that a worker has claimed, and the time of the claim by two clocks."""
 
-    runs: set[UUID]
+    runs: dict[UUID, Message]
+    """With the present definitions of their tasks, by slot."""
     at: datetime
     """By PostgreSQL's clock."""
     monotonic: float
@@ -38,16 +40,53 @@ class Claim(NamedTuple):
         return self.at + timedelta(seconds=time.monotonic() - self.monotonic)
 
 
-def claim(references: Sequence[RunReference], worker: str, claim_id: UUID, *, starts: bool = True) -> Claim:
+def claim(keys: Sequence[RunKey], worker: str, claim_id: UUID, *, starts: bool = True) -> Claim:
     """Claim runs for a worker, in a separate transaction. With `starts`, also record that all of them start now.
 
-    A message that is older than the last change of its task claims nothing. The sweep replaces it with a present one.
-
-    After Unavailable, repeat the call with the same random `claim_id`: the claim may have succeeded.
+    After Unavailable the claim may have succeeded. Repeat it with the same random `claim_id`, or undo it with
+    `requeue_unstarted`.
     """
-    claimant = {"worker": worker, "claim_id": claim_id, "starts": starts}
-    claimed = _claim(references, claimant)
-    return _claim(references, claimant) if is_outdated(claimed) else claimed
+    parameters = {"worker": worker, "claim_id": claim_id, "starts": starts} | db.table_values(
+        "wanted",
+        id=(key.run for key in keys),
+        slot=(key.slot for key in keys),
+        attempt=(key.attempt for key in keys),
+        sent_at=(key.sent_at for key in keys),
+        queue=(key.line and key.line.queue for key in keys),
+        target=(key.line and key.line.target for key in keys),
+    )
+    claimed = _claim_named(parameters)
+    return _claim_named(parameters) if is_outdated(claimed) else claimed
+
+
+@db.relayed
+def _claim_named(parameters: Mapping[str, Any]) -> Claim:
+    return execute(_CLAIM_NAMED, parameters)[0]
+
+
+def execute(statement: db.DriverStatement, parameters: Mapping[str, Any], rows: int = 0) -> tuple[Claim, list[int]]:
+    """Execute a result of `build`. Also return the `position` that it has chosen for each run."""
+    monotonic = time.monotonic()
+    claimed = [_Claimed._make(row) for row in statement(parameters, rows=rows)]
+    at = claimed[0].now if claimed else clock.now()
+    return Claim({row.id: _message(row) for row in claimed}, at, monotonic), [row.position for row in claimed]
+
+
+def _message(row: Any) -> Message:
+    reference = RunReference(
+        task=row.task_id,
+        run=row.id,
+        slot=row.scheduled_for,
+        attempt=row.attempt,
+        sent_at=row.published_at,
+        may_be_late=row.may_be_late,
+        expires_at=row.expires_at,
+        task_name=row.name,
+        timezone=row.timezone,
+        caused_by=encode_cause(row.caused_by, row.handover),
+        due_at=row.due_at,
+    )
+    return Message(reference, row.target, row.queue, row.priority, row.args, row.kwargs, row.timeout, row.may_share)
 
 
 def is_outdated(claimed: Claim) -> bool:
@@ -58,27 +97,6 @@ def is_outdated(claimed: Claim) -> bool:
     global _last_duration
     previous, _last_duration = _last_duration, time.monotonic() - claimed.monotonic
     return _last_duration > previous + MAX_ANSWER_DELAY
-
-
-def _claim(references: Sequence[RunReference], claimant: Mapping[str, Any]) -> Claim:
-    recorded = [reference for reference in references if reference.preload is None]
-    if len(recorded) == len(references):
-        wanted = run_conditions.attempts_values(
-            references,
-            sent_at=(reference.sent_at for reference in references),
-            version=(reference.version for reference in references),
-        )
-        return _claim_recorded({**wanted, **claimant})
-    monotonic = time.monotonic()
-    runs, at = preloads.claim([reference for reference in references if reference.preload], claimant)
-    return Claim({*runs, *(_claim(recorded, claimant).runs if recorded else ())}, at, monotonic)
-
-
-@db.relayed
-def _claim_recorded(parameters: Mapping[str, Any]) -> Claim:
-    monotonic = time.monotonic()
-    [(runs, at)] = _CLAIM(parameters)
-    return Claim(set(runs), at, monotonic)
 
 
 def claim_reported(
@@ -144,41 +162,70 @@ def requeue_unstarted(
     return len(_REQUEUE_RUNS(run_conditions.attempts_values(references) | claim))
 
 
-def values(starts: str) -> str:
-    """Return the SET clause of a claim. `starts` is the condition that a run starts at once.
+def build(choice: str, *, starts: str, is_claimable: str) -> db.DriverStatement:
+    """Return a statement that claims runs, and returns the present definitions of their tasks.
+
+    `choice` defines the CTE `chosen`, with the columns `position`, `id`, `slot`, `sent_at` and `may_share`. The two
+    conditions may read it, and the `run`. `starts` is true for a run that starts at once.
 
     `heartbeat_at` stays empty, so that beats without leases do not rescue these runs.
     """
-    return f"""
-        state = 'running', worker = :worker, claim_id = :claim_id, heartbeat_at = NULL,
-        lease_until = statement_timestamp() + {db.interval(leases.MIN_LEASE)},
-        time_limit = (SELECT timeout FROM tasks WHERE tasks.id = task_id),
-        started_at = coalesce(started_at, CASE WHEN {starts} THEN statement_timestamp() END),
-        attempt_started_at = CASE WHEN {starts} THEN statement_timestamp() END
-    """  # noqa: S608 - constants
-
-
-# SQL statements, built once at import. For the CASE, see `run_conditions.is_in_with_state`.
-_CLAIM = db.DriverStatement(
-    text(f"""
-        WITH claimed AS (
-            UPDATE runs SET {values(":starts")}, published_at = greatest(published_at, sent_at)
-            FROM unnest(
-                {run_conditions.ATTEMPT_ARRAYS}, CAST(:wanted_sent_at AS timestamptz[]),
-                CAST(:wanted_version AS integer[])
-            ) AS wanted (id, slot, attempt, sent_at, version)
-            WHERE runs.id = wanted.id AND scheduled_for = slot AND CASE
-                WHEN runs.attempt <> wanted.attempt THEN false
-                WHEN state = 'running' THEN claim_id = :claim_id
-                WHEN expires_at < statement_timestamp() THEN false
-                WHEN state NOT IN ('pending', 'queued') OR waits_for IS NOT NULL THEN false
-                WHEN wanted.version IS NULL THEN true
-                ELSE wanted.version = coalesce((SELECT version FROM tasks WHERE tasks.id = task_id), wanted.version)
-            END
-            RETURNING runs.id, "limit", published_at
+    statement = f"""
+        WITH {choice}, claimed AS (
+            UPDATE runs AS run
+            SET state = 'running', worker = :worker, claim_id = :claim_id, heartbeat_at = NULL,
+                lease_until = statement_timestamp() + {db.interval(leases.MIN_LEASE)},
+                time_limit = (SELECT timeout FROM tasks WHERE tasks.id = task_id),
+                published_at = greatest(published_at, sent_at),
+                started_at = coalesce(started_at, CASE WHEN {starts} THEN statement_timestamp() END),
+                attempt_started_at = CASE WHEN {starts} THEN statement_timestamp() END
+            FROM chosen
+            WHERE run.id = chosen.id AND scheduled_for = slot AND {is_claimable}
+            RETURNING position, may_share, run.id, scheduled_for, attempt, task_id, target, queue, published_at,
+                expires_at, caused_by, handover, due_at, "limit", trigger, args, kwargs
         ), counted AS ({limits.COUNT_LATE_STARTS})
-        SELECT array(SELECT id FROM claimed), statement_timestamp()
-    """)  # noqa: S608 - constants
+        SELECT position, may_share, id, scheduled_for, attempt, task_id, target, queue, published_at, expires_at,
+            caused_by, handover, due_at, trigger = 'backfill' OR "limit" IS NOT NULL, statement_timestamp(), task.*
+        FROM claimed, LATERAL (
+            SELECT name, coalesce(inherited_timezone, schedule ->> 'timezone', 'UTC'), priority, timeout,
+                coalesce(claimed.args, args), coalesce(claimed.kwargs, kwargs)
+            FROM tasks WHERE id = task_id OFFSET 0
+        ) AS task
+        ORDER BY scheduled_for, position
+    """  # noqa: S608 - constants
+    return db.DriverStatement(text(statement))
+
+
+_Claimed = namedtuple(  # noqa: PYI024 - the statement has the types
+    "_Claimed",
+    "position may_share id scheduled_for attempt task_id target queue published_at expires_at caused_by handover due_at"
+    " may_be_late now name timezone priority timeout args kwargs",
+)
+
+IS_LEFT_BEHIND = """
+    (state = 'deleted' OR (target, queue) <> (run.target, run.queue) AND coalesce(run.args, run.kwargs) IS NULL)
+"""
+"""For a row of `tasks`, as SQL text: the task of the `run` has moved or was deleted. The beats send or cancel it."""
+
+# SQL statements, built once at import. For the CASE, see `run_conditions.is_in_with_state`. A run that must not be
+# repeated must not wait in a batch either, so it is left to a pull if its task has just changed in that way.
+_CLAIM_NAMED = build(
+    f"""chosen AS (
+        SELECT *, true AS may_share FROM unnest(
+            {run_conditions.ATTEMPT_ARRAYS}, CAST(:wanted_sent_at AS timestamptz[]), CAST(:wanted_queue AS text[]),
+            CAST(:wanted_target AS text[])
+        ) WITH ORDINALITY AS wanted (id, slot, wanted_attempt, sent_at, wanted_queue, wanted_target, position)
+    )""",  # noqa: S608 - constants
+    starts=":starts",
+    is_claimable=f"""CASE
+        WHEN attempt <> wanted_attempt OR queue <> wanted_queue OR target <> wanted_target THEN false
+        WHEN state = 'running' THEN claim_id = :claim_id
+        WHEN expires_at < statement_timestamp() THEN false
+        WHEN state NOT IN ('pending', 'queued') OR waits_for IS NOT NULL THEN false
+        ELSE (
+            SELECT NOT {IS_LEFT_BEHIND} AND (:starts OR max_lost IS DISTINCT FROM 0) FROM tasks WHERE tasks.id = task_id
+        )
+    END""",  # noqa: S608 - constants
 )
 _COUNT_REPORTED_START = text(f"""
     WITH claimed AS (SELECT CAST(:limit AS text) AS "limit", CAST(:published_at AS timestamptz) AS published_at)

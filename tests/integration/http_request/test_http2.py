@@ -5,7 +5,8 @@ import asyncio
 import pytest
 from tls_hosts import HTTP_1_1_REQUIRED, INTERNAL_ERROR, REFUSED_STREAM, get, serving, until
 
-from app.outgoing import http_client, route, safe_http
+from app import messages
+from app.outgoing import http_client, safe_http
 from app.outgoing.exchange import RequestFailed
 
 
@@ -93,4 +94,4 @@ def test_a_call_cannot_use_the_open_connection_to_a_private_address(trusted, mon
 
 
 def test_a_host_is_named_as_in_its_url():
-    assert route.authority("https://API.example.com:8443/a//b?c") == "api.example.com:8443"
+    assert messages.authority("https://API.example.com:8443/a//b?c") == "api.example.com:8443"

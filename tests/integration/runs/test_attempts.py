@@ -191,14 +191,14 @@ def test_a_worker_that_gets_the_next_attempt_too_must_stop_the_lost_one(claimed)
 
 def test_a_worker_that_stalls_during_its_claim_does_not_start_a_rescued_run(create, postbox, monkeypatch):
     fire(postbox.publish, [create(schedule={"type": "now"}).id])
-    claim = claims._claim
+    claim = claims._claim_named
 
     def stall(*arguments):
         answer = claim(*arguments)
         after(4)
         return answer._replace(monotonic=time.monotonic() - 4)
 
-    monkeypatch.setattr(claims, "_claim", stall)
+    monkeypatch.setattr(claims, "_claim_named", stall)
     assert not executor.claim(postbox.sent[0].reference, WORKER)
 
 
@@ -231,19 +231,23 @@ def test_workers_that_return_after_an_outage_start_no_more_runs_than_the_rate_pe
     put(per_second=2)
     fire(postbox.publish, [create(schedule={"type": "now"}, limit="crm").id for _ in range(8)])
     sent = [reference for _ in range(8) for reference in released(5)]
-    assert len(attempts.claim(sent, WORKER, uuid4()).runs) == 2
+    assert len(attempts.claim([each.key for each in sent], WORKER, uuid4()).runs) == 2
     assert [len(released(seconds)) for seconds in (0, 0.9, 0.1, 0.5)] == [0, 0, 1, 1]
 
 
+def send_again_and_claim():
+    return attempts.claim([message.key for message in do(outbox.reserve_pending)], WORKER, uuid4()).runs
+
+
 @pytest.mark.parametrize(
-    ("state", "resend"), [("pending", lambda: do(outbox.reserve_pending)), ("queued", sweep_all)], ids=["beat", "sweep"]
+    ("state", "start"), [("pending", send_again_and_claim), ("queued", sweep_all)], ids=["beat", "sweep"]
 )
-def test_runs_that_are_sent_again_count_toward_the_rate(create, postbox, state, resend):
+def test_runs_that_are_sent_again_count_toward_the_rate(create, postbox, state, start):
     put(per_second=2)
     fire(postbox.publish, [create(schedule={"type": "now"}, limit="crm").id for _ in range(8)])
     sent = [reference.run for _ in range(8) for reference in released(5)]
     execute(update(Run).where(Run.id.in_(sent)).values(state=state))
-    assert len(attempts.claim([message.reference for message in resend()], WORKER, uuid4()).runs) == 2
+    assert len(start()) == 2
     assert [len(released(seconds)) for seconds in (0, 0.9, 0.1, 0.5)] == [0, 0, 1, 1]
 
 

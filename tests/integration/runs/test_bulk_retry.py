@@ -254,9 +254,27 @@ def test_retried_commands_leave_room_for_due_ones(client, create):
     client.post(URL, json={})
     is_due = Run.id == client.post(f"/api/v1/tasks/{task.id}/run").json["id"]
     with db.transaction() as session:
-        waiting = {"state": "queued", "overflow": "shell.run", "published_at": func.now() - timedelta(seconds=1)}
+        waiting = {"state": "queued", "published_at": func.now() - timedelta(seconds=1)}
         session.execute(update(Run).where(is_due).values(waiting))
     assert send_due() == []
     with db.transaction() as session:
         session.execute(update(Run).where(is_due).values(state="running"))
     assert len(send_due()) == 4
+
+
+@pytest.mark.parametrize("is_host_busy", [False, True])
+def test_retried_calls_wait_for_a_delayed_call_unless_that_waits_for_its_host(client, create, is_host_busy):
+    add_worker(8)
+    task = create()
+    with db.transaction() as session:
+        target = {"queue": "default", "signature": "", "documentation": "", "last_seen_at": db.now(session)}
+        session.merge(Target(name="http.request", is_async=True, **target))
+        session.execute(update(Task).values(target="http.request", args=["https://example.com/"], kwargs={}))
+    fail_runs(task, 20)
+    client.post(URL, json={})
+    for state in ("queued", "running")[: 1 + is_host_busy]:
+        is_new = Run.id == client.post(f"/api/v1/tasks/{task.id}/run").json["id"]
+        with db.transaction() as session:
+            sent_at = func.now() - timedelta(seconds=5)
+            session.execute(update(Run).where(is_new).values(state=state, published_at=sent_at))
+    assert len(send_due()) == 20 * is_host_busy

@@ -6,7 +6,7 @@ import pytest
 from prometheus_client import REGISTRY
 from sqlalchemy import select
 from support import executor
-from support.firing import compute_rollups, fire, now, recorded, reread, sweep_all, trust_clock
+from support.firing import compute_rollups, fire, now, recorded, reread, sweep_and_return, trust_clock
 from support.incident_rows import close, find_incidents, find_late_runs
 from support.past_runs import add_canary_run
 
@@ -97,7 +97,7 @@ def counted():
 def test_a_run_is_swept_and_claimed_only_until_its_deadline(fired, move_to, postbox, seconds, starts):
     fired()
     move_to(seconds)
-    assert bool(sweep_all()) is starts
+    assert bool(sweep_and_return()) is starts
     assert executor.claim(postbox.sent[0].reference, "w@h") is starts
 
 
@@ -171,7 +171,7 @@ def test_a_run_that_expires_before_its_retry_fails_with_its_last_error(
 def test_a_requeued_run_fails_at_its_deadline_only_if_it_had_started(fired, end_at, postbox, starts, outcome):
     task = fired()
     reference = postbox.sent[0].reference
-    attempts.claim([reference], "w@h", task.id, starts=starts)
+    attempts.claim([reference.key], "w@h", task.id, starts=starts)
     with db.transaction() as session:
         assert attempts.requeue(session, [reference]) == 1
     assert end_at(61) == 1

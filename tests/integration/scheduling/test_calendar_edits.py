@@ -7,12 +7,12 @@ from datetime import UTC, datetime, timedelta
 from subprocess import check_output
 
 import pytest
-from sqlalchemy import select, text, update
-from support.firing import burst_at, fire, make, now, recorded, reread
+from sqlalchemy import select, text
+from support.firing import fire, make, now, recorded, reread
 
 from app import db, errors
-from app.dispatch import firing, planning, preloading
-from app.models import Calendar, Node, Target
+from app.dispatch import firing, planning
+from app.models import Calendar, Node
 from app.tasks import calendar_days, calendars, lifecycle, retiming, upcoming
 from beat import calendar_renewal, chores, work
 
@@ -244,16 +244,6 @@ def test_a_calendar_waits_for_a_task_that_is_being_created(travel, fields, event
             eventually(lambda: session.scalar(waiting))
         assert isinstance(other.exception(), errors.Conflict) == (action == "delete")
     assert reread(task).next_run_at == at(1 if action == "delete" else 2)
-
-
-def test_tasks_with_a_calendar_are_not_preloaded(travel, fields):
-    with db.transaction() as session:
-        details = {"message_options": True, "queues": ["default"], "preloads": 1}
-        session.add(Node(name="w", kind="worker", started_at=now(), seen_at=datetime.now(UTC) + DAY, details=details))
-        session.execute(update(Target).values(is_async=True))
-    plain, bound = make(fields, schedule={"type": "cron", "expression": "0 9 * * *"}), on_calendar(fields)
-    with db.transaction() as session:
-        assert [row.id for row in preloading.read(session, burst_at(at(1)), [plain.bucket, bound.bucket])] == [plain.id]
 
 
 def test_a_change_or_a_resume_before_the_chore_keeps_the_opened_slot(travel, fields):

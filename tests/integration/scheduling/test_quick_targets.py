@@ -82,7 +82,7 @@ def test_a_burst_of_a_quick_target_is_sent_in_batches(fields, postbox):
 
 def test_the_sweep_takes_lost_runs_in_batches(fields, postbox):
     fire_burst(fields, postbox, 250)
-    [line] = sweep.find_lines(["default"])
+    [line] = sweep.Search().find_lines(["default"])
     pulled = jobs.Claimer("w@h").pull({line: sweep.Share(2, size=batching.max_size(line.duration.total_seconds()))})
     batches = [job.batch for job in pulled[line]]
     assert [len(batch.messages) for batch in batches] == [125, 125]

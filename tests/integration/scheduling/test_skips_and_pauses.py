@@ -8,7 +8,7 @@ from support.chains import TASKS, runs_of
 from support.run_rows import do
 
 from app import db
-from app.dispatch import firing, preloading
+from app.dispatch import firing
 from app.json_values import format_time
 from app.models import Task
 from app.tasks import bulk, timed_pauses
@@ -138,7 +138,6 @@ def test_a_skip_concerns_neither_other_tasks_nor_the_open_run(client, register, 
     move_to(first)
     with db.transaction() as session:
         tasks = [session.get_one(Task, task["id"]) for task in (hourly, skipping)]
-        assert [each.reference.task_name for each in preloading.prepare(tasks)] == ["hourly"]
         assert [run.task.name for run in firing.record_due(session, first, [task.id for task in tasks]).runs] == [
             "hourly"
         ]

@@ -1,15 +1,14 @@
 """The sweep takes unclaimed runs from PostgreSQL, and the claim decides which message starts a run."""
 
 from collections import Counter
-from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 from uuid import uuid4
 
 import pytest
-from sqlalchemy import select, text, update
+from sqlalchemy import func, select, text, update
 from support import executor
-from support.firing import copy_runs, fire, make, now, sweep_all
+from support.firing import copy_runs, find_lines, fire, make, now, sweep_all
 from support.run_rows import do, put, reread
 from support.stores import poll
 
@@ -58,8 +57,7 @@ def test_a_run_without_a_message_is_taken_as_the_same_attempt_and_keeps_its_fiel
     before = reread(reference)
     [message] = sweep_all()
     assert (message.reference, message.kwargs) == (reference, {"text": "hello"})
-    assert (reread(reference).state, reread(reference).published_at) == ("queued", before.published_at)
-    assert executor.claim(message.reference, "one@host")
+    assert (reread(reference).state, reread(reference).published_at) == ("running", before.published_at)
     assert not executor.claim(reference, "two@host")
 
 
@@ -80,25 +78,13 @@ def test_the_run_of_a_beat_that_died_before_sending_is_taken(fields):
     assert [message.reference.task for message in sweep_all()] == [task.id]
 
 
-def test_other_workers_leave_a_taken_run_alone_for_a_while(send):
-    send()
-    assert [len(sweep_all()), len(sweep_all())] == [1, 0]
-    change_runs(lease_until=Run.lease_until - sweep.HOLD_TIME)
-    assert len(sweep_all()) == 1
-
-
-@pytest.fixture(autouse=True)
-def long_hold(monkeypatch):
-    monkeypatch.setattr(sweep, "HOLD_TIME", timedelta(hours=1))
-
-
 def test_claimed_cancelled_and_limited_runs_and_those_of_other_queues_are_not_taken(send, fields, postbox):
     executor.claim(send(), "one@host")
     do(transitions.cancel, now(), send().run)
     send(queue="other")
     put(concurrency=1)
     fire(postbox.publish, [make(fields, schedule=NOW, limit="crm").id])
-    assert sweep.find_lines(["default"]) == []
+    assert find_lines() == []
 
 
 def test_lines_are_ordered_by_priority_and_then_by_their_wait(send):
@@ -107,18 +93,18 @@ def test_lines_are_ordered_by_priority_and_then_by_their_wait(send):
     send()
     send(target="debug.sleep")
     send(priority=9)
-    lines = [(line.target, line.priority) for line in sweep.find_lines(["default"])]
+    lines = [(line.target, line.priority) for line in find_lines()]
     assert lines == [("debug.echo", 9), ("debug.sleep", 5), ("debug.echo", 5), ("debug.echo", 0)]
 
 
 def test_a_queued_run_gets_the_changed_priority_of_its_task(send):
     change_task(send(), priority=8)
-    assert [line.priority for line in sweep.find_lines(["default"])] == [8]
+    assert [line.priority for line in find_lines()] == [8]
 
 
 def pull(places, **share):
     """Claim runs of the only line, and return the references of each job."""
-    [line] = sweep.find_lines(["default"])
+    [line] = find_lines()
     pulled = jobs.Claimer("one@host").pull({line: sweep.Share(places, **share)})
     return [job.references for job in pulled.get(line, ())]
 
@@ -183,14 +169,13 @@ def test_a_pull_skips_a_run_that_another_transaction_has_locked(send):
         assert pull(2) == [[free]]
 
 
-def test_a_changed_task_starts_with_its_present_arguments_and_timeout(send):
+@pytest.mark.parametrize("is_pulled", [False, True])
+def test_a_changed_task_starts_with_its_present_arguments_and_timeout(send, is_pulled):
     reference = send(kwargs={"text": "old token"})
     change_task(reference, kwargs={"text": "new token"}, timeout=timedelta(hours=2))
-    assert not executor.claim(reference, "one@host")
-    [message] = sweep_all()
+    [message] = sweep_all() if is_pulled else attempts.claim([reference.key], "one@host", uuid4()).runs.values()
     assert (message.kwargs, message.timeout) == ({"text": "new token"}, timedelta(hours=2))
-    assert executor.claim(message.reference, "one@host")
-    assert reread(reference).attempt == 1
+    assert (reread(reference).attempt, reread(reference).time_limit) == (1, timedelta(hours=2))
 
 
 def test_a_manual_run_keeps_its_own_arguments_if_its_task_changes(send):
@@ -200,17 +185,24 @@ def test_a_manual_run_keeps_its_own_arguments_if_its_task_changes(send):
     assert [message.kwargs for message in sweep_all()] == [{"text": "own"}]
 
 
-def test_the_message_of_an_earlier_beat_names_no_version_and_is_claimed(send):
+def test_a_run_that_may_no_longer_be_repeated_is_not_claimed_in_a_batch(send):
     reference = send()
-    change_task(reference, description="changed")
-    assert executor.claim(replace(reference, version=None), "one@host")
+    change_task(reference, max_lost=0)
+    assert not attempts.claim([reference.key], "one@host", uuid4(), starts=False).runs
+    assert pull(1, size=100) == [[reference]]
+
+
+def test_the_message_of_a_deleted_task_claims_nothing(send):
+    reference = send()
+    do(lambda session: session.execute(text("UPDATE tasks SET state = 'deleted'")))
+    assert not executor.claim(reference, "one@host")
 
 
 def test_a_repeated_claim_succeeds_although_the_task_has_changed_meanwhile(send):
     reference = send()
     executor.claim(reference, "one@host")
     change_task(reference, description="changed")
-    assert attempts.claim([reference], "one@host", reread(reference).claim_id).runs == {reference.run}
+    assert attempts.claim([reference.key], "one@host", reread(reference).claim_id).runs.keys() == {reference.run}
 
 
 def test_a_run_that_waits_for_its_limit_cannot_be_claimed(send):
@@ -220,12 +212,40 @@ def test_a_run_that_waits_for_its_limit_cannot_be_claimed(send):
 
 
 @pytest.mark.parametrize("changed", [{"target": "debug.fail"}, {"queue": "other"}], ids=["target", "queue"])
-def test_a_queued_run_follows_its_task_although_no_worker_sees_it(send, changed):
+def test_a_queued_run_follows_its_task_and_its_first_message_claims_nothing(send, postbox, changed):
     reference = send()
+    first_key = postbox.sent[-1].key
     change_task(reference, **changed)
+    assert not attempts.claim([first_key], "one@host", uuid4()).runs
     [message] = publish_pending()
     assert {name: getattr(message, name) for name in changed} == changed
-    assert not executor.claim(reference, "one@host")
+    assert not attempts.claim([first_key], "one@host", uuid4()).runs
+    assert attempts.claim([message.key], "one@host", uuid4()).runs
+
+
+def send_call(send, host):
+    return send(target="http.request", kwargs={"url": f"https://{host}/"})
+
+
+def test_a_waiting_call_follows_its_task_to_another_host(send):
+    reference = send_call(send, "hanging.example")
+    assert [line.resource for line in find_lines()] == ["host hanging.example"]
+    change_task(reference, kwargs={"url": "https://healthy.example/"})
+    publish_pending()
+    assert [line.resource for line in find_lines()] == ["host healthy.example"]
+
+
+def test_searches_take_turns_among_many_hosts_and_each_finds_the_other_targets(send):
+    send_call(send, "example.com")
+    do(copy_runs, sweep.MAX_HOSTS + 49)
+    change_runs(overflow=func.concat("host ", Run.id))
+    send(target="debug.echo")
+    send(target="debug.sleep")
+    do(lambda session: session.execute(text("UPDATE runs SET target = 'zip' WHERE target = 'debug.sleep'")))
+    search = sweep.Search()
+    first, second, third = ({line.key for line in search.find_lines(["default"])} for _ in range(3))
+    assert (len(first), len(first | second), third) == (sweep.MAX_HOSTS + 2, sweep.MAX_HOSTS + 52, first)
+    assert {line.target for line in second} == {"debug.echo", "http.request", "zip"}
 
 
 @pytest.mark.parametrize(
@@ -243,6 +263,7 @@ def test_the_sweep_leaves_some_runs_to_the_beats(send, statement, state):
         for step in statement.split("; "):
             session.execute(text(step))
     assert sweep_all() == []
+    assert find_lines() == [], "or else it would be pulled again and again"
     assert len(publish_pending()) == (state == "pending")
     assert reread(reference).state == state
 
@@ -260,10 +281,10 @@ def test_the_sweep_reads_few_rows_of_a_long_backlog(send, analyze, analyzed, mon
     elif analyzed == "after the burst":
         analyze("runs")
     with db.lookups() as session:
-        before = rows_read(session)
-        [line] = [sweep.Line(*row) for row in sweep._FIND_LINES({"queues": ["default"]}, session)]
+        before, searched = rows_read(session), {"searched_queue": ["default"], "searched_after": [""]}
+        [line] = [sweep.Line(*row[1:]) for row in sweep._FIND_LINES(searched, session)]
         monkeypatch.setattr(sweep, "_CLAIM", partial(sweep._CLAIM, session=session))
-        assert len(sweep.claim({line: sweep.Share(10, newest=5)}, "one@host", uuid4())[1].runs) == 10
+        assert len(sweep.claim({line.key: sweep.Share(10, newest=5)}, "one@host", uuid4())[1].runs) == 10
         read = rows_read(session) - before
     assert read.total() < 200, read
 

@@ -25,7 +25,7 @@ from app.broker.celery_app import celery_app
 from app.dispatch import batching, outbox
 from app.enums import Reason, RunState
 from app.messages import Batch
-from app.models import Run, Target
+from app.models import Run, Target, Task
 from app.runs import attempts, transitions
 from app.tasks import lifecycle
 from workers import cancellation
@@ -105,6 +105,7 @@ def request(batch):
     body, headers = envelopes._batch_envelope(batch, "tests@here")
     content_type, encoding, body = dumps(body, serializer="json")
     delivery = Delivery(body=body, headers=headers, content_type=content_type, content_encoding=encoding)
+    delivery.delivery_info = {"routing_key": batch.queue}
     delivery.accept = {"application/json"}
     request = PoolRequest(delivery, app=celery_app, hostname=WORKER)
     request.job = JOBS.get(batch.id)
@@ -416,10 +417,11 @@ def test_a_batch_that_reaches_its_process_late_starts_unless_its_worker_has_lost
 
 
 def test_a_run_of_a_dead_worker_is_repeated_if_it_may_not_have_started_even_with_one_allowed_attempt(batched):
-    batch = batched({}, {}, retry={"max_attempts": 1, "max_lost": 0, **NO_BACKOFF})
+    batch = batched({}, {}, retry={"max_attempts": 1, **NO_BACKOFF})
     with partly_executed(batch, 0):
         renew(request(batch))  # now the first run counts as started
     with db.transaction() as session:
+        session.execute(update(Task).values(max_lost=0))  # only now, because such runs are not claimed in a batch
         executor.pass_time(session, attempts.MIN_LEASE * 20)
         assert executor.rescue(session) == (1, 1)
     assert states(batch) == ["failed", "retrying"]

@@ -4,31 +4,32 @@ import asyncio
 import contextlib
 import gc
 import resource
-import socket
 import subprocess
 import sys
 import threading
 import time
+from collections import Counter
 from datetime import timedelta
-from functools import partial
 from types import SimpleNamespace, TracebackType
 
 import psutil
 import pytest
 from sqlalchemy import select
-from support import event_loops
-from support.event_loops import WORKER, delivery_of, ended, read
-from support.firing import fire
+from support import event_loops, executor, receivers
+from support.event_loops import WORKER, deliver, ended, read
+from support.firing import fire, sweep_all
 from support.stores import poll
 
 from app import db, errors, machine
 from app.broker.celery_app import celery_app
-from app.dispatch import outbox
+from app.dispatch import outbox, sweep
 from app.messages import Batch
 from app.models import Attempt
 from app.runs import attempts, transitions
+from app.tasks import lifecycle
 from workers.attempt.writer import Writer
-from workers.event_loop import handle, process, runs, wire
+from workers.event_loop import claimer, handle, runs, wire
+from workers.event_loop.demand import Turn
 
 pytestmark = pytest.mark.usefixtures("database")
 loops, start = event_loops.loops, event_loops.start  # fixtures
@@ -38,19 +39,6 @@ loops, start = event_loops.loops, event_loops.start  # fixtures
 async def block_later():
     """Return at once, and block the event loop after that."""
     asyncio.get_running_loop().call_later(0.2, time.sleep, 60)
-
-
-at_once = {"now": 0, "most": 0}
-
-
-@celery_app.task(name="test.placed", connects_to=staticmethod(lambda _, kwargs: kwargs["host"]))
-async def count_concurrent_runs(host, seconds=0.1):
-    """Return the most runs that this target had at once."""
-    at_once["now"] += 1
-    at_once["most"] = max(at_once.values())
-    await asyncio.sleep(seconds)
-    at_once["now"] -= 1
-    return at_once["most"]
 
 
 barrier = threading.Barrier(30)
@@ -91,9 +79,38 @@ def test_a_hundred_runs_wait_at_once_and_each_knows_its_own_request_and_run(star
     assert {run.state for run in runs} == {"succeeded"}
 
 
-def test_no_more_runs_than_allowed_occupy_one_host(start):
-    runs = ended(start(*[{"host": "one"}] * 20, target="test.placed"))
-    assert max(run.result for run in runs) == 5
+@pytest.fixture
+def host():
+    with receivers.slow() as server:
+        yield server
+
+
+def call(start, host, count, **fields):
+    return start(*[{"url": f"{host.url}/{number}"} for number in range(count)], target="http.request", **fields)
+
+
+def states(run_ids):
+    return Counter(read(run_id).state for run_id in run_ids)
+
+
+def test_no_more_runs_than_allowed_occupy_one_host_and_each_arrives_once(start, host):
+    ids = call(start, host, 20)
+    poll(lambda: len(host.paths) == 5)
+    time.sleep(2)  # the others become overdue, and are offered
+    assert (len(host.paths), states(ids)) == (5, {"running": 5, "queued": 15})
+    host.may_answer.set()
+    assert {(run.state, run.attempt) for run in ended(ids)} == {("succeeded", 1)}
+    assert sorted(host.paths) == sorted(f"/{number}" for number in range(20))
+
+
+def test_a_call_that_waits_for_a_place_is_made_with_the_present_arguments(start, host):
+    *_, waiting = call(start, host, 6)
+    poll(lambda: len(host.paths) == 5)
+    with db.transaction() as session:
+        lifecycle.change(session, db.now(session), read(waiting).task_id, {"kwargs": {"url": f"{host.url}/new"}})
+    host.may_answer.set()
+    ended([waiting])
+    assert host.paths[5:] == ["/new"]
 
 
 def test_runs_that_block_threads_do_not_wait_for_each_other(start):
@@ -192,36 +209,59 @@ def test_a_failed_run_leaves_the_memory_without_the_garbage_collector(start, kwa
     assert [each for each in tracebacks if each.tb_frame.f_code.co_filename == __file__] == []
 
 
-def test_a_message_that_arrives_twice_is_settled_twice_and_executed_once(start, loops):
-    """Its runs are sent again when they seem lost. An unsettled copy would hold a place of the prefetch for ever."""
+def test_a_message_that_arrives_twice_is_executed_and_shown_once(start, loops):
+    shown = []
+    loops.on_group = lambda group: shown.append((group.id, group.kwargs, group.seconds is not None))
     [run_id] = start({"seconds": 2})
     poll(lambda: read(run_id).state == "running")
-    steps = []
-    callbacks = {name: partial(steps.append, name) for name in ("settled", "ended")}
-    loops.submit(delivery_of(start.batch, **callbacks))
-    poll(lambda: steps == ["settled", "ended"])
+    deliver(loops, start.batch)
     [run] = ended([run_id])
     assert (run.state, run.attempt) == ("succeeded", 1)
-    poll(lambda: not loops.processes[0].deliveries)
+    poll(lambda: not loops.is_busy)
+    assert shown == [(str(run_id), {"seconds": 2}, False), (str(run_id), {"seconds": 2}, True)]
 
 
-def test_the_message_of_a_run_that_waits_for_a_slow_host_is_acknowledged(start, loops):
-    """Such messages would fill the prefetch, and so one hanging host would stop the calls to all others."""
-    hanging = start(*[{"host": "slow", "seconds": 60}] * 5, target="test.placed")
-    waiting = start({"host": "slow"}, {"host": "slow"}, target="test.placed")
-    poll(lambda: not start.delivery.unclaimed)
-    assert {(read(run_id).state, read(run_id).overflow) for run_id in waiting} == {("queued", "host slow")}
+def test_an_unreadable_message_harms_no_other_run(start, loops):
+    [process] = loops.processes
+    for body in ("", "[]", '[[{"keys": [[1]]}], {}, {}]'):
+        loops.submit({"task": "test.async", "punctual": 2}, "default", body)
+    assert ended(start({}))[0].state == "succeeded"
+    assert loops.processes == [process]
+
+
+def test_a_run_that_waits_for_a_slow_host_gets_the_next_free_place_by_priority(start, host):
+    hanging = call(start, host, 5)
+    poll(lambda: len(host.paths) == 5)
+    usual = call(start, host, 2)
+    [urgent] = call(start, host, 1, priority=9)
+    assert {read(run_id).overflow for run_id in usual} == {f"host 127.0.0.1:{host.server_port}"}
+    assert ended(start({}))[0].state == "succeeded", "so the loop has read all messages"
     with db.transaction() as session:
         transitions.cancel(session, db.now(session), hanging[0])
-    assert [(run.state, run.attempt) for run in ended(waiting)] == [("succeeded", 1)] * 2
+    poll(lambda: read(urgent).state == "running")
+    assert states(usual) == {"queued": 2}
 
 
-def test_runs_that_wait_for_a_free_place_survive_their_process(start, loops):
-    ids = start(*[{"host": "one", "seconds": 1}] * 10, target="test.placed")
-    poll(lambda: sum(read(run_id).state == "running" for run_id in ids) == 5)
+def test_runs_that_wait_for_a_free_place_survive_their_process(start, loops, host):
+    ids = call(start, host, 10)
+    poll(lambda: len(host.paths) == 5)
     loops.processes[0].kill()
-    poll(lambda: [read(run_id).state for run_id in ids].count("succeeded") == 5)
-    assert [read(run_id).state for run_id in ids].count("retrying") == 5
+    poll(lambda: len(host.paths) == 10)
+    host.may_answer.set()
+    poll(lambda: states(ids) == {"succeeded": 5, "retrying": 5})
+
+
+@pytest.mark.parametrize("is_in_flight", [True, False], ids=["in flight", "unanswered"])
+def test_a_claim_whose_runs_a_killed_process_has_not_reported_costs_no_attempt(loops, create, postbox, is_in_flight):
+    [process] = loops.processes
+    loops.drain()
+    fire(postbox.publish, [create(schedule={"type": "now"}).id])
+    [message] = postbox.sent
+    claim_id = str(message.id)
+    process._handle({"claim_id": claim_id} if is_in_flight else {"doubtful": [claim_id]})
+    attempts.claim([message.key], WORKER, message.id)
+    loops.stop()
+    assert (read(message.id).state, read(message.id).attempt) == ("pending", 1)
 
 
 def test_a_later_attempt_takes_the_place_of_one_that_was_presumed_dead(start, loops):
@@ -231,29 +271,41 @@ def test_a_later_attempt_takes_the_place_of_one_that_was_presumed_dead(start, lo
         attempts.requeue(session, [start.batch.messages[0].reference])
     with db.transaction() as session:
         [message] = outbox.reserve_retries(session)
-    loops.submit(delivery_of(Batch.of([message._replace(kwargs={})], is_async=True)))
+        lifecycle.change(session, db.now(session), message.reference.task, {"kwargs": {}})
+    deliver(loops, Batch.of([message], is_async=True))
     [run] = ended([run_id])
     assert (run.state, run.attempt) == ("succeeded", 2)
 
 
 def test_a_claim_whose_confirmation_was_lost_costs_no_attempt(create, postbox, monkeypatch):
     def lose_answer(*arguments):
-        answers.append(claim(*arguments))
-        if len(answers) == 1:
-            raise errors.Unavailable
-        return answers[-1]
+        claim(*arguments)
+        raise errors.Unavailable
 
-    claim, answers = attempts.claim, []
+    claim = attempts.claim
     fire(postbox.publish, [create(schedule={"type": "now"}).id])
     [message] = postbox.sent
     monkeypatch.setattr(attempts, "claim", lose_answer)
-    ours, theirs = socket.socketpair()
-    with ours, theirs:
-        other = process.EventLoop(ours, wire.Page(), WORKER)
-        other._claim([runs.Execution((number, 0), message, "host", other._finish) for number in (0, 1)])
-        other.loop.close()
-        assert next(wire.frames(theirs)) == {"claimed": [[1, 0]], "dropped": [[0, 0]]}
-    assert (read(message.id).state, read(message.id).attempt) == ("running", 1)
+    claims = claimer.Claimer(WORKER, lambda **_: None)
+    assert claims.claim(Turn([message.key], {}, {message.key.line: [None]}, {})) == []
+    claims.claim(Turn([], {}, {}, {}))
+    assert [each.reference for each in sweep_all()] == [message.reference]
+
+
+def test_after_a_stall_during_a_pull_no_rescued_run_of_the_same_turn_starts(create, postbox, monkeypatch):
+    def stall(*arguments):
+        taken, claim = pull(*arguments)
+        with db.transaction() as session:
+            executor.pass_time(session, attempts.MIN_LEASE * 20)
+            assert executor.rescue(session) == (2, 0)
+        return taken, claim._replace(monotonic=time.monotonic() - 60)
+
+    pull = sweep.claim
+    monkeypatch.setattr(sweep, "claim", stall)
+    fire(postbox.publish, [create(schedule={"type": "now"}).id for _ in range(2)])
+    key = postbox.sent[0].key
+    turn = Turn([key], {key.line: sweep.Share(1)}, {key.line: [None, None]}, {})
+    assert claimer.Claimer(WORKER, lambda **_: None).claim(turn) == []
 
 
 def test_one_outcome_that_cannot_be_recorded_does_not_cost_its_neighbours():

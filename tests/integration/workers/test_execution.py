@@ -19,8 +19,7 @@ from support.firing import fire
 from app import db, errors
 from app.broker.celery_app import celery_app
 from app.enums import Reason, RunState
-from app.messages import Batch
-from app.models import Run
+from app.models import Run, Task
 from app.runs import attempts, transitions
 from app.runs.attempts import claims
 from app.tasks import lifecycle
@@ -113,8 +112,8 @@ def lose_answer(monkeypatch):
     def call(message):
         monkeypatch.setattr(attempts, "claim", claim)
         with pytest.raises(errors.Unavailable):
-            claimer.claim([Batch.of([message])])
-        claimer.undo_doubtful()
+            claimer.claim([[message.key]])
+        claimer.ids.undo_doubtful()
 
     return call
 
@@ -142,10 +141,10 @@ def test_a_claim_that_postgresql_executes_after_its_connection_was_lost_is_undon
 
     monkeypatch.setattr(attempts, "claim", claim)
     with pytest.raises(errors.Unavailable):
-        claimer.claim([Batch.of([message])])
-    claimer.undo_doubtful()
-    assert late[0]().runs == {message.id}
-    claimer.undo_doubtful()
+        claimer.claim([[message.key]])
+    claimer.ids.undo_doubtful()
+    assert late[0]().runs.keys() == {message.id}
+    claimer.ids.undo_doubtful()
     assert reread(message).state == RunState.PENDING
 
 
@@ -231,12 +230,19 @@ def watched():
     raise ZeroDivisionError
 
 
+def with_target(message, target):
+    with db.transaction() as session:
+        for table in (Task, Run):
+            session.execute(update(table).values(target=target))
+    return message._replace(target=target)
+
+
 def test_hooks_and_signals_of_celery_work_for_recorded_runs(message):
     def failed(sender, **_):
         RecordingTask.seen.append(sender.name)
 
     signals.task_failure.connect(failed)
-    executor.execute([message._replace(target="test.watched")])
+    executor.execute([with_target(message, "test.watched")])
     assert RecordingTask.seen == ["before_start", "call", (ZeroDivisionError, str(message.id)), "test.watched"]
 
 
@@ -254,7 +260,7 @@ def test_a_task_that_retries_itself_gets_another_attempt_and_sends_no_message(qu
     for signal_ in (signals.before_task_publish, signals.task_retry, signals.task_failure):
         signal_.connect(note)
     message = queue(retry={"max_attempts": 2} | RETRY)
-    executor.execute([message._replace(target="test.persistent")])
+    executor.execute([with_target(message, "test.persistent")])
     run = reread(message)
     assert (run.state, run.error["type"], run.error["message"]) == (RunState.RETRYING, "OSError", "no answer")
     assert run.retry_at - run.attempt_started_at > timedelta(minutes=4)

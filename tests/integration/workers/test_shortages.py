@@ -63,13 +63,15 @@ def test_a_run_that_cannot_start_is_requeued_even_if_it_must_run_at_most_once(
         assert (read(run_id).state, session.scalars(select(Attempt.outcome)).all()) == ("retrying", ["requeued"])
 
 
-def test_if_the_worker_cannot_fork_the_run_stays_unclaimed_and_its_message_is_settled(start, monkeypatch):
+def test_if_the_worker_cannot_fork_the_run_stays_unclaimed_until_it_can(start, monkeypatch):
     def refuse():
         raise OSError(errno.EAGAIN, os.strerror(errno.EAGAIN))
 
-    monkeypatch.setattr(os, "fork", refuse)
-    [run_id] = start({}, target=in_thread.name)
-    assert (read(run_id).state, start.delivery.unfinished) == ("queued", set())
+    with monkeypatch.context() as patched:
+        patched.setattr(os, "fork", refuse)
+        [run_id] = start({}, target=in_thread.name)
+        assert read(run_id).state == "queued"
+    poll(lambda: read(run_id).state == "succeeded")
 
 
 def test_after_a_shortage_a_resource_keeps_its_number_of_runs_for_a_while(monkeypatch):

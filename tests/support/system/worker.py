@@ -9,6 +9,7 @@ from typing import NamedTuple
 from unittest import mock
 
 from app import clock, messages
+from app.broker import notices
 from app.broker.celery_app import celery_app, queue
 from app.enums import NodeKind
 from app.monitoring import nodes
@@ -42,10 +43,8 @@ class _Received:
 
     def __init__(self, message):
         args, kwargs, _ = message.decode()
-        content = messages.read_content(message.headers | {"delivery_info": message.delivery_info}, args, kwargs)
-        self.batch = messages.Batch.decode(content)
-        self.name = self.batch.target
-        self.references = [each.reference for each in self.batch.messages]
+        self.name = message.headers["task"]
+        self.keys = notices.read(message.headers, message.delivery_info["routing_key"], args, kwargs)
 
 
 class Worker:
@@ -106,6 +105,7 @@ class Worker:
             details = {
                 "queues": sorted(self.queues),
                 "processes": self.processes,
+                "short_messages": 1,
                 "running": len(self.busy),
                 "system": sorted(target.name for target in SYSTEM_TARGETS),
             }
@@ -146,7 +146,9 @@ class Worker:
                 return True
         return False
 
-    # The sweep calls these two in place of those of `Handover`.
+    # The sweep uses these in place of those of `Handover`.
+
+    is_open = True
 
     def drop(self, _requests):
         pass

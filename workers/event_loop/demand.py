@@ -1,0 +1,147 @@
+"""The runs that an event loop knows of, and its choice for the next claim. Reads no database and no clock.
+
+A run from a message is claimed by its key if it gets a place at once. Of all others only the line is remembered, and
+pulled from as places become free. So a backlog needs no memory here, and any other worker can take it.
+"""
+
+import itertools
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from app.dispatch.sweep import MAX_COUNT, Share
+from app.messages import ASYNC_CANARY, LineKey, RunKey
+from workers.event_loop.places import Place, Places
+
+MANY = 10**9
+"""The number of runs that is expected in a line of unknown length."""
+
+MAX_LINES = 10_000
+"""Hosts that are remembered for each priority, because each choice compares all. The sweep offers the others later."""
+
+MAX_PULLED = 200
+"""Lines in one pull. Each costs a search in every partition, and the runs of messages wait for the same statement."""
+
+MAX_KEYS = 5_000
+"""Keys that are kept while a claim is in flight. Of further runs, only the lines are remembered."""
+
+
+class Turn(NamedTuple):
+    """The runs to claim together, and their places."""
+
+    keys: list[RunKey]
+    shares: dict[LineKey, Share]
+    places: dict[LineKey, list[Place]]
+    expected: dict[LineKey, int]
+    """The `expected` of each pulled line when it was chosen."""
+
+
+@dataclass(slots=True)
+class _Line:
+    expected: int = 1
+    """One more than its known runs, so that a pull which leaves a place unused proves that the line is empty."""
+    given: int = 0
+    """The places that it has had. Every second one is for its newest run."""
+
+
+class Demand:
+    def __init__(self, places: Places) -> None:
+        self.places = places
+        self.named: dict[LineKey, list[RunKey]] = {}
+        """The runs of the messages since the last turn, unless their line is remembered."""
+        self.named_count = 0
+        self.lines: dict[LineKey, _Line] = {}
+        """In the order of their last turns, or of their arrival."""
+        self.hosts = Counter[int]()
+        """The number of lines of hosts with each priority."""
+        self.turns = 0
+
+    def __bool__(self) -> bool:
+        return bool(self.named or self.lines)
+
+    def clear(self) -> None:
+        self.named.clear()
+        self.lines.clear()
+        self.hosts.clear()
+
+    def add(self, keys: Iterable[RunKey]) -> None:
+        """Add the runs of a message."""
+        for key in keys:
+            assert key.line is not None
+            is_pulled = key.line in self.lines or self.named_count >= MAX_KEYS
+            if is_pulled and key.line.target != ASYNC_CANARY:
+                self._remember(key.line, 1)
+            else:
+                self.named.setdefault(key.line, []).append(key)
+                self.named_count += 1
+
+    def offer(self, line: LineKey, runs: int) -> None:
+        """Add a line that the sweep has found, with the runs that it has counted."""
+        if line in self.named:  # its message has just arrived
+            return
+        known = self.lines[line].expected - 1 if line in self.lines else 0
+        found = MANY if runs >= MAX_COUNT else runs
+        self._remember(line, max(0, found - known))
+
+    def next_turn(self, now: float) -> Turn | None:
+        """Choose runs for the free places. Call `end_turn` before the next choice."""
+        named, self.named, self.named_count = self.named, {}, 0
+        turn = Turn([], {}, self.places.assign(self._wanted(named), now), {})
+        for key, places in tuple(turn.places.items()):
+            if key in named:
+                turn.keys.extend(named[key][: len(places)])
+            elif len(turn.shares) < MAX_PULLED:
+                self._add_share(turn, key)
+            else:
+                for place in turn.places.pop(key):
+                    self.places.withdraw(place)
+        for key, keys in named.items():
+            rest = keys[len(turn.places.get(key, ())) :]
+            if rest and key.target == ASYNC_CANARY:  # a pull would leave it to the beats
+                self.named[key] = rest
+            elif rest:
+                self._remember(key, len(rest))
+        if not turn.places:
+            return None
+        self.turns += 1
+        return turn
+
+    def _wanted(self, named: Mapping[LineKey, list[RunKey]]) -> dict[LineKey, int]:
+        """Return the runs of each line. Those that have waited longest for a turn alternate with the newest ones."""
+        oldest = [*self.lines, *named]
+        newest = [key for key in reversed(oldest) if key in named or not self.lines[key].given]
+        ends = (oldest, newest) if self.turns % 2 else (newest, oldest)
+        wanted = {}
+        for key in itertools.chain.from_iterable(itertools.zip_longest(*ends)):
+            if key is not None:
+                wanted[key] = len(named[key]) if key in named else self.lines[key].expected
+        return wanted
+
+    def _add_share(self, turn: Turn, key: LineKey) -> None:
+        line = self.lines[key] = self.lines.pop(key)
+        places = len(turn.places[key])
+        turn.shares[key] = Share(places, newest=(line.given + places) // 2 - line.given // 2)
+        turn.expected[key] = line.expected
+        line.given += places
+
+    def end_turn(self, turn: Turn, pulled: Mapping[LineKey, int]) -> None:
+        """Note how many runs each line had. A message may have named further runs while they were pulled."""
+        for key, share in turn.shares.items():
+            if (line := self.lines.get(key)) is None:  # the process stops
+                continue
+            if pulled.get(key, 0) == share.places:
+                line.expected = line.expected - share.places or MANY
+            elif line.expected > turn.expected[key]:
+                line.expected = 1 + line.expected - turn.expected[key]
+            else:
+                del self.lines[key]
+                self.hosts[key.priority] -= bool(key.resource)
+
+    def _remember(self, key: LineKey, runs: int) -> None:
+        if key not in self.lines:
+            if key.resource and self.hosts[key.priority] >= MAX_LINES:
+                return
+            self.lines[key] = _Line()
+            self.hosts[key.priority] += bool(key.resource)
+        self.lines[key].expected += runs + len(self.named.pop(key, ()))
