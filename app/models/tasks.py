@@ -273,8 +273,8 @@ class Run(Base):
     """Identifies the latest claim, so that a worker can repeat or undo its own claim and no other. The ids of
     a connected app are also ordered, and mark their end: see `id_range` and `ended_id` in `punctual.celery.claims`."""
     lease_until: Mapped[datetime | None]
-    """The end of the lease, unless a `Heartbeat` of the worker extends it. For an unclaimed run, the end of a
-    worker's hold, see `run_conditions.IS_HELD_FOR_LOOP`."""
+    """The end of the lease, unless a `Heartbeat` of the worker extends it. For an unclaimed run, the time until
+    which no worker pulls it, see `sweep.RETURN_TIME`."""
     time_limit: Mapped[timedelta | None]
     """The time after `attempt_started_at` in which the claimed execution must end, see `app.runs.attempts.backstop`.
     Null while Punctual knows no limit."""
@@ -282,8 +282,7 @@ class Run(Base):
     """The last sign of life for processes of releases without leases. For a queued run, the time until which an app
     holds its message, see `run_conditions.IS_HELD_BY_APP`."""
     overflow: Mapped[str | None]
-    """The host or target for which a queued run waits without a message, see `app.dispatch.sweep`. It remains
-    after the start, and explains the delay."""
+    """The host that the run calls, see `messages.resource_of`. Workers of 0.4.0 read the column by this name."""
     respects_overlap: Mapped[bool | None]
     """Whether a run that a person has retried must not execute beside another run of its task. Null for other runs."""
     resends: Mapped[int | None] = mapped_column(SmallInteger)
@@ -335,14 +334,6 @@ class Run(Base):
             text("coalesce(published_at, fired_at)"),
             "scheduled_for",
             postgresql_where=text("state IN ('pending', 'queued') AND waits_for IS NULL"),
-        ),
-        # for the workers of 0.3.0
-        Index(
-            "ix_runs_overflow",
-            "queue",
-            "overflow",
-            "scheduled_for",
-            postgresql_where=text("overflow IS NOT NULL AND state = 'queued'"),
         ),
         Index(
             "ix_runs_expiring",

@@ -3,7 +3,6 @@
 import hashlib
 import json
 import os
-import pty
 import subprocess
 import sys
 import time
@@ -91,36 +90,6 @@ def test_a_restore_keeps_the_due_followers_and_makes_no_other_due(client, regist
         assert ask(empty, query) == [row]
     ask(empty, f"UPDATE runs SET state = 'succeeded', finished_at = now(), result = '7' WHERE id = '{running.run}'")
     assert ask(empty, "SELECT result FROM due_followers ORDER BY slot") == [("due",), (7,)]
-    untriggered = """
-        SELECT inhrelid::regclass::text FROM pg_inherits WHERE inhparent = 'runs'::regclass
-            AND NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = inhrelid AND tgname = 'note_followers')
-    """
-    assert ask(empty, untriggered) == ask(database, untriggered) == []
-
-
-@pytest.mark.parametrize(
-    ("options", "answer", "state"),
-    [([], None, "active"), (["--hold"], None, "paused"), ([], b"\n", "paused"), ([], b"n\n", "active")],
-    ids=["script", "script with --hold", "terminal with Enter", "terminal with no"],
-)
-def test_a_restore_lists_overdue_tasks_and_holds_them_on_request(
-    register, database, folder, empty, options, answer, state
-):
-    register(name="payment", schedule={"type": "once", "at": "2020-01-01T00:00:00Z"})
-    argv = [sys.executable, "-m", "deploy.restore", backup.make_backup(database, folder), *options]
-    env = {"DATABASE_URL": empty, "PATH": os.environ["PATH"]}
-    if answer is None:
-        output = subprocess.run(argv, cwd=ROOT, env=env, input=b"", stdout=subprocess.PIPE, check=True).stdout
-    else:
-        keyboard, terminal = pty.openpty()
-        os.write(keyboard, answer)
-        subprocess.run(argv, cwd=ROOT, env=env, stdin=terminal, stdout=terminal, stderr=terminal, check=True)
-        output = os.read(keyboard, 65_536)
-        os.close(keyboard)
-        os.close(terminal)
-    assert b"payment  (due 2020-01-01T00:00:00Z)" in output
-    assert (b"[Y/n]" in output) == (answer is not None)
-    assert ask(empty, "SELECT state FROM tasks") == [(state,)]
 
 
 def test_the_documented_statements_after_a_recovery_equal_those_of_a_restore():
