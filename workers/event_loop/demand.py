@@ -108,7 +108,7 @@ class Demand:
         return turn
 
     def _wanted(self, named: Mapping[LineKey, list[RunKey]]) -> dict[LineKey, int]:
-        """Return the runs of each line. Those that have waited longest for a turn alternate with the newest ones."""
+        """Return the runs of each line. The lines with the longest wait for a turn alternate with the newest ones."""
         oldest = [*self.lines, *named]
         newest = [key for key in reversed(oldest) if key in named or not self.lines[key].given]
         ends = (oldest, newest) if self.turns % 2 else (newest, oldest)

@@ -260,7 +260,7 @@ class LoopProcess:
             self._end_group(number)
 
     def requeue(self) -> int:
-        """Requeue the runs of the killed process. Return the number of those that had started."""
+        """Requeue the runs of the killed process. Return how many had started."""
         self.has_read_all.wait(EXIT_TIMEOUT)  # its last report may name further runs
         for claim_id in filter(None, [self.claim_id, *self.doubtful]):
             attempts.requeue_unstarted(claim_id)
