@@ -96,3 +96,11 @@ def test_the_scheduler_sends_no_entry_for_a_run_of_another_target():
     error = caller._apply(app, {"target": "shop.mail", "options": {"headers": {"beat_entry": "refund"}}})
 
     assert (sent, str(error)) == ([], "The entry in the app now has another target.")
+
+
+def test_the_problem_of_an_entry_names_what_to_check_and_quotes_no_argument(convert, monkeypatch):
+    monkeypatch.setattr(items.Converter, "_definition", lambda *_: int("hunter2-token"))
+    problem = convert().problem
+
+    assert "kwargs is an object" in problem
+    assert "hunter2" not in problem

@@ -62,9 +62,8 @@ class Converter:
         except redbeat_entries.LeftOut:
             return Item(fields=_with_digest(fields | {"task": None}))
         except Exception as exc:  # noqa: BLE001 - the app's own objects
-            problem = str(exc) if isinstance(exc, Unconvertible) else f"it is not valid ({type(exc).__name__})"
             # Punctual rejects an empty definition, and pauses the task with a note about that
-            return Item(fields=_with_digest(fields | {"task": {}}), problem=problem)
+            return Item(fields=_with_digest(fields | {"task": {}}), problem=_describe(exc))
         return Item(fields=_with_digest(fields), is_asked=fields["task"]["schedule"] is NO_SLOTS)
 
     def _definition(self, found: Found) -> Json:
@@ -185,6 +184,16 @@ def _has_expired(entry: Any) -> bool:
         return True
     expires = getattr(row, "expires", None)
     return bool(expires and maybe_make_aware(expires) <= datetime.now(UTC))
+
+
+def _describe(exc: Exception) -> str:
+    """Return why an entry cannot be converted. The text of the app's own exceptions may quote secret arguments."""
+    if isinstance(exc, Unconvertible):
+        return str(exc)
+    return (
+        f"reading its schedule or its arguments raises {type(exc).__name__}. Check that the schedule can occur, that"
+        " args is a list, and that kwargs is an object"
+    )
 
 
 def _with_digest(fields: Json) -> Json:
