@@ -47,6 +47,7 @@ class AsyncRequest(RunRequest):
         )
         self.group = group
         self.runs = len(group.keys)
+        self.acknowledged = True  # otherwise Celery cancels the runs at a cold shutdown, before they are requeued
 
     def terminate(self, pool: Any, signal: Any = None) -> None:  # noqa: ARG002 - Celery's own signature
         """Cancel the runs, for `celery control revoke --terminate`."""
