@@ -137,7 +137,7 @@ def test_the_commands_for_script_server_lead_from_an_empty_clone_to_the_first_ta
         link = re.search(r"http://\S+/sign-in\?link=\S+", output())[0]
         assert httpx.get(link, follow_redirects=True, timeout=60).status_code == httpx.codes.OK
     with closing(Reader(clone, env)) as reader:
-        reader.follow((ROOT / "README.md").read_text().partition("\n## Your first task\n")[2])
+        reader.follow((ROOT / "README.md").read_text().partition("\n## Your first task\n")[2].partition("\n## ")[0])
     assert reader.compared == 4
     print(f"script/server: ready after {seconds:.0f} s, .venv has {size} MB")
     assert size < 300
