@@ -25,7 +25,7 @@ TASK_STATE = {
     "active": "Its slots are fired.",
     "paused": "No slot is fired until somebody resumes it, or until `resumes_at`.",
     "completed": "No slot is left. A new schedule with future slots makes it active again.",
-    "deleted": "It is hidden, and kept only as long as its runs are.",
+    "deleted": "It is hidden, and can be restored until the retention period has passed.",
 }
 
 HEALTH = {
@@ -38,7 +38,7 @@ HEALTH = {
 
 RUN_STATE = {
     "pending": "The run is recorded, but not sent to the broker yet. `waits_for` shows if it is held on purpose.",
-    "queued": "Its message is in the queue, and no worker has started it.",
+    "queued": "It waits for a worker, on the broker or in a backlog.",
     "running": "A worker executes it.",
     "retrying": "An attempt has failed, and the next one is due at `retry_at`.",
     "succeeded": "The target has returned.",
