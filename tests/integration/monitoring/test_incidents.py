@@ -260,7 +260,7 @@ def test_a_punctual_run_causes_no_query_about_incidents(task, postbox, statement
         executor.claim(reference, "w@h")
         executor.succeed(reference, None)
     assert any("INSERT INTO runs" in each for each in executed)
-    assert any("WITH claimed" in each for each in executed)
+    assert any("claimed AS (" in each for each in executed)
     assert [each for each in executed if "incidents" in each] == []
 
 
