@@ -172,7 +172,7 @@ def test_a_link_to_another_folder_of_yaml_files_is_noted(tmp_path):
 
 def test_a_daily_rule_of_redbeat_in_newfoundland_moves_to_utc():
     starts = datetime(2026, 1, 1, 12, 30, tzinfo=UTC)
-    schedule = redbeat_entries._rule({"freq": rrule.DAILY, "dtstart": starts.timestamp(), "dtstart_tz": -210.0})
+    schedule = redbeat_entries._rule({"freq": rrule.DAILY, "dtstart": starts.timestamp(), "dtstart_tz": -210.0}, starts)
     assert schedule == {"type": "rrule", "rule": "FREQ=DAILY", "starts": starts.isoformat(), "timezone": "UTC"}
 
 
