@@ -4,6 +4,7 @@ from bench.figures import PUNCTUAL, STOCK
 from manual import markdown
 
 RELEASE = "45c3071"
+PREVIOUS = "e651ec8"
 
 ORDINARY_WORK = (
     ("500 commands of 40 s", "commands", "500 commands of 40 s", "last start"),
@@ -34,7 +35,7 @@ def steady(saved):
     rows = []
     for title, benchmark, system in (
         ("this release", "http-steady", PUNCTUAL),
-        (f"release `{RELEASE}`", "http-steady-released", RELEASE),
+        (f"release `{PREVIOUS}`", "http-steady-previous", PREVIOUS),
     ):
         median = saved.text(benchmark, "200 HTTP calls/s for 60 s: lateness p50", system)
         p99 = saved.text(benchmark, "200 HTTP calls/s for 60 s: lateness p99", system)
