@@ -77,7 +77,7 @@ def test_a_saved_delay_appears_in_the_pages_with_its_machine_and_is_bold_above_t
     monkeypatch.setattr(store, "machine", lambda: {"processor": "Abacus", "cores": 7})
     run_bench("--rounds=1", "--save", values=[12.34])
     assert "| 10,000 empty functions at once | **12.3 s** |" in pages.render(PERFORMANCE)
-    assert "Measured on 7 cores (Abacus): `burst`, one round." in pages.render(PERFORMANCE)
+    assert "Measured on 7 cores (Abacus): `burst`, single samples." in pages.render(PERFORMANCE)
 
 
 def test_the_first_result_of_a_benchmark_replaces_the_note_in_the_readme(monkeypatch):

@@ -27,5 +27,5 @@ def machine(description):
 
 def rounds(count):
     if count == 1:
-        return "one round"
+        return "single samples"
     return f"medians of {count} rounds"
