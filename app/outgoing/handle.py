@@ -1,16 +1,14 @@
 """A libcurl handle, which sends one request after the other."""
 
-import contextlib
 import os
 import re
 import socket
-import zlib
 from collections.abc import Callable
 from typing import Any
 
 import pycurl
 
-from app.outgoing import route, safe_http
+from app.outgoing import compression, route, safe_http
 from app.outgoing.exchange import Request, RequestFailed, Response, Unanswered
 from app.outgoing.hosts import IDLE_TIMEOUT, Host
 
@@ -99,7 +97,7 @@ class Handle:
 
     def end(self) -> Response:
         """Return the response, and remove it from the handle."""
-        body = _decompress(self.body, self.headers.get("content-encoding", ""))
+        body = compression.decompress(self.body, self.headers.get("content-encoding", ""), MAX_STORED_BODY)
         response = Response(status=self.curl.getinfo(pycurl.RESPONSE_CODE), headers=self.headers, body=body)
         self.headers, self.body, self.on_body = {}, bytearray(), None
         return response
@@ -200,17 +198,3 @@ class Handle:
         except safe_http.AddressRefused as exc:
             self.refusal = exc  # an exception in a callback would only be printed
         return self.refusal is None
-
-
-def _decompress(raw: bytearray, encoding: str) -> bytes:
-    """Decompress a body to at most MAX_STORED_BODY bytes, because a small body can expand to gigabytes.
-
-    A body with a wrong or unknown encoding, or with several, is returned unchanged, because the status decides.
-    """
-    if encoding.lower() in {"gzip", "x-gzip", "deflate"}:
-        for wbits in (zlib.MAX_WBITS | 32, -zlib.MAX_WBITS):  # some servers send deflate without its header
-            with contextlib.suppress(zlib.error):
-                unpacker = zlib.decompressobj(wbits=wbits)
-                if (body := unpacker.decompress(raw, MAX_STORED_BODY)) or unpacker.eof:
-                    return body
-    return bytes(raw[:MAX_STORED_BODY])

@@ -42,6 +42,8 @@ REDIRECTS = {301, 302, 303, 307, 308}
 CHARSET_ALIASES = {"windows-31j": "cp932", "x-sjis": "cp932", "windows-874": "cp874", "windows-949": "cp949"}
 """Names that servers send and Python does not know."""
 
+BYTE_ORDER_MARKS = (codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
+
 TEXT_CODECS = re.compile(
     r"utf|iso8859|iso2022|cp125|cp874|cp932|cp949|cp950|cp866|tis-620|ascii|koi8|shift_jis|euc|gb|big5"
 )
@@ -115,7 +117,7 @@ class Call:
         except safe_http.AddressRefused as exc:
             _with_cause(exc, request_causes.of_error(sent, exc))
             raise
-        result = {"status": response.status, "headers": _limit_headers(response.headers), "body": _text(response)}
+        result = _result(response)
         if response.status not in self.expect if self.expect else not response.is_success:
             raise _with_cause(self._error(response, result), request_causes.of_status(sent, response.status))
         return result
@@ -172,11 +174,28 @@ class _ProgressReader:
                 self.context.run(print, line.decode(errors="replace").rstrip())
 
 
-def _text(response: exchange.Response) -> str:
-    """Return the start of the body as text, without secrets."""
-    charset = _charset(response.headers.get("content-type", ""))
-    text = secrets.mask(response.body.decode(charset, errors="replace"), MAX_BODY)
-    return text if len(text) * MAX_JSON_PER_CHARACTER < MAX_BODY_JSON else results.start(text, MAX_BODY_JSON)
+def _result(response: exchange.Response) -> dict[str, Any]:
+    """Return the status, and the start of the headers and the body without secrets. Mark the parts that are cut."""
+    whole = _decode(response)
+    masked = body = secrets.mask(whole, MAX_BODY)
+    if len(masked) * MAX_JSON_PER_CHARACTER >= MAX_BODY_JSON:
+        body = results.start(masked, MAX_BODY_JSON)
+    headers = _limit_headers(response.headers)
+    result = {"status": response.status, "headers": headers, "body": body}
+    if len(whole) > MAX_BODY or len(body) < len(masked):
+        result["body_truncated"] = True
+    if len(headers) < len(response.headers):
+        result["headers_truncated"] = True
+    return result
+
+
+def _decode(response: exchange.Response) -> str:
+    """Return the body as text. As in browsers, a byte order mark counts more than the header."""
+    if response.body.startswith(BYTE_ORDER_MARKS):
+        charset = "utf-8-sig" if response.body.startswith(codecs.BOM_UTF8) else "utf-16"
+    else:
+        charset = _charset(response.headers.get("content-type", ""))
+    return response.body.decode(charset, errors="replace")
 
 
 @lru_cache(maxsize=1024)

@@ -9,11 +9,12 @@ import tracemalloc
 import zlib
 from concurrent.futures import ThreadPoolExecutor
 
+import brotli
 import pytest
 from http_calls import call, two_calls
 from standardwebhooks import Webhook, WebhookVerificationError
 
-from app.outgoing import exchange, handle, route
+from app.outgoing import compression, exchange, handle, route
 from app.outgoing.exchange import RequestFailed
 from workers.targets import http
 from workers.targets.http import UnexpectedStatus
@@ -110,10 +111,48 @@ def test_a_connection_that_ends_without_a_response_names_the_request(allowed):
             call(url, method="POST")
 
 
-@pytest.mark.parametrize("packer", [gzip.compress, zlib.compress])
-def test_a_decompression_bomb_does_not_fill_the_memory(allowed, server, url, packer):
-    bomb = packer(bytes(200 * 1024 * 1024))
-    name = b"gzip" if packer is gzip.compress else b"deflate"
+PACKERS = {
+    b"gzip": gzip.compress,
+    b"deflate": zlib.compress,
+    b"br": lambda body: brotli.compress(body, quality=1),
+    b"zstd": compression.zstd.compress,
+}
+
+
+@pytest.mark.parametrize("name", PACKERS)
+def test_a_compressed_body_is_readable(allowed, server, url, name):
+    body = PACKERS[name]("héllo".encode())
+    server.answers["/"] = b"HTTP/1.0 200 OK\r\nContent-Encoding: " + name + b"\r\n\r\n" + body
+    assert call(f"{url}/")["body"] == "héllo"
+
+
+@pytest.mark.parametrize("name", [b"gzip", b"zstd"])
+def test_a_body_of_several_compressed_parts_is_read_whole(allowed, server, url, name):
+    body = PACKERS[name](b"one, ") + PACKERS[name](b"two")
+    server.answers["/"] = b"HTTP/1.0 200 OK\r\nContent-Encoding: " + name + b"\r\n\r\n" + body
+    assert call(f"{url}/")["body"] == "one, two"
+
+
+@pytest.mark.parametrize("codec", ["utf-8-sig", "utf-16"])
+def test_a_byte_order_mark_chooses_the_codec_and_is_removed(allowed, server, url, codec):
+    server.answers["/"] = b"HTTP/1.0 200 OK\r\nContent-Type: text/plain; charset=latin-1\r\n\r\n" + "é".encode(codec)
+    assert call(f"{url}/")["body"] == "é"
+
+
+@pytest.mark.parametrize(
+    ("body", "is_cut"),
+    [("x" * 16_384, False), ("x" * 16_385, True), ("語" * 9_000, True)],
+    ids=["whole", "long", "wide"],
+)
+def test_a_body_that_is_cut_is_marked(allowed, server, url, body, is_cut):
+    server.answers["/"] = b"HTTP/1.0 200 OK\r\n\r\n" + body.encode()
+    result = call(f"{url}/")
+    assert (result.get("body_truncated", False), result["body"] != body) == (is_cut, is_cut)
+
+
+@pytest.mark.parametrize("name", PACKERS)
+def test_a_decompression_bomb_does_not_fill_the_memory(allowed, server, url, name):
+    bomb = PACKERS[name](bytes(200 * 1024 * 1024))
     server.answers["/bomb"] = b"HTTP/1.0 200 OK\r\nContent-Encoding: " + name + b"\r\n\r\n" + bomb
     tracemalloc.start()
     result = call(f"{url}/bomb")
