@@ -11,6 +11,8 @@ from datetime import datetime
 from functools import cache, partial
 from typing import Any
 
+from punctual import excerpts
+
 
 @dataclass(frozen=True, kw_only=True)
 class Cause:
@@ -21,7 +23,7 @@ class Cause:
     state: str
     """`succeeded` or `failed`."""
     result: Any = None
-    """The return value of its target, as JSON keeps it."""
+    """The return value of its target, as JSON keeps it. Reading a part that was cut raises ValueError."""
     error: dict[str, str] | None = None
     """The `type` and `message` of its error."""
 
@@ -30,7 +32,9 @@ def decode_cause(text: str | None) -> Cause | None:
     """Return the cause in a message. Ignore fields that a later release has added."""
     if not text:
         return None
-    return Cause(**{name: value for name, value in json.loads(text).items() if name in Cause.__annotations__})
+    fields = {name: value for name, value in json.loads(text).items() if name in Cause.__annotations__}
+    fields["result"] = excerpts.guard(fields.get("result"), fields["task_name"])
+    return Cause(**fields)
 
 
 @dataclass(frozen=True, kw_only=True)

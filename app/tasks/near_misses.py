@@ -97,6 +97,14 @@ def _misspellings(text: str) -> Iterator[str]:
                 yield f"The format in {match[0]} is sent as text. Use a format such as %Y-%m-%d or %H:%M."
         elif nearly := _NEARLY.fullmatch(match[1].strip()) or _NEARLY.fullmatch(_without_typo(match[1].strip())):
             yield f"{match[0]} is sent as text. For the placeholder, write {{{{{_corrected(nearly)}}}}}."
+        elif cause := _corrected_cause(match[1].strip()):
+            yield f"{match[0]} is sent as text. For the placeholder, write {{{{{cause}}}}}."
+
+
+def _corrected_cause(text: str) -> str | None:
+    encoding = next((prefix for prefix in placeholders.ENCODINGS if text.startswith(prefix)), "")
+    corrected = causes.corrected(text.removeprefix(encoding).strip())
+    return corrected and encoding + corrected
 
 
 def _without_typo(text: str) -> str:
