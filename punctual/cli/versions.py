@@ -1,17 +1,18 @@
 """`punctual tasks versions` and `punctual tasks restore`: read the changes of a task, and undo them or its deletion."""
 
 import shlex
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Any
 
 import click
 
+from punctual import chain_order
 from punctual.cli import output
 from punctual.cli.console import Command, Console, pass_console
 from punctual.cli.errors import CliError
 from punctual.cli.terminal import screen
-from punctual.errors import Rejected
-from punctual.types import Json
+from punctual.errors import Rejected, by_field
+from punctual.types import Json, Task
 
 COLUMNS: dict[str, output.Column] = {
     "version": "version",
@@ -53,12 +54,40 @@ def restore(console: Console, /, tasks: Sequence[str], version: int | None) -> N
         return
     if version is not None:
         raise click.UsageError("--version belongs to one task. Name only that task.")
-    restored = []
-    for task in tasks:
-        try:
-            restored.append(dict(console.api.restore_task(task)))
-        except Rejected as exc:
-            console.say(f"{task}: {exc}")
+    restored: list[Json] = []
+    waiting = list(tasks)
+    while waiting:
+        followers = {}
+        count = len(restored)
+        for task in waiting:
+            try:
+                restored.append(dict(console.api.restore_task(task)))
+            except Rejected as exc:
+                if "schedule.task" in dict(by_field(exc.errors)):  # its predecessor may come later
+                    followers[task] = exc
+                else:
+                    console.say(f"{task}: {exc}")
+        if len(restored) == count:
+            for task, error in followers.items():
+                console.say(f"{task}: {error}")
+            break
+        waiting = _predecessors_first(console, followers)
     console.many(restored, {"id": "id", "name": "name", "state": "state", "note": "note"})
     if len(restored) < len(tasks):
         raise CliError(f"{len(tasks) - len(restored)} of {len(tasks)} tasks were not restored.")
+
+
+def _predecessors_first(console: Console, followers: Collection[str]) -> list[str]:
+    """Order the names or IDs of deleted followers so that each comes after its predecessor."""
+    if len(followers) <= 1:
+        return list(followers)
+    found: dict[str, Task] = {}
+    for deleted in console.api.tasks(state="deleted"):
+        for key in (deleted["id"], deleted["name"]):
+            if key and key in followers:
+                found.setdefault(key, deleted)
+        if len(found) == len(followers):
+            break
+    keys = {task["name"]: key for key, task in found.items()}
+    predecessors = {key: keys.get(task["schedule"].get("task", "")) for key, task in found.items()}
+    return list(dict.fromkeys([*chain_order.predecessors_first(predecessors), *followers]))
