@@ -7,6 +7,7 @@ Changes that add a link hold the lock CHAINS alone, and changes that could break
 after its own writes and then reads, so of two concurrent changes the second sees the first.
 """
 
+from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
@@ -21,7 +22,11 @@ from app.enums import IN_USE, RunState, TaskState
 from app.messages import SYSTEM_PREFIX
 from app.models import DueFollower, Run, Task
 from app.monitoring import nodes
+from app.tasks import one_time
 from punctual import chain_order
+
+MAX_LENGTH = 5_000
+"""Maximum number of tasks from the first of a chain to a new follower. The page of a follower reads all of them."""
 
 MAX_NAMED = 5
 """Number of followers that an error names."""
@@ -50,6 +55,7 @@ def link(session: Session, tasks: Sequence[Any]) -> dict[int, Any]:
     found = _find(session, {tasks[index].schedule["task"] for index in positions if not tasks[index].predecessor_id})
     linked_ids = [task.predecessor_id for task in tasks if task.predecessor_id]
     kept = _followable(session, linked_ids) if linked_ids else {}
+    new_positions = {index for index in positions if not tasks[index].predecessor_id}
     rows = {row.id: row for row in session.scalars(select(Task).where(Task.id.in_(tasks[i].id for i in positions)))}
     problems = {}
     for index in positions:
@@ -63,7 +69,7 @@ def link(session: Session, tasks: Sequence[Any]) -> dict[int, Any]:
     if problems:
         return problems
     shards.note_followed({tasks[index].predecessor_id for index in positions})
-    return _inherit_timezones(session, {index: tasks[index] for index in positions})
+    return _inherit_timezones(session, {index: tasks[index] for index in positions}, new_positions)
 
 
 def link_one(session: Session, task: Task) -> None:
@@ -174,6 +180,16 @@ def with_predecessors(session: Session, tasks: Sequence[Task]) -> list[Task]:
     return [by_id[task_id] for task_id in ordered]
 
 
+def runs_once(session: Session, follower: Task) -> bool:
+    """Return whether the first task of a follower's chain has only one slot."""
+    # Beats call this at the end of a pause. A follower that has run before is not worth a wait for another shard.
+    earlier = _earlier(session, [follower.id], crosses_shards=follower.last_run_at is None)
+    first = next(iter(earlier.values()), None)
+    if first is None or first.predecessor_id is not None:
+        return False
+    return one_time.is_one_time(first.schedule) or (first.state == TaskState.COMPLETED and first.run_count == 1)
+
+
 def find_stranded(session: Session, tasks: Sequence[Task]) -> set[UUID]:
     """Return the followers that come after a completed or deleted task in the chains of these tasks."""
     earlier = _earlier(session, [task.id for task in tasks if task.predecessor_id])
@@ -199,11 +215,8 @@ def neighbours(session: Session, run: Run) -> tuple[Run | None, Sequence[Run]]:
 
 def followers_first(session: Session, task_ids: Sequence[UUID]) -> list[UUID]:
     """Return tasks in an order in which they can be deleted one by one."""
-    tasks = session.scalars(select(Task).where(Task.id.in_(task_ids), Task.predecessor_id.is_not(None))).all()
-    depths: dict[UUID | None, int] = {}
-    for task in with_predecessors(session, tasks):
-        depths[task.id] = depths.get(task.predecessor_id, 0) + 1 if task.predecessor_id else 0
-    return sorted(task_ids, key=lambda task_id: -depths.get(task_id, 0))
+    lengths = _lengths(_earlier(session, task_ids))
+    return sorted(task_ids, key=lambda task_id: -lengths.get(task_id, 0))
 
 
 @shards.reads_everywhere
@@ -223,24 +236,56 @@ def _followable(session: Session, task_ids: Collection[UUID]) -> dict[UUID, Task
     return {task.id: task for task in session.scalars(query) if not task.target.startswith(SYSTEM_PREFIX)}
 
 
-@shards.reads_everywhere
-def _earlier(session: Session, task_ids: Sequence[UUID]) -> dict[UUID, Any]:
-    """Return rows of these tasks and of all tasks before them, predecessors first. A circle is left out."""
-    rows = {row.id: row for row in db.execute(session, _EARLIER, {"ids": task_ids})} if task_ids else {}
+def _earlier(session: Session, task_ids: Collection[UUID], *, crosses_shards: bool = True) -> dict[UUID, Any]:
+    """Return rows of these tasks and of all tasks before them, predecessors first. A circle is left out.
+
+    Each shard follows its own links, because a recursion over the views of all shards would read them at each step.
+    """
+    session.flush()
+    rows: dict[UUID, Any] = {}
+    asked: set[UUID] = set()
+    missing = set(task_ids)
+    while missing:
+        asked |= missing
+        by_shard = defaultdict(list)
+        for task_id in missing:
+            by_shard[shards.of_task(task_id)].append(task_id)
+        found: list[Any] = []
+        for shard, ids in by_shard.items():
+            if crosses_shards or shard == shards.current():
+                with shards.beside(session, shard) as its_shard:
+                    found += db.execute(its_shard, _EARLIER, {"ids": ids}).all()
+        rows |= {row.id: row for row in found}
+        missing = set()
+        for row in found:
+            if row.predecessor_id and row.predecessor_id not in rows and row.predecessor_id not in asked:
+                missing.add(row.predecessor_id)
     ordered = chain_order.predecessors_first({row.id: row.predecessor_id for row in rows.values()})
     return {task_id: rows[task_id] for task_id in ordered}
 
 
-def _inherit_timezones(session: Session, linked: Mapping[int, Any]) -> dict[int, Any]:
-    """Give followers the time zone of the first task of their chain. Return the errors of chains without one."""
+def _lengths(earlier: Mapping[UUID, Any]) -> dict[UUID, int]:
+    """Return the position of each task in its chain, from 1."""
+    lengths: dict[UUID, int] = {}
+    for row in earlier.values():
+        lengths[row.id] = lengths.get(row.predecessor_id, 0) + 1
+    return lengths
+
+
+def _inherit_timezones(session: Session, linked: Mapping[int, Any], new_positions: Collection[int]) -> dict[int, Any]:
+    """Give followers the time zone of the first task of their chain. Return the errors of circles and long chains."""
+    earlier = _earlier(session, [task.id for task in linked.values()])
+    lengths = _lengths(earlier)
     zones: dict[UUID, str] = {}
-    for row in _earlier(session, [task.id for task in linked.values()]).values():
-        zones[row.id] = zones.get(row.predecessor_id, row.timezone)
+    for row in earlier.values():
+        zones[row.id] = zones.get(row.predecessor_id, row.schedule.get("timezone") or "UTC")
     problems = {}
     changed_zones = {}
     for index, task in linked.items():
         if task.id not in zones:
             problems[index] = _problem(_cycle(task))
+        elif index in new_positions and lengths[task.id] > MAX_LENGTH:
+            problems[index] = _problem(f"A chain can have at most {MAX_LENGTH:,} tasks in a row. Start a new one.")
         elif task.inherited_timezone != zones[task.id]:
             changed_zones[task.id] = task.inherited_timezone = zones[task.id]
     if changed_zones and not problems:
@@ -272,12 +317,15 @@ def _problem(message: str) -> dict[str, Any]:
 # SQL statements, built once at import. UNION ends the recursion in a cycle.
 _EARLIER = text("""
     WITH RECURSIVE earlier AS (
-        SELECT id, predecessor_id, state, schedule FROM tasks WHERE id = ANY (CAST(:ids AS uuid[]))
+        SELECT id, predecessor_id, state, schedule, run_count FROM public.tasks WHERE id = ANY (CAST(:ids AS uuid[]))
         UNION
-        SELECT tasks.id, tasks.predecessor_id, tasks.state, tasks.schedule
-        FROM earlier JOIN tasks ON tasks.id = earlier.predecessor_id
+        SELECT task.* FROM earlier, LATERAL (
+            -- OFFSET keeps the lookup by key. A plan for a small table would read all tasks at each step.
+            SELECT id, predecessor_id, state, schedule, run_count FROM public.tasks
+            WHERE id = earlier.predecessor_id OFFSET 0
+        ) AS task
     )
-    SELECT id, predecessor_id, state, coalesce(schedule ->> 'timezone', 'UTC') AS timezone FROM earlier
+    SELECT * FROM earlier
 """)
 
 _INHERIT = text("""

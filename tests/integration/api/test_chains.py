@@ -14,7 +14,7 @@ from support.run_rows import do
 
 from app import db, errors
 from app.runs import retention
-from app.tasks import bulk, lifecycle
+from app.tasks import bulk, chains, lifecycle
 
 
 def item(name, predecessor=None):
@@ -167,7 +167,17 @@ def test_a_bulk_deletion_in_several_calls_begins_with_the_followers(client, monk
     left = []
     while client.post(f"{TASKS}/bulk/delete", json={"label": "owner:file"}).json["more"]:
         left.append(sorted(schedules(client)))
-    assert (left, schedules(client)) == ([["a", "b", "c"], ["a", "b"]], {})
+    assert (left, schedules(client)) == ([["a", "b"]], {})
+
+
+def test_a_chain_has_a_maximum_length_but_a_longer_one_can_still_be_changed(client, monkeypatch):
+    apply(client, item("a"), item("b", "a"), item("c", "b"))
+    monkeypatch.setattr(chains, "MAX_LENGTH", 2)
+    refused = client.post(TASKS, json=item("d", "b"))
+    assert refused.status_code == 422
+    assert "at most 2 tasks in a row" in refused.text
+    assert client.post(TASKS, json=item("d", "a")).status_code == 201
+    assert apply(client, item("a"), item("b", "a"), item("c", "b") | {"max_runs": 5}).status_code == 200
 
 
 def test_retention_keeps_a_completed_task_while_it_has_a_follower(client, register):
