@@ -58,6 +58,7 @@ def test_load_runs_after_extract_has_succeeded(page, client, extract):
     page.get_by_role("button", name="Create task").click()
     expect(page.get_by_role("heading", level=1)).to_contain_text("load")
     assert client.get(f"{TASKS}/by-name/load").json["schedule"] == after("extract")
+    assert client.get(f"{TASKS}/by-name/load").json["catchup"]["policy"] == "all"
     check_layout(page, "follower")
     page.get_by_role("link", name="extract", exact=True).click()
     expect(page.get_by_role("link", name="load", exact=True)).to_be_visible()

@@ -56,4 +56,15 @@ function watchPaste(form) {
   });
 }
 
-for (const watch of [watchPreview, watchButtons, watchPaste]) watch(document.querySelector("form[data-draft]"));
+/* Each outcome of a predecessor has its own data, so a follower should run them all. A choice by hand stays. */
+function watchFollower(form) {
+  const policy = form.elements.catchup_policy;
+  const before = policy.value;
+  let isChosen = form.elements.kind.value === "after";
+  policy.addEventListener("change", () => { isChosen = true; });
+  form.addEventListener("input", (event) => {
+    if (event.target.name === "kind" && !isChosen) policy.value = event.target.value === "after" ? "all" : before;
+  });
+}
+
+for (const watch of [watchFollower, watchPreview, watchButtons, watchPaste]) watch(document.querySelector("form[data-draft]"));
