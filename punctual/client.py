@@ -109,9 +109,12 @@ class Client(CalendarMethods):
         """Let a skipped slot run after all, by default the first one."""
         return self.post(f"{self._path_to_change(task)}/unskip", _time("slot", slot))
 
-    def resume_task(self, task: str, since: str = "now") -> Task:
-        """Resume a paused task. With `last`, its catch-up policy also applies to the slots during the pause."""
-        return self.post(f"{self._path_to_change(task)}/resume", {"from": since})
+    def resume_task(self, task: str, since: str | None = None) -> Task:
+        """Resume a paused task. `now` skips the slots of the pause, and with `last` its catch-up policy decides.
+
+        The default is the choice of the task's maintenance, or else `now`.
+        """
+        return self.post(f"{self._path_to_change(task)}/resume", {"from": since} if since else {})
 
     def run_task(self, task: str, args: Sequence[Any] | None = None, kwargs: Fields | None = None) -> Run:
         """Start a run now. Arguments replace those of the task for this run."""
@@ -198,9 +201,10 @@ class Client(CalendarMethods):
         """Pause up to 1,000 active tasks that match the filters `q`, `state`, `target` and `label`."""
         return self._bulk("/tasks/bulk/pause", filters, {"note": note} | _time("until", until) | _dry(dry_run=dry_run))
 
-    def resume_tasks(self, /, *, since: str = "now", dry_run: bool = False, **filters: Any) -> ChangedTasks:
+    def resume_tasks(self, /, *, since: str | None = None, dry_run: bool = False, **filters: Any) -> ChangedTasks:
         """Resume up to 1,000 paused tasks that match the filters `note`, `q`, `state`, `target` and `label`."""
-        return self._bulk("/tasks/bulk/resume", filters, {"from": since} | _dry(dry_run=dry_run))
+        body = {"from": since} if since else {}
+        return self._bulk("/tasks/bulk/resume", filters, body | _dry(dry_run=dry_run))
 
     def delete_tasks(self, /, *, dry_run: bool = False, **filters: Any) -> ChangedTasks:
         """Delete up to 1,000 tasks that match the filters `q`, `state`, `target` and `label`."""

@@ -6,20 +6,22 @@ replaces the row with a run in one transaction. That run has the predecessor's s
 
 import json
 from collections import Counter, defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from sqlalchemy import select, text
+from sqlalchemy import func, select, text
 from sqlalchemy.orm import Session
 
 from app import db, shards
+from app.db import run_conditions
 from app.dispatch import firing, outbox, planning
-from app.enums import IN_USE, Reason, TaskState, Trigger
+from app.enums import IN_USE, Catchup, IncidentKind, Overlap, Reason, TaskState, Trigger
 from app.messages import Message
-from app.models import DueFollower, Task, TaskLike
-from app.runs import kept_slots, transitions
+from app.models import DueFollower, Run, Task, TaskLike
+from app.monitoring import incidents
+from app.runs import expiry, kept_slots, transitions
 from app.runs.transitions import NewRun
 from app.schedules import policies
 
@@ -28,6 +30,12 @@ BATCH = 200
 
 MAX_DEPTH = 200
 """Levels of nesting from which a result is truncated. An unreadable result would block all followers."""
+
+
+OVERLAP_NOTE = (
+    "An outcome of its predecessor was left out, because the previous run had not ended."
+    " Retry the skipped run, and choose the catch-up policy `all` to let outcomes wait."
+)
 
 
 class Fired(NamedTuple):
@@ -40,6 +48,13 @@ class Fired(NamedTuple):
     """The limits that some of the new runs wait for."""
 
 
+class Outcome(NamedTuple):
+    """A slot of a follower, and when the run of its predecessor ended."""
+
+    slot: datetime
+    due_at: datetime
+
+
 def record_due(session: Session, now: datetime) -> Fired:
     """Record the runs of due followers, and reserve them for sending. Skip tasks that another process has locked."""
     oldest = session.execute(_OLDEST).all()
@@ -50,17 +65,33 @@ def record_due(session: Session, now: datetime) -> Fired:
     tasks = {task.id: task for task in session.scalars(_LOCK.where(Task.id.in_(task_ids)))}
     own = tasks.keys() | firing.find_deleted(session, task_ids - tasks.keys())
     wanted = [row for row in oldest if row.task_id in own]
+    new_runs = _record(session, now, tasks, wanted)
+    messages = outbox.reserve_locked(session, [(run.id, run.slot) for run in new_runs if run.is_ready])
+    return Fired(len(wanted), messages, sorted({run.task.limit for run in new_runs if run.task.limit}))
+
+
+def record_paused(session: Session, now: datetime, paused: Sequence[Task]) -> None:
+    """Record the slots of locked, paused followers that were due by `now`, and that no beat has seen yet."""
+    tasks = {task.id: task for task in paused}
+    due = select(DueFollower.task_id, DueFollower.slot).where(DueFollower.task_id.in_(tasks), DueFollower.due_at <= now)
+    if wanted := session.execute(due).all():
+        _record(session, now, tasks, wanted)
+
+
+def _record(session: Session, now: datetime, tasks: Mapping[UUID, Task], wanted: Sequence[Any]) -> list[NewRun]:
+    """Replace due slots of locked tasks with runs, and return the new runs."""
     values = db.table_values("wanted", task_id=(row.task_id for row in wanted), slot=(row.slot for row in wanted))
     taken = db.execute(session, _TAKE, values).all()
     due = [row for row in taken if not row.has_run and row.task_id in tasks and tasks[row.task_id].state in IN_USE]
-    planned = _plan(session, now, tasks, due)
+    planned = _plan_due(session, now, tasks, due)
     recorded = transitions.record(session, now, planned)
     new_runs = [run for run in planned if run.id in recorded]
     _save_causes(session, new_runs, due)
-    _advance(tasks, new_runs, due)
+    count_runs(tasks, new_runs)
+    _complete(tasks, due)
+    _report_left_out(session, new_runs)
     kept_slots.skip_oldest(session, now, [run.task for run in new_runs if run.held])
-    messages = outbox.reserve_locked(session, [(run.id, run.slot) for run in new_runs if run.is_ready])
-    return Fired(len(taken), messages, sorted({run.task.limit for run in new_runs if run.task.limit}))
+    return new_runs
 
 
 @shards.reads_everywhere
@@ -69,28 +100,82 @@ def save_past_causes(session: Session, task: Task, slots: Sequence[datetime]) ->
     db.execute(session, _SAVE_PAST_CAUSES, {"task": task.id, "predecessor": task.predecessor_id, "slots": list(slots)})
 
 
-def _plan(session: Session, now: datetime, tasks: Mapping[UUID, Task], due: Sequence[Any]) -> list[NewRun]:
-    """Apply bounds, pauses, skips and the overlap policy. A slot runs however late it is, unless the task `expires`."""
+def _plan_due(session: Session, now: datetime, tasks: Mapping[UUID, Task], due: Sequence[Any]) -> list[NewRun]:
+    """Apply bounds and pauses, and then the policies. A backfill continues along the chain, and ignores the latter."""
     new_runs = []
-    slots: dict[UUID, list[datetime]] = defaultdict(list)
-    for row in sorted(due, key=lambda row: row.slot):
+    outcomes: dict[Task, list[Outcome]] = defaultdict(list)
+    for row in due:
         task = tasks[row.task_id]
         if not _is_within_bounds(task, row.slot):
             continue
         run = NewRun(id=transitions.make_run_id(task.id, row.slot), task=task, slot=row.slot, trigger=Trigger.SCHEDULE)
         if _was_paused(task, row.due_at):
-            new_runs.append(run._replace(skipped=Reason.PAUSED))
+            skipped_by = (task.skips or {}).get(policies.skip_key(row.slot))
+            reason = Reason.BY_USER if skipped_by else Reason.PAUSED
+            new_runs.append(run._replace(skipped=reason, skipped_by=skipped_by))
         elif row.run_trigger == Trigger.BACKFILL:
             new_runs.append(run._replace(trigger=Trigger.BACKFILL))
         else:
-            slots[task.id].append(row.slot)
-    open_tasks = transitions.open_tasks(session, slots.keys())
+            outcomes[task].append(Outcome(row.slot, row.due_at))
+    return new_runs + plan(session, now, outcomes)
+
+
+def plan(session: Session, now: datetime, outcomes: Mapping[Task, Sequence[Outcome]]) -> list[NewRun]:
+    """Apply skips, `expires`, the overlap policy and `max_runs` to slots of locked followers."""
+    task_ids = [task.id for task in outcomes]
+    starts = _find_starts(session, task_ids)
+    with_line = transitions.held_tasks(session, starts.keys())
     plans = []
-    for task_id, task_slots in slots.items():
-        # slots that are fired together were due one after the other, so they do not skip each other
-        due_slots = [policies.DueSlot(slot=slot, must_run=task_id not in open_tasks) for slot in task_slots]
-        plans.append(planning.Plan(tasks[task_id], policies.apply_skips(due_slots, tasks[task_id].skips), None))
-    return new_runs + firing.plan_runs(session, now, plans)
+    for task, task_outcomes in outcomes.items():
+        due_slots = []
+        for slot, due_at in sorted(task_outcomes):
+            must_run = _must_run(task, slot, starts.get(task.id), has_line=task.id in with_line)
+            is_expired = policies.has_expired(due_at, task.expires, now)
+            due_slots.append(policies.DueSlot(slot=slot, must_run=must_run, skipped=is_expired, is_expired=is_expired))
+        plans.append(planning.Plan(task, policies.apply_skips(due_slots, task.skips), None))
+    return firing.plan_runs(session, now, plans)
+
+
+def _must_run(task: Task, slot: datetime, started_at: datetime | None, *, has_line: bool) -> bool:
+    """Return whether a slot waits for the open run of its task, whatever the overlap policy says.
+
+    Each slot has its own data, so a later one does not replace it. It is left out only if the follower is too slow.
+    """
+    if task.catchup_policy == Catchup.ALL or started_at is None:
+        return True
+    # The outcomes of a backlog arrive one by one, and the first of the line may have started meanwhile.
+    return has_line and slot < started_at
+
+
+def _find_starts(session: Session, task_ids: Collection[UUID]) -> dict[UUID, datetime]:
+    """Return when the open run of each task started, for the tasks that have such a run.
+
+    An app that is not connected reports no start, so its outcomes always wait.
+    """
+    if not task_ids:
+        return {}
+    is_open = Run.task_id.in_(task_ids) & Run.finished_at.is_(None) & run_conditions.can_overlap(Run)
+    query = select(Run.task_id, func.min(Run.started_at)).where(is_open)
+    return {task_id: start for task_id, start in session.execute(query.group_by(Run.task_id)) if start}
+
+
+def _report_left_out(session: Session, new_runs: Sequence[NewRun]) -> None:
+    """Open incidents for outcomes that were skipped, although nobody asked for that."""
+    by_task: dict[UUID, list[NewRun]] = defaultdict(list)
+    for run in new_runs:
+        is_replaced = run.task.overlap == Overlap.CANCEL  # that policy asks for the newest outcome only
+        if run.skipped == Reason.EXPIRED or (run.skipped == Reason.OVERLAP and not is_replaced):
+            by_task[run.task.id].append(run)
+    problems = []
+    for task_id, runs in by_task.items():
+        first, last = runs[0], runs[-1]
+        note = expiry.NOTE if last.skipped == Reason.EXPIRED else OVERLAP_NOTE
+        problems.append(
+            incidents.Problem(
+                task_id=task_id, run_id=first.id, slot=first.slot, last_slot=last.slot, count=len(runs), note=note
+            )
+        )
+    incidents.report(session, IncidentKind.MISSED, problems)
 
 
 def _is_within_bounds(task: TaskLike, slot: datetime) -> bool:
@@ -117,13 +202,17 @@ def _save_causes(session: Session, new_runs: Sequence[NewRun], due: Sequence[Any
     db.execute(session, _SAVE_CAUSES, values)
 
 
-def _advance(tasks: Mapping[UUID, Task], new_runs: Sequence[NewRun], due: Sequence[Any]) -> None:
-    """Count the runs, and complete the followers that have reached `max_runs` or `ends_at`."""
+def count_runs(tasks: Mapping[UUID, Task], new_runs: Sequence[NewRun]) -> None:
+    """Update `run_count` and `last_run_at` of locked followers."""
     scheduled = [run for run in new_runs if run.trigger == Trigger.SCHEDULE and run.skipped != Reason.PAUSED]
     for task_id, count in Counter(run.task.id for run in scheduled if not run.skipped).items():
         tasks[task_id].run_count += count
     for run in scheduled:
         tasks[run.task.id].last_run_at = max(run.slot, run.task.last_run_at or run.slot)
+
+
+def _complete(tasks: Mapping[UUID, Task], due: Sequence[Any]) -> None:
+    """Complete the followers that have reached `max_runs` or `ends_at`."""
     for row in due:
         task = tasks[row.task_id]
         is_spent = task.max_runs is not None and task.run_count >= task.max_runs

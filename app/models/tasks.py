@@ -97,6 +97,8 @@ class Task(Base):
     """Why Punctual paused the task. Any change by a person clears it."""
     resumes_at: Mapped[datetime | None]
     """When a paused task resumes by itself. Null means that a person must resume it."""
+    resumed_at: Mapped[datetime | None]
+    """When its last pause ended. A follower catches up only on later outcomes."""
     maintenance: Mapped[str | None]
     """Set if the task was paused together with all others: the `from` with which it resumes, `now` or `last`."""
     skips: Mapped[JSON | None] = mapped_column(JSONB(none_as_null=True))
@@ -233,7 +235,7 @@ class Run(Base):
     handover: Mapped[JSON | None] = mapped_column(JSONB(none_as_null=True))
     """The `task_name`, `state`, `result` and `error` with which that run ended."""
     due_at: Mapped[datetime | None]
-    """When that run ended. Lateness and the deadline count from this time. Null means the slot."""
+    """When that run ended, or the pause that held a one-time task. Lateness counts from it. Null means the slot."""
     skipped_by: Mapped[str | None]
     """The name of the person who skipped the slot in advance."""
     missed: Mapped[int]

@@ -260,7 +260,8 @@ _FIND_LATE_TASKS = text(f"""
                     AND least(published_at, started_at) <= {rollups.DUE_AT} + CAST(:tolerance AS interval)
                     THEN 'started'
                 WHEN (
-                    SELECT overlap IN ('queue', 'cancel') OR overlap = 'skip' AND catchup_policy = 'all'
+                    SELECT overlap IN ('queue', 'cancel')
+                        OR overlap = 'skip' AND (catchup_policy = 'all' OR predecessor_id IS NOT NULL)
                     FROM tasks WHERE id = runs.task_id
                 ) THEN 'held'
                 ELSE 'published'

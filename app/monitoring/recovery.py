@@ -138,6 +138,8 @@ _FIND_RESOLUTIONS = text(f"""
                             AND trigger = 'schedule'
                             AND missed = 0
                             AND reason IS DISTINCT FROM 'missed'
+                            -- an outcome that a follower has left out shows no recovery
+                            AND (caused_by IS NULL OR state <> 'skipped')
                             -- a run with a deadline may still expire
                             AND (expires_at IS NULL OR started_at IS NOT NULL OR state IN ('succeeded', 'failed'))
                             AND reason IS DISTINCT FROM 'expired'

@@ -22,6 +22,9 @@ from app.schedules import policies
 CLAIM_TIME = timedelta(seconds=0.25)
 """Time in which a worker with room claims a run. If it takes longer, that worker is busy with other runs."""
 
+MAX_OUTCOMES = 1_000
+"""Held runs of a follower. One backfill of its predecessor or one outage may bring that many outcomes at once."""
+
 
 def find_keeping(session: Session, open_tasks: Sequence[TaskLike]) -> set[UUID]:
     """Return those of these tasks with open runs that keep a due slot, despite their overlap policy."""
@@ -33,8 +36,8 @@ def find_keeping(session: Session, open_tasks: Sequence[TaskLike]) -> set[UUID]:
 
 
 def skip_oldest(session: Session, now: datetime, tasks: Sequence[TaskLike]) -> None:
-    """Skip the kept slots that are older than the catch-up window, or not among the newest `policies.MAX_CATCHUP`."""
-    task_ids = _may_keep(tasks)
+    """Skip the kept slots and held outcomes that are older than the catch-up window, or too many."""
+    task_ids = _may_keep(tasks) | {task.id for task in tasks if task.schedule["type"] == "after"}
     if not task_ids:
         return
     skipped = db.execute(session, _SKIP_OLDEST, db.table_values("wanted", id=task_ids) | {"now": now}).all()
@@ -84,14 +87,16 @@ _SKIP_OLDEST = text(f"""
     FROM unnest(CAST(:wanted_id AS uuid[])) AS wanted (id)
     JOIN tasks ON tasks.id = wanted.id,
     LATERAL (
-        SELECT id, scheduled_for AS slot, row_number() OVER (ORDER BY scheduled_for DESC) AS position
+        SELECT id, scheduled_for AS slot, coalesce(due_at, scheduled_for) AS due_at,
+            row_number() OVER (ORDER BY scheduled_for DESC) AS position
         FROM runs
         WHERE task_id BETWEEN wanted.id AND wanted.id AND waits_for = 'run' AND respects_overlap IS NULL
     ) AS held
     WHERE runs.id = held.id AND scheduled_for = slot
         AND CASE
-            WHEN position > {policies.MAX_CATCHUP}
-                OR slot < :now - catchup_window AND slot < :now - {db.interval(policies.START_TOLERANCE)}
+            WHEN position > CASE WHEN predecessor_id IS NULL THEN {policies.MAX_CATCHUP} ELSE {MAX_OUTCOMES} END
+                OR held.due_at < :now - greatest(catchup_window, {db.interval(policies.START_TOLERANCE)})
+                    AND catchup_window IS NOT NULL
             THEN waits_for = 'run'
         END
     RETURNING runs.id, task_id, scheduled_for, attempt, runs.queue, 'run' AS waits_for

@@ -36,8 +36,11 @@ class ResumeSchema(Schema):
     since = Choice(
         ("now", "last"),
         data_key="from",
-        load_default="now",
-        metadata={"description": "`last`: `catchup` also applies to the slots during the pause."},
+        load_default=None,
+        metadata={
+            "description": "`now` skips the slots of the pause. With `last`, `catchup` decides about them."
+            " The default is the choice of the task's maintenance, or else `now`."
+        },
     )
 
 

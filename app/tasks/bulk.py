@@ -114,7 +114,7 @@ def change_maintenance(
 
 
 def resume(
-    session: Session, now: datetime, filters: Fields, since: lifecycle.Since, *, dry_run: bool = False
+    session: Session, now: datetime, filters: Fields, since: lifecycle.Since | None, *, dry_run: bool = False
 ) -> BulkResult:
     """Resume paused tasks."""
     query = _matching(session, filters, TaskState.PAUSED)
@@ -139,10 +139,20 @@ def delete(session: Session, now: datetime, filters: Fields, *, dry_run: bool = 
     tasks, more = _lock(session, query)
     if more:  # followers first, so that none is left without its predecessor between two calls
         chains.require_unfollowed(session, matching, spared=matching)
-        tasks, _ = _lock(session, query.where(~chains.has_followers()))
+        tasks, _ = _lock(session, query.where(Task.id.in_(find_deletable(session, filters, MAX_BULK))))
     lifecycle.delete_all(session, now, tasks)
     chains.require_unfollowed(session, [task.id for task in tasks])
     return BulkResult(tasks=len(tasks), more=more)
+
+
+def find_deletable(session: Session, filters: Fields, limit: int) -> list[UUID]:
+    """Return tasks that `delete` selects, each after all of its followers."""
+    query = _matching(session, filters, None).with_only_columns(Task.id)
+    unfollowed = find_unfollowed(session, filters, limit)
+    if len(unfollowed) == limit:
+        return unfollowed
+    followed = session.scalars(query.where(chains.has_followers())).all()
+    return [*unfollowed, *chains.followers_first(session, followed)][:limit]
 
 
 def find_unfollowed(session: Session, filters: Fields, limit: int) -> list[UUID]:

@@ -236,11 +236,12 @@ def pause_all(
             mark_changed(session, task, now)
 
 
-def resume(session: Session, now: datetime, task_id: UUID, since: Since, *, version: int | None = None) -> Task:
+def resume(session: Session, now: datetime, task_id: UUID, since: Since | None, *, version: int | None = None) -> Task:
     """Fire the slots of a paused task again.
 
     With `since="now"`, slots that fell into the pause are skipped. With `since="last"`, the catch-up policy decides
-    about them. If the only slot of the task fell into the pause, it runs at once.
+    about them. None means the choice of its maintenance, or else "now". If the only slot of the task fell into the
+    pause, it runs at once.
 
     Raise NotFound, PreconditionFailed, Forbidden, or Conflict if the task has completed.
     """
@@ -252,13 +253,17 @@ def resume(session: Session, now: datetime, task_id: UUID, since: Since, *, vers
     return task
 
 
-def resume_all(session: Session, now: datetime, locked: Sequence[Task], since: Since) -> None:
+def resume_all(session: Session, now: datetime, locked: Sequence[Task], since: Since | None) -> None:
     """Resume paused tasks that this transaction has locked."""
     with audit_log.log_changes(session, now, Action.RESUME, locked):
-        paused_slots.settle(session, now, locked, catches_up=since == "last")
+        catching_up = [task for task in locked if (since or task.maintenance) == "last"]
+        skipping = [task for task in locked if (since or task.maintenance) != "last"]
+        paused_slots.settle(session, now, catching_up, catches_up=True)
+        paused_slots.settle(session, now, skipping, catches_up=False)
         for task in locked:
             task.state = TaskState.ACTIVE if paused_slots.has_future(task, now) else TaskState.COMPLETED
             task.note = task.resumes_at = task.maintenance = None
+            task.resumed_at = now
             mark_changed(session, task, now)
 
 

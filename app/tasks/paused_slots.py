@@ -2,19 +2,19 @@
 
 from collections.abc import Hashable, Sequence
 from contextlib import suppress
-from datetime import datetime, timedelta
-from typing import NamedTuple
+from datetime import datetime
+from typing import Any, NamedTuple
 
-from sqlalchemy import select
+from sqlalchemy import select, update
 from sqlalchemy.orm import Session
 
-from app import errors
-from app.dispatch import planning, wakeup
+from app import db, errors
+from app.dispatch import followers, planning, wakeup
 from app.enums import Catchup, Reason, RunState, Trigger
 from app.models import Run, Task
-from app.runs import transitions
+from app.runs import expiry, kept_slots, resends, transitions
 from app.schedules import counting, policies
-from app.tasks import one_time, retiming
+from app.tasks import chains, one_time, retiming
 
 
 class _Skipped(NamedTuple):
@@ -32,10 +32,12 @@ def settle(session: Session, now: datetime, locked: Sequence[Task], *, catches_u
     """
     shared: dict[Hashable, _Skipped] = {}
     advanced = []
+    if paused_followers := [task for task in locked if task.predecessor_id]:
+        followers.record_paused(session, now, paused_followers)
     for task in locked:
         retiming.retime_locked(session, now, task)
-        if task.predecessor_id and catches_up:
-            _catch_up_follower(session, now, task)
+        if task.predecessor_id:
+            _settle_follower(session, now, task, catches_up=catches_up)
         if task.next_run_at is None or task.next_run_at > now:
             continue
         if one_time.has_one_slot(task, now):
@@ -74,16 +76,15 @@ def _waits_for_calendar(task: Task, now: datetime) -> bool:
 
 
 def _run_missed_slot(session: Session, now: datetime, task: Task, slot: datetime) -> None:
-    """Run the only slot of a paused task. It counts as a backfill, because a run after a pause is not late."""
-    run = transitions.NewRun(id=transitions.make_run_id(task.id, slot), task=task, slot=slot, trigger=Trigger.BACKFILL)
+    """Run the only slot of a paused task."""
+    run = transitions.NewRun(id=transitions.make_run_id(task.id, slot), task=task, slot=slot, trigger=Trigger.SCHEDULE)
     if name := (task.skips or {}).get(policies.skip_key(slot)):
-        transitions.record(
-            session, now, [run._replace(trigger=Trigger.SCHEDULE, skipped=Reason.BY_USER, skipped_by=name)]
-        )
+        transitions.record(session, now, [run._replace(skipped=Reason.BY_USER, skipped_by=name)])
     elif policies.has_expired(slot, task.expires, now):
-        transitions.record(session, now, [run._replace(trigger=Trigger.SCHEDULE, skipped=Reason.EXPIRED)])
+        transitions.record(session, now, [run._replace(skipped=Reason.EXPIRED)])
     elif transitions.record(session, now, [run]):
-        wakeup.send(session, task.bucket, run.id)
+        _set_due_at(session, now, [run])
+        _send(session, task, [run])
         task.run_count += 1
     task.last_run_at, task.next_run_at = slot, None
 
@@ -97,21 +98,57 @@ def _skip(task: Task, first: datetime, now: datetime) -> _Skipped:
     return _Skipped(slot, missed, planning.timetable(task, now).next_after(now))
 
 
-def _catch_up_follower(session: Session, now: datetime, task: Task) -> None:
-    """Run the slots that a follower skipped during its pause, as far as its catch-up policy keeps them."""
-    if task.catchup_policy == Catchup.NONE:
+def _settle_follower(session: Session, now: datetime, task: Task, *, catches_up: bool) -> None:
+    """Plan the slots that a follower has skipped in this pause again, if it catches up or its chain runs only once."""
+    outcomes = _find_paused_outcomes(session, task)
+    runs_once = len(outcomes) == 1 and chains.runs_once(session, task)
+    if not runs_once:
+        outcomes = _keep(task, outcomes, now) if catches_up else []
+    due = [followers.Outcome(row.scheduled_for, row.due_at) for row in outcomes if row.reason == Reason.PAUSED]
+    if not due:
         return
-    oldest = now - (task.catchup_window or timedelta(0))
-    skipped = select(Run.id, Run.scheduled_for).where(
-        Run.task_id == task.id,
-        Run.scheduled_for > max(oldest, task.last_run_at or oldest),
-        Run.state == RunState.SKIPPED,
-        Run.reason == Reason.PAUSED,
-    )
-    newest = skipped.order_by(Run.scheduled_for.desc()).limit(policies.count_kept(Catchup(task.catchup_policy)))
-    runs = [
-        transitions.NewRun(id=run_id, task=task, slot=slot, trigger=Trigger.BACKFILL)
-        for run_id, slot in session.execute(newest)
-    ]
+    runs = followers.plan(session, now, {task: due})
     transitions.record(session, now, runs, replaces_skipped=True)
-    task.last_run_at = runs[0].slot if runs else task.last_run_at
+    expiry.update_deadlines(session, task)
+    followers.count_runs({task.id: task}, runs)
+    if runs_once:
+        _set_due_at(session, now, runs)
+    _send(session, task, runs)
+
+
+def _find_paused_outcomes(session: Session, task: Task) -> Sequence[Any]:
+    """Return the runs of a follower that its present pause or a person has skipped, newest first."""
+    query = select(Run.scheduled_for, Run.due_at, Run.reason).where(
+        Run.task_id == task.id,
+        Run.state == RunState.SKIPPED,
+        Run.reason.in_([Reason.PAUSED, Reason.BY_USER]),
+        Run.handover.is_not(None),  # otherwise it belongs to an earlier predecessor
+    )
+    if task.resumed_at:
+        query = query.where(Run.due_at > task.resumed_at)
+    return session.execute(query.order_by(Run.scheduled_for.desc()).limit(kept_slots.MAX_OUTCOMES)).all()
+
+
+def _keep(task: Task, outcomes: Sequence[Any], now: datetime) -> Sequence[Any]:
+    """Return the outcomes that the catch-up policy keeps."""
+    if task.catchup_policy == Catchup.NONE:
+        return []
+    if task.catchup_window is not None:
+        oldest = now - max(task.catchup_window, policies.START_TOLERANCE)
+        outcomes = [row for row in outcomes if row.due_at >= oldest]
+    return outcomes if task.catchup_policy == Catchup.ALL else outcomes[:1]
+
+
+def _set_due_at(session: Session, now: datetime, runs: Sequence[transitions.NewRun]) -> None:
+    """Let runs count as due from now, because a one-time run that a pause has held back is not late."""
+    for run in runs:
+        is_run = (Run.id == run.id) & (Run.scheduled_for == run.slot)
+        db.execute(session, update(Run).where(is_run).values(due_at=now), {})
+
+
+def _send(session: Session, task: Task, runs: Sequence[transitions.NewRun]) -> None:
+    """Have a beat send the runs that need not wait."""
+    ready = [run for run in runs if not run.skipped and not run.held]
+    resends.mark_never_sent(session, [(run.id, run.slot) for run in ready])
+    for run in ready:
+        wakeup.send(session, task.bucket, run.id)

@@ -34,8 +34,8 @@ def resume_due(session: Session) -> tuple[int, bool]:
     tasks = session.scalars(due.with_for_update(skip_locked=True)).all()
     end = clock.monotonic() + planning.BATCH_TIME
     count = 0
-    steps = groupby(enumerate(tasks), lambda each: (each[1].resumes_at, each[1].maintenance, each[0] // STEP))
-    for (until, _, _), step in steps:
+    steps = groupby(enumerate(tasks), lambda each: (each[1].resumes_at, each[0] // STEP))
+    for (until, _), step in steps:
         if clock.monotonic() > end:
             return count, True
         assert until is not None
@@ -45,10 +45,9 @@ def resume_due(session: Session) -> tuple[int, bool]:
 
 def _resume(session: Session, tasks: Sequence[Task], until: datetime) -> int:
     """Resume tasks. A task whose slots cannot be computed becomes active as it is, so that firing reports it."""
-    since: lifecycle.Since = "last" if tasks[0].maintenance == "last" else "now"
     try:
         with session.begin_nested():
-            lifecycle.resume_all(session, until - planning.MICROSECOND, tasks, since)
+            lifecycle.resume_all(session, until - planning.MICROSECOND, tasks, None)
     except (errors.Invalid, errors.TooSlow, ValueError, OverflowError):
         if len(tasks) > 1:
             return sum(_resume(session, [task], until) for task in tasks)

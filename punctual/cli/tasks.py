@@ -248,14 +248,13 @@ def unskip(console: Console, /, task: str, slot: str | None) -> None:
     "--from",
     "since",
     type=click.Choice(["now", "last"]),
-    default="now",
-    help="last: also run slots that were missed during the pause.",
+    help="now: skip the slots of the pause. last: catch up on them. Default: as the maintenance says, or else now.",
 )
 @click.option("--note", metavar="TEXT", help="Only tasks that were paused with this note.")
 @pass_console
-def resume(console: Console, /, task: str | None, since: str, **options: Any) -> None:
+def resume(console: Console, /, task: str | None, since: str | None, **options: Any) -> None:
     """Resume a paused task, or all that match."""
-    filters.apply_action(console, "resume", task, options, {"from": since})
+    filters.apply_action(console, "resume", task, options, {"from": since} if since else {})
 
 
 @tasks.command()

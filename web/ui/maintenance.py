@@ -34,7 +34,7 @@ def pause_all() -> flask.Response:
     """Start a maintenance, or change the one with this note. Active tasks join it, unless the form keeps them."""
     form_values.check_action_filters(flask.request.args, ("maintenance",))
     try:
-        note, until, since = _note(), task_actions.pause_end(), _since()
+        note, until, since = _note(), task_actions.pause_end(), _since() or "now"
         changed, more = _repeat(partial(bulk.change_maintenance, note=note, until=until, since=since))
         paused = 0
         if flask.request.form.get("active") != "keep" and not more:
@@ -70,9 +70,9 @@ def _note() -> str:
     return note
 
 
-def _since() -> lifecycle.Since:
-    fields = schemas.load(schemas.ResumeSchema(), {"from": flask.request.values.get("from") or "now"})
-    since: lifecycle.Since = fields["since"]
+def _since() -> lifecycle.Since | None:
+    fields = schemas.load(schemas.ResumeSchema(), {"from": flask.request.values.get("from") or None})
+    since: lifecycle.Since | None = fields["since"]
     return since
 
 

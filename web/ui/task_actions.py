@@ -52,7 +52,7 @@ def _resume(versions: Mapping[UUID, int], session: Session, now: datetime, task_
     if task_id not in versions:
         queries.task(session, task_id)  # reports a deleted task
         return False
-    fields = schemas.load(schemas.ResumeSchema(), {"from": flask.request.form.get("from") or "now"})
+    fields = schemas.load(schemas.ResumeSchema(), {"from": flask.request.form.get("from") or None})
     lifecycle.resume(session, now, task_id, fields["since"], version=versions[task_id])
     return True
 

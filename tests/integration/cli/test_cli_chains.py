@@ -5,11 +5,15 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 from celery import Celery
+from sqlalchemy import update
 from support.api_calls import GOOD
 from support.browsing import KEY
 from support.chains import after
 
 import punctual as package
+from app import db
+from app.models import Task
+from app.tasks import bulk
 from punctual import declarations
 from punctual.cli.importers import upload
 
@@ -81,3 +85,21 @@ def test_the_decorator_follows_the_task_that_a_function_declares(monkeypatch):
     package.schedule(60, name="often")(extract)
     with pytest.raises(ValueError, match="several schedules"):
         declarations.declared[0].task()
+
+
+def test_a_deleted_chain_is_restored_whole_in_any_order(ask, client, register):
+    tasks = [register(name="step0", schedule={"type": "cron", "expression": "@daily"})]
+    tasks += [register(name=f"step{number}", schedule=after(f"step{number - 1}")) for number in range(1, 6)]
+    assert client.post("/api/v1/tasks/bulk/delete", json={"q": "step"}).json["tasks"] == 6
+    restored = ask("tasks", "restore", tasks[5]["id"], "step2", tasks[4]["id"], "step3", "step1", "step0")
+    assert [task["name"] for task in restored] == [task["name"] for task in tasks]
+
+
+@pytest.mark.parametrize(("words", "skipped"), [((), 0), (("--from", "now"), 1)])
+def test_resuming_follows_the_choice_of_the_maintenance(ask, client, register, words, skipped):
+    task = register(schedule={"type": "interval", "every": 3600})
+    with db.transaction() as session:
+        bulk.pause(session, db.now(session), {"state": "active"}, "upgrade", since="last")
+        session.execute(update(Task).values(next_run_at=Task.next_run_at - timedelta(hours=3)))
+    assert ask("tasks", "resume", "--note", "upgrade", "--yes", *words) == {"tasks": 1}
+    assert len(client.get("/api/v1/runs", query_string={"task_id": task["id"]}).json["items"]) == skipped

@@ -175,10 +175,12 @@ def test_a_new_follower_is_backfilled_with_the_past_results(client, register, ex
 @pytest.mark.parametrize(("overlap", "second"), [("skip", ("skipped", None)), ("queue", ("pending", "run"))])
 def test_a_follower_keeps_its_overlap_policy(client, register, extract, overlap, second):
     load = register(schedule=after("extract"), overlap=overlap)
-    for _ in range(2):
-        succeed(start(client, extract))
-        fire_followers()
-    assert [(run.state, run.waits_for) for run in runs_of(load)] == [("pending", None), second]
+    succeed(start(client, extract))
+    fire_followers()
+    claimed(runs_of(load)[0])
+    succeed(start(client, extract))
+    fire_followers()
+    assert [(run.state, run.waits_for) for run in runs_of(load)] == [("running", None), second]
 
 
 def test_slots_that_are_fired_together_run_one_after_the_other(client, extract, load):
@@ -247,7 +249,7 @@ def test_placeholders_insert_parts_of_the_result_as_text(client, extract, load):
         "url": "https://example.com/a%20b%2F%7B%7Brun%7D%7D",
         "json": {"rows": "3", "of": "extract succeeded"},
     }
-    with pytest.raises(ValueError, match="the result of extract lacks 'lines'"):
+    with pytest.raises(ValueError, match="The result of extract lacks 'lines'"):
         placeholders.fill("shell.run", {"argv": ["load", "{{caused_by.result.lines}}"]}, run)
 
 
