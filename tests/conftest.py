@@ -23,8 +23,8 @@ import hypothesis
 import psycopg
 import pytest
 from playwright.sync_api import Browser, expect, sync_playwright
-from sqlalchemy import Engine, event, text
-from support import loopback, quick_start
+from sqlalchemy import Engine, event
+from support import loopback, quick_start, tables
 from support.stores import DATABASE, GIVEN, ROOT, need, new_database, poll, url_of
 
 pytest_plugins = ["levels", "timeouts", "suite.reports"]
@@ -36,35 +36,6 @@ CHROMIUM_OPTIONS = [
     "--disable-sync",
     "--no-first-run",
 ]
-
-TABLES = (
-    "tasks",
-    "task_terms",
-    "task_versions",
-    "sources",
-    "source_entries",
-    "app_queues",
-    "due_followers",
-    "followed_tasks",
-    "outgoing_outcomes",
-    "shard_membership",
-    "calendars",
-    "runs",
-    "attempts",
-    "output",
-    "heartbeats",
-    "targets",
-    "saved_responses",
-    "nodes",
-    "rollups",
-    "keys",
-    "limits",
-    "audit",
-    "incidents",
-    "durations",
-    "forecasts",
-    "clock",
-)
 
 # These would win over the URLs of the tests, which would then empty the servers of a real system.
 for _name in ("PUNCTUAL_DATABASE_URL", "PUNCTUAL_DATABASE_READ_URL", "PUNCTUAL_REDIS_URL"):
@@ -148,35 +119,16 @@ def migrated(template: str) -> Iterator[str]:
         db.engines().dispose()
 
 
-SIZE = text("SELECT sum(pg_relation_size(oid)) FROM pg_class WHERE relnamespace = 'public'::regnamespace")
-MAX_DELETE = 3_000_000
-"""Bytes of all tables and indexes up to which rows are deleted instead of truncating the tables."""
-
-ENDED_OR_NOT = text("SELECT count(*) FROM runs WHERE (finished_at IS NULL) <> (state = ANY(:open))")
-
-
 @pytest.fixture
 def database(migrated: str) -> Iterator[str]:
     """The database, empty except for Punctual's own targets."""
     from app import db  # noqa: PLC0415
-    from app.enums import OPEN  # noqa: PLC0415
 
     with db.engines().default.begin() as connection:
-        # for small tables, this takes 4 ms and TRUNCATE 60
-        empty = "TRUNCATE {0}" if connection.scalar(SIZE) > MAX_DELETE else "DELETE FROM {0}"
-        connection.execute(text("; ".join(empty.format(table) for table in TABLES)))
-        connection.execute(
-            text(
-                "INSERT INTO targets (name, queue, signature, documentation, last_seen_at) VALUES "
-                "('debug.echo', 'default', '(*args, **kwargs)', 'Returns its arguments.', now()), "
-                "('debug.fail', 'default', '(times=None)', 'Fails.', now()), "
-                "('debug.sleep', 'default', '(seconds)', 'Sleeps.', now()), "
-                "('http.request', 'default', '(url)', 'Calls a URL.', now())"
-            )
-        )
+        tables.empty(connection)
     yield migrated
-    with db.engines().default.begin() as connection:  # `run_conditions.open_runs` relies on it
-        assert connection.scalar(ENDED_OR_NOT, {"open": sorted(OPEN)}) == 0
+    with db.engines().default.begin() as connection:
+        tables.check_runs(connection)
 
 
 @pytest.fixture
@@ -206,24 +158,10 @@ def analyze(database):
 @pytest.fixture
 def set_clock(database):
     """Return a function that replaces PostgreSQL's clock by an SQL expression, in which `{now}` is the real time."""
-    from app import db  # noqa: PLC0415
+    from support import database_clock  # noqa: PLC0415 - only after the environment is set
 
-    def execute(*statements):
-        with db.engines().default.begin() as connection:
-            connection.exec_driver_sql("; ".join(statements))
-        db.engines().dispose()  # only new connections get the search path
-
-    def replace(expression):
-        functions = [
-            f"CREATE OR REPLACE FUNCTION test_clock.{name}() RETURNS timestamptz LANGUAGE sql STABLE"
-            f" AS $$ SELECT {expression.format(now=f'pg_catalog.{name}()')} $$"
-            for name in ("now", "clock_timestamp", "statement_timestamp")
-        ]
-        path = f'ALTER DATABASE "{DATABASE}" SET search_path = public, test_clock, pg_catalog'
-        execute("CREATE SCHEMA IF NOT EXISTS test_clock", *functions, path)
-
-    yield replace
-    execute(f'ALTER DATABASE "{DATABASE}" RESET search_path', "DROP SCHEMA IF EXISTS test_clock CASCADE")
+    yield database_clock.replace
+    database_clock.restore()
 
 
 @pytest.fixture

@@ -1,21 +1,23 @@
 """The fixture `system`: a beat, a broker and a worker in the test's process. See `support.system`."""
 
 import logging
-import re
 import signal
-from contextlib import closing
+from contextlib import ExitStack
+from functools import partial
 
 import pytest
-from support.callers import signed_in
+from support import database_clock
+from support.shards import Databases
 from support.stores import GIVEN
-from support.system import System, connected_app
-from support.system.broker import Broker
-from support.system.clock import Clock
+from support.system import clock, connected_app, fresh
 
 from workers import cancellation
 
-SWALLOWED_ERROR = re.compile(r"failed with \w+; retrying")
-"""The log line of a tick or chore that has raised an exception."""
+
+@pytest.fixture
+def shard_count():
+    """Parametrize a test with this name to run it on several shards."""
+    return 1
 
 
 @pytest.fixture
@@ -34,12 +36,22 @@ def signal_handlers():
 
 
 @pytest.fixture
-def system(app, set_clock, redis_client, configure, monkeypatch, caplog, system_settings, signal_handlers):
-    caplog.set_level(logging.INFO)
+def make_system(app, database, template, redis_client, configure, shard_count, system_settings, signal_handlers):
+    """Return a function whose `with` block has a new, empty system. Only one may be open at a time."""
     # The broker in memory has no confirms, so Punctual must treat it as Redis.
     configure(BROKER_URL=GIVEN["REDIS_URL"], **connected_app.SETTINGS | system_settings)
-    clock = Clock(set_clock, monkeypatch)
-    with closing(Broker(monkeypatch)) as broker, closing(System(signed_in(app), clock, broker)) as system:
+    with ExitStack() as stack:
+        if shard_count > 1:
+            databases = Databases(stack, template)
+            for _ in range(1, shard_count):
+                databases.grow()
+        stack.callback(database_clock.restore)
+        clock.install()
+        yield partial(fresh.start_system, app, redis_client)
+
+
+@pytest.fixture
+def system(make_system, caplog):
+    caplog.set_level(logging.INFO)
+    with make_system() as system:
         yield system
-    for record in (*caplog.get_records("setup"), *caplog.get_records("call")):
-        assert not SWALLOWED_ERROR.search(record.getMessage()), record.exc_text

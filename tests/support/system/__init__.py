@@ -6,6 +6,8 @@ order. No step waits, so the same steps give the same result on any machine.
 
 import pytest
 
+from app import shards
+from support.shards import key_for
 from support.system.beat import Beat
 from support.system.connected_app import ConnectedApp
 from support.system.worker import Worker
@@ -17,16 +19,18 @@ MAX_ROUNDS = 1_000
 
 
 class System:
-    """Starts with a beat and one worker."""
+    """Starts with a beat and a worker in each shard. `beat` and `worker` are those of the first shard."""
 
     def __init__(self, client, clock, broker):
         self.client = client
         self.clock = clock
         self.broker = broker
-        self.beat = Beat()
+        self.beats = [Beat(shard) for shard in range(shards.count())]
         self.workers = []
         self.apps = []
-        self.worker = self.add_worker()
+        for shard in range(shards.count()):
+            self.add_worker(shard=shard)
+        self.beat, self.worker = self.beats[0], self.workers[0]
         self.settle()
 
     def add_worker(self, **options):
@@ -43,7 +47,7 @@ class System:
         return app
 
     def close(self):
-        for part in (self.beat, *self.apps):
+        for part in (*self.beats, *self.apps):
             part.close()
 
     # Steps
@@ -53,8 +57,9 @@ class System:
         self.clock.advance(seconds)
 
     def tick(self):
-        """Let the beat fire the due tasks and do the due chores."""
-        self.beat.step()
+        """Let each beat fire the due tasks and do the due chores."""
+        for beat in self.beats:
+            beat.step()
 
     def work(self):
         """Let each worker and app do its due work. Return whether any of them has received a message."""
@@ -118,10 +123,14 @@ class System:
     def patch(self, path, **body):
         return self.call("PATCH", path, json=body)
 
-    def create(self, **fields):
-        """Create a task. By default, it calls `debug.echo` now."""
+    def create(self, shard=None, **fields):
+        """Create a task. By default, it calls `debug.echo` now, in a random shard.
+
+        `shard` is taken modulo the number of shards, so that the same test also runs on one database.
+        """
+        headers = {} if shard is None else key_for(shard % shards.count())
         defaults = {"target": "debug.echo", "schedule": {"type": "now"}}
-        return self.call("POST", "/tasks", json=defaults | fields)
+        return self.call("POST", "/tasks", json=defaults | fields, headers=headers)
 
     def create_all(self, items):
         return self.post("/tasks/bulk", items=items)["items"]

@@ -1,8 +1,15 @@
 """A beat without threads: the real scheduler, chores, admitter and notifier, one after the other."""
 
+import threading
+from contextvars import copy_context
+from types import SimpleNamespace
+from unittest import mock
+from uuid import uuid4
+
 from app import clock, settings
 from app.broker.publisher import Publisher
 from app.dispatch import wakeup
+from app.shards import layout
 from beat import main, notifier
 from beat.chores import Chores
 from beat.contact import CHECK_INTERVAL, DatabaseContact
@@ -10,7 +17,9 @@ from beat.leases import Leases
 from beat.repairs import Repairs
 from beat.rescue import Rescue
 from beat.scheduler import PunctualScheduler
+from beat.shard_chores import ShardChores
 from support.system.clock import Timer
+from support.system.placement import in_own_shard
 
 MAX_TICKS = 100
 """Ticks in one step. The scheduler does not wait while it has more to sync, and never if it fails."""
@@ -22,10 +31,12 @@ REDIS_TIMEOUT = 60
 class Beat:
     """Retention, the forecast, the pinger and the watchdog do not run."""
 
-    def __init__(self):
+    def __init__(self, shard):
+        self.shard = shard
         self.is_running = False
         self.start()
 
+    @in_own_shard
     def start(self):
         """Start with an empty memory, as a new process does."""
         self.scheduler = scheduler = PunctualScheduler(main.celery_app, lazy=True)
@@ -38,6 +49,7 @@ class Beat:
         rescue.contact = self.contact
         repairs = Repairs(Publisher(), leases.held_buckets, scheduler.admitter.check, self.contact)
         self.threads = [rescue, repairs, Chores(Publisher(), scheduler.node.announce)]
+        self.threads += [ShardChores(other) for other in layout.others()]
         for thread in self.threads:
             for chore in thread.all:
                 chore.worked_at = clock.monotonic()
@@ -46,6 +58,7 @@ class Beat:
         self.notifier_timer = Timer(notifier.POLL_INTERVAL)
         self.is_running = True
 
+    @in_own_shard
     def stop(self):
         """Release the buckets and leave the cluster, as after SIGTERM."""
         self.scheduler.leases.release()
@@ -62,6 +75,7 @@ class Beat:
         self.scheduler.wakeups.close()
         self.scheduler.entries.client.close()
 
+    @in_own_shard
     def step(self):
         if not self.is_running:
             return
@@ -73,6 +87,7 @@ class Beat:
         if self.notifier_timer.take_turn():
             self.notify()
 
+    @in_own_shard
     def fire(self):
         """Tick until the scheduler would wait."""
         for _ in range(MAX_TICKS):
@@ -81,6 +96,7 @@ class Beat:
             except _WouldWait:
                 return
 
+    @in_own_shard
     def do_chores(self):
         """Give each due chore one turn."""
         for thread in self.threads:
@@ -88,10 +104,23 @@ class Beat:
                 if clock.monotonic() >= chore.next_at and thread.has_work(chore):
                     thread.turn(chore)
 
+    @in_own_shard
     def notify(self):
         """Send the notifications that no worker has claimed."""
-        for thread in self.notifier.step():
-            thread.join()
+        with mock.patch.object(notifier, "threading", SimpleNamespace(Thread=_ThreadInShard)):
+            for thread in self.notifier.step():
+                thread.join()
+
+
+class _ThreadInShard(threading.Thread):
+    """Stays in the shard of its creator. A real beat has only one shard for all its threads."""
+
+    def start(self):
+        self.context = copy_context()
+        super().start()
+
+    def run(self):
+        self.context.run(super().run)
 
 
 class _WouldWait(BaseException):
@@ -101,11 +130,11 @@ class _WouldWait(BaseException):
 class _Wakeups:
     """A subscription that returns the waiting wake-ups, and then ends the tick."""
 
-    END = "end of the wake-ups"
     subscribed = True
 
     def __init__(self, client):
         self.client = client
+        self.end = f"end of the wake-ups {uuid4()}"  # all beats share the channel
         self.is_end_published = False
         self.subscription = client.pubsub()
         self.subscription.subscribe(wakeup.CHANNEL)
@@ -113,10 +142,10 @@ class _Wakeups:
 
     def get_message(self, **_):
         if not self.is_end_published:
-            self.client.publish(wakeup.CHANNEL, self.END)
+            self.client.publish(wakeup.CHANNEL, self.end)
             self.is_end_published = True
         message = self._read()
-        if message["data"] == self.END:
+        if message["data"] == self.end:
             self.is_end_published = False
             raise _WouldWait
         return message

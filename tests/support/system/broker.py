@@ -1,6 +1,7 @@
 """A broker in memory. It is a transport of kombu, so Punctual's own publisher encodes and sends each message."""
 
 import copy
+import re
 from collections import defaultdict, deque
 from contextlib import contextmanager
 from queue import Empty
@@ -13,6 +14,9 @@ from app.broker.celery_app import celery_app
 
 PUNCTUAL = "punctual"
 """The client name of the beat and the workers of Punctual. Each app has another one."""
+
+SHARD_PREFIX = re.compile(r"(shard\d+\.)?")
+"""The start of the name of a further shard's queue."""
 
 
 def url_of(client):
@@ -52,22 +56,25 @@ class Broker:
     def send(self, queue, content):
         kombu.Producer(self.channel, serializer="json").publish(content, routing_key=queue)
 
-    # Faults
+    # Faults. They hit a queue in all shards.
 
     def hold(self, queue):
         """Remove all messages of a queue, and return them for `deliver`."""
-        return list(self.queues.pop(queue, ()))
+        names = [name for name in self.queues if SHARD_PREFIX.sub("", name, count=1) == queue]
+        return [message for name in names for message in self.queues.pop(name)]
 
     def deliver(self, queue, messages):
         """Append held messages to a queue. A message may be delivered any number of times."""
-        self.queues[queue].extend(copy.deepcopy(message) for message in messages)
+        for message in messages:
+            prefix = SHARD_PREFIX.match(message["properties"]["delivery_info"]["routing_key"]).group()
+            self.queues[prefix + queue].append(copy.deepcopy(message))
 
     def lose(self, queue):
         """Delete all messages of a queue, and return their number."""
         return len(self.hold(queue))
 
     def double(self, queue):
-        self.deliver(queue, list(self.queues[queue]))
+        self.deliver(queue, self.hold(queue) * 2)
 
     @contextmanager
     def outage(self):
@@ -101,7 +108,7 @@ class Channel(virtual.Channel):
         return len(self._queue(queue))
 
     def _purge(self, queue):
-        return Broker.current.lose(queue)
+        return len(Broker.current.queues.pop(queue, ()))
 
 
 class Transport(virtual.Transport):

@@ -4,13 +4,14 @@ import math
 import time
 from datetime import UTC, datetime, timedelta
 
-from app import clock, db
+from app import clock, db, shards
 from app.broker import publisher
 from app.dispatch import batching, sweep
 from app.monitoring import incidents, rollups
 from app.runs.attempts import claims
 from beat import status
 from punctual.celery import sender
+from support import database_clock
 from workers.node import sweeper
 from workers.pool import execution, jobs
 
@@ -21,17 +22,26 @@ UPTIME = 1_000.0
 """The monotonic clock at the start."""
 
 
-class Clock:
-    """Starts at noon tomorrow, so that stamps of the real clock, such as defaults of columns, are in the past."""
+def install():
+    """Let each shard read its time from a table, which a `Clock` sets."""
+    _execute_in_all("CREATE SCHEMA test_clock; CREATE TABLE test_clock.moment AS SELECT now() AS value")
+    database_clock.replace("(SELECT value FROM test_clock.moment)")
 
-    def __init__(self, set_clock, monkeypatch):
+
+def _execute_in_all(statement, *values):
+    for shard in range(shards.count()):
+        with shards.on(shard), db.shard_engines().autocommit.connect() as connection:
+            connection.exec_driver_sql(statement, values)
+
+
+class Clock:
+    """Starts in the future, so that stamps of the real clock, such as defaults of columns, are in the past."""
+
+    def __init__(self, monkeypatch, start=None):
         tomorrow = datetime.now(UTC) + timedelta(days=1)
-        self.start = tomorrow.replace(hour=12, minute=0, second=0, microsecond=0)
+        self.start = start or tomorrow.replace(hour=12, minute=0, second=0, microsecond=0)
         self.elapsed = timedelta(0)
-        with db.engines().default.begin() as connection:
-            connection.exec_driver_sql("CREATE SCHEMA IF NOT EXISTS test_clock")
-            connection.exec_driver_sql(f"CREATE TABLE test_clock.moment AS SELECT timestamptz '{self.start}' AS value")
-        set_clock("(SELECT value FROM test_clock.moment)")
+        self.advance(0)
         monkeypatch.setattr(clock, "now", self.now)
         monkeypatch.setattr(clock, "monotonic", self.monotonic)
         monkeypatch.setattr(clock, "sleep", lambda _seconds: None)
@@ -52,8 +62,7 @@ class Clock:
 
     def advance(self, seconds):
         self.elapsed += timedelta(seconds=seconds)
-        with db.engines().default.begin() as connection:
-            connection.exec_driver_sql("UPDATE test_clock.moment SET value = %s", (self.now(),))
+        _execute_in_all("UPDATE test_clock.moment SET value = %s", self.now())
 
 
 class _TimeModule:

@@ -5,6 +5,7 @@ Reports pass through the broker. Claims go straight to the code that answers the
 
 import inspect
 from collections import deque
+from functools import partial
 from typing import NamedTuple
 
 from celery import Celery
@@ -17,7 +18,7 @@ from punctual.celery.sender import Sender
 from punctual.celery.worker_state import WorkerState
 from support.system.broker import url_of
 from support.system.clock import Timer
-from workers.apps import app_claims
+from workers.apps import app_claims, shard_calls
 
 QUEUE = "shop"
 
@@ -53,6 +54,7 @@ class ConnectedApp:
         self.fetched = deque()
         self.busy = []
         self.notices = []
+        self.claims = shard_calls.Claims(app_claims.answer)
         self.sweep_timer = Timer(claimer.SWEEP_INTERVAL)
         self.celery = Celery("shop", broker=url_of(self.host), set_as_current=False)
         self.celery.conf.task_default_queue = QUEUE
@@ -136,10 +138,10 @@ class ConnectedApp:
         if not self._gets_answers():
             return
         if self.notices:
-            app_claims.answer(self.notices, self.name)
+            self.claims.answer(self.notices, self.name)
             self.notices = []
         if len(self.busy) < self.processes and self.sweep_timer.take_turn():
-            app_claims.sweep([QUEUE])
+            shard_calls.in_available(partial(app_claims.sweep, [QUEUE]))
 
     def _gets_answers(self):
         return self.broker.is_reachable(self.host) and any(worker.answers_claims() for worker in self.workers)
@@ -150,7 +152,7 @@ class ConnectedApp:
         if not self._gets_answers():
             return None
         entries, self.notices = [*self.notices, claim], []
-        return app_claims.answer(entries, self.name).get(claim["id"])
+        return self.claims.answer(entries, self.name).get(claim["id"])
 
     def notify(self, notice):
         self.notices.append(notice)

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from unittest import mock
 
 from app import clock, messages
-from app.broker import notices
+from app.broker import notices, queue_names
 from app.broker.celery_app import celery_app, queue
 from app.enums import NodeKind
 from app.monitoring import nodes
@@ -17,6 +17,7 @@ from app.runs import attempts
 from support import executor
 from support.system.broker import PUNCTUAL
 from support.system.clock import Timer
+from support.system.placement import in_own_shard
 from workers.apps import app_reports
 from workers.node import announcements, sweeper
 from workers.pool import execution
@@ -44,13 +45,14 @@ class _Received:
     def __init__(self, message):
         args, kwargs, _ = message.decode()
         self.name = message.headers["task"]
-        self.keys = notices.read(message.headers, message.delivery_info["routing_key"], args, kwargs)
+        self.keys = notices.read(message.headers, queue_names.plain(message.delivery_info["routing_key"]), args, kwargs)
 
 
 class Worker:
     """Set `is_silent` to freeze it, and `durations` to let runs take time."""
 
-    def __init__(self, broker, name, queues=(messages.DEFAULT_QUEUE, messages.CALLS_QUEUE), processes=4):
+    def __init__(self, broker, name, queues=(messages.DEFAULT_QUEUE, messages.CALLS_QUEUE), processes=4, shard=0):
+        self.shard = shard
         self.broker = broker
         self.name = name
         self.queues = queues
@@ -77,6 +79,7 @@ class Worker:
         self.busy.clear()
         self.intake.messages.clear()
 
+    @in_own_shard
     def stop(self):
         """Leave the cluster, as an idle worker does after SIGTERM."""
         assert not self.busy
@@ -86,6 +89,7 @@ class Worker:
     def answers_claims(self):
         return not self.is_silent and messages.CALLS_QUEUE in self.queues and self.broker.is_reachable(PUNCTUAL)
 
+    @in_own_shard
     def step(self):
         """Do all due work. Return whether a message was received, or a job started."""
         if self.is_silent:
@@ -98,6 +102,7 @@ class Worker:
             has_worked = True
         return has_worked
 
+    @in_own_shard
     def announce(self):
         if self.targets_timer.take_turn():
             announcements.announce_targets(TARGETS)
@@ -112,12 +117,14 @@ class Worker:
             uptime = timedelta(seconds=clock.monotonic() - self.started_at)
             nodes.announce(None, NodeKind.WORKER, self.name, uptime, details)
 
+    @in_own_shard
     def renew(self):
         """Send a heartbeat. It interrupts no target, so an attempt that is lost or cancelled runs to its end."""
         references = [ended.message.reference for busy in self.busy for ended in busy.ended]
         if references:
             attempts.renew(self.name, references)
 
+    @in_own_shard
     def finish(self):
         """Record the runs whose duration is over."""
         for busy in list(self.busy):
@@ -126,6 +133,7 @@ class Worker:
                 ended = [each._replace(finished_at=clock.now()) for each in busy.ended]
                 executor.record_for(self.name)(ended)
 
+    @in_own_shard
     def sweep(self):
         """Claim runs for the free processes. Return whether a job was started or a message dropped."""
         before = len(self.jobs), len(self.intake.messages)
@@ -133,12 +141,13 @@ class Worker:
             self.sweeper.turn()
         return (len(self.jobs), len(self.intake.messages)) != before
 
+    @in_own_shard
     def receive(self):
         """Receive one message, if a process is free for it. Return whether there was one."""
         if len(self.intake.messages) >= self.intake.free() or not self.broker.is_reachable(PUNCTUAL):
             return False
         for name in self.queues:
-            if message := self.broker.receive(name):
+            if message := self.broker.receive(queue_names.own(name)):
                 if messages.HEADER in message.headers:
                     self.intake.messages.append(_Received(message))
                 else:
