@@ -12,7 +12,7 @@ from app.access import audit_log
 from app.broker import publisher
 from app.dispatch import firing
 from app.monitoring import clocks, durations, incidents, recovery, rollups
-from app.notifications import clock_incident, reminders, sender
+from app.notifications import clock_incident, module_incidents, reminders, sender
 from app.runs import retention
 from app.sources import health
 from app.tasks import canary, retiming
@@ -31,6 +31,7 @@ class Chores(ChoreThread):
             Chore(name="recount_tables", interval=1, step=recount_tables),
             Chore(name="watch_clock", interval=5, step=watch_clock),
             Chore(name="watch_sources", interval=5, step=watch_sources, required_work="sources"),
+            Chore(name="watch_modules", interval=2, step=watch_modules, required_work="broken_modules"),
             Chore(name="keep_canaries", interval=5, idle_interval=15, step=keep_canaries),
             Chore(name="find_late", interval=5, step=find_late, max_share=0.1),
             Chore(
@@ -112,6 +113,12 @@ def watch_sources() -> TurnResult:
     """Open and close the incidents about the schedules of apps."""
     with db.transaction() as session:
         return TurnResult(health.update_incidents(session, db.now(session)))
+
+
+def watch_modules() -> TurnResult:
+    """Open and close the incidents about task modules that workers cannot import."""
+    with db.transaction() as session:
+        return TurnResult(module_incidents.update_incidents(session, db.now(session)))
 
 
 def keep_canaries() -> TurnResult:

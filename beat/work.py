@@ -12,6 +12,7 @@ from app.db import run_conditions
 from app.dispatch import firing, outbox
 from app.enums import Wait
 from app.models import Calendar, DueFollower, Incident, Run, Source, Task
+from app.notifications import module_incidents
 from app.runs import expiry
 from app.runs.attempts import backstop, leases
 from app.tasks import restored_runs, timed_pauses
@@ -71,6 +72,7 @@ def _chores_query() -> str:
         new_incidents=exists().where(Incident.notify_pending),
         edited_calendars=exists().where(Calendar.is_retiming),
         sources=exists().select_from(Source),
+        broken_modules=module_incidents.NEEDS_UPDATE,
         unsealed_entries=exists().where(audit_log.IS_UNSEALED),
     )
 

@@ -43,6 +43,7 @@ from workers.event_loop.consumer import AsyncRuns
 from workers.event_loop.pool import loops
 from workers.node import announcements, housekeeping
 from workers.node.consumer import RunConsumer
+from workers.node.drain import drain
 from workers.pool import requests, sizing
 from workers.pool.intake import intake
 from workers.pool.recorder import record_output, recorder
@@ -67,7 +68,7 @@ ignore_option_variables()
 celery_app.task_cls = TargetTask
 celery_app.events_cls = "workers.celery_internals.redaction:MaskedEvents"
 celery_app.conf.update(
-    imports=(*BUILT_IN, *OPTIONAL, *settings.load().PUNCTUAL_TASK_MODULES),
+    imports=(*BUILT_IN, *OPTIONAL),
     worker_consumer="workers.node.consumer:RunConsumer",
     worker_autoscaler="workers.node.autoscaler:Autoscaler",
     # for Celery calls from other apps; messages of runs request no result
@@ -97,7 +98,7 @@ def _configure_logging(**_: Any) -> None:
 def _load_task_modules(**_: Any) -> None:
     for name in (*BUILT_IN, *OPTIONAL):  # first, because the first task of a name keeps it
         importlib.import_module(name)
-    task_modules.load()
+    announcements.broken_modules |= task_modules.load(skips_broken=settings.load().PUNCTUAL_SKIP_BROKEN_MODULES)
 
 
 @signals.worker_ready.connect  # type: ignore[untyped-decorator]
@@ -121,6 +122,19 @@ def _make_name_unique(instance: Any, **_: Any) -> None:
 @signals.celeryd_init.connect  # type: ignore[untyped-decorator]
 def _watch_deadline(**_: Any) -> None:
     deadline.watch()
+
+
+@signals.celeryd_init.connect  # type: ignore[untyped-decorator]
+def _listen_for_drain(**_: Any) -> None:
+    drain.on_begin = _stop_serving_apps
+    drain.listen()
+
+
+def _stop_serving_apps() -> None:
+    """Leave the claims and deferred calls of apps to the other workers, which may have newer settings."""
+    for thread in _threads:
+        if isinstance(thread, DeferredCalls | AppClaims):
+            thread.stopping.set()
 
 
 @signals.worker_init.connect  # type: ignore[untyped-decorator]

@@ -1,7 +1,12 @@
-"""Checks that the modules of PUNCTUAL_TASK_MODULES are the user's own, and that they add targets."""
+"""Imports the modules of PUNCTUAL_TASK_MODULES, and checks that they are the user's own and add targets."""
 
 import importlib
+import itertools
+import json
+import os
 import sys
+import sysconfig
+import traceback
 from collections.abc import Iterable
 from pathlib import Path
 from types import ModuleType
@@ -9,25 +14,78 @@ from types import ModuleType
 from celery import Task
 from celery.local import Proxy
 
-from app import messages, settings
+from app import messages, redaction, secrets, settings
 from app.broker.celery_app import celery_app
 
 ROOT = Path(__file__).resolve().parent.parent
 OUR_PACKAGES = ("app", "beat", "deploy", "web", "workers")
 
+MAX_ERROR_LENGTH = 300
 
-def load() -> None:
-    """Import the modules. End the process with one line if one is missing, or hidden by a package of ours."""
+
+class _Unusable(Exception):
+    """A module is missing or hidden. The message needs no traceback."""
+
+
+def load(*, skips_broken: bool = False) -> dict[str, str]:
+    """Import the modules. With `skips_broken`, return the problem of each broken one instead of ending the process."""
+    problems = {}
     for name in settings.load().PUNCTUAL_TASK_MODULES:
-        package = name.partition(".")[0]
-        # a module with targets that the user has added to a folder of the checkout is not hidden
-        if package in OUR_PACKAGES and (_exists_elsewhere(name) or not _imports(name) or not _adds_target(name)):
-            sys.exit(
-                f"punctual: PUNCTUAL_TASK_MODULES: {name} is hidden by Punctual's own package {package}. Rename yours,"
-                " or run its tasks in your app's own worker with punctual.celery.connect (docs/guides/celery.md)."
-            )
-        if not _imports(name):
-            sys.exit(f"punctual: PUNCTUAL_TASK_MODULES: {name} was not found. Put it in {Path.cwd()}, or install it.")
+        try:
+            _load(name)
+        except _Unusable as exc:
+            problems[name] = str(exc)
+            if not skips_broken:
+                sys.exit(f"punctual: PUNCTUAL_TASK_MODULES: {exc}")
+            print(f"punctual: PUNCTUAL_TASK_MODULES: {exc}", file=sys.stderr)  # noqa: T201 - the log is not set up yet
+        except (Exception, SystemExit) as exc:
+            if not skips_broken:
+                raise
+            problems[name] = f"{name} cannot be imported: {_describe(exc)}."
+            sys.stderr.write(secrets.mask(traceback.format_exc()))
+    if problems:
+        _remove_incomplete_targets()
+    return problems
+
+
+def _load(name: str) -> None:
+    package = name.partition(".")[0]
+    # a module with targets that the user has added to a folder of the checkout is not hidden
+    if package in OUR_PACKAGES and (_exists_elsewhere(name) or not _imports(name) or not _adds_target(name)):
+        raise _Unusable(
+            f"{name} is hidden by Punctual's own package {package}. Rename yours,"
+            " or run its tasks in your app's own worker with punctual.celery.connect (docs/guides/celery.md)."
+        )
+    if not _imports(name):
+        raise _Unusable(f"{name} was not found. Put it in {Path.cwd()}, or install it.")
+
+
+def _describe(exc: BaseException) -> str:
+    """Return an exception on one line, with its place in the user's code, and without secrets."""
+    text = " ".join(redaction.without_secrets(secrets.mask(f"{type(exc).__name__}: {exc}", MAX_ERROR_LENGTH)).split())
+    frames = [frame for frame in traceback.extract_tb(exc.__traceback__) if _is_users_file(frame.filename)]
+    if frames and not isinstance(exc, SyntaxError):  # its text has the place
+        return f"{text} ({Path(frames[-1].filename).name}, line {frames[-1].lineno})"
+    return text
+
+
+def _remove_incomplete_targets() -> None:
+    """Remove the targets that a module defined before its import failed, because they may need the rest of it."""
+    for name, task in tuple(celery_app.tasks.items()):
+        if task.__module__ not in sys.modules:
+            celery_app.tasks.unregister(name)
+
+
+def _is_users_file(file: str) -> bool:
+    """Return whether a source file belongs to the package of a task module, or else to no library."""
+    path = Path(file)
+    if not path.is_absolute():
+        return False
+    if {"site-packages", "dist-packages"} & set(path.parts):
+        packages = {name.partition(".")[0] for name in settings.load().PUNCTUAL_TASK_MODULES}
+        after = [part for folder, part in itertools.pairwise(path.parts) if folder.endswith("-packages")]
+        return after[-1].removesuffix(".py") in packages
+    return not (path.is_relative_to(sysconfig.get_path("stdlib")) or path == Path(__file__))
 
 
 def warnings() -> list[str]:
@@ -36,7 +94,7 @@ def warnings() -> list[str]:
         f"PUNCTUAL_TASK_MODULES: {name} ({getattr(sys.modules[name], '__file__', None) or 'no file'}) adds no target."
         " Decorate its functions with celery.shared_task."
         for name in settings.load().PUNCTUAL_TASK_MODULES
-        if not _adds_target(name)
+        if name in sys.modules and not _adds_target(name)
     ]
 
 
@@ -73,7 +131,16 @@ def _is_within(module: str, packages: Iterable[str]) -> bool:
 
 
 def main() -> None:
-    """Check the modules as a worker does, for a start whose workers log to files."""
+    """Check the modules as a worker does. With the path of a file, write the result to it: see `module_check`."""
     importlib.import_module("workers.main")
-    load()
-    sys.stderr.writelines(f"punctual: warning: {warning}\n" for warning in warnings())
+    own_modules = set(sys.modules)
+    problems = load(skips_broken=bool(sys.argv[1:]))
+    if not sys.argv[1:]:
+        sys.stderr.writelines(f"punctual: warning: {warning}\n" for warning in warnings())
+        return
+    modules = [module for name, module in tuple(sys.modules.items()) if name not in own_modules]
+    files = {vars(module).get("__file__") or "" for module in modules if type(module) is ModuleType}
+    report = {"problems": problems, "warnings": warnings(), "files": sorted(filter(_is_users_file, files))}
+    Path(sys.argv[1]).write_text(json.dumps(report), encoding="utf-8")
+    sys.stdout.flush()
+    os._exit(0)  # a module may have started a thread that never ends

@@ -1,6 +1,7 @@
 """The live beats and workers. Each updates a row of its own about once a second."""
 
 import json
+import os
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -29,12 +30,18 @@ Workers repeat the announcement every 15 s, and one repetition may fail.
 def announce(session: Session | None, kind: NodeKind, name: str, uptime: timedelta, details: dict[str, Any]) -> None:
     """Update the row of a node, and delete the rows of nodes that are long gone, in one statement."""
     if kind != NodeKind.APP:
-        details = details | {"message_options": True}
+        details = details | {"message_options": True, "pid": os.getpid()}
     _announce({"name": name, "kind": str(kind), "uptime": uptime, "details": json.dumps(details)}, session)
 
 
 def is_present(node: Node, now: datetime) -> bool:
     return now - node.seen_at < MAX_SILENCE
+
+
+def accepting_workers(session: Session, now: datetime) -> list[Node]:
+    """Return the live workers that are not draining, oldest first."""
+    workers = session.scalars(select(Node).where(Node.kind == NodeKind.WORKER).order_by(Node.started_at))
+    return [worker for worker in workers if is_present(worker, now) and not worker.details.get("draining")]
 
 
 def only_sweep_fires(session: Session, now: datetime) -> bool:

@@ -50,6 +50,11 @@ class _Deadline:
     at = math.inf
 
 
+def is_stopping() -> bool:
+    """Return whether a stop signal has arrived."""
+    return _Deadline.at < math.inf
+
+
 def enforce(seconds: float) -> None:
     """End this process after `seconds`. This function blocks, so call it in a thread that has no other work."""
     if time.monotonic() + seconds >= _Deadline.at:

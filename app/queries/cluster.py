@@ -24,6 +24,8 @@ OWN_QUEUES = (DEFAULT_QUEUE, CALLS_QUEUE, DEAD_LETTERS)
 MAX_PAUSED_TASKS = 100
 """Maximum number of automatically paused tasks to show."""
 
+MAX_DRAINING_RUNS = 20
+
 NEWEST_KEY = Order(column=ApiKey.created_at, ascending=False, parse=pagination.parse_time)
 NEWEST_ENTRY = Order(column=AuditEntry.id, ascending=False, parse=pagination.parse_integer)
 LATEST_ENTRY = Order(column=AuditEntry.at, ascending=False, parse=pagination.parse_time)
@@ -75,6 +77,15 @@ def cluster(session: Session, now: datetime) -> Cluster:
         queues=_queues(session, now, [worker for worker in workers if nodes.is_present(worker, now)]),
         paused_tasks=list(session.scalars(paused_tasks)),
     )
+
+
+def draining_runs(session: Session, workers: Sequence[Node]) -> list[Run]:
+    """Return the oldest runs for which draining workers wait."""
+    names = [worker.name for worker in workers if worker.details.get("draining")]
+    if not names:
+        return []
+    query = select(Run).where(run_conditions.in_state(RunState.RUNNING), Run.worker.in_(names))
+    return list(session.scalars(query.order_by(Run.attempt_started_at, Run.id).limit(MAX_DRAINING_RUNS)))
 
 
 def _queues(session: Session, now: datetime, workers: Sequence[Node]) -> list[Queue]:

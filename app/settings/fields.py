@@ -83,6 +83,9 @@ class Fields(BaseModel):
     shard 0. Only migrations, splits and restores use them. The default is their own addresses."""
     PUNCTUAL_TASK_MODULES: tuple[str, ...] = ()
     """The Python modules with [your own targets](docs/guides/targets.md), which workers import at their start."""
+    PUNCTUAL_SKIP_BROKEN_MODULES: bool = False
+    """Whether a worker starts without the task modules that it cannot import, and
+    [opens an incident](docs/guides/operating/deploy.md#a-broken-module). Otherwise it ends. The service turns it on."""
     PUNCTUAL_EXTERNAL_TARGETS: tuple[tuple[str, str], ...] = ()
     """The tasks of [other Celery apps](docs/guides/celery-messages.md#being-called), each as a pattern of names and a
     queue: `billing.*@billing`. For a connected app, `billing.*@*` accepts each queue that the app announces."""

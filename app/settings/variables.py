@@ -34,7 +34,7 @@ def config_command(assignment: str) -> str:
 
 def config_hint(assignment: str) -> str:
     """Return a sentence that follows the request for a setting."""
-    return f"On a single server, run {config_command(assignment)}, and restart it."
+    return f"On a single server, run {config_command(assignment)}, then `punctual reload`."
 
 
 def without_task_secrets(env: Mapping[str, str]) -> dict[str, str]:

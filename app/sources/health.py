@@ -1,23 +1,18 @@
-"""Shows whether a source is still followed, and opens incidents if it is not.
-
-As for a wrong clock, each incident belongs to a system task, which is paused for as long as the problem lasts.
-"""
+"""Shows whether a source is still followed, and opens incidents if it is not."""
 
 from datetime import datetime, timedelta
 from typing import NamedTuple
 
-from sqlalchemy import select, update
+from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from app import models, shards
-from app.enums import IncidentKind, TaskState
 from app.json_values import format_time
 from app.messages import SYSTEM_PREFIX
 from app.models import Source, SourceEntry, Task
-from app.monitoring import incidents
 from app.shards import sessions
 from app.sources import leases
-from app.tasks import bulk, system_tasks
+from app.tasks import bulk, problem_tasks
 from punctual.celery import sending
 
 MAX_SILENCE = timedelta(minutes=2)
@@ -68,25 +63,8 @@ def update_incidents(session: Session, now: datetime) -> int:
     """Open, update and close the incidents of all sources. Return the number of changes."""
     # a split leaves outdated copies of the sources in the new shards
     reasons = _find_reasons(session, now) if shards.current() == shards.FIRST else {}
-    is_ours = models.is_system(Task) & (Task.target == TARGET) & (Task.state != TaskState.DELETED)
-    noted = dict(session.execute(select(Task.name, Task.note).where(is_ours)).all())
-    changes = 0
-    for name in sorted(reasons.keys() | noted.keys()):  # sorted, so that two beats cannot deadlock
-        reason = reasons.get(name)
-        if reason == noted.get(name):
-            continue
-        description = "Paused while the schedule of an app is not followed completely."
-        fields = {"description": description, "target": TARGET, "schedule": {"type": "now"}}
-        task_id = system_tasks.register(session, now, name, has_slots=False, **fields)  # type: ignore[arg-type]
-        state = TaskState.PAUSED if reason else TaskState.COMPLETED
-        statement = update(Task).where(Task.id == task_id, Task.note.is_distinct_from(reason))
-        statement = statement.values(state=state, note=reason, auto_pause_reason=reason, updated_at=now)
-        if session.scalar(statement.returning(Task.id)) is None:  # another beat was first
-            continue
-        changes += 1
-        if reason:
-            incidents.report(session, IncidentKind.PAUSED, [incidents.Problem(task_id=task_id, note=reason)])
-    return changes
+    description = "Paused while the schedule of an app is not followed completely."
+    return problem_tasks.update_all(session, now, reasons, target=TARGET, description=description)
 
 
 def _find_reasons(session: Session, now: datetime) -> dict[str, str]:

@@ -84,7 +84,7 @@ def loops(configure, monkeypatch):
     yield loop_pool
     ended.set()
     beating.join()
-    loop_pool.drain()
+    loop_pool.begin_to_stop()
     loop_pool.stop()
 
 

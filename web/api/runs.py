@@ -17,6 +17,7 @@ from app.access.actors import Actor
 from app.bulk_runs import cancellations, retries
 from app.db import run_conditions
 from app.enums import OPEN, RunState
+from app.process import deadline
 from app.runs import transitions
 from app.shards import sessions
 from web import auth, lists
@@ -60,7 +61,8 @@ def show(query: Fields, run_id: UUID) -> tuple[queries.RunDetail, dict[str, str]
     end = time.monotonic() + query["wait"]
     if query["wait"] and detail.run.state in OPEN and _waiting.acquire(blocking=False):
         try:
-            while detail.run.state in OPEN and time.monotonic() < end:
+            # a process that stops answers at once, because the request could outlast its grace period
+            while detail.run.state in OPEN and time.monotonic() < end and not deadline.is_stopping():
                 time.sleep(min(CHECK_INTERVAL, max(end - time.monotonic(), 0)))
                 detail = _read(run_id)
         finally:

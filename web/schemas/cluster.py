@@ -35,6 +35,9 @@ class WorkerSchema(NodeSchema):
     processes = fields.Integer(metadata={"description": "Its present number of pool processes."})
     running = fields.Integer(metadata={"description": "Runs and Celery calls in progress."})
     async_runs = fields.Integer(metadata={"description": "Asynchronous runs in progress. They occupy no process."})
+    draining = fields.Boolean(
+        dump_default=False, metadata={"description": "Whether it takes no new runs, and stops after its last one."}
+    )
     versions = fields.Dict(
         keys=fields.String(), values=fields.String(), metadata={"description": "Its versions of Python and Celery."}
     )

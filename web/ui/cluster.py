@@ -44,6 +44,7 @@ def cluster() -> flask.Response:
     with auth.transaction() as session:
         cluster_ = queries.cluster(session, db.now(session))
         canaries = {status.queue: status for status in canary.statuses(session, cluster_.now)}
+        draining_runs = queries.draining_runs(session, cluster_.workers)
         targets = queries.targets(session)
         only_sweep_fires = nodes.only_sweep_fires(session, cluster_.now)
         outlook = forecast.stored(session)
@@ -61,6 +62,7 @@ def cluster() -> flask.Response:
             *_shards(),
         ],
         cluster=cluster_,
+        draining_runs=draining_runs,
         canaries=canaries,
         queue_problems=problems,
         outlook=outlook,
@@ -96,8 +98,13 @@ def _workers(cluster_: Cluster) -> Part:
         return Part("Workers", "bad", f"{stalled} stalled", "Outcomes cannot be recorded")
     if lost := len(cluster_.workers) - len(present):
         return Part("Workers", "warn", f"{lost} without contact", f"{len(present)} running")
-    running = sum(each["running"] for each in present)
-    return Part("Workers", "ok", f"{len(present)} running", f"{count(running, 'run')} in progress")
+    progress = f"{count(sum(each['running'] for each in present), 'run')} in progress"
+    draining = sum(bool(each.get("draining")) for each in present)
+    if draining == len(present):
+        return Part("Workers", "bad", f"{draining} draining", "New runs wait")
+    if draining:
+        return Part("Workers", "ok", f"{len(present) - draining} running", f"{draining} draining, {progress}")
+    return Part("Workers", "ok", f"{len(present)} running", progress)
 
 
 def _queues(cluster_: Cluster, problems: Mapping[str, str]) -> Part:

@@ -52,6 +52,8 @@ class LoopPool:
         """The operator's maximum of processes, if any."""
         self.offered: set[LineKey] = set()
         """The overdue lines of the last search."""
+        self.is_draining = False
+        """Whether it takes no new runs. Unlike during a stop, the runs of a process that dies are still settled."""
         self.is_stopping = False
         self.stop_at = 0.0
         self.on_main_thread: Callable[[Callable[[], None]], object] = lambda _: None
@@ -91,6 +93,11 @@ class LoopPool:
     def is_claiming(self) -> bool:
         return any(each.claim_id for each in self.processes)
 
+    @property
+    def has_demand(self) -> bool:
+        """Whether a process may still claim runs for the messages and lines that it has received."""
+        return any(each.submitted > each.settled and not each.has_ended for each in self.processes)
+
     def submit(self, headers: dict[str, Any], queue: str, body: str) -> None:
         """Give a message to the process with the least work. Called on the main thread.
 
@@ -103,6 +110,8 @@ class LoopPool:
 
     def _provide(self, kind: Kind) -> list[LoopProcess]:
         """Return the processes for new runs of a kind. Fork one if that is useful. Called on the main thread."""
+        if self.is_draining:
+            return []
         usable = self.usable(kind)
         if kind == Kind.COMMANDS and not usable:
             self._fork(kind)
@@ -182,7 +191,7 @@ class LoopPool:
             each.watch()
             if each.is_damaged:
                 self._spend(each)
-            if each.is_spent:
+            if each.is_spent or self.is_draining:
                 each.retire(0)
             elif each.kind != Kind.ASYNC or each in self.usable(Kind.ASYNC)[self.min_size :]:
                 each.retire(settings.load().PUNCTUAL_AUTOSCALE_COOLDOWN)
@@ -197,7 +206,14 @@ class LoopPool:
         return self.min_size - self._count_async()
 
     def drain(self) -> None:
-        """Claim no further runs."""
+        """Claim no further runs, and end each process after its last one."""
+        self.is_draining = True
+        self.min_size = 0
+        for each in self.processes:
+            each.drain()
+
+    def begin_to_stop(self) -> None:
+        """Claim no further runs, and start the grace period."""
         self.is_stopping = True
         self.stop_at = time.monotonic() + settings.load().PUNCTUAL_SHUTDOWN_GRACE
         for each in self.processes:

@@ -25,10 +25,14 @@ from workers.attempt.task_class import TargetTask
 from workers.event_loop import places
 from workers.event_loop.pool import loops
 from workers.node import declared_options, readiness
+from workers.node.drain import drain
 from workers.pool import requests, sizing
 
 TARGETS_INTERVAL = 15
 """Seconds between two announcements of this worker's targets; see queries.TARGET_TTL."""
+
+broken_modules: dict[str, str] = {}
+"""The problem of each task module that this worker runs without."""
 
 TARGET_COLUMNS = (
     "queue",
@@ -61,20 +65,43 @@ def queues() -> list[str]:
     return sorted(celery_app.amqp.queues.consume_from)
 
 
-def announce_targets(targets: Iterable[Any]) -> None:
+class Targets:
+    """The regular announcement of this worker's targets."""
+
+    def __init__(self) -> None:
+        self.are_announced = False
+
+    def announce(self, worker: str) -> None:
+        if drain.has_begun:
+            return
+        # During a deploy, the description from the new code must not be overwritten by that from the old code.
+        announce_targets(tuple(celery_app.tasks.values()), describes=not self.are_announced or _is_youngest(worker))
+        self.are_announced = True
+
+
+own_targets = Targets()
+
+
+def _is_youngest(worker: str) -> bool:
+    with db.lookups() as session:
+        names = [node.name for node in nodes.accepting_workers(session, db.now(session))]
+    return worker not in names[:-1]
+
+
+def announce_targets(targets: Iterable[Any], *, describes: bool = True) -> None:
     """Announce this worker's targets. Celery's own tasks and Punctual's internal ones are not offered to clients."""
     rows = [_target_row(task) for task in targets if not task.name.startswith(("celery.", messages.SYSTEM_PREFIX))]
     with db.lookups() as session:
-        store_targets(session, rows)
+        store_targets(session, rows, describes=describes)
 
 
-def store_targets(session: Session, rows: Iterable[dict[str, Any]]) -> None:
-    """Store the targets that a worker offers now."""
+def store_targets(session: Session, rows: Iterable[dict[str, Any]], *, describes: bool = True) -> None:
+    """Store the targets that a worker offers now. Without `describes`, known targets keep their description."""
     timestamp = {"last_seen_at": db.now(session)}
     # in the same order in every worker, because two that announce at the same time could deadlock otherwise
     ordered_rows = [outcomes.clean_value(row) | timestamp for row in sorted(rows, key=lambda row: row["name"])]
     statement = insert(Target)
-    new_values = {name: statement.excluded[name] for name in TARGET_COLUMNS}
+    new_values = {name: statement.excluded[name] for name in (TARGET_COLUMNS if describes else timestamp)}
     if ordered_rows:
         session.execute(statement.on_conflict_do_update(index_elements=["name"], set_=new_values), ordered_rows)
 
@@ -106,6 +133,9 @@ def _details(consumer: Any) -> dict[str, Any]:
         shortages.note(Capacity.POOL, bottlenecks.MAXIMUM)
     autoscaler = getattr(consumer.controller, "autoscaler", None)
     return {
+        **({"broken_modules": broken_modules} if broken_modules else {}),
+        "is_starting": not own_targets.are_announced,
+        "draining": drain.starts_no_runs,
         "queues": queues(),
         "processes": processes,
         "event_loops": loops.size,

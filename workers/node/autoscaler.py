@@ -148,6 +148,11 @@ class Autoscaler(autoscale.Autoscaler):  # type: ignore[misc]
             self.min_concurrency = self.policy.min_processes = min
         return self.max_concurrency, self.min_concurrency
 
+    def release_idle_processes(self) -> None:
+        """End idle processes without a cooldown from now on, because no run will need them."""
+        self.min_concurrency = self.policy.min_processes = 1
+        self.policy.cooldown = TIMEOUT_SECONDS
+
     @staticmethod
     def _size_for_full_processors(*, is_computing: bool = False) -> int:
         """Return one process for each processor, and one for each long run.

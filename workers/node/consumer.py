@@ -155,6 +155,8 @@ class RunConsumer(Consumer):  # type: ignore[misc]
 
     def add_task_queue(self, queue: str, *args: Any, **kwargs: Any) -> None:
         """Called by Celery for `control add_consumer`."""
+        if intake.is_draining:
+            raise ValueError("this worker is draining")
         super().add_task_queue(self.app.amqp.queues[queue].name, *args, **kwargs)
         self._update_async_queues()
 
@@ -162,6 +164,12 @@ class RunConsumer(Consumer):  # type: ignore[misc]
         """Called by Celery for `control cancel_consumer`."""
         super().cancel_task_queue(queue)
         self._update_async_queues()
+
+    def cancel_all_queues(self) -> None:
+        """Consume nothing from now on, also after a reconnection. The sweep and the status follow the same list."""
+        self.unavailable.clear()
+        for name in tuple(self.app.amqp.queues.consume_from):
+            ignore_errors(self, self.cancel_task_queue, name)
 
     def _update_async_queues(self) -> None:
         if self.async_runs is not None:
@@ -251,7 +259,7 @@ class RunConsumer(Consumer):  # type: ignore[misc]
             ignore_errors(self, self.task_consumer.cancel)
         if self.async_runs is not None:
             self.async_runs.stop(self)
-        loops.drain()
+        loops.begin_to_stop()
         pool_internals.wait_for_acknowledgements(self.pool._pool)  # noqa: SLF001
         self.handover.close()
         for request in shutdown.begin(self.pool._pool):  # noqa: SLF001

@@ -8,7 +8,6 @@ from functools import partial
 from typing import Any
 
 from app import db
-from app.broker.celery_app import celery_app
 from app.runs import attempts
 from app.telemetry import logs
 from workers.event_loop.pool import loops
@@ -53,7 +52,7 @@ def routines(consumer: Any) -> list[Routine]:
         Routine("forgotten attempts", 2, heartbeat.ForgottenAttempts(worker).check),
         Routine("sweep", 0, consumer.sweeper.step, has_connection=True),
         Routine("durations", 0.5, lambda: durations.store(durations.collect())),
-        Routine("targets", announcements.TARGETS_INTERVAL, _announce_targets),
+        Routine("targets", announcements.TARGETS_INTERVAL, partial(announcements.own_targets.announce, worker)),
         Routine("status", 1, partial(announcements.announce_worker, consumer, time.monotonic())),
     ]
 
@@ -62,7 +61,3 @@ def _supervise() -> None:
     """Kill processes that hang or ignore an interruption. This must work without PostgreSQL."""
     loops.watch()
     interruptions.apply({})
-
-
-def _announce_targets() -> None:
-    announcements.announce_targets(tuple(celery_app.tasks.values()))

@@ -6,6 +6,7 @@ from typing import Any
 from celery.worker import state
 
 from workers.event_loop.pool import loops
+from workers.node.drain import drain
 from workers.pool.intake import intake
 
 BUSY_INTERVAL = 0.1
@@ -24,7 +25,7 @@ Celery searches when the pipe of a process closes, which is often a moment too e
 
 
 class ProcessChecks:
-    """Replaces dead pool processes, and calls the autoscaler."""
+    """Replaces dead pool processes, drains the worker on request, and calls the autoscaler."""
 
     def __init__(self, consumer: Any) -> None:
         self.consumer = consumer
@@ -48,9 +49,10 @@ class ProcessChecks:
 
     def _check(self) -> None:
         now = time.monotonic()
-        if state.reserved_requests or loops.is_busy or intake.backlog:
+        if state.reserved_requests or loops.is_busy or intake.backlog or drain.is_requested:
             self.busy_at = now
         self.start()  # first, so that an error in this check does not end all checks
+        drain.step(self.consumer)
         if now >= self.searched_at + SEARCH_INTERVAL:
             self.searched_at = now
             self.consumer.pool.maintain_pool()

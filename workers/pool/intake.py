@@ -18,7 +18,7 @@ class Intake:
         self.count_processes: Callable[[], int] = lambda: 0
         """Returns the pool processes that accept work. There are none while the worker reconnects or stops."""
         self.messages: deque[Any] = deque()
-        """Messages with unclaimed runs. Only the thread of the sweep removes them, and `close`."""
+        """Messages with unclaimed runs. Only the thread of the sweep removes them, until the worker drains or stops."""
         self.calls: deque[Any] = deque()
         """Ordinary Celery calls, which need no claim."""
         self.backlog = 0
@@ -26,6 +26,7 @@ class Intake:
         self.backlog_targets: set[str] = set()
         self.can_claim = True
         """Whether PostgreSQL has answered the last statement."""
+        self.is_draining = False
         self.is_turn_of_calls = True
         self.reserved = 0
         """The processes for the claim that is in flight, and for jobs that the main thread has not started yet."""
@@ -58,7 +59,7 @@ class Intake:
     def reserve(self, wanted: int) -> int:
         """Keep up to so many free processes for a claim. Return their number, and call `place` for them later."""
         with self.lock:
-            places = min(wanted, self.free())
+            places = 0 if self.is_draining else min(wanted, self.free())
             self.reserved += places
             self.is_turn_of_calls |= places > 0
             return places
@@ -72,6 +73,8 @@ class Intake:
     def next_call(self) -> Any:
         """Return an ordinary call that may start now, or None. Calls and runs take turns if both wait."""
         with self.lock:
+            if self.is_draining:
+                return None
             if not (self.calls and (self.is_turn_of_calls or not self.waiting_runs) and self.free()):
                 return None
             self.is_turn_of_calls = False
@@ -84,6 +87,19 @@ class Intake:
             taken = [request for request in tuple(self.messages) if is_wanted(request)]
             for request in taken:
                 self.messages.remove(request)
+            return taken
+
+    def drain(self) -> None:
+        """Give no process to further runs and calls. A claim that is in flight keeps its processes."""
+        with self.lock:
+            self.is_draining = True
+
+    def take_waiting(self) -> list[Any]:
+        """Remove and return all messages and calls."""
+        with self.lock:
+            taken = [*self.messages, *self.calls]
+            self.messages.clear()
+            self.calls.clear()
             return taken
 
     def close(self) -> None:

@@ -109,6 +109,11 @@ class PoolRequest(RunRequest):
             return None
         return self.job.batch.messages[progress.started_position].reference, progress.started_at
 
+    @property
+    def has_unstarted_runs(self) -> bool:
+        progress = self._read()
+        return progress is None or not (self.is_settled or progress.started_position == len(self.job.references) - 1)
+
     def requeue_behind_slow_run(self) -> None:
         """If the current run hangs, requeue the runs after it."""
         now = time.monotonic()

@@ -223,3 +223,11 @@ def test_valid_values_are_accepted(database, client):
     ]
     answer = client.post(f"{URL}/bulk", json={"items": items})
     assert answer.status_code == 201, answer.json
+
+
+def test_an_older_worker_keeps_a_target_available_without_restoring_its_old_description(client, age):
+    announcements.announce_targets([charge_anew])
+    age("billing.charge", 600)
+    announcements.announce_targets([charge], describes=False)
+    assert "cents" in listed(client)["signature"]
+    assert listed(client)["available"]

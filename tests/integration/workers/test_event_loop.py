@@ -254,7 +254,7 @@ def test_runs_that_wait_for_a_free_place_survive_their_process(start, loops, hos
 @pytest.mark.parametrize("is_in_flight", [True, False], ids=["in flight", "unanswered"])
 def test_a_claim_whose_runs_a_killed_process_has_not_reported_costs_no_attempt(loops, create, postbox, is_in_flight):
     [process] = loops.processes
-    loops.drain()
+    loops.begin_to_stop()
     fire(postbox.publish, [create(schedule={"type": "now"}).id])
     [message] = postbox.sent
     claim_id = str(message.id)

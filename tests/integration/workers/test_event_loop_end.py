@@ -40,7 +40,7 @@ def test_a_stopping_worker_requeues_what_does_not_end_within_the_grace_period(st
     short, long = start({"seconds": 0.2}, {"seconds": 30})
     poll(lambda: read(long).state == "running")
     configure(PUNCTUAL_SHUTDOWN_GRACE="3")  # enough for the short run on a busy machine
-    loops.drain()
+    loops.begin_to_stop()
     loops.stop()
     assert read(short).state == "succeeded"
     assert read(long).state == "retrying"

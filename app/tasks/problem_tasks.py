@@ -1,0 +1,42 @@
+"""Incidents about problems that belong to no task of a user.
+
+Each belongs to a system task, which is paused for as long as the problem lasts. So the incident is shown, notified and
+closed like that of any other paused task.
+"""
+
+from collections.abc import Mapping
+from datetime import datetime
+
+from sqlalchemy import select, update
+from sqlalchemy.orm import Session
+
+from app import models
+from app.enums import IncidentKind, TaskState
+from app.models import Task
+from app.monitoring import incidents
+from app.tasks import system_tasks
+
+
+def update_all(session: Session, now: datetime, reasons: Mapping[str, str], *, target: str, description: str) -> int:
+    """Pause the system task of each name in `reasons`, and end the pauses of the target's other tasks.
+
+    Return the number of changes.
+    """
+    is_ours = models.is_system(Task) & (Task.target == target) & (Task.state != TaskState.DELETED)
+    noted = dict(session.execute(select(Task.name, Task.note).where(is_ours)).all())
+    changes = 0
+    for name in sorted(reasons.keys() | noted.keys()):  # sorted, so that two beats cannot deadlock
+        reason = reasons.get(name)
+        if reason == noted.get(name):
+            continue
+        fields = {"description": description, "target": target, "schedule": {"type": "now"}}
+        task_id = system_tasks.register(session, now, name, has_slots=False, **fields)  # type: ignore[arg-type]
+        state = TaskState.PAUSED if reason else TaskState.COMPLETED
+        statement = update(Task).where(Task.id == task_id, Task.note.is_distinct_from(reason))
+        statement = statement.values(state=state, note=reason, auto_pause_reason=reason, updated_at=now)
+        if session.scalar(statement.returning(Task.id)) is None:  # another beat was first
+            continue
+        changes += 1
+        if reason:
+            incidents.report(session, IncidentKind.PAUSED, [incidents.Problem(task_id=task_id, note=reason)])
+    return changes
