@@ -14,6 +14,7 @@ from app.arguments import placeholders
 from app.enums import Health, RunState
 from app.messages import COMMAND
 from app.models import Task, TaskLike
+from app.settings import load as load_settings
 from punctual import CurrentRun
 from web.ui import filters, rendering
 from web.ui.fields.calls import REQUEST, REQUEST_TIMEOUT
@@ -164,10 +165,20 @@ def _failure(task: Task) -> str:
     sentences = [
         f"{task.max_attempts} attempts, {waits}." if task.max_attempts > 1 else "No retry.",
         f"It must {duty} within {filters.duration(time_limit(task))}.",
-        task.max_lost is not None and f"{filters.count(task.max_lost, 'repeat')} after a crash.",
+        _interruption(task),
         task.pause_after_failures and f"Pauses after {filters.count(task.pause_after_failures, 'failure')} in a row.",
     ]
     return " ".join(each for each in sentences if each)
+
+
+def _interruption(task: Task) -> str:
+    if task.max_lost is None:
+        if load_settings().external_queue(task.target):  # it depends on whether the app is connected
+            return ""
+        return "After a crash or a server stop, a run may start again, unless “Repeats after a crash” is 0."
+    if task.max_lost == 0:
+        return "A crash or a server stop counts as a failed attempt."
+    return f"{filters.count(task.max_lost, 'repeat')} after a crash. After a server stop, a run starts again."
 
 
 def _notify(notify: Mapping[str, Any] | None, default_contacts: Sequence[str]) -> Setting:
