@@ -3,6 +3,8 @@
 import base64
 import re
 import shlex
+import subprocess
+import threading
 from pathlib import Path
 
 import jsonschema
@@ -43,6 +45,27 @@ OPERATORS_SECRETS = {
     "punctual-rabbitmq-erlang-cookie",
 }
 PLACEHOLDER = re.compile(r"\$\{(\w+):-([^}]*)\}")
+
+
+def test_the_component_drain_signals_the_worker_and_waits_for_its_end(tmp_path):
+    file = copy_overlay("small", tmp_path, gateway=False) / "kustomization.yaml"
+    file.write_text(file.read_text() + "components: [../../drain]\n")
+    pods = {each["metadata"]["name"]: each for each in build(file.parent) if each["kind"] == "Deployment"}
+    pod = pods["punctual-worker"]["spec"]["template"]["spec"]
+    [worker] = pod["containers"]
+    assert pod["terminationGracePeriodSeconds"] > 24 * 3600
+    pid_file, done = tmp_path / "pid", tmp_path / "done"
+    *shell, hook = worker["lifecycle"]["preStop"]["exec"]["command"]
+    hook = hook.replace(worker["args"][0].removeprefix("--pidfile="), str(pid_file))
+    script = f"trap 'sleep 0.3; touch {done}; exit' USR2; echo $$ >{pid_file}; echo; while :; do sleep 0.1; done"
+    with subprocess.Popen(["sh", "-c", script], stdout=subprocess.PIPE) as process:
+        process.stdout.readline()
+        threading.Thread(target=process.wait).start()
+        try:
+            subprocess.run([*shell, hook], check=True, timeout=60)
+        finally:
+            process.kill()
+    assert done.exists()
 
 
 def test_the_gateway_api_replaces_ingress_nginx_and_hides_the_metrics(tmp_path):
