@@ -17,6 +17,8 @@ ROOT = Path(__file__).resolve().parent.parent  # `deploy.locations` is not on th
 
 MODULES = {
     "server": "deploy.local_server",
+    "reload": "deploy.reload.command",
+    "stop-orphans": "deploy.local.orphans",
     "backup": "deploy.backup",
     "restore": "deploy.restore",
     "config": "deploy.config",

@@ -13,41 +13,46 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Collection, Mapping
-from contextlib import nullcontext, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
 from app.notifications import channel_urls
-from app.settings import PREFERRED_NAMES, PUBLIC_URL_PATTERN, Settings, read_setting, without_task_secrets
+from app.settings import without_task_secrets
 from deploy import embedded_stores, launcher, locations, upgrade
-from deploy.local import data_folder, forks, missing_targets, settings_file, start_report, stopping, supervisor
+from deploy.local import (
+    configuration,
+    control,
+    data_folder,
+    forks,
+    missing_targets,
+    module_check,
+    orphans,
+    settings_file,
+    start_report,
+    stopping,
+    supervisor,
+)
 from deploy.local import shards as local_shards
 from deploy.local.address import ServerAddress
+from deploy.local.configuration import Configuration
+from deploy.local.processes import COMMANDS, Processes, shell
 from deploy.local.supervisor import StartError, SupervisedProcess
 from deploy.locations import ROOT
+from deploy.reload.takeover import READY_TIMEOUT, Reloader
+from deploy.reload.watching import Watcher
 from deploy.service import accounts, notifications
-
-PROCESS_COUNTS = {"web": 1, "beat": 2, "worker": 1, "flower": 1}
-SERVICE_DEFAULTS = {
-    "PUNCTUAL_SERVER_BEATS": "1",  # a beat that ends is restarted within seconds
-    "PUNCTUAL_SERVER_FLOWER": "off",
-    "PUNCTUAL_WEB_PROCESSES": "1",
-    "PUNCTUAL_WORKER_MIN_PROCESSES": "1",
-}
-"""Settings that save memory on a small machine."""
 
 SERVICE_POSTGRESQL = {"shared_buffers": "32MB"}
 """PostgreSQL never returns this memory. The system caches the same pages, and frees them when it must."""
 
 LOG_CHECK_INTERVAL = 60.0
-READY_TIMEOUT = 300.0
-"""Seconds in which the processes must be ready. The first start on a small, busy machine also compiles all modules."""
+BUSY_INTERVAL = 0.2
+"""Seconds between two checks for changed files, and for the end of old processes."""
 
 READY_TARGET = "debug.echo"
 """A target that every worker offers. Once it is listed, a worker is ready."""
-
-WILDCARD_ADDRESSES = {"0.0.0.0": "127.0.0.1", "::": "::1", "": "127.0.0.1"}  # noqa: S104 - addresses to connect to
 
 read = launcher.read_procfile
 
@@ -61,6 +66,8 @@ class Mode:
     """Whether this process may load the code for the others, which replaces its environment."""
     shards: int | None = None
     """The number of shards to split the embedded database into. None keeps the present ones."""
+    watches: bool = False
+    """Whether to reload when a task module or the settings change."""
 
 
 def serve(
@@ -74,68 +81,92 @@ def serve(
     """Run everything until KeyboardInterrupt. May raise StartError."""
     mode = mode or Mode()
     manager = notifications.Manager.take_from_environment()
-    for name in settings_file.load(data):
-        supervisor.print_event("note:", f"{name} in {settings_file.path(data)} is ignored: the environment sets it")
+    forks.restore_environment()
+    inherited = dict(os.environ)
+    settings_file.load(data)
     start_report.step("starting the databases")
-    with embedded_stores.stores(data, yes=yes, postgresql=SERVICE_POSTGRESQL if mode.is_service else None) as urls:
+    postgresql = SERVICE_POSTGRESQL if mode.is_service else None
+    with embedded_stores.stores(data, yes=yes, postgresql=postgresql) as store_urls, ExitStack() as stack:
+        if mode.may_fork:
+            stack.enter_context(orphans.guard())
         settings_file.create(data)
         start_report.foreign_files(data)
         # from the previous start; a running server holds the lock
         (data / data_folder.CLIENT_SETTINGS).unlink(missing_ok=True)
-        env = environment(data.resolve(), urls)
-        env |= local_shards.setting(urls, env, mode.shards)
-        if mode.is_service:
-            env |= {name: value for name, value in SERVICE_DEFAULTS.items() if not embedded_stores.is_set(name, env)}
-        address = _server_address(env)
-        env |= default_public_url(_settings(env), address)
-        start_report.services(data, env, urls)
-        processes = _prepare(data, _commands(procfile), env, mode)
-        targets = None
-        if procfile is None:
-            targets = missing_targets.Check.begin(_settings(env), is_shared="DATABASE_URL" not in urls)
+        env = configuration.environment(data.resolve(), store_urls)
+        urls = store_urls | local_shards.setting(store_urls, env, mode.shards)
+        sources = configuration.Sources(
+            data=data.resolve(), inherited=inherited, embedded_urls=urls, is_service=mode.is_service
+        )
+        processes = Processes(_commands(procfile), data / data_folder.LOGS)
+        reloader = Reloader(sources, sources.read(), processes)
+        watcher = None
+        if mode.watches:
+            watcher = Watcher(data)
+            stack.callback(watcher.stop)
+            reloader.on_check = watcher.add
+        requests = control.Requests()
         try:
-            for process in processes:
-                _start(process, mode)
-            _wait_until_ready(address, processes, targets)
-            _write_client_settings(data, address, env)
-            announce(address)
-            manager.report_ready()
-            while True:
-                time.sleep(LOG_CHECK_INTERVAL)
-                data_folder.rotate_logs(data)
+            with requests.listen(data):
+                _start(reloader, urls, mode, has_own_commands=procfile is None)
+                announce(reloader.config.address)
+                manager.report_ready()
+                _supervise(reloader, requests, watcher)
         except supervisor.Stopped as stop:
             supervisor.print_event("stopping,", f"because {stop}")
             raise
         finally:
-            manager.report_stopping(_settings(env).PUNCTUAL_SHUTDOWN_GRACE)
-            stopping.stop(processes, address, _settings(env), is_service=mode.is_service)
+            config = reloader.config
+            manager.report_stopping(config.settings.PUNCTUAL_SHUTDOWN_GRACE)
+            processes.close_port()
+            if processes.all:
+                stopping.stop(processes.all, config.address, config.settings, is_service=mode.is_service)
 
 
-def _prepare(data: Path, commands: Mapping[str, str], env: Mapping[str, str], mode: Mode) -> list[SupervisedProcess]:
-    """Check the settings, migrate the database, and return the processes to start."""
-    _check_task_modules(env)
-    for warning in channel_urls.warnings(_settings(env).PUNCTUAL_CHANNEL_NAME):
+def _start(reloader: Reloader, urls: Mapping[str, str], mode: Mode, *, has_own_commands: bool) -> None:
+    """Check the settings, migrate the database, and start the processes."""
+    sources, config, processes = reloader.sources, reloader.config, reloader.processes
+    for note in sources.notes():
+        supervisor.print_event("note:", note)
+    configuration.check_ports(config.settings)
+    start_report.services(sources.data, config.env, urls)
+    reloader.on_check(_check_task_modules(config))
+    for warning in channel_urls.warnings(config.settings.PUNCTUAL_CHANNEL_NAME):
         supervisor.print_event("warning:", warning)
-    logs = data / data_folder.LOGS
-    for shard, url in enumerate(_settings(env).database_urls):
+    _prepare_database(sources.data, config, processes)
+    if has_own_commands and launcher.is_python("web"):
+        processes.open_port(config)
+    programs = processes.programs(config)
+    start_report.processes([program.name for program in programs], processes.logs)
+    if mode.may_fork:
+        processes.code = forks.load_code(without_task_secrets(config.env))
+    targets = missing_targets.Check.begin(config.settings, is_shared=sources.is_shared) if has_own_commands else None
+    for program in programs:
+        processes.start(program)
+    _wait_until_ready(config.address, processes.all, targets)
+    config.write_client_settings(sources.data)
+
+
+def _prepare_database(data: Path, config: Configuration, processes: Processes) -> None:
+    for shard, url in enumerate(config.settings.database_urls):
         upgrade.back_up_if_outdated(url.get_secret_value(), data, start_report.step, shard)
     start_report.step("migrating the database")
-    migrate(commands["release"], without_task_secrets(env), Path.cwd(), log=data_folder.start_log(logs / "release.log"))
-    local_shards.split(data, env)
-    programs = _programs(commands, env, logs)
-    start_report.step(f"starting {', '.join(program.name for program in programs)}; their logs are in {logs}")
-    if mode.may_fork:
-        forks.load_code(without_task_secrets(env))
-    return [SupervisedProcess(program, supervisor.print_event) for program in programs]
+    log = data_folder.start_log(processes.logs / "release.log")
+    migrate(processes.lines["release"], without_task_secrets(config.env), Path.cwd(), log=log)
+    local_shards.split(data, config.env)
 
 
-def _start(process: SupervisedProcess, mode: Mode) -> None:
-    command = process.program.name.partition(".")[0]
-    # the loaded code has the queues of the first shard
-    if mode.may_fork and launcher.is_python(command) and "PUNCTUAL_SHARD" not in process.program.env:
-        process.start(partial(forks.start, command))
-    else:
-        process.start()
+def _supervise(reloader: Reloader, requests: control.Requests, watcher: Watcher | None) -> None:
+    """Reload on request and rotate the logs, until a signal raises."""
+    rotate_at = time.monotonic() + LOG_CHECK_INTERVAL
+    while True:
+        is_requested = requests.wait(BUSY_INTERVAL if watcher or reloader.has_old_processes else LOG_CHECK_INTERVAL)
+        if (watcher and watcher.take_change()) or is_requested:
+            reloader.reload(requests)
+        reloader.clean_up()
+        if time.monotonic() >= rotate_at:
+            rotate_at = time.monotonic() + LOG_CHECK_INTERVAL
+            data_folder.rotate_logs(reloader.sources.data)
 
 
 def _wait_until_ready(
@@ -158,78 +189,19 @@ def _commands(procfile: Path | None) -> dict[str, str]:
     """Return the command of each kind of process. The lines of our Procfile work only in its own folder."""
     if procfile or Path.cwd() == ROOT:
         return read(procfile or ROOT / "Procfile")
-    return {name: shlex.join(launcher.argv(name)) for name in ("release", *PROCESS_COUNTS)}
+    return {name: shlex.join(launcher.argv(name)) for name in ("release", *COMMANDS)}
 
 
-def _check_task_modules(env: Mapping[str, str]) -> None:
+def _check_task_modules(config: Configuration) -> module_check.Result:
     """Show problems of the user's modules here, because the worker would write them only to its log."""
-    if _settings(env).PUNCTUAL_TASK_MODULES and subprocess.call(launcher.argv("check-modules"), env=env):
-        sys.exit(1)  # the check has printed the reason
-
-
-def _write_client_settings(data: Path, address: ServerAddress, env: Mapping[str, str]) -> None:
-    # not BROKER_URL, because Celery's command would prefer it to the broker that an app names in its code
-    broker = {"PUNCTUAL_BROKER_URL": read_setting("BROKER_URL", env) or ""}
-    client = {"PUNCTUAL_URL": address.api, "PUNCTUAL_KEY": address.admin_key} | broker
-    lines = [f"export {name}={shlex.quote(value)}\n" for name, value in client.items()]
-    supervisor.write_private_file(data / data_folder.CLIENT_SETTINGS, "".join(lines))
-
-
-def environment(data: Path, urls: Mapping[str, str]) -> dict[str, str]:
-    """Return the settings of all processes, with generated values for missing ones. May raise StartError."""
-    env = dict(os.environ) | dict(urls)
-    env |= {PREFERRED_NAMES[name]: url for name, url in urls.items() if name in PREFERRED_NAMES}
-    env |= {"PATH": f"{Path(sys.executable).parent}{os.pathsep}{env.get('PATH', os.defpath)}"}
-    env |= {supervisor.DATA_VARIABLE: str(data), "PYTHONUNBUFFERED": "1"}
-    generators: dict[str, Callable[[], str]] = {
-        "SECRET_KEY": lambda: supervisor.stored_secret(data / "secret_key"),
-        "PUNCTUAL_ADMIN_KEY": lambda: supervisor.stored_secret(data / "admin_key"),
-        "FLOWER_BASIC_AUTH": lambda: f"admin:{supervisor.stored_secret(data / 'flower_password')}",
-        "LOG_FORMAT": lambda: "console",
-        "PUNCTUAL_ASYNC_MIN_PROCESSES": lambda: "1",
-        "PORT": lambda: str(supervisor.free_port(_settings(env).HOST, 8000)),
-        "FLOWER_PORT": lambda: str(supervisor.free_port(_settings(env).HOST, 5555)),
-    }
-    for name, make in generators.items():
-        if not embedded_stores.is_set(name, env):
-            env[name] = make()
-    return env
-
-
-def _settings(env: Mapping[str, str]) -> Settings:
-    try:
-        return Settings.read(env)
-    except ValueError as exc:
-        raise StartError(str(exc)) from None  # the chain could show a secret
-
-
-def _server_address(env: Mapping[str, str]) -> ServerAddress:
-    settings = _settings(env)
-    assert settings.PUNCTUAL_ADMIN_KEY is not None
-    ports = {"PORT": settings.PORT}
-    if settings.PUNCTUAL_SERVER_FLOWER:
-        ports["FLOWER_PORT"] = settings.FLOWER_PORT
-    for name, port in ports.items():
-        if supervisor.free_port(settings.HOST, port) != port:
-            raise StartError(f"{name}: port {port} of {settings.HOST} is in use. Omit {name} to use a free port.")
-    return ServerAddress(
-        host=WILDCARD_ADDRESSES.get(settings.HOST, settings.HOST),
-        port=settings.PORT,
-        flower_port=settings.FLOWER_PORT,
-        admin_key=settings.PUNCTUAL_ADMIN_KEY.get_secret_value(),
-        flower_login=env["FLOWER_BASIC_AUTH"] if settings.PUNCTUAL_SERVER_FLOWER else "",
-        secret_keys=settings.secret_keys,
-    )
-
-
-def default_public_url(settings: Settings, address: ServerAddress) -> dict[str, str]:
-    """Return the setting that makes notifications link to this server, unless the operator must choose the address.
-
-    The sign-in needs the address that is registered at its provider, so it must keep reporting a missing setting.
-    """
-    if settings.PUNCTUAL_PUBLIC_URL or settings.PUNCTUAL_OIDC_ISSUER or not PUBLIC_URL_PATTERN.fullmatch(address.page):
-        return {}
-    return {"PUNCTUAL_PUBLIC_URL": address.page}
+    modules = module_check.run(config.env)
+    if modules.problems and not config.settings.PUNCTUAL_SKIP_BROKEN_MODULES:
+        sys.exit(modules.output.rstrip() or f"punctual: {modules.problems[0]}")
+    for problem in modules.problems:
+        supervisor.print_event("warning:", f"{problem} Its tasks wait. Correct it, and run `punctual reload`.")
+    for warning in modules.warnings:
+        supervisor.print_event("warning:", warning)
+    return modules
 
 
 def migrate(line: str, env: Mapping[str, str], root: Path = ROOT, log: Path | None = None) -> None:
@@ -240,36 +212,6 @@ def migrate(line: str, env: Mapping[str, str], root: Path = ROOT, log: Path | No
         )
     if result.returncode:
         raise StartError(f"the migration failed with code {result.returncode}; see {log or 'its output above'}")
-
-
-def _programs(lines: Mapping[str, str], env: Mapping[str, str], logs: Path) -> list[supervisor.Program]:
-    settings = _settings(env)
-    counts = PROCESS_COUNTS | {"beat": settings.PUNCTUAL_SERVER_BEATS, "flower": int(settings.PUNCTUAL_SERVER_FLOWER)}
-
-    def program(command: str, name: str, own_env: Mapping[str, str]) -> supervisor.Program:
-        return supervisor.Program(
-            name=name,
-            argv=shell(lines[command]),
-            cwd=Path.cwd(),
-            env=own_env if command == "worker" else without_task_secrets(own_env),
-            log=data_folder.start_log(logs / f"{name}.log"),
-        )
-
-    numbered = [(command, number) for command, count in counts.items() for number in range(1, count + 1)]
-    programs = [program(command, f"{command}.{number}", env) for command, number in numbered]
-    for shard in range(1, len(settings.database_urls)):
-        for command, number in numbered:
-            if command in {"beat", "worker"}:
-                programs.append(
-                    program(command, f"{command}.{number}.shard{shard}", {**env, "PUNCTUAL_SHARD": str(shard)})
-                )
-    return programs
-
-
-def shell(line: str) -> list[str]:
-    """Return a command of the Procfile as arguments."""
-    # `exec`, because signals must reach the process and not a shell around it
-    return ["/bin/sh", "-c", f"exec {line}"]
 
 
 def is_ready(address: ServerAddress, report_unavailable: Callable[[str], None] = lambda _: None) -> bool:
@@ -296,9 +238,14 @@ def main() -> int:
         help="run for a service manager: one beat, no Flower, no secrets in the output",
     )
     parser.add_argument("--shards", type=int, metavar="N", help="split the embedded database into N, to try shards")
+    parser.add_argument("--watch", action="store_true", help="reload when a task module or the settings change")
     options = parser.parse_args()
-    announce = start_report.service_ready if options.service else start_report.ready
-    mode = Mode(is_service=options.service, may_fork=options.procfile is None, shards=options.shards)
+    if options.watch and options.procfile:
+        parser.error("--watch cannot reload the commands of --procfile")
+    announce = start_report.service_ready if options.service else partial(start_report.ready, options.data)
+    mode = Mode(
+        is_service=options.service, may_fork=options.procfile is None, shards=options.shards, watches=options.watch
+    )
     supervisor.interrupt_on_signal()
     try:
         accounts.leave_root(options.data)

@@ -5,21 +5,22 @@ import json
 import logging
 import os
 import re
-import subprocess
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
+from contextlib import chdir, suppress
 from dataclasses import asdict
 from pathlib import Path
 
+import psutil
 import psycopg
 
 from app import clock
 from app.settings import Settings
-from deploy import embedded_stores, launcher, locations
+from deploy import embedded_stores, locations
 from deploy.doctor import machine
 from deploy.doctor.findings import Finding, Level, ok, problem, skipped, warning
-from deploy.local import data_folder, embedded_postgres, settings_file, supervisor
+from deploy.local import data_folder, embedded_postgres, module_check, settings_file, supervisor
 from deploy.local.supervisor import StartError
+from deploy.reload import command as reload_command
 from deploy.service import accounts, units
 
 CLIENT_ADDRESS = re.compile(r"PUNCTUAL_URL='?http://\[?(?P<host>[^/\]]+)\]?:(?P<port>\d+)/")
@@ -105,13 +106,26 @@ def _running_server(data: Path, logs: str) -> Iterator[Finding]:
     if found is None:
         yield problem("server", "is still starting, or a backup or restore uses its data", f"Wait, or check {logs}.")
         return
-    started = (data / data_folder.CLIENT_SETTINGS).stat().st_mtime
-    restart = " with `systemctl restart punctual`" if units.service_of(data) else ""
-    if settings_file.path(data).exists() and settings_file.path(data).stat().st_mtime > started:
-        yield warning("server", "runs, but its settings have changed since its start", f"Restart it{restart}.")
+    loaded_at = (data / data_folder.CLIENT_SETTINGS).stat().st_mtime
+    remedy = "Run `punctual reload`."
+    if settings_file.path(data).exists() and settings_file.path(data).stat().st_mtime > loaded_at:
+        yield warning("server", "runs, but its settings have changed since it read them", remedy)
     else:
         yield ok("server", f"runs on {data}")
+    with chdir(_working_folder(data)):
+        modules = module_check.run(os.environ)
+    yield from _modules(modules, "run `punctual reload`")
+    if not modules.problems and (changed := modules.changed_since(loaded_at)):
+        others = f" and {len(changed) - 1} more" if changed[1:] else ""
+        yield warning("targets", f"the code on disk is newer than the running one: {changed[0]}{others}", remedy)
     yield from machine.web(found["host"], int(found["port"]), logs)
+
+
+def _working_folder(data: Path) -> Path:
+    """Return the folder in which the running server finds the task modules."""
+    with suppress(psutil.Error, OSError, ValueError):
+        return Path(psutil.Process(int((data / supervisor.LOCK).read_text(encoding="ascii"))).cwd())
+    return Path.cwd()
 
 
 def _stopped_server(data: Path, config: Settings) -> Iterator[Finding]:
@@ -127,19 +141,14 @@ def _stopped_server(data: Path, config: Settings) -> Iterator[Finding]:
     if embedded_stores.is_set("PORT", os.environ) and supervisor.free_port(config.HOST, config.PORT) != config.PORT:
         remedy = "Stop that program, or run `punctual config set PORT=…`."
         yield problem("server", f"another program uses port {config.PORT}", remedy)
-    if config.PUNCTUAL_TASK_MODULES:
-        check = subprocess.run(launcher.argv("check-modules"), capture_output=True, text=True, check=False)
-        if check.returncode:
-            reason = check.stderr.strip().rpartition("\n")[2].removeprefix("punctual: ")
-            yield problem("targets", reason, "Correct the module, or PUNCTUAL_TASK_MODULES with `punctual config`.")
+    yield from _modules(module_check.run(os.environ), "start the server")
 
 
-def _default_data() -> Path:
-    """Return the service's data folder, unless a server has used the default folder."""
-    service = units.installed()
-    if service and not os.path.lexists(locations.DATA / supervisor.LOCK):
-        return service.data
-    return locations.DATA
+def _modules(modules: module_check.Result, next_step: str) -> Iterator[Finding]:
+    for text in modules.problems:
+        yield problem(
+            "targets", f"PUNCTUAL_TASK_MODULES: {text}", f"Correct the module or the setting, and {next_step}."
+        )
 
 
 def _print(finding: Finding) -> None:
@@ -158,7 +167,7 @@ def main() -> int:
     parser.add_argument("--json", action="store_true", help="print the findings as JSON")
     options = parser.parse_args()
     logging.disable()  # the findings say the same as the warnings of failed connections
-    data = (options.data or _default_data()).resolve()
+    data = (options.data or reload_command.default_data()).resolve()
     backups = (options.backups or data / data_folder.BACKUPS).resolve()
     accounts.leave_root(data)
     if service := units.service_of(data):

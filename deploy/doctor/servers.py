@@ -11,7 +11,7 @@ from sqlalchemy import func, select, text
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
 
-from app import db, errors, models, queries, settings
+from app import db, errors, messages, models, queries, settings
 from app.broker import celery_app
 from app.db import engine, schema, shards
 from app.enums import TaskState
@@ -19,6 +19,7 @@ from app.models import Task
 from app.monitoring import clocks, nodes
 from app.notifications import channel_urls, contacts, deliveries
 from app.redis import clients
+from app.settings import formats
 from app.tasks import canary
 from deploy.doctor.findings import Finding, Level, ok, problem, warning
 from deploy.local import embedded_postgres
@@ -159,7 +160,7 @@ def _processes(session: Session, now: datetime, logs: str) -> Iterator[Finding]:
     elif not found:
         yield ok("queues", f"workers consume {', '.join(served)}")
     yield from found
-    yield from _targets(session)
+    yield from _targets(session, now)
 
 
 def _queues(session: Session, cluster: queries.Cluster, logs: str) -> Iterator[Finding]:
@@ -177,11 +178,25 @@ def _queues(session: Session, cluster: queries.Cluster, logs: str) -> Iterator[F
             yield problem("queues", f"{status.queue} has workers, but executes no runs", f"Check {logs}.")
 
 
-def _targets(session: Session) -> Iterator[Finding]:
+def _targets(session: Session, now: datetime) -> Iterator[Finding]:
+    workers = nodes.accepting_workers(session, now)
+    if not workers:  # then all targets are missing, and the finding about the queues names the cause
+        return
+    broken = sorted({name for worker in workers for name in worker.details.get("broken_modules", {})})
+    correct = "Correct the module, and run `punctual reload`."
+    for name in broken:
+        yield problem("targets", f"a worker runs without {name}, because it could not import it", correct)
     is_stranded = (Task.state == TaskState.ACTIVE, Task.target.in_(nodes.missing_targets(session)))
     query = select(Task.target, func.count()).where(*is_stranded, ~models.is_system(Task)).group_by(Task.target)
     for target, count in session.execute(query.order_by(Task.target)):
-        remedy = "Add its module with `punctual config set PUNCTUAL_TASK_MODULES=…` and restart, or pause the tasks."
+        if target == messages.COMMAND:
+            remedy = "Run `punctual config set PUNCTUAL_SHELL=on` and `punctual reload`, or pause the tasks."
+        elif formats.BUILT_IN_TARGET_PATTERN.fullmatch(target):
+            remedy = "Each worker offers it within seconds of its start. If this lasts, check the worker's log."
+        elif broken:
+            remedy = f"It may belong to {' or '.join(broken)}. {correct}"
+        else:
+            remedy = "Add its module to PUNCTUAL_TASK_MODULES and run `punctual reload`, or pause the tasks."
         yield problem("targets", f"no worker offers {target}, the target of {count} of the tasks", remedy)
 
 

@@ -21,6 +21,7 @@ LOGS = "logs"
 BACKUPS = "backups"
 CLIENT_SETTINGS = "client.env"
 SETTINGS = "settings.env"
+CONTROL = "punctual.sock"
 
 PROCESS_LOGS = tuple(f"{LOGS}/{name}.log" for name in ("release", "web.1", "beat.1", "beat.2", "worker.1", "flower.1"))
 SECRETS = ("secret_key", "admin_key", "flower_password")
@@ -28,7 +29,7 @@ COMMON_FILES = (supervisor.LOCK, CLIENT_SETTINGS, SETTINGS, *SECRETS, *PROCESS_L
 SERVER_FILES = {"database": (POSTGRESQL, "postgresql.log"), "redis": (REDIS, "redis.log", "redis_password")}
 """The files and folders of each embedded server."""
 
-OPTIONAL_FILES = (".DS_Store", ".gitignore", BACKUPS, "lost+found", "setup.lock")
+OPTIONAL_FILES = (".DS_Store", ".gitignore", BACKUPS, CONTROL, "lost+found", "setup.lock")
 """Names that cause no warning."""
 
 MAX_LOG_BYTES = 10_000_000

@@ -1,13 +1,14 @@
 """Starts the server's processes as forks of the supervisor, so that they share the memory of the code.
 
 Only the first start of a process is a fork. A restart happens on a thread, while the main thread may hold any lock, so
-it runs the command of the Procfile.
+it runs the command of the Procfile. A reload forks again, because the supervisor never loads the user's code.
 """
 
 import atexit
 import gc
 import importlib
 import os
+import re
 import signal
 import sys
 import threading
@@ -15,7 +16,9 @@ import traceback
 import warnings
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
+from types import ModuleType
 from typing import NoReturn
 
 from app import settings
@@ -49,6 +52,37 @@ List a module even if only one process needs it, because an import after the for
 """
 
 
+STORED_VARIABLE = "_PUNCTUAL_STORED"
+"""The environment variable with the names of the variables that `restart_interpreter` took from `settings.env`."""
+
+START_VARIABLES = re.compile(r"(PYTHON|LD_|DYLD_|LC_|MALLOC_|SSL_|OPENSSL_|CELERY_|KOMBU_|OTEL_).*|TZ|LANG")
+"""Variables that Python or a library reads only once."""
+
+
+@dataclass(frozen=True)
+class LoadedCode:
+    """The state of the machine when the supervisor loaded the code."""
+
+    variables: Mapping[str, str]
+    files: Mapping[str, float]
+
+    def fits(self, env: Mapping[str, str]) -> bool:
+        """Return whether a fork equals a fresh process. That is not so after `pip install` has upgraded a library."""
+        is_unchanged = all(_changed_at(file) == time for file, time in self.files.items())
+        return is_unchanged and _start_variables(env) == self.variables
+
+
+def _start_variables(env: Mapping[str, str]) -> dict[str, str]:
+    return {name: value for name, value in env.items() if START_VARIABLES.fullmatch(name)}
+
+
+def _changed_at(file: str) -> float:
+    try:
+        return Path(file).stat().st_mtime
+    except OSError:
+        return 0.0
+
+
 class ForkedProcess:
     """A fork, with the part of `subprocess.Popen` that the supervisor uses."""
 
@@ -74,13 +108,24 @@ def restart_interpreter(data: Path) -> None:
     start recognises the processes of this data folder.
     """
     marks = {supervisor.DATA_VARIABLE: str(data.resolve()), "PYTHONUNBUFFERED": "1"}
+    marks[supervisor.SERVER_VARIABLE] = str(os.getpid())
     if not marks.items() <= os.environ.items():
         stored = settings.without_task_secrets(settings_file.in_effect(data))
+        marks[STORED_VARIABLE] = " ".join(stored)
         os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], os.environ | stored | marks)  # noqa: S606
 
 
-def load_code(env: Mapping[str, str]) -> None:
-    """Import the shared modules with these settings, which this process keeps."""
+def restore_environment() -> None:
+    """Remove the stored settings that `restart_interpreter` has added, because they would hide later changes."""
+    for name in os.environ.pop(STORED_VARIABLE, "").split():
+        os.environ.pop(name, None)
+
+
+def load_code(env: Mapping[str, str]) -> LoadedCode:
+    """Import the shared modules with these settings, which this process keeps.
+
+    The modules may read only `control.RESTART_SETTINGS` at their import, because all others can differ in a fork.
+    """
     _use_environment(env)
     gc.disable()  # a collection would leave gaps, and each process that fills a gap copies the page around it
     for name in SHARED_MODULES:
@@ -88,6 +133,8 @@ def load_code(env: Mapping[str, str]) -> None:
     importlib.import_module("sqlalchemy.orm").configure_mappers()
     gc.freeze()  # later collections would write to each object
     gc.enable()
+    files = [vars(module).get("__file__") for module in tuple(sys.modules.values()) if type(module) is ModuleType]
+    return LoadedCode(_start_variables(env), {file: _changed_at(file) for file in files if file})
 
 
 def start(command: str, program: supervisor.Program, arguments: Sequence[str] = ()) -> ForkedProcess:
@@ -95,7 +142,7 @@ def start(command: str, program: supervisor.Program, arguments: Sequence[str] = 
     # A stop signal must not raise in the fork, because the supervisor's cleanup would stop the databases.
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, supervisor.STOP_SIGNALS)
     try:
-        # the other threads only wait for the end of a process
+        # the other threads only wait, for the end of a process or for a changed file
         with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
             pid = os.fork()
         if pid == 0:
@@ -133,13 +180,14 @@ def _leave_supervisor(command: str, program: supervisor.Program) -> None:
     os.setsid()
     with Path(os.devnull).open("rb") as nothing, (program.log or Path(os.devnull)).open("ab") as log:
         # Such as the lock on the data folder. They are not closed, because their objects would close them again.
-        for descriptor in _open_descriptors() - {log.fileno(), nothing.fileno()}:
+        for descriptor in _open_descriptors() - {log.fileno(), nothing.fileno(), *program.descriptors}:
             os.dup2(nothing.fileno(), descriptor, inheritable=descriptor == 0)
         os.dup2(log.fileno(), 1)
         os.dup2(log.fileno(), 2)
     with suppress(OSError):  # for `ps -e` and `top` on Linux, because all forks have the supervisor's arguments
         Path("/proc/self/comm").write_text(f"punctual-{command}", encoding="ascii")
     _use_environment(program.env)
+    importlib.invalidate_caches()  # the user's folders may have other files than at the supervisor's start
     importlib.import_module("app.telemetry.metrics").use_new_folder()
     for number in supervisor.STOP_SIGNALS:
         signal.signal(number, signal.SIG_DFL)

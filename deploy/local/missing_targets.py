@@ -5,12 +5,10 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Self
 
-import psycopg
-from sqlalchemy import make_url
-
 from app import messages, settings
 from app.monitoring import nodes
 from app.settings import Settings
+from deploy.local import database
 
 MAX_WARNINGS = 10
 
@@ -62,16 +60,8 @@ def _warning(target: str, count: int, name: str | None) -> str:
         remedy = (
             f"{settings.config_command('PUNCTUAL_TASK_MODULES=MODULE')} (for another app: PUNCTUAL_EXTERNAL_TARGETS)"
         )
-    return f"{tasks} {target}{example}, but no worker offers that target. Run {remedy}, and restart."
+    return f"{tasks} {target}{example}, but no worker offers that target. Run {remedy}, then `punctual reload`."
 
 
 def _query(config: Settings, query: str, *parameters: object) -> list[Any] | None:
-    """Return the rows, or None if the database does not answer in time."""
-    url = make_url(config.DATABASE_URL.get_secret_value())
-    options = {**url.get_dialect()().create_connect_args(url)[1], "connect_timeout": 3}
-    try:
-        with psycopg.connect(**options) as connection:
-            connection.execute("SET LOCAL statement_timeout = '5s'")
-            return connection.execute(query, parameters).fetchall()
-    except psycopg.Error:
-        return None
+    return database.query(config.DATABASE_URL, query, *parameters)

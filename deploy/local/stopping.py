@@ -18,6 +18,11 @@ from deploy.local.supervisor import SupervisedProcess
 KILL_AFTER = deadline.FORCE_AFTER + 1.0
 """Seconds from the end of the grace period until processes that have not ended by themselves are killed."""
 
+REPETITION_NOTE = (
+    "an interrupted run starts again from its beginning at the next start. To forbid that, give its task"
+    ' retry={"max_lost": 0, "max_attempts": 1}. `punctual reload` applies code and settings without interrupting runs.'
+)
+
 MAX_NAMES = 5
 MAX_RUNS = 200
 
@@ -39,18 +44,23 @@ def stop(
             process.request_stop()
     if names := _running_tasks(address, settings):
         hint = "" if is_service else " Ctrl-C again ends the wait."
-        supervisor.print_event("waiting", _waiting_text(names, settings.PUNCTUAL_SHUTDOWN_GRACE) + hint)
+        supervisor.print_event(
+            "waiting", f"up to {settings.PUNCTUAL_SHUTDOWN_GRACE:g} s for {describe_runs(names)}.{hint}"
+        )
+        supervisor.print_event("note:", REPETITION_NOTE)
         # web stays meanwhile, because runs and their clients may still call the API
         _wait(workers, grace_end, interrupts)
     for process in processes:
         process.request_stop()
     _wait(processes, grace_end, interrupts)
     if interrupts:
-        supervisor.print_event("ending", "the runs now")
+        supervisor.print_event("ending", "the runs now. They start again, unless their tasks forbid it")
         for worker in workers:
             worker.send_signal(signal.SIGQUIT)
     elif names and any(worker.is_running for worker in workers):
-        supervisor.print_event("ending", "the runs, because the grace period is over")
+        supervisor.print_event(
+            "ending", "the runs, because the grace period is over. They start again, unless their tasks forbid it"
+        )
     supervisor.stop(processes, time_limit=KILL_AFTER)
 
 
@@ -71,11 +81,12 @@ def _running_tasks(address: ServerAddress, settings: Settings) -> list[str]:
     return []
 
 
-def _waiting_text(names: Collection[str], seconds: float) -> str:
+def describe_runs(names: Collection[str]) -> str:
+    """Return the number of runs, and the names of their tasks."""
     shown = [json.dumps(name, ensure_ascii=False) for name in Counter(names)]  # a name must not control the terminal
     if len(shown) > MAX_NAMES:
         shown[MAX_NAMES:] = ["…"]
     if len(names) == 1:
-        return f"up to {seconds:g} s for 1 run: {shown[0]}."
+        return f"1 run: {shown[0]}"
     count = f"{MAX_RUNS} or more" if len(names) == MAX_RUNS else len(names)
-    return f"up to {seconds:g} s for {count} runs: {', '.join(shown)}."
+    return f"{count} runs: {', '.join(shown)}"

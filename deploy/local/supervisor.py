@@ -27,6 +27,9 @@ import psutil
 DATA_VARIABLE = "PUNCTUAL"
 """The environment variable that holds the data folder of each process that this module starts."""
 
+SERVER_VARIABLE = "_PUNCTUAL_SERVER"
+"""The environment variable that holds the process id of the `punctual server` to which a process belongs."""
+
 DATABASE_PROGRAMS = frozenset({"postgres", "redis-server", "valkey-server"})
 """These programs overwrite their environment, so they are recognised by their working folder."""
 
@@ -69,6 +72,13 @@ class Program:
     user: int | None = None
     group: int | None = None
     stop_signal: signal.Signals = signal.SIGTERM
+    descriptors: Sequence[int] = ()
+    """Open files of this process that the program inherits."""
+
+    @property
+    def command(self) -> str:
+        """The name without its number, such as `worker`."""
+        return self.name.partition(".")[0]
 
 
 class AlreadyRunning(StartError):
@@ -100,6 +110,7 @@ class SupervisedProcess:
         self._sink = sink
         self._lock = threading.Lock()
         self._stopping = threading.Event()
+        self._has_stop_signal = False
         self._process: Process | None = None
         self._thread = threading.Thread(target=self._restart_until_stopped, name=program.name, daemon=True)
 
@@ -120,12 +131,24 @@ class SupervisedProcess:
     def is_running(self) -> bool:
         return self._thread.is_alive()
 
+    @property
+    def is_leaving(self) -> bool:
+        """Whether it was asked to end, so that it is not restarted."""
+        return self._stopping.is_set()
+
+    def request_leave(self, number: signal.Signals) -> None:
+        """Send a signal after which the program ends in its own time. It can still be stopped meanwhile."""
+        with self._lock:
+            self._stopping.set()
+            self.send_signal(number)
+
     def request_stop(self) -> None:
         """Send the stop signal, unless that was done before, and return at once."""
         with self._lock:  # a restart either happens before this, and its process gets the signal, or not at all
-            if not self._stopping.is_set():
-                self._stopping.set()
+            self._stopping.set()
+            if not self._has_stop_signal:
                 self.send_signal(self.program.stop_signal)
+                self._has_stop_signal = True
 
     def send_signal(self, number: signal.Signals) -> None:
         if self._process is not None:
@@ -192,6 +215,7 @@ def spawn(program: Program) -> subprocess.Popen[bytes]:
         stdout=output or subprocess.PIPE,
         stderr=subprocess.STDOUT,
         start_new_session=True,
+        pass_fds=program.descriptors,
     )
     if output:
         output.close()
@@ -208,7 +232,12 @@ def stop(processes: Collection[SupervisedProcess], *, time_limit: float = 7.0) -
 
 
 def wait_until(
-    is_ready: Callable[[], bool], processes: Collection[SupervisedProcess], *, timeout: float, name: str
+    is_ready: Callable[[], bool],
+    processes: Collection[SupervisedProcess],
+    *,
+    timeout: float,
+    name: str,
+    interval: float = POLL_INTERVAL,
 ) -> None:
     """Poll until ready. Raise StartError at the deadline, or if one of the programs ends before it."""
     end = time.monotonic() + timeout
@@ -222,7 +251,7 @@ def wait_until(
             return
         if time.monotonic() > end:
             raise StartError(f"{name} was not ready within {timeout:.0f} s")
-        time.sleep(POLL_INTERVAL)
+        time.sleep(interval)
 
 
 def _log_hint(program: Program) -> str:
@@ -279,16 +308,17 @@ def is_lock_file(path: Path) -> bool:
         return bool(re.fullmatch(rb"\d{0,10}", file.read(11)))
 
 
-def stop_leftovers(data: Path, database_folders: Collection[Path] | None = None) -> None:
+def stop_leftovers(data: Path, database_folders: Collection[Path] | None = None, *, server: str = "") -> None:
     """Stop processes that an earlier start left running for `data`. The caller must hold the lock on `data`.
 
-    Databases are stopped if they work in one of `database_folders`, by default anywhere in `data`.
+    Databases are stopped if they work in one of `database_folders`, by default anywhere in `data`. With `server`, the
+    value of SERVER_VARIABLE, the programs of other servers are spared, and no lock is needed.
     """
     own_pids = {process.pid for process in (psutil.Process(), *psutil.Process().parents())}
     leftovers = [
         process
         for process in psutil.process_iter()
-        if process.pid not in own_pids and _belongs_to(process, data, database_folders)
+        if process.pid not in own_pids and _belongs_to(process, data, database_folders, server)
     ]
     # the databases last, because their clients stop better while they are available
     _end_processes([process for process in leftovers if not _is_database(process)])
@@ -329,12 +359,15 @@ def _is_database(process: psutil.Process) -> bool:
     return False
 
 
-def _belongs_to(process: psutil.Process, data: Path, database_folders: Collection[Path] | None = None) -> bool:
+def _belongs_to(
+    process: psutil.Process, data: Path, database_folders: Collection[Path] | None = None, server: str = ""
+) -> bool:
     try:
         if _is_database(process):
             folders = [data] if database_folders is None else database_folders
             return any(Path(process.cwd()).is_relative_to(folder) for folder in folders)
-        return process.environ().get(DATA_VARIABLE) == str(data)
+        env = process.environ()
+        return env.get(DATA_VARIABLE) == str(data) and server in {"", env.get(SERVER_VARIABLE)}
     except (psutil.Error, OSError):  # another user's process, or it has ended
         return False
 

@@ -39,6 +39,7 @@ SECTIONS = {
     ),
     "The server on this machine": (
         ("server", "server", "Run the databases and all processes."),
+        ("reload", "server", "Deploy new code and settings."),
         ("config", "server", "Show or change its settings."),
         ("service", "server", "Install it as a service of systemd."),
         ("doctor", "server", "Check the installation."),

@@ -17,7 +17,7 @@ def installation():
         yield machine.install(Path(folder))
 
 
-@pytest.mark.timeout(900)  # dozens of steps, and the tutorial starts the server twice
+@pytest.mark.timeout(900)  # dozens of steps
 @pytest.mark.parametrize("page", ["tutorial/index.md", "guides/from-cron.md", "guides/from-celery-beat.md"])
 def test_the_commands_of_a_page_print_what_it_shows(installation, page):
     text = (ROOT / "docs" / page).read_text()

@@ -24,6 +24,7 @@ PARSERS = {
     "buckets": "deploy/buckets.py",
     "config": "deploy/config.py",
     "doctor": "deploy/doctor/command.py",
+    "reload": "deploy/reload/command.py",
     "restore": "deploy/restore.py",
     "server": "deploy/local_server.py",
     "service": "deploy/service/command.py",

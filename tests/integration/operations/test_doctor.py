@@ -10,7 +10,7 @@ from importlib import metadata
 from types import SimpleNamespace
 
 import pytest
-from sqlalchemy import func, select
+from sqlalchemy import func, select, text
 from support.browsing import add_node
 
 from app import clock, db
@@ -146,3 +146,14 @@ def test_a_clock_without_a_time_server_causes_a_warning(tmp_path, monkeypatch, a
     (tmp_path / "timedatectl").chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
     assert [each.level for each in machine.time_sync()] == [level]
+
+
+@pytest.mark.parametrize(("target", "advice"), [("shell.run", "PUNCTUAL_SHELL=on"), ("http.request", "worker's log")])
+def test_a_missing_built_in_target_is_not_blamed_on_the_task_modules(processes, task, target, advice):
+    with db.transaction() as session:
+        session.execute(text("UPDATE tasks SET target = :target"), {"target": target})
+        session.execute(text("DELETE FROM targets WHERE name = :target"), {"target": target})
+        stale = "UPDATE targets SET name = :target, last_seen_at = now() - interval '1 hour' WHERE name = 'debug.echo'"
+        session.execute(text(stale), {"target": target})
+    [finding] = [each for each in servers.database("", "") if each.subject == "targets"]
+    assert advice in finding.remedy

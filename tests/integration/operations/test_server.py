@@ -12,9 +12,9 @@ import psutil
 import pytest
 from support.stores import ROOT
 
-from app.settings import read_setting
+from app.settings import Settings, read_setting
 from deploy import embedded_stores, local_server
-from deploy.local import supervisor
+from deploy.local import configuration, supervisor
 
 WEB = """
 import http.server, json, os
@@ -237,7 +237,7 @@ def test_a_configured_port_that_is_in_use_is_an_error(server, data):
 def test_the_old_name_of_the_shutdown_grace_overrides_the_local_default(database, tmp_path, monkeypatch):
     monkeypatch.delenv("PUNCTUAL_SHUTDOWN_GRACE", raising=False)
     monkeypatch.setenv("PUNCTUAL_STOP_GRACE", "7")
-    assert read_setting("PUNCTUAL_SHUTDOWN_GRACE", local_server.environment(tmp_path, {})) == "7"
+    assert read_setting("PUNCTUAL_SHUTDOWN_GRACE", configuration.environment(tmp_path, {})) == "7"
 
 
 @pytest.mark.parametrize(
@@ -252,5 +252,5 @@ def test_the_old_name_of_the_shutdown_grace_overrides_the_local_default(database
 def test_links_lead_to_the_printed_address_unless_the_operator_must_choose_one(host, given, expected):
     env = {"DATABASE_URL": "postgres://db", "REDIS_URL": "redis://redis", "BROKER_URL": "amqp://broker"} | given
     address = local_server.ServerAddress(host=host, port=8123, flower_port=0, admin_key="", flower_login="")
-    env |= local_server.default_public_url(local_server.Settings.read(env), address)
-    assert expected == local_server.Settings.read(env).PUNCTUAL_PUBLIC_URL
+    env |= configuration.default_public_url(Settings.read(env), address)
+    assert expected == Settings.read(env).PUNCTUAL_PUBLIC_URL

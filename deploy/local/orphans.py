@@ -1,0 +1,31 @@
+"""Stops the processes and databases of a server that was killed, because nothing would supervise them any longer.
+
+A shell waits for the end of a pipe from the server, and only then runs this module, so it needs almost no memory.
+"""
+
+import os
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from deploy import launcher
+from deploy.local import data_folder, supervisor
+
+
+@contextmanager
+def guard() -> Iterator[None]:
+    """Stop this server's processes if it dies within the block. `forks.restart_interpreter` must have marked it."""
+    argv = ["/bin/sh", "-c", 'read -r _; exec "$@"', "punctual-guard", *launcher.argv("stop-orphans")]
+    nowhere = subprocess.DEVNULL
+    with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=nowhere, stderr=nowhere, start_new_session=True) as shell:
+        try:
+            yield
+        finally:
+            shell.kill()
+
+
+def main() -> None:
+    # It takes no lock, because the next start must not fail. That start ends this process before it starts a database.
+    data = Path(os.environ[supervisor.DATA_VARIABLE])
+    supervisor.stop_leftovers(data, data_folder.database_folders(data), server=os.environ[supervisor.SERVER_VARIABLE])

@@ -1,0 +1,102 @@
+"""The web, beat, worker and Flower processes of a server: their commands and settings, and how they are started."""
+
+import math
+import socket
+from collections.abc import Collection, Mapping
+from functools import partial
+from pathlib import Path
+
+from app.settings import without_task_secrets
+from deploy import launcher
+from deploy.local import data_folder, forks, supervisor
+from deploy.local.configuration import Configuration
+from deploy.local.supervisor import Program, SupervisedProcess
+
+COMMANDS = ("web", "beat", "worker", "flower")
+
+BACKLOG = 2048
+"""Connections that may wait for web. This is gunicorn's default."""
+
+
+class Processes:
+    """All processes that may still run, including those that a reload is starting or has replaced."""
+
+    def __init__(self, lines: Mapping[str, str], logs: Path) -> None:
+        self.lines = lines
+        self.logs = logs
+        self.all: list[SupervisedProcess] = []
+        self.web_socket: socket.socket | None = None
+        """The port of web. Old and new processes share it, so that no connection is refused between them."""
+        self.code: forks.LoadedCode | None = None
+
+    def open_port(self, config: Configuration) -> None:
+        """May raise OSError."""
+        host, port = config.settings.HOST, config.settings.PORT
+        family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        self.web_socket = socket.create_server((host, port), family=family, backlog=BACKLOG)
+
+    def close_port(self) -> None:
+        if self.web_socket:
+            self.web_socket.close()
+
+    def programs(self, config: Configuration) -> list[Program]:
+        settings = config.settings
+        counts = {"beat": settings.PUNCTUAL_SERVER_BEATS, "flower": int(settings.PUNCTUAL_SERVER_FLOWER)}
+        numbered = [(command, number + 1) for command in COMMANDS for number in range(counts.get(command, 1))]
+        programs = [self._program(f"{command}.{number}", config, {}) for command, number in numbered]
+        for shard in range(1, len(settings.database_urls)):
+            for command, number in numbered:
+                if command in {"beat", "worker"}:
+                    name = f"{command}.{number}.shard{shard}"
+                    programs.append(self._program(name, config, {"PUNCTUAL_SHARD": str(shard)}))
+        return programs
+
+    def _program(self, name: str, config: Configuration, own_env: Mapping[str, str]) -> Program:
+        command = name.partition(".")[0]
+        env = {**config.env, **own_env}
+        descriptors: tuple[int, ...] = ()
+        if command in {"worker", "flower"}:
+            # The modules were checked before. A process that is restarted later must not end over a new mistake.
+            env.pop("PUNCTUAL_SKIP_BROKEN_MODULES_FILE", None)
+            env["PUNCTUAL_SKIP_BROKEN_MODULES"] = "on"
+        if command == "web" and self.web_socket:
+            descriptors = (self.web_socket.fileno(),)
+            grace = math.ceil(config.settings.PUNCTUAL_SHUTDOWN_GRACE)
+            options = f"--bind=fd://{descriptors[0]} --graceful-timeout={grace}"
+            env["GUNICORN_CMD_ARGS"] = f"{options} {env.get('GUNICORN_CMD_ARGS', '')}"
+        return Program(
+            name=name,
+            argv=shell(self.lines[command]),
+            cwd=Path.cwd(),
+            env=env if command == "worker" else without_task_secrets(env),
+            log=data_folder.start_log(self.logs / f"{name}.log"),
+            descriptors=descriptors,
+        )
+
+    def start(self, program: Program) -> SupervisedProcess:
+        """Start a program, if possible as a fork. Call this on the main thread. May raise StartError."""
+        process = SupervisedProcess(program, supervisor.print_event)
+        self.all.append(process)  # first, because a stop signal may raise at any instruction
+        # the loaded code has the queues of the first shard
+        may_fork = self.code and "PUNCTUAL_SHARD" not in program.env and self.code.fits(program.env)
+        if may_fork and launcher.is_python(program.command):
+            process.start(partial(forks.start, program.command))
+        else:
+            process.start()
+        return process
+
+    def forget_ended(self) -> list[SupervisedProcess]:
+        """Remove and return the processes that have ended for good."""
+        ended = [process for process in self.all if not process.is_running]
+        self.all = [process for process in self.all if process not in ended]
+        return ended
+
+
+def of_command(processes: Collection[SupervisedProcess], *commands: str) -> list[SupervisedProcess]:
+    return [process for process in processes if process.program.command in commands]
+
+
+def shell(line: str) -> list[str]:
+    """Return a command of the Procfile as arguments."""
+    # `exec`, because signals must reach the process and not a shell around it
+    return ["/bin/sh", "-c", f"exec {line}"]

@@ -1,0 +1,1 @@
+"""Replaces the processes of a running server, without interrupting a run or a request."""

@@ -1,0 +1,37 @@
+"""`punctual reload` applies new code and settings to the server on this machine."""
+
+import argparse
+import os
+import sys
+from pathlib import Path
+
+from deploy import locations
+from deploy.local import control, supervisor
+from deploy.service import accounts, units
+
+
+def default_data() -> Path:
+    """Return the service's data folder, unless a server has used the default folder."""
+    service = units.installed()
+    if service and not os.path.lexists(locations.DATA / supervisor.LOCK):
+        return service.data
+    return locations.DATA
+
+
+def main() -> int:
+    """Parse the command line and run the command."""
+    parser = argparse.ArgumentParser(
+        prog="punctual reload",
+        description="Apply new code and settings. Runs in progress finish with the old ones.",
+    )
+    parser.add_argument("--data", type=locations.path, help="data folder (default: .data, or that of the service)")
+    data = (parser.parse_args().data or default_data()).resolve()
+    accounts.leave_root(data)
+    try:
+        outcome = control.reload(data)
+    except KeyboardInterrupt:
+        print("punctual: the server continues the reload", file=sys.stderr)
+        return 130
+    if outcome == control.Outcome.NOT_RUNNING:
+        print(f"punctual: no server runs on {data}. Start it, or name its data folder with --data", file=sys.stderr)
+    return int(outcome != control.Outcome.RELOADED)

@@ -1,0 +1,54 @@
+"""Finds out how far new processes have started, and what old workers still do."""
+
+import socket
+from collections.abc import Collection
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+import psutil
+
+from app import messages
+from app.monitoring import nodes
+from app.settings import Settings
+from deploy.local import database
+from deploy.local.supervisor import SupervisedProcess
+
+_NODES = "SELECT name, details FROM nodes WHERE seen_at > now() - %s AND split_part(name, '@', 2) = %s"
+_RUNNING = "SELECT task_name FROM runs WHERE state = 'running' AND worker = ANY(%s) AND NOT starts_with(target, %s)"
+
+
+class Node(NamedTuple):
+    name: str
+    details: dict[str, Any]
+
+
+def has_web_started(web: SupervisedProcess) -> bool:
+    """Return whether gunicorn has created the app and forked. A request could be answered by the old process."""
+    with suppress(psutil.Error):
+        parent = psutil.Process(web.pid)
+        return any(child.cmdline() == parent.cmdline() for child in parent.children())
+    return False
+
+
+def find_nodes(processes: Collection[SupervisedProcess], settings: Settings) -> dict[SupervisedProcess, Node]:
+    """Return the beats and workers among these processes that have announced themselves."""
+    by_pid = {}
+    for url in settings.database_urls:
+        for name, details in database.query(url, _NODES, nodes.MAX_SILENCE, socket.gethostname()) or ():
+            by_pid[details.get("pid")] = Node(name, details)
+    return {process: by_pid[process.pid] for process in processes if process.pid in by_pid}
+
+
+def have_drained(workers: Collection[SupervisedProcess], settings: Settings) -> bool:
+    """Return whether these workers will start no further run."""
+    found = find_nodes(workers, settings)
+    return all(not each.is_running or (each in found and found[each].details["draining"]) for each in workers)
+
+
+def running_tasks(workers: Collection[SupervisedProcess], settings: Settings) -> list[str]:
+    """Return the task of each run that these workers execute."""
+    names = [node.name for node in find_nodes(workers, settings).values()]
+    tasks = []
+    for url in settings.database_urls:
+        tasks += [task for (task,) in database.query(url, _RUNNING, names, messages.SYSTEM_PREFIX) or ()]
+    return sorted(tasks)

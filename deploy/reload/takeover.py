@@ -1,0 +1,160 @@
+"""The steps of a reload: check, start new processes beside the old ones, and only then end the old ones.
+
+Until the last step, a failure leaves the old processes as they are.
+"""
+
+import signal
+import time
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from functools import partial
+
+from app.notifications import channel_urls
+from deploy.local import control, missing_targets, module_check, stopping, supervisor
+from deploy.local.configuration import Configuration, Sources
+from deploy.local.processes import Processes, of_command
+from deploy.local.supervisor import Program, StartError, SupervisedProcess
+from deploy.locations import ROOT
+from deploy.reload import probes
+
+DRAIN_SIGNAL = signal.SIGUSR2
+"""See `workers.node.drain`."""
+
+READY_TIMEOUT = 300.0
+"""Seconds in which processes must be ready. The first start on a small, busy machine also compiles all modules."""
+
+DRAIN_TIMEOUT = 30.0
+"""Seconds to wait until the old workers confirm that they start no further run."""
+
+QUERY_INTERVAL = 0.2
+
+
+class Reloader:
+    """Reloads a server. Use it only on the main thread, which alone may fork."""
+
+    def __init__(self, sources: Sources, config: Configuration, processes: Processes) -> None:
+        self.sources = sources
+        self.config = config
+        """The settings of the processes that take new work."""
+        self.processes = processes
+        self.migrations = _list_migrations()
+        self.on_check: Callable[[module_check.Result], None] = lambda _: None
+        self.kill_at: dict[SupervisedProcess, float] = {}
+        """The deadlines of replaced processes. Workers have none."""
+
+    def reload(self, requests: control.Requests) -> None:
+        old = [process for process in self.processes.all if not process.is_leaving]
+        try:
+            config = self._check(requests.report)
+            targets = missing_targets.Check.begin(config.settings, is_shared=self.sources.is_shared)
+            programs = self.processes.programs(config)
+            self._start(programs, config, requests.report)
+        except (StartError, OSError) as exc:
+            self._retire([each for each in self.processes.all if each not in old and not each.is_leaving])
+            requests.finish(f"{str(exc).rstrip('.')}. The server runs as before.", succeeded=False)
+            return
+        self._retire(old)
+        self.config = config
+        try:
+            config.write_client_settings(self.sources.data)
+            self._replace_flower(old, programs)
+        except (StartError, OSError) as exc:
+            requests.report(f"warning: {exc}")
+        for warning in targets.warnings() if targets else ():
+            requests.report(f"warning: {warning}")
+        requests.finish(self._wait_for_old_workers(), succeeded=True)
+
+    def _check(self, report: Callable[[str], None]) -> Configuration:
+        report("  checking the settings and the task modules")
+        if self.processes.web_socket is None:
+            raise StartError("the commands of another Procfile cannot be reloaded, so restart the server")
+        if _list_migrations() != self.migrations:
+            raise StartError("Punctual was upgraded and must migrate its database, so restart the server")
+        config = self.sources.read(self.config)
+        before, after = vars(self.config.settings), vars(config.settings)
+        if changed := [name for name in control.RESTART_SETTINGS if before[name] != after[name]]:
+            raise StartError(f"{', '.join(changed)}: only a restart can change this. Restart, or undo the change")
+        modules = module_check.run(config.env)
+        self.on_check(modules)
+        if modules.problems:
+            raise StartError(" ".join(modules.problems))
+        for note in self.sources.notes():
+            report(f"note: {note}")
+        for warning in [*modules.warnings, *channel_urls.warnings(config.settings.PUNCTUAL_CHANNEL_NAME)]:
+            report(f"warning: {warning}")
+        return config
+
+    def _start(self, programs: Collection[Program], config: Configuration, report: Callable[[str], None]) -> None:
+        report("  starting new processes")
+        if self.processes.code and not self.processes.code.fits(config.env):
+            report(
+                "note: libraries or Python's variables have changed, so the server needs more memory until a restart"
+            )
+        # web first, because it checks further settings, and a new worker would already execute runs
+        [web] = [self.processes.start(program) for program in programs if program.command == "web"]
+        supervisor.wait_until(partial(probes.has_web_started, web), [web], timeout=READY_TIMEOUT, name="web")
+        nodes = [self.processes.start(program) for program in programs if program.command in {"beat", "worker"}]
+
+        def have_started() -> bool:
+            found = probes.find_nodes(nodes, config.settings)
+            for node in found.values():
+                for problem in node.details.get("broken_modules", {}).values():  # it has changed since the check
+                    raise StartError(problem)
+            return len(found) == len(nodes) and not any(node.details.get("is_starting") for node in found.values())
+
+        supervisor.wait_until(
+            have_started, [web, *nodes], timeout=READY_TIMEOUT, name="a beat or a worker", interval=QUERY_INTERVAL
+        )
+
+    def _retire(self, processes: Collection[SupervisedProcess]) -> None:
+        """Let workers finish their runs, and stop the others. A worker of a failed reload may have runs too."""
+        for process in processes:
+            if process.program.command == "worker":
+                process.request_leave(DRAIN_SIGNAL)
+            else:
+                process.request_stop()
+                grace = self.config.settings.PUNCTUAL_SHUTDOWN_GRACE
+                self.kill_at[process] = time.monotonic() + grace + stopping.KILL_AFTER
+
+    def _replace_flower(self, old: Collection[SupervisedProcess], programs: Collection[Program]) -> None:
+        """Start Flower only after the end of the old one, because it cannot share its port."""
+        supervisor.stop(of_command(old, "flower"))
+        for program in programs:
+            if program.command == "flower":
+                self.processes.start(program)
+
+    def _wait_for_old_workers(self) -> str:
+        """Wait until they start no further run. Return the last lines for the user."""
+        settings = self.config.settings
+        workers = [worker for worker in of_command(self.processes.all, "worker") if worker.is_leaving]
+        text = "Reloaded. New runs use the new code and settings."
+        try:
+            has_drained = partial(probes.have_drained, workers, settings)
+            supervisor.wait_until(has_drained, [], timeout=DRAIN_TIMEOUT, name="", interval=QUERY_INTERVAL)
+        except StartError:
+            text = "Reloaded, but an old worker does not answer, and may still start runs. Check its log."
+        if tasks := probes.running_tasks(workers, settings):
+            text += (
+                f"\nThe old code still finishes {stopping.describe_runs(tasks)}. The page System shows the progress."
+            )
+        return text
+
+    @property
+    def has_old_processes(self) -> bool:
+        return any(process.is_leaving for process in self.processes.all)
+
+    def clean_up(self) -> None:
+        """Kill replaced processes that are overdue, and forget those that have ended."""
+        for process, kill_at in self.kill_at.items():
+            if time.monotonic() > kill_at:
+                process.wait_or_kill(0)
+        for process in self.processes.forget_ended():
+            self.kill_at.pop(process, None)
+            if process.program.command == "worker":
+                supervisor.print_event("reload:", f"an old {process.program.name} has ended")
+
+
+def _list_migrations() -> set[str]:
+    with suppress(OSError):  # an upgrade to another version of Python removes the folder
+        return {path.name for path in (ROOT / "alembic/versions").iterdir() if path.suffix == ".py"}
+    return set()

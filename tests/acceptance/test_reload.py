@@ -1,0 +1,279 @@
+"""`punctual reload` on a real server: runs and requests go on, and a failed reload changes nothing."""
+
+import os
+import signal
+import subprocess
+import threading
+from contextlib import contextmanager
+
+import httpx
+import psutil
+import pytest
+from support.ports import free_port
+from support.stores import poll
+
+from deploy import embedded_stores, launcher
+from deploy.local import settings_file, supervisor
+from punctual import Client
+
+pytestmark = pytest.mark.timeout(900)
+
+KEY = "an-administrators-key-for-this-test"
+WITHIN = 90
+
+JOBS = """
+import os, pathlib, time
+from celery import shared_task
+
+VERSION = {version!r}
+
+@shared_task(name="version")
+def version():
+    return VERSION
+
+@shared_task(name="hold")
+def hold(name):
+    with open(name, "a") as file:
+        file.write("start\\n")
+    while not pathlib.Path(name + ".go").exists():
+        time.sleep(0.1)
+    return VERSION
+"""
+
+
+class Server:
+    """A data folder and a project with the module `jobs`."""
+
+    def __init__(self, data, folder):
+        self.data, self.folder = data, folder
+        self.env = {name: os.environ[name] for name in ("PATH", "HOME", "PUNCTUAL_PROGRAMS") if name in os.environ}
+        self.url = f"http://127.0.0.1:{free_port()}"
+        self.api = Client(self.url, KEY)
+        self.set(PORT=self.url.rpartition(":")[2], PUNCTUAL_ADMIN_KEY=KEY, PUNCTUAL_TASK_MODULES="jobs")
+        self.set(PUNCTUAL_RATE_LIMIT_PER_KEY="0", PUNCTUAL_RATE_LIMIT_PER_ADDRESS="0")
+        self.write("first")
+
+    def set(self, **settings):
+        settings_file.update(self.data, settings)
+
+    def write(self, version, end=""):
+        (self.folder / "jobs.py").write_text(JOBS.format(version=version) + end)
+
+    @contextmanager
+    def started(self, *options):
+        with (
+            (self.folder / "output").open("w") as file,
+            self.spawn("server", "--service", *options, to=file) as process,
+        ):
+            self.process = process
+            try:
+                poll(lambda: "is ready" in self.output() or process.poll() is not None, within=WITHIN)
+                assert process.poll() is None, self.output()
+                yield self
+            finally:
+                process.kill()
+
+    def output(self):
+        return (self.folder / "output").read_text()
+
+    def spawn(self, command, *options, to=subprocess.PIPE):
+        argv = [*launcher.argv(command), "--data", self.data, *options]
+        return subprocess.Popen(argv, cwd=self.folder, env=self.env, stdout=to, stderr=subprocess.STDOUT, text=True)
+
+    def call(self, command):
+        with self.spawn(command) as process:
+            output = process.communicate()[0]
+        return process.returncode, output
+
+    def reload(self):
+        code, output = self.call("reload")
+        assert code == 0, output
+        return output
+
+    def create(self, target, **fields):
+        return self.api.post("/tasks", {"target": target, "schedule": {"type": "now"}} | fields)
+
+    def hold(self, name):
+        task = self.create("hold", name=name, args=[name])
+        poll((self.folder / name).exists, within=WITHIN)
+        return task
+
+    def release(self, name):
+        (self.folder / f"{name}.go").touch()
+
+    def ended(self, task):
+        def find():
+            return [run for run in self.api.get(f"/tasks/{task['id']}/runs")["items"] if run["finished_at"]]
+
+        return self.api.get(f"/runs/{poll(find, within=WITHIN)[0]['id']}")
+
+    def version(self):
+        return self.ended(self.create("version"))["result"]
+
+    def workers(self):
+        return {each["name"]: each["draining"] for each in self.api.get("/cluster")["workers"] if each["present"]}
+
+    def children(self):
+        return {child.pid for child in psutil.Process(self.process.pid).children()}
+
+    def remaining(self):
+        return [each for each in psutil.process_iter() if supervisor._belongs_to(each, self.data)]
+
+
+@contextmanager
+def new_server(folder):
+    with embedded_stores.temporary_folder() as data:
+        server = Server(data, folder)
+        with server.api:
+            yield server
+        supervisor.stop_leftovers(data)
+
+
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory):
+    with new_server(tmp_path_factory.mktemp("project")) as server, server.started():
+        yield server
+
+
+@pytest.fixture
+def stopped(tmp_path):
+    with new_server(tmp_path) as server:
+        yield server
+
+
+@contextmanager
+def requests_all_the_time(url):
+    """Yield the outcomes of requests, on a kept connection and on new ones."""
+    outcomes, stopping = [], threading.Event()
+
+    def ask(headers):
+        with httpx.Client(headers={"Authorization": f"Bearer {KEY}"} | headers, timeout=WITHIN) as client:
+            while not stopping.wait(0.02):
+                try:
+                    outcomes.append(client.get(f"{url}/healthz").status_code)
+                except httpx.TransportError as exc:
+                    outcomes.append(repr(exc))
+
+    threads = [threading.Thread(target=ask, args=(headers,)) for headers in ({}, {"Connection": "close"})]
+    for thread in threads:
+        thread.start()
+    try:
+        yield outcomes
+    finally:
+        stopping.set()
+        for thread in threads:
+            thread.join()
+
+
+def test_a_run_finishes_once_with_its_code_while_reloads_fail_no_request_and_leave_no_process(shared):
+    count = len(shared.children())
+    payroll = shared.hold("payroll")
+    [old] = shared.workers()
+    with requests_all_the_time(shared.url) as outcomes:
+        shared.write("second")
+        assert "the code on disk is newer than the running one" in shared.call("doctor")[1]
+        assert 'still finishes 1 run: "payroll"' in shared.reload()
+        assert shared.version() == "second"
+        shared.write("the third")
+        with shared.spawn("reload") as other:
+            shared.reload()
+            assert other.wait(WITHIN) == 0
+        assert shared.version() == "the third"
+        poll(lambda: len(shared.children()) == count + 1, within=WITHIN)
+    assert set(outcomes) == {httpx.codes.OK}
+    assert [name for name, is_draining in shared.workers().items() if is_draining] == [old]
+    assert "newer" not in shared.call("doctor")[1]
+    shared.release("payroll")
+    run = shared.ended(payroll)
+    assert (run["state"], run["attempt"], run["result"]) == ("succeeded", 1, "first")
+    assert (shared.folder / "payroll").read_text() == "start\n"
+    poll(lambda: len(shared.children()) == count, within=WITHIN)
+
+
+def test_a_reload_applies_settings_and_their_removal(shared):
+    shared.set(PUNCTUAL_SHELL="on", PUNCTUAL_SECRETS="TOKEN@shell", PUNCTUAL_SECRET_TOKEN="a-secret-value")
+    shared.set(PUNCTUAL_CHANNEL_OPS="json://127.0.0.1:1/", PUNCTUAL_TASK_MODULES=None)
+    assert "settings have changed" in shared.call("doctor")[1]
+    shared.reload()
+    script = {"argv": ["sh", "-c", 'test "${#TOKEN}" = 14'], "env": {"TOKEN": "{{secret.TOKEN}}"}}
+    assert shared.ended(shared.create("shell.run", kwargs=script))["state"] == "succeeded"
+    yearly = {"type": "cron", "expression": "0 0 29 2 *"}
+    poll(lambda: len(shared.api.get("/cluster")["beats"]) == 1, within=WITHIN)
+    shared.create("version", schedule=yearly, notify={"channels": ["ops"]})
+    assert "warning: 1 active task calls version" in shared.reload()
+    shared.set(PUNCTUAL_TASK_MODULES="jobs")
+    shared.reload()
+
+
+FAILS_IN_WORKER = 'import sys\nif "worker" in sys.argv:\n    os._exit(3)\n'
+
+
+@pytest.mark.parametrize(
+    ("end", "settings", "cause"),
+    [
+        ("def (", {}, "jobs cannot be imported: SyntaxError: invalid syntax (jobs.py, line 18)"),
+        ("import missing_package", {}, "No module named 'missing_package' (jobs.py, line 18)"),
+        ("", {"PUNCTUAL_NONSENSE": "1"}, "PUNCTUAL_NONSENSE: unknown setting"),
+        ("", {"PUNCTUAL_BUCKETS": "4"}, "PUNCTUAL_BUCKETS: only a restart can change this"),
+        ("", {"PUNCTUAL_OIDC_ISSUER": "https://id.example.com"}, "web.1 ended before it was ready"),
+        (FAILS_IN_WORKER, {}, "worker.1 ended before it was ready"),
+    ],
+    ids=["syntax", "import", "unknown setting", "needs a restart", "web fails", "worker fails"],
+)
+def test_a_failed_reload_names_the_cause_and_changes_nothing(shared, end, settings, cause):
+    poll(lambda: len(shared.workers()) == 1, within=WITHIN)
+    before = shared.workers(), shared.version()
+    shared.write("never used", end)
+    shared.set(**settings)
+    try:
+        code, output = shared.call("reload")
+    finally:
+        shared.set(**dict.fromkeys(settings))
+    assert code == 1
+    assert cause in output
+    assert output.endswith("The server runs as before.\n")
+    assert (shared.workers(), shared.version()) == before
+    poll(lambda: len(shared.api.get("/cluster")["beats"]) == 1, within=WITHIN)
+
+
+def test_a_kill_during_a_reload_leaves_no_process_and_a_stop_requeues_the_runs_of_an_old_worker(stopped):
+    stopped.set(PUNCTUAL_SHUTDOWN_GRACE="1")
+    with stopped.started() as server:
+        payroll = server.hold("payroll")
+        count = len(server.children())
+        with server.spawn("reload") as reload:
+            poll(lambda: "starting new processes" in server.output() and len(server.children()) > count, within=WITHIN)
+            server.process.kill()
+            assert "the server has stopped" in reload.communicate()[0]
+        poll(lambda: not any(map(supervisor.is_alive, server.remaining())), within=WITHIN)
+    assert stopped.call("reload")[1].startswith("punctual: no server runs on")
+    with stopped.started() as server:
+        poll(lambda: (server.folder / "payroll").read_text() == "start\n" * 2, within=WITHIN)
+        server.reload()
+        server.process.send_signal(signal.SIGTERM)
+        assert server.process.wait(WITHIN) == 0
+        assert "an interrupted run starts again from its beginning" in server.output()
+        assert not any(map(supervisor.is_alive, server.remaining()))
+    stopped.release("payroll")
+    with stopped.started() as server:
+        assert [each["outcome"] for each in server.ended(payroll)["attempts"]][1:] == ["requeued", "succeeded"]
+
+
+def test_the_service_runs_without_a_broken_module_until_watch_reloads_its_correction(stopped):
+    def incidents():
+        return [each for each in stopped.api.get("/incidents")["items"] if each["task_name"] == "punctual.module.jobs"]
+
+    stopped.write("broken", "import missing_package")
+    with stopped.started("--watch") as server:
+        assert "warning: jobs cannot be imported" in server.output()
+        assert server.ended(server.create("debug.echo"))["state"] == "succeeded"
+        assert "version" not in {target["name"] for target in server.api.get("/targets")["items"]}
+        [incident] = poll(incidents, within=WITHIN)
+        assert "No module named 'missing_package' (jobs.py, line 18)" in incident["note"]
+        assert "jobs cannot be imported" in server.call("doctor")[1]
+        server.write("corrected")
+        poll(lambda: "Reloaded" in server.output(), within=WITHIN)
+        assert server.version() == "corrected"
+        poll(lambda: all(each["closed_at"] for each in incidents()), within=WITHIN)
+        server.process.terminate()
+        assert server.process.wait(WITHIN) == 0

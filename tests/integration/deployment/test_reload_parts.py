@@ -1,0 +1,74 @@
+"""The assumptions of a reload that need no server."""
+
+import os
+import subprocess
+import sys
+from contextlib import redirect_stdout
+
+from support import terminals
+from support.stores import ROOT
+
+from deploy.local import control, forks, start_report, supervisor
+from deploy.local.address import ServerAddress
+
+READ_AT_IMPORT = """
+import os
+from app.settings import Settings
+from deploy.local import forks
+
+names = set()
+
+def note(self, name):
+    if sys._getframe(1).f_globals["__name__"] != "app.settings.model":
+        names.add(name)
+    return object.__getattribute__(self, name)
+
+import sys
+Settings.__getattribute__ = note
+forks.load_code(dict(os.environ))
+print(*names & Settings.model_fields.keys())
+"""
+
+
+def test_the_shared_code_reads_only_settings_that_a_reload_cannot_change(database):
+    names = subprocess.check_output([sys.executable, "-c", READ_AT_IMPORT], cwd=ROOT, text=True).split()
+    assert "BROKER_URL" in names
+    assert set(names) <= set(control.RESTART_SETTINGS)
+
+
+def test_loaded_code_is_not_forked_after_a_change_of_a_library_or_of_the_path(tmp_path):
+    library = tmp_path / "library.py"
+    library.touch()
+    code = forks.LoadedCode({"TZ": "UTC"}, {str(library): library.stat().st_mtime})
+    assert code.fits({"TZ": "UTC", "PUNCTUAL_SHELL": "on"})
+    assert not code.fits({"TZ": "UTC", "PYTHONPATH": "/srv"})
+    os.utime(library, (0, 1))
+    assert not code.fits({"TZ": "UTC"})
+
+
+def test_a_reload_tells_a_stopped_server_from_another_user_of_the_folder(tmp_path, capsys):
+    assert control.reload(tmp_path / "none") == control.Outcome.NOT_RUNNING
+    assert not capsys.readouterr().err
+    with supervisor.lock_folder(tmp_path):
+        assert control.reload(tmp_path) == control.Outcome.FAILED
+    assert "no server accepts a reload" in capsys.readouterr().err
+
+
+def test_the_socket_is_private_and_works_in_a_folder_with_a_long_path(tmp_path):
+    data = tmp_path / ("x" * 200)
+    data.mkdir()
+    with control.Requests().listen(data):
+        assert [path.stat().st_mode & 0o777 for path in data.iterdir()] == [0o600]
+    assert not list(data.iterdir())
+
+
+def test_a_terminal_gets_the_link_first_and_no_secret(tmp_path):
+    (tmp_path / "admin_key").write_text("the-admin-key")
+    secrets = {"admin_key": "the-admin-key", "flower_login": "admin:the-password", "secret_keys": ("s" * 32,)}
+    with terminals.opened(80) as (terminal, text), redirect_stdout(terminal):
+        start_report.ready(tmp_path, ServerAddress(host="127.0.0.1", port=1, flower_port=2, **secrets))
+    output = text.result()
+    assert output.partition("http://")[2].startswith("127.0.0.1:1/sign-in?link=")
+    assert f"the key in {tmp_path}/admin_key" in output
+    assert "the-admin-key" not in output
+    assert "the-password" not in output
