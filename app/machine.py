@@ -17,6 +17,7 @@ SCHEDULER_STATISTICS = Path("/proc/thread-self/schedstat")
 
 MEMORY_FILES = (
     ("memory.max", "memory.current", ""),
+    ("memory.high", "memory.current", ""),  # systemd's MemoryHigh, above which the kernel slows all processes down
     ("memory.limit_in_bytes", "memory.usage_in_bytes", "total_"),
 )
 """For control groups of version 2 and 1: the limit, the usage, and the prefix of the rows in `memory.stat`."""

@@ -30,9 +30,10 @@ VERSION_1 = {
     "memory/memory.usage_in_bytes": 300 * MB,
     "memory/memory.stat": f"inactive_file 0\ntotal_inactive_file {130 * MB}\ntotal_active_file 0\n",
 }
+MEMORY_HIGH = VERSION_2 | {"pod/memory.max": "max", "pod/memory.high": 400 * MB, "pod/worker/memory.high": "max"}
 
 
-@pytest.fixture(params=[VERSION_1, VERSION_2], ids=["version 1", "version 2"])
+@pytest.fixture(params=[VERSION_1, VERSION_2, MEMORY_HIGH], ids=["version 1", "version 2", "MemoryHigh"])
 def container(request, tmp_path, monkeypatch):
     for name, content in request.param.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
