@@ -5,7 +5,7 @@ metadata:
   name: punctual-postgresql
 spec:
   instances: 3
-  imageName: ghcr.io/cloudnative-pg/postgresql:17
+  imageName: ghcr.io/cloudnative-pg/postgresql:17-standard-trixie
   enableSuperuserAccess: true  # for the job that applies deploy/permissions/postgresql.sql
   bootstrap:
     initdb:
