@@ -251,7 +251,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(
         prog=locations.command("restore"), description="Restore a backup into an empty database."
     )
-    parser.add_argument("backup", type=locations.path, help="a file or folder that script/backup has created")
+    parser.add_argument("backup", type=locations.path, help="a file or folder that `punctual backup` has created")
     parser.add_argument("--force", action="store_true", help="replace Punctual's data in a database that has some")
     parser.add_argument(
         "--hold",

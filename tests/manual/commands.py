@@ -44,8 +44,8 @@ def _sections(command, path):
     name = " ".join(path)
     markdown.described(command.help, f"The command {name}", REMEDY)
     is_group = isinstance(command, click.Group)
-    if path[-1] in PARSERS:
-        arguments, rows = _server_parameters(name, PARSERS[path[-1]])
+    if file := PARSERS.get(name.removeprefix("punctual ")):
+        arguments, rows = _server_parameters(name, file)
     else:
         arguments, rows = _click_parameters(name, command)
     yield f"{'#' * min(max(len(path), 2), 3)} `{name}`"
@@ -86,7 +86,7 @@ def _notes(option):
         yield f"One of {', '.join(f'`{choice}`' for choice in option.type.choices)}."
     if option.show_default:
         yield f"Default: `{option.default}`."
-    if option.multiple:
+    if option.multiple and "repeated" not in option.help:
         yield "Can be repeated."
     if option.required:
         yield "Required."

@@ -43,3 +43,9 @@ def test_a_setting_without_description_is_found(monkeypatch, tmp_path):
 def test_a_metric_without_description_is_found():
     with pytest.raises(markdown.Undescribed, match="metric punctual_new"):
         list(metrics.declared('gauge("punctual_new", "", 1)'))
+
+
+def test_the_reference_gives_a_subcommand_its_own_options_and_each_note_once():
+    page = commands.page()
+    assert "BACKUP" not in page.partition("`punctual tasks restore`")[2].partition("\n#")[0]
+    assert [line for line in page.splitlines() if line.count("Can be repeated.") > 1] == []
