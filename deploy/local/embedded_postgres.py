@@ -68,6 +68,11 @@ def prepare(data: Path, **settings: str) -> Iterator[Server]:
     folder = data / FOLDER
     account = Account.of(folder)
     programs = _programs(folder)
+    if name := packages.autoremovable(programs / "postgres"):
+        supervisor.print_event(
+            "warning:",
+            f"the data needs {name}, which `apt autoremove` may delete. Run `apt-mark manual {name}` as root.",
+        )
     if not folder.exists():
         _initialise(folder, programs, account)
     with _socket_folder(folder, account) as sockets:
@@ -106,6 +111,12 @@ def missing_package(data: Path) -> packages.Package | None:
     """Return the package that must be installed before the server can run on `data`."""
     folder = data / FOLDER
     return None if _postgres(folder) else packages.postgresql(_version(folder))
+
+
+def autoremovable_package(data: Path) -> str | None:
+    """Return the Debian package that the data needs, unless it is safe from `apt autoremove`. May raise StartError."""
+    postgres = _postgres(data / FOLDER)
+    return packages.autoremovable(postgres) if postgres else None
 
 
 def _version(folder: Path) -> int | None:

@@ -32,7 +32,19 @@ echo 'create_main_cluster = false' >$setting
 apt-get update || true
 DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 \\
   apt-get -o DPkg::Lock::Timeout=300 install --yes --no-install-recommends --no-remove "$@"
+# The next Debian's `postgresql` needs another version, and autoremove spares only versions with a cluster of Debian.
+for name; do
+  if [ "$name" = postgresql ]; then
+    apt-mark manual $(dpkg-query --show --showformat '${Depends}' postgresql | grep -oE 'postgresql-[0-9]+')
+  fi
+done
 """
+
+APT_STATES = Path("/var/lib/apt/extended_states")
+"""apt's list of the packages that it installed as dependencies. `apt-mark showauto` would slow each start down."""
+
+DEBIAN_CLUSTERS = Path("/etc/postgresql")
+DEBIAN_PROGRAMS = Path("/usr/lib/postgresql")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -80,6 +92,22 @@ def fetched_folder() -> Path | None:
 def private_programs(name: str) -> list[Path]:
     """Return the paths of a program in the private installations."""
     return [path for mark in sorted(folder().glob(f"*/{COMPLETE}")) if (path := mark.parent / "bin" / name).exists()]
+
+
+def autoremovable(postgres: Path) -> str | None:
+    """Return the Debian package of this program if `apt autoremove` would delete it after an upgrade of the system."""
+    postgres = postgres.resolve()
+    if not postgres.is_relative_to(DEBIAN_PROGRAMS):
+        return None
+    version = postgres.relative_to(DEBIAN_PROGRAMS).parts[0]
+    try:
+        has_cluster = any((DEBIAN_CLUSTERS / version).glob("*/postgresql.conf"))
+        entries = APT_STATES.read_text(encoding="utf-8").split("\n\n")
+    except OSError:
+        return None
+    name = f"postgresql-{version}"
+    is_automatic = any({f"Package: {name}", "Auto-Installed: 1"} <= set(entry.splitlines()) for entry in entries)
+    return name if is_automatic and not has_cluster else None
 
 
 def install(packages: Sequence[Package], *, yes: bool = False) -> None:

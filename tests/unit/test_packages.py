@@ -2,6 +2,7 @@
 
 import io
 import os
+import subprocess
 import sys
 
 import pytest
@@ -69,6 +70,17 @@ def test_sudo_is_used_only_with_consent(program, monkeypatch, typed, yes, proble
         packages.install(BOTH, yes=yes)
         assert sudo.read_text().endswith(" postgresql redis-tools\n")
         assert sudo.read_text().startswith("--non-interactive") == (typed is None)
+
+
+@pytest.mark.parametrize(("name", "marked"), [("postgresql", "manual postgresql-15\n"), ("redis-tools", "")])
+def test_the_version_that_apt_chooses_is_kept_from_autoremove(program, tmp_path, name, marked):
+    program("apt-get")
+    program("dpkg-query", "echo 'postgresql-15 (>= 15.1), postgresql-common'")
+    record = program("apt-mark")
+    record.touch()
+    script = packages.APT_SCRIPT.replace("/etc/", f"{tmp_path}/etc/")
+    subprocess.run(["/bin/sh", "-ec", script, "sh", name], env={"PATH": f"{tmp_path}:{os.defpath}"}, check=True)
+    assert record.read_text() == marked
 
 
 def test_a_long_installation_reports_the_newest_line_of_its_own_output(program, tmp_path, monkeypatch):
