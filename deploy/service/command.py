@@ -11,7 +11,7 @@ from pathlib import Path
 
 from app import settings
 from deploy import embedded_stores, locations
-from deploy.local import data_folder, packages, settings_file, supervisor
+from deploy.local import data_folder, embedded_postgres, packages, settings_file, supervisor
 from deploy.local.supervisor import StartError
 from deploy.service import accounts, units
 
@@ -48,7 +48,7 @@ For TLS, install Caddy and put this into /etc/caddy/Caddyfile, with your own hos
 Then run:
 
   punctual config set PUNCTUAL_PUBLIC_URL=https://punctual.example.com PUNCTUAL_TRUSTED_PROXIES=1{data_option}
-  systemctl restart punctual caddy
+  systemctl reload punctual caddy
 """
 
 
@@ -62,17 +62,17 @@ def install(options: argparse.Namespace) -> None:
     port = options.port or _stored_port(stored)
     _warn_of_environment(stored)
     files = _render(service)
-    creation = [] if accounts.find(user) else [accounts.CREATE]
+    preparation = _preparation(service, stored)
     if options.dry_run:
         print(*(f"# {path}\n{text}" for path, text in files.items()), sep="\n")
         print(f"# {settings_file.path(data)} gets this line\nPORT={port}\n")
-        print("# Commands", *map(shlex.join, [*creation, *START]), sep="\n")
+        print("# Commands", *map(shlex.join, [*preparation, *START]), sep="\n")
         return
     accounts.check_access(user, service.folder, data)
     _check_free(data, stored, port)
     servers = {server for name, server in embedded_stores.SERVERS.items() if not embedded_stores.is_set(name, stored)}
     embedded_stores.fetch_programs(data, servers, yes=True)  # now, because the service's account cannot do that
-    _run(creation)
+    _run(preparation)
     _prepare_data(data, user, port)
     for path, text in _render(service).items():  # again, because programs may have been fetched
         supervisor.write_private_file(path, text)
@@ -96,6 +96,16 @@ def _plan(options: argparse.Namespace) -> units.Service:
     folder, keep = (present.folder, present.keep) if present else (Path.cwd(), DEFAULT_KEEP)
     user = accounts.choose(options.user, data, folder)
     return units.Service(user=user, folder=folder, data=data, keep=options.keep or keep)
+
+
+def _preparation(service: units.Service, stored: Mapping[str, str]) -> list[Sequence[str]]:
+    """Return the commands that create the account, and that keep the data's PostgreSQL installed."""
+    commands: list[Sequence[str]] = [] if accounts.find(service.user) else [accounts.CREATE]
+    if embedded_stores.is_set("DATABASE_URL", stored):
+        return commands
+    if package := embedded_postgres.autoremovable_package(service.data):
+        commands.append(("apt-mark", "manual", package))
+    return commands
 
 
 def _render(service: units.Service) -> dict[Path, str]:

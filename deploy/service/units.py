@@ -20,6 +20,23 @@ MARK = "# Written by `punctual service install`, which replaces it. Make your ch
 STOP_TIMEOUT = 60
 """Seconds for the server to stop its processes and databases, in addition to the grace period."""
 
+PYTHON_CHANGED = 78
+"""The exit code after which systemd does not restart the server. sysexits.h calls it EX_CONFIG."""
+
+CHECK_PYTHON = f"""\
+/bin/sh -c '\\
+  code="import importlib.util, sys; sys.exit(0 if importlib.util.find_spec(sys.argv[1]) else {PYTHON_CHANGED})"; \\
+  if [ ! -x "$$1" ] || ("$$1" -P -c "$$code" celery; [ $$? = {PYTHON_CHANGED} ]); then \\
+    echo "punctual: $$1 is gone or has lost its packages, as after an upgrade of Python. $$0" >&2; \\
+    exit {PYTHON_CHANGED}; \\
+  fi; \\
+  exec "$$@"'"""
+"""Precedes a remedy and a command. It is in the unit, because no code of Punctual can run once Python has changed.
+
+It is the main process, because RestartPreventExitStatus ignores ExecStartPre. Other failures, such as a lack of memory,
+lead to a restart.
+"""
+
 ACCOUNT = """\
 User={user}
 WorkingDirectory={folder}
@@ -44,11 +61,14 @@ X-Keep={keep}
 [Service]
 Type=notify
 # PORT and all other settings are in settings.env of the data folder: see `punctual config`
-ExecStart={server}
+ExecStart={check_python} \\
+  {server}
+ExecReload={reload}
 {account}\
 SyslogIdentifier=punctual
 Restart=always
 RestartSec=3
+RestartPreventExitStatus={python_changed}
 # the backup and the migration of an upgrade may take long
 TimeoutStartSec=infinity
 # signal only the main process, which lets runs finish and stops the databases last
@@ -71,7 +91,8 @@ RequiresMountsFor="{data}"
 
 [Service]
 Type=oneshot
-ExecStart={backup}
+ExecStart={check_python} \\
+  {backup}
 {account}\
 SyslogIdentifier=punctual-backup
 Nice=10
@@ -114,7 +135,10 @@ def render(service: Service) -> dict[Path, str]:
         "account": account,
         "data": _escape(service.data),
         "server": _command_line([*command("server"), "--service", "--data", service.data]),
+        "reload": _command_line([*command("reload"), "--data", service.data]),
         "backup": _command_line([*command("backup"), backups, "--keep", str(service.keep), "--data", service.data]),
+        "check_python": f'{CHECK_PYTHON} \\\n  "{_python_remedy()}"',
+        "python_changed": PYTHON_CHANGED,
         "keep": service.keep,
         "stop_timeout": STOP_TIMEOUT,
     }
@@ -127,6 +151,14 @@ def command(name: str) -> list[str]:
     if locations.IS_INSTALLED:
         return [sys.executable, "-P", "-m", "punctual.cli", name]
     return launcher.argv(name)
+
+
+def _python_remedy() -> str:
+    if locations.IS_INSTALLED:
+        first = "Install Punctual into a new virtual environment"
+    else:
+        first = f"Delete .venv in {_escape(locations.ROOT)}, run script/setup there"
+    return f"{first}, and run `punctual service install`. See Upgrade Debian in the guide One small server."
 
 
 def _command_line(words: Sequence[str | Path]) -> str:

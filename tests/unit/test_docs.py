@@ -76,6 +76,10 @@ def test_systemd_unit_starts_the_command_of_the_procfile(tmp_path):
     command = service["ExecStart"].replace("%i", "worker-2").replace("%%", "%").replace("$$", "$")
     result = subprocess.run(shlex.split(command), cwd=tmp_path, env={}, capture_output=True, text=True, check=True)
     assert result.stdout == "/bin/sh here"
+    (tmp_path / ".venv").mkdir()
+    result = subprocess.run(shlex.split(command), cwd=tmp_path, env={}, capture_output=True, text=True, check=False)
+    assert (str(result.returncode), result.stdout) == (service["RestartPreventExitStatus"], "")
+    assert "run script/setup" in result.stderr
     if analyze := shutil.which("systemd-analyze"):
         started = tmp_path / "punctual@worker-2.service"
         started.write_text(path.read_text())

@@ -3,6 +3,7 @@
 import configparser
 import os
 import pwd
+import shlex
 import shutil
 import socket
 import subprocess
@@ -12,7 +13,7 @@ import pytest
 from support.ports import free_port
 from support.stores import ROOT
 
-from deploy.local import settings_file, supervisor
+from deploy.local import embedded_postgres, packages, settings_file, supervisor
 from deploy.local.supervisor import StartError
 from deploy.service import accounts, command, notifications, units
 
@@ -30,6 +31,7 @@ def folder(tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", f"{tmp_path}/bin:{os.environ['PATH']}")
     monkeypatch.setattr(units, "FOLDER", tmp_path / "units")
     monkeypatch.setattr(command, "SYSTEMD", tmp_path)
+    monkeypatch.setattr(packages, "APT_STATES", tmp_path / "extended_states")
     return tmp_path / "units"
 
 
@@ -89,6 +91,63 @@ def test_systemd_accepts_the_units_of_a_folder_with_spaces_and_percent_signs(fol
         argv = ["systemd-analyze", "verify", *folder.iterdir()]
         result = subprocess.run(argv, capture_output=True, text=True, check=True)
         assert [line for line in result.stderr.splitlines() if "punctual" in line and "nobody" not in line] == []
+
+
+def start(text):
+    """Run the command of a unit as systemd does."""
+    line = text.replace("\\\n", " ").partition("\nExecStart=")[2].partition("\n")[0]
+    argv = shlex.split(line.replace("%%", "%").replace("$$", "$"))
+    return subprocess.run(argv, capture_output=True, text=True, check=False)
+
+
+@pytest.mark.parametrize("name", [units.SERVER, units.BACKUP])
+@pytest.mark.parametrize("is_gone", [False, True])
+def test_a_unit_whose_python_has_changed_prints_one_line_and_stays_down(tmp_path, monkeypatch, name, is_gone):
+    if not is_gone:
+        subprocess.run([sys.executable, "-m", "venv", "--without-pip", tmp_path / "venv"], check=True)
+    monkeypatch.setattr(sys, "executable", str(tmp_path / "venv/bin/python"))
+    files = units.render(units.Service(user="nobody", folder=tmp_path, data=tmp_path, keep=1))
+    result = start(files[units.FOLDER / name])
+    [line] = result.stderr.splitlines()
+    assert line.startswith(f"punctual: {sys.executable} is gone or has lost its packages")
+    assert "run `punctual service install`" in line
+    assert f"\nRestartPreventExitStatus={result.returncode}\n" in files[units.FOLDER / units.SERVER]
+
+
+def test_a_unit_starts_its_command_unless_python_has_changed(tmp_path, monkeypatch):
+    planned = units.Service(user="nobody", folder=tmp_path, data=tmp_path / "our data", keep=1)
+    monkeypatch.setattr(units, "command", lambda _: [sys.executable, "-m", "missing"])
+    result = start(units.render(planned)[units.FOLDER / units.SERVER])
+    assert (result.returncode, result.stderr) == (1, f"{sys.executable}: No module named missing\n")
+
+
+@pytest.mark.parametrize(
+    ("automatic", "has_cluster", "is_marked"), [(1, False, True), (0, False, False), (1, True, False)]
+)
+def test_the_postgresql_of_existing_data_is_kept_from_autoremove(
+    service, tmp_path, monkeypatch, capsys, automatic, has_cluster, is_marked
+):
+    service("install")
+    scripts = {"debian/93/bin/postgres": 'echo "postgres (PostgreSQL) 93.1"', "bin/apt-mark": 'echo "$@" >>"$0.calls"'}
+    files = {name: f"#!/bin/sh\n{script}" for name, script in scripts.items()}
+    files["data/postgresql/PG_VERSION"] = "93"
+    files["extended_states"] = f"Package: a\nAuto-Installed: 1\n\nPackage: postgresql-93\nAuto-Installed: {automatic}\n"
+    files[f"clusters/{93 if has_cluster else 94}/main/postgresql.conf"] = ""
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+        (tmp_path / name).chmod(0o755)
+    os.chown(tmp_path / "data/postgresql", ACCOUNT.pw_uid, -1)
+    (tmp_path / "bin/postgres").symlink_to(tmp_path / "debian/93/bin/postgres")
+    monkeypatch.setattr(packages, "DEBIAN_PROGRAMS", tmp_path / "debian")
+    monkeypatch.setattr(packages, "DEBIAN_CLUSTERS", tmp_path / "clusters")
+
+    assert ("\napt-mark manual postgresql-93\n" in service("install", "--dry-run")) == is_marked
+    service("install")
+    record = tmp_path / "bin/apt-mark.calls"
+    assert (record.read_text() if record.exists() else "") == ("manual postgresql-93\n" if is_marked else "")
+    with embedded_postgres.prepare(tmp_path / "data"):
+        assert ("Run `apt-mark manual postgresql-93`" in capsys.readouterr().err) == is_marked
 
 
 @pytest.mark.parametrize("name", ["a\nExecStartPre=+/bin/true", "$HOME", 'a"b'])
