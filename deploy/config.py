@@ -2,17 +2,17 @@
 
 import argparse
 import difflib
-import getpass
 import os
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 
 from app import settings
 from app.notifications import channel_urls
-from app.settings import Settings, old_settings
+from app.settings import Settings
 from deploy import embedded_stores, locations
-from deploy.local import data_folder, settings_file, supervisor
+from deploy.local import control, data_folder, hidden_input, settings_file, supervisor
+from deploy.local.settings_file import Changes
 from deploy.local.supervisor import StartError
 from deploy.service import accounts
 
@@ -24,9 +24,6 @@ EMBEDDED_URLS = {
     "BROKER_URL": "redis://embedded",
 }
 """Stand-ins for the addresses that the server provides at its start, so that the other settings can be checked."""
-
-OTHER_NAMES = ("FLOWER_BASIC_AUTH", "FLOWER_READ_ONLY", *settings.PREFERRED_NAMES.values())
-"""Settings that `Settings` does not declare by these names."""
 
 
 def show(data: Path) -> None:
@@ -40,39 +37,29 @@ def show(data: Path) -> None:
         print(line.encode(encoding, "backslashreplace").decode(encoding))
     if not stored:
         print(f"Nothing is set in {settings_file.path(data)}.", file=sys.stderr)
+    settings_file.warn_of_lower_case(data)
     _check(stored)
 
 
 def _is_secret(name: str) -> bool:
     """Return whether to hide a value. Those of other programs' variables are hidden, because any may be a secret."""
-    if name.endswith("_FILE") and _is_setting(name):
+    if name.endswith("_FILE") and settings_file.is_setting(name):
         return False
     field = Settings.model_fields.get(settings_file.spellings(name)[0])
     return field is None or "SecretStr" in str(field.annotation)
-
-
-def _is_setting(name: str) -> bool:
-    names = {*Settings.model_fields, *old_settings.ACCEPTED, *OTHER_NAMES}
-    return name.removesuffix("_FILE") in names or name.startswith(
-        (settings.TASK_SECRET_PREFIX, settings.CHANNEL_PREFIX)
-    )
 
 
 def set_values(data: Path, values: Mapping[str, str]) -> None:
     """Check and store settings. May raise StartError."""
     for name in values:
         _check_name(name)
-    stored = settings_file.read(data)
-    changes: dict[str, str | None] = {}
-    for name in values:
-        if _is_setting(name):
-            changes |= {other: None for other in settings_file.spellings(name) if other in stored}
-    checked = _change(data, stored, {**changes, **values})
+    checked = save(data, lambda stored: replacing(stored, values))
+    _advise(data, values)
     if any(name.startswith(settings.CHANNEL_PREFIX) for name in values):
         for warning in channel_urls.warnings(checked.PUNCTUAL_CHANNEL_NAME):
             supervisor.print_event("warning:", warning)
     for name in values:
-        if not _is_setting(name):
+        if not settings_file.is_setting(name):
             supervisor.print_event("note:", f"{name} is not a setting of Punctual. Its processes get it as a variable.")
         if variable := settings_file.overriding_variable(name, os.environ):
             supervisor.print_event("warning:", f"{variable} is also set in this environment, which wins over the file.")
@@ -83,42 +70,66 @@ def _check_name(name: str) -> None:
         raise StartError("a name has only letters, digits and _. Write `punctual config set NAME=VALUE`")
     if name in settings.CLIENT_VARIABLES:
         raise StartError(f"{name}: is not read by the server. Set it in the environment of the program that needs it")
-    if _is_setting(name):
+    if settings_file.is_setting(name):
         return
     for meant in (name.upper(), f"PUNCTUAL_{name.upper()}"):
-        if _is_setting(meant) and name != "SHELL":
+        if settings_file.is_setting(meant) and name != "SHELL":
             raise StartError(f"{name}: unknown setting. Did you mean {meant}?")
     if name.startswith("PUNCTUAL_"):
-        similar = difflib.get_close_matches(name, [*Settings.model_fields, *OTHER_NAMES], n=1, cutoff=0.8)
+        similar = difflib.get_close_matches(name, [*Settings.model_fields, *settings_file.OTHER_NAMES], n=1, cutoff=0.8)
         raise StartError(f"{name}: unknown setting" + "".join(f". Did you mean {each}?" for each in similar))
 
 
 def unset(data: Path, names: Sequence[str]) -> None:
     """Remove settings, so that their defaults apply. May raise StartError."""
-    stored = settings_file.read(data)
-    changes: dict[str, str | None] = {}
-    for name in names:
-        if not settings_file.NAME_PATTERN.fullmatch(name):
-            raise StartError("unset takes only names. Write `punctual config unset NAME`")
-        spellings = settings_file.spellings(name) if _is_setting(name) else [name]
-        found = [other for other in spellings if other in stored]
-        if not found:
-            raise StartError(f"{name} is not set in {settings_file.path(data)}. Nothing was changed")
-        changes |= dict.fromkeys(found)
-    _change(data, stored, changes)
+    if not all(map(settings_file.NAME_PATTERN.fullmatch, names)):
+        raise StartError("unset takes only names. Write `punctual config unset NAME`")
+
+    def plan(stored: Mapping[str, str]) -> Changes:
+        for name in names:
+            if not stored.keys() & replacing(stored, {name: None}):
+                raise StartError(f"{name} is not set in {settings_file.path(data)}")
+        return replacing(stored, dict.fromkeys(names))
+
+    save(data, plan)
+    _advise(data, names)
 
 
-def _change(data: Path, stored: Mapping[str, str], changes: Mapping[str, str | None]) -> Settings:
-    """Store the changes if the server would start with them."""
-    try:
-        checked = _check({name: value for name, value in {**stored, **changes}.items() if value is not None})
-    except StartError as exc:
-        raise StartError(f"{exc}. Nothing was changed") from None
+def replacing(stored: Mapping[str, str], changes: Changes) -> Changes:
+    """Return the changes, and the removal of the same settings under their other names."""
+    names = [other for name in filter(settings_file.is_setting, changes) for other in settings_file.spellings(name)]
+    return {**{name: None for name in names if name in stored}, **changes}
+
+
+def save(data: Path, plan: Callable[[Mapping[str, str]], Changes]) -> Settings:
+    """Store the changes that `plan` derives from the stored settings, if the server would start with them.
+
+    Return the new settings. May raise StartError.
+    """
+    results = []
+
+    def checked_plan(stored: Mapping[str, str]) -> Changes:
+        try:
+            changes = plan(stored)
+            results.append(_check({name: value for name, value in {**stored, **changes}.items() if value is not None}))
+        except StartError as exc:
+            raise StartError(f"{exc}. Nothing was changed") from None
+        return changes
+
+    checked_plan(settings_file.read(data))  # a refusal must not create the folder
     data_folder.prepare(data, ())
-    settings_file.update(data, changes)
-    advice = "Restart the server to apply it." if data_folder.is_in_use(data) else "It applies when the server starts."
+    settings_file.change(data, checked_plan)  # again, because another command may have written meanwhile
+    return results[-1]
+
+
+def _advise(data: Path, names: Iterable[str]) -> None:
+    if not data_folder.is_in_use(data):
+        advice = "It applies when the server starts."
+    elif any(name.removesuffix("_FILE") in control.RESTART_SETTINGS for name in names):
+        advice = "Restart the server to apply it."
+    else:
+        advice = "Run `punctual reload` to apply it."
     print(f"Saved in {settings_file.path(data)}. {advice}")
-    return checked
 
 
 def _check(values: Mapping[str, str]) -> Settings:
@@ -137,7 +148,7 @@ def _assignments(words: Sequence[str]) -> dict[str, str]:
         values = {name: rest[0]}
     elif "=" not in name and not rest:
         _check_name(name)
-        values = {name: getpass.getpass(f"{name}: ") if sys.stdin.isatty() else sys.stdin.read().rstrip("\r\n")}
+        values = {name: hidden_input.read(f"{name}: ")}
     elif all("=" in word for word in words):
         values = dict(word.split("=", 1) for word in words)
     else:
@@ -181,4 +192,6 @@ def main() -> int:
     except (StartError, OSError) as exc:
         print(f"punctual: {exc}", file=sys.stderr)
         return 1
+    except KeyboardInterrupt:
+        return 130
     return 0

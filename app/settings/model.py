@@ -43,6 +43,11 @@ class Settings(Fields):
     def _split(cls, value: Any) -> Any:
         return tuple(name.strip() for name in value.split(",") if name.strip()) if isinstance(value, str) else value
 
+    @field_validator("LOG_LEVEL", "LOG_FORMAT", mode="before")
+    @classmethod
+    def _ignore_case(cls, value: str, info: Any) -> str:
+        return value.upper() if info.field_name == "LOG_LEVEL" else value.lower()
+
     @field_validator("SECRET_KEY", "SECRET_KEY_FALLBACK", "PUNCTUAL_ADMIN_KEY", "PUNCTUAL_ADMIN_KEY_FALLBACK")
     @classmethod
     def _check_secret_length(cls, value: SecretStr | None) -> SecretStr | None:

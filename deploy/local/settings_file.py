@@ -4,13 +4,14 @@ import fcntl
 import io
 import os
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
 from dotenv import parser
 
-from app.settings import old_settings
+from app import settings
+from app.settings import Settings, old_settings
 from deploy.local import data_folder, supervisor
 from deploy.local.supervisor import StartError
 from punctual import text_files
@@ -19,8 +20,14 @@ NAME_PATTERN = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 
 SERVER_URLS = {"DATABASE_URL", "REDIS_URL", "BROKER_URL"}
 
+OTHER_NAMES = ("FLOWER_BASIC_AUTH", "FLOWER_READ_ONLY", *settings.PREFERRED_NAMES.values())
+"""Settings that `Settings` does not declare by these names."""
+
+Changes = Mapping[str, str | None]
+"""New values by name. None removes a setting."""
+
 TEMPLATE = """\
-# The settings of this Punctual server. Restart it after a change. A variable in the environment wins over this file.
+# The settings of this Punctual server. Run `punctual reload` after a change. The environment wins over this file.
 # Remove a # below, or run `punctual config set NAME=VALUE`, which also checks the value.
 # The page "Settings" of the manual lists all of them.
 
@@ -39,7 +46,7 @@ TEMPLATE = """\
 # PUNCTUAL_SHELL=on
 # PUNCTUAL_HTTP_ALLOW_PRIVATE=on
 
-# A channel for notifications about failed, late and missed runs.
+# A channel for notifications about failed, late and missed runs. `punctual channels set ops` writes both lines.
 # PUNCTUAL_CHANNEL_OPS=ntfys://ntfy.example.com/topic
 # PUNCTUAL_NOTIFY_CHANNELS=ops
 
@@ -64,7 +71,26 @@ def create(data: Path) -> None:
 
 def read(data: Path) -> dict[str, str]:
     """Return the settings in the file, or none if it does not exist. May raise StartError."""
-    return {line.key: line.value for line in _lines(data) if line.key and line.value}
+    return _values(_lines(data))
+
+
+def _values(lines: Iterable[parser.Binding]) -> dict[str, str]:
+    last = {line.key: line.value for line in lines if line.key}
+    return {name: value for name, value in last.items() if value}
+
+
+def is_setting(name: str) -> bool:
+    """Return whether Punctual reads a variable. The file may also have those of other programs."""
+    names = {*Settings.model_fields, *old_settings.ACCEPTED, *OTHER_NAMES}
+    prefixes = (settings.TASK_SECRET_PREFIX, settings.CHANNEL_PREFIX)
+    return name.removesuffix("_FILE") in names or name.startswith(prefixes)
+
+
+def warn_of_lower_case(data: Path) -> None:
+    """Print a warning for each name that would be a setting in upper case. May raise StartError."""
+    for name in read(data):
+        if not is_setting(name) and is_setting(name.upper()):
+            supervisor.print_event("warning:", f"{name} in {path(data)} is not a setting. Did you mean {name.upper()}?")
 
 
 def in_effect(data: Path) -> dict[str, str]:
@@ -81,6 +107,7 @@ def in_effect(data: Path) -> dict[str, str]:
 
 def load(data: Path) -> list[str]:
     """Add the file's settings to the environment. Return the names for which the environment has another value."""
+    warn_of_lower_case(data)
     os.environ.update(in_effect(data))
     return [name for name, value in read(data).items() if os.environ.get(name) != value]
 
@@ -97,23 +124,40 @@ def spellings(name: str) -> list[str]:
     return [each + suffix for each in names for suffix in ("", "_FILE")]
 
 
-def update(data: Path, changes: Mapping[str, str | None]) -> None:
-    """Set settings, or remove those whose value is None. Comments and other lines stay as they are."""
+def update(data: Path, changes: Changes) -> None:
+    """Set or remove settings. Comments and other lines stay as they are. May raise StartError."""
+    change(data, lambda _: changes)
+
+
+def change(data: Path, plan: Callable[[dict[str, str]], Changes]) -> None:
+    """Like `update`, with the changes that `plan` derives from the stored settings, while no other writer is active."""
     with _locked(data):
         lines = _lines(data) if os.path.lexists(path(data)) else _parse(TEMPLATE)
-        unwritten = {name: value for name, value in changes.items() if value is not None}
-        text = ""
-        for line in lines:
-            original = line.original.string
-            if line.key not in changes:
-                text += original
-                continue
-            text += original[: len(original) - len(original.lstrip())]  # the empty lines before it
-            if line.key in unwritten:
-                text += _assignment(line.key, unwritten.pop(line.key))
-        if unwritten and not text.endswith("\n"):
-            text += "\n"
-        _write(data, text + "".join(_assignment(name, value) for name, value in unwritten.items()))
+        stored = _values(lines)
+        changes = plan(dict(stored))
+        text = _changed_text(lines, changes)
+        if len(text.encode()) > text_files.MIB:
+            raise StartError(f"{path(data)} would exceed 1 MiB. Nothing was changed. Put the value into its own file")
+        # old versions of the parser misread a backslash before a closing quote
+        if _values(_parse(text)) != {name: value for name, value in {**stored, **changes}.items() if value}:
+            raise StartError("this value would be read back differently. Nothing was changed. Upgrade python-dotenv")
+        _write(data, text)
+
+
+def _changed_text(lines: Iterable[parser.Binding], changes: Changes) -> str:
+    unwritten = {name: value for name, value in changes.items() if value is not None}
+    text = ""
+    for line in lines:
+        original = line.original.string
+        if line.key not in changes:
+            text += original
+            continue
+        text += original[: len(original) - len(original.lstrip())]  # the empty lines before it
+        if line.key in unwritten:
+            text += _assignment(line.key, unwritten.pop(line.key))
+    if unwritten and not text.endswith("\n"):
+        text += "\n"
+    return text + "".join(_assignment(name, value) for name, value in unwritten.items())
 
 
 def _assignment(name: str, value: str) -> str:

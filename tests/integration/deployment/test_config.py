@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from app.settings import Settings
 from deploy import config
 from deploy.local import settings_file, supervisor
 from deploy.local.supervisor import StartError
@@ -40,11 +41,12 @@ def test_settings_are_stored_below_the_comments_in_a_private_file(run, data):
     assert settings_file.read(data) == {"PUNCTUAL_TASK_MODULES": "jobs"}
 
 
-def test_a_restart_is_advised_only_while_the_server_runs(run, data):
+def test_a_reload_or_restart_is_advised_only_while_the_server_runs(run, data):
     assert run("set", "PUNCTUAL_SHELL=on")[1].endswith("It applies when the server starts.\n")
     with (data / supervisor.LOCK).open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        assert run("set", "PUNCTUAL_SHELL=off")[1].endswith("Restart the server to apply it.\n")
+        assert run("set", "PUNCTUAL_SHELL=off")[1].endswith("Run `punctual reload` to apply it.\n")
+        assert run("set", "PORT=8123")[1].endswith("Restart the server to apply it.\n")
 
 
 def test_show_escapes_characters_that_the_locale_lacks(run, data):
@@ -122,6 +124,34 @@ def test_a_damaged_line_is_named_by_its_number_and_never_quoted(data, line):
     with pytest.raises(StartError, match="line 3: must have the form") as error:
         settings_file.read(data)
     assert "s3cr3t-word" not in str(error.value)
+
+
+def test_the_last_line_of_a_name_counts_even_if_it_is_empty(data):
+    data.mkdir()
+    (data / "settings.env").write_text("PUNCTUAL_SHELL=on\nPORT=\nPUNCTUAL_SHELL=\nPORT=1\n")
+    assert settings_file.read(data) == {"PORT": "1"}
+
+
+def test_a_setting_in_lower_case_gets_a_warning_and_other_variables_do_not(run, data, monkeypatch, capsys):
+    data.mkdir()
+    monkeypatch.setattr(os, "environ", {})
+    (data / "settings.env").write_text("punctual_shell=on\nhttps_proxy=http://proxy\n")
+    settings_file.load(data)
+    [warning] = "".join(capsys.readouterr()).splitlines()
+    assert warning.endswith("is not a setting. Did you mean PUNCTUAL_SHELL?")
+    assert warning in run("show")[1]
+
+
+def test_level_and_format_of_the_log_ignore_case(run, data):
+    assert run("set", "LOG_LEVEL=debug", "LOG_FORMAT=JSON")[0] == 0
+    read = Settings.read(config.EMBEDDED_URLS | settings_file.read(data))
+    assert (read.LOG_LEVEL, read.LOG_FORMAT) == ("DEBUG", "json")
+
+
+def test_a_value_that_would_make_the_file_unreadable_is_refused(run, data):
+    run("set", "PORT=1")
+    code, output = run("set", "GREETING", stdin="é" * 600_000)
+    assert (code, "would exceed 1 MiB" in output, settings_file.read(data)) == (1, True, {"PORT": "1"})
 
 
 def test_the_environment_wins_under_each_name_of_a_setting(data, monkeypatch):
