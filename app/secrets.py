@@ -38,10 +38,22 @@ def check_receiver(name: str, receiver: str) -> None:
     """Raise SecretRefused unless the receiver may get the secret."""
     allowed = receivers().get(name)
     if allowed is None:
-        hint = settings.config_hint("PUNCTUAL_SECRETS=NAME@HOST")
-        raise SecretRefused(f"There is no secret {name!r}. GET /secrets lists the names in PUNCTUAL_SECRETS. {hint}")
+        raise SecretRefused(f"There is no secret {name!r}. {_advice(name, receiver)}")
     if receiver not in allowed:
         raise SecretRefused(f"The secret {name} must not be sent to {receiver}, only to {', '.join(allowed)}.")
+
+
+def _advice(typed: str, receiver: str) -> str:
+    """Return how to get a missing secret. An administrator may paste the command, so it has only checked texts."""
+    name, host = typed.upper(), receiver.removeprefix("https://")
+    if name in receivers():
+        return f"Write {name}."
+    if not settings.TASK_SECRET_PATTERN.fullmatch(f"{name}@{SHELL}"):
+        name = "NAME"
+    if not settings.TASK_SECRET_PATTERN.fullmatch(f"{name}@{host}"):
+        host = "HOST"
+    hint = settings.command_hint(f"secrets set {name} --host {receiver if host == SHELL else host}")
+    return f"{hint} With separate processes, add it to PUNCTUAL_SECRETS."
 
 
 def reveal(name: str, receiver: str) -> str:
@@ -50,9 +62,8 @@ def reveal(name: str, receiver: str) -> str:
     value = settings.load().PUNCTUAL_SECRET_NAME.get(name)
     if value is None:
         setting = f"{settings.TASK_SECRET_PREFIX}{name}"
-        raise SecretRefused(
-            f"The secret {name} has no value on this worker: set {setting}. {settings.config_hint(setting)}"
-        )
+        hint = settings.command_hint(f"secrets set {name}")
+        raise SecretRefused(f"The secret {name} has no value on this worker: set {setting}. {hint}")
     return value.get_secret_value()
 
 

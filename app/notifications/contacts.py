@@ -84,7 +84,7 @@ def send_test(session: Session, now: datetime, channel: str | None, task_id: UUI
         raise errors.Conflict(
             "No default contacts are set. Set PUNCTUAL_NOTIFY_CHANNELS, PUNCTUAL_NOTIFY_EMAIL or"
             " PUNCTUAL_NOTIFY_WEBHOOK for beats and workers."
-            f" {settings.config_hint('PUNCTUAL_CHANNEL_OPS=URL PUNCTUAL_NOTIFY_CHANNELS=ops')}"
+            f" {settings.command_hint('channels set ops --default')}"
         )
     queue = delivery_runs.choose_queue(session, CHANNEL)  # workers without this target know no tests either
     if queue is None:

@@ -37,6 +37,11 @@ def config_hint(assignment: str) -> str:
     return f"On a single server, run {config_command(assignment)}, then `punctual reload`."
 
 
+def command_hint(arguments: str) -> str:
+    """Return a sentence with a command that stores a secret or channel, and reloads the server."""
+    return f"On a single server, run `punctual {arguments}`."
+
+
 def without_task_secrets(env: Mapping[str, str]) -> dict[str, str]:
     """Return the settings without the secrets that tasks can use, because only workers need these."""
     return {name: value for name, value in env.items() if not name.startswith(TASK_SECRET_PREFIX)}

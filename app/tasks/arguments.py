@@ -65,8 +65,10 @@ def _channel_advice(typed: str, known: Sequence[str]) -> str:
     if name in known:
         return f"Write {name}."
     choice = f"Choose one of {', '.join(known)}, or set" if known else "Set"
+    if not settings.CHANNEL_PATTERN.fullmatch(name):  # an administrator may paste the command
+        name = "NAME"
     setting = f"{settings.CHANNEL_PREFIX}{name.upper()}"
-    return f"{choice} {setting} for all beats and workers. {settings.config_hint(f'{setting}=URL')}"
+    return f"{choice} {setting} for all beats and workers. {settings.command_hint(f'channels set {name}')}"
 
 
 def _after_failures(fields: Fields) -> int:

@@ -51,6 +51,8 @@ NOTHING = "\N{EN DASH}"
 ICONS = Path(flask_bootstrap.__file__).parent / "static" / "bootstrap5" / "icons" / "bootstrap-icons.svg"
 _ID = re.compile(r"\w[\w.:-]{2,}\w")
 """A word that is an ID or a time if it has a digit. Statuses and exit codes are shorter."""
+API_REFERENCE = re.compile(r" GET /\w+ lists [\w ]+\.")
+"""A sentence that helps only programs, because a form offers the choices itself."""
 SHORT = 10
 """Durations below this many seconds show one decimal."""
 
@@ -189,6 +191,15 @@ def error_line(error: Mapping[str, Any]) -> str:
     return text if is_answer or error["type"] == "ProgramFailed" else f"{error['type']}: {message}"
 
 
+def advice(message: str) -> Markup:
+    """Return a message of Punctual for a page: with commands as code, and without references to the API."""
+    parts = re.split(r"`([^`\n]+)`", API_REFERENCE.sub("", str(message)))
+    html = Markup()
+    for position, part in enumerate(parts):
+        html += Markup("<code>{}</code>").format(part) if position % 2 else part
+    return html
+
+
 def error_location(traceback: str | None) -> str:
     """Return the last line of a traceback that names a file outside of installed packages."""
     frames = re.findall(r'^ *(File ".+", line \d+.*)$', traceback or "", re.MULTILINE)
@@ -209,6 +220,7 @@ FILTERS = {
     "is_late": is_late,
     "count": count,
     "percent": percent,
+    "advice": advice,
     "error_line": error_line,
     "error_location": error_location,
     "pretty": pretty,

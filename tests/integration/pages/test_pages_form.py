@@ -290,3 +290,11 @@ def test_a_form_with_unstorable_text_is_shown_again(send, register):
         assert "U+0000" in answer.text
     task = register()
     assert send(f"/tasks/{task['id']}/edit", **FORM, name="x", version="9" * 5000).status_code == 303
+
+
+@pytest.mark.parametrize(("name", "shown"), [("BILLING", "BILLING"), ("<b>;x", "NAME")])
+def test_a_missing_secret_shows_the_command_that_sets_it(send, name, shown):
+    call = {"what": "url", "url": "https://api.example.com/", "headers": f"X-Token: {{{{secret.{name}}}}}"}
+    page = send("/tasks/new", **FORM | call).text
+    assert f"<code>punctual secrets set {shown} --host api.example.com</code>" in page
+    assert ("`punctual" in page, "GET /" in page, "<b>;" in page) == (False, False, False)

@@ -163,7 +163,7 @@ def test_secret_at_the_end_of_a_truncated_response_is_masked_as_a_whole(echo):
         (
             "json",
             {"url": "https://api.example.com/", "json": [{"a": "{{secret.OTHER}}"}]},
-            "no secret 'OTHER'. GET /sec",
+            "no secret 'OTHER'. On a single server, run `punctual secrets set OTHER --host api.example.com`.",
         ),
         ("url", {"url": 5, "headers": 5, "body": SENT}, "must begin with http:// or https://"),
         ("body", {"url": "https://api.example.com/", "body": "{{secret.PROGRAM}}"}, "only to shell"),
