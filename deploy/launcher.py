@@ -22,6 +22,7 @@ MODULES = {
     "backup": "deploy.backup",
     "restore": "deploy.restore",
     "config": "deploy.config",
+    "store": "deploy.stored_settings.command",
     "service": "deploy.service.command",
     "doctor": "deploy.doctor.command",
     "buckets": "deploy.buckets",

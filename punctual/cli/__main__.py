@@ -16,7 +16,7 @@ SECTIONS = {
         ("runs", "runs", "List, follow, cancel and retry runs."),
         ("preview", "status", "Describe a schedule and list its next slots."),
         ("targets", "status", "List the targets that tasks can call."),
-        ("secrets", "status", "List the secrets that tasks can use."),
+        ("secrets", "stored_settings", "List and set the secrets that tasks can use."),
         ("calendars", "calendars", "Manage working days and holidays."),
         ("limits", "limits", "Limit how many runs execute at once."),
     ),
@@ -30,6 +30,7 @@ SECTIONS = {
         ("stats", "status", "Show how runs ended and how late they started."),
         ("forecast", "forecast", "Forecast load and delays."),
         ("cluster", "status", "Show beats, workers, queues and problems."),
+        ("channels", "stored_settings", "List and set the channels for notifications."),
         ("notifications", "notifications", "Check that notifications arrive."),
     ),
     "Access and setup": (

@@ -142,8 +142,7 @@ class Command(click.Command):
         has_times = shows_times or any(isinstance(param.type, param_types.Time) for param in self.params)
         if has_times and not any(param.name == "timezone" for param in self.params):
             self.params.append(times.option())
-        option = click.Option(["--json"], is_flag=True, expose_value=False, callback=_as_json, help="Print JSON.")
-        self.params.append(option)
+        self.params.append(json_option())
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         if not self.only_reads and not ctx.resilient_parsing:
@@ -176,6 +175,10 @@ class Group(click.Group):
 
     command_class = Command
     group_class = type
+
+
+def json_option() -> click.Option:
+    return click.Option(["--json"], is_flag=True, expose_value=False, callback=_as_json, help="Print JSON.")
 
 
 def _as_json(ctx: click.Context, _param: click.Parameter, value: bool) -> None:  # noqa: FBT001 - click's signature

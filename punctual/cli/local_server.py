@@ -26,9 +26,16 @@ def find() -> Access | None:
     if "PUNCTUAL_KEY" in os.environ or "PUNCTUAL_KEY_FILE" in os.environ:
         return None
     for path in PATHS:
-        values = _read(path)
-        if values.get("PUNCTUAL_URL") and values.get("PUNCTUAL_KEY"):
-            return Access(values["PUNCTUAL_URL"], values["PUNCTUAL_KEY"])
+        if access := read(path):
+            return access
+    return None
+
+
+def read(path: Path) -> Access | None:
+    """Return the access in a server's `client.env`."""
+    values = _read(path)
+    if values.get("PUNCTUAL_URL") and values.get("PUNCTUAL_KEY"):
+        return Access(values["PUNCTUAL_URL"], values["PUNCTUAL_KEY"])
     return None
 
 

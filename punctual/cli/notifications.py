@@ -1,11 +1,14 @@
 """`punctual notifications`: list channels and deliveries, and send a test."""
 
 import time
+from collections.abc import Iterable
 
 import click
 
 from punctual.cli import output
 from punctual.cli.console import Console, Group, pass_console
+from punctual.client import Client
+from punctual.types import Delivery, Json
 
 COLUMNS: dict[str, output.Column] = {"contact": "contact", "state": "state", "error": "error"}
 
@@ -39,16 +42,22 @@ def contacts(console: Console, /) -> None:
 @pass_console
 def send_test(console: Console, /, channels: tuple[str, ...], task: str | None) -> None:
     """Send a test to the default contacts and wait. Exit with 3 unless all of them accept it."""
-    deadline, outcomes = time.monotonic() + TEST_TIMEOUT, []
     deliveries = [
         delivery
         for channel in channels or (None,)
         for delivery in console.api.send_test_notification(channel=channel, task=task)
     ]
-    for delivery in deliveries:
-        run = console.api.wait_for_run(delivery["run_id"], deadline - time.monotonic())
-        state = "delivered" if run["state"] == "succeeded" else run["state"] if run["finished_at"] else "sending"
-        outcomes.append({**delivery, "state": state, "error": (run["error"] or {}).get("message")})
+    outcomes = wait_for(console.api, deliveries)
     console.many(outcomes, COLUMNS)
     if any(outcome["state"] != "delivered" for outcome in outcomes):
         click.get_current_context().exit(3)
+
+
+def wait_for(client: Client, deliveries: Iterable[Delivery]) -> list[Json]:
+    """Return the deliveries of a test with their state and error, once they have ended or TEST_TIMEOUT has passed."""
+    deadline, outcomes = time.monotonic() + TEST_TIMEOUT, []
+    for delivery in deliveries:
+        run = client.wait_for_run(delivery["run_id"], deadline - time.monotonic())
+        state = "delivered" if run["state"] == "succeeded" else run["state"] if run["finished_at"] else "sending"
+        outcomes.append({**delivery, "state": state, "error": (run["error"] or {}).get("message")})
+    return outcomes

@@ -2,8 +2,10 @@
 
 import os
 import sys
+from collections.abc import Sequence
 from importlib.util import find_spec
 from pathlib import Path
+from typing import NoReturn
 
 import click
 
@@ -15,18 +17,23 @@ EXTRA_MODULES = ("alembic", "dotenv", "flask_smorest", "flower", "gunicorn", "ps
 """Modules that show that the extra `server` is installed. An app may have some of them for itself."""
 
 
+def launch(name: str, arguments: Sequence[str], *, typed: str) -> NoReturn:
+    """Replace this process by a command of the launcher. `typed` is the command as the user knows it."""
+    launcher = next((path for path in LAUNCHERS if path.exists()), None)
+    if launcher is None or not all(map(find_spec, EXTRA_MODULES)):
+        sys.exit(
+            f'punctual: {typed} needs the server. Install it with `pip install ".[server]"` in a clone of Punctual.'
+        )
+    os.execv(sys.executable, [sys.executable, "-P", str(launcher), name, *arguments])  # noqa: S606
+
+
 def _command(name: str, summary: str, *, has_own_help: bool = False) -> click.Command:
     @click.command(
         name, help=summary, add_help_option=not has_own_help, context_settings={"ignore_unknown_options": True}
     )
     @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
     def run(arguments: tuple[str, ...]) -> None:
-        launcher = next((path for path in LAUNCHERS if path.exists()), None)
-        if launcher is None or not all(map(find_spec, EXTRA_MODULES)):
-            sys.exit(
-                f'punctual: {name} needs the server. Install it with `pip install ".[server]"` in a clone of Punctual.'
-            )
-        os.execv(sys.executable, [sys.executable, "-P", str(launcher), name, *arguments])  # noqa: S606
+        launch(name, arguments, typed=name)
 
     return run
 

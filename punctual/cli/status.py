@@ -1,4 +1,4 @@
-"""`punctual preview`, `targets`, `secrets`, `incidents`, `stats` and `cluster`."""
+"""`punctual preview`, `targets`, `incidents`, `stats` and `cluster`."""
 
 import textwrap
 from collections import defaultdict
@@ -30,7 +30,6 @@ TARGETS_FOR_PEOPLE = {
     "description": Column(TARGETS["description"], "cut"),
     "arguments": Column("signature", "cut", is_optional=True),
 }
-SECRETS: dict[str, output.Column] = {"secret": "name", "hosts": "hosts", "shell": "shell"}
 INCIDENTS: dict[str, output.Column] = {
     "task": "task_name",
     "kind": "kind",
@@ -113,13 +112,6 @@ def _slot(console: Console, slot: datetime) -> str:
 def targets(console: Console, /) -> None:
     """List the targets that tasks can call."""
     console.many(console.api.items("/targets", {}, is_sized=False), TARGETS, TARGETS_FOR_PEOPLE)
-
-
-@click.command(cls=Command, only_reads=True)
-@pass_console
-def secrets(console: Console, /) -> None:
-    """List the secrets that tasks can use, and who may receive them."""
-    console.many(console.api.items("/secrets", {}, is_sized=False), SECRETS)
 
 
 @click.command(cls=Command, only_reads=True, shows_times=True)

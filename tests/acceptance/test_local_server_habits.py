@@ -8,6 +8,7 @@ from contextlib import contextmanager, suppress
 
 import psutil
 import pytest
+from support import receivers
 from support.ports import free_port
 from support.stores import ROOT, poll
 
@@ -143,3 +144,30 @@ def test_forks_are_replaced_and_a_start_after_sigkill_ends_them_and_names_missin
         assert not any(map(supervisor.is_alive, web))
         assert '1 active task calls shell.run, such as "tidy", but no worker offers' in process.says()
         assert "`punctual config set PUNCTUAL_SHELL=on`" in process.says()
+
+
+def test_a_secret_and_a_channel_work_after_one_command_each(server, data, api):
+    def punctual(*words, stdin="", code=0):
+        argv = [sys.executable, "-m", "punctual.cli", *words, "--data", data]
+        result = subprocess.run(
+            argv, cwd=ROOT, env=plain_environment(), input=stdin, capture_output=True, text=True, check=False
+        )
+        assert result.returncode == code, result.stderr
+        return result.stdout + result.stderr
+
+    value = "a,b@c='ü' $HOME\n\"d\""
+    with server(), receivers.sink() as sink:
+        punctual("secrets", "set", "TOKEN", "--host", "shell", stdin=value)
+        kwargs = {"argv": ["sh", "-c", 'printf %s "$T" | cksum'], "env": {"T": "{{secret.TOKEN}}"}}
+        task = api.post("/tasks", {"target": "shell.run", "kwargs": kwargs, "schedule": {"type": "now"}})
+        run = api.wait_for_run(poll(lambda: next(iter(api.runs(task_id=task["id"])), None), within=WITHIN)["id"])
+        assert subprocess.check_output(["cksum"], input=value, text=True).strip() in "".join(api.output(run["id"]))
+
+        sink.statuses = [403]
+        url = sink.url.replace("http", "json")
+        assert "answered 403" in punctual("channels", "set", "ops", stdin=url, code=3)
+        assert "The test was delivered." in punctual("channels", "set", "ops", stdin=f"{url}/right")
+        assert sink.posts[-1][0] == "/right"
+    with server("env", "PUNCTUAL_SECRETS=TOKEN@shell"):
+        refusal = punctual("secrets", "set", "NEW", "--host", "shell", stdin=value, code=1)
+        assert "PUNCTUAL_SECRETS is set in the environment of the running server" in refusal

@@ -17,7 +17,7 @@ BLANKS = ("", " ", "\t\n", "\N{NO-BREAK SPACE}", "\N{ZERO WIDTH SPACE}")
 READING = {
     *("audit list", "audit verify", "cluster", "export", "forecast", "incidents", "keys list", "limits list"),
     *("notifications contacts", "notifications list", "preview", "runs list", "runs output", "runs show"),
-    *("secrets", "stats", "targets", "tasks list", "tasks show", "calendars list", "calendars show"),
+    *("stats", "targets", "tasks list", "tasks show", "calendars list", "calendars show"),
     *("completion", "tasks versions"),
 }
 """Commands that change nothing, so that an empty filter does no harm."""

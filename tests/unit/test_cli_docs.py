@@ -36,11 +36,11 @@ CALLS_OF_ALL_PAGES = [words for path in sorted(DOCS.rglob("*.md")) for words in 
 
 
 def leaves(group, path=()):
-    """Yield each command with its path, without groups."""
+    """Yield each command with its path. A group follows its commands if it can be called by itself."""
     for name, command in ((name, group.get_command(None, name)) for name in group.list_commands(None)):
         if isinstance(command, click.Group):
             yield from leaves(command, (*path, name))
-        else:
+        if not isinstance(command, click.Group) or command.invoke_without_command:
             yield (*path, name), command
 
 
