@@ -55,6 +55,9 @@ def set_values(data: Path, values: Mapping[str, str]) -> None:
         _check_name(name)
     checked = save(data, lambda stored: replacing(stored, values))
     _advise(data, values)
+    if "PUNCTUAL_SECRETS" in values:
+        for name in sorted(dict(checked.PUNCTUAL_SECRETS).keys() - checked.PUNCTUAL_SECRET_NAME.keys()):
+            supervisor.print_event("warning:", f"the secret {name} has no value. Run `punctual secrets set {name}`.")
     if any(name.startswith(settings.CHANNEL_PREFIX) for name in values):
         for warning in channel_urls.warnings(checked.PUNCTUAL_CHANNEL_NAME):
             supervisor.print_event("warning:", warning)

@@ -153,7 +153,8 @@ class Settings(Fields):
             setting = f"{variables.TASK_SECRET_PREFIX}{name}"
             if name not in dict(self.PUNCTUAL_SECRETS):
                 raise ValueError(
-                    f"{setting}: requires {name}@HOST in PUNCTUAL_SECRETS, to name a host that may receive it"
+                    f"{setting}: requires {name}@HOST in PUNCTUAL_SECRETS, to name a host that may receive it."
+                    " On a single server, `punctual secrets set NAME --host HOST` stores both"
                 )
             if len(value.get_secret_value()) not in formats.TASK_SECRET_LENGTH:
                 lengths = formats.TASK_SECRET_LENGTH

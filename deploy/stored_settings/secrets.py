@@ -30,7 +30,8 @@ def set_secret(data: Path, name: str, hosts: Sequence[str]) -> int:
         listed = {SECRETS: ",".join(dict.fromkeys([*others, *entries]))} if entries else {}
         return config.replacing(stored, {**listed, setting: value})
 
-    steps.check_environment(data, plan("", settings_file.read(data)))  # before the user types the value
+    steps.check_environment(data, [SECRETS, setting])
+    plan("", settings_file.read(data))  # a refusal must come before the user types the value
     value = steps.ask(f"Value of {name}: ")
     receivers = config.save(data, partial(plan, value)).PUNCTUAL_SECRETS
     print(f"Saved {name} in {settings_file.path(data)}, for {', '.join(to for of, to in receivers if of == name)}.")

@@ -103,6 +103,12 @@ def test_a_wrong_value_is_explained_and_changes_nothing(run, data, words, messag
     assert (data / "settings.env").read_text() == before
 
 
+def test_a_list_of_secrets_that_does_not_fit_their_values_names_the_command_for_both(run):
+    assert "the secret A has no value. Run `punctual secrets set A`." in run("set", "PUNCTUAL_SECRETS=A@shell")[1]
+    run("set", "PUNCTUAL_SECRET_A", stdin="s3cr3t-word")
+    assert "`punctual secrets set NAME --host HOST` stores both" in run("set", "PUNCTUAL_SECRETS=B@shell")[1]
+
+
 def test_a_setting_that_another_one_needs_cannot_be_removed_alone(run):
     run("set", "PUNCTUAL_SMTP_URL=smtp://localhost", "PUNCTUAL_MAIL_FROM=me@example.com")
     assert run("unset", "PUNCTUAL_MAIL_FROM")[0] == 1

@@ -190,13 +190,14 @@ def test_program_receives_only_secrets_marked_shell_and_only_in_its_environment(
         assert client.post("/api/v1/tasks", json=body).status_code == 422
 
 
-def test_run_fails_clearly_if_its_secret_is_gone(echo, register, client, execute, configure):
+def test_run_fails_clearly_if_its_secret_is_gone(echo, register, client, browser, execute, configure):
     task = register(target="http.request", kwargs={"url": f"{echo.url}/{SENT}"})
     client.post(f"/api/v1/tasks/{task['id']}/run")
     configure(PUNCTUAL_SECRETS="", PUNCTUAL_SECRET_TOKEN="", PUNCTUAL_SECRET_PROGRAM="")
     [run] = execute(task)
     assert (run["error"]["type"], run["error"]["traceback"]) == ("SecretRefused", None)
     assert run["error"]["message"].startswith("There is no secret 'TOKEN'.")
+    assert f"<code>punctual secrets set TOKEN --host {echo.url}</code>" in browser.get(f"/runs/{run['id']}").text
     assert echo.seen == []
 
 
