@@ -31,6 +31,10 @@ SIGNS = {
     "new_incidents": "UPDATE incidents SET closed_at = now(), notify_pending = true",
     "edited_calendars": "INSERT INTO calendars VALUES ('c', NULL, NULL, '[]', '[]', NULL, now(), '', now(), true)",
     "sources": "INSERT INTO sources VALUES ('shop-beat', '{}', 'beat', now(), 0, now())",
+    "broken_modules": (
+        "INSERT INTO nodes (name, kind, started_at, seen_at, details)"
+        """ VALUES ('w', 'worker', now(), now(), '{"broken_modules": {}}')"""
+    ),
     "unsealed_entries": "UPDATE audit SET position = NULL",
 }
 INCIDENT = """
