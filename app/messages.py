@@ -204,6 +204,8 @@ class RunReference:
     """For a follower, the fields of its `punctual.Cause`. They are JSON, because headers cannot hold every value."""
     due_at: datetime | None = field(default=None, compare=False)
     """When the run of its predecessor ended."""
+    planned_for: datetime | None = field(default=None, compare=False)
+    """The original time, if a calendar has moved the slot."""
 
     def __hash__(self) -> int:
         return hash(self.run.int)  # the generated method takes several times as long
@@ -233,6 +235,8 @@ class RunReference:
         }
         if self.expires_at:
             encoded["expires_at"] = format_time(self.expires_at)
+        if self.planned_for:
+            encoded["planned_for"] = format_time(self.planned_for)
         if self.caused_by:
             encoded |= {"caused_by": self.caused_by, "due_at": self.due_at and format_time(self.due_at)}
         for name in ("may_be_late", "signature", "version", "is_copy", "is_sent_by_app", "headers_digest"):
@@ -264,6 +268,7 @@ class RunReference:
                 headers_digest=str(raw.get("headers_digest", "")),
                 caused_by=str(raw.get("caused_by", "")),
                 due_at=parse_time(raw["due_at"]) if raw.get("due_at") else None,
+                planned_for=parse_time(raw["planned_for"]) if raw.get("planned_for") else None,
             )
         except (KeyError, TypeError, ValueError, AttributeError) as exc:
             raise InvalidReference(raw) from exc

@@ -47,6 +47,13 @@ class Chores(ChoreThread):
             Chore(
                 name="retime_tasks", interval=0.5, step=retime_tasks, max_share=0.5, required_work="edited_calendars"
             ),
+            Chore(
+                name="complete_idle_tasks",
+                interval=5,
+                step=self.complete_idle_tasks,
+                max_share=0.05,
+                required_work="idle_tasks",
+            ),
             Chore(name="update_rollups", interval=5, step=update_rollups),
             Chore(name="learn_durations", interval=5, idle_interval=15, step=self.learn_durations, max_share=0.01),
             Chore(name="announce", interval=1, step=announce),
@@ -55,12 +62,20 @@ class Chores(ChoreThread):
         self.estimated_until = durations.FIRST_ID
         self.checked_incident: UUID | None = None
         """The open incident that was checked last."""
+        self.checked_task: UUID | None = None
+        """The idle task that was checked last."""
 
     def close_incidents(self) -> TurnResult:
         """Close incidents whose tasks work again. If there are many, the next turn follows soon."""
         with db.transaction() as session:
             self.checked_incident, closed = recovery.close(session, self.checked_incident)
         return TurnResult(closed, more=closed > 0 and self.checked_incident is not None)
+
+    def complete_idle_tasks(self) -> TurnResult:
+        """Complete the tasks to which no edit of their calendar can give another slot."""
+        with db.transaction() as session:
+            count, self.checked_task = retiming.complete_idle(session, db.now(session), self.checked_task)
+        return TurnResult(count, more=self.checked_task is not None)
 
     def notify(self) -> TurnResult:
         """Send notifications about incidents that opened or closed."""

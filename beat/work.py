@@ -15,7 +15,7 @@ from app.models import Calendar, DueFollower, Incident, Run, Source, Task
 from app.notifications import module_incidents
 from app.runs import expiry
 from app.runs.attempts import backstop, leases
-from app.tasks import restored_runs, timed_pauses
+from app.tasks import restored_runs, retiming, timed_pauses
 
 LOOK_AHEAD = timedelta(seconds=1)
 """Retries count as work this long before they are due, because the next search may be that far away."""
@@ -71,6 +71,7 @@ def _chores_query() -> str:
         open_incidents=exists().where(Incident.closed_at.is_(None)),
         new_incidents=exists().where(Incident.notify_pending),
         edited_calendars=exists().where(Calendar.is_retiming),
+        idle_tasks=_has_first(Task.id, retiming.IS_IDLE),
         sources=exists().select_from(Source),
         broken_modules=module_incidents.NEEDS_UPDATE,
         unsealed_entries=exists().where(audit_log.IS_UNSEALED),

@@ -121,7 +121,7 @@ _IS_UNFINISHED = "state = 'completed' AND id IN (SELECT task_id FROM runs WHERE 
 # The end of an earlier maintenance would also start a one-time task.
 _FIND_OVERDUE = f"""
     SELECT id, name, schedule, starts_at, ends_at, jitter, next_run_at, last_run_at, calendar_name, calendar_version,
-        calendar_fired_until, {_IS_FIRING} AS is_firing,
+        calendar_fired_until, slot_history, skips, {_IS_FIRING} AS is_firing,
         (SELECT working_days FROM calendars WHERE calendars.name = calendar_name) AS calendar_days
     FROM tasks
     WHERE next_run_at <= now() AND {_IS_OF_USER}

@@ -37,6 +37,10 @@ def decode_cause(text: str | None) -> Cause | None:
     return Cause(**fields)
 
 
+_SLOT: Any = None
+"""The default of `planned_for`, which is never None after the construction."""
+
+
 @dataclass(frozen=True, kw_only=True)
 class CurrentRun:
     """The run that is executing."""
@@ -50,6 +54,12 @@ class CurrentRun:
     attempt: int = 1
     caused_by: Cause | None = None
     """For a task with the schedule `after`, the run of its predecessor. None if the task was run by hand."""
+    planned_for: datetime = _SLOT
+    """The time of the schedule before a calendar moved it. By default it equals `scheduled_for`."""
+
+    def __post_init__(self) -> None:
+        if self.planned_for is _SLOT:
+            object.__setattr__(self, "planned_for", self.scheduled_for)
 
 
 _current: ContextVar[CurrentRun] = ContextVar("current_run")

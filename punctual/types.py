@@ -58,6 +58,7 @@ class Run(TypedDict):
     queue: str
     trigger: Literal["schedule", "manual", "backfill"]
     scheduled_for: str
+    planned_for: str
     caused_by: str | None
     skipped_by: str | None
     missed: int

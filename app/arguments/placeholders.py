@@ -23,7 +23,7 @@ ESCAPE = "literal:"
 
 PLACEHOLDER = re.compile(
     r"\{\{((?:literal:)*(?:url:|json:)?"
-    rf"(?:task|run|attempt|scheduled_for(?::[^{{}}]+)?|secret\.[^{{}}]+|{causes.PATTERN}))\}}\}}"
+    rf"(?:task|run|attempt|(?:scheduled|planned)_for(?::[^{{}}]+)?|secret\.[^{{}}]+|{causes.PATTERN}))\}}\}}"
 )
 
 ENCODINGS: Mapping[str, Callable[[str], str]] = {
@@ -40,13 +40,18 @@ SAMPLE_RUN = CurrentRun(id="", task_id="", task_name="", scheduled_for=datetime(
 
 def run_values(run: CurrentRun) -> dict[str, str]:
     """Return the description of a run that each target gets, by the names of the placeholders."""
-    precision = "milliseconds" if run.scheduled_for.microsecond else "seconds"
+    slot = _format_time(run.scheduled_for)
     return {
         "task": run.task_name,
         "run": run.id,
-        "scheduled_for": run.scheduled_for.isoformat(timespec=precision),
+        "scheduled_for": slot,
+        "planned_for": slot if run.planned_for is run.scheduled_for else _format_time(run.planned_for),
         "attempt": str(run.attempt),
     }
+
+
+def _format_time(time: datetime) -> str:
+    return time.isoformat(timespec="milliseconds" if time.microsecond else "seconds")
 
 
 def by_name(target: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
@@ -115,7 +120,7 @@ def _fill(
             # before a run exists, the placeholder stands for itself
             value = causes.value(placeholder, run.caused_by) if run.task_id else placeholder
         elif format_text:
-            value = _format_slot(run.scheduled_for, format_text)
+            value = _format_slot(getattr(run, key), format_text)
         else:
             value = run_values(run)[key]
         if encoding:

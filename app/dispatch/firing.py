@@ -11,6 +11,7 @@ No transaction is open while the broker is called. Two beats may fire the same t
 the second one finds no due slot, or a slot whose run is already recorded.
 """
 
+import json
 import logging
 from collections import Counter, namedtuple
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -25,16 +26,19 @@ from sqlalchemy import (
     ColumnElement,
     DateTime,
     Integer,
+    Text,
     Uuid,
     any_,
     bindparam,
     case,
+    cast,
     func,
     literal_column,
     select,
     union_all,
     update,
 )
+from sqlalchemy.dialects.postgresql import JSONB
 from sqlalchemy.orm import Session
 
 from app import clock, db, errors, settings
@@ -178,6 +182,8 @@ def restore_slots(session: Session, now: datetime) -> int:
     is_early = (Task.state == TaskState.ACTIVE) & (Task.last_run_at > future) & (Task.id == any_(early_tasks))
     tasks = session.scalars(select(Task).where(is_early).limit(BATCH).with_for_update(skip_locked=True)).all()
     for task in tasks:
+        if planning.history_of(task).position > now:
+            task.slot_history = task.calendar_fired_until = None
         task.next_run_at = planning.timetable(task, now).next_after(now) or task.next_run_at
         task.last_run_at = now
         task.version += 1
@@ -226,6 +232,7 @@ def _record(
     new_runs = [run for run in planned if run.id in recorded and not run.skipped]
     kept_slots.skip_oldest(session, now, [run.task for run in new_runs if run.held])
     run_counts = Counter(run.task.id for run in new_runs)
+    save_replanned(session, [plan.task for plan in plans if isinstance(plan.task, planning.Replanned)])
     _advance(session, plans, run_counts, {run.task.id: run.slot for run in planned})
     return new_runs, run_counts
 
@@ -304,6 +311,7 @@ def plan_runs(session: Session, now: datetime, plans: Sequence[planning.Plan]) -
                     id=transitions.make_run_id(plan.task.id, due.slot),
                     task=plan.task,
                     slot=due.slot,
+                    planned_for=due.planned_for,
                     trigger=Trigger.SCHEDULE,
                     missed=due.missed,
                     skipped=Reason.BY_USER if due.skipped_by else _SKIPPED.get(decision),
@@ -332,6 +340,22 @@ def _advance(
         has_ended=(plan.has_ended(run_counts[plan.task.id]) for plan in plans),
     )
     db.execute(session, _ADVANCE, values)
+
+
+def save_replanned(session: Session, tasks: Sequence[Any]) -> None:
+    """Store the results of `planning.current` for locked tasks."""
+    if not tasks:
+        return
+    values = db.table_values(
+        "replanned",
+        id=(task.id for task in tasks),
+        slot=(task.next_run_at for task in tasks),
+        skips=(json.dumps(task.skips) if task.skips else None for task in tasks),
+        history=(task.slot_history for task in tasks),
+        version=(task.calendar_version for task in tasks),
+        fired_until=(task.calendar_fired_until for task in tasks),
+    )
+    db.execute(session, _SAVE_REPLANNED, values)
 
 
 def _read_next_slots(session: Session, now: datetime, unlocked: Collection[UUID]) -> dict[UUID, datetime | None]:
@@ -397,5 +421,23 @@ _ADVANCE = (
         last_run_at=_planned.c.last_run_at,
         run_count=Task.run_count + _planned.c.new_runs,
         state=case((_planned.c.has_ended, literal_column("'completed'")), else_=Task.state),
+    )
+)
+
+_TIME = DateTime(timezone=True)
+_replanned = db.parameter_table(
+    "replanned", id=Uuid(), slot=_TIME, skips=Text(), history=Text(), version=_TIME, fired_until=_TIME
+)
+# A new version makes the beat that owns the task write its Redis entry again.
+_SAVE_REPLANNED = (
+    update(Task)
+    .where(Task.id == _replanned.c.id)
+    .values(
+        next_run_at=_replanned.c.slot,
+        version=Task.version + case((Task.next_run_at.is_distinct_from(_replanned.c.slot), 1), else_=0),
+        skips=cast(_replanned.c.skips, JSONB),
+        slot_history=_replanned.c.history,
+        calendar_version=_replanned.c.version,
+        calendar_fired_until=_replanned.c.fired_until,
     )
 )

@@ -56,7 +56,7 @@ retried together wait for their own limit."""
 _RunRow = namedtuple(  # noqa: PYI024 - the models have the types
     "_RunRow",
     "id scheduled_for attempt target queue overflow args kwargs limit trigger claim_id published_at expires_at"
-    " caused_by handover due_at waits_for",
+    " caused_by handover due_at planned_for waits_for",
 )
 _TaskRow = namedtuple(  # noqa: PYI024
     "_TaskRow",
@@ -182,6 +182,7 @@ def message(task: TaskLike, run: Run | NewRun, sent_at: datetime | None = None) 
             timezone=models.timezone_of(task),
             caused_by="" if isinstance(run, NewRun) else encode_cause(run.caused_by, run.handover),
             due_at=None if isinstance(run, NewRun) else run.due_at,
+            planned_for=run.planned_for,
         ),
         target=source.target,
         queue=source.queue,

@@ -1,17 +1,17 @@
 """Compute which slots of due tasks to record, and when the tasks are due next. Reads and writes no database."""
 
+import itertools
 import logging
 from collections.abc import Hashable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
-from itertools import pairwise
-from typing import NamedTuple
+from typing import Any, NamedTuple, cast
 from uuid import UUID
 
 from app import clock, errors, schedules
 from app.enums import Catchup, TaskState
 from app.models import TaskLike
-from app.schedules import counting, policies, timezones, working_days
+from app.schedules import counting, history, policies, replanning, timezones, working_days
 
 BATCH_TIME = 1.0
 """Seconds after which a transaction plans no further tasks. The others stay due for the next transaction."""
@@ -41,11 +41,11 @@ class Plan(NamedTuple):
     task: TaskLike
     due: list[policies.DueSlot]
     next_slot: datetime | None
-    is_endless: bool = False
+    may_get_slots: bool = False
     """Whether the task stays active without a next slot, because an edit of its calendar may give it one."""
 
     def has_ended(self, new_runs: int) -> bool:
-        return self._is_spent(new_runs) or (self.next_slot is None and not self.is_endless)
+        return self._is_spent(new_runs) or (self.next_slot is None and not self.may_get_slots)
 
     def _is_spent(self, new_runs: int) -> bool:
         return self.task.max_runs is not None and self.task.run_count + new_runs >= self.task.max_runs
@@ -66,11 +66,27 @@ class Plans:
     """Tasks that need more than QUICK_TIME."""
 
 
+class Replanned:
+    """A task as it is after the edits of its calendar. Its row does not have these values yet."""
+
+    COLUMNS = ("next_run_at", "skips", "slot_history", "calendar_version", "calendar_fired_until")
+
+    def __init__(self, task: TaskLike, **changed: Any) -> None:
+        vars(self).update(changed, _task=task)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._task, name)
+
+
 def timetable(task: TaskLike, now: datetime, limit: float = MAX_TIME) -> schedules.Timetable:
     """Return the slots of a task.
 
     Iterating raises TooSlow after `limit` seconds of processor time.
     """
+    return _stored_timetable(current(task, now), now, limit)
+
+
+def _stored_timetable(task: TaskLike, now: datetime, limit: float) -> schedules.Timetable:
     if task.calendar_days is None and "calendar" in task.schedule:
         raise errors.Invalid(f"The calendar {task.schedule['calendar']} no longer exists.")
     return schedules.Timetable(
@@ -80,38 +96,57 @@ def timetable(task: TaskLike, now: datetime, limit: float = MAX_TIME) -> schedul
         ends_at=task.ends_at,
         jitter=task.jitter,
         calendar=_calendar(task),
-        fired_until=(task.last_run_at or timezones.MIN_TIME) if is_stale(task) else task.calendar_fired_until,
+        history=history_of(task),
         limit=limit,
     )
 
 
-def is_stale(task: TaskLike) -> bool:
-    """Return whether the next slot of a task follows another version of its calendar."""
+def history_of(task: TaskLike) -> history.History:
+    return history.EMPTY if task.slot_history is None else history.decode(task.slot_history)
+
+
+def current(task: TaskLike, now: datetime) -> TaskLike:
+    """Return a task as it is after all edits of its calendar: a `Replanned` task, unless it has followed them."""
     calendar = _calendar(task)
-    return calendar is not None and calendar.changed_at != task.calendar_version
+    if calendar is None or _version_of_history(task) >= calendar.changed_at:
+        return task
+    table = _stored_timetable(task, now, MAX_TIME)
+    next_slot, skips = task.next_run_at, task.skips
+    edits = [edit for edit in calendar.edits if edit.at > _version_of_history(task)]
+    versions = [*(working_days.Calendar(days=edit.days, changed_at=edit.since) for edit in edits), calendar]
+    for edit, (before, after) in zip(edits, itertools.pairwise(versions), strict=True):
+        table = replace(table, calendar=before)
+        position = replanning.position(table, next_slot, edit.at)
+        if task.last_run_at is None and table.history is history.EMPTY:
+            table = replace(table, history=history.History(position=position))
+        if task.calendar_version and edit.at <= task.calendar_version:  # see `_version_of_history`
+            table = replace(table, history=table.history_at(position))
+            continue
+        # a beat may have fired by the old days while the edit was not committed yet
+        position = max(position, task.last_run_at or position)
+        table = replace(table, calendar=after, history=replanning.leave(table, skips, position))
+        remembered, skips = replanning.enter(table)
+        table = replace(table, history=remembered)
+        next_slot = replanning.first_slot(table)
+    replanned = Replanned(
+        task,
+        next_run_at=next_slot,
+        skips=skips,
+        slot_history=history.encode(replace(table.history, version=calendar.changed_at)),
+        calendar_version=calendar.changed_at,
+        calendar_fired_until=task.last_run_at or timezones.MIN_TIME,
+    )
+    return cast("TaskLike", replanned)
 
 
-def first_unfired(task: TaskLike, slots: schedules.Timetable) -> datetime | None:
-    """Return the earliest slot that was not fired. This is `next_run_at`, unless the calendar was edited since.
+def _version_of_history(task: TaskLike) -> datetime:
+    """Return the version of its calendar that the history of a task follows.
 
-    An edit may close that slot, or open an earlier one. It opens no slot before its own time.
+    If a process of an earlier release has corrected the next slot, the history lacks that edit.
     """
-    if not is_stale(task):
-        return task.next_run_at
-    assert slots.calendar is not None
-    versions = slots.calendar.versions_after(task.calendar_version or timezones.MIN_TIME)
-    since = versions[0].changed_at
-    if task.next_run_at is not None:
-        since = min(since, slots.nominal(task.next_run_at) - MICROSECOND)
-    since = max(since, task.last_run_at or since)
-    for version, following in pairwise(versions):
-        slot = replace(slots, calendar=version, jitter=timedelta(0)).next_after(since)
-        if slot is not None and slot <= following.changed_at:
-            break
-        since = max(since, following.changed_at)  # nothing was due while this version applied
-    # As a bound, which applies before jitter. An edit may change the jitter of a fired slot, which would fire again.
-    starts_at = max(since + MICROSECOND, task.starts_at or since)
-    return replace(slots, starts_at=starts_at).next_after(since)
+    if task.calendar_fired_until is None:
+        return task.calendar_version or timezones.MIN_TIME
+    return history_of(task).version or timezones.MIN_TIME
 
 
 def _calendar(task: TaskLike) -> working_days.Calendar | None:
@@ -141,9 +176,10 @@ def plan_all(due: Sequence[TaskLike], now: datetime) -> Plans:
         if _has_outdated_calendar(task):
             continue
         try:
-            key = timing(task)
-            _, slots, next_slot, is_endless = shared.get(key) or shared.setdefault(key, plan(task, now, QUICK_TIME))
-            plans.ready.append(Plan(task, slots, next_slot, is_endless))
+            present = current(task, now)
+            key = timing(present)
+            _, slots, next_slot, waits = shared.get(key) or shared.setdefault(key, plan(present, now, QUICK_TIME))
+            plans.ready.append(Plan(present, slots, next_slot, waits))
             runs += len(slots)
         except errors.TooSlow:
             plans.slow[task.id] = task
@@ -158,25 +194,44 @@ def timing(task: TaskLike) -> Hashable:
     if task.jitter or task.skips:  # jitter depends on the id
         return task.id
     slot, catchup = task.next_run_at, (task.catchup_policy, task.catchup_window, task.expires)
-    calendar = task.calendar_days and (task.calendar_version, task.calendar_fired_until, task.last_run_at)
+    calendar = task.calendar_version, task.slot_history and _coming_history(task)
     return repr(task.schedule), calendar, task.starts_at, task.ends_at, catchup, slot, slot and slot < task.updated_at
+
+
+def _coming_history(task: TaskLike) -> Hashable:
+    """Return the part of a history that may concern the coming slots. The rest differs between any two tasks."""
+    past, calendar = history_of(task), _calendar(task)
+    if task.next_run_at is None or past.skips:
+        return task.slot_history
+    margin = 2 * timezones.DAY  # for time zones
+    since = task.next_run_at - margin
+    if calendar is not None:
+        open_day = None if "working_day" in task.schedule else calendar.days.nearest(since.date(), -1)
+        since -= since.date() - open_day + margin if open_day else history.KEEP
+    over = tuple(span._replace(after=max(span.after, since)) for span in past.over if span.until > since)
+    return over, past.waiting and (past.waiting, past.position)
 
 
 def plan(task: TaskLike, now: datetime, limit: float) -> Plan:
     """Plan one due task. Raise TooSlow after `limit` seconds of processor time."""
-    assert task.next_run_at is not None
-    slots = timetable(task, now, limit)
+    task = current(task, now)
+    slots, first = _stored_timetable(task, now, limit), task.next_run_at
+    if first is None or first > now:  # an edit of the calendar has taken its due slot
+        return Plan(task, [], first, first is None and replanning.may_get_slots(slots, now))
     window, policy = task.catchup_window, Catchup(task.catchup_policy)
-    if isinstance(slots.schedule, schedules.Once) and task.next_run_at < task.updated_at:
+    if isinstance(slots.schedule, schedules.Once) and first < task.updated_at:
         # the time had passed when the task was created, so this slot was not missed
         window, policy = None, Catchup.LATEST
-    first = first_unfired(task, slots)
-    is_endless = slots.calendar is not None and slots.is_endless
-    if first is None or first > now:
-        return Plan(task, [], first, is_endless)
     due, next_slot = due_slots(slots, first, window, policy, now)
-    due = policies.apply_skips(due, task.skips)
-    return Plan(task, policies.apply_expires(due, task.expires, now), next_slot, is_endless)
+    if slots.calendar is not None:
+        due = [each._replace(planned_for=slots.planned_for(each.slot)) for each in due]
+    due = policies.apply_expires(policies.apply_skips(due, task.skips), task.expires, now)
+    return Plan(task, due, next_slot, next_slot is None and replanning.may_get_slots(slots, now))
+
+
+def may_get_slots(task: TaskLike, now: datetime) -> bool:
+    """Return whether a task without a next slot stays in use, because an edit of its calendar could give it one."""
+    return task.calendar_days is not None and replanning.may_get_slots(timetable(task, now), now)
 
 
 def due_slots(

@@ -18,6 +18,8 @@ class Calendar(Base):
     name: Mapped[str] = mapped_column(primary_key=True)
     holidays: Mapped[str | None]
     """The code of a country, region or market."""
+    categories: Mapped[list[Any] | None] = mapped_column(JSONB(none_as_null=True))
+    """The kinds of its holidays, such as `bank`. Null means the default of the package `holidays`."""
     weekend: Mapped[list[Any] | None] = mapped_column(JSONB(none_as_null=True))
     """Null means the weekend that belongs to `holidays`, or else Saturday and Sunday."""
     closed: Mapped[list[Any]]

@@ -30,3 +30,4 @@ class DueFollower(Base):
     error: Mapped[JSON | None] = mapped_column(JSONB(none_as_null=True))
     due_at: Mapped[datetime] = mapped_column(index=True)
     """When that run ended."""
+    planned_for: Mapped[datetime | None]

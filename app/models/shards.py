@@ -58,5 +58,6 @@ class OutgoingOutcome(Base):
     result: Mapped[Any | None] = mapped_column(JSONB(none_as_null=True))
     error: Mapped[JSON | None] = mapped_column(JSONB(none_as_null=True))
     due_at: Mapped[datetime]
+    planned_for: Mapped[datetime | None]
 
     __table_args__ = (Index("ix_outgoing_outcomes_shard_due_at", "shard", "due_at"),)

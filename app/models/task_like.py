@@ -21,6 +21,7 @@ class TaskLike(Protocol):
     schedule: JSON
     inherited_timezone: str | None
     skips: JSON | None
+    slot_history: str | None
     calendar_days: str | None
     calendar_version: datetime | None
     calendar_fired_until: datetime | None

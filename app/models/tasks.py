@@ -64,7 +64,9 @@ class Task(Base):
     calendar_version: Mapped[datetime | None]
     """The version of the calendar that `next_run_at` follows, see `app.tasks.retiming`."""
     calendar_fired_until: Mapped[datetime | None]
-    """The latest fired slot at the last edit of the calendar. Null if there was no edit."""
+    """The latest fired slot at the last edit of the calendar, for earlier releases. Null if there was no edit."""
+    slot_history: Mapped[str | None]
+    """The original times that the task remembers over edits, see `app.schedules.history`."""
     starts_at: Mapped[datetime | None]
     ends_at: Mapped[datetime | None]
     max_runs: Mapped[int | None]
@@ -161,6 +163,11 @@ class Task(Base):
             "calendar_version",
             postgresql_where=text(f"calendar_name IS NOT NULL AND state IN ({IN_USE_STATES})"),
         ),
+        Index(
+            "ix_tasks_idle",
+            "id",
+            postgresql_where=text("state = 'active' AND calendar_name IS NOT NULL AND next_run_at IS NULL"),
+        ),
         Index("ix_tasks_resuming", "resumes_at", postgresql_where=text("resumes_at IS NOT NULL AND state = 'paused'")),
         # a whole note may be too long for an index
         Index(
@@ -226,6 +233,8 @@ class Run(Base):
     task_id: Mapped[UUID]
     scheduled_for: Mapped[datetime]
     """The slot."""
+    planned_for: Mapped[datetime | None]
+    """The original time, if a calendar has moved the slot. Null means the slot."""
     task_name: Mapped[str]
     target: Mapped[str]
     queue: Mapped[str]

@@ -168,6 +168,7 @@ def _call(session: Session, run: Run) -> str:
         task_id=str(task.id),
         task_name=run.task_name,
         scheduled_for=slot,
+        planned_for=(run.planned_for or slot).astimezone(slot.tzinfo),
         attempt=run.attempt,
         caused_by=_cause(session, run),
     )

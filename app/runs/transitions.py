@@ -9,7 +9,7 @@ import json
 from collections import Counter
 from collections.abc import Collection, Sequence
 from datetime import UTC, datetime, timedelta
-from functools import lru_cache, partial
+from functools import cache, lru_cache, partial
 from typing import Any, NamedTuple
 from uuid import UUID, uuid4, uuid5
 
@@ -66,6 +66,8 @@ class NewRun(NamedTuple):
     """Whether it waits until another run of its task has ended. `outbox.reserve_held` then sends it."""
     args: list[Any] | None = None
     kwargs: dict[str, Any] | None = None
+    planned_for: datetime | None = None
+    """The original time, if a calendar has moved the slot."""
 
     @property
     def expires_at(self) -> datetime | None:
@@ -131,7 +133,10 @@ def record(
         args=(_json(run.args) for run in new_runs),
         kwargs=(_json(run.kwargs) for run in new_runs),
     )
-    statement = _RECORD_OR_REPLACE if replaces_skipped else _RECORD
+    has_moved = any(run.planned_for for run in new_runs)
+    if has_moved:
+        values |= db.table_values("new", planned_for=(run.planned_for for run in new_runs))
+    statement = _record_statement(has_moved=has_moved, replaces_skipped=replaces_skipped)
     recorded = set(db.execute(session, statement, values | {"at": now}).scalars().all())
     for run in new_runs:
         if run.skipped_by and run.id in recorded:  # so rare that the INSERT of a burst does not carry the column
@@ -272,63 +277,70 @@ def _json(value: Any) -> str | None:
     return None if value is None else json.dumps(value)
 
 
-# SQL statements, built once at import.
-_new = db.parameter_table(
-    "new",
-    id=Uuid(),
-    task_id=Uuid(),
-    slot=DateTime(timezone=True),
-    trigger=Text(),
-    missed=Integer(),
-    skipped=Text(),
-    held=Boolean(),
-    queued=Boolean(),
-    resource=Text(),
-    args=Text(),
-    kwargs=Text(),
-)
-_at = bindparam("at", type_=DateTime(timezone=True))
-_VALUES = {
-    "id": _new.c.id,
-    "task_id": _new.c.task_id,
-    "scheduled_for": _new.c.slot,
-    "trigger": _new.c.trigger,
-    "attempt": literal_column("1"),
-    "task_name": Task.name,
-    "target": Task.target,
-    "queue": Task.queue,
-    "limit": Task.limit,
-    "priority": Task.priority,
-    "expires_at": case((_new.c.trigger != literal_column(f"'{Trigger.BACKFILL}'"), _new.c.slot + Task.expires)),
-    "missed": _new.c.missed,
-    "overflow": _new.c.resource,
-    "args": cast(_new.c.args, JSONB),
-    "kwargs": cast(_new.c.kwargs, JSONB),
-    "state": case(
-        (_new.c.queued, RunState.QUEUED), (_new.c.skipped.is_(None), RunState.PENDING), else_=RunState.SKIPPED
-    ),
-    "reason": _new.c.skipped,
-    "waits_for": case(
-        (_new.c.queued | _new.c.skipped.is_not(None), None),
-        (_new.c.held, Wait.RUN),
-        (Task.limit.is_not(None), Wait.LIMIT),
-    ),
-    "fired_at": _at,
-    "published_at": case((_new.c.queued, _at)),
-    "finished_at": case((_new.c.skipped.is_not(None), _at)),
-}
-_INSERT = insert(Run).from_select(
-    list(_VALUES), select(*_VALUES.values()).join_from(_new, Task, Task.id == _new.c.task_id)
-)
-_ONE_PER_SLOT = "uq_runs_task_slot"
-_RECORD = _INSERT.on_conflict_do_nothing(constraint=_ONE_PER_SLOT).returning(Run.id)
-_REPLACED = ("trigger", "state", "reason", "limit", "priority", "waits_for", "fired_at", "finished_at", "expires_at")
-_RECORD_OR_REPLACE = _INSERT.on_conflict_do_update(
-    constraint=_ONE_PER_SLOT,
-    set_={name: _INSERT.excluded[name] for name in (*_REPLACED, "skipped_by")},
-    where=Run.state == RunState.SKIPPED,
-).returning(Run.id)
+@cache
+def _record_statement(*, has_moved: bool, replaces_skipped: bool) -> Any:
+    """Build the INSERT of `record`. Only that for moved slots has their original times, so a burst carries less."""
+    time = DateTime(timezone=True)
+    new = db.parameter_table(
+        "new",
+        id=Uuid(),
+        task_id=Uuid(),
+        slot=time,
+        trigger=Text(),
+        missed=Integer(),
+        skipped=Text(),
+        held=Boolean(),
+        queued=Boolean(),
+        resource=Text(),
+        args=Text(),
+        kwargs=Text(),
+        **({"planned_for": time} if has_moved else {}),
+    )
+    at = bindparam("at", type_=time)
+    values = {
+        "id": new.c.id,
+        "task_id": new.c.task_id,
+        "scheduled_for": new.c.slot,
+        "trigger": new.c.trigger,
+        "attempt": literal_column("1"),
+        "task_name": Task.name,
+        "target": Task.target,
+        "queue": Task.queue,
+        "limit": Task.limit,
+        "priority": Task.priority,
+        "expires_at": case((new.c.trigger != literal_column(f"'{Trigger.BACKFILL}'"), new.c.slot + Task.expires)),
+        "missed": new.c.missed,
+        "overflow": new.c.resource,
+        "args": cast(new.c.args, JSONB),
+        "kwargs": cast(new.c.kwargs, JSONB),
+        "state": case(
+            (new.c.queued, RunState.QUEUED), (new.c.skipped.is_(None), RunState.PENDING), else_=RunState.SKIPPED
+        ),
+        "reason": new.c.skipped,
+        "waits_for": case(
+            (new.c.queued | new.c.skipped.is_not(None), None),
+            (new.c.held, Wait.RUN),
+            (Task.limit.is_not(None), Wait.LIMIT),
+        ),
+        "fired_at": at,
+        "published_at": case((new.c.queued, at)),
+        "finished_at": case((new.c.skipped.is_not(None), at)),
+    }
+    if has_moved:
+        values["planned_for"] = new.c.planned_for
+    rows = select(*values.values()).join_from(new, Task, Task.id == new.c.task_id)
+    statement = insert(Run).from_select(list(values), rows)
+    if not replaces_skipped:
+        return statement.on_conflict_do_nothing(constraint=_ONE_PER_SLOT).returning(Run.id)
+    replaced = {name: statement.excluded[name] for name in (*_REPLACED, "skipped_by")}
+    is_skipped = Run.state == RunState.SKIPPED
+    return statement.on_conflict_do_update(constraint=_ONE_PER_SLOT, set_=replaced, where=is_skipped).returning(Run.id)
 
+
+_ONE_PER_SLOT = "uq_runs_task_slot"
+_REPLACED = ("trigger", "state", "reason", "limit", "priority", "waits_for", "fired_at", "finished_at", "expires_at")
+
+# SQL statements, built once at import.
 _listed = run_conditions.attempts_table()
 _LOCK_PENDING = (
     select(Run.id)

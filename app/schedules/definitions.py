@@ -19,14 +19,25 @@ class Once:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Cron:
+class WithCalendar:
+    """The fields of the schedules that can name a calendar, see `closed_days`."""
+
+    calendar: str | None = None
+    on_closed: OnClosed = OnClosed.SKIP
+    working_day: int | None = None
+    """The working day of their month to which all slots move: 1 is the first one, and -1 the last."""
+
+    @property
+    def moves_slots(self) -> bool:
+        return self.on_closed != OnClosed.SKIP or self.working_day is not None
+
+
+@dataclass(frozen=True, kw_only=True)
+class Cron(WithCalendar):
     expression: str
     timezone: str = "UTC"
     also: tuple[str, ...] = ()
     """Further expressions."""
-    calendar: str | None = None
-    """The name of a calendar, see `closed_days`."""
-    on_closed: OnClosed = OnClosed.SKIP
 
     @property
     def expressions(self) -> tuple[str, ...]:
@@ -42,14 +53,12 @@ class Interval:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Rrule:
+class Rrule(WithCalendar):
     """`starts` is DTSTART as an instant. The rule applies to its local time in `timezone`."""
 
     rule: str
     starts: datetime
     timezone: str = "UTC"
-    calendar: str | None = None
-    on_closed: OnClosed = OnClosed.SKIP
 
 
 @dataclass(frozen=True, kw_only=True)

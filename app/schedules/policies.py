@@ -28,6 +28,8 @@ class DueSlot(NamedTuple):
     """Whether it is skipped because of the task's `expires`."""
     skipped_by: str | None = None
     """The name of the person who skips it."""
+    planned_for: datetime | None = None
+    """Its original time, if a calendar has moved it."""
 
 
 class SlotDecision(Enum):

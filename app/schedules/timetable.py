@@ -6,12 +6,13 @@ import itertools
 import math
 import time
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from uuid import UUID
 
 from app import errors
 from app.schedules import closed_days, definitions, plain_slots, rrule, timezones, working_days
+from app.schedules.history import EMPTY, History, Span, times_of
 
 NO_TASK = UUID(int=0)
 """The task id for a schedule without a task."""
@@ -38,8 +39,7 @@ class Timetable:
     jitter: timedelta = timedelta(0)
     calendar: working_days.Calendar | None = None
     """The calendar that the schedule names."""
-    fired_until: datetime | None = None
-    """See `closed_days.OpenSlots`."""
+    history: History = EMPTY
     limit: float = math.inf
     """Seconds of processor time for all methods together. After that they raise TooSlow."""
 
@@ -60,12 +60,44 @@ class Timetable:
         earlier = self._nominal(slot - self._max_delay() - _TICK)
         return max(itertools.takewhile(lambda nominal: nominal <= slot, earlier), default=slot)
 
+    def originals(self, slot: datetime) -> list[datetime]:
+        """Return the original times of a slot, ascending. Another instant has none."""
+        if self.next_after(slot - _TICK) != slot:
+            return []
+        nominal = self.nominal(slot)
+        if self.open_slots is None:
+            return [nominal]
+        moves = itertools.takewhile(lambda move: move[0] == nominal, self.open_slots.moves(nominal - _TICK))
+        return [original for _, original in moves]
+
+    def planned_for(self, slot: datetime) -> datetime | None:
+        """Return the latest original time of a slot that nobody skips, or None if that time has not moved."""
+        if self.open_slots is None or not self.open_slots.schedule.moves_slots:
+            return None
+        planned = max((each for each in self.originals(slot) if each not in self.history.skips), default=None)
+        return None if planned == self.nominal(slot) else planned
+
+    def slot_of(self, original: datetime) -> datetime | None:
+        """Return the slot of an original time, or None if it has none."""
+        nominal = self.open_slots.slot_of(original) if self.open_slots else original
+        slot = nominal and replace(self, starts_at=nominal).next_after(nominal - _TICK)
+        return slot if slot and original in self.originals(slot) else None
+
+    def history_at(self, position: datetime) -> History:
+        """Return the history after the task has passed all slots up to a position."""
+        if self.open_slots:
+            return self.open_slots.history_at(position)
+        over = []
+        if isinstance(self.schedule, definitions.Cron | definitions.Rrule):
+            over.append(Span(self.history.position, position, times_of(self.schedule)))
+        return self.history.advanced(position, over, [])
+
     @functools.cached_property
     def open_slots(self) -> closed_days.OpenSlots | None:
         """The schedule with its calendar, or None if it has none."""
         if self.calendar is None or not isinstance(self.schedule, definitions.Cron | definitions.Rrule):
             return None
-        return closed_days.OpenSlots(schedule=self.schedule, calendar=self.calendar, fired_until=self.fired_until)
+        return closed_days.OpenSlots(schedule=self.schedule, days=self.calendar.days, history=self.history)
 
     @property
     def is_endless(self) -> bool:
@@ -90,8 +122,15 @@ class Timetable:
     def _nominal(self, since: datetime) -> Iterator[datetime]:
         if self.starts_at is not None:
             since = max(since, max(self.starts_at, timezones.MIN_TIME) - _TICK)
-        slots = self.open_slots.after(since) if self.open_slots else plain_slots.nominal_slots(self.schedule, since)
+        slots = self.open_slots.after(since) if self.open_slots else self._without_calendar(since)
         return slots if self.limit == math.inf else self._limited(slots)
+
+    def _without_calendar(self, since: datetime) -> Iterator[datetime]:
+        slots = plain_slots.nominal_slots(self.schedule, since)
+        if not self.history.over or not isinstance(self.schedule, definitions.Cron | definitions.Rrule):
+            return slots
+        times = times_of(self.schedule)  # an earlier calendar may have moved coming times into the past
+        return (slot for slot in slots if not self.history.is_over(slot, times))
 
     def _limited(self, slots: Iterator[datetime]) -> Iterator[datetime]:
         for slot in slots:

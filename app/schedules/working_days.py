@@ -1,5 +1,6 @@
 """The working days of a calendar, in the compact form that each process reads together with a task."""
 
+import calendar as gregorian
 import functools
 import json
 from dataclasses import dataclass, replace
@@ -9,7 +10,7 @@ MAX_MOVE = timedelta(days=31)
 """The farthest that a slot moves. If no working day is that near, the slot is left out."""
 
 MAX_EDITS = 20
-"""The number of edits that a calendar remembers."""
+"""The number of edits that a calendar remembers for the tasks that have not followed them yet."""
 
 EDIT_REACH = MAX_MOVE + timedelta(days=2)
 """The greatest distance between an edit and a day whose slots it may find under way, in any time zone."""
@@ -35,10 +36,27 @@ class WorkingDays:
                 return candidate
         return None
 
+    def of_month(self, day: date, number: int) -> date | None:
+        """Return a working day of the month of `day`, where 1 is the first and -1 the last. None if it has too few."""
+        days = _open_days_of_month(self, day.replace(day=1))
+        if abs(number) > len(days):
+            return None
+        return days[number - 1 if number > 0 else number]
+
     @functools.cached_property
     def last_open(self) -> date:
         """The last working day, or `date.max` if there is one in every week."""
         return max(self.exceptions, default=date.min) if len(self.weekend) == _WEEK else date.max
+
+
+def month_of(day: date) -> list[date]:
+    """Return all days of the month of a day."""
+    return [day.replace(day=number + 1) for number in range(gregorian.monthrange(day.year, day.month)[1])]
+
+
+@functools.lru_cache(maxsize=1024)
+def _open_days_of_month(days: WorkingDays, first: date) -> list[date]:
+    return [day for day in month_of(first) if days.is_open(day)]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -65,15 +83,6 @@ class Calendar:
         edit = Edit(since=self.changed_at, at=at, days=replace(self.days, exceptions=near))
         recent = [each for each in self.edits if at - each.at <= 3 * EDIT_REACH]
         return Calendar(days=days, changed_at=at, edits=(*recent, edit)[-MAX_EDITS:])
-
-    def versions_after(self, version: datetime) -> list["Calendar"]:
-        """Return the calendar as it was after each later edit, ending with the present one."""
-        earlier = [
-            Calendar(days=edit.days, changed_at=edit.since, edits=self.edits[:position])
-            for position, edit in enumerate(self.edits)
-            if edit.since > version
-        ]
-        return [*earlier, self]
 
 
 def encode(calendar: Calendar) -> str:

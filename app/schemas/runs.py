@@ -44,6 +44,12 @@ class RunSchema(RowSchema):
     queue = fields.String(metadata={"description": "The queue in which it waits for a worker."})
     trigger = Choice(Trigger, metadata={"description": "Why the run exists.", meanings.KEY: meanings.TRIGGER})
     scheduled_for = Time(metadata={"description": "Its slot: the time at which it was due."})
+    planned_for = Time(
+        metadata={
+            "description": "The time of its schedule before a calendar moved it, or else `scheduled_for`. A follower"
+            " has that of its predecessor's run."
+        }
+    )
     caused_by = fields.UUID(
         allow_none=True,
         metadata={"description": "For a task with the schedule `after`: the ID of the predecessor's run."},
@@ -118,6 +124,7 @@ class RunSchema(RowSchema):
             "lateness_ms": lateness(run),
             "limited_ms": None if run.limited_for is None else _milliseconds(run.limited_for),
             "cancelling": cancelling,
+            "planned_for": run.planned_for or run.scheduled_for,
         }
 
 

@@ -73,15 +73,18 @@ _NOTE = text("""
 
 # JSON stays text, because Python could not read a deeply nested result.
 _OLDEST = text(f"""
-    SELECT task_id, slot, run_id, run_name, run_state, run_trigger, CAST(result AS text), CAST(error AS text), due_at
+    SELECT task_id, slot, run_id, run_name, run_state, run_trigger, CAST(result AS text), CAST(error AS text), due_at,
+        planned_for
     FROM outgoing_outcomes WHERE shard = :shard ORDER BY due_at LIMIT {BATCH}
 """)  # noqa: S608 - a constant
 
 # This selects the same followers as the trigger `note_followers` does within a shard.
 _MAKE_DUE = text("""
-    INSERT INTO due_followers (task_id, slot, run_id, run_name, run_state, run_trigger, result, error, due_at)
+    INSERT INTO due_followers (
+        task_id, slot, run_id, run_name, run_state, run_trigger, result, error, due_at, planned_for
+    )
     SELECT id, :slot, :run_id, :run_name, CAST(:run_state AS text), :run_trigger, CAST(:result AS jsonb),
-        CAST(:error AS jsonb), :due_at
+        CAST(:error AS jsonb), :due_at, :planned_for
     FROM tasks
     WHERE predecessor_id = :task_id AND state IN ('active', 'paused')
         AND schedule ->> 'on' IN (CAST(:run_state AS text), 'ended')

@@ -17,7 +17,7 @@ from app.access import actors, audit_log
 from app.enums import Action, OnClosed
 from app.models import JSON, Calendar, Task
 from app.monitoring import nodes
-from app.schedules import serialization, working_days
+from app.schedules import history, serialization, working_days
 from app.tasks import calendar_days
 
 Fields = Mapping[str, Any]
@@ -187,11 +187,13 @@ def attach(session: Session, task: Task, *, is_unchanged: bool = False) -> None:
     if task.calendar_name is not None:
         task.calendar_days = hold(session, task.calendar_name)
         task.calendar_version = working_days.decode(task.calendar_days).changed_at
+        created = history.History(position=task.created_at, version=task.calendar_version)
+        task.slot_history = history.encode(created)
 
 
 def moves_slots(task: Task) -> bool:
     """Return whether the slots of a task on closed days move to working days."""
-    return task.schedule.get("on_closed") in {OnClosed.NEXT, OnClosed.PREVIOUS}
+    return task.schedule.get("on_closed") in {OnClosed.NEXT, OnClosed.PREVIOUS} or "working_day" in task.schedule
 
 
 def hold(session: Session, name: str) -> str:

@@ -73,6 +73,7 @@ def build(session: Session, now: datetime, fields: Fields) -> Task:
         inherited_timezone=None,
         resumes_at=None,
         skips=None,
+        slot_history=None,
         next_run_at=None,
         last_run_at=None,
         run_count=0,

@@ -20,6 +20,7 @@ from app.enums import OPEN, TaskState, Wait
 from app.json_values import format_time
 from app.messages import SYSTEM_PREFIX
 from app.models import Calendar, Limit, Run, Task
+from app.schedules import history
 from app.tasks import calendars, chains, versions
 from punctual.errors import by_field
 
@@ -157,9 +158,9 @@ def _next_slot(task: Task, now: datetime) -> datetime | None:
     """Return the next slot if the schedule alone does not give it: in a pause, or after an edit of the calendar."""
     if task.state != TaskState.PAUSED and not calendars.moves_slots(task):
         return None
-    timetable = planning.timetable(task, now)
-    slot = planning.first_unfired(task, timetable)
-    if task.state == TaskState.PAUSED or slot != replace(timetable, fired_until=None).next_after(now):
+    slot = planning.current(task, now).next_run_at
+    without_edits = replace(planning.timetable(task, now), history=history.EMPTY)
+    if task.state == TaskState.PAUSED or slot != without_edits.next_after(now):
         return slot
     return None
 

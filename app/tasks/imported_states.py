@@ -1,6 +1,7 @@
 """Create the new tasks of an import, with the states that a complete export has given them."""
 
 from collections.abc import Mapping
+from dataclasses import replace
 from datetime import datetime
 from typing import Any, NamedTuple
 from uuid import UUID
@@ -15,7 +16,7 @@ from app.enums import IN_USE, Role, TaskState
 from app.messages import SYSTEM_PREFIX
 from app.models import Task
 from app.monitoring import nodes
-from app.schedules import policies
+from app.schedules import history, policies, working_days
 from app.tasks import arguments, calendars, chains, columns, lifecycle
 from app.tasks.one_time import is_one_time
 from punctual.errors import by_field
@@ -91,6 +92,8 @@ def _new(session: Session, now: datetime, item: Fields, task_id: UUID | None) ->
         task.state = TaskState.COMPLETED
         return task
     _set_next_slot(now, item, task)
+    if task.calendar_name and task.last_run_at:
+        _remember_past(now, task)
     skips = {}
     for skip in item.get("skips", ()):
         skips[policies.skip_key(_with_own_jitter(now, item, task, skip["slot"]))] = skip["by"]
@@ -116,8 +119,17 @@ def _set_next_slot(now: datetime, item: Fields, task: Task) -> None:
         is_missed = slot <= now
         if (is_missed and is_paused) or (not is_missed and calendars.moves_slots(task)):
             task.next_run_at = _with_own_jitter(now, item, task, slot)
-    if task.next_run_at is None and not is_paused and not planning.timetable(task, now).is_endless:
+    if task.next_run_at is None and not is_paused and not planning.may_get_slots(task, now):
         task.state = TaskState.COMPLETED
+
+
+def _remember_past(now: datetime, task: Task) -> None:
+    """Count the slots before the next one as over, so that no edit of the calendar repeats those of the old system."""
+    table, position = planning.timetable(task, now), now
+    if task.next_run_at and (task.starts_at or now) <= now:
+        position = min(table.nominal(task.next_run_at) - planning.MICROSECOND, now + working_days.MAX_MOVE)
+    past = replace(table, history=history.EMPTY).history_at(position)
+    task.slot_history = history.encode(replace(table.history, position=min(now, position), over=past.over))
 
 
 def _with_own_jitter(now: datetime, item: Fields, task: Task, slot: datetime) -> datetime:

@@ -116,6 +116,7 @@ def change(
     has_run_once = has_fired and keeps_schedule and is_one_time(task.schedule)
     must_retime = fields.keys() & TIMING_FIELDS and not has_run_once
     since = _start_of_unfired(session, now, task) if must_retime and keeps_schedule else None
+    left = None if keeps_schedule else retiming.leave_schedule(task, now)
     previous_destination = _destination(task)
     passed_on = (task.name, models.timezone_of(task))
     try:
@@ -129,6 +130,7 @@ def change(
                 flag_modified(task, column)  # SQLAlchemy considers {"n": 1} and {"n": true} equal
             actors.require_visible(session, task)
             calendars.attach(session, task, is_unchanged=keeps_schedule)
+            retiming.enter_schedule(task, now, left)
             if must_retime:
                 columns.set_next_slot(task, now, since)
             mark_changed(session, task, now)
@@ -323,9 +325,14 @@ def backfill(
     `run_id` is the id of the skipped run of a single slot, because that of a manual run cannot be computed.
     """
     task = lock(session, task_id)
+    planned = upcoming.planned_times(task, now, slots)
     new = [
         transitions.NewRun(
-            id=run_id or transitions.make_run_id(task.id, slot), task=task, slot=slot, trigger=Trigger.BACKFILL
+            id=run_id or transitions.make_run_id(task.id, slot),
+            task=task,
+            slot=slot,
+            planned_for=planned.get(slot),
+            trigger=Trigger.BACKFILL,
         )
         for slot in slots
     ]

@@ -155,7 +155,7 @@ def _set_state(now: datetime, task: Task, before: dict[str, Any]) -> None:
         has_ended |= task.ends_at is not None and task.ends_at <= now
     else:
         slot = _next_slot(task, now)
-        has_ended |= slot is None and not planning.timetable(task, now).is_endless
+        has_ended |= slot is None and not planning.may_get_slots(task, now)
     if has_ended or state == TaskState.COMPLETED:
         task.state = TaskState.COMPLETED
         task.next_run_at = task.note = task.maintenance = None

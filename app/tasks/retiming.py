@@ -1,27 +1,34 @@
-"""Corrects the stored next slots of tasks after an edit of their calendar, in small batches.
+"""Carries tasks over edits of their calendars, in small batches, and over changes of their schedules.
 
-A task that is due before its turn is planned by the new calendar anyway, see `planning.first_unfired`.
+A task that is due before its turn is planned by the new calendar anyway, see `planning.current`.
 """
 
 import logging
 from collections.abc import Hashable, Sequence
+from dataclasses import replace
 from datetime import datetime
 from typing import Any
+from uuid import UUID
 
-from sqlalchemy import Boolean, DateTime, Uuid, case, exists, select, update
+from sqlalchemy import exists, select, update
 from sqlalchemy.orm import Session
 
-from app import clock, db, errors, models
+from app import clock, errors, models
 from app.dispatch import firing, planning, wakeup
 from app.enums import TaskState
 from app.models import Calendar, Task, TaskLike
-from app.schedules import timezones, working_days
+from app.schedules import history, replanning, working_days
 from app.tasks import calendars
 
 BATCH = 250
 
 BATCH_TIME = 0.2
 """Seconds after which a batch takes no further tasks, because beats cannot fire tasks while they are locked."""
+
+IS_IDLE = (Task.state == TaskState.ACTIVE) & Task.calendar_name.is_not(None) & Task.next_run_at.is_(None)
+"""Selects the tasks that stay active without a slot, because an edit of their calendar could give them one."""
+
+_UNPLANNABLE = (errors.Invalid, errors.TooSlow, ValueError, OverflowError)
 
 log = logging.getLogger(__name__)
 
@@ -51,73 +58,96 @@ def retime_locked(session: Session, now: datetime, task: Task) -> None:
     if task.calendar_name is None:
         return
     task.calendar_days = calendars.hold(session, task.calendar_name)
-    if planning.is_stale(task):
-        if task.state != TaskState.COMPLETED:
-            task.next_run_at = planning.first_unfired(task, planning.timetable(task, now))
-        task.calendar_version, task.calendar_fired_until = _version(task), _fired_until(task)
+    present = planning.current(task, now)
+    values = {name: getattr(present, name) for name in planning.Replanned.COLUMNS}
+    if task.state == TaskState.COMPLETED:
+        del values["next_run_at"]
+    for name, value in values.items():
+        setattr(task, name, value)
+
+
+def complete_idle(session: Session, now: datetime, after: UUID | None) -> tuple[int, UUID | None]:
+    """Complete the idle tasks of one batch whose last original time has passed.
+
+    Return their number, and the id after which the next batch starts. It is None after the last batch.
+    """
+    idle = select(*firing.COLUMNS).where(IS_IDLE if after is None else IS_IDLE & (Task.id > after)).order_by(Task.id)
+    tasks: Sequence[Any] = session.execute(idle.limit(BATCH).with_for_update(skip_locked=True)).all()
+    count = _complete(session, [task for task in tasks if _has_ended(task, now)])
+    return count, tasks[-1].id if len(tasks) == BATCH else None
+
+
+def leave_schedule(task: Task, now: datetime) -> history.History:
+    """Return the history of a task whose schedule is about to change. Its due slots must have been fired."""
+    try:
+        present = planning.current(task, now)
+        table = planning.timetable(present, now)
+        if table.history is history.EMPTY:
+            table = replace(table, history=history.History(position=task.created_at))
+        # the slots of a pause end with their schedule
+        coming = present.next_run_at if present.next_run_at and present.next_run_at > now else None
+        position = max(replanning.position(table, coming, now), task.last_run_at or task.created_at)
+        return replanning.leave(table, present.skips, position)
+    except _UNPLANNABLE:  # the change may be the repair
+        return replace(planning.history_of(task), position=now, waiting=())
+
+
+def enter_schedule(task: Task, now: datetime, left: history.History | None) -> None:
+    """Give a task with a new schedule the result of `leave_schedule`, and find its skipped slots again."""
+    if left is None:  # the schedule has not changed
+        return
+    if task.schedule["type"] == "after":  # its slots are those of another task
+        task.slot_history = history.encode(replace(left, skips={}, version=None))
+        return
+    task.slot_history = history.encode(replace(left, origins={}))
+    remembered, task.skips = replanning.enter(planning.timetable(task, now))
+    task.slot_history = history.encode(remembered)
 
 
 def _retime(session: Session, now: datetime, locked: Sequence[Any], end: float) -> int:
-    shared: dict[Hashable, tuple[datetime | None, bool]] = {}
-    tasks, results = [], []
+    shared: dict[Hashable, tuple[dict[str, Any], bool]] = {}
+    replanned, ended, buckets = [], [], set()
     for task in locked:
-        key = planning.timing(task)
+        key = planning.timing(task), task.slot_history, task.calendar_fired_until, task.last_run_at
         if key not in shared:
-            shared[key] = _next_slot(task, now)
-        tasks.append(task)
-        results.append(shared[key])
+            shared[key] = _replan(task, now)
+        values, has_ended = shared[key]
+        replanned.append(planning.Replanned(task, **values))
+        if has_ended:
+            ended.append(task)
+        if values["next_run_at"] != task.next_run_at:
+            buckets.add(task.bucket)
         if clock.monotonic() > end:
             break
-    if not tasks:
-        return 0
-    values = db.table_values(
-        "retimed",
-        id=(task.id for task in tasks),
-        slot=(slot for slot, _ in results),
-        has_ended=(has_ended for _, has_ended in results),
-        calendar_version=map(_version, tasks),
-        fired_until=map(_fired_until, tasks),
-    )
-    db.execute(session, _RETIME, values)
-    for bucket in {task.bucket for task, (slot, _) in zip(tasks, results, strict=True) if slot != task.next_run_at}:
+    firing.save_replanned(session, replanned)
+    _complete(session, ended)
+    for bucket in buckets:
         wakeup.send(session, bucket)
-    return len(tasks)
+    return len(replanned)
 
 
-def _next_slot(task: TaskLike, now: datetime) -> tuple[datetime | None, bool]:
-    """Return the next slot of a task, and whether the task has ended."""
+def _replan(task: TaskLike, now: datetime) -> tuple[dict[str, Any], bool]:
+    """Return the new columns of a task, and whether the task has ended."""
     try:
-        table = planning.timetable(task, now)
-        slot = planning.first_unfired(task, table)
-    except (errors.Invalid, ValueError, OverflowError):
+        present = planning.current(task, now)
+    except _UNPLANNABLE:
         log.exception("cannot compute the next slot of task %s; it keeps the earlier one", task.id)
-        return task.next_run_at, False
-    return slot, slot is None and not table.is_endless
+        assert task.calendar_days is not None
+        version = working_days.decode(task.calendar_days).changed_at
+        return {"next_run_at": task.next_run_at, "calendar_version": version}, False
+    return {name: getattr(present, name) for name in planning.Replanned.COLUMNS}, _has_ended(present, now)
 
 
-def _version(task: TaskLike) -> datetime:
-    assert task.calendar_days is not None
-    return working_days.decode(task.calendar_days).changed_at
+def _has_ended(task: TaskLike, now: datetime) -> bool:
+    try:
+        present = planning.current(task, now)
+        return present.next_run_at is None and not planning.may_get_slots(present, now)
+    except _UNPLANNABLE:
+        return False
 
 
-def _fired_until(task: TaskLike) -> datetime:
-    return task.last_run_at or timezones.MIN_TIME
-
-
-_TIME = DateTime(timezone=True)
-_retimed = db.parameter_table(
-    "retimed", id=Uuid(), slot=_TIME, has_ended=Boolean(), calendar_version=_TIME, fired_until=_TIME
-)
-# A new version makes the beat that owns the task write its Redis entry again.
-_RETIME = (
-    update(Task)
-    .where(Task.id == _retimed.c.id)
-    .values(
-        next_run_at=_retimed.c.slot,
-        state=case((_retimed.c.has_ended, str(TaskState.COMPLETED)), else_=Task.state),
-        resumes_at=case((_retimed.c.has_ended, None), else_=Task.resumes_at),
-        version=Task.version + case((Task.next_run_at.is_distinct_from(_retimed.c.slot), 1), else_=0),
-        calendar_version=_retimed.c.calendar_version,
-        calendar_fired_until=_retimed.c.fired_until,
-    )
-)
+def _complete(session: Session, locked: Sequence[TaskLike]) -> int:
+    if locked:
+        completed = update(Task).values(state=TaskState.COMPLETED, resumes_at=None)
+        session.execute(completed.where(Task.id.in_(task.id for task in locked)))
+    return len(locked)

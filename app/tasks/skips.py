@@ -2,7 +2,6 @@
 
 from dataclasses import dataclass
 from datetime import datetime
-from itertools import islice
 from uuid import UUID
 
 from sqlalchemy import select
@@ -10,12 +9,13 @@ from sqlalchemy.orm import Session
 
 from app import errors, schemas
 from app.access import actors, audit_log
+from app.dispatch import follower_skips, planning
 from app.enums import Action, TaskState
 from app.json_values import format_time
 from app.models import Run, Task
 from app.monitoring import nodes
 from app.schedules import policies
-from app.tasks import chains, lifecycle, upcoming
+from app.tasks import chains, lifecycle, retiming, upcoming
 
 MAX_SKIPS = 100
 """The most coming slots of a task that can be skipped."""
@@ -34,10 +34,12 @@ class ComingSlot:
 
 def coming(session: Session, task: Task, now: datetime, limit: int) -> list[ComingSlot]:
     """Return the next slots of a task. A follower has those of its chain, provided that each run succeeds."""
-    slots = (
-        _slots_of_chain(session, task, now, limit) if task.predecessor_id else upcoming.future_slots(task, now, limit)
-    )
-    return [ComingSlot(slot, (task.skips or {}).get(policies.skip_key(slot))) for slot in slots]
+    if task.predecessor_id:
+        planned = _slots_of_chain(session, task, now, limit)
+        return [ComingSlot(slot, follower_skips.skipped_by(task, slot, time)) for slot, time in planned.items()]
+    slots = upcoming.future_slots(task, now, limit)
+    skips = (planning.current(task, now).skips if slots else None) or {}
+    return [ComingSlot(slot, skips.get(policies.skip_key(slot))) for slot in slots]
 
 
 def running_slots(session: Session, task: Task, now: datetime, limit: int) -> list[datetime]:
@@ -54,6 +56,7 @@ def skip(session: Session, now: datetime, task_id: UUID, slot: datetime | None, 
     task = lifecycle.lock(session, task_id, version)
     if refusal := nodes.upgrade_refusal(session):
         raise errors.Conflict(refusal)
+    _follow_edits(session, now, task)
     slot = _choose(session, now, task, slot)
     skips = _unfired(task)
     if policies.skip_key(slot) in skips:
@@ -62,6 +65,7 @@ def skip(session: Session, now: datetime, task_id: UUID, slot: datetime | None, 
         raise errors.Conflict(f"{MAX_SKIPS} runs of this task are skipped already. Pause it until a time instead.")
     actor = actors.current(session)
     task.skips = skips | {policies.skip_key(slot): actor.name if actor else "Punctual"}
+    _follow_edits(session, now, task)
     _save(session, now, task, Action.SKIP, slot)
     return task
 
@@ -74,6 +78,7 @@ def unskip(
     Raise NotFound, PreconditionFailed, Forbidden, or Conflict if the slot is not skipped or was recorded already.
     """
     task = lifecycle.lock(session, task_id, version)
+    _follow_edits(session, now, task)
     skips = _unfired(task)
     key = policies.skip_key(slot) if slot else min(skips, default="")
     if key not in skips:
@@ -81,6 +86,14 @@ def unskip(
     task.skips = {other: name for other, name in skips.items() if other != key} or None
     _save(session, now, task, Action.UNSKIP, datetime.fromisoformat(key))
     return task
+
+
+def _follow_edits(session: Session, now: datetime, task: Task) -> None:
+    """Move the skips of a task to the present slots of their original times."""
+    if task.predecessor_id and task.skips:
+        follower_skips.move(task, now, _slots_of_chain(session, task, now, MAX_SEARCHED))
+    elif task.state != TaskState.COMPLETED:
+        retiming.retime_locked(session, now, task)
 
 
 def _save(session: Session, now: datetime, task: Task, action: Action, slot: datetime) -> None:
@@ -106,24 +119,32 @@ def _unfired(task: Task) -> dict[str, str]:
     return {policies.skip_key(each["slot"]): each["by"] for each in schemas.coming_skips(task)}
 
 
-def _slots_of_chain(session: Session, task: Task, now: datetime, limit: int) -> list[datetime]:
+def _slots_of_chain(session: Session, task: Task, now: datetime, limit: int) -> dict[datetime, datetime | None]:
+    """Return the coming slots of a follower, each with its original time if a calendar has moved it."""
     earlier = chains.predecessors(session, task)
     if not earlier or earlier[-1].predecessor_id or task.state == TaskState.COMPLETED:
-        return []
+        return {}
     if any(each.schedule.get("on") == "failed" for each in (task, *earlier)):
-        return []
+        return {}
     is_open = Run.task_id.in_(each.id for each in earlier) & Run.finished_at.is_(None)
-    under_way = session.scalars(select(Run.scheduled_for).where(is_open).order_by(Run.scheduled_for).limit(limit))
+    under_way = select(Run.scheduled_for, Run.planned_for).where(is_open).order_by(Run.scheduled_for).limit(limit)
+    planned = {run.scheduled_for: run.planned_for for run in session.execute(under_way)}
     later = upcoming.future_slots(earlier[-1], now, limit + sum(len(each.skips or ()) for each in earlier))
-    slots = sorted({*under_way, *(slot for slot in later if all(_runs_at(each, slot) for each in earlier))})
+    table = planning.timetable(earlier[-1], now) if later else None
+    for slot in later:
+        time = table.planned_for(slot) if table else None
+        if all(_runs_at(each, slot, time) for each in earlier):
+            planned[slot] = time
     left = limit if task.max_runs is None else min(limit, task.max_runs - task.run_count)
     first = max(filter(None, (task.starts_at, task.resumes_at)), default=upcoming.BEFORE_ALL_SLOTS)
-    return list(islice((slot for slot in slots if first <= slot <= (task.ends_at or slot)), max(left, 0)))
+    slots = [slot for slot in sorted(planned) if first <= slot <= (task.ends_at or slot)]
+    return {slot: planned[slot] for slot in slots[: max(left, 0)]}
 
 
-def _runs_at(task: Task, slot: datetime) -> bool:
+def _runs_at(task: Task, slot: datetime, planned_for: datetime | None) -> bool:
     """Return whether a task would execute a slot, and so pass it on to its followers."""
     is_active = task.state == TaskState.ACTIVE or (task.resumes_at is not None and task.resumes_at <= slot)
     # the first task has applied its bounds already, before its jitter
     is_in_bounds = not task.predecessor_id or (task.starts_at or slot) <= slot <= (task.ends_at or slot)
-    return is_active and is_in_bounds and policies.skip_key(slot) not in (task.skips or ())
+    is_skipped = follower_skips.skipped_by(task, slot, planned_for if task.predecessor_id else None)
+    return is_active and is_in_bounds and not is_skipped

@@ -1,7 +1,7 @@
 """Future and missed slots of tasks, and previews of schedules."""
 
 from bisect import bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
@@ -14,11 +14,11 @@ from sqlalchemy.orm import Session
 
 from app import db, errors, schedules, shards
 from app.dispatch import planning
-from app.enums import RunState, Trigger
+from app.enums import IN_USE, RunState, Trigger
 from app.json_values import format_time
 from app.models import Calendar, Run, Task
 from app.runs import retention
-from app.schedules import working_days
+from app.schedules import history, working_days
 from app.tasks import calendar_days, calendars
 
 BEFORE_ALL_SLOTS = datetime(1900, 1, 1, tzinfo=UTC)
@@ -103,13 +103,12 @@ def _closed_days(table: schedules.Timetable, calendar: Calendar, since: datetime
 
 def future_slots(task: Task, now: datetime, limit: int) -> list[datetime]:
     """Return the next slots of a task that will be fired."""
-    if task.next_run_at is None:
-        return []
+    present = planning.current(task, now) if task.state in IN_USE else task
+    first = present.next_run_at
     count = limit if task.max_runs is None else min(limit, task.max_runs - task.run_count)
-    timetable = planning.timetable(task, now)
-    first = planning.first_unfired(task, timetable)
     if first is None or count <= 0:
         return []
+    timetable = planning.timetable(present, now)
     if task.resumes_at is not None and task.resumes_at > first:
         return list(islice(timetable.upcoming(task.resumes_at - planning.MICROSECOND), count))
     return [first, *islice(timetable.upcoming(first), count - 1)]
@@ -135,7 +134,7 @@ def slots_without_runs(session: Session, now: datetime, task: Task, since: datet
     Raise Invalid if there are too many, or if runs of that age may have been deleted: without their records, slots
     would run a second time.
     """
-    timetable = planning.timetable(task, now)
+    timetable = _past_timetable(task, now)
     if task.predecessor_id:
         past_slots = _slots_of_predecessor(session, task, since, until)
     else:
@@ -155,12 +154,55 @@ def slots_without_runs(session: Session, now: datetime, task: Task, since: datet
     # slots from `next_run_at` on are not missing: they are about to be fired
     missing = [slot for slot in past_slots if task.next_run_at is None or slot < task.next_run_at]
     runs = _find_runs(session, task, timetable, missing)
+    if timetable.calendar is not None or task.slot_history is not None:
+        planned = {slot: timetable.planned_for(slot) or timetable.nominal(slot) for slot in missing if slot not in runs}
+        runs |= _find_moved_runs(session, task, planned)
+        coming = planning.timetable(task, now)
+        waiting = {slot for slot, original in planned.items() if (coming.slot_of(original) or now) > max(now, slot)}
+        missing = [slot for slot in missing if slot not in waiting]
     # a skipped run keeps its slot, so that a slot never has two runs
-    return [
+    slots_ = {
         runs[slot].scheduled_for if slot in runs else slot
         for slot in missing
         if slot not in runs or runs[slot].state == RunState.SKIPPED
-    ]
+    }
+    return sorted(slots_)
+
+
+def planned_times(task: Task, now: datetime, past_slots: Sequence[datetime]) -> dict[datetime, datetime | None]:
+    """Return the original times of the past slots that the calendar of a task moves."""
+    if task.calendar_days is None:
+        return {}
+    timetable = _past_timetable(task, now)
+    return {slot: timetable.planned_for(slot) for slot in past_slots}
+
+
+def _past_timetable(task: Task, now: datetime) -> schedules.Timetable:
+    """Return the slots of a task including those that are over, because only its runs show which were executed."""
+    return replace(planning.timetable(task, now), history=history.EMPTY)
+
+
+def _find_moved_runs(session: Session, task: Task, planned: Mapping[datetime, datetime]) -> dict[datetime, Any]:
+    """Return the runs that the original times of these slots got on other days, before an edit of the calendar."""
+    if not planned:
+        return {}
+    since, until = min(planned) - history.KEEP, max(planned) + history.KEEP
+    originals = sorted(planned.values())
+    # the slot of a run that has not moved includes its jitter
+    moved = {time: slot for slot, time in planned.items() if not time <= slot <= time + task.jitter}
+    has_stayed = Run.planned_for.is_(None) & Run.scheduled_for.between(originals[0], originals[-1] + task.jitter)
+    recorded = (
+        select(Run.scheduled_for, Run.planned_for, Run.state)
+        .where(Run.task_id == task.id, Run.trigger != Trigger.MANUAL, Run.scheduled_for.between(since, until))
+        .where(Run.planned_for.in_(originals) | has_stayed if moved else Run.planned_for.in_(originals))
+        .order_by(Run.state != RunState.SKIPPED)  # if a time has two runs, the executed one counts
+    )
+    runs = {}
+    for run in session.execute(recorded):
+        time = run.planned_for or originals[bisect_right(originals, run.scheduled_for) - 1]
+        if run.planned_for or (time in moved and run.scheduled_for <= time + task.jitter):
+            runs[time] = run
+    return {slot: runs[time] for slot, time in planned.items() if time in runs}
 
 
 @shards.reads_everywhere

@@ -190,7 +190,7 @@ BEGIN
             ('punctual_web', 'task_versions', 'SELECT, INSERT, DELETE'),
             ('punctual_web', 'runs', 'SELECT, INSERT, UPDATE (trigger, state, reason, waits_for, cancel_reason,'
                 ' fired_at, finished_at, retry_at, expires_at, "limit", priority, limited_for, respects_overlap,'
-                ' resends, caused_by, handover, due_at, skipped_by)'),
+                ' resends, caused_by, handover, due_at, skipped_by, planned_for)'),
             ('punctual_web', 'due_followers', 'SELECT (task_id), DELETE'),
             ('punctual_web', 'attempts', 'SELECT, INSERT'),
             ('punctual_web', 'output', 'SELECT'),
@@ -214,7 +214,7 @@ BEGIN
 
             ('punctual_beat', 'tasks', 'SELECT, INSERT, UPDATE (state, note, auto_pause_reason, next_run_at,'
                 ' last_run_at, run_count, updated_at, version, synced_version, resumes_at, calendar_version,'
-                ' calendar_fired_until, maintenance)'),
+                ' calendar_fired_until, maintenance, skips, slot_history)'),
             ('punctual_beat', 'calendars', 'SELECT, UPDATE (public_days, renewed_at, working_days, changed_at,'
                 ' is_retiming)'),
             ('punctual_beat', 'task_versions', 'SELECT (task_id, version, replaced_at), DELETE'),

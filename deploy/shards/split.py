@@ -234,9 +234,9 @@ _DELETE_HISTORY = f"""
 
 _COPY_OUTCOMES = """
     INSERT INTO outgoing_outcomes (
-        shard, run_id, run_state, task_id, slot, run_name, run_trigger, result, error, due_at
+        shard, run_id, run_state, task_id, slot, run_name, run_trigger, result, error, due_at, planned_for
     )
-    SELECT %s, run_id, run_state, task_id, slot, run_name, run_trigger, result, error, due_at
+    SELECT %s, run_id, run_state, task_id, slot, run_name, run_trigger, result, error, due_at, planned_for
     FROM outgoing_outcomes WHERE shard = %s
     ON CONFLICT DO NOTHING
 """

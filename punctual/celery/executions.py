@@ -300,11 +300,13 @@ def message_id(reference: Mapping[str, Any]) -> str:
 
 
 def _current_run(reference: Mapping[str, Any]) -> context.CurrentRun:
+    zone = ZoneInfo(reference.get("timezone", "UTC"))
     return context.CurrentRun(
         id=reference["run"],
         task_id=reference["task"],
         task_name=reference.get("task_name", ""),
-        scheduled_for=datetime.fromisoformat(reference["slot"]).astimezone(ZoneInfo(reference.get("timezone", "UTC"))),
+        scheduled_for=datetime.fromisoformat(reference["slot"]).astimezone(zone),
+        planned_for=datetime.fromisoformat(reference.get("planned_for", reference["slot"])).astimezone(zone),
         attempt=reference["attempt"],
         caused_by=context.decode_cause(reference.get("caused_by")),
     )

@@ -113,7 +113,7 @@ def test_tasks_that_are_planned_together_get_their_own_slots(monkeypatch, common
         "next_run_at": NOW - 3 * HOUR,
         "updated_at": NOW - 4 * HOUR,
         **dict.fromkeys(["starts_at", "ends_at", "catchup_window", "expires", "skips"]),
-        **dict.fromkeys(["calendar_days", "calendar_version", "calendar_fired_until"]),
+        **dict.fromkeys(["calendar_days", "calendar_version", "calendar_fired_until", "slot_history"]),
         **common,
     }
     tasks = [SimpleNamespace(id=UUID(int=number), **fields | own) for number, own in enumerate([difference, {}, {}])]

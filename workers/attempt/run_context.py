@@ -169,6 +169,7 @@ def _to_current_run(reference: RunReference) -> punctual.CurrentRun:
         task_id=str(reference.task),
         task_name=reference.task_name,
         scheduled_for=_local_slot(reference.slot, reference.timezone),
+        planned_for=_local_slot(reference.planned_for or reference.slot, reference.timezone),
         attempt=reference.attempt,
         caused_by=context.decode_cause(reference.caused_by),
     )

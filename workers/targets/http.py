@@ -155,6 +155,7 @@ def _about(run: CurrentRun) -> dict[str, str]:
         "Punctual-Task": quote(run.task_name, safe=""),
         "Punctual-Run": values["run"],
         "Punctual-Scheduled-For": values["scheduled_for"],
+        "Punctual-Planned-For": values["planned_for"],
         "Punctual-Attempt": values["attempt"],
     }
 

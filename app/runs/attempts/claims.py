@@ -85,6 +85,7 @@ def _message(row: Any) -> Message:
         timezone=row.timezone,
         caused_by=encode_cause(row.caused_by, row.handover),
         due_at=row.due_at,
+        planned_for=row.planned_for,
     )
     return Message(reference, row.target, row.queue, row.priority, row.args, row.kwargs, row.timeout, row.may_share)
 
@@ -182,10 +183,11 @@ def build(choice: str, *, starts: str, is_claimable: str) -> db.DriverStatement:
             FROM chosen
             WHERE run.id = chosen.id AND scheduled_for = slot AND {is_claimable}
             RETURNING position, may_share, run.id, scheduled_for, attempt, task_id, target, queue, published_at,
-                expires_at, caused_by, handover, due_at, "limit", trigger, args, kwargs
+                expires_at, caused_by, handover, due_at, planned_for, "limit", trigger, args, kwargs
         ), counted AS ({limits.COUNT_LATE_STARTS})
         SELECT position, may_share, id, scheduled_for, attempt, task_id, target, queue, published_at, expires_at,
-            caused_by, handover, due_at, trigger = 'backfill' OR "limit" IS NOT NULL, statement_timestamp(), task.*
+            caused_by, handover, due_at, planned_for, trigger = 'backfill' OR "limit" IS NOT NULL,
+            statement_timestamp(), task.*
         FROM claimed, LATERAL (
             SELECT name, coalesce(inherited_timezone, schedule ->> 'timezone', 'UTC'), priority, timeout,
                 coalesce(claimed.args, args), coalesce(claimed.kwargs, kwargs)
@@ -199,7 +201,7 @@ def build(choice: str, *, starts: str, is_claimable: str) -> db.DriverStatement:
 _Claimed = namedtuple(  # noqa: PYI024 - the statement has the types
     "_Claimed",
     "position may_share id scheduled_for attempt task_id target queue published_at expires_at caused_by handover due_at"
-    " may_be_late now name timezone priority timeout args kwargs",
+    " planned_for may_be_late now name timezone priority timeout args kwargs",
 )
 
 IS_LEFT_BEHIND = """

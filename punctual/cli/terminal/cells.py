@@ -16,7 +16,7 @@ SHORT_ID_LENGTH = 8
 
 UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 TIME = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?Z")
-TIME_FIELD = re.compile(r"(.*[._])?(at|since|until|slot|scheduled_for)")
+TIME_FIELD = re.compile(r"(.*[._])?(at|since|until|slot|scheduled_for|planned_for)")
 
 Style = Literal["", "bold", "dim", "green", "red", "yellow", "cyan"]
 

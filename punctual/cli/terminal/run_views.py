@@ -119,6 +119,7 @@ def show(run: Run) -> None:
     screen.line()
     moments = {
         "Scheduled": "scheduled_for",
+        **({"Planned for": "planned_for"} if run.get("planned_for") != run["scheduled_for"] else {}),
         "Started": "started_at",
         "Finished": "finished_at",
         "Next attempt": "retry_at",

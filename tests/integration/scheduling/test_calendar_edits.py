@@ -3,79 +3,23 @@
 import random
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from subprocess import check_output
 
 import pytest
 from sqlalchemy import select, text
-from support.firing import fire, make, now, recorded, reread
+from support.calendar_edits import DAY, HOUR, WEEK, at, edit, on_calendar, retime, save, slots, travel
+from support.firing import fire, now, recorded, reread
 
 from app import db, errors
 from app.dispatch import firing, planning
-from app.models import Calendar, Node
+from app.models import Calendar
 from app.tasks import calendar_days, calendars, lifecycle, retiming, upcoming
 from beat import calendar_renewal, chores, work
 
 pytestmark = pytest.mark.usefixtures("database")
 
-MONDAY = datetime(2021, 3, 1, tzinfo=UTC)
-"""The tests move PostgreSQL's clock through this month."""
-DAY, HOUR = timedelta(days=1), timedelta(hours=1)
-WEEK = list(calendar_days.WEEKDAYS)
-EVERY_SLOT = {"overlap": "allow", "catchup": {"policy": "all", "window": 30 * DAY}}
-
-
-def at(day, hour=9):
-    return MONDAY + (day - 1) * DAY + hour * HOUR
-
-
-@pytest.fixture
-def travel(set_clock):
-    def go(day, hour=9):
-        set_clock(f"timestamptz '{at(day, hour).isoformat()}'")
-
-    go(1, 0)
-    with db.transaction() as session:  # a beat that agrees with this clock
-        session.add(Node(name="b", kind="beat", started_at=now(), seen_at=at(99), details={"message_options": True}))
-    save()
-    return go
-
-
-def definition(closed=(), opened=(), weekend=None, holidays=None):
-    days = {name: sorted(str(at(day).date()) for day in each) for name, each in (("closed", closed), ("open", opened))}
-    return {"holidays": holidays, "weekend": weekend, **days}
-
-
-def save(**fields):
-    public_days = calendar_days.public_days(fields.get("holidays"), now())
-    with db.transaction() as session:
-        calendars.save(session, "c", definition(**fields), public_days)
-
-
-def retime():
-    while chores.retime_tasks().more:
-        pass
-
-
-def on_calendar(fields, expression="0 9 * * *", on_closed="skip", **changed):
-    schedule = {"type": "cron", "expression": expression, "calendar": "c", "on_closed": on_closed}
-    return make(fields, schedule=schedule, **EVERY_SLOT | changed)
-
-
-def slots(task):
-    return [run.scheduled_for for run in recorded(task)]
-
-
-@pytest.fixture(params=[True, False], ids=["retimed", "stale"])
-def edit(request):
-    """Edit the calendar. The chore follows at once, or never."""
-
-    def call(**fields):
-        save(**fields)
-        if request.param:
-            retime()
-
-    return call
+__all__ = ["edit", "travel"]
 
 
 def test_a_closed_slot_is_not_fired_by_an_entry_from_before_the_edit(travel, edit, fields, postbox):
@@ -145,18 +89,18 @@ def test_a_task_survives_a_calendar_without_working_days(travel, edit, fields, p
     edit(weekend=WEEK)
     travel(1)
     fire(postbox.publish, [task.id, ending.id])
-    assert (reread(task).state, reread(task).next_run_at, reread(ending).state) == ("active", None, "completed")
+    assert (reread(task).state, reread(task).next_run_at, reread(ending).state) == ("active", None, "active")
     travel(3, 12)
     save()
     retime()
-    assert reread(task).next_run_at == at(4)
+    assert reread(task).next_run_at == reread(ending).next_run_at == at(4)
 
 
 def test_a_paused_task_that_an_edit_completes_keeps_no_end_of_its_pause(travel, fields):
-    task = on_calendar(fields, ends_at=at(20))
+    task = on_calendar(fields, "0 9 7 * *", "previous", ends_at=at(6))
     with db.transaction() as session:
         lifecycle.pause(session, now(), task.id, None, until=at(10))
-    save(weekend=WEEK)
+    save(opened=[7])
     retime()
     assert (reread(task).state, reread(task).resumes_at) == ("completed", None)
 

@@ -87,6 +87,19 @@ def test_backfill_of_thirty_days_requests_thirty_urls_across_a_clock_change(echo
     assert echo.seen[0][0].startswith("/2026/03/10?")
 
 
+def test_a_moved_month_end_job_requests_each_month_once(echo, register, client, execute):
+    client.put("/api/v1/calendars/office", json={})
+    schedule = {"type": "cron", "expression": "0 0 L * *", "timezone": "Asia/Tokyo", "calendar": "office"}
+    url = f"{echo.url}/{{{{planned_for:%Y-%m}}}}/{{{{scheduled_for:%m}}}}"
+    task = register(target="http.request", args=[url], schedule=schedule | {"on_closed": "next"})
+    span = {"since": "2026-01-15T00:00:00Z", "until": "2026-04-15T00:00:00Z"}
+    client.post(f"/api/v1/tasks/{task['id']}/backfill", json=span)
+    runs = execute(task)
+    assert [path for path, *_ in echo.seen] == ["/2026-01/02", "/2026-02/03", "/2026-03/03"]
+    assert echo.seen[0][1]["Punctual-Planned-For"] == "2026-01-31T00:00:00+09:00"
+    assert runs[0]["output"].startswith(f"GET {echo.url}/2026-01/02")
+
+
 def test_http_request_describes_its_run_in_headers(echo, register, client, execute):
     task = register(target="http.request", name="отчёт/1 ✓", args=[f"{echo.url}/"])
     client.post(f"/api/v1/tasks/{task['id']}/run")

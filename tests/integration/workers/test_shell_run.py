@@ -181,6 +181,7 @@ def test_a_program_gets_only_few_variables_of_the_workers_environment(monkeypatc
     output = call(["env"], env={"MINE": "1", "LANG": "C.UTF-8"})[0]
     names = {line.partition("=")[0] for line in output.splitlines()}
     run = {"PUNCTUAL_TASK", "PUNCTUAL_RUN", "PUNCTUAL_SCHEDULED_FOR", "PUNCTUAL_ATTEMPT", "RUN_ID"}
+    run |= {"PUNCTUAL_PLANNED_FOR"}
     assert names <= {*shell.INHERITED_VARIABLES, *run, "MINE"}
     assert {"PATH", *run, "MINE"} <= names
     assert "secret" not in output

@@ -1,0 +1,60 @@
+"""Calendars together with followers and the chores of a beat."""
+
+from datetime import timedelta
+
+import pytest
+from support.chains import after
+
+DAY = 24 * 3600
+
+
+@pytest.fixture
+def tomorrow(system):
+    """Return a slot of tomorrow. One day earlier, it is an hour ahead."""
+    system.call("PUT", "/calendars/office", json={"weekend": []})
+    return (system.clock.now() + timedelta(days=1, hours=1)).replace(second=0, microsecond=0)
+
+
+@pytest.fixture
+def payroll(system, tomorrow):
+    expression = f"{tomorrow.minute} {tomorrow.hour} {tomorrow.day} {tomorrow.month} *"
+    schedule = {"type": "cron", "expression": expression, "calendar": "office", "on_closed": "previous"}
+    return system.create(name="payroll", schedule=schedule)
+
+
+def close(system, slot):
+    system.call("PUT", "/calendars/office", json={"weekend": [], "closed": [str(slot.date())]})
+    system.run_for(2)
+
+
+def test_a_moved_run_and_its_follower_know_the_original_time(system, tomorrow, payroll):
+    follower = system.create(schedule=after("payroll"))
+    close(system, tomorrow)
+    system.advance(3600)
+    runs = [*system.ended(payroll), *system.ended(follower)]
+    late = system.create(schedule=after("payroll"))
+    system.post(f"/tasks/{late['id']}/backfill", since=system.clock.at(-DAY), until=system.clock.at(0))
+    runs += system.ended(late)
+    times = (f"{tomorrow - timedelta(days=1):%Y-%m-%dT%H:%M}", f"{tomorrow:%Y-%m-%dT%H:%M}")
+    assert [(run["scheduled_for"][:16], run["planned_for"][:16]) for run in runs] == [times] * 3
+
+
+@pytest.mark.parametrize("is_moved_first", [False, True])
+def test_the_skip_of_a_follower_moves_with_the_slot(system, tomorrow, payroll, is_moved_first):
+    follower = system.create(schedule=after("payroll"))
+    if is_moved_first:
+        close(system, tomorrow)
+    system.post(f"/tasks/{follower['id']}/skip")
+    close(system, tomorrow + timedelta(days=9 if is_moved_first else 0))
+    system.advance(3600 + DAY * is_moved_first)
+    assert [run["reason"] for run in system.ended(follower)] == ["by_user"]
+
+
+def test_the_beat_completes_a_task_whose_closed_last_day_has_passed(system, tomorrow, payroll):
+    schedule = payroll["schedule"] | {"on_closed": "skip"}
+    task = system.create(schedule=schedule, ends_at=system.clock.at(9 * DAY))
+    close(system, tomorrow)
+    system.run_for(6)
+    assert system.get(f"/tasks/{task['id']}")["state"] == "active"
+    system.advance(DAY + 3600)
+    system.run_until(lambda: system.get(f"/tasks/{task['id']}")["state"] == "completed")
