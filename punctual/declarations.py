@@ -54,6 +54,7 @@ def schedule(
     also: Sequence[str] = (),
     calendar: str | None = None,
     on_closed: str | None = None,
+    working_day: int | None = None,
     **fields: Any,
 ) -> Callable[[Target], Target]:
     """Declare that Punctual runs the Celery task below this decorator. `punctual apply` creates the schedule.
@@ -62,10 +63,13 @@ def schedule(
     API. `fields` are other fields of the REST API's task, such as `labels`, `kwargs` or `retry`. The default `name` is
     that of the target, so a target with several schedules needs a `name` for each.
 
-    A cron expression can have a `timezone`, further expressions in `also`, and a `calendar` with `on_closed`.
+    A cron expression can have a `timezone`, further expressions in `also`, and a `calendar` with `on_closed` or
+    `working_day`.
     """
     options = {"timezone": timezone, "also": also, "calendar": calendar, "on_closed": on_closed}
-    given = {name: value for name, value in options.items() if value}
+    given: Json = {name: value for name, value in options.items() if value}
+    if working_day is not None:
+        given["working_day"] = working_day
     if isinstance(when, str):
         schedule_: Json = {"type": "cron", "expression": when} | given
     elif given:

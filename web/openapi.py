@@ -54,6 +54,12 @@ CALENDAR_FIELDS = {
         "default": "skip",
         "description": "Whether a slot on a closed day is left out, or moves to the next or previous working day.",
     },
+    "working_day": {
+        "type": ["integer", "null"],
+        "minimum": -serialization.MAX_WORKING_DAY,
+        "maximum": serialization.MAX_WORKING_DAY,
+        "description": "The working day of their month to which all slots move: 3 is the third, and -1 the last.",
+    },
 }
 ALSO = {
     "type": ["array", "null"],

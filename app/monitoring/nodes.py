@@ -27,10 +27,14 @@ Workers repeat the announcement every 15 s, and one repetition may fail.
 """
 
 
+FEATURES = ("message_options", "original_times")
+"""Keys in the details of each beat and worker, one for each release with fields that earlier ones would misread."""
+
+
 def announce(session: Session | None, kind: NodeKind, name: str, uptime: timedelta, details: dict[str, Any]) -> None:
     """Update the row of a node, and delete the rows of nodes that are long gone, in one statement."""
     if kind != NodeKind.APP:
-        details = details | {"message_options": True, "pid": os.getpid()}
+        details = details | dict.fromkeys(FEATURES, True) | {"pid": os.getpid()}
     _announce({"name": name, "kind": str(kind), "uptime": uptime, "details": json.dumps(details)}, session)
 
 
@@ -87,16 +91,11 @@ def channels(session: Session) -> list[str]:
     return sorted(set.intersection(*by_beat) if by_beat else settings.load().PUNCTUAL_CHANNEL_NAME)
 
 
-def without_message_options(session: Session) -> list[str]:
-    """Return the live beats and workers of releases that ignore `message_headers`, `message_priority` and `sent_by`."""
+def upgrade_refusal(session: Session, feature: str = "message_options") -> str | None:
+    """Return the error for a field or action while a beat or worker without this one of FEATURES is alive."""
     is_alive = Node.seen_at > func.statement_timestamp() - MAX_SILENCE
-    is_outdated = (Node.kind != NodeKind.APP) & ~Node.details.has_key("message_options")
-    return list(session.scalars(select(Node.name).where(is_alive, is_outdated).order_by(Node.name)))
-
-
-def upgrade_refusal(session: Session) -> str | None:
-    """Return the error for a field or action of this release while a beat or worker of an earlier one is alive."""
-    if outdated := without_message_options(session):
+    is_outdated = (Node.kind != NodeKind.APP) & ~Node.details.has_key(feature)
+    if outdated := list(session.scalars(select(Node.name).where(is_alive, is_outdated).order_by(Node.name))):
         return f"{outdated[0]} runs an earlier release, which would ignore or misread this. Finish the upgrade first."
     return None
 

@@ -41,6 +41,8 @@ def describe(schedule: definitions.Schedule, *, names_utc: bool = False) -> str:
             return f"After {schedule.task} has {schedule.on}"
         case definitions.Interval():
             return _describe_interval(schedule.every)
+        case definitions.Cron() if text := _describe_working_day(schedule):
+            return text + _zone_suffix(schedule.timezone, names_utc=names_utc)
         case definitions.Cron():
             first, *others = map(_describe_cron, schedule.expressions)
             text = first + "".join(f"; also {other[0].lower()}{other[1:]}" for other in others)
@@ -67,9 +69,22 @@ def ordinal(number: int) -> str:
     return f"{number}{'th' if teen else {1: 'st', 2: 'nd', 3: 'rd'}.get(number % 10, 'th')}"
 
 
+def _describe_working_day(schedule: definitions.Cron) -> str:
+    """Describe a schedule with `working_day` whose own days say nothing. Return an empty text for any other."""
+    if not schedule.working_day or schedule.also:
+        return ""
+    minute, hour, day, month, weekday = cron.normalize(schedule.expression).split()
+    if day.upper() not in {"*", "1", "L"} or weekday != "*":
+        return ""
+    text = _describe_cron(f"{minute} {hour} 1 {month} *")
+    return text.replace("1st day", f"{ordinal(schedule.working_day)} working day") + f" in {schedule.calendar}"
+
+
 def _calendar_suffix(schedule: definitions.Cron | definitions.Rrule) -> str:
     if schedule.calendar is None:
         return ""
+    if schedule.working_day:
+        return f", moved to the month's {ordinal(schedule.working_day)} working day in {schedule.calendar}"
     if schedule.on_closed == OnClosed.SKIP:
         return f", only on working days of {schedule.calendar}"
     return f", or on the {schedule.on_closed} working day of {schedule.calendar}"

@@ -17,6 +17,8 @@ MAX_INTERVAL_SECONDS = 3650 * 24 * 3600
 MAX_ALSO = 10
 """The maximum number of further cron expressions."""
 
+MAX_WORKING_DAY = 31
+
 CALENDAR_NAME = r"[A-Za-z0-9][A-Za-z0-9_.\-]{0,63}"
 CALENDAR_NAME_RULE = "A calendar's name has 1 to 64 letters, digits, _, . or -, and starts with a letter or digit."
 
@@ -38,11 +40,20 @@ def parse(data: Mapping[str, Any], *, now: datetime) -> definitions.Schedule:
     if kind == "once" and data.get("in") is not None:
         data = _resolve_in(now, data)
     values, problems = _read(schedule_type, data, now)
-    if not problems and values.get("calendar") is None and values.get("on_closed", OnClosed.SKIP) != OnClosed.SKIP:
-        problems = {"on_closed": ["This requires a calendar, which defines the closed days."]}
-    if problems:
+    if problems := problems or _calendar_problems(values):
         raise errors.Invalid(errors=problems)
     return schedule_type.make(**values)
+
+
+def _calendar_problems(values: Mapping[str, Any]) -> dict[str, list[str]]:
+    moves = values.get("on_closed", OnClosed.SKIP) != OnClosed.SKIP
+    if values.get("calendar") is None and values.get("working_day"):
+        return {"working_day": ["This requires a calendar, which defines the working days."]}
+    if values.get("calendar") is None and moves:
+        return {"on_closed": ["This requires a calendar, which defines the closed days."]}
+    if moves and values.get("working_day"):
+        return {"working_day": ["This is never a closed day. Remove it, or let on_closed be skip."]}
+    return {}
 
 
 def with_stored_fields(data: Mapping[str, Any], stored: Mapping[str, Any]) -> Mapping[str, Any]:
@@ -54,8 +65,11 @@ def with_stored_fields(data: Mapping[str, Any], stored: Mapping[str, Any]) -> Ma
     if not isinstance(data, Mapping) or data.get("type") != stored["type"] or stored["type"] == "now":
         return data
     stored_fields = {name: value for name, value in stored.items() if not (name == "at" and data.get("in") is not None)}
-    if "calendar" in data and data["calendar"] is None:
+    removes_calendar = "calendar" in data and data["calendar"] is None
+    if removes_calendar or data.get("working_day") is not None:
         stored_fields.pop("on_closed", None)
+    if removes_calendar or data.get("on_closed") not in (None, OnClosed.SKIP):
+        stored_fields.pop("working_day", None)
     return stored_fields | dict(data)
 
 
@@ -83,7 +97,10 @@ def dump(schedule: definitions.Schedule) -> dict[str, Any]:
 
 def _calendar_fields(schedule: definitions.Cron | definitions.Rrule) -> dict[str, Any]:
     """Return no fields without a calendar, so that earlier releases can read the schedule."""
-    return {"calendar": schedule.calendar, "on_closed": str(schedule.on_closed)} if schedule.calendar else {}
+    if not schedule.calendar:
+        return {}
+    fields = {"calendar": schedule.calendar, "on_closed": str(schedule.on_closed)}
+    return fields | ({"working_day": schedule.working_day} if schedule.working_day else {})
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -202,6 +219,12 @@ def _on_closed(value: Any) -> OnClosed:
     return OnClosed(value)
 
 
+def _working_day(value: Any) -> int:
+    if isinstance(value, bool) or not isinstance(value, int) or not 1 <= abs(value) <= MAX_WORKING_DAY:
+        raise errors.Invalid(f"This is 1 to {MAX_WORKING_DAY}, or -1 for the last working day, -2 for the one before.")
+    return value
+
+
 def _rule(value: Any) -> str:
     line = _text(value, rrule_parser.MAX_LENGTH)
     rrule_parser.parse(line)
@@ -262,6 +285,7 @@ def _default_now(now: datetime) -> datetime:
 _CALENDAR_FIELDS = {
     "calendar": _Field(read=_calendar, default=lambda _: None),
     "on_closed": _Field(read=_on_closed, default=lambda _: OnClosed.SKIP),
+    "working_day": _Field(read=_working_day, default=lambda _: None),
 }
 
 _SCHEDULE_TYPES: Mapping[str, _ScheduleType] = {

@@ -182,6 +182,8 @@ def attach(session: Session, task: Task, *, is_unchanged: bool = False) -> None:
     new_fields = [field for field in ("also", "calendar") if field in task.schedule]
     if new_fields and (refusal := nodes.upgrade_refusal(session)):
         raise errors.Invalid(errors={"schedule": {field: [refusal] for field in new_fields}})
+    if "working_day" in task.schedule and (refusal := nodes.upgrade_refusal(session, "original_times")):
+        raise errors.Invalid(errors={"schedule": {"working_day": [refusal]}})
     task.calendar_name = task.schedule.get("calendar")
     task.calendar_days = task.calendar_version = task.calendar_fired_until = None
     if task.calendar_name is not None:

@@ -94,6 +94,8 @@ def schedule(value: Json) -> str:
 
 
 def _calendar(schedule_: Json) -> str:
+    if schedule_.get("working_day"):
+        return f", calendar {schedule_['calendar']} (working day {schedule_['working_day']})"
     return f", calendar {schedule_['calendar']} ({schedule_['on_closed']})" if schedule_.get("calendar") else ""
 
 

@@ -103,6 +103,7 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
     also = TextAreaField("Also at")
     calendar = StringField("Calendar")
     on_closed = SelectField("On a closed day", choices=_choices(ON_CLOSED), default="skip")
+    working_day = StringField("Working day of the month")
     every = StringField("Every", default="15")
     unit = SelectField("Unit", choices=_choices(UNITS), default="60")
     anchor = StringField("First run at")
@@ -304,10 +305,12 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
         also = [line for line in self.text("also").splitlines() if line.strip()]
         return {"expression": self.text("expression"), "also": also}
 
-    def _calendar(self) -> dict[str, str | None]:
+    def _calendar(self) -> dict[str, Any]:
         """Return None for no calendar, because a change keeps the fields that it omits."""
         name = self.text("calendar") or None
-        return {"calendar": name, "on_closed": name and self.text("on_closed")}
+        working_day = _number(self.text("working_day").replace("\u2212", "-"), None)
+        on_closed = self.text("on_closed") if name and working_day is None else None
+        return {"calendar": name, "on_closed": on_closed, "working_day": working_day}
 
     def arguments(self) -> dict[str, Any]:
         """Return the named arguments: some have their own fields, the JSON field has the others. May raise Invalid."""

@@ -66,6 +66,7 @@ def _schedule_values(schedule: Mapping[str, Any], zone: str) -> dict[str, str]:
         "also": "\n".join(schedule.get("also", ())),
         "calendar": schedule.get("calendar", ""),
         "on_closed": schedule.get("on_closed", "skip"),
+        "working_day": _text(schedule.get("working_day")),
     } | ({} if "also" in schedule else pickers.texts_of(schedule.get("expression", "")))
 
 
