@@ -3,7 +3,7 @@
 import logging
 
 from app import db, errors
-from app.tasks import calendar_days, calendars
+from app.tasks import calendar_warnings, calendars
 
 log = logging.getLogger(__name__)
 
@@ -14,15 +14,14 @@ def renew_holidays() -> int:
         now = db.now(session)
         due = calendars.due_for_renewal(session, now)
     count = 0
-    for name, code in due:
+    for name, fields in due.items():
         try:
-            public_days = calendar_days.public_days(code, now)
-        except errors.Invalid as exc:
-            log.warning("calendar %s keeps its stored holidays: %s", name, exc.errors["holidays"][0])
+            public_days = calendars.public_days_for(name, fields, now)
+        except errors.Invalid:  # a client has changed or deleted it meanwhile
             continue
         with db.transaction() as session:
-            if calendar := calendars.renew(session, name, code, public_days):
+            if calendar := calendars.renew(session, name, fields, public_days):
                 count += 1
-                for warning in calendar_days.warnings(calendar, now):
+                for warning in calendar_warnings.urgent(calendar, now):
                     log.warning("%s", warning)
     return count

@@ -83,7 +83,7 @@ _RUN = {"state": "state", "reason": "reason", "cancel_reason": "cancelling", "at
 # without the digest of the key
 _KEY = {name: name for name in ("name", "role", "queues", "labels", "limit", "max_tasks", "expires_at", "revoked_at")}
 _LIMIT = {name: name for name in ("concurrency", "per_second")}
-_CALENDAR = {name: name for name in ("holidays", "weekend", "closed", "open")}
+_CALENDAR = {name: name for name in ("holidays", "categories", "weekend", "closed", "open")}
 LOGGED_COLUMNS: dict[type[Row], dict[str, str]] = {
     Task: _TASK,
     Run: _RUN,

@@ -7,7 +7,8 @@ import json
 import logging
 import subprocess
 import sys
-from datetime import date, datetime, timedelta
+from collections.abc import Sequence
+from datetime import date, datetime
 from pathlib import Path
 
 from app import errors, schedules
@@ -17,25 +18,22 @@ from app.schedules import working_days
 WEEKDAYS = ("MON", "TUE", "WED", "THU", "FRI", "SAT", "SUN")
 DEFAULT_WEEKEND = (5, 6)
 
-NOTICE = timedelta(days=180)
-"""How long in advance the end of the known holidays, or the last working day, is announced."""
-
 PROCESS = Path(schedules.__file__).with_name("holiday_process.py")
 PROCESS_TIMEOUT = 25
 
 log = logging.getLogger(__name__)
 
 
-def public_days(code: str | None, now: datetime) -> JSON | None:
+def public_days(code: str | None, now: datetime, categories: Sequence[str] | None = None) -> JSON | None:
     """Return the dates of public holidays. Call it outside of a transaction, because it takes about a second.
 
-    Raise Invalid for an unknown code, or Unavailable.
+    Raise Invalid for an unknown code or category, or Unavailable.
     """
     if code is None:
         return None
-    result = _ask_process(code, str(now.year))
+    result = _ask_process(code, str(now.year), *categories or ())
     if "error" in result:
-        raise errors.Invalid(errors={"holidays": [result["error"]]})
+        raise errors.Invalid(errors={result.get("field", "holidays"): [result["error"]]})
     return copy.deepcopy(result)
 
 
@@ -113,20 +111,3 @@ def reason(calendar: Calendar, day: date) -> str:
 def known_until(calendar: Calendar) -> date | None:
     """Return the last day for which the public holidays are known."""
     return date(calendar.public_days["last_year"], 12, 31) if calendar.public_days else None
-
-
-def warnings(calendar: Calendar, now: datetime) -> list[str]:
-    """Announce the end of the known holidays, and of the working days."""
-    found = []
-    soon = now.date() + NOTICE
-    if (end := known_until(calendar)) and end <= soon:
-        found.append(
-            f"The holidays of {calendar.holidays} are known only until {end}. Later ones count as working days of"
-            f" {calendar.name}. Upgrade Punctual or its package holidays, or add them as closed days."
-        )
-    last_open = working_days.decode(calendar.working_days).days.last_open
-    if last_open < now.date():
-        found.append(f"The calendar {calendar.name} has no working day left, so its tasks do not run.")
-    elif last_open <= soon:
-        found.append(f"The last working day of the calendar {calendar.name} is {last_open}. Add open days after it.")
-    return found

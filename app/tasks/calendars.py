@@ -18,11 +18,11 @@ from app.enums import Action, OnClosed
 from app.models import JSON, Calendar, Task
 from app.monitoring import nodes
 from app.schedules import history, serialization, working_days
-from app.tasks import calendar_days
+from app.tasks import calendar_days, calendar_warnings
 
 Fields = Mapping[str, Any]
 
-FIELDS = ("holidays", "weekend", "closed", "open")
+FIELDS = ("holidays", "categories", "weekend", "closed", "open")
 """The fields that clients set."""
 
 MAX_CALENDARS = 1_000
@@ -42,9 +42,10 @@ def summaries(session: Session, now: datetime, name: str | None = None) -> list[
             "name": calendar.name,
             **definition(calendar),
             "known_until": calendar_days.known_until(calendar),
+            "provisional_from": (calendar.public_days or {}).get("provisional_from"),
             "changed_at": calendar.changed_at,
             "tasks": counts.get(calendar.name, 0),
-            "warnings": calendar_days.warnings(calendar, now),
+            "warnings": [*calendar_warnings.urgent(calendar, now), *calendar_warnings.incomplete(calendar, now)],
         }
         for calendar in rows
     ]
@@ -53,7 +54,7 @@ def summaries(session: Session, now: datetime, name: str | None = None) -> list[
 def warnings_of(session: Session, schedule: Fields) -> list[str]:
     """Return the warnings about the calendar of a valid schedule."""
     calendar = session.get(Calendar, schedule["calendar"]) if schedule.get("calendar") else None
-    return calendar_days.warnings(calendar, clock.now()) if calendar else []
+    return calendar_warnings.urgent(calendar, clock.now()) if calendar else []
 
 
 def get(session: Session, name: str) -> Calendar:
@@ -83,10 +84,10 @@ def names(session: Session) -> Sequence[str]:
 def ending_warnings(session: Session, now: datetime) -> list[str]:
     """Return the warnings about all calendars that a task uses."""
     is_used = exists().where(Task.calendar_name == Calendar.name, models.is_in_use(Task))
-    may_end = Calendar.public_days["last_year"].as_integer() <= (now + calendar_days.NOTICE).year
-    may_end |= Calendar.weekend.contains(calendar_days.WEEKDAYS)
+    may_end = Calendar.public_days["last_year"].as_integer() <= (now + calendar_warnings.NOTICE).year
+    may_end |= Calendar.weekend.contains(calendar_days.WEEKDAYS) | Calendar.public_days.has_key("error")
     rows = session.scalars(select(Calendar).where(may_end, is_used).order_by(Calendar.name))
-    return [warning for calendar in rows for warning in calendar_days.warnings(calendar, now)]
+    return [warning for calendar in rows for warning in calendar_warnings.urgent(calendar, now)]
 
 
 @shards.reads_everywhere
@@ -105,10 +106,13 @@ def first_tasks(session: Session, name: str, limit: int) -> Sequence[Task]:
 def save(session: Session, name: str, fields: Fields, public_days: JSON | None) -> JSON | None:
     """Create a calendar or replace its fields. Return its earlier fields, or None if it is new.
 
-    `public_days` is the result of `calendar_days.public_days`. Raise Forbidden, or Conflict if there are too many.
+    `public_days` is the result of `public_days_for`. Raise Forbidden, Invalid, or Conflict if there are too many.
     """
     now = lock(session, name)
     calendar = session.get(Calendar, name, populate_existing=True)
+    is_chosen = fields["categories"] and fields["categories"] != (calendar and calendar.categories)
+    if is_chosen and (refusal := nodes.upgrade_refusal(session, "original_times")):  # its renewal would drop their days
+        raise errors.Invalid(errors={"categories": [refusal]})
     if calendar is None:
         _create(session, now, Calendar(name=name, **fields, public_days=public_days, renewed_at=now))
         return None
@@ -122,12 +126,32 @@ def save(session: Session, name: str, fields: Fields, public_days: JSON | None) 
     return before
 
 
+def public_days_for(name: str, fields: Fields, now: datetime) -> JSON | None:
+    """Return the public holidays for the fields of a calendar. Raise Invalid or Unavailable.
+
+    A calendar keeps its stored holidays if an upgrade has dropped their code or category.
+    """
+    try:
+        return calendar_days.public_days(fields["holidays"], now, fields["categories"])
+    except errors.Invalid as exc:
+        with shards.on(shards.FIRST), db.statement() as session:
+            stored = session.get(Calendar, name)
+        if stored is None or not stored.public_days or not has_holidays(stored, fields):
+            raise
+        [[message]] = exc.errors.values()
+        return {"regions": {}, **stored.public_days, "error": message}
+
+
+def has_holidays(calendar: Calendar, fields: Fields) -> bool:
+    return (calendar.holidays, calendar.categories) == (fields["holidays"], fields["categories"])
+
+
 def public_days_of(items: Sequence[Fields], now: datetime) -> dict[str, JSON | None]:
     """Return the public holidays of imported calendars by name. Raise Invalid with the index."""
     by_name = {}
     for index, item in enumerate(items):
         try:
-            by_name[item["name"]] = calendar_days.public_days(item["holidays"], now)
+            by_name[item["name"]] = public_days_for(item["name"], item, now)
         except errors.Invalid as exc:
             raise errors.Invalid(errors={"calendars": {index: exc.errors}}) from exc
     return by_name
@@ -159,17 +183,19 @@ def remove(session: Session, name: str) -> None:
     session.execute(delete(Calendar).where(Calendar.name == name))
 
 
-def due_for_renewal(session: Session, now: datetime) -> list[tuple[str, str]]:
-    """Return the name and the holidays of each calendar whose public holidays must be computed again."""
-    is_due = Calendar.holidays.is_not(None) & (Calendar.renewed_at < now - RENEWAL_INTERVAL)
-    return [(row.name, row.holidays) for row in session.execute(select(Calendar.name, Calendar.holidays).where(is_due))]
+def due_for_renewal(session: Session, now: datetime) -> dict[str, JSON]:
+    """Return the fields of each calendar whose public holidays must be computed again, by its name."""
+    # earlier releases did not store the days that regions would add
+    is_due = (Calendar.renewed_at < now - RENEWAL_INTERVAL) | ~Calendar.public_days.has_key("regions")
+    query = select(Calendar.name, Calendar.holidays, Calendar.categories).where(Calendar.holidays.is_not(None), is_due)
+    return {row.name: row._asdict() for row in session.execute(query)}
 
 
-def renew(session: Session, name: str, code: str, public_days: JSON | None) -> Calendar | None:
+def renew(session: Session, name: str, fields: Fields, public_days: JSON | None) -> Calendar | None:
     """Store newly computed holidays. Return None if a client has changed or deleted the calendar meanwhile."""
     now = lock(session, name)
     calendar = session.get(Calendar, name)
-    if calendar is None or calendar.holidays != code:
+    if calendar is None or not has_holidays(calendar, fields):
         return None
     _update_days(calendar, now, public_days)
     return calendar

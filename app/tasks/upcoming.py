@@ -19,7 +19,7 @@ from app.json_values import format_time
 from app.models import Calendar, Run, Task
 from app.runs import retention
 from app.schedules import history, working_days
-from app.tasks import calendar_days, calendars
+from app.tasks import calendar_days, calendar_warnings, calendars
 
 BEFORE_ALL_SLOTS = datetime(1900, 1, 1, tzinfo=UTC)
 AFTER_ALL_SLOTS = datetime(9000, 1, 1, tzinfo=UTC)
@@ -89,7 +89,7 @@ def preview(
     if calendar is None:
         return result
     closed = _closed_days(timetable, calendar, max(now, starts_at or now), next_slots[-1])
-    return replace(result, warnings=warnings + calendar_days.warnings(calendar, now), closed_days=closed)
+    return replace(result, warnings=warnings + calendar_warnings.urgent(calendar, now), closed_days=closed)
 
 
 def _closed_days(table: schedules.Timetable, calendar: Calendar, since: datetime, until: datetime) -> list[ClosedDay]:

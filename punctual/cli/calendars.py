@@ -11,7 +11,7 @@ from punctual.cli.console import Console, Group, pass_console
 from punctual.errors import Rejected
 from punctual.types import Json
 
-FIELDS = ("holidays", "weekend", "closed", "open")
+FIELDS = ("holidays", "categories", "weekend", "closed", "open")
 
 COLUMNS: dict[str, output.Column] = {
     "name": "name",
@@ -19,6 +19,7 @@ COLUMNS: dict[str, output.Column] = {
     "closed": lambda calendar: len(calendar["closed"]),
     "open": lambda calendar: len(calendar["open"]),
     "known until": "known_until",
+    "provisional from": lambda calendar: calendar.get("provisional_from"),
     "tasks": "tasks",
 }
 DAY_COLUMNS: dict[str, output.Column] = {
@@ -60,24 +61,35 @@ def show(console: Console, /, name: str, year: int | None) -> None:
 @calendars.command("set")
 @click.argument("name")
 @click.option("--holidays", metavar="CODE", help="A country, region or market, such as DE-BY or XNYS; or none.")
+@click.option("--categories", metavar="NAMES", help="Further kinds of holidays such as bank,de_facto; or default.")
 @click.option("--weekend", metavar="DAYS", help="Closed weekdays such as FRI,SAT; or none, or default.")
 @click.option("--closed", metavar="DATE", multiple=True, help="Close this day. Can be repeated.")
 @click.option("--open", metavar="DATE", multiple=True, help="Open this day. Can be repeated.")
 @click.option("--reset", metavar="DATE", multiple=True, help="Undo --closed or --open for this day. Can be repeated.")
 @pass_console
-def put(console: Console, /, name: str, holidays: str | None, weekend: str | None, **days: Sequence[str]) -> None:
+def put(
+    console: Console,
+    /,
+    name: str,
+    holidays: str | None,
+    categories: str | None,
+    weekend: str | None,
+    **days: Sequence[str],
+) -> None:
     """Create or change a calendar. It keeps the settings and days that no option names."""
     fields: Json = {"closed": [], "open": []}
     try:
         stored = console.api.get_calendar(name)
-        fields = {field: stored[field] for field in FIELDS}
+        fields = {field: stored[field] for field in FIELDS if field in stored}
     except Rejected as exc:
         if exc.status != HTTPStatus.NOT_FOUND:
             raise
     if holidays is not None:
         fields["holidays"] = None if holidays.lower() == "none" else holidays
+    if categories is not None or (fields.get("categories") and not fields["holidays"]):
+        fields["categories"] = _names(categories or "default")
     if weekend is not None:
-        fields["weekend"] = _weekend(weekend)
+        fields["weekend"] = _names(weekend.upper())
     if unknown := set(days["reset"]) - {*fields["closed"], *fields["open"]}:
         raise click.UsageError(f"--reset: {min(unknown)} is not among the calendar's own closed or open days.")
     named = {*days["closed"], *days["open"], *days["reset"]}
@@ -95,11 +107,11 @@ def delete(console: Console, /, name: str) -> None:
     console.done({"name": name, "deleted": True}, f"Deleted calendar {name}")
 
 
-def _weekend(text: str) -> list[str] | None:
-    days = text.upper().replace(",", " ").split()
-    if days == ["DEFAULT"]:
+def _names(text: str) -> list[str] | None:
+    names = text.replace(",", " ").split()
+    if text.strip().lower() == "default":
         return None
-    return [] if days == ["NONE"] else days
+    return [] if text.strip().lower() == "none" else names
 
 
 def _warn(console: Console, calendar: dict[str, Any]) -> None:

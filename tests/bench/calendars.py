@@ -64,7 +64,7 @@ def _count_due_by(day: str) -> int:
 
 def _save(closed: list[str], opened: list[str]) -> None:
     public_days = calendar_days.public_days("DE-BY", clock.now())
-    fields = {"holidays": "DE-BY", "weekend": [], "closed": closed, "open": opened}
+    fields = {"holidays": "DE-BY", "categories": None, "weekend": [], "closed": closed, "open": opened}
     with db.transaction() as session:
         calendars.save(session, "bench", fields, public_days)
 

@@ -18,7 +18,7 @@ import pytest
 from app import errors, schedules
 from app.models import Calendar
 from app.schedules import counting, working_days
-from app.tasks import calendar_days
+from app.tasks import calendar_days, calendar_warnings
 
 START, END = datetime(2026, 1, 1, tzinfo=UTC), datetime(2031, 1, 1, tzinfo=UTC)
 DAY, MINUTE = timedelta(days=1), timedelta(minutes=1)
@@ -242,5 +242,5 @@ def test_the_end_of_the_known_holidays_is_announced():
     end = calendar_days.known_until(row)
     assert end < calendar_days.known_until(stored("DE"))  # lunar holidays have no dates from then on
     last_day = datetime.combine(end, time(), UTC)
-    assert calendar_days.warnings(row, last_day - 200 * DAY) == []
-    assert f"known only until {end}" in calendar_days.warnings(row, last_day - 170 * DAY)[0]
+    assert calendar_warnings.urgent(row, last_day - 200 * DAY) == []
+    assert f"known only until {end}" in calendar_warnings.urgent(row, last_day - 170 * DAY)[0]

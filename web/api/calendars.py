@@ -44,7 +44,7 @@ def put(fields: Fields, name: str) -> tuple[Fields, int]:
     The change applies at once to all tasks that name it. A key that is restricted to queues or labels cannot do this.
     """
     schemas.load(calendar_schemas.CalendarNameSchema(), {"name": name})
-    public_days = calendar_days.public_days(fields["holidays"], clock.now())
+    public_days = calendars.public_days_for(name, fields, clock.now())
     with auth.transaction() as session:
         before = calendars.save(session, name, fields, public_days)
         return calendars.summaries(session, db.now(session), name)[0], 201 if before is None else 200

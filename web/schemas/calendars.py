@@ -15,6 +15,8 @@ from app.tasks.calendar_days import WEEKDAYS
 MAX_DAYS = 1_000
 """The maximum number of own closed days, and of own open days."""
 
+MAX_CATEGORIES = 20
+
 FIRST_YEAR, LAST_YEAR = 2000, 2099
 
 
@@ -34,6 +36,16 @@ class Day(fields.String):
         if not FIRST_YEAR <= day.year <= LAST_YEAR:
             raise ma.ValidationError(f"Must lie in the years {FIRST_YEAR} to {LAST_YEAR}.")
         return value
+
+
+class Weekday(Choice):
+    """The first three letters of a weekday, in any case."""
+
+    def __init__(self) -> None:
+        super().__init__(WEEKDAYS)
+
+    def _deserialize(self, value: Any, *args: Any, **kwargs: Any) -> Any:
+        return super()._deserialize(value.upper() if isinstance(value, str) else value, *args, **kwargs)
 
 
 def _days(description: str) -> ShortList:
@@ -65,8 +77,22 @@ class NewCalendarSchema(Schema):
             "examples": ["DE-BY"],
         },
     )
+    categories = ShortList(
+        Text(
+            pattern=r"[A-Za-z][A-Za-z_]{0,39}",
+            error_messages={"pattern": "Must be a category such as bank or de_facto."},
+            metadata={"examples": ["public"]},
+        ),
+        load_default=None,
+        allow_none=True,
+        validate=validate.Length(max=MAX_CATEGORIES),
+        metadata={
+            "description": "Kinds of `holidays` besides the public ones, such as `bank` or `de_facto`. With null,"
+            " warnings name those that would close further days."
+        },
+    )
     weekend = ShortList(
-        Choice(WEEKDAYS),
+        Weekday(),
         load_default=None,
         allow_none=True,
         validate=validate.Length(max=len(WEEKDAYS)),
@@ -77,11 +103,15 @@ class NewCalendarSchema(Schema):
 
     @ma.validates_schema(skip_on_field_errors=True)
     def _check_days(self, data: dict[str, Any], **_: Any) -> None:
+        if data["categories"] and not data["holidays"]:
+            raise ma.ValidationError("These require holidays, such as SE. Choose them, or remove these.", "categories")
         if both := set(data["closed"]) & set(data["open"]):
             raise ma.ValidationError(f"{min(both)} is also a closed day. Remove it from one list.", "open")
 
     @ma.post_load
     def _sort_days(self, data: dict[str, Any], **_: Any) -> dict[str, Any]:
+        if data["categories"] is not None:
+            data["categories"] = sorted({name.lower() for name in data["categories"]})
         if data["weekend"] is not None:
             data["weekend"] = [day for day in WEEKDAYS if day in data["weekend"]]
         return data | {name: sorted(set(data[name])) for name in ("closed", "open")}
@@ -98,10 +128,14 @@ class CalendarSchema(NewCalendarSchema):
     known_until = fields.Date(
         allow_none=True, metadata={"description": "The last day with known holidays. Punctual extends it by itself."}
     )
+    provisional_from = fields.Integer(
+        allow_none=True, metadata={"description": "The first year whose holidays are estimated or incomplete."}
+    )
     changed_at = Time(metadata={"description": "When its working days last changed."})
     tasks = fields.Integer(metadata={"description": "The active and paused tasks that name it."})
     warnings = fields.List(
-        fields.String(), metadata={"description": "Says if the known holidays or the working days end soon."}
+        fields.String(),
+        metadata={"description": "Holidays that may be missing, and the end of the known holidays or working days."},
     )
 
 

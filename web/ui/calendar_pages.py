@@ -70,6 +70,7 @@ def edit_calendar(name: str) -> flask.Response:
         calendar = calendars.get(session, name)
     typed = {
         "holidays": calendar.holidays or "",
+        "categories": "" if calendar.categories is None else ", ".join(calendar.categories) or "public",
         "own_weekend": calendar.weekend is not None,
         "weekend": [calendar_days.WEEKDAYS[day] for day in calendar_days.weekend_of(calendar)],
         "closed": "\n".join(calendar.closed),
@@ -109,6 +110,7 @@ def _save(existing: str | None) -> flask.Response:
     given = {
         "name": existing or form.get("name", "").strip(),
         "holidays": form.get("holidays", "").strip() or None,
+        "categories": re.findall(r"[^\s,;]+", form.get("categories", "")) or None,
         "weekend": form.getlist("weekend") if form.get("own_weekend") else None,
         **{field: re.findall(r"[^\s,;]+", form.get(field, "")) for field in ("closed", "open")},
     }
@@ -122,7 +124,7 @@ def _save(existing: str | None) -> flask.Response:
 def _write(given: dict[str, Any], *, is_new: bool) -> str:
     fields = schemas.load(calendar_schemas.ImportedCalendarSchema(), given)
     name: str = fields.pop("name")
-    public_days = calendar_days.public_days(fields["holidays"], clock.now())
+    public_days = calendars.public_days_for(name, fields, clock.now())
     with auth.transaction() as session:
         before = calendars.save(session, name, fields, public_days)
         if is_new and before is not None:  # the transaction is rolled back
