@@ -4,6 +4,7 @@ Only this package handles time zones. Its functions take and return aware dateti
 """
 
 from app.schedules.bulk_slots import offsets as offsets
+from app.schedules.caveats import month_warnings as month_warnings
 from app.schedules.caveats import warnings as warnings
 from app.schedules.caveats import zone_warnings as zone_warnings
 from app.schedules.definitions import OUTCOMES as OUTCOMES

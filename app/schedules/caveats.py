@@ -30,6 +30,7 @@ _FIELD_RANGES = (
 )
 _WITHOUT_SUMMER_TIME = {"EST": "America/New_York", "MST": "America/Denver"}
 MAX_LISTED_TIMES = 3
+COMPARED_MONTHS = 36
 _WEEK = 7
 _LAST_DAY = frozenset({-1, CronSim.LAST})
 
@@ -40,7 +41,21 @@ def warnings(table: timetable.Timetable, *, now: datetime) -> list[str]:
     for part in _parts(table.schedule):
         found += [*_uneven_steps(part), *_short_months(part)]
     found += [*_clock_changes(table, now), *zone_warnings(getattr(table.schedule, "timezone", "UTC"))]
-    return list(dict.fromkeys(found))
+    return list(dict.fromkeys([*found, *month_warnings(table, now)]))
+
+
+def month_warnings(table: timetable.Timetable, now: datetime) -> list[str]:
+    """Warn if a calendar moves a slot into another month, because a monthly job may then work on the wrong one."""
+    since = max(now, table.starts_at or now)
+    days = table.open_slots and table.open_slots.first_across_months(since, COMPARED_MONTHS)
+    if not days or (table.ends_at is not None and table.ends_at.date() < days[1]):
+        return []
+    return [
+        (
+            f"A run can move into another month: that of {days[0]} runs on {days[1]}."
+            " To know the month that a run stands for, use planned_for instead of scheduled_for."
+        )
+    ]
 
 
 def _parts(schedule: definitions.Schedule) -> list[definitions.Schedule]:

@@ -19,6 +19,17 @@ from app.schedules.timezones import DAY, SECOND
 MAX_SEARCH = 1_000
 """The search ends after it has found this many days in a row whose slots are all left out."""
 
+_COMPARED_SLOTS = 24
+
+
+def move(rule: definitions.WithCalendar, days: working_days.WorkingDays, day: date) -> date | None:
+    """Return the day on which the slots of a day regularly run, or None."""
+    if rule.working_day:
+        return days.of_month(day, rule.working_day)
+    if rule.on_closed == OnClosed.SKIP:
+        return day if days.is_open(day) else None
+    return days.nearest(day, 1 if rule.on_closed == OnClosed.NEXT else -1)
+
 
 @dataclass(frozen=True, kw_only=True)
 class OpenSlots:
@@ -65,6 +76,24 @@ class OpenSlots:
                 if since < (slot or original) <= until:
                     yield original, slot
                     break
+
+    def first_across_months(self, since: datetime, months: int) -> tuple[date, date] | None:
+        """Return the days of the first run within some months whose `planned_for` is in another month than its slot."""
+        first = self._day_of(since).replace(day=1)
+        for _ in range(months if self.schedule.on_closed != OnClosed.SKIP else 0):
+            first = working_days.month_of(first)[-1] + DAY
+            edge = first - DAY if self.schedule.on_closed == OnClosed.NEXT else first
+            target = self._move(edge)
+            if target is None or target == edge:
+                continue
+            moves = self.moves(max(since, self._end_of(target - DAY)))
+            for slot, pairs in itertools.islice(itertools.groupby(moves, key=lambda pair: pair[0]), _COMPARED_SLOTS):
+                if self._day_of(slot) != target:
+                    break
+                planned = self._day_of(max(original for _, original in pairs))
+                if planned.month != target.month:
+                    return planned, target
+        return None
 
     def history_at(self, position: datetime) -> History:
         """Return the history after the task has passed all slots up to a position."""
@@ -181,11 +210,7 @@ class OpenSlots:
         return {regular, *filter(None, (self._postpone(regular, day), self._postpone(regular, day + DAY)))}
 
     def _move(self, day: date) -> date | None:
-        if self.schedule.working_day:
-            return self.days.of_month(day, self.schedule.working_day)
-        if self.schedule.on_closed == OnClosed.SKIP:
-            return day if self.days.is_open(day) else None
-        return self.days.nearest(day, 1 if self.schedule.on_closed == OnClosed.NEXT else -1)
+        return move(self.schedule, self.days, day)
 
     def _postpone(self, regular: date, earliest: date) -> date | None:
         day = self.days.nearest(max(regular, earliest), 1)

@@ -4,6 +4,7 @@ An edit changes one row, however many tasks name the calendar. Each process read
 task, so the edit applies at once. `retiming` corrects the stored next slots afterwards.
 """
 
+import functools
 import re
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
@@ -12,7 +13,7 @@ from typing import Any
 from sqlalchemy import delete, exists, func, select
 from sqlalchemy.orm import Session
 
-from app import clock, db, errors, json_values, models, shards
+from app import clock, db, errors, json_values, models, schedules, shards
 from app.access import actors, audit_log
 from app.enums import Action, OnClosed
 from app.models import JSON, Calendar, Task
@@ -51,10 +52,27 @@ def summaries(session: Session, now: datetime, name: str | None = None) -> list[
     ]
 
 
-def warnings_of(session: Session, schedule: Fields) -> list[str]:
+def warnings_of(session: Session, schedule: Fields, *, uses_planned_for: bool) -> list[str]:
     """Return the warnings about the calendar of a valid schedule."""
     calendar = session.get(Calendar, schedule["calendar"]) if schedule.get("calendar") else None
-    return calendar_warnings.urgent(calendar, clock.now()) if calendar else []
+    if calendar is None:
+        return []
+    now = clock.now()
+    found = calendar_warnings.urgent(calendar, now)
+    if not uses_planned_for:
+        hour = now.replace(minute=0, second=0, microsecond=0)
+        found += _month_warnings(schedules.parse(schedule, now=now), calendar.working_days, hour)
+    return found
+
+
+@functools.lru_cache(maxsize=256)  # the tasks of an import often share their schedule
+def _month_warnings(schedule: schedules.Schedule, days: str, now: datetime) -> list[str]:
+    table = schedules.Timetable(task_id=schedules.NO_TASK, schedule=schedule, calendar=working_days.decode(days))
+    return schedules.month_warnings(table, now)
+
+
+def stored_days(session: Session, name: str) -> str | None:
+    return session.scalar(select(Calendar.working_days).where(Calendar.name == name))
 
 
 def get(session: Session, name: str) -> Calendar:

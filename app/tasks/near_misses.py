@@ -20,7 +20,7 @@ MAX_WARNINGS = 10
 _BRACES = re.compile(r"\{\{([^{}]{1,100})\}\}")
 _CAUSE = re.compile(rf"\{{\{{(url:|json:)?{causes.PATTERN}\}}\}}")
 _NEARLY = re.compile(
-    r"(?P<name>task|run|attempt|scheduled[-_ ]?(?:for|at))(?:[._](?:name|id))?\s*(?P<format>:.+)?"
+    r"(?P<name>task|run|attempt|(?:scheduled|planned)[-_ ]?(?:for|at))(?:[._](?:name|id))?\s*(?P<format>:.+)?"
     r"|secrets?\s*[.:]\s*(?P<secret>\w+)",
     re.IGNORECASE,
 )
@@ -42,7 +42,8 @@ def of_tasks(session: Session, tasks: Sequence[Task]) -> list[Saved]:
         found = list(target_options.warnings(task.target, options[task.target], task.timeout, task.max_attempts))
         found += warnings(task.target, task.args, task.kwargs, task.schedule)
         found += _notify_warnings(task.notify, task.schedule)
-        found += calendars.warnings_of(session, task.schedule)
+        is_aware = _uses_planned_for(task.target, task.args, task.kwargs)
+        found += calendars.warnings_of(session, task.schedule, uses_planned_for=is_aware)
         saved.append(Saved(task, found))
     return saved
 
@@ -56,7 +57,8 @@ def of_items(session: Session, items: Sequence[Mapping[str, Any]]) -> dict[str, 
         found = list(target_options.warnings(target, options[target], item["timeout"], item["retry"]["max_attempts"]))
         found += warnings(target, item["args"], item["kwargs"], item["schedule"])
         found += _notify_warnings(item["notify"], item["schedule"])
-        found += calendars.warnings_of(session, item["schedule"])
+        is_aware = _uses_planned_for(target, item["args"], item["kwargs"])
+        found += calendars.warnings_of(session, item["schedule"], uses_planned_for=is_aware)
         if found:
             by_name[item["name"]] = found
     return by_name
@@ -77,6 +79,10 @@ def warnings(target: str, args: Sequence[Any], kwargs: Mapping[str, Any], schedu
     return list(islice(dict.fromkeys(found), MAX_WARNINGS))
 
 
+def _uses_planned_for(target: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bool:
+    return any("planned_for" in text.lower() for text in _texts(placeholders.by_name(target, args, kwargs)))
+
+
 def _notify_warnings(notify: Mapping[str, Any] | None, schedule: Mapping[str, Any]) -> Iterator[str]:
     if notify and notify.get("after_failures", 1) > 1 and schedule.get("type") in {"now", "once"}:
         yield "This task runs only once, so with after_failures above 1 nobody is notified of its failure."
@@ -93,7 +99,7 @@ def _texts(value: Any) -> Iterator[str]:
 def _misspellings(text: str) -> Iterator[str]:
     for match in _BRACES.finditer(text):
         if placeholders.PLACEHOLDER.fullmatch(match[0]):
-            if re.fullmatch("(url:|json:)?scheduled_for:[^%]+", match[1]):
+            if re.fullmatch("(url:|json:)?(scheduled|planned)_for:[^%]+", match[1]):
                 yield f"The format in {match[0]} is sent as text. Use a format such as %Y-%m-%d or %H:%M."
         elif nearly := _NEARLY.fullmatch(match[1].strip()) or _NEARLY.fullmatch(_without_typo(match[1].strip())):
             yield f"{match[0]} is sent as text. For the placeholder, write {{{{{_corrected(nearly)}}}}}."
@@ -109,7 +115,9 @@ def _corrected_cause(text: str) -> str | None:
 
 def _without_typo(text: str) -> str:
     word = re.split("[.:]", text)[0]
-    similar = difflib.get_close_matches(word.lower(), ("task", "attempt", "scheduled_for", "secret"), cutoff=0.8)
+    similar = difflib.get_close_matches(
+        word.lower(), ("task", "attempt", "scheduled_for", "planned_for", "secret"), cutoff=0.8
+    )
     return similar[0] + text.removeprefix(word) if similar else text
 
 
@@ -117,7 +125,8 @@ def _corrected(nearly: re.Match[str]) -> str:
     if nearly["secret"]:
         return f"secret.{nearly['secret']}"
     name = nearly["name"].lower()
-    return f"scheduled_for{nearly['format'] or ''}" if name.startswith("scheduled") else name
+    time = next((word for word in ("scheduled", "planned") if name.startswith(word)), None)
+    return f"{time}_for{nearly['format'] or ''}" if time else name
 
 
 def _body_warnings(body: object, headers: object) -> Iterator[str]:
@@ -130,7 +139,7 @@ def _body_warnings(body: object, headers: object) -> Iterator[str]:
         return
     for name in placeholders.PLACEHOLDER.findall(body):
         is_any_text = name == "task" or name.startswith("secret.")
-        has_offset = re.fullmatch("scheduled_for(:.*%z.*)?", name)
+        has_offset = re.fullmatch("(scheduled|planned)_for(:.*%z.*)?", name)
         if "x-www-form-urlencoded" in content_type and (is_any_text or has_offset):
             yield f"In a form, a + in {{{{{name}}}}} arrives as a space. Write {{{{url:{name}}}}}."
         elif "json" in content_type and is_any_text:
