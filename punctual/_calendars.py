@@ -17,9 +17,16 @@ class CalendarMethods(Connection):
         """Return a calendar. Its `days` are the holidays and own days of a year, by default of this year."""
         return dict(self.get(_path(name), {"year": year}))
 
-    def put_calendar(self, name: str, fields: Mapping[str, Any]) -> Json:
-        """Create a calendar or replace its fields, such as `{"holidays": "DE-BY", "closed": ["2027-12-24"]}`."""
-        return dict(self.put(_path(name), dict(fields)))
+    def put_calendar(self, name: str, fields: Mapping[str, Any], *, dry_run: bool = False) -> Json:
+        """Create a calendar or replace its fields, such as `{"holidays": "DE-BY", "closed": ["2027-12-24"]}`.
+
+        If the working days change, the result has the `affected_tasks`. With `dry_run`, nothing is saved.
+        """
+        return dict(self.put(_path(name), dict(fields), query={"dry_run": 1} if dry_run else None))
+
+    def read_days(self, text: str, *, date_order: str | None = None) -> Json:
+        """Return the `days` in typed lines, CSV or iCalendar, and `warnings` about the parts that were left out."""
+        return dict(self.post("/schedules/days", {"text": text, "date_order": date_order}, is_repeatable=False))
 
     def delete_calendar(self, name: str) -> None:
         """Delete a calendar that no task uses."""

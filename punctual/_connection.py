@@ -41,9 +41,9 @@ class Connection:
         """Send a POST request. If it is repeatable, it has an idempotency key, and the server stores its response."""
         return self.send(_http.post(path, body, query, is_repeatable=is_repeatable))
 
-    def put(self, path: str, body: Any) -> Any:
+    def put(self, path: str, body: Any, *, query: Fields | None = None) -> Any:
         """Send a PUT request with an idempotency key."""
-        return self.send(_http.put(path, body))
+        return self.send(_http.put(path, body, query))
 
     def patch(self, path: str, body: Any, *, version: int | None = None, query: Fields | None = None) -> Any:
         """Send a PATCH request. It is not repeated if the server may have processed it."""

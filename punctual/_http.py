@@ -94,10 +94,10 @@ def post(path: str, body: Any, query: Mapping[str, Any] | None, *, is_repeatable
     return Request(method="POST", path=path, body=body, query=query or {}, headers=headers, is_repeatable=is_repeatable)
 
 
-def put(path: str, body: Any) -> Request:
+def put(path: str, body: Any, query: Mapping[str, Any] | None = None) -> Request:
     """Build a PUT with an idempotency key."""
     headers = {"Idempotency-Key": str(uuid4()), "If-Match": ANY_VERSION}
-    return Request(method="PUT", path=path, body=body, headers=headers)
+    return Request(method="PUT", path=path, body=body, query=query or {}, headers=headers)
 
 
 def patch(path: str, body: Any, version: int | None, query: Mapping[str, Any] | None) -> Request:

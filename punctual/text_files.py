@@ -22,10 +22,13 @@ class Unreadable(ValueError):
     """A file cannot be read. The message never quotes the content, which may be a secret."""
 
 
-def read(source: str | BinaryIO, *, max_bytes: int = MAX_BYTES, has_comments: bool = False) -> str:
+def read(
+    source: str | BinaryIO, *, max_bytes: int = MAX_BYTES, has_comments: bool = False, is_lenient: bool = False
+) -> str:
     """Return the text of a path or a stream. May raise Unreadable.
 
-    With `has_comments`, lines that start with # may be in Latin-1. No encoding is guessed for other lines.
+    With `has_comments`, lines that start with # may be in Latin-1. No encoding is guessed for other lines, unless
+    the caller `is_lenient`, because it needs only the ASCII characters.
     """
     try:
         if isinstance(source, str):
@@ -36,7 +39,7 @@ def read(source: str | BinaryIO, *, max_bytes: int = MAX_BYTES, has_comments: bo
             raw = _read_bytes(source, max_bytes)
     except OSError as exc:
         raise Unreadable(exc.strerror or str(exc)) from None
-    text = _decode(raw, has_comments=has_comments)
+    text = _decode(raw, has_comments=has_comments, is_lenient=is_lenient)
     if "\0" in text:
         raise Unreadable("it is binary, or UTF-16 without a byte order mark. Save it as UTF-8")
     text = text.replace("\r\n", "\n")
@@ -60,7 +63,7 @@ def _check_size(size: int, max_bytes: int) -> None:
         raise Unreadable(f"it exceeds the limit of {max_bytes // MIB} MiB. Split it")
 
 
-def _decode(raw: bytes, *, has_comments: bool) -> str:
+def _decode(raw: bytes, *, has_comments: bool, is_lenient: bool) -> str:
     encoding = next((name for marks, name in _MARKS if raw.startswith(marks)), "utf-8-sig")
     try:
         return raw.decode(encoding)
@@ -72,7 +75,7 @@ def _decode(raw: bytes, *, has_comments: bool) -> str:
         try:
             lines.append(line.decode())
         except UnicodeDecodeError:
-            if not (has_comments and line.lstrip().startswith(b"#")):
+            if not is_lenient and not (has_comments and line.lstrip().startswith(b"#")):
                 raise Unreadable(f"line {number} is not UTF-8. Save the file as UTF-8") from None
             lines.append(line.decode("cp1252", errors="replace"))
     return "".join(lines)

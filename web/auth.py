@@ -121,6 +121,7 @@ EDITOR = dict.fromkeys(
     (
         "calendars.delete",
         "calendars.put",
+        "schedules.read_days",
         "sources.release",
         "sources.renew_lease",
         "sources.sync",

@@ -41,12 +41,11 @@ def describe(schedule: definitions.Schedule, *, names_utc: bool = False) -> str:
             return f"After {schedule.task} has {schedule.on}"
         case definitions.Interval():
             return _describe_interval(schedule.every)
-        case definitions.Cron() if text := _describe_working_day(schedule):
-            return text + _zone_suffix(schedule.timezone, names_utc=names_utc)
         case definitions.Cron():
             first, *others = map(_describe_cron, schedule.expressions)
             text = first + "".join(f"; also {other[0].lower()}{other[1:]}" for other in others)
-            return text + _calendar_suffix(schedule) + _zone_suffix(schedule.timezone, names_utc=names_utc)
+            text = _describe_working_day(schedule) or text + _calendar_suffix(schedule)
+            return text + _zone_suffix(schedule.timezone, names_utc=names_utc)
         case definitions.Rrule():
             text = _describe_rule(schedule)
             return text + _calendar_suffix(schedule) + _zone_suffix(schedule.timezone, names_utc=names_utc)

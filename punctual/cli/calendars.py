@@ -1,17 +1,24 @@
 """`punctual calendars`: list, show, set and delete calendars."""
 
+import difflib
+import re
 from collections.abc import Sequence
+from datetime import datetime
 from http import HTTPStatus
-from typing import Any
+from typing import Any, BinaryIO
+from zoneinfo import ZoneInfo
 
 import click
 
+from punctual import text_files
 from punctual.cli import output
 from punctual.cli.console import Console, Group, pass_console
 from punctual.errors import Rejected
 from punctual.types import Json
 
 FIELDS = ("holidays", "categories", "weekend", "closed", "open")
+
+MAX_LISTED = 20
 
 COLUMNS: dict[str, output.Column] = {
     "name": "name",
@@ -63,39 +70,47 @@ def show(console: Console, /, name: str, year: int | None) -> None:
 @click.option("--holidays", metavar="CODE", help="A country, region or market, such as DE-BY or XNYS; or none.")
 @click.option("--categories", metavar="NAMES", help="Further kinds of holidays such as bank,de_facto; or default.")
 @click.option("--weekend", metavar="DAYS", help="Closed weekdays such as FRI,SAT; or none, or default.")
-@click.option("--closed", metavar="DATE", multiple=True, help="Close this day. Can be repeated.")
-@click.option("--open", metavar="DATE", multiple=True, help="Open this day. Can be repeated.")
+@click.option("--closed", metavar="DATE", multiple=True, help="Close this day or range of days. Can be repeated.")
+@click.option(
+    "--closed-file",
+    type=click.File("rb"),
+    multiple=True,
+    help="Close the days in this list, CSV or .ics file; - is the standard input. Can be repeated.",
+)
+@click.option("--open", metavar="DATE", multiple=True, help="Open this day or range of days. Can be repeated.")
 @click.option("--reset", metavar="DATE", multiple=True, help="Undo --closed or --open for this day. Can be repeated.")
+@click.option("--date-order", type=click.Choice(["day-first", "month-first"]), help="How to read 01/02/2027.")
+@click.option("--dry-run", is_flag=True, help="Only show the result and the affected tasks.")
 @pass_console
-def put(
-    console: Console,
-    /,
-    name: str,
-    holidays: str | None,
-    categories: str | None,
-    weekend: str | None,
-    **days: Sequence[str],
-) -> None:
+def put(console: Console, /, name: str, **options: Any) -> None:
     """Create or change a calendar. It keeps the settings and days that no option names."""
-    fields: Json = {"closed": [], "open": []}
-    try:
-        stored = console.api.get_calendar(name)
-        fields = {field: stored[field] for field in FIELDS if field in stored}
-    except Rejected as exc:
-        if exc.status != HTTPStatus.NOT_FOUND:
-            raise
-    if holidays is not None:
+    stored = _find(console, name)
+    fields: Json = {"holidays": None, "closed": [], "open": []}
+    fields |= {field: stored[field] for field in FIELDS if field in stored}
+    if holidays := options["holidays"]:
         fields["holidays"] = None if holidays.lower() == "none" else holidays
-    if categories is not None or (fields.get("categories") and not fields["holidays"]):
-        fields["categories"] = _names(categories or "default")
-    if weekend is not None:
-        fields["weekend"] = _names(weekend.upper())
+    if options["categories"] or (fields.get("categories") and not fields["holidays"]):
+        fields["categories"] = _names(options["categories"] or "default")
+    if options["weekend"]:
+        fields["weekend"] = _names(options["weekend"].upper())
+    days = {option: _typed_days(console, option, options) for option in ("closed", "open", "reset")}
     if unknown := set(days["reset"]) - {*fields["closed"], *fields["open"]}:
         raise click.UsageError(f"--reset: {min(unknown)} is not among the calendar's own closed or open days.")
-    named = {*days["closed"], *days["open"], *days["reset"]}
+    for file in options["closed_file"]:
+        in_file = _file_days(console, file, options["date_order"])
+        days["closed"] += [day for day in in_file if day not in {*days["open"], *days["reset"]}]
+    named = {day for of_option in days.values() for day in of_option}
     for field in ("closed", "open"):
-        fields[field] = [*(day for day in fields[field] if day not in named), *days[field]]
-    console.saved(console.api.put_calendar(name, fields))
+        fields[field] = sorted({*(day for day in fields[field] if day not in named), *days[field]})
+    others = [] if stored else [calendar["name"] for calendar in console.api.calendars()]
+    saved = console.api.put_calendar(name, fields, dry_run=options["dry_run"])
+    effects = ("affected_tasks", "unchecked_tasks")
+    console.saved(saved if console.as_json else {key: value for key, value in saved.items() if key not in effects})
+    if not stored:
+        console.say(f"{'Would create' if options['dry_run'] else 'Created'} calendar {name}.{_similar(name, others)}")
+    _show_effects(console, saved)
+    if options["dry_run"]:
+        console.say("Nothing was saved.")
 
 
 @calendars.command()
@@ -105,6 +120,86 @@ def delete(console: Console, /, name: str) -> None:
     """Delete a calendar that no task uses."""
     console.api.delete_calendar(name)
     console.done({"name": name, "deleted": True}, f"Deleted calendar {name}")
+
+
+def _find(console: Console, name: str) -> Json:
+    """Return a calendar, or nothing if it does not exist."""
+    try:
+        return console.api.get_calendar(name)
+    except Rejected as exc:
+        if exc.status != HTTPStatus.NOT_FOUND:
+            raise
+    return {}
+
+
+def _similar(name: str, others: Sequence[str]) -> str:
+    names = {other.lower(): other for other in others}
+    similar = difflib.get_close_matches(name.lower(), names, n=1, cutoff=0.75)
+    if not similar:
+        return ""
+    return f" If you meant {names[similar[0]]}, delete this one with: punctual calendars delete {name}"
+
+
+def _typed_days(console: Console, option: str, options: Json) -> list[str]:
+    days = []
+    for text in options[option]:
+        if re.fullmatch("20[0-9]{2}-(0[1-9]|1[0-2])-(0[1-9]|1[0-9]|2[0-8])", text):  # it needs no request
+            days.append(text)
+        else:
+            days += _read_days(console, f"--{option}", text, options["date_order"])
+    return days
+
+
+def _file_days(console: Console, file: BinaryIO, order: str | None) -> list[str]:
+    name = getattr(file, "name", "<stdin>")
+    try:
+        text = text_files.read(file, max_bytes=text_files.MIB, is_lenient=True)
+    except text_files.Unreadable as exc:
+        raise click.UsageError(f"{name}: {exc}, as CSV or .ics.") from exc
+    return _read_days(console, name, text, order)
+
+
+def _read_days(console: Console, source: str, text: str, order: str | None) -> list[str]:
+    try:
+        found = console.api.read_days(text, date_order=order)
+    except Rejected as exc:
+        if "text" not in exc.errors:
+            raise
+        message = exc.errors["text"][0].replace("Choose their order", "Add --date-order")
+        if source.startswith("--"):
+            message = message.removeprefix("Line 1 ")
+        raise click.UsageError(f"{source}: {message}") from exc
+    if not found["days"]:
+        raise click.UsageError(f"{source}: no day was found. Write dates such as 2027-12-24.")
+    for warning in found["warnings"]:
+        console.say(f"warning: {source}: {warning}")
+    return list(found["days"])
+
+
+def _show_effects(console: Console, saved: Json) -> None:
+    if "affected_tasks" not in saved:
+        return
+    count = len(saved["affected_tasks"])
+    console.say(f"Affected tasks: {count or 'none'}")
+    for task in saved["affected_tasks"][:MAX_LISTED]:
+        console.say(f"  {task['name']}: {_describe_change(task)}")
+    if count > MAX_LISTED:
+        console.say(f"  … and {count - MAX_LISTED} more, which --json lists")
+    if saved["unchecked_tasks"]:
+        console.say(f"Further tasks that were not checked: {saved['unchecked_tasks']:,}")
+
+
+def _describe_change(task: Json) -> str:
+    """Describe the first slot of a task that changes, in the time zone of its schedule."""
+    zone = ZoneInfo(task["timezone"])
+    before, after = (
+        task[key] and f"{datetime.fromisoformat(task[key]).astimezone(zone):%Y-%m-%d %H:%M}"
+        for key in ("before", "after")
+    )
+    run = "the skipped run" if task["is_skipped"] else "the run"
+    if before is None:
+        return f"{run} of {after} is added"
+    return f"{run} of {before} moves to {after}" if after else f"{run} of {before} is left out"
 
 
 def _names(text: str) -> list[str] | None:

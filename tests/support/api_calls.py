@@ -44,6 +44,7 @@ CALLS = [
     ("POST", "/runs/bulk/cancel"),
     ("POST", "/runs/bulk/retry"),
     ("POST", "/schedules/preview"),
+    ("POST", "/schedules/days"),
     ("GET", "/targets"),
     ("GET", "/cluster"),
     ("POST", "/cluster/confirm-clock"),
@@ -84,6 +85,7 @@ BODIES = {
     ("PATCH", f"/tasks/{NOBODY}"): {"priority": 1},
     ("POST", f"/tasks/{NOBODY}/backfill"): {"since": "2026-01-01T00:00:00Z", "until": "2026-01-02T00:00:00Z"},
     ("POST", "/schedules/preview"): {"schedule": HOURLY},
+    ("POST", "/schedules/days"): {"text": "2027-12-24"},
 }
 QUERIES = {("GET", "/ids"): {"prefix": NOBODY}}
 TAKE_JSON = [

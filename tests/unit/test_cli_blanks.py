@@ -101,7 +101,7 @@ SELECTING = {"task": ID, "run": ID, "name": "x", "owner": "x", "channel": "x"}
 """The parameters of the client that select objects, each with a valid value."""
 
 OTHER_METHODS = {"get_task", "task_id", "tasks", "get_run", "wait_for_run", "output", "runs"}
-OTHER_METHODS |= {"create_task", "create_tasks", "calendars"}
+OTHER_METHODS |= {"create_task", "create_tasks", "calendars", "read_days"}
 """Methods that only read, or that select nothing."""
 
 

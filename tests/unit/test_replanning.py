@@ -87,7 +87,7 @@ def fire(task, now):
 
 
 @pytest.mark.parametrize("seed", range(8))
-@pytest.mark.parametrize("rule", ["skip", "next", "previous"])
+@pytest.mark.parametrize("rule", ["skip", "next", "previous", 3, -2])
 def test_each_original_time_gets_the_slot_of_the_reference(rule, seed):
     rng = random.Random(f"{rule} {seed}")
     zone = ZoneInfo(rng.choice(["UTC", "Europe/Berlin", "Asia/Tokyo"]))

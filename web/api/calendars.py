@@ -3,10 +3,11 @@
 from typing import Any
 
 from app import clock, db, schemas
-from app.tasks import calendar_days, calendars
+from app.tasks import calendar_days, calendar_effects, calendars
 from web import auth
 from web.blueprint import Blueprint
 from web.schemas import calendars as calendar_schemas
+from web.schemas.bulk import DryRunSchema
 
 Fields = dict[str, Any]
 
@@ -35,19 +36,22 @@ def show(query: Fields, name: str) -> Fields:
 
 @blp.view("PUT", "/calendars/<string:name>")
 @blp.arguments(calendar_schemas.NewCalendarSchema)
-@blp.response(200, calendar_schemas.CalendarSchema)
+@blp.arguments(DryRunSchema, location="query")
+@blp.response(200, calendar_schemas.EditedCalendarSchema)
 @blp.alt_response(201, schema=calendar_schemas.CalendarSchema)
 @blp.error_responses(403, 409)
-def put(fields: Fields, name: str) -> tuple[Fields, int]:
+def put(fields: Fields, query: Fields, name: str) -> tuple[Fields, int]:
     """Create a calendar or replace its fields.
 
     The change applies at once to all tasks that name it. A key that is restricted to queues or labels cannot do this.
+    With `dry_run`, only show the result and the affected tasks.
     """
     schemas.load(calendar_schemas.CalendarNameSchema(), {"name": name})
     public_days = calendars.public_days_for(name, fields, clock.now())
     with auth.transaction() as session:
-        before = calendars.save(session, name, fields, public_days)
-        return calendars.summaries(session, db.now(session), name)[0], 201 if before is None else 200
+        save = calendar_effects.preview if query["dry_run"] else calendar_effects.save
+        is_new, summary = save(session, name, fields, public_days)
+        return summary, 201 if is_new and not query["dry_run"] else 200
 
 
 @blp.view("DELETE", "/calendars/<string:name>")

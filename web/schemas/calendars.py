@@ -7,7 +7,8 @@ from typing import Any
 import marshmallow as ma
 from marshmallow import fields, validate
 
-from app.schedules import serialization
+from app.schedules import day_lists, serialization
+from app.schedules.day_lists.found_days import FIRST_YEAR, LAST_YEAR, quoted
 from app.schemas import Schema
 from app.schemas.fields import Choice, ShortList, Text, Time
 from app.tasks.calendar_days import WEEKDAYS
@@ -17,7 +18,8 @@ MAX_DAYS = 1_000
 
 MAX_CATEGORIES = 20
 
-FIRST_YEAR, LAST_YEAR = 2000, 2099
+MAX_LIST = 1024 * 1024
+"""The characters of a list of days."""
 
 
 class Day(fields.String):
@@ -28,13 +30,13 @@ class Day(fields.String):
 
     def _deserialize(self, value: Any, *_: Any, **__: Any) -> str:
         if not isinstance(value, str) or not re.fullmatch("[0-9]{4}-[0-9]{2}-[0-9]{2}", value):
-            raise ma.ValidationError("Must be a date such as 2027-12-24.")
+            raise ma.ValidationError(f"Must be a date such as 2027-12-24, not {quoted(str(value))}.")
         try:
             day = date.fromisoformat(value)
         except ValueError:
-            raise ma.ValidationError("This date does not exist.") from None
+            raise ma.ValidationError(f"The date {value} does not exist.") from None
         if not FIRST_YEAR <= day.year <= LAST_YEAR:
-            raise ma.ValidationError(f"Must lie in the years {FIRST_YEAR} to {LAST_YEAR}.")
+            raise ma.ValidationError(f"Must lie in the years {FIRST_YEAR} to {LAST_YEAR}, unlike {value}.")
         return value
 
 
@@ -137,6 +139,55 @@ class CalendarSchema(NewCalendarSchema):
         fields.String(),
         metadata={"description": "Holidays that may be missing, and the end of the known holidays or working days."},
     )
+
+
+class RescheduledTaskSchema(Schema):
+    """A task, and the first of its coming slots that an edit changes. The times are without jitter."""
+
+    id = fields.UUID(metadata={"description": "The ID of the task."})
+    name = fields.String(metadata={"description": "Its name."})
+    timezone = fields.String(metadata={"description": "The time zone of its schedule."})
+    planned_for = Time(metadata={"description": "The original time of the slot."})
+    before = Time(allow_none=True, metadata={"description": "The slot before the edit. null if it was left out."})
+    after = Time(allow_none=True, metadata={"description": "The slot after the edit. null if it is left out."})
+    is_skipped = fields.Boolean(metadata={"description": "Whether somebody skips this time. The skip moves with it."})
+
+
+class EditedCalendarSchema(CalendarSchema):
+    """A calendar that was saved, and the effect on its tasks."""
+
+    affected_tasks = fields.List(
+        fields.Nested(RescheduledTaskSchema),
+        metadata={"description": "The tasks whose slots change. Absent unless the working days have changed."},
+    )
+    unchecked_tasks = fields.Integer(
+        metadata={"description": "The number of further tasks that may be affected. Up to 500 are checked."}
+    )
+
+
+class DayListSchema(Schema):
+    """A list of days as people save it."""
+
+    max_body = 2 * MAX_LIST
+    text = Text(
+        0,
+        MAX_LIST,
+        required=True,
+        metadata={"description": "Lines with dates, CSV or iCalendar.", "examples": ["24.12.2027 Christmas Eve"]},
+    )
+    date_order = Choice(
+        day_lists.ORDERS,
+        load_default=None,
+        allow_none=True,
+        metadata={"description": "How to read dates such as 01/02/2027, if no other date of the list shows that."},
+    )
+
+
+class FoundDaysSchema(Schema):
+    """The days of a list."""
+
+    days = fields.List(fields.Date(), metadata={"description": "The days in order, for `closed` or `open`."})
+    warnings = fields.List(fields.String(), metadata={"description": "The parts of the list that were left out."})
 
 
 class SpecialDaySchema(Schema):

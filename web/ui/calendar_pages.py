@@ -5,19 +5,28 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import date
-from typing import Any
+from typing import Any, BinaryIO, cast
 
 import flask
 
 from app import clock, db, errors, schemas
 from app.models import Calendar
-from app.tasks import calendar_days, calendars
+from app.schedules import day_lists, descriptions
+from app.schedules.day_lists import found_days
+from app.tasks import calendar_days, calendar_effects, calendars
+from punctual import text_files
 from web import auth
 from web.schemas import calendars as calendar_schemas
 from web.ui import rendering
 from web.ui.rendering import blp, flat, page, redirect
 
 MAX_TASKS = 50
+
+MAX_NAMED = 5
+"""The number of affected tasks that the message after an edit names."""
+
+MAX_MESSAGE = 800
+"""The characters of that message, which must fit into a cookie."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -46,7 +55,7 @@ def show_calendar(name: str) -> flask.Response:
             calendar=calendars.summaries(session, now, name)[0],
             weekend=[gregorian.day_name[day] for day in calendar_days.weekend_of(calendar)],
             year=year,
-            years=range(calendar_schemas.FIRST_YEAR, calendar_schemas.LAST_YEAR + 1),
+            years=range(found_days.FIRST_YEAR, found_days.LAST_YEAR + 1),
             months={gregorian.month_name[month]: _weeks(calendar, year, month) for month in range(1, 13)},
             special_days=calendar_days.special_days(calendar, year),
             weekdays=list(gregorian.day_name),
@@ -104,7 +113,7 @@ def _weeks(calendar: Calendar, year: int, month: int) -> list[list[Day | None]]:
 
 
 def _save(existing: str | None) -> flask.Response:
-    """Save the form. If the input is invalid, show the form again with the errors."""
+    """Save the form, or show the affected tasks. If the input is invalid, show the form again with the errors."""
     form = flask.request.form
     typed = form.to_dict() | {"weekend": form.getlist("weekend")}
     given = {
@@ -112,37 +121,84 @@ def _save(existing: str | None) -> flask.Response:
         "holidays": form.get("holidays", "").strip() or None,
         "categories": re.findall(r"[^\s,;]+", form.get("categories", "")) or None,
         "weekend": form.getlist("weekend") if form.get("own_weekend") else None,
-        **{field: re.findall(r"[^\s,;]+", form.get(field, "")) for field in ("closed", "open")},
     }
     try:
-        name = _write(given, is_new=existing is None)
+        days, notes = _read_days(typed)
+        saved = _write(given | days, is_new=existing is None, is_dry="preview" in form)
     except errors.Invalid as exc:
-        return _form(existing, typed, _by_field(exc.errors, given))
-    return redirect(f"Calendar {name} saved.", flask.url_for("ui.show_calendar", name=name))
+        return _form(existing, typed, _by_field(exc.errors))
+    if "preview" in form:
+        return _form(existing, typed, preview=saved | {"warnings": notes})
+    address = flask.url_for("ui.show_calendar", name=saved["name"])
+    sentences = [f"Calendar {saved['name']} saved.", *_effect(saved), *notes]
+    return redirect(" ".join(sentences)[:MAX_MESSAGE], address, "lasting" if sentences[1:] else "message")
 
 
-def _write(given: dict[str, Any], *, is_new: bool) -> str:
+def _read_days(typed: dict[str, Any]) -> tuple[dict[str, list[str]], list[str]]:
+    """Return the closed and open days of the form, and what was left out. Raise Invalid.
+
+    The days of a file join the typed ones, because a browser does not send it again after an error or a preview.
+    """
+    texts = {field: typed.get(field, "") for field in ("closed", "open")}
+    if upload := flask.request.files.get("closed_file"):
+        try:
+            texts["closed_file"] = text_files.read(cast("BinaryIO", upload.stream), is_lenient=True)
+        except text_files.Unreadable as exc:
+            raise errors.Invalid(errors={"closed_file": [f"This file cannot be read: {exc}, as CSV or .ics."]}) from exc
+    order = typed.get("date_order") if typed.get("date_order") in day_lists.ORDERS else None
+    days, notes, problems = {}, [], {}
+    for field, text in texts.items():
+        try:
+            found = day_lists.read(text, clock.now().date(), order)
+        except errors.Invalid as exc:
+            problems[field] = [exc.message]
+            continue
+        days[field] = sorted(map(str, found.days))
+        notes += found.warnings
+    if days.get("closed_file") == []:
+        problems["closed_file"] = ["This file is empty."]
+    if problems:
+        raise errors.Invalid(errors=problems)
+    if in_file := days.pop("closed_file", None):
+        days["closed"] = sorted({*days["closed"], *in_file})
+        typed["closed"] = "\n".join(days["closed"])
+    return days, notes
+
+
+def _write(given: dict[str, Any], *, is_new: bool, is_dry: bool) -> dict[str, Any]:
     fields = schemas.load(calendar_schemas.ImportedCalendarSchema(), given)
     name: str = fields.pop("name")
     public_days = calendars.public_days_for(name, fields, clock.now())
+    save = calendar_effects.preview if is_dry else calendar_effects.save
     with auth.transaction() as session:
-        before = calendars.save(session, name, fields, public_days)
-        if is_new and before is not None:  # the transaction is rolled back
+        is_created, summary = save(session, name, fields, public_days)
+        if is_new and not is_created:  # the transaction is rolled back
             raise errors.Invalid(errors={"name": ["Another calendar has this name. Choose a different one."]})
-    return name
+    return summary
 
 
-def _by_field(field_errors: errors.FieldErrors, given: Mapping[str, Any]) -> dict[str, list[str]]:
-    """Return the errors of each field. Those of a date begin with its text."""
+def _effect(saved: Mapping[str, Any]) -> list[str]:
+    names = [task.name[:60] for task in saved.get("affected_tasks", ())]
+    if names[MAX_NAMED:]:
+        names[MAX_NAMED:] = [f"{len(names) - MAX_NAMED} more"]
+    sentences = [f"It changes runs of {descriptions.join_words(names)}."] if names else []
+    if saved.get("unchecked_tasks"):
+        sentences.append(f"Further tasks that were not checked: {saved['unchecked_tasks']:,}.")
+    return sentences
+
+
+def _by_field(field_errors: errors.FieldErrors) -> dict[str, list[str]]:
     problems: dict[str, list[str]] = {}
-    for (field, *index), sentence in flat(field_errors):
-        prefix = f"{given[field][int(index[0])][:20]}: " if index else ""
-        problems.setdefault(field, []).append(prefix + sentence)
+    for (field, *_), sentence in flat(field_errors):
+        problems.setdefault(field, []).append(sentence)
     return problems
 
 
 def _form(
-    name: str | None, typed: Mapping[str, Any], problems: Mapping[str, list[str]] | None = None
+    name: str | None,
+    typed: Mapping[str, Any],
+    problems: Mapping[str, list[str]] | None = None,
+    preview: Mapping[str, Any] | None = None,
 ) -> flask.Response:
     return page(
         "calendar_form",
@@ -150,6 +206,7 @@ def _form(
         existing=name,
         typed=typed,
         problems=problems or {},
+        preview=preview,
         places=calendar_days.places(),
         weekdays=calendar_days.WEEKDAYS,
     )

@@ -35,6 +35,7 @@ BODIES = {
     "tasks.backfill": {"since": YESTERDAY.isoformat(), "until": (YESTERDAY + timedelta(seconds=1)).isoformat()},
     "schedules.preview": {"schedule": HOURLY},
     "keys.create": {"name": "another", "role": "viewer"},
+    "schedules.read_days": {"text": "2027-12-24"},
     "calendars.put": {"weekend": ["SUN"]},
     "limits.put": LIMIT,
     "sources.renew_lease": {"process": "beat"},

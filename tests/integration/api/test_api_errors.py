@@ -10,7 +10,11 @@ from support.api_calls import BASE, BODIES, CALLS, GOOD, HOURLY, NOBODY, QUERIES
 EARLY = base64.urlsafe_b64encode(json.dumps(["0001-01-01T00:00:00+14:00", str(uuid.UUID(int=0))]).encode()).decode()
 """A cursor whose time is before the first supported year."""
 
-READ_A_STORE = [call for call in CALLS if call not in {("POST", "/schedules/preview"), ("GET", "/secrets")}]
+READ_A_STORE = [
+    call
+    for call in CALLS
+    if call not in {("POST", "/schedules/days"), ("POST", "/schedules/preview"), ("GET", "/secrets")}
+]
 
 
 def nested_list(levels):

@@ -28,6 +28,7 @@ BODIES = {
     "POST /runs/bulk/retry": {"state": "failed"},
     "POST /runs/bulk/cancel": {"state": "pending"},
     "POST /schedules/preview": {"schedule": HOURLY},
+    "POST /schedules/days": {"text": "2027-12-24"},
     "POST /keys": {"name": "new", "role": "viewer"},
     "POST /sources/{name}/lease": {"process": "beat"},
     "POST /sources/{name}/sync": {"process": "beat", "version": None},
