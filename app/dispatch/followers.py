@@ -16,7 +16,7 @@ from sqlalchemy.orm import Session
 
 from app import db, shards
 from app.db import run_conditions
-from app.dispatch import firing, outbox, planning
+from app.dispatch import firing, follower_skips, outbox, planning
 from app.enums import IN_USE, Catchup, IncidentKind, Overlap, Reason, TaskState, Trigger
 from app.messages import Message
 from app.models import DueFollower, Run, Task, TaskLike
@@ -53,6 +53,7 @@ class Outcome(NamedTuple):
 
     slot: datetime
     due_at: datetime
+    planned_for: datetime | None
 
 
 def record_due(session: Session, now: datetime) -> Fired:
@@ -109,14 +110,15 @@ def _plan_due(session: Session, now: datetime, tasks: Mapping[UUID, Task], due: 
         if not _is_within_bounds(task, row.slot):
             continue
         run = NewRun(id=transitions.make_run_id(task.id, row.slot), task=task, slot=row.slot, trigger=Trigger.SCHEDULE)
+        run = run._replace(planned_for=row.planned_for)
         if _was_paused(task, row.due_at):
-            skipped_by = (task.skips or {}).get(policies.skip_key(row.slot))
+            skipped_by = follower_skips.skipped_by(task, row.slot, row.planned_for)
             reason = Reason.BY_USER if skipped_by else Reason.PAUSED
             new_runs.append(run._replace(skipped=reason, skipped_by=skipped_by))
         elif row.run_trigger == Trigger.BACKFILL:
             new_runs.append(run._replace(trigger=Trigger.BACKFILL))
         else:
-            outcomes[task].append(Outcome(row.slot, row.due_at))
+            outcomes[task].append(Outcome(row.slot, row.due_at, row.planned_for))
     return new_runs + plan(session, now, outcomes)
 
 
@@ -128,11 +130,13 @@ def plan(session: Session, now: datetime, outcomes: Mapping[Task, Sequence[Outco
     plans = []
     for task, task_outcomes in outcomes.items():
         due_slots = []
-        for slot, due_at in sorted(task_outcomes):
+        for slot, due_at, planned_for in sorted(task_outcomes):
             must_run = _must_run(task, slot, starts.get(task.id), has_line=task.id in with_line)
             is_expired = policies.has_expired(due_at, task.expires, now)
-            due_slots.append(policies.DueSlot(slot=slot, must_run=must_run, skipped=is_expired, is_expired=is_expired))
-        plans.append(planning.Plan(task, policies.apply_skips(due_slots, task.skips), None))
+            name = follower_skips.skipped_by(task, slot, planned_for)
+            due = policies.DueSlot(slot=slot, planned_for=planned_for, must_run=must_run, is_expired=is_expired)
+            due_slots.append(due._replace(skipped=is_expired or name is not None, skipped_by=name))
+        plans.append(planning.Plan(task, due_slots, None))
     return firing.plan_runs(session, now, plans)
 
 
@@ -237,7 +241,7 @@ _TAKE = text(f"""
     DELETE FROM due_followers AS cause
     USING unnest(CAST(:wanted_task_id AS uuid[]), CAST(:wanted_slot AS timestamptz[])) AS wanted (task_id, slot)
     WHERE (cause.task_id, cause.slot) = (wanted.task_id, wanted.slot)
-    RETURNING cause.task_id, cause.slot, run_id, run_trigger, cause.due_at,
+    RETURNING cause.task_id, cause.slot, run_id, run_trigger, cause.due_at, cause.planned_for,
         jsonb_build_object(
             'task_name', run_name, 'state', run_state, 'result', {_READABLE_RESULT}, 'error', error
         ) AS handover,
@@ -257,10 +261,11 @@ _SAVE_CAUSES = text("""
 
 _SAVE_PAST_CAUSES = text(f"""
     UPDATE public.runs
-    SET caused_by = cause.id, due_at = cause.finished_at, handover = jsonb_build_object(
-        'task_name', cause.task_name, 'state', cause.state, 'result', {_READABLE_RESULT},
-        'error', cause.error - 'traceback'
-    )
+    SET caused_by = cause.id, due_at = cause.finished_at, planned_for = cause.planned_for,
+        handover = jsonb_build_object(
+            'task_name', cause.task_name, 'state', cause.state, 'result', {_READABLE_RESULT},
+            'error', cause.error - 'traceback'
+        )
     FROM runs AS cause
     WHERE runs.task_id = :task AND runs.scheduled_for = ANY (CAST(:slots AS timestamptz[])) AND runs.caused_by IS NULL
         AND cause.task_id = :predecessor AND cause.scheduled_for = runs.scheduled_for

@@ -5,7 +5,8 @@ import hashlib
 import itertools
 import math
 import time
-from collections.abc import Iterator
+from bisect import bisect_right
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from uuid import UUID
@@ -57,6 +58,8 @@ class Timetable:
 
     def nominal(self, slot: datetime) -> datetime:
         """Return a slot of this timetable without its jitter."""
+        if not self.jitter:
+            return slot
         earlier = self._nominal(slot - self._max_delay() - _TICK)
         return max(itertools.takewhile(lambda nominal: nominal <= slot, earlier), default=slot)
 
@@ -72,10 +75,25 @@ class Timetable:
 
     def planned_for(self, slot: datetime) -> datetime | None:
         """Return the latest original time of a slot that nobody skips, or None if that time has not moved."""
-        if self.open_slots is None or not self.open_slots.schedule.moves_slots:
-            return None
-        planned = max((each for each in self.originals(slot) if each not in self.history.skips), default=None)
-        return None if planned == self.nominal(slot) else planned
+        return self.planned_times([slot]).get(slot)
+
+    def planned_times(self, slots: Sequence[datetime]) -> dict[datetime, datetime]:
+        """Return `planned_for` of those slots that have one. This reads all slots between the first and the last."""
+        if not slots or self.open_slots is None or not self.open_slots.schedule.moves_slots:
+            return {}
+        moves = self.open_slots.moves(min(slots) - self.jitter - _TICK)
+        last = max(slots)
+        latest: dict[datetime, datetime] = {}
+        for nominal, original in itertools.takewhile(lambda move: move[0] <= last, moves):
+            if nominal not in latest or original not in self.history.skips:
+                latest[nominal] = original
+        nominals, planned = list(latest), {}
+        for slot in slots:
+            position = bisect_right(nominals, slot)
+            nominal = nominals[position - 1] if position else slot
+            if slot - nominal <= self.jitter and latest.get(nominal, nominal) != nominal:
+                planned[slot] = latest[nominal]
+        return planned
 
     def slot_of(self, original: datetime) -> datetime | None:
         """Return the slot of an original time, or None if it has none."""

@@ -23,6 +23,7 @@ class _Skipped(NamedTuple):
     slot: datetime
     missed: int
     next_slot: datetime | None
+    planned_for: datetime | None
 
 
 def settle(session: Session, now: datetime, locked: Sequence[Task], *, catches_up: bool) -> None:
@@ -53,6 +54,7 @@ def settle(session: Session, now: datetime, locked: Sequence[Task], *, catches_u
             task=task,
             slot=skipped.slot,
             trigger=Trigger.SCHEDULE,
+            planned_for=skipped.planned_for,
             missed=skipped.missed,
             skipped=Reason.PAUSED,
         )
@@ -67,17 +69,13 @@ def has_future(task: Task, now: datetime) -> bool:
     """Return whether a task may get another slot."""
     if task.max_runs is not None and task.run_count >= task.max_runs:
         return False
-    return bool(task.next_run_at or task.predecessor_id) or _waits_for_calendar(task, now)
-
-
-def _waits_for_calendar(task: Task, now: datetime) -> bool:
-    """Whether a task stays active if it has no slot left, because an edit of its calendar may give it one."""
-    return task.calendar_name is not None and planning.timetable(task, now).is_endless
+    return bool(task.next_run_at or task.predecessor_id) or planning.may_get_slots(task, now)
 
 
 def _run_missed_slot(session: Session, now: datetime, task: Task, slot: datetime) -> None:
     """Run the only slot of a paused task."""
     run = transitions.NewRun(id=transitions.make_run_id(task.id, slot), task=task, slot=slot, trigger=Trigger.SCHEDULE)
+    run = run._replace(planned_for=planning.timetable(task, now).planned_for(slot))
     if name := (task.skips or {}).get(policies.skip_key(slot)):
         transitions.record(session, now, [run._replace(skipped=Reason.BY_USER, skipped_by=name)])
     elif policies.has_expired(slot, task.expires, now):
@@ -95,7 +93,8 @@ def _skip(task: Task, first: datetime, now: datetime) -> _Skipped:
     with suppress(errors.TooSlow):  # the skipped run then represents fewer slots
         slot = max(policies.newest_slots(table, first, now, 1), default=first)
         missed = counting.slots_after(table, first, slot)
-    return _Skipped(slot, missed, planning.timetable(task, now).next_after(now))
+    table = planning.timetable(task, now)  # with a new limit of time
+    return _Skipped(slot, missed, table.next_after(now), table.planned_for(slot))
 
 
 def _settle_follower(session: Session, now: datetime, task: Task, *, catches_up: bool) -> None:
@@ -104,7 +103,11 @@ def _settle_follower(session: Session, now: datetime, task: Task, *, catches_up:
     runs_once = len(outcomes) == 1 and chains.runs_once(session, task)
     if not runs_once:
         outcomes = _keep(task, outcomes, now) if catches_up else []
-    due = [followers.Outcome(row.scheduled_for, row.due_at) for row in outcomes if row.reason == Reason.PAUSED]
+    due = [
+        followers.Outcome(row.scheduled_for, row.due_at, row.planned_for)
+        for row in outcomes
+        if row.reason == Reason.PAUSED
+    ]
     if not due:
         return
     runs = followers.plan(session, now, {task: due})
@@ -118,7 +121,7 @@ def _settle_follower(session: Session, now: datetime, task: Task, *, catches_up:
 
 def _find_paused_outcomes(session: Session, task: Task) -> Sequence[Any]:
     """Return the runs of a follower that its present pause or a person has skipped, newest first."""
-    query = select(Run.scheduled_for, Run.due_at, Run.reason).where(
+    query = select(Run.scheduled_for, Run.due_at, Run.planned_for, Run.reason).where(
         Run.task_id == task.id,
         Run.state == RunState.SKIPPED,
         Run.reason.in_([Reason.PAUSED, Reason.BY_USER]),

@@ -130,11 +130,10 @@ def _slots_of_chain(session: Session, task: Task, now: datetime, limit: int) -> 
     under_way = select(Run.scheduled_for, Run.planned_for).where(is_open).order_by(Run.scheduled_for).limit(limit)
     planned = {run.scheduled_for: run.planned_for for run in session.execute(under_way)}
     later = upcoming.future_slots(earlier[-1], now, limit + sum(len(each.skips or ()) for each in earlier))
-    table = planning.timetable(earlier[-1], now) if later else None
+    moved = planning.timetable(earlier[-1], now).planned_times(later) if later else {}
     for slot in later:
-        time = table.planned_for(slot) if table else None
-        if all(_runs_at(each, slot, time) for each in earlier):
-            planned[slot] = time
+        if all(_runs_at(each, slot, moved.get(slot)) for each in earlier):
+            planned[slot] = moved.get(slot)
     left = limit if task.max_runs is None else min(limit, task.max_runs - task.run_count)
     first = max(filter(None, (task.starts_at, task.resumes_at)), default=upcoming.BEFORE_ALL_SLOTS)
     slots = [slot for slot in sorted(planned) if first <= slot <= (task.ends_at or slot)]

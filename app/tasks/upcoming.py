@@ -155,31 +155,41 @@ def slots_without_runs(session: Session, now: datetime, task: Task, since: datet
     missing = [slot for slot in past_slots if task.next_run_at is None or slot < task.next_run_at]
     runs = _find_runs(session, task, timetable, missing)
     if timetable.calendar is not None or task.slot_history is not None:
-        planned = {slot: timetable.planned_for(slot) or timetable.nominal(slot) for slot in missing if slot not in runs}
+        moved = timetable.planned_times(missing)
+        planned = {slot: moved.get(slot) or timetable.nominal(slot) for slot in missing if slot not in runs}
         runs |= _find_moved_runs(session, task, planned)
-        coming = planning.timetable(task, now)
-        waiting = {slot for slot, original in planned.items() if (coming.slot_of(original) or now) > max(now, slot)}
-        missing = [slot for slot in missing if slot not in waiting]
+        postponed = _find_postponed(task, now, planned)
+        missing = [slot for slot in missing if slot not in postponed]
     # a skipped run keeps its slot, so that a slot never has two runs
-    slots_ = {
+    chosen = {
         runs[slot].scheduled_for if slot in runs else slot
         for slot in missing
         if slot not in runs or runs[slot].state == RunState.SKIPPED
     }
-    return sorted(slots_)
+    return sorted(chosen)
 
 
-def planned_times(task: Task, now: datetime, past_slots: Sequence[datetime]) -> dict[datetime, datetime | None]:
+def planned_times(task: Task, now: datetime, past_slots: Sequence[datetime]) -> dict[datetime, datetime]:
     """Return the original times of the past slots that the calendar of a task moves."""
     if task.calendar_days is None:
         return {}
-    timetable = _past_timetable(task, now)
-    return {slot: timetable.planned_for(slot) for slot in past_slots}
+    return _past_timetable(task, now).planned_times(past_slots)
 
 
 def _past_timetable(task: Task, now: datetime) -> schedules.Timetable:
     """Return the slots of a task including those that are over, because only its runs show which were executed."""
     return replace(planning.timetable(task, now), history=history.EMPTY)
+
+
+def _find_postponed(task: Task, now: datetime, planned: Mapping[datetime, datetime]) -> set[datetime]:
+    """Return the past slots whose original times are still to be fired, because their days were opened too late."""
+    present = planning.current(task, now)
+    table = planning.timetable(present, now)
+    if table.open_slots is None or present.next_run_at is None:
+        return set()
+    first = table.nominal(present.next_run_at)
+    waiting = {slot: time for slot, time in planned.items() if table.history.is_waiting(time)}
+    return {slot for slot, time in waiting.items() if (table.open_slots.slot_of(time) or slot) >= first}
 
 
 def _find_moved_runs(session: Session, task: Task, planned: Mapping[datetime, datetime]) -> dict[datetime, Any]:

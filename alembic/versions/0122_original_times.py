@@ -1,12 +1,12 @@
 """The original times of moved runs, those that tasks remember, and categories of holidays.
 
-Revision ID: 0121
+Revision ID: 0122
 """
 
 from alembic import op
 
-revision = "0121"
-down_revision = "0120"
+revision = '0122'
+down_revision = '0121'
 branch_labels = None
 depends_on = None
 
