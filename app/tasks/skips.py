@@ -9,7 +9,7 @@ from sqlalchemy.orm import Session
 
 from app import errors, schemas
 from app.access import actors, audit_log
-from app.dispatch import follower_skips, planning
+from app.dispatch import follower_skips, planning, wakeup
 from app.enums import Action, TaskState
 from app.json_values import format_time
 from app.models import Run, Task
@@ -93,7 +93,11 @@ def _follow_edits(session: Session, now: datetime, task: Task) -> None:
     if task.predecessor_id and task.skips:
         follower_skips.move(task, now, _slots_of_chain(session, task, now, MAX_SEARCHED))
     elif task.state != TaskState.COMPLETED:
+        announced = task.next_run_at
         retiming.retime_locked(session, now, task)
+        if task.next_run_at != announced:  # the chore that would have woken the beat now leaves this task out
+            task.version += 1
+            wakeup.send(session, task.bucket)
 
 
 def _save(session: Session, now: datetime, task: Task, action: Action, slot: datetime) -> None:
