@@ -93,3 +93,18 @@ def test_the_feed_of_a_task_has_only_working_days(client, browser, register):
     assert {(start.weekday(), start.hour) for start in starts} == {
         (day, hour) for day in range(2, 7) for hour in (7, 9)
     }
+
+
+def test_the_form_loads_a_file_and_shows_the_affected_tasks_before_saving(page, client, register):
+    client.put(f"{BASE}/calendars/office", json={"holidays": "GB"})
+    register(name="report", schedule=SCHEDULE)
+    day = client.get(f"{BASE}/tasks").json["items"][0]["next_run_at"][:10]
+    page.goto("/calendars/office/edit")
+    file = {"name": "days.csv", "mimeType": "text/csv", "buffer": f"Date,Reason\n{day},Moving\n".encode()}
+    page.get_by_label("Add closed days from a file").set_input_files(file)
+    page.get_by_role("button", name="Show affected tasks").click()
+    expect(page.locator("#affected")).to_contain_text("is left out")
+    assert_accessible(page)
+    page.get_by_role("button", name="Save").click()
+    expect(page.get_by_text("It changes runs of report.")).to_be_visible()
+    assert client.get(f"{BASE}/calendars/office").json["closed"] == [day]

@@ -30,6 +30,7 @@ SIGNS = {
     "open_incidents": "UPDATE incidents SET closed_at = NULL, notify_pending = false",
     "new_incidents": "UPDATE incidents SET closed_at = now(), notify_pending = true",
     "edited_calendars": "INSERT INTO calendars VALUES ('c', NULL, NULL, '[]', '[]', NULL, now(), '', now(), true)",
+    "idle_tasks": "UPDATE tasks SET state = 'active', calendar_name = 'c', next_run_at = NULL",
     "sources": "INSERT INTO sources VALUES ('shop-beat', '{}', 'beat', now(), 0, now())",
     "broken_modules": (
         "INSERT INTO nodes (name, kind, started_at, seen_at, details)"
