@@ -98,7 +98,7 @@ def next_step(number: int) -> str | None:
 def main() -> int:
     """Run the command. `deploy.buckets` has checked its argument."""
     number = int(sys.argv[1])
-    if shards.are_used():
+    if shards.others():
         sys.exit("punctual: the number of buckets cannot change, because the tasks are divided among shards by it.")
     availability.exit_on_contradiction()
     try:

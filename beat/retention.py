@@ -183,5 +183,4 @@ class RetentionJob(threading.Thread):
 
 
 def _correct_followed(session: Session, _now: datetime) -> None:
-    if shards.are_used():
-        followers.correct_followed(session)
+    followers.correct_followed(session)

@@ -16,13 +16,13 @@ import redis
 from redbeat import RedBeatScheduler
 from redbeat.schedulers import REDBEAT_REDIS_KEY
 
-from app import clock, db, errors, settings
+from app import clock, db, errors, settings, shards
 from app.broker import publisher
 from app.dispatch import firing, outbox, wakeup
 from app.process import liveness
 from app.redis import clients
 from app.runs import limits
-from app.shards import availability, layout
+from app.shards import availability
 from app.telemetry import logs, metrics, metrics_server, tracing
 from beat import pacing
 from beat.admitter import Admitter
@@ -81,7 +81,7 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
             self.node.publishers = [self.publisher, self.admitter.publisher]
             self.node.publishers += [thread.publisher for thread in self.chore_threads]
             watched_threads = (threading.current_thread(), *self.chore_threads)
-            self.chore_threads += [ShardChores(other) for other in layout.others()]
+            self.chore_threads += [ShardChores(other) for other in shards.others()]
             db.engines()  # before a second thread can create them at the same time
             for chore_thread in self.chore_threads:
                 chore_thread.start()

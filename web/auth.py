@@ -237,7 +237,7 @@ def transaction() -> Iterator[Session]:
     if outer is not None:
         yield outer
         return
-    with routes.transaction(actor()) if shards.are_used() else db.transaction(actor=actor()) as session:
+    with routes.transaction(actor()) as session:
         flask.g.session = session
         try:
             yield session

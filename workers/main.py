@@ -85,7 +85,7 @@ _reports = report_inbox.ReportInbox()
 RunConsumer.inboxes = dict.fromkeys(report_inbox.NAMES, _reports.put)
 
 _threads: list[Any] = [WriteQueue(), DeferredCalls(), AppClaims(), OldRedisKeys(), _reports]
-if shards.are_used():
+if shards.others():
     _threads.append(DeferredCallRouter())
 
 

@@ -155,4 +155,4 @@ def audit(
 
 def audit_order() -> Order:
     """Return the order of the audit log. Each shard has its own range of ids, so only the times can be compared."""
-    return LATEST_ENTRY if shards.are_used() else NEWEST_ENTRY
+    return LATEST_ENTRY if shards.others() else NEWEST_ENTRY

@@ -173,7 +173,7 @@ def _delay_if_full(limit: Any) -> float:
 
     `read_delays` sees only one shard. It would find room at once, so that each beat would ask all shards without pause.
     """
-    if not shards.are_used():
+    if not shards.others():
         return 0.0
     opens_in: float = (limit.open_at - limit.now).total_seconds() if limit else 0.0
     return opens_in or SHARED_END_INTERVAL

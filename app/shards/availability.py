@@ -4,6 +4,7 @@ import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import NamedTuple, TypeVar
 
 import psycopg
@@ -54,9 +55,21 @@ def attempt(shard: int, step: Callable[[], Result]) -> Result:
         with shards.on(shard):
             return step()
     except errors.Unavailable as exc:
-        if not _is_contention(exc):
+        if shards.count() > 1 and not _is_contention(exc):
             _failed_at[shard] = time.monotonic()
         raise
+
+
+def attempt_each(step: Callable[[int], Result]) -> dict[int, Result]:
+    """Call `step` on each shard, and return the results of those that answer. Raise Unavailable if none does."""
+    results = {}
+    for shard in range(shards.count()):
+        try:
+            results[shard] = attempt(shard, partial(step, shard))
+        except errors.Unavailable:
+            if not results and shard == shards.count() - 1:
+                raise
+    return results
 
 
 def _is_contention(error: errors.Unavailable) -> bool:

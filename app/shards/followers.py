@@ -4,7 +4,6 @@ The predecessor's shard lists such tasks in `followed_tasks`. A trigger copies e
 `outgoing_outcomes`, in the same transaction. `deliver` turns these into the `due_followers` of the other shard.
 """
 
-from collections import defaultdict
 from collections.abc import Collection
 from uuid import UUID
 
@@ -24,16 +23,11 @@ def note_followed(predecessor_ids: Collection[UUID]) -> None:
 
     If that commit fails, the outcomes find no follower here, which is harmless.
     """
-    if not sessions.are_used():
-        return
     own = shards.current()
-    by_shard = defaultdict(list)
-    for task_id in predecessor_ids:
-        by_shard[layout.of_task(task_id)].append(task_id)
-    by_shard.pop(own, None)
-    for shard, task_ids in by_shard.items():
-        with sessions.transaction(shard) as session:
-            session.execute(_NOTE, {"ids": task_ids, "shard": own})
+    for shard in sessions.others():
+        if task_ids := [task_id for task_id in predecessor_ids if layout.of_task(task_id) == shard]:
+            with sessions.transaction(shard) as session:
+                session.execute(_NOTE, {"ids": task_ids, "shard": own})
 
 
 def deliver(shard: int) -> int:
@@ -55,6 +49,8 @@ def deliver(shard: int) -> int:
 
 def correct_followed(session: Session) -> None:
     """List exactly the tasks that have followers in other shards. A deletion or a restore may have changed them."""
+    if not sessions.others():
+        return  # it has no views
     db.lock(sessions.coordinator(session), db.Lock.CHAINS, shared=True)  # a noted follower may not be committed yet
     session.execute(text(f"DELETE FROM followed_tasks WHERE (task_id, shard) NOT IN ({_FOLLOWED})"))  # noqa: S608
     session.execute(text(NOTE_ALL))

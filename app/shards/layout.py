@@ -44,8 +44,3 @@ def new_task_id() -> UUID:
     while of_task(task_id) != shards.current():
         task_id = uuid4()
     return task_id
-
-
-def others() -> list[int]:
-    """Return all shards but the current one."""
-    return [shard for shard in range(shards.count()) if shard != shards.current()]

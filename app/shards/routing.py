@@ -31,6 +31,8 @@ def of_new_tasks(key: str | None) -> int:
 
 def of_name(name: str, actor: object = None, request: Request | None = None) -> int:
     """Return the shard of the task with this name. Simultaneous requests that create it meet in the same shard."""
+    if not sessions.others():
+        return shards.FIRST
     with sessions.reading(actor) as session:
         # the first request may have renamed or deleted the task
         if request and (shard := _of_saved_response(session, request)) is not None:
@@ -40,6 +42,8 @@ def of_name(name: str, actor: object = None, request: Request | None = None) -> 
 
 
 def of_id_or_name(key: str, request: Request | None = None) -> int:
+    if not sessions.others():
+        return shards.FIRST
     with suppress(ValueError):
         task_id = UUID(key)
         with sessions.transaction(layout.of_task(task_id)) as session:
@@ -49,9 +53,12 @@ def of_id_or_name(key: str, request: Request | None = None) -> int:
 
 
 def of_row(kind: type[Run | Incident], row_id: UUID) -> int:
-    """Return the shard of a run or incident, or the first one if none has it. Only its own shard must answer."""
+    """Return the shard of a run or incident, or the last one if none has it. Only its own shard must answer."""
     failure = None
+    last = shards.count() - 1
     for shard in range(shards.count()):
+        if shard == last and not failure:
+            break  # no other shard can have it
         try:
             if task_id := availability.attempt(shard, partial(_find_task_id, kind, row_id)):
                 return layout.of_task(task_id)
@@ -59,7 +66,7 @@ def of_row(kind: type[Run | Incident], row_id: UUID) -> int:
             failure = exc
     if failure:
         raise failure
-    return shards.FIRST
+    return last
 
 
 def _find_task_id(kind: type[Run | Incident], row_id: UUID) -> UUID | None:

@@ -27,9 +27,11 @@ _is_alone: ContextVar[bool] = ContextVar("is_alone", default=False)
 _coordinators: WeakKeyDictionary[Session, Session] = WeakKeyDictionary()
 
 
-def are_used() -> bool:
-    """Return whether rules must consider other shards."""
-    return shards.count() > 1 and not _is_alone.get()
+def others() -> list[int]:
+    """Return the further shards that a rule must consider. One database is one shard, and so has none."""
+    if _is_alone.get():
+        return []
+    return [shard for shard in range(shards.count()) if shard != shards.current()]
 
 
 @contextmanager
@@ -45,7 +47,7 @@ def alone() -> Iterator[None]:
 @contextmanager
 def everywhere(session: Session) -> Iterator[None]:
     """Let queries see the rows of all shards, including this transaction's own changes. They cannot lock or write."""
-    if not are_used() or session.info.get("is_everywhere"):
+    if not others() or session.info.get("is_everywhere"):
         yield
         return
     session.flush()
@@ -93,7 +95,7 @@ def transaction(shard: int, actor: object = None) -> Iterator[Session]:
 
 def beside(session: Session, shard: int) -> AbstractContextManager[Session]:
     """Open a separate transaction of the same actor in a shard, unless `session` is in that shard."""
-    if not are_used() or shard == shards.current():
+    if shard not in others():
         return nullcontext(session)
     with shards.on(shard):
         return db.transaction(session.info["actor"])
@@ -102,7 +104,7 @@ def beside(session: Session, shard: int) -> AbstractContextManager[Session]:
 def ask_each(session: Session, query: Callable[[Session], Result]) -> list[Result]:
     """Return the result of a query in each shard. Unlike `everywhere`, this may come before a lock."""
     results = []
-    for shard in range(shards.count() if are_used() else 1):
+    for shard in sorted([shards.current(), *others()]):
         with beside(session, shard) as each:
             results.append(query(each))
     return results
@@ -113,7 +115,7 @@ def coordinator(session: Session) -> Session:
 
     It is in the first shard. If its connection breaks before the commit of `session`, these locks end too early.
     """
-    if not are_used() or shards.current() == shards.FIRST:
+    if shards.FIRST not in others():
         return session
     if session not in _coordinators:
         with shards.on(shards.FIRST):

@@ -2,7 +2,8 @@
 
 from collections.abc import Callable, Collection
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, TypeVar
+from functools import partial
+from typing import Any, NamedTuple, TypeVar
 
 from sqlalchemy.orm import Session
 
@@ -20,19 +21,16 @@ from web.ttl_cache import Cached
 Result = TypeVar("Result")
 
 
-def _ping_any_shard() -> None:
-    """Raise Unavailable if no shard answers. Otherwise a load balancer must keep this process, for those that do."""
-    if not shards.are_used():
-        db.ping()
-    elif len(availability.find_unavailable()) == shards.count():
-        raise errors.Unavailable
+SERVICES: dict[str, Callable[[], object]] = {"database": db.ping, "redis": clients.ping, "broker": celery_app.ping}
 
 
-SERVICES: dict[str, Callable[[], object]] = {
-    "database": _ping_any_shard,
-    "redis": clients.ping,
-    "broker": celery_app.ping,
-}
+class Outages(NamedTuple):
+    """The services and shards that do not answer."""
+
+    services: Collection[str]
+    """The database is among them only if no shard answers, because a load balancer must otherwise keep this process."""
+    shards: Collection[int]
+
 
 CACHE_TTL = 1.0
 """Seconds for which results are cached."""
@@ -57,14 +55,14 @@ def stores(query: dict[str, Any]) -> dict[str, Any]:
     With `deep`, also check the canary of every queue, that the beats hold buckets, and that workers record outcomes.
     """
     checked = [query["store"]] if "store" in query else list(SERVICES)
-    failed = [store for store in unavailable() if store in checked]
+    outages = unavailable()
+    failed = [store for store in checked if store in outages.services]
     if failed:
         does_not_answer = {store: ["Does not answer."] for store in failed}
         raise errors.Unavailable(f"Unavailable: {', '.join(failed)}.", errors=does_not_answer)
-    if "store" not in query and (down := availability.find_unavailable() if shards.are_used() else []):
-        raise errors.Unavailable(
-            "Unavailable: database.", errors={"database": [f"Shard {shard} does not answer." for shard in down]}
-        )
+    if "store" not in query and outages.shards:
+        facts = [f"Shard {shard} does not answer." for shard in outages.shards]
+        raise errors.Unavailable("Unavailable: database.", errors={"database": facts})
     if "database" in checked and (problem := schema_problem()):
         raise errors.Unavailable(
             "The schema of the database does not fit this release.", errors={"database": [problem]}
@@ -83,9 +81,10 @@ def _canaries() -> int:
     The error names no queue, because the caller needs no key.
     """
     by_shard = canaries()
+    if not any(by_shard):
+        raise errors.Unavailable("No queue has a canary.")
     if not all(by_shard):
-        where = f" in shard {by_shard.index([])}" if shards.are_used() else ""
-        raise errors.Unavailable(f"No queue has a canary{where}.")
+        raise errors.Unavailable(f"No queue has a canary in shard {by_shard.index([])}.")
     statuses = [status for of_shard in by_shard for status in of_shard]
     silent = [status for status in statuses if status.is_silent]
     if silent:
@@ -93,16 +92,20 @@ def _canaries() -> int:
     return len(statuses)
 
 
-def _find_unavailable() -> tuple[str, ...]:
-    """Return the databases and brokers that do not answer."""
-    # in parallel, so that a health check does not wait for three timeouts
-    with ThreadPoolExecutor(len(SERVICES)) as pool:
-        results = pool.map(is_available, SERVICES.values())
-        return tuple(service for service, is_available_ in zip(SERVICES, results, strict=True) if not is_available_)
+def _find_unavailable() -> Outages:
+    # in parallel, so that a health check does not wait for one timeout after the other
+    with ThreadPoolExecutor(len(SERVICES) + shards.count()) as pool:
+        by_service = {name: pool.submit(is_available, ping) for name, ping in SERVICES.items() if name != "database"}
+        pings = [partial(availability.attempt, shard, SERVICES["database"]) for shard in range(shards.count())]
+        by_shard = list(pool.map(is_available, pings))
+    services = [name for name, answer in by_service.items() if not answer.result()]
+    if not any(by_shard):
+        services.append("database")
+    return Outages(services, [shard for shard, has_answered in enumerate(by_shard) if not has_answered])
 
 
 def _find_schema_problem() -> str | None:
-    down = availability.find_unavailable() if shards.are_used() else []
+    down = unavailable().shards
     problems = _in_each(lambda session: schema.problem(session.connection().exec_driver_sql), left_out=down)
     return next(filter(None, problems), None)
 
@@ -129,7 +132,7 @@ def _in_each(check: Callable[[Session], Result], left_out: Collection[int] = ())
     return results
 
 
-def is_available(ping: Callable[[], None]) -> bool:
+def is_available(ping: Callable[[], object]) -> bool:
     """Whether a ping succeeds."""
     try:
         ping()

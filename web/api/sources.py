@@ -7,7 +7,7 @@ from typing import Any
 
 from sqlalchemy.orm import Session
 
-from app import db, schemas, shards
+from app import db, schemas
 from app.shards import routing
 from app.sources import entries, leases, saving
 from web import auth
@@ -51,8 +51,7 @@ def sync(fields: Fields, name: str) -> Fields:
         if batch.unsaved:
             shard_bulk.in_each(partial(saving.update_known, batch=batch))
             shard_bulk.in_each(partial(saving.adopt, batch=batch))
-            shard = routing.of_new_tasks(None) if shards.are_used() else shards.FIRST
-            shard_bulk.in_one(shard, partial(saving.create, batch=batch))
+            shard_bulk.in_one(routing.of_new_tasks(None), partial(saving.create, batch=batch))
         states = shard_bulk.in_each(partial(_exchange, fields, batch))
         now = db.now(session)
         source.lease_until = now + leases.LEASE_DURATION  # its renewal has waited for this request

@@ -39,14 +39,15 @@ def in_one(shard: int, step: Step[Result]) -> Result:
 @contextmanager
 def in_steps() -> Iterator[None]:
     """Surround the transactions of one change. Raise Unavailable before the first if a shard does not answer."""
-    if shards.are_used() and availability.find_unavailable():
+    if not shards.others():  # there is only one transaction
+        yield
+        return
+    if availability.find_unavailable():
         raise errors.Unavailable
     try:
         yield
     except errors.Unavailable as exc:
-        if shards.are_used():
-            raise errors.Unavailable(INTERRUPTED) from exc
-        raise
+        raise errors.Unavailable(INTERRUPTED) from exc
 
 
 def change_tasks(step: Step[bulk.BulkResult], *, is_dry: bool = False) -> bulk.BulkResult:
@@ -73,7 +74,7 @@ def retry_runs(*, per_second: float | None = None, dry_run: bool = False, **opti
 
 def delete_tasks(filters: Mapping[str, Any], *, is_dry: bool = False) -> bulk.BulkResult:
     """Delete tasks. In shards, followers are deleted first, because their predecessors may be in another one."""
-    if is_dry or not shards.are_used():
+    if is_dry or not shards.others():
         return in_one(routes.EVERYWHERE, partial(bulk.delete, filters=filters, dry_run=is_dry))
     in_one(routes.EVERYWHERE, partial(bulk.delete, filters=filters, dry_run=True))  # refuses if a follower would stay
     return delete_unfollowed(filters)

@@ -48,7 +48,7 @@ class Import:
 
 def run(request: Import, *, is_dry: bool) -> dict[str, Any]:
     """Import, and return the response."""
-    if not shards.are_used():
+    if not shards.others():
         with auth.bulk_transaction() as session:
             return _import(session, request, is_dry=is_dry)
     if is_dry:

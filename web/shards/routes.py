@@ -6,7 +6,7 @@ endpoint is listed here.
 
 import json
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
 from uuid import UUID
 
@@ -18,7 +18,7 @@ from app.models import Incident, Run
 from app.shards import availability, copies, routing, sessions
 
 EVERYWHERE = -1
-"""Stands for all shards together, which can only be read."""
+"""Stands for all shards together. If there are several, they can only be read."""
 
 COPIED = frozenset(
     {
@@ -50,8 +50,7 @@ def transaction(actor: object) -> Iterator[Session]:
     """Open a transaction in the shard of this request."""
     if flask.g.get("shard") is None:
         flask.g.shard = _choose(actor)
-    shard = flask.g.shard
-    with sessions.reading(actor) if shard == EVERYWHERE else sessions.transaction(shard, actor) as session:
+    with _open(flask.g.shard, actor) as session:
         if flask.request.endpoint in COPIED:
             db.after_commit(session, partial(copies.update_all, _saved_limit()))
         yield session
@@ -60,7 +59,7 @@ def transaction(actor: object) -> Iterator[Session]:
 @contextmanager
 def in_shard(shard: int) -> Iterator[None]:
     """Let the next transactions use this shard, apart from any that is open for the request's saved response."""
-    if shards.count() == 1:
+    if not shards.others():
         yield
         return
     outer_shard, outer = flask.g.get("shard"), flask.g.get("session")
@@ -75,11 +74,17 @@ def in_shard(shard: int) -> Iterator[None]:
 
 def explain(error: errors.Unavailable) -> errors.Unavailable:
     """Return the error with the numbers of the shards that do not answer."""
-    unavailable = availability.find_unavailable() if shards.are_used() and not error.errors else []
+    unavailable = availability.find_unavailable() if shards.others() and not error.errors else []
     if not unavailable:
         return error
     facts = " ".join(f"Shard {shard} does not answer." for shard in unavailable)
     return errors.Unavailable(f"{facts} {error.message}")
+
+
+def _open(shard: int, actor: object) -> AbstractContextManager[Session]:
+    if shard != EVERYWHERE:
+        return sessions.transaction(shard, actor)
+    return sessions.reading(actor) if shards.others() else db.transaction(actor)
 
 
 def _choose(actor: object) -> int:

@@ -10,10 +10,11 @@ from uuid import UUID
 
 from kombu import Connection, Exchange, Producer, Queue
 
-from app import db, messages, settings, shards
+from app import db, messages, settings
 from app.broker import celery_app, deferred_inbox, run_signatures
 from app.runs import app_claims, resends
 from app.runs.app_claims import AppClaim
+from app.shards import availability
 from app.tasks import deferred
 from app.telemetry import logs
 from punctual.celery import canvas, claims
@@ -71,18 +72,14 @@ class AppClaims(threading.Thread):
         try:
             content = json.loads(message.body)
             # Keep the order during an outage: a start without an answer must be recorded before a copy is claimed.
-            answer_all = self.in_shards.answer if shards.are_used() else answer
-            answers = db.retry_while_unavailable(partial(answer_all, content["entries"], content["worker"]))
+            answers = db.retry_while_unavailable(partial(self.in_shards.answer, content["entries"], content["worker"]))
             reply_to, queues = message.properties["reply_to"], content["sweep"]
         except Exception:
             log.exception("dropping a message with claims, so its app gets no answer")
         else:
             producer.publish({"answers": answers}, routing_key=reply_to, delivery_mode=1)
             with self.sweep_outage.log_errors("the sweep for an app"):
-                if shards.are_used():
-                    shard_calls.in_available(partial(sweep, queues))
-                else:
-                    sweep(queues)
+                availability.attempt_each(lambda _shard: sweep(queues))
         if celery_app.is_amqp():
             message.ack()
 

@@ -89,8 +89,8 @@ def report(self: Task, *, reports: list[Fields], worker: str, sent_at: str | Non
     `shard` is set if another worker has forwarded these reports, because their shard was unavailable.
     """
     record = partial(_record_in_parts, worker=worker, sent_at=sent_at)
-    if shard is not None or not shards.are_used():
-        with shards.on(shard or shards.FIRST):
+    if shard is not None:
+        with shards.on(shard):
             return record(reports)
 
     def forward(unavailable: int, rest: list[Fields]) -> None:

@@ -56,7 +56,7 @@ class DeferredCalls(threading.Thread):
                     self.outage.end("storing deferred calls again")
 
     def _batches(self, connection: Any) -> Iterator[list[Any]]:
-        if shards.are_used():
+        if shards.others():
             return deferred_inbox.batches_of(connection, shards.current())
         return deferred_inbox.batches(connection)
 

@@ -103,7 +103,7 @@ class Call(Task):  # type: ignore[misc]
         try:
             return _execute(self.name, {"id": self.request.id, "origin": self.request.origin}, args, kwargs)
         except errors.Unavailable:
-            may_forward = shards.are_used() and not self.request.get(shard_calls.FORWARDED_HEADER)
+            may_forward = not self.request.get(shard_calls.FORWARDED_HEADER)
             unavailable = availability.find_unavailable() if may_forward else []
             if not unavailable or shards.current() in unavailable:
                 raise
@@ -155,8 +155,6 @@ def read_call(use_case: Callable[[Session, Fields], Fields]) -> Any:
 
 def _shard_of(fields: Fields, request: idempotency.Request | None = None) -> int:
     """Return the shard of the task or run that a call names, or the one for its new task."""
-    if not shards.are_used():
-        return shards.FIRST
     with suppress(errors.Invalid):  # the call itself reports this
         if "task" in fields:
             return routing.of_id_or_name(schemas.load(TaskKeySchema(), {"task": fields["task"]})["task"], request)

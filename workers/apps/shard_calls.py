@@ -1,7 +1,8 @@
 """Passes the calls, reports and claims of other apps to their shards.
 
 Apps know one queue for each of these. An unavailable shard must not hold up the others, so its part waits elsewhere:
-a call or report in that shard's own queue, and a notice about a claim in memory.
+a call or report in that shard's own queue, and a notice about a claim in memory. If no shard answers, the
+caller gets Unavailable and keeps the whole message.
 """
 
 from collections import defaultdict, deque
@@ -48,16 +49,12 @@ def report_to_each(reports: Sequence[Fields], record: Callable[[list[Fields]], F
 
     `forward_rest` gets the number of an unavailable shard, and its reports about runs. Apps repeat all others.
     """
-    answers = []
-    for shard in range(shards.count()):
-        if not (own := [part for report in reports if (part := _part_of(report, shard))]):
-            continue
-        try:
-            answers.append(availability.attempt(shard, partial(record, own)))
-        except errors.Unavailable:
-            if of_runs := [report for report in own if "run" in report]:
-                forward_rest(shard, of_runs)
-    return merge(answers)
+    parts = [[part for report in reports if (part := _part_of(report, shard))] for shard in range(shards.count())]
+    answers = availability.attempt_each(lambda shard: record(parts[shard]) if parts[shard] else {})
+    for shard, own in enumerate(parts):
+        if shard not in answers and (of_runs := [report for report in own if "run" in report]):
+            forward_rest(shard, of_runs)
+    return merge(list(answers.values()))
 
 
 def merge(answers: Sequence[Fields]) -> Fields:
@@ -93,14 +90,15 @@ class Claims:
     def answer(self, entries: Iterable[Fields], worker: str) -> dict[str, Fields]:
         by_shard = defaultdict(list)
         for entry in entries:
-            by_shard[_of_run(entry["run"])].append(entry)
+            by_shard[_of_run(entry.get("run"))].append(entry)
+        answered = availability.attempt_each(lambda shard: self._answer(shard, by_shard[shard], worker))
         answers: dict[str, Fields] = {}
         for shard in range(shards.count()):
-            own = by_shard[shard]
-            try:
-                answers |= availability.attempt(shard, partial(self._answer, shard, own, worker))
-            except errors.Unavailable:
-                self.notices[shard].extend((entry, worker) for entry in own if entry["kind"] not in QUESTIONS)
+            if shard in answered:
+                answers |= answered[shard]
+            else:
+                notices = [entry for entry in by_shard[shard] if entry["kind"] not in QUESTIONS]
+                self.notices[shard].extend((notice, worker) for notice in notices)
         return answers
 
     def _answer(self, shard: int, entries: list[Fields], worker: str) -> dict[str, Fields]:
@@ -112,10 +110,3 @@ class Claims:
                 self.answer_in_shard([notice], its_worker)
             missed.popleft()
         return self.answer_in_shard(entries, worker) if entries else {}
-
-
-def in_available(step: Callable[[], object]) -> None:
-    """Call `step` in each shard that answers."""
-    for shard in range(shards.count()):
-        with suppress(errors.Unavailable):
-            availability.attempt(shard, step)

@@ -6,10 +6,9 @@ from types import SimpleNamespace
 from unittest import mock
 from uuid import uuid4
 
-from app import clock, settings
+from app import clock, settings, shards
 from app.broker.publisher import Publisher
 from app.dispatch import wakeup
-from app.shards import layout
 from beat import main, notifier
 from beat.chores import Chores
 from beat.contact import CHECK_INTERVAL, DatabaseContact
@@ -49,7 +48,7 @@ class Beat:
         rescue.contact = self.contact
         repairs = Repairs(Publisher(), leases.held_buckets, scheduler.admitter.check, self.contact)
         self.threads = [rescue, repairs, Chores(Publisher(), scheduler.node.announce)]
-        self.threads += [ShardChores(other) for other in layout.others()]
+        self.threads += [ShardChores(other) for other in shards.others()]
         for thread in self.threads:
             for chore in thread.all:
                 chore.worked_at = clock.monotonic()

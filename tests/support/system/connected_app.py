@@ -5,13 +5,13 @@ Reports pass through the broker. Claims go straight to the code that answers the
 
 import inspect
 from collections import deque
-from functools import partial
 from typing import NamedTuple
 
 from celery import Celery
 from kombu.exceptions import OperationalError
 
 from app import clock
+from app.shards import availability
 from punctual.celery import claimer, gate
 from punctual.celery.reports import HEADER, MARKER_HEADER
 from punctual.celery.sender import Sender
@@ -141,7 +141,7 @@ class ConnectedApp:
             self.claims.answer(self.notices, self.name)
             self.notices = []
         if len(self.busy) < self.processes and self.sweep_timer.take_turn():
-            shard_calls.in_available(partial(app_claims.sweep, [QUEUE]))
+            availability.attempt_each(lambda _shard: app_claims.sweep([QUEUE]))
 
     def _gets_answers(self):
         return self.broker.is_reachable(self.host) and any(worker.answers_claims() for worker in self.workers)
