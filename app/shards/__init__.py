@@ -18,3 +18,4 @@ from app.shards.sessions import coordinator as coordinator
 from app.shards.sessions import everywhere as everywhere
 from app.shards.sessions import others as others
 from app.shards.sessions import reads_everywhere as reads_everywhere
+from app.shards.targets import find_targets as find_targets

@@ -3,14 +3,13 @@
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from sqlalchemy import ARRAY, Text, any_, bindparam, select
 from sqlalchemy.orm import Session
 
-from app import db, errors, redaction, settings
+from app import errors, redaction, settings, shards
 from app.arguments import placeholders, validation
 from app.enums import SentBy
 from app.json_values import is_equal
-from app.models import Target, Task
+from app.models import Task
 from app.monitoring import nodes
 from app.runs import limits
 from app.schemas import signatures
@@ -28,10 +27,6 @@ UNKNOWN_TARGET_ADVICE = (
 )
 
 SHELL_ADVICE = f"Commands need PUNCTUAL_SHELL=on for the workers. {settings.config_hint('PUNCTUAL_SHELL=on')}"
-
-_TARGETS = select(Target.name, Target.parameters, Target.queue).where(
-    Target.name == any_(bindparam("names", type_=ARRAY(Text())))
-)
 
 
 def fields_to_check(fields: Fields, task: Task | None = None) -> Fields:
@@ -111,7 +106,7 @@ def check(session: Session, calls: Sequence[Fields], shape_errors: Any) -> None:
 def find_errors(session: Session, calls: Sequence[Fields]) -> Mapping[int, Mapping[str, Any]]:
     """Return the errors that `check` would raise, by position."""
     target_names = {call["target"] for call in calls}
-    rows = db.execute(session, _TARGETS, {"names": list(target_names)})
+    rows = shards.find_targets(session, target_names).values()
     allowed = {name: settings.load().allowed_queues(name) for name in target_names}
     # a worker of ours may have offered another target of this name before the other app did
     parameters_by_target = {

@@ -5,9 +5,8 @@ from typing import Any
 
 from sqlalchemy.orm import Session
 
-from app import redaction, settings
+from app import redaction, settings, shards
 from app.enums import SentBy
-from app.models import Target
 from app.monitoring import nodes
 
 Fields = Mapping[str, Any]
@@ -39,5 +38,5 @@ def find_errors(session: Session, call: Fields) -> dict[str, list[str]]:
 
 
 def _shares_messages(session: Session, name: str) -> bool:
-    target = session.get(Target, name)
+    target = shards.find_targets(session, [name]).get(name)
     return target is not None and (target.is_async or target.is_supervised)

@@ -5,18 +5,12 @@ The task decides, so a function with `time_limit=7200` would otherwise be stoppe
 
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import timedelta
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from sqlalchemy import ARRAY, Text, any_, bindparam, select
 from sqlalchemy.orm import Session
 
-from app import db
+from app import shards
 from app.json_values import seconds_number
-from app.models import Target
-
-_DECLARED = select(Target.name, Target.own_time_limit, Target.own_max_attempts).where(
-    Target.name == any_(bindparam("names", type_=ARRAY(Text())))
-)
 
 
 class Options(NamedTuple):
@@ -29,7 +23,7 @@ class Options(NamedTuple):
 def read(session: Session, targets: Iterable[str]) -> Mapping[str, Options]:
     """Return the options of each of these targets. A target that no worker has announced has none."""
     options = dict.fromkeys(targets, Options())
-    rows: Any = db.execute(session, _DECLARED, {"names": list(options)})
+    rows = shards.find_targets(session, options).values()
     return options | {row.name: Options(row.own_time_limit, row.own_max_attempts) for row in rows}
 
 
