@@ -152,7 +152,8 @@ ALTER ROLE punctual_link LOGIN NOCREATEROLE NOINHERIT PASSWORD :'link_password';
 ALTER ROLE punctual_link SET default_transaction_read_only = on;
 ALTER ROLE punctual_link SET idle_in_transaction_session_timeout = '60s';
 GRANT CONNECT ON DATABASE :"database" TO punctual_link;
-CREATE EXTENSION IF NOT EXISTS postgres_fdw;
+SELECT 'CREATE EXTENSION postgres_fdw' WHERE NOT EXISTS (SELECT FROM pg_extension WHERE extname = 'postgres_fdw')
+\gexec
 GRANT USAGE ON FOREIGN DATA WRAPPER postgres_fdw TO punctual_owner;
 GRANT CREATE ON DATABASE :"database" TO punctual_owner;
 \endif

@@ -16,7 +16,7 @@ import psycopg
 from psycopg import sql
 from sqlalchemy import make_url
 
-from app.db import shards
+from app.db import connections, shards
 from app.db.shards import Membership
 from app.enums import ShardState
 from app.shards import layout
@@ -49,7 +49,7 @@ MERGED = {
 """The views in which the rows of several shards stand for one thing."""
 
 SERVER_OPTIONS = {
-    "connect_timeout": "2",
+    "connect_timeout": "2",  # newer versions of `postgres_fdw` ignore it, so only the statement's timeout is certain
     "tcp_user_timeout": "3000",
     "target_session_attrs": "primary",  # `read-write` would reject a role whose transactions are read-only
     "updatable": "false",
@@ -57,6 +57,9 @@ SERVER_OPTIONS = {
     # A list reads one page from a cursor. By default, PostgreSQL would plan to read a tenth of all rows.
     "options": "-c cursor_tuple_fraction=0.0001 -c jit=off -c random_page_cost=1.1 -c statement_timeout=30s",
 }
+
+PROBE_TIMEOUT = "30s"
+"""The time in which a link must answer. The connections of the commands have no timeout."""
 
 LOCK_TIMEOUT = "200ms"
 TRIES = 60
@@ -111,7 +114,7 @@ def _update(connection: Connection, place: Membership, addresses: Addresses) -> 
     [(present,)] = connection.execute("SELECT obj_description(to_regnamespace('punctual_everywhere'), 'pg_namespace')")
     if present != version:  # otherwise no request must wait
         drop(connection)
-        connection.execute("CREATE EXTENSION IF NOT EXISTS postgres_fdw")
+        _require_extension(connection)
         for statement in statements:
             connection.execute(statement)
         connection.execute(f"COMMENT ON SCHEMA punctual_everywhere IS '{version}'")
@@ -141,13 +144,31 @@ def try_link(connection: Connection, shard: int, url: str, other: Connection) ->
     [(pid, database)] = other.execute("SELECT pg_backend_pid(), current_database()")
     with connection.transaction(force_rollback=True):
         drop(connection)
-        connection.execute("CREATE EXTENSION IF NOT EXISTS postgres_fdw; CREATE SCHEMA punctual_links")
+        _require_extension(connection)
+        connection.execute("CREATE SCHEMA punctual_links")
         connection.execute(_server(shard, url, SERVER_OPTIONS | {"target_session_attrs": "any"}))
         connection.execute(_user_mapping(shard, url))
         connection.execute(_CREATE_PROBE.format(shard=shard))
+        connection.execute(f"SET LOCAL statement_timeout = '{PROBE_TIMEOUT}'")
         is_found = connection.execute("SELECT FROM punctual_links.probe WHERE pid = %s", [pid]).rowcount
     if not is_found or make_url(url).database != database:
         raise StartError(f"the link to {shards.setting_of(shard)} leads elsewhere. Set PUNCTUAL_SHARD_LINK_URLS")
+
+
+def explain(error: psycopg.Error) -> str:
+    """Return why a shard cannot read another one."""
+    reason = connections.reason(error).rstrip(".")
+    if "unsupported startup parameter" in reason:  # PgBouncer's answer to `options`
+        return "its link leads to a pooler. Set PUNCTUAL_SHARD_LINK_URLS to the addresses of PostgreSQL itself"
+    if isinstance(error, psycopg.errors.QueryCanceled):
+        return "its link does not answer. Check PUNCTUAL_SHARD_LINK_URLS, and that the servers can reach each other"
+    return reason
+
+
+def _require_extension(connection: Connection) -> None:
+    # Azure rejects this statement from all but administrators, even with IF NOT EXISTS.
+    if not connection.execute("SELECT FROM pg_extension WHERE extname = 'postgres_fdw'").rowcount:
+        connection.execute("CREATE EXTENSION postgres_fdw")
 
 
 def _views(connection: Connection, place: Membership, others: list[int]) -> Iterator[str]:

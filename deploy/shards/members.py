@@ -6,7 +6,7 @@ from typing import Any
 
 import psycopg
 
-from app.db import connections, shards
+from app.db import shards
 from app.shards import followers
 from deploy import backup
 from deploy.local.supervisor import StartError
@@ -14,6 +14,9 @@ from deploy.shards import links
 from deploy.shards.addresses import Addresses
 
 Connection = psycopg.Connection[Any]
+
+NOTE_TIMEOUT = "5min"
+"""Ends the wait for a link that does not answer."""
 
 
 @contextmanager
@@ -55,10 +58,11 @@ def note_followed(opened: Sequence[Connection]) -> None:
     """Let each shard list its tasks with followers elsewhere. This also uses each link. May raise StartError."""
     for shard, each in enumerate(opened):
         try:
-            each.execute(followers.NOTE_ALL)
+            with each.transaction():
+                each.execute(f"SET LOCAL statement_timeout = '{NOTE_TIMEOUT}'")
+                each.execute(followers.NOTE_ALL)
         except (psycopg.OperationalError, psycopg.ProgrammingError) as exc:
-            reason = connections.reason(exc)
-            raise StartError(f"shard {shard} cannot read another one: {reason}") from None
+            raise StartError(f"shard {shard} cannot read another one: {links.explain(exc)}") from None
 
 
 def describe_lost_limits(first: Connection) -> str | None:

@@ -14,6 +14,7 @@ from app.db.shards import Membership
 from app.enums import ShardState
 from app.shards import layout
 from deploy import restore
+from deploy.local import postgres_tools
 from deploy.local.supervisor import StartError
 from deploy.shards import links, members, replication
 from deploy.shards.addresses import Addresses
@@ -101,6 +102,8 @@ def check(addresses: Addresses, *, has_separate_archives: bool = False) -> Itera
             _check_links(plan)
         if plan.new and not has_separate_archives:
             _check_archives(plan)
+        for database in plan.new:  # last, so that the other problems show while Punctual still runs
+            _check_means(plan, database)
         yield plan
 
 
@@ -149,11 +152,7 @@ def _check_place(plan: Plan, database: Database) -> None:
 
 
 def _check_standby(plan: Plan, database: Database) -> None:
-    [(may_promote, waits_for_standbys)] = database.connection.execute(_INSPECT_STANDBY)
-    if not may_promote:
-        raise database.refusal(
-            "this user may not promote the standby. Grant it EXECUTE on pg_promote, or stop Punctual and promote it"
-        )
+    [(waits_for_standbys,)] = database.connection.execute("SHOW synchronous_standby_names")
     if waits_for_standbys:
         raise database.refusal("after its promotion, commits would wait. Empty its synchronous_standby_names")
     source = plan.source_of(database.number)
@@ -163,6 +162,22 @@ def _check_standby(plan: Plan, database: Database) -> None:
         raise database.refusal(
             f"after its promotion, commits of shard {source.number} would wait for a synchronous standby. Give that"
             " shard another one, or empty its synchronous_standby_names"
+        )
+
+
+def _check_means(plan: Plan, database: Database) -> None:
+    """Refuse a new database that this command could not copy or promote."""
+    if database.kind == Kind.EMPTY:
+        version = plan.source_of(database.number).connection.info.server_version // 10_000
+        for program in ("pg_dump", "pg_restore"):
+            try:
+                postgres_tools.find(program, version)
+            except StartError as exc:
+                raise database.refusal(f"it is empty, and cannot get its copy. {exc}") from None
+    if database.kind == Kind.STANDBY and not database.connection.execute(_MAY_PROMOTE).rowcount:
+        raise database.refusal(
+            "this user may not promote the standby. Grant it EXECUTE on pg_promote, or stop Punctual and promote it."
+            " All other checks have passed"
         )
 
 
@@ -208,9 +223,8 @@ def _check_links(plan: Plan) -> None:
             try:
                 links.try_link(database.connection, other.number, url, other.connection)
             except psycopg.Error as exc:
-                reason = connections.reason(exc).rstrip(".")
                 raise StartError(
-                    f"shard {database.number} cannot read shard {other.number}: {reason}."
+                    f"shard {database.number} cannot read shard {other.number}: {links.explain(exc)}."
                     " See the section Links in docs/guides/operating/shards.md"
                 ) from None
 
@@ -226,7 +240,4 @@ _INSPECT_PRIMARY = """
     SELECT current_setting('synchronous_standby_names') <> '', (SELECT count(*) FROM pg_stat_replication)
 """
 
-_INSPECT_STANDBY = """
-    SELECT has_function_privilege('pg_promote(boolean, integer)', 'EXECUTE'),
-        current_setting('synchronous_standby_names') <> ''
-"""
+_MAY_PROMOTE = "SELECT WHERE has_function_privilege('pg_promote(boolean, integer)', 'EXECUTE')"
