@@ -37,6 +37,8 @@ class FollowedTask(Base):
 
     task_id: Mapped[UUID] = mapped_column(primary_key=True)
     shard: Mapped[int] = mapped_column(SmallInteger, primary_key=True)
+    held_until: Mapped[datetime | None]
+    """Its outcomes are not delivered before, because an import has yet to commit its changes to that shard."""
 
 
 class OutgoingOutcome(Base):

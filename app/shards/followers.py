@@ -4,7 +4,8 @@ The predecessor's shard lists such tasks in `followed_tasks`. A trigger copies e
 `outgoing_outcomes`, in the same transaction. `deliver` turns these into the `due_followers` of the other shard.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
+from datetime import timedelta
 from uuid import UUID
 
 from sqlalchemy import text
@@ -17,6 +18,9 @@ from app.shards import layout, sessions
 BATCH = 200
 """Outcomes to deliver at once. Each may carry a result of 64 KiB."""
 
+HOLD_TIME = timedelta(minutes=5)
+"""The longest time for which outcomes wait for the rest of an import, or for its repetition after a failure."""
+
 
 def note_followed(predecessor_ids: Collection[UUID]) -> None:
     """Have the outcomes of these tasks delivered to the current shard. Call it before their followers are committed.
@@ -28,6 +32,22 @@ def note_followed(predecessor_ids: Collection[UUID]) -> None:
         if task_ids := [task_id for task_id in predecessor_ids if layout.of_task(task_id) == shard]:
             with sessions.transaction(shard) as session:
                 session.execute(_NOTE, {"ids": task_ids, "shard": own})
+
+
+def hold_outcomes(session: Session, changed_ids: Collection[UUID], followed: Mapping[int, Collection[UUID]]) -> None:
+    """Keep the outcomes of changed tasks, and of the tasks after them, in this shard until `release_outcomes`.
+
+    `followed` has the tasks that will get followers in each other shard. Call this in the transaction of the change,
+    because a task that is due at once races with the commits of its followers.
+    """
+    for shard, task_ids in followed.items():
+        session.execute(_NOTE, {"ids": list(task_ids), "shard": shard})
+    session.execute(_HOLD, {"ids": list(changed_ids), "time": HOLD_TIME})
+
+
+def release_outcomes(session: Session, task_ids: Collection[UUID]) -> None:
+    """Reverse `hold_outcomes`."""
+    session.execute(_RELEASE, {"ids": list(task_ids)})
 
 
 def deliver(shard: int) -> int:
@@ -52,7 +72,7 @@ def correct_followed(session: Session) -> None:
     if not sessions.others():
         return  # it has no views
     db.lock(sessions.coordinator(session), db.Lock.CHAINS, shared=True)  # a noted follower may not be committed yet
-    session.execute(text(f"DELETE FROM followed_tasks WHERE (task_id, shard) NOT IN ({_FOLLOWED})"))  # noqa: S608
+    session.execute(_FORGET_UNFOLLOWED)
     session.execute(text(NOTE_ALL))
 
 
@@ -63,6 +83,23 @@ _FOLLOWED = """
 """
 NOTE_ALL = f"INSERT INTO public.followed_tasks (task_id, shard) {_FOLLOWED} ON CONFLICT DO NOTHING"
 
+_IS_HELD = "coalesce(held_until > statement_timestamp(), false)"
+
+_FORGET_UNFOLLOWED = text(f"""
+    DELETE FROM followed_tasks WHERE NOT {_IS_HELD} AND (task_id, shard) NOT IN ({_FOLLOWED})
+""")  # noqa: S608 - constants
+
+_SET_HOLD = """
+    WITH RECURSIVE later (id) AS (
+        SELECT unnest(CAST(:ids AS uuid[]))
+        UNION
+        SELECT tasks.id FROM later JOIN tasks ON predecessor_id = later.id AND state IN ('active', 'paused')
+    )
+    UPDATE followed_tasks SET held_until = {until} WHERE task_id IN (SELECT id FROM later)
+"""
+_HOLD = text(_SET_HOLD.format(until="statement_timestamp() + :time"))
+_RELEASE = text(_SET_HOLD.format(until="NULL") + "AND held_until IS NOT NULL")
+
 _NOTE = text("""
     INSERT INTO followed_tasks (task_id, shard) SELECT unnest(CAST(:ids AS uuid[])), :shard ON CONFLICT DO NOTHING
 """)
@@ -71,7 +108,11 @@ _NOTE = text("""
 _OLDEST = text(f"""
     SELECT task_id, slot, run_id, run_name, run_state, run_trigger, CAST(result AS text), CAST(error AS text), due_at,
         planned_for
-    FROM outgoing_outcomes WHERE shard = :shard ORDER BY due_at LIMIT {BATCH}
+    FROM outgoing_outcomes AS outcome
+    WHERE shard = :shard AND NOT EXISTS (
+        SELECT FROM followed_tasks WHERE (task_id, shard) = (outcome.task_id, outcome.shard) AND {_IS_HELD}
+    )
+    ORDER BY due_at LIMIT {BATCH}
 """)  # noqa: S608 - a constant
 
 # This selects the same followers as the trigger `note_followers` does within a shard.

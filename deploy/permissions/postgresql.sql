@@ -280,6 +280,7 @@ BEGIN
             AND to_regrole('punctual_link') IS NOT NULL
         THEN
             GRANT INSERT ON followed_tasks TO punctual_web, punctual_worker;
+            GRANT SELECT, UPDATE ON followed_tasks TO punctual_web;
             GRANT INSERT, DELETE ON followed_tasks TO punctual_beat;
             GRANT SELECT, DELETE ON outgoing_outcomes TO punctual_beat;
             GRANT INSERT ON due_followers TO punctual_beat;

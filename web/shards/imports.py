@@ -1,7 +1,8 @@
 """Imports tasks and calendars, which may be in several shards.
 
 No transaction spans shards. So the import is first rehearsed in one of them, with temporary copies of the others'
-tasks. That finds every error in the input before anything changes. Then each shard commits its part.
+tasks. That finds every error in the input before anything changes. Then each shard commits its part. The outcomes
+of the changed tasks stay in their shards until the last commit, so that no follower misses one.
 """
 
 import threading
@@ -11,7 +12,7 @@ from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 from uuid import UUID
 
 from sqlalchemy import func, select, text
@@ -20,7 +21,7 @@ from sqlalchemy.orm import Session
 from app import db, errors, queries, shards
 from app.access import actors, api_keys
 from app.models import JSON, Task
-from app.shards import copies, routing, sessions
+from app.shards import copies, followers, routing, sessions
 from app.tasks import bulk, calendars, chains, near_misses
 from punctual import chain_order
 from web import auth
@@ -44,6 +45,18 @@ class Import:
     public_days: Mapping[str, JSON | None]
     owner: str | None = None
     prune: bool = False
+
+
+class Step(NamedTuple):
+    """The items that one transaction commits."""
+
+    shard: int
+    items: Sequence[Fields]
+
+    @property
+    def predecessors(self) -> list[str]:
+        """The names or ids of the tasks that the items follow."""
+        return [item["schedule"]["task"] for item in self.items if chains.is_follower(item["schedule"])]
 
 
 def run(request: Import, *, is_dry: bool) -> dict[str, Any]:
@@ -92,10 +105,7 @@ def _import(session: Session, request: Import, *, is_dry: bool) -> dict[str, Any
 def _rehearse(request: Import, session: Session, _now: datetime) -> dict[str, Any]:
     keys = [item["name"] for item in request.items]
     keys += [item["schedule"]["task"] for item in request.items if chains.is_follower(item["schedule"])]
-    ids = []
-    for key in keys:
-        with suppress(ValueError):
-            ids.append(UUID(key))
+    ids = _parse_ids(keys)
     with db.rolled_back(session), sessions.alone():
         session.execute(_COPY_TASKS, {"names": keys, "ids": ids, "owner": request.owner if request.prune else None})
         response = _import(session, request, is_dry=True)
@@ -120,21 +130,51 @@ def _commit(request: Import, response: Fields) -> None:
         # first, because the key may need their places. The others lose their followers only in the next steps.
         while pruned and shard_bulk.delete_unfollowed({"ids": pruned}).more:
             pass
-        for (_, shard), items in sorted(steps.items()):
-            shard_bulk.in_one(shard, partial(bulk.import_tasks, items=items, owner=request.owner))
+        for position, step in enumerate(steps):
+            shard_bulk.in_one(step.shard, partial(_commit_step, request.owner, step, steps[position + 1 :]))
+        if any(chains.is_follower(item["schedule"]) for item in request.items):
+            # of all items, because this may be the repetition of an import that has failed halfway
+            shard_bulk.in_each(partial(_release, [item["name"] for item in request.items]))
         while pruned and shard_bulk.delete_tasks({"ids": pruned}).more:
             pass
     except (errors.Invalid, errors.Conflict, errors.Forbidden) as exc:  # after a concurrent change
         raise type(exc)(f"The import was applied only in part. Repeat it. {exc.message}") from exc
 
 
-def _steps(
-    changed: Sequence[Fields], items: Sequence[Fields], ids: Mapping[str, UUID]
-) -> dict[tuple[int, int], list[Fields]]:
-    """Divide the changed items into transactions, each with its rank and its shard.
+def _commit_step(owner: str | None, step: Step, later: Sequence[Step], session: Session, now: datetime) -> None:
+    bulk.import_tasks(session, now, step.items, owner=owner)
+    if not any(each.predecessors for each in later):
+        return
+    followed: dict[int, set[UUID]] = defaultdict(set)
+    for each in later:
+        if each.shard != step.shard:
+            followed[each.shard] |= _find_here(session, each.predecessors)
+    followers.hold_outcomes(session, _find_here(session, [item["name"] for item in step.items]), followed)
+
+
+def _release(names: Sequence[str], session: Session, _now: datetime) -> None:
+    followers.release_outcomes(session, _find_here(session, names))
+
+
+def _find_here(session: Session, keys: Sequence[str]) -> set[UUID]:
+    """Return the tasks of the current shard that these names or ids may refer to."""
+    ids = {*queries.ids_by_name(session, keys).values(), *_parse_ids(keys)}
+    return {task_id for task_id in ids if shards.of_task(task_id) == shards.current()}
+
+
+def _parse_ids(keys: Sequence[str]) -> list[UUID]:
+    ids = []
+    for key in keys:
+        with suppress(ValueError):
+            ids.append(UUID(key))
+    return ids
+
+
+def _steps(changed: Sequence[Fields], items: Sequence[Fields], ids: Mapping[str, UUID]) -> list[Step]:
+    """Divide the changed items into transactions, in the order of their ranks.
 
     A follower in another shard sees only committed tasks, so it has a higher rank than its predecessor. New tasks join
-    the shard of their chain, because a predecessor that is due at once could otherwise end before its follower exists.
+    the shard of their chain, so that a new chain is one transaction.
     """
     by_name = {item["name"]: item for item in items}
     names = {str(task_id): name for name, task_id in ids.items()}
@@ -160,7 +200,7 @@ def _steps(
     for item in changed:
         # a circle of names is valid if one of its links is kept, and leads to an earlier task of that name
         steps[places.get(item["name"]) or (len(items), _shard_of(item["name"], ids, new_shard))].append(item)
-    return steps
+    return [Step(shard, steps[rank, shard]) for rank, shard in sorted(steps)]
 
 
 def _shard_of(name: str, ids: Mapping[str, UUID], default: int) -> int:
