@@ -1,20 +1,22 @@
 """Changes by filter, in one transaction per shard. With one database, each function is just that transaction."""
 
-from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace
 from datetime import datetime
 from functools import partial
+from itertools import groupby
 from typing import Any, TypeVar
 from uuid import UUID
 
+from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from app import db, errors, shards
 from app.bulk_runs import cancellations, retries
+from app.models import Task
 from app.shards import availability
-from app.tasks import bulk
+from app.tasks import bulk, chains
 from web import auth
 from web.shards import routes
 
@@ -77,21 +79,17 @@ def delete_tasks(filters: Mapping[str, Any], *, is_dry: bool = False) -> bulk.Bu
     if is_dry or not shards.others():
         return in_one(routes.EVERYWHERE, partial(bulk.delete, filters=filters, dry_run=is_dry))
     in_one(routes.EVERYWHERE, partial(bulk.delete, filters=filters, dry_run=True))  # refuses if a follower would stay
-    return delete_unfollowed(filters)
-
-
-def delete_unfollowed(filters: Mapping[str, Any]) -> bulk.BulkResult:
-    """Delete the matching tasks that have no followers, and then the tasks whose last followers these were."""
     deleted = 0
     with in_steps():
-        while task_ids := _find_unfollowed(filters, bulk.MAX_BULK - deleted):
-            by_shard = defaultdict(list)
-            for task_id in task_ids:
-                by_shard[shards.of_task(task_id)].append(task_id)
-            for shard, ids in by_shard.items():
-                deleted += in_one(shard, partial(bulk.delete, filters={**filters, "ids": ids})).tasks
-        return bulk.BulkResult(tasks=deleted, more=bool(_find_unfollowed(filters, 1)))
+        task_ids = in_one(routes.EVERYWHERE, partial(_find_deletable, filters))
+        for shard, ids in groupby(task_ids[: bulk.MAX_BULK], shards.of_task):
+            deleted += in_one(shard, partial(bulk.delete, filters={**filters, "ids": list(ids)})).tasks
+    return bulk.BulkResult(tasks=deleted, more=len(task_ids) > bulk.MAX_BULK)
 
 
-def _find_unfollowed(filters: Mapping[str, Any], limit: int) -> list[UUID]:
-    return in_one(routes.EVERYWHERE, lambda session, _now: bulk.find_unfollowed(session, filters, limit))
+def _find_deletable(filters: Mapping[str, Any], session: Session, _now: datetime) -> list[UUID]:
+    """Return the tasks in an order for their deletion. Those without followers are by shard, to save transactions."""
+    task_ids = bulk.find_deletable(session, filters, bulk.MAX_BULK + 1)
+    followed = set(session.scalars(select(Task.id).where(Task.id.in_(task_ids), chains.has_followers())))
+    unfollowed = sorted((task_id for task_id in task_ids if task_id not in followed), key=shards.of_task)
+    return [*unfollowed, *(task_id for task_id in task_ids if task_id in followed)]

@@ -18,7 +18,7 @@ from uuid import UUID
 from sqlalchemy import func, select, text
 from sqlalchemy.orm import Session
 
-from app import db, errors, queries, shards
+from app import db, errors, models, queries, shards
 from app.access import actors, api_keys
 from app.models import JSON, Task
 from app.shards import copies, followers, routing, sessions
@@ -123,12 +123,13 @@ def _commit(request: Import, response: Fields) -> None:
         copies.update_all()
     with routes.in_shard(routes.EVERYWHERE), auth.bulk_transaction() as session:
         ids = queries.ids_by_name(session, [*(item["name"] for item in request.items), *response["deleted"]])
+        pruned = [ids[name] for name in response["deleted"] if name in ids]
+        unneeded = _find_unneeded(session, pruned)
     changed = {*response["created"], *(task.name for task in response["updated"])}
     steps = _steps([item for item in request.items if item["name"] in changed], request.items, ids)
-    pruned = [ids[name] for name in response["deleted"] if name in ids]
     try:
         # first, because the key may need their places. The others lose their followers only in the next steps.
-        while pruned and shard_bulk.delete_unfollowed({"ids": pruned}).more:
+        while unneeded and shard_bulk.delete_tasks({"ids": unneeded}).more:
             pass
         for position, step in enumerate(steps):
             shard_bulk.in_one(step.shard, partial(_commit_step, request.owner, step, steps[position + 1 :]))
@@ -139,6 +140,16 @@ def _commit(request: Import, response: Fields) -> None:
             pass
     except (errors.Invalid, errors.Conflict, errors.Forbidden) as exc:  # after a concurrent change
         raise type(exc)(f"The import was applied only in part. Repeat it. {exc.message}") from exc
+
+
+def _find_unneeded(session: Session, pruned: Sequence[UUID]) -> list[UUID]:
+    """Return those of the pruned tasks that no remaining task comes after."""
+    if not pruned:
+        return []
+    stays = Task.id.not_in(pruned) & models.is_in_use(Task)
+    remaining = session.scalars(select(Task).where(Task.predecessor_id.in_(pruned), stays)).all()
+    needed = {task.id for task in chains.with_predecessors(session, remaining)}
+    return [task_id for task_id in pruned if task_id not in needed]
 
 
 def _commit_step(owner: str | None, step: Step, later: Sequence[Step], session: Session, now: datetime) -> None:

@@ -107,6 +107,29 @@ def test_an_import_can_reverse_a_chain_across_shards(client):
     assert [client.get(f"{TASKS}/by-name/{name}").json["schedule"]["task"] for name in "ab"] == ["b", "new"]
 
 
+def test_an_import_prunes_a_chain_whose_last_task_moves_on(client):
+    owned = {"labels": {"owner": "app"}}
+    create_in(client, 0, name="0", **owned)
+    for number in range(1, 5):
+        create_in(client, number % 2, name=str(number), schedule=after(str(number - 1)), **owned)
+    items = [{"name": "2", "target": "debug.echo", "schedule": {"type": "interval", "every": 60}}]
+    answer = client.post(f"{TASKS}/import", json={"items": items, "owner": "app", "prune": True})
+    assert sorted(answer.json["deleted"]) == ["0", "1", "3", "4"]
+    assert [task["name"] for task in client.get(TASKS).json["items"]] == ["2"]
+
+
+def test_a_long_chain_is_deleted_with_as_many_statements_as_a_short_one(client, statements):
+    counts = []
+    for length in (3, 12):
+        create_in(client, 0, name="0")
+        for number in range(1, length):
+            create_in(client, 1, name=str(number), schedule=after(str(number - 1)))
+        with statements() as seen:
+            assert client.post(f"{TASKS}/bulk/delete", json={"target": "debug.echo"}).json["tasks"] == length
+        counts.append(len(seen))
+    assert counts[1] <= counts[0]
+
+
 def test_an_import_commits_a_new_chain_at_once(client):
     create_in(client, 1, name="old")
     schedules = {"verify": after("migrate"), "old": after("verify"), "migrate": {"type": "now"}}
