@@ -30,7 +30,7 @@ from sqlalchemy import (
 )
 from sqlalchemy.orm import Session
 
-from app import db, queries, settings
+from app import db, queries, settings, shards
 from app.access import audit_log
 from app.db import run_conditions
 from app.enums import Action, RunState, TaskState
@@ -161,7 +161,7 @@ def count_matching(session: Session, **filters: Any) -> RetryResult:
 
 
 def count(session: Session, selections: Sequence[Selection]) -> list[int]:
-    """Return the number of runs that `retry` would retry for each selection, with one statement."""
+    """Return the number of runs that `retry` would retry for each selection, with one statement per shard."""
     if not selections:
         return []
     parameters = db.table_values(
@@ -172,8 +172,8 @@ def count(session: Session, selections: Sequence[Selection]) -> list[int]:
         task_id=(each.task_id for each in selections),
         cause=(each.cause for each in selections),
     )
-    numbers = dict(session.execute(_count_selections(), parameters).all())
-    return [min(numbers[position], MAX_RUNS) for position in range(len(selections))]
+    by_shard = shards.ask_each(session, lambda each: dict(each.execute(_count_selections(), parameters).all()))
+    return [min(sum(numbers[position] for numbers in by_shard), MAX_RUNS) for position in range(len(selections))]
 
 
 @cache

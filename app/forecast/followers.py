@@ -15,7 +15,11 @@ CHAINS = (
         ), chains AS (
             SELECT id, predecessor_id AS first_id, wait AS delay, greatest(resumes_at, starts_at) AS not_before,
                 ends_at, coalesce(skips, '{}') AS skips
-            FROM followers WHERE (SELECT predecessor_id IS NULL FROM tasks WHERE id = followers.predecessor_id)
+            FROM followers
+            WHERE (predecessor_id IN (
+                SELECT id FROM tasks
+                WHERE id = ANY (array(SELECT predecessor_id FROM followers)) AND predecessor_id IS NULL
+            )) IS TRUE -- one query per shard and a hash table, whatever PostgreSQL expects of the number of followers
             UNION ALL
             SELECT followers.id, first_id, delay + wait, greatest(not_before, resumes_at, starts_at),
                 least(chains.ends_at, followers.ends_at), chains.skips || coalesce(followers.skips, '{}')

@@ -9,7 +9,7 @@ from uuid import UUID
 from sqlalchemy import Row, column, text
 from sqlalchemy.orm import Session
 
-from app import db
+from app import db, shards
 from app.enums import Health
 
 STATUS = """
@@ -55,8 +55,11 @@ class TaskHealth:
 
 def health(session: Session, task_ids: Collection[UUID]) -> dict[UUID, TaskHealth]:
     """Return the health of tasks that the session's actor may see."""
-    rows = db.execute(session, _HEALTH, {"task_ids": list(task_ids)}) if task_ids else ()
-    return {row.id: from_row(row) for row in rows}
+    return shards.ask_by_task(session, task_ids, _read)
+
+
+def _read(session: Session, task_ids: list[UUID]) -> dict[UUID, TaskHealth]:
+    return {row.id: from_row(row) for row in db.execute(session, _HEALTH, {"task_ids": task_ids})}
 
 
 def from_row(row: Row[*tuple[Any, ...]]) -> TaskHealth:

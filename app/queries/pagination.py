@@ -3,7 +3,7 @@
 import base64
 import binascii
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, Generic, TypeVar
@@ -52,6 +52,16 @@ def page(
     rows = session.scalars(following(query, order, key, after).limit(limit + 1)).all()
     items = list(rows[:limit])
     if len(rows) <= limit:
+        return Page(items=items, next=None)
+    return Page(items=items, next=_encode(getattr(items[-1], order.column.key), items[-1].id))
+
+
+def merge(pages: Sequence[Page[Row]], order: Order, limit: int) -> Page[Row]:
+    """Return one page for the pages of all shards. The order must not be by a text, which Python sorts differently."""
+    rows = [row for each in pages for row in each.items]
+    rows.sort(key=lambda row: (getattr(row, order.column.key), row.id), reverse=not order.ascending)
+    items = rows[:limit]
+    if len(rows) <= limit and not any(each.next for each in pages):
         return Page(items=items, next=None)
     return Page(items=items, next=_encode(getattr(items[-1], order.column.key), items[-1].id))
 

@@ -1,15 +1,17 @@
 """Queries for runs and their attempts."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from functools import partial
 from typing import Any, NamedTuple
 from uuid import UUID
 
 from sqlalchemy import Select, Subquery, Uuid, exists, func, select, true
 from sqlalchemy.orm import Session
 
-from app import db, errors, models
+from app import db, errors, models, shards
+from app.access import actors
 from app.db import run_conditions
 from app.enums import RunState
 from app.models import Attempt, Incident, Run, Task
@@ -46,6 +48,23 @@ def run(session: Session, run_id: UUID) -> RunDetail:
 
 def runs(session: Session, *, limit: int, after: str | None, **filters: Any) -> Page[Run]:
     """Return runs with the filters of `matching_runs`, newest slot first."""
+    if not _looks_up_tasks(session, filters):
+        return _page(session, limit=limit, after=after, **filters)
+    pages = shards.ask_each(session, partial(_page, limit=limit, after=after, **filters))
+    return pagination.merge(pages, NEWEST_SLOT, limit)
+
+
+def _looks_up_tasks(session: Session, filters: Mapping[str, Any]) -> bool:
+    """Return whether a query needs the task or the incidents of each run, so that each shard must answer by itself.
+
+    The past runs that a split has yet to delete lack both, and so do not appear twice.
+    """
+    actor = actors.current(session)
+    is_restricted = actor is not None and actor.is_restricted
+    return filters.get("task_id") is None and (is_restricted or filters.get("cause") is not None)
+
+
+def _page(session: Session, *, limit: int, after: str | None, **filters: Any) -> Page[Run]:
     query = matching_runs(**filters)
     if filters.get("task_id") is None and (candidates := task_terms.candidates(session)).are_few:
         # other states are rare, so their own indexes are quicker than a search in the long history of a task
@@ -81,7 +100,10 @@ def _first_ids(newest_first: Select[Run], candidates: task_terms.Candidates, lim
 def count_runs(session: Session, maximum: int, **filters: Any) -> int:
     """Return the number of runs with the filters of `matching_runs`, at most `maximum`."""
     found = matching_runs(**filters).with_only_columns(Run.id).limit(maximum)
-    return session.scalar(select(func.count()).select_from(found.subquery())) or 0
+    query = select(func.count()).select_from(found.subquery())
+    if not _looks_up_tasks(session, filters):
+        return session.scalar(query) or 0
+    return min(maximum, sum(shards.ask_each(session, lambda each: each.scalar(query) or 0)))
 
 
 def matching_runs(
@@ -152,9 +174,11 @@ class Outcomes(NamedTuple):
 
 
 def outcomes(session: Session, task_ids: Collection[UUID], count: int) -> dict[UUID, Outcomes]:
-    """Return the states of the last `count` runs of each task, oldest first, with one statement."""
-    if not task_ids:
-        return {}
+    """Return the states of the last `count` runs of each task, oldest first, with one statement per shard."""
+    return shards.ask_by_task(session, task_ids, partial(_outcomes, count=count))
+
+
+def _outcomes(session: Session, task_ids: list[UUID], count: int) -> dict[UUID, Outcomes]:
     tasks = db.parameter_table("tasks", id=Uuid())
     last_runs = select(Run.state).where(Run.task_id == tasks.c.id).order_by(Run.scheduled_for.desc()).limit(count)
     last_slot = last_runs.with_only_columns(Run.scheduled_for).limit(1)

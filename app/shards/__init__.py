@@ -12,6 +12,7 @@ from app.shards.followers import note_followed as note_followed
 from app.shards.layout import new_task_id as new_task_id
 from app.shards.layout import of_task as of_task
 from app.shards.names import find_taken as find_taken
+from app.shards.sessions import ask_by_task as ask_by_task
 from app.shards.sessions import ask_each as ask_each
 from app.shards.sessions import beside as beside
 from app.shards.sessions import coordinator as coordinator

@@ -5,10 +5,12 @@ the other shards with `postgres_fdw`, as they were at the transaction's first su
 """
 
 import functools
-from collections.abc import Callable, Iterator
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from contextvars import ContextVar
 from typing import Any, Concatenate, ParamSpec, TypeVar
+from uuid import UUID
 from weakref import WeakKeyDictionary
 
 from sqlalchemy import event
@@ -17,6 +19,7 @@ from sqlalchemy.orm import Session
 
 from app import db
 from app.db import engine, replica, shards
+from app.shards import layout
 
 Parameters = ParamSpec("Parameters")
 Result = TypeVar("Result")
@@ -47,24 +50,31 @@ def alone() -> Iterator[None]:
 @contextmanager
 def everywhere(session: Session) -> Iterator[None]:
     """Let queries see the rows of all shards, including this transaction's own changes. They cannot lock or write."""
-    if not others() or session.info.get("is_everywhere"):
+    with _scope(session, is_everywhere=True) if others() else nullcontext():
+        yield
+
+
+@contextmanager
+def _scope(session: Session, *, is_everywhere: bool) -> Iterator[None]:
+    if is_everywhere == session.info.get("is_everywhere", False):
         yield
         return
+    enter, leave = (_WIDEN, _NARROW) if is_everywhere else (_NARROW, _WIDEN)
     session.flush()
     connection = session.connection()
-    connection.exec_driver_sql(_WIDEN)
-    session.info["is_everywhere"] = True
+    connection.exec_driver_sql(enter)
+    session.info["is_everywhere"] = is_everywhere
     try:
         yield
     except DBAPIError:
         raise  # the transaction has failed, and accepts no further statement
     except Exception:
-        connection.exec_driver_sql(_NARROW)
+        connection.exec_driver_sql(leave)
         raise
     else:
-        connection.exec_driver_sql(_NARROW)
+        connection.exec_driver_sql(leave)
     finally:
-        session.info.pop("is_everywhere", None)
+        session.info["is_everywhere"] = not is_everywhere
 
 
 def reads_everywhere(
@@ -101,12 +111,37 @@ def beside(session: Session, shard: int) -> AbstractContextManager[Session]:
         return db.transaction(session.info["actor"])
 
 
+def ask_in(session: Session, shard: int, query: Callable[[Session], Result]) -> Result:
+    """Return the result of a query on the tables of one shard, with the actor and the time limit of `session`."""
+    if shard not in others():
+        with _scope(session, is_everywhere=False):
+            return query(session)
+    with transaction(shard, session.info["actor"]) as other:
+        if limit := session.info.get("limit"):
+            db.set_time_limit(other, limit)
+        return query(other)
+
+
 def ask_each(session: Session, query: Callable[[Session], Result]) -> list[Result]:
-    """Return the result of a query in each shard. Unlike `everywhere`, this may come before a lock."""
-    results = []
-    for shard in sorted([shards.current(), *others()]):
-        with beside(session, shard) as each:
-            results.append(query(each))
+    """Return the result of a query in each shard. Unlike `everywhere`, this may come before a lock.
+
+    It also suits a query with a subquery for each row. Through the views, each of these would be a remote query.
+    """
+    return [ask_in(session, shard, query) for shard in sorted([shards.current(), *others()])]
+
+
+def ask_by_task(
+    session: Session, task_ids: Collection[UUID], query: Callable[[Session, list[UUID]], Mapping[UUID, Result]]
+) -> dict[UUID, Result]:
+    """Call `query` in each shard with those of the tasks that it has, and unite the results."""
+    further = others()
+    by_shard = defaultdict(list)
+    for task_id in task_ids:
+        shard = layout.of_task(task_id)
+        by_shard[shard if shard in further else shards.current()].append(task_id)
+    results: dict[UUID, Result] = {}
+    for shard, own_ids in by_shard.items():
+        results |= ask_in(session, shard, lambda each, ids=own_ids: query(each, ids))  # type: ignore[misc]
     return results
 
 
