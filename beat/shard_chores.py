@@ -3,9 +3,10 @@
 from datetime import UTC, datetime, timedelta
 
 from app import db, settings, shards
+from app.across_shards import copies
 from app.broker import publisher
 from app.messages import CALLS_QUEUE
-from app.shards import copies, followers, sessions
+from app.shards import followers, sessions
 from app.tasks import canary
 from beat.turns import Chore, ChoreThread, TurnResult, batch_result
 

@@ -8,7 +8,7 @@ from typing import Any
 from sqlalchemy.orm import Session
 
 from app import db, schemas
-from app.shards import routing
+from app.across_shards import routing
 from app.sources import entries, leases, saving
 from web import auth
 from web.blueprint import Blueprint

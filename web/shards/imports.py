@@ -20,8 +20,9 @@ from sqlalchemy.orm import Session
 
 from app import db, errors, models, queries, shards
 from app.access import actors, api_keys
+from app.across_shards import copies, routing
 from app.models import JSON, Task
-from app.shards import copies, followers, routing, sessions
+from app.shards import followers, sessions
 from app.tasks import bulk, calendars, chains, near_misses
 from punctual import chain_order
 from web import auth

@@ -14,8 +14,9 @@ import flask
 from sqlalchemy.orm import Session
 
 from app import db, errors, shards
+from app.across_shards import copies, routing
 from app.models import Incident, Run
-from app.shards import availability, copies, routing, sessions
+from app.shards import availability, sessions
 
 EVERYWHERE = -1
 """Stands for all shards together. If there are several, they can only be read."""

@@ -21,11 +21,12 @@ from sqlalchemy.orm import Session
 from app import db, errors, queries, schemas, shards
 from app.access import idempotency
 from app.access.actors import Actor
+from app.across_shards import routing
 from app.broker.celery_app import celery_app
 from app.enums import Role, Via
 from app.models import Run
 from app.schemas.fields import Text, VisibleText
-from app.shards import availability, routing, sessions
+from app.shards import availability, sessions
 from app.tasks import lifecycle
 from punctual.errors import by_field
 from workers.apps import shard_calls

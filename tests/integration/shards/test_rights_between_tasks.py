@@ -16,9 +16,10 @@ from support.chains import TASKS, after
 from support.shards import Databases, create_in, post_task, shard_of
 
 from app import db, shards
+from app.across_shards import copies
 from app.dispatch import outbox
 from app.models import Run, Task
-from app.shards import copies, followers
+from app.shards import followers
 
 RUNS = "/api/v1/runs"
 SALARIES = "salaries-of-team-a"

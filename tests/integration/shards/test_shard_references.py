@@ -8,9 +8,9 @@ from support.chains import TASKS, after
 from support.shards import create_in, forget_connections
 
 from app import db, shards
+from app.across_shards import copies
 from app.dispatch import firing, planning
 from app.models import Task
-from app.shards import copies
 from app.tasks import retiming
 from deploy import backup, restore
 from deploy.doctor import servers

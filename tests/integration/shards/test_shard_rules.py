@@ -15,9 +15,10 @@ from support.shards import connect, create_in, post_task, scalar, shard_of
 from support.stores import poll
 
 from app import clock, db, errors, shards
+from app.across_shards import copies
 from app.dispatch import outbox
 from app.runs import limits, retention
-from app.shards import copies, followers
+from app.shards import followers
 from beat import chores
 from beat.admitter import Admitter
 from beat.pinger import Pinger
