@@ -128,6 +128,7 @@ def test_names_lists_and_imports_span_the_shards(api):
     assert set(names) <= {task["name"] for task in api.get("/tasks").json()["items"]}
     assert api.post("/tasks", json=HOURLY | {"name": names[1]}).status_code == httpx.codes.CONFLICT
     items = [HOURLY | {"name": name, "priority": 9} for name in (*names, "imported")]
+    items[1]["schedule"] = {"type": "after", "task": names[0]}
     answer = api.post("/tasks/import", json={"items": items})
     assert answer.is_success, answer.text
     assert (answer.json()["created"], len(answer.json()["updated"])) == (["imported"], 2)
