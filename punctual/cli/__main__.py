@@ -5,7 +5,7 @@ from typing import Any
 
 import click
 
-from punctual.cli import errors
+from punctual.cli import errors, repetitions
 from punctual.errors import PunctualError
 
 DEFAULT_URL = "http://127.0.0.1:8000"
@@ -63,7 +63,7 @@ COMMANDS = {name: module for section in SECTIONS.values() for name, module, _ in
 """The module of each command. Only the module of the called command is imported, so that it starts quickly."""
 
 
-class Main(click.Group):
+class Main(repetitions.Checked, click.Group):
     """Finds commands in COMMANDS, and prints errors of the client as one line."""
 
     def list_commands(self, _ctx: click.Context) -> list[str]:
@@ -81,6 +81,15 @@ class Main(click.Group):
         module = importlib.import_module(f"punctual.cli.{COMMANDS[name]}")
         command: click.Command = getattr(module, "import_" if name == "import" else name)
         return command
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        name, command, words = super().resolve_command(ctx, args)
+        # the server parses the words of a command that has its own help
+        if command and not command.add_help_option and not ctx.resilient_parsing:
+            repetitions.check_words(words)
+        return name, command, words
 
     def invoke(self, ctx: click.Context) -> Any:
         try:

@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 import click
 
 from punctual import blanks
-from punctual.cli import completion, output, param_types, times
+from punctual.cli import completion, output, param_types, repetitions, times
 from punctual.cli.connection import Api
 from punctual.cli.errors import clean_json, for_command_line
 from punctual.cli.terminal import cells, screen, task_views
@@ -120,7 +120,7 @@ AFTER_DASHES = "punctual.after_dashes"
 pass_console = click.make_pass_decorator(Console)
 
 
-class Command(click.Command):
+class Command(repetitions.Checked):
     """A command with the option --json, completion of names, and --timezone if it accepts or `shows_times`.
 
     It rejects blank values, because a variable that is not set must not widen a change. The exceptions are commands
@@ -170,7 +170,7 @@ def _has_blank(param: click.Parameter, typed: object) -> bool:
     return any(isinstance(value, str) and is_blank(value) for value in values)
 
 
-class Group(click.Group):
+class Group(repetitions.Checked, click.Group):
     """A group of commands with the option --json."""
 
     command_class = Command

@@ -10,13 +10,13 @@ from typing import Any
 
 import click
 
-from punctual.cli import filters
+from punctual.cli import filters, repetitions
 from punctual.cli.console import Console, pass_console
 from punctual.cli.errors import CliError, clean_json
 from punctual.types import Json
 
 
-@click.command("export")
+@click.command("export", cls=repetitions.Checked)
 @filters.task_filters
 @click.option(
     "--complete",
