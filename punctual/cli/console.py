@@ -106,6 +106,11 @@ class Console:
         for warning in task.get("warnings", ()):
             self.say(f"warning: {warning}")
 
+    def note_utc(self, schedule: Json, typed_zone: str | None) -> None:
+        """Print a note on a terminal if a schedule uses UTC only because no zone was typed."""
+        if self.is_for_people and not typed_zone and schedule.get("timezone") == "UTC" and (note := times.utc_note()):
+            self.say(note)
+
     def json(self, value: Any) -> None:
         click.echo(clean_json(json.dumps(value, ensure_ascii=False, indent=2)))
 

@@ -1,15 +1,12 @@
 """`punctual import`: tasks from files and from other schedulers."""
 
-import os
-from contextlib import suppress
 from datetime import UTC, datetime
-from pathlib import Path
 from typing import Any
 
 import click
 
 from punctual._http import segment
-from punctual.cli import export, param_types
+from punctual.cli import export, param_types, times
 from punctual.cli.console import Command, Console, pass_console
 from punctual.cli.errors import CliError
 from punctual.cli.importers import conversion, crontab, earlier_imports, inactive_entries, upload
@@ -241,9 +238,7 @@ def _crontab(source: str, options: Json) -> Conversion:
 
 def local_zone() -> str:
     """Return the time zone of this machine, which its crontabs use. UTC if it has none."""
-    name = os.environ.get("TZ", "").removeprefix(":")
-    with suppress(OSError):
-        name = name or str(Path("/etc/localtime").resolve()).partition("/zoneinfo/")[2]
+    name = times.machine_zone_name()
     return name if name in conversion.zones() else "UTC"
 
 

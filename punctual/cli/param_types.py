@@ -2,6 +2,7 @@
 
 import json
 import math
+import re
 import sys
 from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
@@ -10,9 +11,13 @@ from typing import Any
 import click
 
 from punctual import durations, text_files
-from punctual.cli import times
+from punctual.cli import times, typed_times
 from punctual.cli.errors import CliError
 from punctual.types import Json
+
+
+ISO_START = re.compile(r"\s*[0-9]{4}")
+"""The start of a time that the server reads, such as 2027-01-04T09:00:00+01:00."""
 
 
 def is_duration(text: str) -> bool:
@@ -40,32 +45,62 @@ class Duration(ParamType):
 
 
 class Time(ParamType):
-    """A time with an offset, or one in the zone of --timezone."""
+    """A time with an offset, or one that `typed_times` reads in the zone of --timezone or of this machine."""
 
     name = "time"
 
+    def __init__(self, *, is_future: bool = True) -> None:
+        self.is_future = is_future
+
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
         text = str(value)
-        if not times.LOCAL_TIME.fullmatch(text) or ctx is None or ctx.resilient_parsing:
-            return text  # the server validates it
-        if not ctx.meta.get(times.ZONE):
-            raise CliError(f"{text} has no offset. Add --timezone with a zone such as Europe/Berlin or UTC.")
+        if ctx is None or ctx.resilient_parsing or not text.strip():
+            return text
         try:
-            return times.with_offset(text, ctx.meta[times.ZONE])
+            time_ = typed_times.parse(text, datetime.now(UTC), times.zone(ctx), is_future=self.is_future)
         except ValueError as exc:
             self.fail(str(exc), param, ctx)
+        flag = param.opts[0] if param else "time"
+        is_iso = ISO_START.match(text)
+        if time_ is None and is_iso:
+            return text  # the server validates it
+        if time_ is None:
+            day = "tomorrow" if self.is_future else "yesterday"
+            raise CliError(f'{flag}: {text!r} is not a time. Write monday, "{day} 07:00" or "2027-01-04 07:00".')
+        if not (is_iso and ctx.meta.get(times.ZONE)):
+            click.echo(f"note: {flag} is {times.exact(time_.isoformat())}", err=True)
+        return times.FromLocal(time_.isoformat())
+
+
+class RunTime(Time):
+    """The time of a one-time task. A duration stays as it is, because this machine's clock may be wrong."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        text = _without_direction(str(value), is_future=True)
+        if is_duration(text):
+            return text
+        time_ = super().convert(value, param, ctx)
+        is_in_words = isinstance(time_, times.FromLocal) and not ISO_START.match(text)
+        if is_in_words and datetime.fromisoformat(time_) < datetime.now(UTC):
+            self.fail(f"{text!r} has passed. Choose a later time, or use --now.", param, ctx)
+        return time_
+
+
+def _without_direction(text: str, *, is_future: bool) -> str:
+    """Return the duration of `in 2h`, `2h ago` or `now`. Other texts stay as they are."""
+    if text.strip().lower() == "now":
+        return "0s"
+    return re.sub(r"^\s*in " if is_future else r" ago\s*$", "", text, flags=re.IGNORECASE)
 
 
 class RelativeTime(Time):
     """A time, or a duration relative to now, in the future or in the past."""
 
-    def __init__(self, *, is_future: bool) -> None:
-        self.is_future = is_future
-
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        if not isinstance(value, str) or not is_duration(value):
+        duration = _without_direction(str(value), is_future=self.is_future)
+        if not is_duration(duration):
             return super().convert(value, param, ctx)
-        seconds = DURATION.convert(value, param, ctx)
+        seconds = DURATION.convert(duration, param, ctx)
         try:
             time_ = datetime.now(UTC) + timedelta(seconds=seconds if self.is_future else -seconds)
         except OverflowError:
@@ -107,6 +142,7 @@ class Pair(ParamType):
 
 DURATION = Duration()
 TIME = Time()
+RUN_TIME = RunTime()
 FUTURE_TIME = RelativeTime(is_future=True)
 PAST_TIME = RelativeTime(is_future=False)
 OBJECT = JsonText(dict, "a JSON object")

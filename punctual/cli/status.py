@@ -97,6 +97,8 @@ def preview(console: Console, /, schedule: str, timezone: str | None, count: int
         notes[datetime.fromisoformat(slot)] += note
     slots = [_slot(console, slot.astimezone(zone)) + notes[slot] for slot in sorted(notes)]
     click.echo("\n".join([output.cell(response["description"]), *slots]))
+    if not schedule.lstrip().startswith("{"):
+        console.note_utc({"timezone": zone.key}, timezone)
     for warning in response["warnings"]:
         console.say(f"warning: {warning}")
 

@@ -13,7 +13,7 @@ from punctual.cli.connection import SHORT_ID
 from punctual.cli.console import Console, Group, limited, pass_console
 from punctual.cli.field_help import FIELD_HELP
 from punctual.cli.terminal import run_views, task_views
-from punctual.types import Json
+from punctual.types import Json, Task
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
@@ -39,7 +39,9 @@ COLUMNS: dict[str, output.Column] = {
     "next run": _next_run,
 }
 
-TIMEZONE_HELP = "Time zone of times without an offset, and of --cron and --rrule, whose default is UTC."
+TIMEZONE_HELP = (
+    "Time zone of --cron and --rrule, by default UTC, and of times without an offset, by default that of this machine."
+)
 DRY_RUN_HELP = "Show the effect on the forecast without saving the task."
 
 
@@ -78,9 +80,9 @@ def field_options(function: Function) -> Function:
             ),
             click.option(
                 "--at",
-                type=param_types.TIME,
+                type=param_types.RUN_TIME,
                 metavar="TIME",
-                help="Run once, at a time or after a duration such as 30m.",
+                help='Run once, at a time such as "tomorrow 07:00", or after a duration such as 30m.',
             ),
             click.option("--rrule", metavar="RULE", help="Run by this recurrence rule (RFC 5545)."),
             click.option("--now", is_flag=True, help="Run once, immediately."),
@@ -158,13 +160,20 @@ def create(console: Console, /, *, replace: bool, dry_run: bool, **options: Any)
     if replace:
         if dry_run or not isinstance(fields.get("name"), str):
             raise click.UsageError("--replace requires a name and cannot be combined with --dry-run.")
-        console.saved(console.api.put_task(fields["name"], fields), console.changed_task("Saved task"))
+        task = console.api.put_task(fields["name"], fields)
+        console.saved(task, console.changed_task("Saved task"))
     elif dry_run:
         forecast.effect(console, console.api.post("/tasks", fields, query={"dry_run": 1}, is_repeatable=False))
+        return
     else:
-        console.saved(
-            console.api.create_task(fields), lambda task: task_views.created(console.api.with_next_slot(task))
-        )
+        task = console.api.create_task(fields)
+        console.saved(task, lambda saved: task_views.created(console.api.with_next_slot(saved)))
+    _note_utc(console, task, options)
+
+
+def _note_utc(console: Console, task: Task, options: Json) -> None:
+    if options["cron"] or options["rrule"]:
+        console.note_utc(task["schedule"], options["timezone"])
 
 
 def _with_predecessor(console: Console, fields: Json) -> Json:
@@ -207,7 +216,10 @@ def change(console: Console, /, task: str, if_version: int | None, *, dry_run: b
     "--note", metavar="TEXT", help="The reason for the pause. Pages show it, and `resume --note` selects by it."
 )
 @click.option(
-    "--until", type=param_types.FUTURE_TIME, metavar="TIME", help="Resume at this time, or after a duration such as 2h."
+    "--until",
+    type=param_types.FUTURE_TIME,
+    metavar="TIME",
+    help="Resume at a time such as monday, or after a duration such as 2h.",
 )
 @pass_console
 def pause(

@@ -1,8 +1,9 @@
-"""Read and show times in a time zone: that of `--timezone`, or else that of this machine."""
+"""Show times in a time zone: that of `--timezone`, or else that of this machine."""
 
-import re
+import os
 from contextlib import suppress
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 import click
@@ -10,14 +11,13 @@ import click
 ZONE = "punctual.timezone"
 """The key of the value of --timezone in the context."""
 
-LOCAL_TIME = re.compile(r"\d{4}-\d\d-\d\d([T ]\d\d:\d\d(:\d\d(\.\d+)?)?)?")
 UNITS = (("y", 365 * 86_400), ("d", 86_400), ("h", 3600), ("m", 60), ("s", 1))
 WEEKDAY_RANGE = 6
 """Times within this number of days from now are shown with their weekday instead of their date."""
 
 
 class FromLocal(str):
-    """A time whose offset comes from --timezone."""
+    """A time that was typed without an offset."""
 
     __slots__ = ()
 
@@ -30,7 +30,7 @@ def option() -> click.Option:
         is_eager=True,
         expose_value=False,
         callback=_check_zone,
-        help="Time zone of times without an offset, and of the times on a terminal.",
+        help="Time zone of times without an offset, and of the times on a terminal. Default: that of this machine.",
     )
 
 
@@ -56,30 +56,40 @@ def _zone(name: str) -> ZoneInfo:
         raise ValueError(f"{name!r} is not a time zone such as Europe/Berlin.") from None
 
 
-def with_offset(text: str, zone_name: str) -> FromLocal:
-    """Add the zone's offset to a local time. Raise ValueError if a clock change skips or repeats that time."""
-    zone = _zone(zone_name)
+def zone(ctx: click.Context | None) -> ZoneInfo | None:
+    """Return the zone of --timezone or TZ, or None for that of the system. Raise ValueError for a wrong --timezone."""
+    if ctx and ctx.meta.get(ZONE):
+        return _zone(ctx.meta[ZONE])
+    # by name, because the system may lack the zone's file and then uses UTC
+    with suppress(ValueError):
+        return _zone(os.environ.get("TZ", "").removeprefix(":"))
+    return None
+
+
+def machine_zone_name() -> str:
+    """Return the name of this machine's zone, which may be empty or unknown."""
+    name = os.environ.get("TZ", "").removeprefix(":")
+    with suppress(OSError):
+        name = name or str(Path("/etc/localtime").resolve()).partition("/zoneinfo/")[2]
+    return name
+
+
+def utc_note() -> str | None:
+    """Return the note for a schedule in UTC, unless this machine's clock shows UTC in summer and in winter."""
+    now = datetime.now(UTC)
+    if not any(_local(now + timedelta(days=days)).utcoffset() for days in (0, 91, 182, 273)):
+        return None
+    name = machine_zone_name()
     try:
-        naive = datetime.fromisoformat(text)
-        first, second = naive.replace(tzinfo=zone), naive.replace(tzinfo=zone, fold=1)
-        exists = first.astimezone(UTC).astimezone(zone).replace(tzinfo=None) == naive
-    except (ValueError, OverflowError) as exc:
-        raise ValueError(f"{text!r} is not a valid time: {exc}.") from None
-    if not exists:
-        raise ValueError(f"{text} does not exist in {zone_name}, because the clocks go forward. Choose another time.")
-    if first.utcoffset() != second.utcoffset():
-        raise ValueError(
-            f"{text} occurs twice in {zone_name}, because the clocks go back. "
-            f"Write {first.isoformat()} or {second.isoformat()}."
-        )
-    return FromLocal(first.isoformat())
+        _zone(name)
+    except ValueError:
+        name = "ZONE"
+    return f"note: The schedule uses UTC. For this machine's time, add --timezone {name}."
 
 
 def _local(time_: datetime) -> datetime:
-    ctx = click.get_current_context(silent=True)
-    name = ctx.meta.get(ZONE) if ctx else None
     with suppress(OverflowError, ValueError):  # a time near the year 1 or 9999
-        return time_.astimezone(_zone(name) if name else None)
+        return time_.astimezone(zone(click.get_current_context(silent=True)))
     return time_
 
 

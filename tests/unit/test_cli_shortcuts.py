@@ -53,7 +53,10 @@ def test_a_command_in_one_word_causes_a_warning():
         (["--at", "0001-01-01T00:00", *BERLIN], "is not a valid time"),
         (["--at", "2027-01-01T09:00", "--timezone", "Europe"], "is not a time zone"),
         (["--at", "2027-01-01T09:00Z", *BERLIN], "--timezone requires"),
-        (["--at", "2027-01-01T09:00"], "Add --timezone"),
+        (["--at", "next monday"], "is not a time. Write monday"),
+        (["--at", "01/02/2027"], "is not a time"),
+        (["--at", "2h ago"], "is not a time"),
+        (["--at", "yesterday 07:00"], "has passed"),
     ],
 )
 def test_an_unclear_call_creates_nothing(words, message):
