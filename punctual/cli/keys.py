@@ -3,14 +3,17 @@
 import sys
 from contextlib import redirect_stdout
 from typing import Any
+from urllib.parse import urlsplit
 
 import click
 
 from punctual._http import segment
-from punctual.cli import output, param_types
+from punctual.cli import output, param_types, times
 from punctual.cli.console import Console, Group, pass_console
 from punctual.cli.errors import CliError
 from punctual.cli.terminal import screen
+from punctual.cli.terminal.cells import Cell
+from punctual.types import Json
 
 ROLES = ("viewer", "operator", "editor", "admin")
 
@@ -78,11 +81,29 @@ def create(console: Console, /, labels: tuple[tuple[str, str], ...], **options: 
     details = {name: value for name, value in new_key.items() if name != "key"}
     if console.is_for_people:
         with redirect_stdout(sys.stderr):
-            screen.item(details)
+            _describe(console, details)
         console.say("Copy the key now. It will not be shown again:")
     else:
         click.echo(output.fields(details), err=True)
     click.echo(new_key["key"])
+
+
+def _describe(console: Console, key: Json) -> None:
+    folder = urlsplit(console.url).path.rstrip("/").removesuffix("/api/v1")
+    screen.done("Created key", Cell(key["name"], "bold"), Cell(key["id"], "cyan"))
+    screen.fields(
+        {
+            "Role": key["role"],
+            "Only queues": key.get("queues"),
+            "Only labels": output.value_of(COLUMNS["labels"], key),
+            "Limit": key.get("limit"),
+            "Max tasks": key.get("max_tasks"),
+            "Expires": times.exact(key["expires_at"]) if key.get("expires_at") else "never",
+            "Sign in at": f"{console.api.server}{folder}/sign-in",
+            "For programs": "Set PUNCTUAL_KEY to the key.",
+        }
+    )
+    screen.line()
 
 
 @keys.command()
