@@ -64,6 +64,24 @@ def of_items(session: Session, items: Sequence[Mapping[str, Any]]) -> dict[str, 
     return by_name
 
 
+def dropped_parts(before: Mapping[str, Any], sent: Mapping[str, Any], after: Mapping[str, Any]) -> list[str]:
+    """Return a warning if a change of a schedule's type has removed parts that the client did not mention."""
+    if before["type"] == after["type"]:
+        return []
+    dropped = []
+    for name in ("timezone", "also", "calendar", "working_day"):
+        is_default = name == "timezone" and before.get(name) == "UTC"
+        is_removed = name == "working_day" and "calendar" in sent and sent["calendar"] is None
+        if name in before and name not in sent and not is_default and not is_removed:
+            value = before[name]
+            dropped.append(f"{name} {'; '.join(value) if isinstance(value, list) else value}")
+    if before.get("on_closed", "skip") != "skip" and after.get("calendar") and "on_closed" not in sent:
+        dropped.append(f"on_closed {before['on_closed']}")
+    if not dropped:
+        return []
+    return [f"The schedule has another type now, so it no longer has: {', '.join(dropped)}."]
+
+
 def warnings(target: str, args: Sequence[Any], kwargs: Mapping[str, Any], schedule: Mapping[str, Any]) -> list[str]:
     """Return a sentence for each probable mistake in the arguments and the schedule."""
     arguments = placeholders.by_name(target, args, kwargs)

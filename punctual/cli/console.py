@@ -129,7 +129,8 @@ class Command(repetitions.Checked):
     """A command with the option --json, completion of names, and --timezone if it accepts or `shows_times`.
 
     It rejects blank values, because a variable that is not set must not widen a change. The exceptions are commands
-    with `only_reads`, and the parameters that `may_be_empty` names.
+    with `only_reads`, and the parameters that `may_be_empty` names. `sections` are further headings of the help, each
+    with the names of its options.
     """
 
     def __init__(
@@ -138,10 +139,12 @@ class Command(repetitions.Checked):
         only_reads: bool = False,
         shows_times: bool = False,
         may_be_empty: Collection[str] = (),
+        sections: Mapping[str, Collection[str]] | None = None,
         **options: Any,
     ) -> None:
         super().__init__(*args, **options)
         self.only_reads, self.may_be_empty = only_reads, may_be_empty
+        self.sections = sections or {}
         for param in self.params:
             param.type = completion.TYPES.get(param.name or "", param.type)
         has_times = shows_times or any(isinstance(param.type, param_types.Time) for param in self.params)
@@ -154,6 +157,16 @@ class Command(repetitions.Checked):
             self._reject_blanks(ctx, args)
         ctx.meta[AFTER_DASHES] = args[args.index("--") + 1 :] if "--" in args else []
         return super().parse_args(ctx, args)
+
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        headings = {name: heading for heading, names in self.sections.items() for name in names}
+        rows: dict[str, list[tuple[str, str]]] = {heading: [] for heading in ("Options", *self.sections)}
+        for param in self.get_params(ctx):
+            if isinstance(param, click.Option) and (row := param.get_help_record(ctx)):
+                rows[headings.get(param.name or "", "Options")].append(row)
+        for heading, section in rows.items():
+            with formatter.section(heading):
+                formatter.write_dl(section)
 
     def _reject_blanks(self, ctx: click.Context, args: list[str]) -> None:
         """Check the values as they were typed, so that neither defaults nor conversions hide a blank one."""

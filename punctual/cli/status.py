@@ -8,7 +8,7 @@ from zoneinfo import ZoneInfo
 
 import click
 
-from punctual.cli import output, param_types, task_options, times
+from punctual.cli import output, param_types, schedule_options, times
 from punctual.cli.console import Command, Console, limited, pass_console
 from punctual.cli.terminal.cells import Cell, Column
 from punctual.types import Json
@@ -75,11 +75,11 @@ QUEUES: dict[str, output.Column] = {
 @click.argument("schedule")
 @click.option("--timezone", metavar="ZONE", help="Time zone of a cron expression.")
 @click.option("--count", type=click.IntRange(1, 100), default=5, show_default=True, help="Number of slots.")
-@task_options.schedule_options
+@schedule_options.add_for_rules
 @pass_console
 def preview(console: Console, /, schedule: str, timezone: str | None, count: int, **options: Any) -> None:
     """Describe SCHEDULE and list its next slots. It is a cron expression or the JSON of any schedule."""
-    fields = task_options.text(schedule, timezone) | task_options.further_fields(options)
+    fields = schedule_options.text(schedule, timezone) | schedule_options.parts(options)
     response = console.api.post("/schedules/preview", {"schedule": fields, "count": count})
     if console.as_json:
         console.json(response)

@@ -1,18 +1,17 @@
-"""Build the JSON of a task from the options of `tasks create` and `tasks change`."""
+"""The options of `tasks create` and `tasks change`, and the JSON that they stand for."""
 
 from collections.abc import Callable, Mapping
 from typing import Any, TypeVar
 
 import click
 
-from punctual.cli import param_types, times
+from punctual.cli import param_types, schedule_options
 from punctual.cli.console import AFTER_DASHES
+from punctual.cli.field_help import FIELD_HELP
 from punctual.types import Json
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
-KINDS = ("cron", "every", "at", "rrule", "now", "after")
-KINDS_WITH_TIMEZONE = ("cron", "rrule")
 UNCHANGED_OPTIONS = (
     "name",
     "description",
@@ -33,17 +32,84 @@ UNCHANGED_OPTIONS = (
     "ends_at",
 )
 
+HELP_SECTIONS = {
+    "Schedule": (*schedule_options.KINDS, *schedule_options.PARTS),
+    "Less common options": (
+        *("args", "queue", "priority", "limit", "expires", "max_runs", "starts_at", "ends_at"),
+        *("message_headers", "message_priority", "sent_by", "file", "fields", "replace", "if_version"),
+    ),
+}
+
+ATTEMPTS_HELP = "Attempts of a run, including the first. 3 retries a failed run twice. New tasks have `1`."
+
+
+def _field_option(field: str, *, advice: str = "", **attributes: Any) -> Callable[[Function], Function]:
+    """Return the option for a field of a task, with the description from the field's schema."""
+    text = f"{FIELD_HELP[field]} {advice}".strip()
+    return click.option(f"--{field.replace('_', '-')}", help=text, **attributes)
+
+
+def add_all(function: Function) -> Function:
+    """Add the options that `create` and `change` share."""
+    for option in reversed(
+        (
+            _field_option("target"),
+            _field_option("kwargs", type=param_types.OBJECT, metavar="JSON"),
+            _field_option("description"),
+            click.option("--attempts", type=click.IntRange(min=1), metavar="N", help=ATTEMPTS_HELP),
+            _field_option("timeout", type=param_types.DURATION, metavar="DURATION"),
+            _field_option("overlap", type=click.Choice(["skip", "allow", "queue", "cancel"])),
+            schedule_options.add_all,
+            _field_option("args", type=param_types.ARRAY, metavar="JSON"),
+            _field_option("queue"),
+            _field_option("priority", type=click.IntRange(0, 9)),
+            _field_option("limit", metavar="NAME"),
+            _field_option(
+                "expires", type=param_types.DURATION, metavar="DURATION", advice="To remove it: --set expires=null."
+            ),
+            _field_option("max_runs", type=click.IntRange(min=1)),
+            _field_option("starts_at", type=param_types.FUTURE_TIME, metavar="TIME"),
+            _field_option("ends_at", type=param_types.FUTURE_TIME, metavar="TIME"),
+            _field_option("message_headers", type=param_types.OBJECT, metavar="JSON"),
+            _field_option("message_priority", type=click.IntRange(0, 255), metavar="N"),
+            _field_option("sent_by", type=click.Choice(["punctual", "app"])),
+            click.option(
+                "--set",
+                "fields",
+                type=param_types.FIELD,
+                multiple=True,
+                metavar="FIELD=JSON",
+                help="""Set any other field: 'catchup={"policy": "all"}'.""",
+            ),
+        )
+    ):
+        function = option(function)
+    return function
+
 
 def task(options: Json) -> Json:
-    """Return the fields of a task from the file and the options. Options override the file."""
-    fields = param_types.read_object(options["file"]) if options["file"] else {}
+    """Return the fields of a new task."""
+    return _fields(options, schedule_options.new(options))
+
+
+def _fields(options: Json, schedule: Json | None) -> Json:
+    """Return the fields from the file and the options. Options override the file, and --set overrides both."""
+    file_fields = param_types.read_object(options["file"]) if options["file"] else {}
     option_fields = {name: options[name] for name in UNCHANGED_OPTIONS if options[name] is not None}
-    if options.get("labels"):
+    if options["labels"]:
         option_fields["labels"] = dict(options["labels"])
-    schedule_ = schedule(options)
-    if schedule_:
-        option_fields["schedule"] = schedule_
-    return fields | option_fields | dict(options["fields"])
+    if schedule:
+        option_fields["schedule"] = schedule
+    set_fields = dict(options["fields"])
+    for name in sorted(option_fields.keys() & set_fields.keys()):
+        click.echo(f"warning: --set {name} replaces the value of another option.", err=True)
+    fields = file_fields | option_fields | set_fields
+    if options["attempts"]:
+        retry = fields.get("retry") or {}
+        if not isinstance(retry, dict) or ("retry" in set_fields and "max_attempts" in retry):
+            raise click.UsageError("--attempts sets `max_attempts`. `retry` must be a JSON object without it.")
+        fields["retry"] = retry | {"max_attempts": options["attempts"]}
+    return fields
 
 
 def with_call(fields: Json, options: Json) -> Json:
@@ -70,7 +136,7 @@ def _with_argument(fields: Json, source: str, target: str, name: str, value: Any
     return fields | {"target": target, "kwargs": kwargs | {name: value}}
 
 
-def with_new_url(present: Mapping[str, Any], changes: Json, url: str) -> Json:
+def _with_new_url(present: Mapping[str, Any], changes: Json, url: str) -> Json:
     """Add the URL to the changes of a task, with the other arguments that it has or gets."""
     if changes.get("target", present["target"]) != "http.request":
         raise click.UsageError("--url needs a task with the target http.request. Add --target and --kwargs.")
@@ -80,91 +146,31 @@ def with_new_url(present: Mapping[str, Any], changes: Json, url: str) -> Json:
     return changes | {"kwargs": {**changes.get("kwargs", present["kwargs"]), "url": url}}
 
 
-def change(options: Json) -> Json:
-    """Return the changed fields. Raise UsageError if there are none."""
-    changes = task(options)
-    if not changes and not options["url"]:
+def needs_present(options: Json) -> bool:
+    """Return whether a change builds on the present definition of the task."""
+    changes_part = options["url"] or options["labels"] or options["removed_labels"]
+    return bool(changes_part) or schedule_options.needs_present(options)
+
+
+def change(options: Json, present: Mapping[str, Any] | None) -> Json:
+    """Return the changed fields. `present` is the task, if the options need it. Raise UsageError if nothing changes."""
+    if present and schedule_options.needs_present(options):
+        changes = _fields(options, schedule_options.changed(options, present["schedule"]))
+    else:
+        changes = _fields(options, schedule_options.new(options))
+    if present and (options["labels"] or options["removed_labels"]):
+        if changes.get("labels", {}) != dict(options["labels"]):
+            raise click.UsageError("--set or --file replaces all labels. Leave out --label and --remove-label.")
+        changes["labels"] = _changed_labels(options, present["labels"])
+    if present and options["url"]:
+        changes = _with_new_url(present, changes, options["url"])
+    if not changes:
         raise click.UsageError("Nothing to change. Use an option such as --cron EXPRESSION, or --file.")
     return changes
 
 
-def schedule(options: Json) -> Json | None:
-    """Return the schedule from the options, or None if there is none."""
-    kinds = [kind for kind in KINDS if options[kind]]
-    if len(kinds) > 1:
-        raise click.UsageError(f"--{kinds[0]} and --{kinds[1]} cannot be combined.")
-    kind = kinds[0] if kinds else None
-    has_local_time = any(isinstance(value, times.FromLocal) for value in options.values())
-    if options["timezone"] and kind not in KINDS_WITH_TIMEZONE and not has_local_time:
-        raise click.UsageError("--timezone requires --cron or --rrule, or a time without an offset.")
-    if options["starts"] and kind != "rrule":
-        raise click.UsageError("--starts requires --rrule.")
-    if kind not in KINDS_WITH_TIMEZONE and (options["calendar"] or options["on_closed"]):
-        raise click.UsageError("--calendar and --on-closed require --cron or --rrule.")
-    if options["also"] and kind != "cron":
-        raise click.UsageError("--also requires --cron.")
-    if options["on"] and kind != "after":
-        raise click.UsageError("--on requires --after.")
-    return _SCHEDULES[kind](options) | further_fields(options) if kind else None
-
-
-def schedule_options(function: Function) -> Function:
-    """Add the options that `further_fields` reads."""
-    also_help = "A further cron expression. Can be repeated. `none` removes them."
-    calendar_help = "Run only on the working days of this calendar. `none` removes it."
-    on_closed_help = "Leave out a slot on a closed day, or move it to a working day. Default: skip."
-    function = click.option("--on-closed", type=click.Choice(["skip", "next", "previous"]), help=on_closed_help)(
-        function
-    )
-    function = click.option("--calendar", metavar="NAME", help=calendar_help)(function)
-    return click.option("--also", metavar="EXPRESSION", multiple=True, help=also_help)(function)
-
-
-def further_fields(options: Json) -> Json:
-    """Return the given ones of a schedule's fields `also`, `calendar` and `on_closed`."""
-    fields = {name: options[name] for name in ("also", "calendar", "on_closed") if options[name]}
-    return {name: None if value in ("none", ("none",)) else value for name, value in fields.items()}
-
-
-def text(text_: str, timezone: str | None) -> Json:
-    """Parse a schedule: JSON of any type, or a cron expression."""
-    if text_.lstrip().startswith("{"):
-        if timezone:
-            raise click.UsageError("--timezone requires a cron expression. JSON contains its own time zone.")
-        schedule_: Json = param_types.OBJECT.convert(text_, None, None)
-        return schedule_
-    return _cron({"cron": text_, "timezone": timezone})
-
-
-def _cron(options: Json) -> Json:
-    return {"type": "cron", "expression": options["cron"]} | _zone(options)
-
-
-def _once(options: Json) -> Json:
-    """Build a one-time schedule. A duration is sent as such, because this machine's clock may be wrong."""
-    if param_types.is_duration(options["at"]):
-        return {"type": "once", "in": param_types.DURATION.convert(options["at"], None, None)}
-    return {"type": "once", "at": options["at"]}
-
-
-def _rrule(options: Json) -> Json:
-    starts = {"starts": options["starts"]} if options["starts"] else {}
-    return {"type": "rrule", "rule": options["rrule"]} | starts | _zone(options)
-
-
-def _after(options: Json) -> Json:
-    return {"type": "after", "task": options["after"]} | ({"on": options["on"]} if options["on"] else {})
-
-
-def _zone(options: Json) -> Json:
-    return {"timezone": options["timezone"]} if options["timezone"] else {}
-
-
-_SCHEDULES: dict[str, Callable[[Json], Json]] = {
-    "cron": _cron,
-    "every": lambda options: {"type": "interval", "every": options["every"]},
-    "at": _once,
-    "rrule": _rrule,
-    "after": _after,
-    "now": lambda _: {"type": "now"},
-}
+def _changed_labels(options: Json, present: Json) -> Json:
+    if unknown := set(options["removed_labels"]) - present.keys():
+        raise click.UsageError(f"--remove-label: The task has no label with the key {min(unknown)!r}.")
+    kept = {key: value for key, value in present.items() if key not in options["removed_labels"]}
+    return kept | dict(options["labels"])

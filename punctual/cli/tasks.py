@@ -1,21 +1,18 @@
 """`punctual tasks`: create, list, show, change, pause, resume, run and delete tasks."""
 
 import math
-from collections.abc import Callable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
 from punctual import blanks
-from punctual.cli import filters, forecast, output, param_types, runs, task_options, times, versions
+from punctual.cli import filters, forecast, output, param_types, runs, schedule_options, task_options, versions
 from punctual.cli.connection import SHORT_ID
 from punctual.cli.console import Console, Group, limited, pass_console
 from punctual.cli.field_help import FIELD_HELP
 from punctual.cli.terminal import run_views, task_views
 from punctual.types import Json, Task
-
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 COUNT_LIMIT = 1000
 """If a list is cut off, count up to this many tasks."""
@@ -39,74 +36,7 @@ COLUMNS: dict[str, output.Column] = {
     "next run": _next_run,
 }
 
-TIMEZONE_HELP = (
-    "Time zone of --cron and --rrule, by default UTC, and of times without an offset, by default that of this machine."
-)
 DRY_RUN_HELP = "Show the effect on the forecast without saving the task."
-
-
-def _field_option(field: str, *, advice: str = "", **attributes: Any) -> Callable[[Function], Function]:
-    """Return the option for a field of a task, with the description from the field's schema."""
-    text = f"{FIELD_HELP[field]} {advice}".strip()
-    return click.option(f"--{field.replace('_', '-')}", help=text, **attributes)
-
-
-def field_options(function: Function) -> Function:
-    """Add the options that define a task."""
-    for option in reversed(
-        (
-            _field_option("name"),
-            _field_option("description"),
-            _field_option("target"),
-            _field_option("args", type=param_types.ARRAY, metavar="JSON"),
-            _field_option("kwargs", type=param_types.OBJECT, metavar="JSON"),
-            _field_option("queue"),
-            _field_option("priority", type=click.IntRange(0, 9)),
-            _field_option("limit", metavar="NAME"),
-            _field_option("timeout", type=param_types.DURATION, metavar="DURATION"),
-            _field_option(
-                "expires", type=param_types.DURATION, metavar="DURATION", advice="To remove it: --set expires=null."
-            ),
-            _field_option("message_headers", type=param_types.OBJECT, metavar="JSON"),
-            _field_option("message_priority", type=click.IntRange(0, 255), metavar="N"),
-            _field_option("sent_by", type=click.Choice(["punctual", "app"])),
-            _field_option("overlap", type=click.Choice(["skip", "allow", "queue", "cancel"])),
-            _field_option("max_runs", type=click.IntRange(min=1)),
-            _field_option("starts_at", type=param_types.FUTURE_TIME, metavar="TIME"),
-            _field_option("ends_at", type=param_types.FUTURE_TIME, metavar="TIME"),
-            click.option("--cron", metavar="EXPRESSION", help="Run whenever this cron expression matches."),
-            click.option(
-                "--every", type=param_types.DURATION, metavar="DURATION", help="Run at this interval: 90s, 5m, 2h, 1d."
-            ),
-            click.option(
-                "--at",
-                type=param_types.RUN_TIME,
-                metavar="TIME",
-                help='Run once, at a time such as "tomorrow 07:00", or after a duration such as 30m.',
-            ),
-            click.option("--rrule", metavar="RULE", help="Run by this recurrence rule (RFC 5545)."),
-            click.option("--now", is_flag=True, help="Run once, immediately."),
-            click.option("--after", metavar="TASK", help="Run whenever a run of this task has ended."),
-            click.option(
-                "--on",
-                type=click.Choice(["succeeded", "failed", "ended"]),
-                help="How the run of --after must end. Default: succeeded.",
-            ),
-            click.option("--starts", type=param_types.TIME, metavar="TIME", help="First possible slot of an --rrule."),
-            click.option("--timezone", metavar="ZONE", is_eager=True, callback=times.note_zone, help=TIMEZONE_HELP),
-            task_options.schedule_options,
-            click.option(
-                "--set",
-                "fields",
-                type=param_types.FIELD,
-                multiple=True,
-                metavar="FIELD=JSON",
-                help="""Set any other field: 'retry={"max_attempts": 3}'.""",
-            ),
-        )
-    ):
-        function = option(function)
-    return function
 
 
 @click.group(cls=Group)
@@ -114,7 +44,7 @@ def tasks() -> None:
     """Create and manage tasks."""
 
 
-@tasks.command("list", only_reads=True, shows_times=True)
+@tasks.command("list", only_reads=True, shows_times=True, sections={"Less common options": ["q"]})
 @filters.list_filters
 @click.option("--search", metavar="WORDS", help="Words of the name, description, labels, target, URL or program.")
 @click.option("--health", type=click.Choice(HEALTH), help="Only tasks with this health.")
@@ -138,13 +68,14 @@ def show(console: Console, /, task: str) -> None:
     console.one(console.api.get_task(task), lambda found: task_views.show(console.api.with_next_slot(found)))
 
 
-@tasks.command(may_be_empty=["description"])
-@click.option("--file", metavar="FILE", help="A JSON object with the fields of the task. Use - for standard input.")
+@tasks.command(may_be_empty=["description"], sections=task_options.HELP_SECTIONS)
+@click.option("--name", help=FIELD_HELP["name"])
+@click.option("--url", metavar="URL", help="Call this URL. --kwargs can add `method`, `headers` and a body.")
 @click.option(
     "--label", "labels", type=param_types.LABEL, multiple=True, metavar="KEY:VALUE", help=FIELD_HELP["labels"]
 )
-@click.option("--url", metavar="URL", help="Call this URL. --kwargs can add `method`, `headers` and a body.")
-@field_options
+@task_options.add_all
+@click.option("--file", metavar="FILE", help="A JSON object with the fields of the task. Use - for standard input.")
 @click.option("--replace", is_flag=True, help="If a task with this name exists, replace its definition.")
 @click.option("--dry-run", is_flag=True, help=DRY_RUN_HELP)
 @click.argument("command", nargs=-1, metavar="[-- COMMAND...]")
@@ -185,28 +116,39 @@ def _with_predecessor(console: Console, fields: Json) -> Json:
     return fields
 
 
-@tasks.command(may_be_empty=["description"])
+@tasks.command(may_be_empty=["description"], sections=task_options.HELP_SECTIONS)
 @click.argument("task")
-@click.option("--file", metavar="FILE", help="A JSON object with the fields to change. Use - for standard input.")
+@click.option("--name", help="A new name, which no other active or paused task has.")
 @click.option("--url", metavar="URL", help="Call this URL instead. The method, headers and body stay.")
-@field_options
+@click.option(
+    "--label",
+    "labels",
+    type=param_types.LABEL,
+    multiple=True,
+    metavar="KEY:VALUE",
+    help="Add this label, or change its value. The other labels stay.",
+)
+@click.option("--remove-label", "removed_labels", multiple=True, metavar="KEY", help="Remove the label with this key.")
+@task_options.add_all
+@click.option("--file", metavar="FILE", help="A JSON object with the fields to change. Use - for standard input.")
 @click.option("--if-version", type=click.IntRange(min=1), metavar="N", help="Fail if the task has another version.")
 @click.option("--dry-run", is_flag=True, help=DRY_RUN_HELP)
 @pass_console
 def change(console: Console, /, task: str, if_version: int | None, *, dry_run: bool, **options: Any) -> None:
-    """Change fields of a task. Other fields stay as they are."""
-    fields = _with_predecessor(console, task_options.change(options))
-    if options["url"]:
-        present = console.api.get_task(task)
-        fields = task_options.with_new_url(present, fields, options["url"])
-        task, if_version = present["id"], if_version or present["version"]  # somebody may change a header meanwhile
+    """Change fields of a task. Other fields stay as they are, and so do the other parts of its schedule."""
+    present = console.api.get_task(task) if task_options.needs_present(options) else None
+    fields = _with_predecessor(console, task_options.change(options, present))
+    if present:  # somebody may change a header, a label or the schedule meanwhile
+        task, if_version = present["id"], if_version or present["version"]
+        if replaced := schedule_options.replaced_expressions(options, present["schedule"]):
+            console.say(f"warning: --also replaces {'; '.join(replaced)}. To keep an expression, give it again.")
     if dry_run:
         path = f"/tasks/{console.api.task_id(task)}"
         forecast.effect(console, console.api.patch(path, fields, version=if_version, query={"dry_run": 1}))
-    else:
-        console.saved(
-            console.api.change_task(task, fields, version=if_version), console.changed_task("Changed task", fields)
-        )
+        return
+    changed = console.api.change_task(task, fields, version=if_version)
+    console.saved(changed, console.changed_task("Changed task", fields))
+    _note_utc(console, changed, options)
 
 
 @tasks.command(may_be_empty=["note"])

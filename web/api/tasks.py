@@ -164,8 +164,11 @@ def _change(
     if options["dry_run"]:
         return _dry_run(partial(dry_run.change, task_id=task_id, fields=fields, version=query["version"]))
     with auth.transaction() as session:
+        earlier = lifecycle.lock(session, task_id).schedule if "schedule" in fields else None
         task = lifecycle.change(session, db.now(session), task_id, fields, version=query["version"])
         [saved] = near_misses.of_tasks(session, [task])
+        if earlier:
+            saved.warnings.extend(near_misses.dropped_parts(earlier, fields["schedule"], task.schedule))
     return saved, tag(task)
 
 

@@ -169,3 +169,24 @@ def test_ids_that_begin_alike_are_shown_long_enough_to_differ(terminal, create):
     shown = {line.split()[0] for line in terminal("runs", "list").splitlines()[1:]}
     assert shown == {"01935f3a-1", "01935f3a-2"}
     assert " of b " in terminal("runs", "show", "01935f3a-2")
+
+
+def test_a_schedule_in_utc_gets_a_note_only_on_a_terminal_in_another_zone(terminal, punctual, monkeypatch):
+    words = ("tasks", "create", "--target", "debug.echo", "--cron", "0 3 * * *")
+    note = "The schedule uses UTC. For this machine's time, add --timezone Europe/London."
+    monkeypatch.setenv("TZ", "Europe/London")  # it equals UTC only in winter
+    assert note in terminal(*words)
+    assert note in terminal("preview", "0 3 * * *")
+    assert "note" not in terminal(*words, "--timezone", "UTC")
+    assert punctual(*words).stderr == ""
+    monkeypatch.setenv("TZ", "Atlantic/Reykjavik")
+    assert "note" not in terminal(*words)
+
+
+def test_a_new_key_is_described_with_the_address_to_sign_in(terminal, punctual, url):
+    text = terminal("keys", "create", "--name", "support", "--role", "viewer", "--label", "team:billing")
+    *lines, key = [" ".join(line.split()) for line in text.splitlines()]
+    assert lines[0].startswith("✓ Created key support ")
+    assert lines[1:4] == ["Role viewer", "Only labels team:billing", "Expires never"]
+    assert lines[4] == f"Sign in at {url.removesuffix('/api/v1')}/sign-in"
+    punctual("tasks", "list", PUNCTUAL_KEY=key)

@@ -1,0 +1,174 @@
+"""The options of a schedule, and the JSON that they stand for."""
+
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+import click
+
+from punctual.cli import param_types, times
+from punctual.types import Json
+
+Function = TypeVar("Function", bound=Callable[..., Any])
+
+KINDS = ("cron", "every", "at", "rrule", "now", "after")
+RULES = ("cron", "rrule")
+"""The kinds with a time zone and a calendar."""
+
+PARTS = {
+    "timezone": RULES,
+    "also": ("cron",),
+    "calendar": RULES,
+    "on_closed": RULES,
+    "starts": ("rrule",),
+    "on": ("after",),
+}
+"""The options for one field of a schedule, and the kinds that have it. Each of these kinds is also a `type`."""
+
+REMOVABLE = ("also", "calendar")
+"""The parts that the value `none` removes."""
+
+CALENDAR_PARTS = ("calendar", "on_closed")
+
+TIMEZONE_HELP = (
+    "Time zone of --cron and --rrule, by default UTC, and of times without an offset, by default that of this machine."
+)
+
+
+def add_all(function: Function) -> Function:
+    """Add the options for all kinds and parts."""
+    for option in reversed(
+        (
+            click.option("--cron", metavar="EXPRESSION", help="Run whenever this cron expression matches."),
+            click.option(
+                "--every", type=param_types.DURATION, metavar="DURATION", help="Run at this interval: 90s, 5m, 2h, 1d."
+            ),
+            click.option(
+                "--at",
+                type=param_types.RUN_TIME,
+                metavar="TIME",
+                help='Run once, at a time such as "tomorrow 07:00", or after a duration such as 30m.',
+            ),
+            click.option("--now", is_flag=True, help="Run once, immediately."),
+            click.option("--after", metavar="TASK", help="Run whenever a run of this task has ended."),
+            click.option(
+                "--on",
+                type=click.Choice(["succeeded", "failed", "ended"]),
+                help="How the run of --after must end. Default: succeeded.",
+            ),
+            click.option("--rrule", metavar="RULE", help="Run by this recurrence rule (RFC 5545)."),
+            click.option("--starts", type=param_types.TIME, metavar="TIME", help="First possible slot of an --rrule."),
+            click.option("--timezone", metavar="ZONE", is_eager=True, callback=times.note_zone, help=TIMEZONE_HELP),
+            add_for_rules,
+        )
+    ):
+        function = option(function)
+    return function
+
+
+def add_for_rules(function: Function) -> Function:
+    """Add the options for further expressions and for a calendar."""
+    for option in reversed(
+        (
+            click.option(
+                "--also",
+                metavar="EXPRESSION",
+                multiple=True,
+                help="A further cron expression. Can be repeated. `none` removes them.",
+            ),
+            click.option(
+                "--calendar", metavar="NAME", help="Run only on the working days of this calendar. `none` removes it."
+            ),
+            click.option(
+                "--on-closed",
+                type=click.Choice(["skip", "next", "previous"]),
+                help="Leave out a slot on a closed day, or move it to a working day. Default: skip.",
+            ),
+        )
+    ):
+        function = option(function)
+    return function
+
+
+def new(options: Json) -> Json | None:
+    """Return the schedule from the options, or None if there is none."""
+    kind = _kind(options)
+    _check_parts(options, kind)
+    return _SCHEDULES[kind](options) | parts(options) if kind else None
+
+
+def needs_present(options: Json) -> bool:
+    """Return whether the options mean something only together with the present schedule."""
+    kind = _kind(options)
+    return kind in RULES or (kind is None and bool(parts(options)))
+
+
+def changed(options: Json, present: Json) -> Json:
+    """Return the change to a schedule. The server keeps the omitted parts, but only if the type stays."""
+    schedule = new(options) if _kind(options) else None
+    if schedule is None:
+        _check_parts(options, present["type"], f" This task's schedule has the type {present['type']}.")
+        return {"type": present["type"]} | parts(options)
+    if schedule["type"] == present["type"]:
+        return schedule
+    kept = {name: value for name, value in present.items() if schedule["type"] in PARTS.get(name, ())}
+    if schedule.get("calendar", "") is None:
+        kept = {name: value for name, value in kept.items() if name not in CALENDAR_PARTS}
+    return kept | schedule
+
+
+def replaced_expressions(options: Json, present: Json) -> list[str]:
+    """Return the further expressions that --also replaces, although a user may expect it to add to them."""
+    given = parts(options).get("also")
+    return [expression for expression in present.get("also", ()) if given and expression not in given]
+
+
+def parts(options: Json) -> Json:
+    """Return the fields of a schedule that have their own options."""
+    given = {name: options[name] for name in PARTS if options.get(name)}
+    has_local_time = any(isinstance(options[name], times.FromLocal) for name in options.keys() - {"starts"})
+    if has_local_time and _kind(options) not in RULES:
+        given.pop("timezone", None)  # it is the zone of that time
+    return given | {name: None for name in REMOVABLE if given.get(name) in ("none", ("none",))}
+
+
+def _kind(options: Json) -> str | None:
+    kinds = [kind for kind in KINDS if options.get(kind)]
+    if len(kinds) > 1:
+        raise click.UsageError(f"--{kinds[0]} and --{kinds[1]} cannot be combined.")
+    return kinds[0] if kinds else None
+
+
+def _check_parts(options: Json, kind: str | None, context: str = "") -> None:
+    for name in parts(options):
+        if kind not in PARTS[name]:
+            required = " or ".join(f"--{each}" for each in PARTS[name])
+            if name == "timezone":
+                required += ", or a time without an offset"
+            raise click.UsageError(f"--{name.replace('_', '-')} requires {required}.{context}")
+
+
+def text(text_: str, timezone: str | None) -> Json:
+    """Parse a schedule: JSON of any type, or a cron expression."""
+    if text_.lstrip().startswith("{"):
+        if timezone:
+            raise click.UsageError("--timezone requires a cron expression. JSON contains its own time zone.")
+        schedule_: Json = param_types.OBJECT.convert(text_, None, None)
+        return schedule_
+    return {"type": "cron", "expression": text_} | parts({"timezone": timezone})
+
+
+def _once(options: Json) -> Json:
+    """Build a one-time schedule. A duration is sent as such, because this machine's clock may be wrong."""
+    if param_types.is_duration(options["at"]):
+        return {"type": "once", "in": param_types.DURATION.convert(options["at"], None, None)}
+    return {"type": "once", "at": options["at"]}
+
+
+_SCHEDULES: dict[str, Callable[[Json], Json]] = {
+    "cron": lambda options: {"type": "cron", "expression": options["cron"]},
+    "every": lambda options: {"type": "interval", "every": options["every"]},
+    "at": _once,
+    "rrule": lambda options: {"type": "rrule", "rule": options["rrule"]},
+    "after": lambda options: {"type": "after", "task": options["after"]},
+    "now": lambda _: {"type": "now"},
+}
