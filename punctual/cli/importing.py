@@ -9,7 +9,7 @@ from punctual._http import segment
 from punctual.cli import export, param_types, times
 from punctual.cli.console import Command, Console, pass_console
 from punctual.cli.errors import CliError
-from punctual.cli.importers import conversion, crontab, earlier_imports, inactive_entries, upload
+from punctual.cli.importers import conversion, crontab, earlier_imports, inactive_entries, slips, upload
 from punctual.cli.importers.conversion import Conversion, Draft
 from punctual.types import Json
 
@@ -205,7 +205,7 @@ def _read(source: str, format_: str, options: Json) -> Conversion:
         case "crontab":
             return _crontab(source, options)
         case "json":
-            return conversion.from_json(source, param_types.read_text(source))
+            return _json(source)
     try:  # only here, because importing Celery takes half a second
         from punctual.cli.importers import celery_app, django_celery_beat, django_fixtures  # noqa: PLC0415
     except ModuleNotFoundError:
@@ -215,6 +215,20 @@ def _read(source: str, format_: str, options: Json) -> Conversion:
             django_fixtures.read(source), now=datetime.now(UTC), timezone=options["timezone"]
         )
     return celery_app.convert(source, options["sent_by"])
+
+
+def _json(source: str) -> Conversion:
+    text = param_types.read_text(source)
+    try:
+        conversion_ = conversion.from_json(source, text)
+    except CliError:
+        slips.reject_other_format(source, text, expected=slips.JSON_LINES)
+        raise
+    if conversion_.problems and not conversion_.drafts:
+        slips.reject_other_format(source, text, expected=slips.JSON_LINES)
+        if not any(line.lstrip().startswith(("{", "[")) for line in text.split("\n")):
+            raise CliError(f"{source} is not JSON. Name its format with --from: {', '.join(FORMATS[1:])}.")
+    return conversion_
 
 
 def _redbeat(source: str, options: Json) -> Conversion:
@@ -231,6 +245,8 @@ def _crontab(source: str, options: Json) -> Conversion:
     zone = options["timezone"] or local_zone()
     text = param_types.read_text(source, has_comments=True)
     conversion_ = crontab.convert(text, path=source, timezone=zone, system=options["system"])
+    if conversion_.problems and not conversion_.drafts:
+        slips.reject_other_format(source, text, expected=slips.CRONTAB)
     if not options["timezone"]:
         conversion_.note(source, f"interpreting its times as {zone}; use --timezone to change this")
     return conversion_

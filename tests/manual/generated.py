@@ -2,12 +2,13 @@
 
 from functools import partial
 
-from manual import client, commands, fields, metrics, settings
+from manual import client, commands, field_types, fields, metrics, settings
 from manual.markdown import ROOT
 from manual.measured import bursts, pages
 
 FILES = {
     ROOT / "punctual/cli/field_help.py": fields.help_module,  # first, because the commands import it
+    ROOT / "punctual/cli/field_types.py": field_types.module,
     ROOT / "docs/reference/tasks.md": fields.tasks_page,
     ROOT / "docs/reference/runs.md": fields.runs_page,
     ROOT / "docs/reference/commands.md": commands.page,

@@ -11,6 +11,7 @@ from zoneinfo import available_timezones
 
 from punctual.cli import param_types
 from punctual.cli.errors import CliError
+from punctual.cli.importers import slips
 from punctual.types import Json
 
 MAX_NAME = 200
@@ -186,6 +187,8 @@ def definitions(path: str, lines: Iterable[str]) -> Conversion:
 def _add_definition(conversion: Conversion, place: str, fields: Any) -> None:
     if not isinstance(fields, dict):
         conversion.add_problem(place, "not a JSON object")
+    elif problem := slips.of_kind(fields, (*slips.KINDS, "omitted")):
+        conversion.add_problem(place, problem)
     elif not isinstance(fields.get("name"), str) or not fields["name"]:
         conversion.add_problem(place, "it has no name, which imports need to find a task again")
     elif not isinstance(fields.get("labels") or {}, dict):

@@ -14,16 +14,17 @@ from typing import Any
 
 import yaml
 
-from punctual.cli import param_types
+from punctual.cli import field_types, param_types
 from punctual.cli.errors import CliError
-from punctual.cli.importers import yaml_limits
+from punctual.cli.importers import slips, yaml_limits
 from punctual.cli.importers.conversion import Conversion
 from punctual.types import Json
+
+Keys = tuple[str, ...]
 
 SUFFIXES = {".yaml", ".yml"}
 
 ARGUMENT_FIELDS = {"args", "kwargs"}
-TEXT_FIELDS = {"name", "description", "target", "queue", "limit", "labels", "holidays"}
 
 _TAG = "tag:yaml.org,2002:"
 _AMBIGUOUS = re.compile(r"yes|no|on|off|-?0[\d_]+|\+\d+", re.IGNORECASE)
@@ -66,21 +67,24 @@ def _paths(folder: Path) -> Iterator[Path]:
 
 
 def add_tasks(conversion: Conversion, path: str, text: str) -> None:
-    """Add the tasks of a text. Each document is a task or calendar, or a list of them. May raise CliError."""
-    for number, task in enumerate(entries(conversion, path, text), 1):
+    """Add the entries of a text. Each document is an entry, or a list of them. May raise CliError."""
+    try:
+        found = entries(conversion, path, text)
+    except CliError:
+        slips.reject_other_format(path, text, expected=slips.YAML)
+        raise
+    problems = [slips.of_entry(entry) for entry in found]
+    if found and all(problems):
+        slips.reject_other_format(path, text, expected=slips.YAML)
+    space = _odd_space(text, slice(None)) if any(problems) else None
+    for number, (entry, problem) in enumerate(zip(found, problems, strict=True), 1):
         place = f"{path}, task {number}"
-        if (
-            isinstance(task, dict)
-            and isinstance(task.get("name"), str)
-            and ("target" in task or task.get("kind") == "calendar")
-        ):
-            conversion.add(place, task)
-        elif space := _odd_space(text, slice(None)):
-            conversion.add_problem(
-                place, f"it must be an object with name, target and schedule. Line {space[0]}: {space[1]}"
-            )
+        if problem is None:
+            conversion.add(place, entry)
+        elif space:
+            conversion.add_problem(place, f"{problem}. Line {space[0]}: {space[1]}")
         else:
-            conversion.add_problem(place, "it must be an object with name, target and schedule")
+            conversion.add_problem(place, problem)
 
 
 def entries(conversion: Conversion, path: str, text: str) -> list[Any]:
@@ -116,6 +120,14 @@ def _explain(exc: yaml.MarkedYAMLError, path: str, text: str) -> str:
     return f"{path}:{line}: cannot be read: {exc.problem}{advice}"
 
 
+def _is_argument(keys: Keys) -> bool:
+    return bool(keys) and keys[0] in ARGUMENT_FIELDS
+
+
+def _is_text(keys: Keys) -> bool:
+    return any(".".join(keys[:length]) in field_types.TEXTS for length in (1, 2))
+
+
 class _Loader(yaml.SafeLoader):
     """Turn the nodes of one file into JSON values."""
 
@@ -126,28 +138,28 @@ class _Loader(yaml.SafeLoader):
 
     def tasks(self) -> Iterator[Any]:
         while self.check_node():
-            document = self._value(self.get_node(), None)
+            document = self._value(self.get_node(), ())
             yield from document if isinstance(document, list) else [document] if document else []
 
-    def _value(self, node: Any, field: str | None) -> Any:
-        """Return the value of a node. `field` is the field of the task that contains it."""
+    def _value(self, node: Any, keys: Keys) -> Any:
+        """Return the value of a node. `keys` lead from the entry to it."""
         match node.id, node.tag.removeprefix(_TAG):
             case "mapping", "map":
-                return self._mapping(node, field)
+                return self._mapping(node, keys)
             case "sequence", "seq":
-                return [self._value(item, field) for item in node.value]
+                return [self._value(item, keys) for item in node.value]
             case "sequence", "omap" | "pairs":
-                return [list(pair) for item in node.value for pair in self._mapping(item, field).items()]
+                return [list(pair) for item in node.value for pair in self._mapping(item, keys).items()]
             case "scalar", "null":
                 return None
             case "scalar", "str" | "timestamp" | "value" | "merge":
                 return self._text(node)
             case "scalar", "bool" | "int" | "float":
-                is_time = field in ARGUMENT_FIELDS and ":" in node.value  # in other fields, 1:30 is a duration
-                return self._text(node) if is_time or field in TEXT_FIELDS else self._number_or_boolean(node, field)
+                is_time = _is_argument(keys) and ":" in node.value  # in other fields, 1:30 is a duration
+                return self._text(node) if is_time or _is_text(keys) else self._number_or_boolean(node, keys)
         raise self._error(node, f"the tag {node.tag} is not supported here. Put quotes around text")
 
-    def _mapping(self, node: yaml.Node, field: str | None) -> Json:
+    def _mapping(self, node: yaml.Node, keys: Keys) -> Json:
         if not isinstance(node, yaml.MappingNode):
             raise self._error(node, "expected keys with values")
         merged: Json = {}
@@ -157,12 +169,12 @@ class _Loader(yaml.SafeLoader):
                 raise self._error(key, 'a key must be text. Put quotes around a placeholder, as in "{{task}}"')
             if key.tag == f"{_TAG}merge":
                 for source in reversed(value.value) if isinstance(value, yaml.SequenceNode) else [value]:
-                    merged |= self._mapping(source, field)
+                    merged |= self._mapping(source, keys)
             elif (name := self._text(key)) in own:
-                advice = "Remove one" if field else "Remove one, or start the next task with a dash"
+                advice = "Remove one" if keys else "Remove one, or start the next task with a dash"
                 raise self._error(key, f"the key {name!r} is given twice. {advice}")
             else:
-                own[name] = self._value(value, field or name)
+                own[name] = self._value(value, (*keys, name))
         return merged | own
 
     def _text(self, node: yaml.ScalarNode) -> str:
@@ -174,13 +186,13 @@ class _Loader(yaml.SafeLoader):
         except UnicodeDecodeError:
             raise self._error(node, "the text contains half of a surrogate pair") from None
 
-    def _number_or_boolean(self, node: yaml.ScalarNode, field: str | None) -> Any:
+    def _number_or_boolean(self, node: yaml.ScalarNode, keys: Keys) -> Any:
         try:
             value = self.construct_object(node)
             as_json = json.dumps(value, allow_nan=False)
         except (ValueError, LookupError):
             raise self._error(node, "JSON has no such value. Put quotes around text") from None
-        if field in ARGUMENT_FIELDS and _AMBIGUOUS.fullmatch(node.value) and node not in self.warned:
+        if _is_argument(keys) and _AMBIGUOUS.fullmatch(node.value) and node not in self.warned:
             self.warned.add(node)
             self.conversion.note(
                 self._place(node), f'{node.value} is read as {as_json}. If it is text, use quotes: "{node.value}"'
