@@ -16,7 +16,7 @@ from sqlalchemy.orm import Session
 from app import db, errors, models, queries, schedules
 from app.enums import TaskState
 from app.models import Task
-from app.tasks import arguments, chains, columns, imported_states, lifecycle, versions
+from app.tasks import adoption, arguments, chains, columns, imported_states, lifecycle, versions
 
 Fields = Mapping[str, Any]
 
@@ -202,9 +202,9 @@ def import_tasks(
 ) -> ImportResult:
     """Create missing tasks and update existing ones, either all or none.
 
-    With an owner, the tasks get its label, and a task of the same name with another owner is a Conflict. `prune` also
-    deletes the owner's tasks that are not in `items`. Without an owner, an item that would remove this label is a
-    Conflict. A dry run changes nothing. Raise Invalid or Conflict with the index of the task.
+    With an owner, the tasks get its label, and a task of the same name without that label is a Conflict, unless its
+    item has `adopt`. `prune` also deletes the owner's tasks that are not in `items`. Without an owner, an item that
+    would remove this label is a Conflict. A dry run changes nothing. Raise Invalid or Conflict with the task's index.
     """
     names = [item["name"] for item in items]
     if owner:
@@ -220,7 +220,7 @@ def import_tasks(
     existing = {task.name: task for task in locked if task.name in names}
     undeclared = [task for task in locked if prune and task.name not in names]
     if owner:
-        _check_owner(owner, names, existing)
+        _check_owner(session, owner, items, existing)
     else:
         _check_unowned(items, existing)
     new_items = {index: item for index, item in enumerate(items) if item["name"] not in existing}
@@ -254,13 +254,18 @@ def import_tasks(
     )
 
 
-def _check_owner(owner: str, names: Sequence[str], existing: Mapping[str, Task]) -> None:
-    """Raise Conflict if a task belongs to somebody else."""
-    problems = {
-        index: {"name": [f"This task exists without the label {OWNER}:{owner}. Add the label, or use another name."]}
-        for index, name in enumerate(names)
-        if name in existing and existing[name].labels.get(OWNER) != owner
-    }
+def _check_owner(session: Session, owner: str, items: Sequence[Fields], existing: Mapping[str, Task]) -> None:
+    """Raise Conflict if a task lacks the owner's label, unless its item can adopt it."""
+    foreign = {name: task for name, task in existing.items() if task.labels.get(OWNER) != owner}
+    refusals = adoption.refusals(session, list(foreign.values()), OWNER)
+    problems = {}
+    for index, item in enumerate(items):
+        refusal = refusals.get(item["name"])
+        if item["name"] in foreign and not item.get("adopt"):
+            advice = refusal or "Take it over with `apply --adopt`, add the label, or use another name."
+            problems[index] = {"name": [f"This task exists without the label {OWNER}:{owner}. {advice}"]}
+        elif refusal:
+            problems[index] = {"name": [refusal]}
     if problems:
         raise errors.Conflict(errors={"items": problems})
 
@@ -283,10 +288,21 @@ def _change(session: Session, now: datetime, index: int, item: Fields, task: Tas
     if item.get("state") == TaskState.COMPLETED:  # its definition would make the existing task run again
         return {}
     try:
+        if item.get("adopt") and not task.labels.get(OWNER):
+            return _adopt(session, now, imported_states.definition(item), task)
         keeps_time = OWNER in item["labels"] or task.state == TaskState.COMPLETED
         return _replace(session, now, imported_states.definition(item), task, keeps_time=keeps_time)
     except (errors.Invalid, errors.Conflict) as exc:
         raise type(exc)(exc.message, errors={"items": {index: exc.errors}}) from exc
+
+
+def _adopt(session: Session, now: datetime, item: Fields, task: Task) -> dict[str, dict[str, Any]]:
+    """Replace the definition of a task without an owner. Raise Conflict if a completed task would run again."""
+    was_completed = task.state == TaskState.COMPLETED
+    changes = _replace(session, now, adoption.with_stored_time(item, task), task)
+    if was_completed and task.state != TaskState.COMPLETED:
+        raise errors.Conflict(errors={"schedule": [adoption.REPETITION_ERROR]})
+    return changes
 
 
 def save(session: Session, now: datetime, name: str, item: Fields, *, version: int | None = None) -> tuple[Task, bool]:

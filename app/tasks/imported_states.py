@@ -23,8 +23,8 @@ from punctual.errors import by_field
 
 Fields = Mapping[str, Any]
 
-FIELDS = ("state", "note", "run_count", "resumes_at", "skips", "origin")
-"""Fields of a complete export that are no part of a definition."""
+FIELDS = ("state", "note", "run_count", "resumes_at", "skips", "origin", "adopt")
+"""Fields of an imported task that are no part of a definition."""
 
 ENDED_WARNING = "It has no slot left, so it is imported as completed."
 OVERDUE_WARNING = "Its time has passed, so it runs at once, even if it has run in the old system since the export."

@@ -23,7 +23,7 @@ SECTIONS = {
     "Tasks as files": (
         ("apply", "apply", "Create and update the tasks of code or YAML files."),
         ("import", "importing", "Import tasks from a file, cron or Celery beat."),
-        ("export", "export", "Export tasks as JSON lines."),
+        ("export", "export", "Export tasks as JSON lines or YAML."),
     ),
     "Monitoring": (
         ("incidents", "status", "List failing and late tasks."),

@@ -2,6 +2,7 @@
 
 import importlib.util
 from collections.abc import Iterator
+from dataclasses import dataclass, replace
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -11,8 +12,9 @@ import click
 from punctual import declarations, signatures
 from punctual.cli.console import Command, Console, pass_console
 from punctual.cli.errors import CliError
-from punctual.cli.importers import conversion, python_code, upload, yaml_tasks
-from punctual.cli.importers.conversion import Conversion
+from punctual.cli.importers import conversion, limit_entries, python_code, upload, yaml_tasks
+from punctual.cli.importers.conversion import Conversion, Draft
+from punctual.errors import Rejected
 
 DEFAULT_TIMEOUT = 300
 
@@ -23,44 +25,92 @@ class HasDifferences(CliError):
     exit_code = 3
 
 
+@dataclass
+class _Plan:
+    tasks: list[Draft]
+    calendars: list[Draft]
+    owner: str
+    prune: bool
+
+
 @click.command(cls=Command)
 @click.argument("source", metavar="MODULE|FILE|FOLDER")
 @click.option("--owner", required=True, help="Label of these tasks. Only tasks with this label are changed.")
 @click.option("--prune", is_flag=True, help="Delete tasks of this owner that are no longer declared.")
+@click.option("--adopt", is_flag=True, help="Take over existing tasks of these names that have no owner.")
 @click.option("--check", is_flag=True, help="Change nothing. Exit code 3 if there are differences.")
 @click.option("--dry-run", is_flag=True, help="Show the changes without making them.")
 @pass_console
-def apply(console: Console, /, source: str, owner: str, *, prune: bool, check: bool, dry_run: bool) -> None:
+def apply(console: Console, /, source: str, owner: str, *, prune: bool, adopt: bool, **modes: bool) -> None:
     """Create and update the tasks that `@punctual.schedule` declares in MODULE, or a YAML FILE, or those in FOLDER.
 
     If MODULE has a Celery app or a Flask app factory, all task modules of that app are read.
     All tasks change together or none. Paused tasks stay paused.
     """
+    check, dry_run = modes["check"], modes["check"] or modes["dry_run"]
     path = Path(source)
     is_code = source.endswith(".py") or not path.exists() or (path / "__init__.py").exists()
     declared_tasks = _from_code(source) if is_code else yaml_tasks.read(path)
     calendars = conversion.take_kind(declared_tasks, "calendar")
+    limits = conversion.take_kind(declared_tasks, "limit")
     conversion.reject_duplicates(declared_tasks)
     if declared_tasks.problems:
         raise CliError("; ".join(map(str, declared_tasks.problems)))
     for note in declared_tasks.notes:
         console.say(f"warning: {note}")
-    if not declared_tasks.drafts and (prune or not calendars):
+    if not declared_tasks.drafts and (prune or not (calendars or limits)):
         advice = " Name the module that contains `@punctual.schedule`, such as shop.tasks." if is_code else ""
         raise CliError(f"{source} declares no tasks. Nothing was changed.{advice}")
     if prune and not is_code:
         _reject_emptied_files(console, path, declared_tasks, owner)
-    result = upload.send(
-        console, declared_tasks.drafts, calendars=calendars, dry_run=check or dry_run, owner=owner, prune=prune
-    )
+    if adopt:
+        for draft in declared_tasks.drafts:
+            draft.fields["adopt"] = True
+    plan = _Plan(declared_tasks.drafts, calendars, owner, prune)
+    has_changed_limits = bool(limits) and _apply_limits(console, limits, plan, dry_run=dry_run)
+    result = upload.send(console, plan.tasks, calendars=calendars, dry_run=dry_run, owner=owner, prune=prune)
+    _name_adopted(console, result, dry_run=dry_run)
     available_targets = {
         target["name"] for target in console.api.items("/targets", {}, is_sized=False) if target["available"]
     }
     unavailable_targets = sorted({draft.fields["target"] for draft in declared_tasks.drafts} - available_targets)
     for target in unavailable_targets:
         console.say(f"no worker offers {target!r} yet")
-    if check and (unavailable_targets or result.created or result.updated or result.deleted or result.calendars):
+    has_changes = result.created or result.updated or result.deleted or result.calendars or has_changed_limits
+    if check and (has_changes or unavailable_targets):
         raise HasDifferences(f"{source} and the server differ.")
+
+
+def _apply_limits(console: Console, limits: list[Draft], plan: _Plan, *, dry_run: bool) -> bool:
+    """Save the new and changed limits, and return whether there are any. A dry run removes new ones from the plan."""
+    present = limit_entries.existing(console)
+    changed = [each for each in limits if limit_entries.settings(each) != present.get(each.fields["name"])]
+    checkable = limit_entries.without(plan.tasks, {each.fields["name"] for each in changed} - present.keys())
+    if dry_run:
+        plan.tasks = checkable
+    elif changed and (checkable or plan.calendars):
+        _rehearse(console, replace(plan, tasks=checkable))
+    limit_entries.save(console, changed, present, dry_run=dry_run)
+    return bool(changed)
+
+
+def _rehearse(console: Console, plan: _Plan) -> None:
+    """Raise CliError if the server would reject the tasks, because limits are saved in separate transactions."""
+    tasks = [task.fields for task in plan.tasks]
+    calendars = [{name: each.fields[name] for name in each.fields.keys() - {"kind"}} for each in plan.calendars]
+    try:
+        console.api.import_tasks(tasks, calendars=calendars, owner=plan.owner, prune=plan.prune, dry_run=True)
+    except Rejected as exc:
+        error = upload.ImportRejected(exc, plan.tasks, upload.Outcome(), plan.calendars)
+        for line in error.lines:
+            console.say(line)
+        raise error from exc
+
+
+def _name_adopted(console: Console, result: upload.Outcome, *, dry_run: bool) -> None:
+    relabelled = [task for task in result.updated if "labels" in task["fields"]]
+    if names := [task["name"] for task in relabelled if not task["fields"]["labels"]["before"].get("owner")]:
+        console.say(f"{len(names)} {'would be ' if dry_run else ''}adopted: {', '.join(names)}")
 
 
 def _reject_emptied_files(console: Console, folder: Path, declared_tasks: Conversion, owner: str) -> None:

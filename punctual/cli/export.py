@@ -1,4 +1,4 @@
-"""`punctual export`: tasks as JSON lines."""
+"""`punctual export`: tasks as JSON lines or YAML."""
 
 import json
 import os
@@ -18,6 +18,7 @@ from punctual.types import Json
 
 @click.command("export", cls=repetitions.Checked)
 @filters.task_filters
+@click.option("--yaml", "as_yaml", is_flag=True, help="Write a short file for `apply`, without default values.")
 @click.option(
     "--complete",
     is_flag=True,
@@ -25,12 +26,21 @@ from punctual.types import Json
 )
 @click.option("--output", metavar="FILE", help="Write to this file. It is replaced only if the export succeeds.")
 @pass_console
-def export(console: Console, /, *, complete: bool, output: str | None, **filters_: Any) -> None:
-    """Export the matching tasks as JSON lines, which `import` reads."""
+def export(console: Console, /, *, as_yaml: bool, complete: bool, output: str | None, **filters_: Any) -> None:
+    """Export the matching tasks as JSON lines, which `import` reads, or as YAML for `apply`."""
     if output is not None and not output.strip():
         raise click.UsageError("--output is empty. Name a file, or leave the option out.")
+    if as_yaml and complete:
+        raise click.UsageError("--yaml and --complete cannot be combined, because YAML files have no states.")
+    if as_yaml and filters_["state"] == "completed":
+        console.say("warning: The file has no states, so another system would run these completed tasks again.")
     received = console.api.lines("/tasks/export", filters_ | {"complete": "1" if complete else None})
-    lines = _name_omitted(console, map(clean_json, received))
+    if as_yaml:
+        from punctual.cli import yaml_export  # noqa: PLC0415 - JSON needs no PyYAML
+
+        lines = yaml_export.lines(console, map(json.loads, received))
+    else:
+        lines = _name_omitted(console, map(clean_json, received))
     if output is None or output == "-":
         for line in lines:
             click.echo(line)

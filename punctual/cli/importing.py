@@ -5,11 +5,10 @@ from typing import Any
 
 import click
 
-from punctual._http import segment
 from punctual.cli import export, param_types, times
 from punctual.cli.console import Command, Console, pass_console
 from punctual.cli.errors import CliError
-from punctual.cli.importers import conversion, crontab, earlier_imports, inactive_entries, slips, upload
+from punctual.cli.importers import conversion, crontab, earlier_imports, inactive_entries, limit_entries, slips, upload
 from punctual.cli.importers.conversion import Conversion, Draft
 from punctual.types import Json
 
@@ -73,9 +72,9 @@ def import_(console: Console, /, source: str, format_: str, **options: Any) -> N
     conversion_ = _read(source, format_, options)
     _take_omitted(console, conversion_)
     _check_empty(console, conversion_, source, format_)
-    limits = [draft.fields for draft in conversion.take_kind(conversion_, "limit")]
+    limits = conversion.take_kind(conversion_, "limit")
     # exports of earlier releases have Punctual's own limits
-    limits = [limit for limit in limits if not limit["name"].startswith("punctual.")]
+    limits = [limit for limit in limits if not limit.fields["name"].startswith("punctual.")]
     calendars = conversion.take_kind(conversion_, "calendar")
     if options["skip_unconvertible"] or not conversion_.problems:
         earlier_imports.keep_names(
@@ -168,19 +167,15 @@ def _note_removed_lines(console: Console, source: str, names: set[str], options:
             )
 
 
-def _import_limits(console: Console, limits: list[Json], conversion_: Conversion, *, dry_run: bool) -> None:
+def _import_limits(console: Console, limits: list[Draft], conversion_: Conversion, *, dry_run: bool) -> None:
     """Create the missing limits of a complete export, before the tasks that name them."""
-    existing = {limit["name"] for limit in console.api.get("/limits")["items"]}
-    missing = {limit["name"]: limit for limit in limits if limit["name"] not in existing}
-    for name in sorted(existing & {limit["name"] for limit in limits}):
+    present = limit_entries.existing(console)
+    names = {limit.fields["name"] for limit in limits}
+    for name in sorted(names & present.keys()):
         console.say(f"limit {name} exists, and keeps its settings")
-    for name, limit in missing.items():
-        if not dry_run:
-            console.api.put(f"/limits/{segment(name)}", {key: limit[key] for key in limit.keys() - {"kind", "name"}})
-        console.say(f"limit {name} {'would be created' if dry_run else 'created'}")
-    for draft in conversion_.drafts:
-        if dry_run and str(draft.fields.get("limit")) in missing:
-            draft.fields["limit"] = None  # the server would reject it
+    limit_entries.save(console, [each for each in limits if each.fields["name"] not in present], (), dry_run=dry_run)
+    if dry_run:
+        conversion_.drafts = limit_entries.without(conversion_.drafts, names - present.keys())
 
 
 def _check_options(format_: str, options: Json) -> None:

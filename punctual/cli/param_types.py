@@ -15,7 +15,6 @@ from punctual.cli import times, typed_times
 from punctual.cli.errors import CliError
 from punctual.types import Json
 
-
 ISO_START = re.compile(r"\s*[0-9]{4}")
 """The start of a time that the server reads, such as 2027-01-04T09:00:00+01:00."""
 
@@ -45,7 +44,7 @@ class Duration(ParamType):
 
 
 class Time(ParamType):
-    """A time with an offset, or one that `typed_times` reads in the zone of --timezone or of this machine."""
+    """A time with an offset, or a local time in the zone of --timezone or of this machine."""
 
     name = "time"
 

@@ -32,6 +32,9 @@ UNCHANGED_OPTIONS = (
     "ends_at",
 )
 
+PARTIAL_OPTIONS = ("url", "labels", "removed_labels")
+"""The options of `change` for a part of a field that the API replaces as a whole."""
+
 HELP_SECTIONS = {
     "Schedule": (*schedule_options.KINDS, *schedule_options.PARTS),
     "Less common options": (
@@ -148,8 +151,14 @@ def _with_new_url(present: Mapping[str, Any], changes: Json, url: str) -> Json:
 
 def needs_present(options: Json) -> bool:
     """Return whether a change builds on the present definition of the task."""
-    changes_part = options["url"] or options["labels"] or options["removed_labels"]
-    return bool(changes_part) or schedule_options.needs_present(options)
+    return any(options[name] for name in PARTIAL_OPTIONS) or schedule_options.needs_present(options)
+
+
+def copies_present(options: Json, changes: Json, present: Mapping[str, Any]) -> bool:
+    """Return whether the changes contain values of the present task, so that they need its version."""
+    schedule = changes.get("schedule")
+    has_new_type = isinstance(schedule, dict) and schedule.get("type") != present["schedule"]["type"]
+    return has_new_type or any(options[name] for name in PARTIAL_OPTIONS)
 
 
 def change(options: Json, present: Mapping[str, Any] | None) -> Json:

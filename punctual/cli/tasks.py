@@ -138,8 +138,10 @@ def change(console: Console, /, task: str, if_version: int | None, *, dry_run: b
     """Change fields of a task. Other fields stay as they are, and so do the other parts of its schedule."""
     present = console.api.get_task(task) if task_options.needs_present(options) else None
     fields = _with_predecessor(console, task_options.change(options, present))
-    if present:  # somebody may change a header, a label or the schedule meanwhile
-        task, if_version = present["id"], if_version or present["version"]
+    if present:
+        task = present["id"]
+        if task_options.copies_present(options, fields, present):  # somebody may change these values meanwhile
+            if_version = if_version or present["version"]
         if replaced := schedule_options.replaced_expressions(options, present["schedule"]):
             console.say(f"warning: --also replaces {'; '.join(replaced)}. To keep an expression, give it again.")
     if dry_run:

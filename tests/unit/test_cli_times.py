@@ -64,11 +64,11 @@ def test_a_clock_change_rejects_its_times_but_not_its_day(zone_of):
     def parse(text):
         return typed_times.parse(text, MONDAY, zone, is_future=True).isoformat()
 
-    assert (parse("2027-03-14"), parse("2027-11-07")) == ("2027-03-14T01:00:00-04:00", "2027-11-07T00:00:00-04:00")
+    assert (parse("2023-03-12"), parse("2023-11-05")) == ("2023-03-12T01:00:00-04:00", "2023-11-05T00:00:00-04:00")
     with pytest.raises(ValueError, match="does not exist"):
-        parse("2027-03-14 00:30")
-    with pytest.raises(ValueError, match="Write 2027-11-07T00:30:00-04:00 or 2027-11-07T00:30:00-05:00"):
-        parse("2027-11-07 00:30")
+        parse("2023-03-12 00:30")
+    with pytest.raises(ValueError, match="Write 2023-11-05T00:30:00-04:00 or 2023-11-05T00:30:00-05:00"):
+        parse("2023-11-05 00:30")
 
 
 def call(*words):
@@ -79,16 +79,16 @@ def call(*words):
 
 
 def test_a_local_time_has_the_zone_of_the_machine_and_the_answer_shows_it():
-    pause = ("tasks", "pause", "--label", "a:b", "--yes", "--until")
-    note, body = call(*pause, "2091-01-01")
-    assert body["until"] == "2091-01-01T00:00:00+09:00"
-    assert note.startswith("note: --until is Mon 2091-01-01 00:00:00 JST (in ")
-    note, body = call(*pause, "monday", "--timezone", "Asia/Kolkata")
-    until = datetime.fromisoformat(body["until"])
+    create = ("tasks", "create", "--target", "a", "--every", "1h", "--ends-at")
+    note, body = call(*create, "2091-01-01")
+    assert body["ends_at"] == "2091-01-01T00:00:00+09:00"
+    assert note.startswith("note: --ends-at is Mon 2091-01-01 00:00:00 JST (in ")
+    note, body = call(*create, "monday", "--timezone", "Asia/Kolkata")
+    until = datetime.fromisoformat(body["ends_at"])
     assert f"{until:%a %H:%M %z}" == "Mon 00:00 +0530"
     assert f"{until:%Y-%m-%d} 00:00:00 IST" in note
     assert until - datetime.now(UTC) <= timedelta(days=7)
-    assert call(*pause, "2091-01-01", "--timezone", "UTC")[0] == ""
+    assert call(*create, "2091-01-01", "--timezone", "UTC")[0] == ""
 
 
 @pytest.mark.parametrize(("text", "seconds"), [("in 2 hours", 7200), ("90", 90), ("now", 0)])

@@ -139,6 +139,9 @@ class ImportedTaskSchema(TaskSchema):
         metadata={"description": "The slots to skip, if it is created."},
     )
     run_count = Integer(0, 2**31 - 1, metadata={"description": "Runs that already count toward `max_runs`."})
+    adopt = Boolean(
+        metadata={"description": "With `owner`: take over an existing task of this name, if it has no owner."}
+    )
 
     @ma.validates_schema(skip_on_field_errors=True)
     def _check_run_count(self, data: Fields, **_: Any) -> None:

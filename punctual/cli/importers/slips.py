@@ -12,7 +12,7 @@ KINDS = ("calendar", "limit")
 """The entries of a task file that are no tasks."""
 
 _CREATE = "Create its task with `punctual tasks create --cron EXPRESSION -- COMMAND`"
-_CLOSED_DAYS = "To close its days: `punctual calendars set NAME --closed-from FILE`."
+_CLOSED_DAYS = "To close its days: `punctual calendars set NAME --closed-file FILE`."
 _DATE = r"(?:\d{4}[-/.]\d\d?[-/.]\d\d?|\d\d?[-/.]\d\d?[-/.]\d{4})"
 
 YAML = "a YAML file of tasks. Use `punctual apply FILE --owner NAME`."
@@ -74,6 +74,10 @@ def of_entry(entry: Any) -> str | None:
     missing = [name for name in required if name not in entry]
     if not missing:
         return None if isinstance(entry["name"], str) else "its name must be a text"
+    return _of_incomplete(entry, missing)
+
+
+def _of_incomplete(entry: dict[str, Any], missing: list[str]) -> str:
     for name in ("kind", *missing):
         if similar := _similar_key(name, entry):
             return f"it has no {name}. Write {name} instead of {similar!r}"

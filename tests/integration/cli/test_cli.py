@@ -132,7 +132,7 @@ def test_a_task_can_be_read_from_a_file_or_standard_input_and_options_override_i
     [
         (["--cron", "61 * * * *"], "schedule.expression: "),
         (["--cron", "* * * * *", "--timezone", "Paris"], "schedule.timezone: "),
-        (["--at", "tomorrow"], "schedule.at: "),
+        (["--at", "2027-02-30T09:00Z"], "schedule.at: "),
         (["--every", "0.5"], "schedule.every: "),
         (["--now", "--set", 'retry={"max_attempts": 0}'], "retry.max_attempts: "),
         (["--now", "--set", "nonsense=1"], "nonsense: Unknown field."),

@@ -70,10 +70,8 @@ def test_a_part_that_the_schedule_cannot_have_is_rejected(punctual, report):
 def test_the_api_names_the_parts_that_another_type_drops(client, report):
     report(CRON)
     changed = client.patch(TASK, json={"schedule": without(RULE, "timezone", "on_closed")}).json
-    assert changed["warnings"] == [
-        "The schedule has another type now, so it no longer has: timezone Europe/Berlin, also 0 17 * * FRI,"
-        " on_closed next."
-    ]
+    [warning] = changed["warnings"]
+    assert warning.endswith("it no longer has: timezone Europe/Berlin, also 0 17 * * FRI, on_closed next.")
 
 
 def test_labels_and_attempts_change_without_their_neighbours(ask, punctual, client, report):

@@ -187,6 +187,6 @@ def test_a_new_key_is_described_with_the_address_to_sign_in(terminal, punctual, 
     text = terminal("keys", "create", "--name", "support", "--role", "viewer", "--label", "team:billing")
     *lines, key = [" ".join(line.split()) for line in text.splitlines()]
     assert lines[0].startswith("✓ Created key support ")
-    assert lines[1:4] == ["Role viewer", "Only labels team:billing", "Expires never"]
-    assert lines[4] == f"Sign in at {url.removesuffix('/api/v1')}/sign-in"
+    assert lines[1:5] == ["Role viewer", "Only labels team:billing", "Max tasks 100000", "Expires never"]
+    assert lines[5] == f"Sign in at {url.removesuffix('/api/v1')}/sign-in"
     punctual("tasks", "list", PUNCTUAL_KEY=key)

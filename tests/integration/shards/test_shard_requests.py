@@ -151,6 +151,13 @@ def test_an_import_changes_creates_and_prunes_in_both_shards(client):
     assert len(client.get(f"{TASKS}/export").text.splitlines()) == 3
 
 
+def test_an_import_adopts_tasks_in_both_shards(client):
+    ids = {create_in(client, shard, name=f"task {shard}")["id"] for shard in (0, 1)}
+    items = [HOURLY | {"name": f"task {shard}", "adopt": True} for shard in (0, 1)]
+    assert client.post(f"{TASKS}/import", json={"items": items, "owner": "app"}).status_code == 200
+    assert {task["id"] for task in client.get(f"{TASKS}?label=owner:app").json["items"]} == ids
+
+
 def test_an_import_counts_the_tasks_of_its_key_in_all_shards_and_prunes_first(app, make_key):
     own = signed_in(app, make_key("editor", max_tasks=2)["key"])
     for name in "ab":
