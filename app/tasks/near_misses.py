@@ -65,21 +65,16 @@ def of_items(session: Session, items: Sequence[Mapping[str, Any]]) -> dict[str, 
 
 
 def dropped_parts(before: Mapping[str, Any], sent: Mapping[str, Any], after: Mapping[str, Any]) -> list[str]:
-    """Return a warning if a change of a schedule's type has removed parts that the client did not mention."""
-    if before["type"] == after["type"]:
-        return []
+    """Return a warning if a change has removed parts of a schedule that the client did not mention."""
+    parts = {"timezone": "UTC", "also": None, "calendar": None}
+    if after.get("calendar"):  # otherwise these are gone with the calendar
+        parts |= {"on_closed": "skip", "working_day": None}
     dropped = []
-    for name in ("timezone", "also", "calendar", "working_day"):
-        is_default = name == "timezone" and before.get(name) == "UTC"
-        is_removed = name == "working_day" and "calendar" in sent and sent["calendar"] is None
-        if name in before and name not in sent and not is_default and not is_removed:
-            value = before[name]
+    for name, default in parts.items():
+        value = before.get(name, default)
+        if name not in sent and value not in (default, after.get(name)):
             dropped.append(f"{name} {'; '.join(value) if isinstance(value, list) else value}")
-    if before.get("on_closed", "skip") != "skip" and after.get("calendar") and "on_closed" not in sent:
-        dropped.append(f"on_closed {before['on_closed']}")
-    if not dropped:
-        return []
-    return [f"The schedule has another type now, so it no longer has: {', '.join(dropped)}."]
+    return [f"The schedule no longer has: {', '.join(dropped)}."] if dropped else []
 
 
 def warnings(target: str, args: Sequence[Any], kwargs: Mapping[str, Any], schedule: Mapping[str, Any]) -> list[str]:

@@ -5,6 +5,7 @@ from typing import Any
 # fmt: off
 TEXTS = {
     "catchup.policy",
+    "categories",
     "closed",
     "description",
     "holidays",
@@ -95,6 +96,7 @@ DEFAULTS: dict[str, dict[str, Any]] = {
     },
     "calendar": {
         "holidays": None,
+        "categories": None,
         "weekend": None,
         "closed": [],
         "open": [],

@@ -25,6 +25,8 @@ ADVICE: dict[str, str | None] = {
     "--after": "A task follows one other task. To wait for two, let the second follow the first.",
     "--on": "Use --on ended for both outcomes.",
     "--calendar": "A schedule has one calendar. Close the days of both in one calendar.",
+    "--working-day": _ONE_TASK,
+    "--categories": "Separate the names with commas, as in bank,de_facto.",
     "--holidays": "A calendar has the holidays of one place. Add other days with --closed.",
     "--weekend": "Separate the days with commas, as in FRI,SAT.",
     "--args": "Put all arguments into one JSON array.",

@@ -1,5 +1,6 @@
 """The options of a schedule, and the JSON that they stand for."""
 
+import re
 from collections.abc import Callable
 from typing import Any, TypeVar
 
@@ -19,15 +20,16 @@ PARTS = {
     "also": ("cron",),
     "calendar": RULES,
     "on_closed": RULES,
+    "working_day": RULES,
     "starts": ("rrule",),
     "on": ("after",),
 }
 """The options for one field of a schedule, and the kinds that have it. Each of these kinds is also a `type`."""
 
-REMOVABLE = ("also", "calendar")
+REMOVABLE = ("also", "calendar", "working_day")
 """The parts that the value `none` removes."""
 
-CALENDAR_PARTS = ("calendar", "on_closed")
+CALENDAR_PARTS = ("calendar", "on_closed", "working_day")
 
 TIMEZONE_HELP = (
     "Time zone of --cron and --rrule, by default UTC, and of times without an offset, by default that of this machine."
@@ -83,10 +85,24 @@ def add_for_rules(function: Function) -> Function:
                 type=click.Choice(["skip", "next", "previous"]),
                 help="Leave out a slot on a closed day, or move it to a working day. Default: skip.",
             ),
+            click.option(
+                "--working-day",
+                metavar="N",
+                callback=_working_day,
+                help="Run only on this working day of each month, such as 3, or -1 for the last. `none` removes it.",
+            ),
         )
     ):
         function = option(function)
     return function
+
+
+def _working_day(_ctx: click.Context, _param: click.Parameter, text: str | None) -> int | str | None:
+    if not text or text == "none":
+        return text
+    if not re.fullmatch(r"-?[1-9][0-9]?", text):
+        raise click.BadParameter(f"{text!r} is not a number such as 3, or -1 for the last working day.")
+    return int(text)
 
 
 def new(options: Json) -> Json | None:
@@ -113,6 +129,11 @@ def changed(options: Json, present: Json) -> Json:
     kept = {name: value for name, value in present.items() if schedule["type"] in PARTS.get(name, ())}
     if schedule.get("calendar", "") is None:
         kept = {name: value for name, value in kept.items() if name not in CALENDAR_PARTS}
+    # a schedule either moves slots or selects a working day
+    if schedule.get("working_day"):
+        kept.pop("on_closed", None)
+    if schedule.get("on_closed", "skip") != "skip":
+        kept.pop("working_day", None)
     return kept | schedule
 
 

@@ -6,6 +6,7 @@ TASK = "/api/v1/tasks/by-name/report"
 ZONED = {"timezone": "Europe/Berlin", "calendar": "office", "on_closed": "next"}
 CRON = {"type": "cron", "expression": "0 9 * * *", "also": ["0 17 * * FRI"], **ZONED}
 RULE = {"type": "rrule", "rule": "FREQ=DAILY", "starts": "2030-01-01T08:00:00Z", **ZONED}
+LAST_DAY = CRON | {"on_closed": "skip", "working_day": -1}
 TO_RULE = ("--rrule", RULE["rule"], "--starts", RULE["starts"])
 
 
@@ -35,6 +36,10 @@ def without(schedule, *names):
         (CRON, ["--cron", "0 8 * * *"], CRON | {"expression": "0 8 * * *"}, None),
         (CRON, ["--also", "none"], without(CRON, "also"), None),
         (CRON, ["--also", "0 7 * * *"], CRON | {"also": ["0 7 * * *"]}, "--also replaces 0 17 * * FRI."),
+        (CRON, ["--working-day", "-1"], LAST_DAY, "no longer has: on_closed next."),
+        (LAST_DAY, ["--working-day", "none"], CRON | {"on_closed": "skip"}, None),
+        (LAST_DAY, ["--on-closed", "next"], CRON, "no longer has: working_day -1."),
+        (LAST_DAY, TO_RULE, RULE | {"on_closed": "skip", "working_day": -1}, "no longer has: also"),
         (CRON, TO_RULE, RULE, "no longer has: also 0 17 * * FRI."),
         (RULE, ["--cron", "0 9 * * *"], without(CRON, "also"), None),
         (RULE, ["--cron", "0 9 * * *", "--calendar", "none"], without(CRON, "also", "calendar", "on_closed"), None),
@@ -71,7 +76,7 @@ def test_the_api_names_the_parts_that_another_type_drops(client, report):
     report(CRON)
     changed = client.patch(TASK, json={"schedule": without(RULE, "timezone", "on_closed")}).json
     [warning] = changed["warnings"]
-    assert warning.endswith("it no longer has: timezone Europe/Berlin, also 0 17 * * FRI, on_closed next.")
+    assert warning.endswith("schedule no longer has: timezone Europe/Berlin, also 0 17 * * FRI, on_closed next.")
 
 
 def test_labels_and_attempts_change_without_their_neighbours(ask, punctual, client, report):
