@@ -8,6 +8,7 @@ import pytest
 from click.testing import CliRunner
 from support.stores import ROOT
 
+from deploy import launcher
 from punctual import testing
 from punctual.cli import repetitions
 from punctual.cli.__main__ import main
@@ -101,7 +102,9 @@ def test_the_commands_of_the_server_warn_too(monkeypatch, words, is_warned):
     assert result.stderr == "warning: --data is given 2 times. Only its last value is used.\n" * is_warned
 
 
-def test_no_option_of_the_server_collects_its_values():
+def test_no_option_that_the_server_parses_collects_its_values():
     # `check_words` would warn of it wrongly
-    sources = (ROOT / "deploy").rglob("*.py")
+    names = [path[0] for path, command in COMMANDS.items() if not command.add_help_option]
+    sources = [ROOT / f"{launcher.MODULES[name].replace('.', '/')}.py" for name in names]
+    assert "server" in names
     assert [path for path in sources if re.search(r'action="(append|extend)"', path.read_text("utf-8"))] == []
