@@ -31,9 +31,9 @@ OLDEST_REDIS = (6, 2)
 def channels() -> Iterator[Finding]:
     invalid = channel_urls.warnings(settings.load().PUNCTUAL_CHANNEL_NAME)
     for message in invalid:
-        yield problem("channels", message, "Correct the URL with `punctual config set`, and restart the server.")
+        yield problem("channels", message, "Correct the URL with `punctual channels set NAME`.")
     if not contacts.configured():
-        remedy = "Run `punctual config set PUNCTUAL_CHANNEL_OPS=URL PUNCTUAL_NOTIFY_CHANNELS=ops`, and restart."
+        remedy = "Run `punctual channels set ops`."
         yield warning("channels", "no default contact is set, so a failed run may notify nobody", remedy)
     elif not invalid:
         yield ok("channels", f"{', '.join(contacts.configured())}; `punctual notifications test` sends a message")
