@@ -298,3 +298,16 @@ def test_a_missing_secret_shows_the_command_that_sets_it(send, name, shown):
     page = send("/tasks/new", **FORM | call).text
     assert f"<code>punctual secrets set {shown} --host api.example.com</code>" in page
     assert ("`punctual" in page, "GET /" in page, "<b>;" in page) == (False, False, False)
+
+
+@pytest.mark.parametrize(
+    ("max_lost", "sentence"),
+    [
+        (None, "After a crash or a server stop, a run may start again"),
+        (0, "A crash or a server stop counts as a failed attempt."),
+        (1, "1 repeat after a crash. After a server stop, a run starts again."),
+    ],
+)
+def test_the_summary_says_whether_a_stop_repeats_a_run(browser, register, max_lost, sentence):
+    task = register(retry={"max_lost": max_lost})
+    assert sentence in browser.get(f"/tasks/{task['id']}/edit").text
