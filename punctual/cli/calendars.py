@@ -2,10 +2,11 @@
 
 import difflib
 import re
+import sys
 from collections.abc import Sequence
 from datetime import datetime
 from http import HTTPStatus
-from typing import Any, BinaryIO
+from typing import Any
 from zoneinfo import ZoneInfo
 
 import click
@@ -73,7 +74,7 @@ def show(console: Console, /, name: str, year: int | None) -> None:
 @click.option("--closed", metavar="DATE", multiple=True, help="Close this day or range of days. Can be repeated.")
 @click.option(
     "--closed-file",
-    type=click.File("rb"),
+    type=click.Path(allow_dash=True),
     multiple=True,
     help="Close the days in this list, CSV or .ics file; - is the standard input. Can be repeated.",
 )
@@ -150,12 +151,14 @@ def _typed_days(console: Console, option: str, options: Json) -> list[str]:
     return days
 
 
-def _file_days(console: Console, file: BinaryIO, order: str | None) -> list[str]:
-    name = getattr(file, "name", "<stdin>")
+def _file_days(console: Console, name: str, order: str | None) -> list[str]:
+    file = sys.stdin.buffer if name == "-" else name
     try:
         text = text_files.read(file, max_bytes=text_files.MIB, is_lenient=True)
     except text_files.Unreadable as exc:
-        raise click.UsageError(f"{name}: {exc}, as CSV or .ics.") from exc
+        raise click.UsageError(f"{name}: {exc}. It must be a list of dates, CSV or .ics.") from exc
+    if not text.strip():
+        raise click.UsageError(f"{name}: this file is empty.")
     return _read_days(console, name, text, order)
 
 

@@ -10,7 +10,7 @@ from marshmallow import fields, validate
 from app.schedules import day_lists, serialization
 from app.schedules.day_lists.found_days import FIRST_YEAR, LAST_YEAR, quoted
 from app.schemas import Schema
-from app.schemas.fields import Choice, ShortList, Text, Time
+from app.schemas.fields import Choice, ShortList, Text, Time, VisibleText
 from app.tasks.calendar_days import WEEKDAYS
 
 MAX_DAYS = 1_000
@@ -169,8 +169,7 @@ class DayListSchema(Schema):
     """A list of days as people save it."""
 
     max_body = 2 * MAX_LIST
-    text = Text(
-        0,
+    text = VisibleText(
         MAX_LIST,
         required=True,
         metadata={"description": "Lines with dates, CSV or iCalendar.", "examples": ["24.12.2027 Christmas Eve"]},

@@ -144,7 +144,7 @@ def _read_days(typed: dict[str, Any]) -> tuple[dict[str, list[str]], list[str]]:
         try:
             texts["closed_file"] = text_files.read(cast("BinaryIO", upload.stream), is_lenient=True)
         except text_files.Unreadable as exc:
-            raise errors.Invalid(errors={"closed_file": [f"This file cannot be read: {exc}, as CSV or .ics."]}) from exc
+            raise errors.Invalid(errors={"closed_file": [f"This file cannot be read: {exc}. Choose CSV or .ics."]}) from exc
     order = typed.get("date_order") if typed.get("date_order") in day_lists.ORDERS else None
     days, notes, problems = {}, [], {}
     for field, text in texts.items():

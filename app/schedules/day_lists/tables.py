@@ -116,7 +116,8 @@ def _find_header(lines: Sequence[str]) -> tuple[int, str, list[str]] | None:
     """Return the position, delimiter and names of the line that names a column with dates."""
     header = None
     for position, line in enumerate(lines):
-        if written_dates.find(line):
+        # a label such as "Christmas Day" looks like a heading
+        if written_dates.find(line) or written_dates.resembles_date(line) or _SERIAL.search(line):
             if header:
                 break
             continue
