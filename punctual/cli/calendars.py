@@ -91,7 +91,8 @@ def put(console: Console, /, name: str, **options: Any) -> None:
     if holidays := options["holidays"]:
         fields["holidays"] = None if holidays.lower() == "none" else holidays
     if options["categories"] or (fields.get("categories") and not fields["holidays"]):
-        fields["categories"] = _names(options["categories"] or "default")
+        names = _names(options["categories"] or "default")
+        fields["categories"] = ["public"] if names == [] else names
     if options["weekend"]:
         fields["weekend"] = _names(options["weekend"].upper())
     days = {option: _typed_days(console, option, options) for option in ("closed", "open", "reset")}

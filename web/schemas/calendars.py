@@ -87,7 +87,7 @@ class NewCalendarSchema(Schema):
         ),
         load_default=None,
         allow_none=True,
-        validate=validate.Length(max=MAX_CATEGORIES),
+        validate=validate.Length(min=1, max=MAX_CATEGORIES),
         metadata={
             "description": "Kinds of `holidays` besides the public ones, such as `bank` or `de_facto`. With null,"
             " warnings name those that would close further days."

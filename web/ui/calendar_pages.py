@@ -79,7 +79,7 @@ def edit_calendar(name: str) -> flask.Response:
         calendar = calendars.get(session, name)
     typed = {
         "holidays": calendar.holidays or "",
-        "categories": "" if calendar.categories is None else ", ".join(calendar.categories) or "public",
+        "categories": ", ".join(calendar.categories or ()),
         "own_weekend": calendar.weekend is not None,
         "weekend": [calendar_days.WEEKDAYS[day] for day in calendar_days.weekend_of(calendar)],
         "closed": "\n".join(calendar.closed),
@@ -144,7 +144,8 @@ def _read_days(typed: dict[str, Any]) -> tuple[dict[str, list[str]], list[str]]:
         try:
             texts["closed_file"] = text_files.read(cast("BinaryIO", upload.stream), is_lenient=True)
         except text_files.Unreadable as exc:
-            raise errors.Invalid(errors={"closed_file": [f"This file cannot be read: {exc}. Choose CSV or .ics."]}) from exc
+            message = f"This file cannot be read: {exc}. Choose CSV or .ics."
+            raise errors.Invalid(errors={"closed_file": [message]}) from exc
     order = typed.get("date_order") if typed.get("date_order") in day_lists.ORDERS else None
     days, notes, problems = {}, [], {}
     for field, text in texts.items():

@@ -284,7 +284,7 @@ IMPORTS = """
 from app import clock, db, schemas
 from app.tasks import calendars, lifecycle, retiming
 now = clock.now()
-fields = {"holidays": "DE", "weekend": None, "closed": [], "open": []}
+fields = {"holidays": "DE", "categories": None, "weekend": None, "closed": [], "open": []}
 schedule = {"type": "cron", "expression": "0 7 * * *", "calendar": "c"}
 """
 
@@ -303,7 +303,7 @@ def test_each_process_can_do_its_work_on_calendars(separate_databases):
     execute(
         "worker", "lifecycle.create(session, now, schemas.TaskSchema().load({'target': 't', 'schedule': schedule}))"
     )
-    execute("beat", "calendars.renew(session, 'c', 'DE', {'weekend': [0], 'exceptions': [], 'names': {}})")
+    execute("beat", "calendars.renew(session, 'c', fields, {'weekend': [0], 'exceptions': [], 'names': {}})")
     assert execute("beat", "retiming.retime_batch(session, now)") == "1"
 
 
