@@ -37,6 +37,7 @@ class ResumeSchema(Schema):
         ("now", "last"),
         data_key="from",
         load_default=None,
+        allow_none=False,
         metadata={
             "description": "`now` skips the slots of the pause. With `last`, `catchup` decides about them."
             " The default is the choice of the task's maintenance, or else `now`."

@@ -10,7 +10,7 @@ from sqlalchemy.orm import Session
 
 from app import errors, schemas
 from app.enums import TaskState
-from app.tasks import bulk, lifecycle
+from app.tasks import bulk
 from punctual import blanks
 from web.schemas import bulk as bulk_schemas
 from web.shards import bulk as shard_bulk
@@ -34,7 +34,7 @@ def pause_all() -> flask.Response:
     """Start a maintenance, or change the one with this note. Active tasks join it, unless the form keeps them."""
     form_values.check_action_filters(flask.request.args, ("maintenance",))
     try:
-        note, until, since = _note(), task_actions.pause_end(), _since() or "now"
+        note, until, since = _note(), task_actions.pause_end(), task_actions.resume_from() or "now"
         changed, more = _repeat(partial(bulk.change_maintenance, note=note, until=until, since=since))
         paused = 0
         if flask.request.form.get("active") != "keep" and not more:
@@ -56,7 +56,7 @@ def resume_all() -> flask.Response:
     form_values.check_action_filters(args, ("note", "maintenance", "from"))
     name = "maintenance" if "maintenance" in args else "note"
     note = schemas.load(bulk_schemas.ResumeManySchema(), {"note": args.get(name, "")})["note"]
-    resumed, more = _repeat(partial(bulk.resume, filters={name: note}, since=_since()))
+    resumed, more = _repeat(partial(bulk.resume, filters={name: note}, since=task_actions.resume_from()))
     message = f"{filters.count(resumed, 'task')} resumed."
     return redirect_back(message + _rest(more=more), flask.url_for("ui.all_tasks"))
 
@@ -68,12 +68,6 @@ def _note() -> str:
         raise errors.Invalid(errors={"note": ["Enter a reason, so that you can resume exactly these tasks."]})
     schemas.load(schemas.PauseSchema(), {"note": note})
     return note
-
-
-def _since() -> lifecycle.Since | None:
-    fields = schemas.load(schemas.ResumeSchema(), {"from": flask.request.values.get("from") or None})
-    since: lifecycle.Since | None = fields["since"]
-    return since
 
 
 def _repeat(step: Step) -> tuple[int, bool]:

@@ -52,9 +52,15 @@ def _resume(versions: Mapping[UUID, int], session: Session, now: datetime, task_
     if task_id not in versions:
         queries.task(session, task_id)  # reports a deleted task
         return False
-    fields = schemas.load(schemas.ResumeSchema(), {"from": flask.request.form.get("from") or None})
-    lifecycle.resume(session, now, task_id, fields["since"], version=versions[task_id])
+    lifecycle.resume(session, now, task_id, resume_from(), version=versions[task_id])
     return True
+
+
+def resume_from() -> lifecycle.Since | None:
+    """Return the request's choice about the slots of a pause, or None if it has none."""
+    chosen = flask.request.values.get("from")
+    since: lifecycle.Since | None = schemas.load(schemas.ResumeSchema(), {"from": chosen} if chosen else {})["since"]
+    return since
 
 
 def _delete(session: Session, now: datetime, task_id: UUID) -> bool:

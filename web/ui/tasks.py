@@ -117,9 +117,9 @@ def pause_task(task_id: UUID) -> flask.Response:
 @blp.post("/tasks/<uuid:task_id>/resume")
 def resume_task(task_id: UUID) -> flask.Response:
     """Resume a task. The form decides whether missed slots are skipped or caught up."""
-    fields = schemas.load(schemas.ResumeSchema(), {"from": flask.request.form.get("from") or None})
+    since = task_actions.resume_from()
     with auth.transaction() as session:
-        task = lifecycle.resume(session, db.now(session), task_id, fields["since"])
+        task = lifecycle.resume(session, db.now(session), task_id, since)
     return redirect_back(f"{task.name} resumed.", _address(task_id))
 
 
