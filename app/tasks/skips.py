@@ -7,7 +7,7 @@ from uuid import UUID
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from app import errors, schemas
+from app import errors, schemas, shards
 from app.access import actors, audit_log
 from app.dispatch import follower_skips, planning, wakeup
 from app.enums import Action, TaskState
@@ -123,6 +123,7 @@ def _unfired(task: Task) -> dict[str, str]:
     return {policies.skip_key(each["slot"]): each["by"] for each in schemas.coming_skips(task)}
 
 
+@shards.reads_everywhere
 def _slots_of_chain(session: Session, task: Task, now: datetime, limit: int) -> dict[datetime, datetime | None]:
     """Return the coming slots of a follower, each with its original time if a calendar has moved it."""
     earlier = chains.predecessors(session, task)
