@@ -154,7 +154,7 @@ def test_secret_at_the_end_of_a_truncated_response_is_masked_as_a_whole(echo):
     for length in range(len(TOKEN)):
         body = "x" * (http.MAX_BODY - length) + TOKEN + "y" * http.MAX_BODY
         response = exchange.Response(status=200, headers={}, body=body.encode())
-        assert http._text(response) == "x" * (http.MAX_BODY - length) + "***" * bool(length)
+        assert http._result(response)["body"] == "x" * (http.MAX_BODY - length) + "***" * bool(length)
 
 
 @pytest.mark.parametrize(
