@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
 
-from app import json_values
+from app import json_values, links, redaction
 from app.enums import IncidentKind, Notified
 from app.settings import Settings
 
@@ -47,6 +47,9 @@ REMINDER = "incident.reminder"
 
 MAX_MESSAGE = 300
 """Maximum number of characters of an incident's reason, such as the error message of its run."""
+
+MAX_DESCRIPTION = 300
+"""Number of characters of a task's description, without the links that follow them."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -180,6 +183,7 @@ def _incident(row: Any, same_cause: int, error: Mapping[str, Any] | None) -> dic
         "kind": row.kind,
         "task_id": str(row.task_id),
         "task_name": row.task_name,
+        "description": links.shorten(redaction.without_passwords(row.description), MAX_DESCRIPTION),
         "run_id": str(row.run_id) if row.run_id else None,
         "scheduled_for": _format_time(row.scheduled_for),
         "opened_at": json_values.format_time(row.opened_at),

@@ -230,6 +230,7 @@ INCIDENTS_TO_NOTIFY = (
         Incident.notified,
         Incident.notified_by,
         Task.notify,
+        Task.description,
         func.coalesce(Task.inherited_timezone, Task.schedule["timezone"].astext, "UTC").label("timezone"),
     )
     .join(Task, Task.id == Incident.task_id)

@@ -5,8 +5,10 @@ from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 from itertools import groupby
 from typing import Any, NamedTuple
+from urllib.parse import quote
 from zoneinfo import ZoneInfo
 
+from app import links as text_links
 from app import redaction
 from app.enums import Notified
 from app.messages import SYSTEM_PREFIX
@@ -63,17 +65,21 @@ MARKUP = str.maketrans({"@": "@\N{ZERO WIDTH SPACE}", "]": "]\N{ZERO WIDTH SPACE
 MARKDOWN_SIGNS = re.compile(r"[\\`*~\[\]]|^#|&(?=#?\w+;)|(?<![^\W_])_|_(?![^\W_])")
 """The signs that format Markdown. Others stay unescaped, because some services would show the backslash."""
 
+LINK_SIGNS = re.compile(r"[@()\[\]\\|]")
+"""The signs in a link that could end it early, or form a mention. They are percent-encoded."""
+
 
 class ChatMessage(NamedTuple):
     title: str
     bodies: list[str]
-    """The whole text, then versions that list fewer and fewer incidents, for services with a limit."""
+    """The whole text, then versions without descriptions and with ever fewer incidents, for services with a limit."""
 
 
 class _Paragraph(NamedTuple):
     heading: str
     facts: Mapping[str, str]
     links: Mapping[str, str]
+    descriptions: Sequence[str] = ()
 
 
 def webhook_body(notice: Notice, site_url: str) -> dict[str, Any]:
@@ -127,21 +133,52 @@ def mail_text(notice: Notice, site_url: str) -> str:
 
 def _bodies(notice: Notice, site_url: str, render: Callable[[_Paragraph], str]) -> list[str]:
     groups = _groups(notice)
-    bodies = []
+    bodies: list[str] = []
     for count in range(len(groups), 0, -1):
         paragraphs = _paragraphs(notice, site_url, groups[:count])
-        bodies.append("\n\n".join(map(render, paragraphs)))
+        if not bodies and any(paragraph.descriptions for paragraph in paragraphs):
+            bodies.append("\n\n".join(map(render, paragraphs)))
+        bodies.append("\n\n".join(render(paragraph._replace(descriptions=())) for paragraph in paragraphs))
     return bodies or [_last_line(notice)]
 
 
 def _as_mail_text(paragraph: _Paragraph) -> str:
     lines = [f"  {label:<6} {value}" for label, value in {**paragraph.facts, **paragraph.links}.items()]
+    lines += [f"  {'about':<6} {description}" for description in paragraph.descriptions]
     return "\n".join([paragraph.heading, *lines])
 
 
 def _as_chat_text(paragraph: _Paragraph) -> str:
     lines = [f"{label.capitalize()}: {value}" for label, value in {**paragraph.facts, **paragraph.links}.items()]
+    lines += [f"About: {_with_plain_links(description)}" for description in paragraph.descriptions]
     return "\n".join([paragraph.heading, *lines]).translate(MARKUP)
+
+
+def _with_plain_links(description: str) -> str:
+    """Encode the signs in links that MARKUP would replace, and keep its replacements away from their ends."""
+    text = ""
+    for part in text_links.split(description):
+        if part.is_link:
+            text += _encode_signs(part.text)
+        else:
+            text += f" {part.text}" if text and part.text.startswith((">", "]")) else part.text
+    return text
+
+
+def _with_markdown_links(description: str) -> str:
+    """Escape a description. Each of its links shows its own address, so that none is disguised."""
+    text = ""
+    for part in text_links.split(description):
+        if part.is_link:
+            text = re.sub(r"!$", "! ", text)  # otherwise the link would be an image
+            text += f"[{_escape(part.text)}]({_encode_signs(part.text)})"
+        else:
+            text += _escape(part.text)
+    return text
+
+
+def _encode_signs(link: str) -> str:
+    return LINK_SIGNS.sub(lambda sign: quote(sign[0]), link)
 
 
 def _as_markdown(paragraph: _Paragraph) -> str:
@@ -149,6 +186,7 @@ def _as_markdown(paragraph: _Paragraph) -> str:
     lines = [f"- {label.capitalize()}: {_escape(value)}" for label, value in paragraph.facts.items()]
     if paragraph.links:
         lines.append("- " + " · ".join(f"[{label.capitalize()}]({url})" for label, url in paragraph.links.items()))
+    lines += [f"- About: {_with_markdown_links(description)}" for description in paragraph.descriptions]
     return "\n".join([_escape(paragraph.heading), "", *lines]).rstrip()
 
 
@@ -237,7 +275,21 @@ def _about_cause(group: Sequence[Notice], notice: Notice, site_url: str) -> _Par
     if _is_closed(notice):
         links = {"all": f"{site_url}/incidents"} if site_url else {}
         return _Paragraph(f"{_count(count, 'task')} recovered", {"tasks": names, **_past_facts(first)}, links)
-    return _Paragraph(_summary_of_cause(first), {"since": _time(first, "opened_at"), "tasks": names}, links)
+    facts = {"since": _time(first, "opened_at"), "tasks": names}
+    return _Paragraph(_summary_of_cause(first), facts, links, _descriptions(group))
+
+
+def _descriptions(group: Sequence[Notice]) -> list[str]:
+    """Return the different descriptions of these tasks, with the names of the tasks unless all have the same one."""
+    names: dict[str, list[str]] = {}
+    for incident in group:
+        description = incident.get("description", "")  # earlier releases did not store it
+        is_shown = not incident["task_name"].startswith(SYSTEM_PREFIX)
+        line = single_line(description, len(description)) if is_shown else ""
+        names.setdefault(line, []).append(single_line(incident["task_name"], MAX_NAME))
+    if len(names) == 1:
+        return [line for line in names if line]
+    return [f"{', '.join(tasks)}: {line}" for line, tasks in names.items() if line]
 
 
 def _about_incident(incident: Notice, notice: Notice, site_url: str) -> _Paragraph:
@@ -251,7 +303,7 @@ def _about_incident(incident: Notice, notice: Notice, site_url: str) -> _Paragra
         facts["times"] = f"{incident['occurrences']:,}"
     if incident["why"]:
         facts["why"] = single_line(redaction.without_secrets(incident["why"]))
-    return _Paragraph(f"{name}: {OPENED_TEXTS[_kind(incident)]}", facts, links)
+    return _Paragraph(f"{name}: {OPENED_TEXTS[_kind(incident)]}", facts, links, _descriptions([incident]))
 
 
 def _past_facts(incident: Notice) -> dict[str, str]:

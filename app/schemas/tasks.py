@@ -102,7 +102,10 @@ class TaskSchema(SizedSchema):
         },
     )
     description = Text(
-        0, 2000, load_default="", metadata={"description": "A text for people. Pages show and search it."}
+        0,
+        2000,
+        load_default="",
+        metadata={"description": "A text for people, such as a link to a runbook. Pages and notifications show it."},
     )
     labels = ShortDict(
         keys=Text(pattern=LABEL_KEY, error_messages={"pattern": LABEL_KEY_RULE}),

@@ -97,6 +97,14 @@ def test_a_failure_and_the_recovery_are_each_notified_once_by_mail_and_webhook(s
     assert TOKEN not in caplog.text
 
 
+def test_mail_and_webhook_show_the_description_of_the_task(system, box, sink):
+    description = "Runbook: https://wiki.example/ledger"
+    system.create(target="debug.fail", description=description)
+    system.run_until(lambda: box.mails and sink.posts, within=30, step=2)
+    assert f"  about  {description}" in box.mails[0][1].get_content()
+    assert verified(sink.posts[0])["data"]["incidents"][0]["description"] == description
+
+
 def test_clients_can_neither_change_nor_send_notifications(system, box):
     system.create(target="debug.fail")
     system.run_until(lambda: box.mails, step=2)
