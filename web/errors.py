@@ -34,11 +34,21 @@ def handle(exc: Exception) -> flask.Response:
     if isinstance(exc, HTTPException):
         return _from_http_exception(exc)
     if isinstance(exc, errors.Unavailable):
-        return _from_punctual_error(routes.explain(exc))
+        explained = routes.explain(exc)
+        _log_unavailable(explained.message, exc.__cause__)
+        return _from_punctual_error(explained)
     if isinstance(exc, errors.PunctualError):
         return _from_punctual_error(exc)
     log.error("%s %s failed, returning status 500", flask.request.method, flask.request.path, exc_info=exc)
     return _from_punctual_error(errors.PunctualError())
+
+
+def _log_unavailable(message: str, cause: BaseException | None) -> None:
+    """Log the route instead of the path, and only the type of the cause, because both may contain a secret."""
+    if flask.request.blueprint == "health":  # probes report their own failures, and ask every few seconds
+        return
+    reason = f" ({type(cause).__name__})" if cause else ""
+    log.warning("%s %s returns status 503%s: %s", flask.request.method, flask.request.url_rule, reason, message)
 
 
 def _from_punctual_error(exc: errors.PunctualError) -> flask.Response:

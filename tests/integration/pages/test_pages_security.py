@@ -200,7 +200,7 @@ def test_a_form_that_is_too_large_is_rejected(send):
     assert send("/tasks/new", **FORM, description="x" * 300_000).status_code == 413
 
 
-def test_unknown_addresses_and_outages_return_error_pages(browser, no_database):
+def test_unknown_addresses_and_outages_return_error_pages(browser, no_database, caplog):
     missing = browser.get("/nothing", headers={"Accept": "text/html"})
     assert "Audit log" in missing.text, "the menu of an administrator"
     assert (missing.status_code, missing.content_type) == (404, "text/html; charset=utf-8")
@@ -208,6 +208,7 @@ def test_unknown_addresses_and_outages_return_error_pages(browser, no_database):
     assert answer.status_code == 503
     assert "Service temporarily unavailable" in answer.text
     assert answer.headers["Retry-After"]
+    assert "GET /tasks returns status 503" in caplog.text
 
 
 def test_pages_show_a_restricted_key_only_its_tasks(visitor, register, client):
