@@ -84,7 +84,7 @@ def volumes(periods: Sequence[Any], zone: ZoneInfo, link: Callable[[Any], str]) 
             [_bar(index, len(periods), HEIGHT + 2 * FAILED_HEIGHT - failed, failed, "failed")] if period.failed else []
         )
         start = timezones.to_local(period.start, zone)
-        text = f"{start:%a %H:%M}, {period.runs:,} runs, {period.failed:,} failed"
+        text = f"{start:%a %H:%M}, {filters.count(period.runs, 'run')}, {period.failed:,} failed"
         columns.append(_column(index, len(periods), bars, text, link(period)))
     labels = [
         (0, f"{max_runs:,}"),
@@ -132,7 +132,7 @@ def due_runs(groups: Sequence[MinuteGroup]) -> Chart:
         bars = [
             _bar(index, len(groups), HEIGHT - height, height * runs / group.due, kind) for kind, runs in parts if runs
         ]
-        text = f"{group.start:%H:%M}: {group.due:,.0f} runs, {group.late:,.0f} late"
+        text = f"{group.start:%H:%M}: {filters.count(round(group.due), 'run')}, {group.late:,.0f} late"
         columns.append(_column(index, len(groups), bars, text, group.link))
     return Chart(columns=columns, lines=[Line(y=0, label=f"{top:,}"), Line(y=HEIGHT, label="0")], marks=_marks(groups))
 
