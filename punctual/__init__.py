@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING, Any
 
 from punctual.context import Cause, CurrentRun, current_run, progress, running
-from punctual.declarations import after, schedule
+from punctual.declarations import after, manual, schedule
 from punctual.exceptions import PermanentFailure, ReceiverBusy, RetryLater
 
 if TYPE_CHECKING:
@@ -19,6 +19,7 @@ __all__ = [
     "RetryLater",
     "after",
     "current_run",
+    "manual",
     "progress",
     "running",
     "schedule",

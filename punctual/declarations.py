@@ -39,6 +39,11 @@ def after(task: Any, on: str = "succeeded") -> Json:
     return {"type": "after", "task": task, "on": on}
 
 
+def manual() -> Json:
+    """Return the schedule of a task that runs only by hand, for `schedule` or the client."""
+    return {"type": "manual"}
+
+
 def _declared_name(target: Any) -> str:
     """Return the name of the task that a decorated function declares."""
     names = [each.fields.get("name", target.name) for each in declared if each.target.name == target.name]
@@ -59,9 +64,9 @@ def schedule(
 ) -> Callable[[Target], Target]:
     """Declare that Punctual runs the Celery task below this decorator. `punctual apply` creates the schedule.
 
-    `when` is a cron expression, an interval in seconds or as a timedelta, `after(…)`, or the `schedule` of the REST
-    API. `fields` are other fields of the REST API's task, such as `labels`, `kwargs` or `retry`. The default `name` is
-    that of the target, so a target with several schedules needs a `name` for each.
+    `when` is a cron expression, an interval in seconds or as a timedelta, `after(…)`, `manual()`, or the `schedule` of
+    the REST API. `fields` are other fields of the REST API's task, such as `labels`, `kwargs` or `retry`. The default
+    `name` is that of the target, so a target with several schedules needs a `name` for each.
 
     A cron expression can have a `timezone`, further expressions in `also`, and a `calendar` with `on_closed` or
     `working_day`.

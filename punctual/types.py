@@ -60,6 +60,7 @@ class Run(TypedDict):
     scheduled_for: str
     planned_for: str
     caused_by: str | None
+    started_by: str | None
     skipped_by: str | None
     missed: int
     state: RunState

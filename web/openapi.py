@@ -95,6 +95,7 @@ SCHEDULE = {
             "cron", "expression", expression=text_field("0 9 * * MON-FRI"), also=ALSO, timezone=ZONE, **CALENDAR_FIELDS
         ),
         schedule_type("after", "task", task=PREDECESSOR, on=OUTCOME),
+        schedule_type("manual"),
         schedule_type("interval", "every", every={"type": "number", "minimum": 1}, anchor=NULLABLE_TIME),
         schedule_type(
             "rrule",

@@ -245,6 +245,8 @@ class Run(Base):
     """The `task_name`, `state`, `result` and `error` with which that run ended."""
     due_at: Mapped[datetime | None]
     """When that run ended, or the pause that held a one-time task. Lateness counts from it. Null means the slot."""
+    started_by: Mapped[str | None]
+    """The name of the actor who started the run by hand."""
     skipped_by: Mapped[str | None]
     """The name of the person who skipped the slot in advance."""
     missed: Mapped[int]

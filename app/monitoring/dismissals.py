@@ -16,10 +16,15 @@ MAX_DISMISSED = 5_000
 
 ONGOING = (
     "This incident ends when a run succeeds or the task resumes."
-    " Only late and missed runs, and failures of a finished task, can be dismissed."
+    " Only late and missed runs, and failures of a finished task or of one without a schedule, can be dismissed."
 )
 
-_IS_PAST = Incident.kind.in_([IncidentKind.LATE, IncidentKind.MISSED]) | (Task.state == TaskState.COMPLETED)
+# Nobody should have to repeat a job by hand only to end its incident.
+_IS_PAST = (
+    Incident.kind.in_([IncidentKind.LATE, IncidentKind.MISSED])
+    | (Task.state == TaskState.COMPLETED)
+    | ((Incident.kind == IncidentKind.FAILED) & (Task.schedule["type"].astext == "manual"))
+)
 
 
 def dismiss(session: Session, now: datetime, incident_id: UUID) -> Incident:

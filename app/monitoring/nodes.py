@@ -27,7 +27,7 @@ Workers repeat the announcement every 15 s, and one repetition may fail.
 """
 
 
-FEATURES = ("message_options", "original_times")
+FEATURES = ("message_options", "original_times", "manual_tasks")
 """Keys in the details of each beat and worker, one for each release with fields that earlier ones would misread."""
 
 

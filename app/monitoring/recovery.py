@@ -135,7 +135,7 @@ _FIND_RESOLUTIONS = text(f"""
                         WHERE task_id = incidents.task_id
                             AND scheduled_for >= incidents.last_slot
                             AND fired_at <= {rollups.DUE_AT} + CAST(:tolerance AS interval)
-                            AND trigger = 'schedule'
+                            AND (trigger = 'schedule' OR tasks.schedule ->> 'type' = 'manual')
                             AND missed = 0
                             AND reason IS DISTINCT FROM 'missed'
                             -- an outcome that a follower has left out shows no recovery

@@ -107,6 +107,7 @@ def record(
     *,
     replaces_skipped: bool = False,
     queues_own: bool = False,
+    started_by: str | None = None,
 ) -> set[UUID]:
     """Record runs. Return the ids of the new ones.
 
@@ -137,7 +138,7 @@ def record(
     if has_moved:
         values |= db.table_values("new", planned_for=(run.planned_for for run in new_runs))
     statement = _record_statement(has_moved=has_moved, replaces_skipped=replaces_skipped)
-    recorded = set(db.execute(session, statement, values | {"at": now}).scalars().all())
+    recorded = set(db.execute(session, statement, values | {"at": now, "starter": started_by}).scalars().all())
     for run in new_runs:
         if run.skipped_by and run.id in recorded:  # so rare that the INSERT of a burst does not carry the column
             is_run = (Run.id == run.id) & (Run.scheduled_for == run.slot)
@@ -149,7 +150,13 @@ def record(
 
 
 def record_manual(
-    session: Session, now: datetime, task: Task, args: list[Any] | None, kwargs: dict[str, Any] | None
+    session: Session,
+    now: datetime,
+    task: Task,
+    args: list[Any] | None,
+    kwargs: dict[str, Any] | None,
+    *,
+    started_by: str | None = None,
 ) -> NewRun:
     """Record a run that is due now, independent of the schedule.
 
@@ -158,7 +165,7 @@ def record_manual(
     first = now.replace(microsecond=now.microsecond // 1000 * 1000 + 1)
     for slot in (first + timedelta(milliseconds=n) for n in itertools.count()):
         new = NewRun(id=uuid4(), task=task, slot=slot, trigger=Trigger.MANUAL, args=args, kwargs=kwargs)
-        if record(session, now, [new]):  # otherwise another run of the task has this slot
+        if record(session, now, [new], started_by=started_by):  # otherwise another run of the task has this slot
             break
     return new
 
@@ -302,6 +309,7 @@ def _record_statement(*, has_moved: bool, replaces_skipped: bool) -> Any:
         "task_id": new.c.task_id,
         "scheduled_for": new.c.slot,
         "trigger": new.c.trigger,
+        "started_by": bindparam("starter", type_=Text()),
         "attempt": literal_column("1"),
         "task_name": Task.name,
         "target": Task.target,

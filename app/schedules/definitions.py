@@ -69,10 +69,15 @@ class After:
     on: str = "succeeded"
 
 
+@dataclass(frozen=True, kw_only=True)
+class Manual:
+    """It has no slots: the task runs only by hand, see `app.tasks.manual`."""
+
+
 OUTCOMES = {"succeeded": ("succeeded",), "failed": ("failed",), "ended": ("succeeded", "failed")}
 """The states of a predecessor's run that each value of `on` follows."""
 
 START_FIELDS = ("anchor", "starts", "at")
 """The fields with the start of a schedule. The default is the time at which the task was created."""
 
-Schedule = Now | Once | Cron | Interval | Rrule | After
+Schedule = Now | Once | Cron | Interval | Rrule | After | Manual

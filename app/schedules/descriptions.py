@@ -30,13 +30,15 @@ _LONGEST_MONTH = 31
 _ORDINALS = {1: "first", 2: "second", 3: "third", 4: "fourth", 5: "fifth", CronSim.LAST: "last"}
 
 
-def describe(schedule: definitions.Schedule, *, names_utc: bool = False) -> str:
+def describe(schedule: definitions.Schedule, *, names_utc: bool = False) -> str:  # noqa: PLR0911 - one for each type
     """Return a description such as `Every weekday at 09:00, Europe/Paris time`."""
     match schedule:
         case definitions.Now():
             return "Once, at once"
         case definitions.Once():
             return f"Once, on {format_minute(schedule.at)} UTC"
+        case definitions.Manual():
+            return "Only by hand"
         case definitions.After():
             return f"After {schedule.task} has {schedule.on}"
         case definitions.Interval():

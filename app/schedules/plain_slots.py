@@ -39,7 +39,7 @@ def fixed_local_times(schedule: definitions.Schedule) -> timezones.LocalTimes | 
 
 def _slots(schedule: definitions.Schedule, since: datetime) -> Iterator[datetime]:
     match schedule:
-        case definitions.After():
+        case definitions.After() | definitions.Manual():
             return iter(())
         case definitions.Now() | definitions.Once():
             return iter((schedule.at,) if schedule.at > since else ())

@@ -73,11 +73,13 @@ def with_stored_fields(data: Mapping[str, Any], stored: Mapping[str, Any]) -> Ma
     return stored_fields | dict(data)
 
 
-def dump(schedule: definitions.Schedule) -> dict[str, Any]:
+def dump(schedule: definitions.Schedule) -> dict[str, Any]:  # noqa: PLR0911 - one for each type
     """Return the JSON of a schedule. `parse` restores the same schedule from it."""
     match schedule:
         case definitions.Now():
             return {"type": "now", "at": _format_time(schedule.at)}
+        case definitions.Manual():
+            return {"type": "manual"}
         case definitions.After():
             return {"type": "after", "task": schedule.task, "on": schedule.on}
         case definitions.Once():
@@ -317,4 +319,5 @@ _SCHEDULE_TYPES: Mapping[str, _ScheduleType] = {
         make=definitions.After,
         fields={"task": _Field(read=_predecessor), "on": _Field(read=_outcome, default=lambda _now: "succeeded")},
     ),
+    "manual": _ScheduleType(make=definitions.Manual, fields={}),
 }

@@ -54,6 +54,10 @@ class RunSchema(RowSchema):
         allow_none=True,
         metadata={"description": "For a task with the schedule `after`: the ID of the predecessor's run."},
     )
+    started_by = fields.String(
+        allow_none=True,
+        metadata={"description": "The name of the key, person or Celery process that started the run by hand."},
+    )
     skipped_by = fields.String(
         allow_none=True, metadata={"description": "The name of the key or person that skipped the slot in advance."}
     )

@@ -13,7 +13,7 @@ from app.models import Task
 from app.monitoring import nodes
 from app.runs import limits
 from app.schemas import signatures
-from app.tasks import message_options
+from app.tasks import manual, message_options
 from punctual.celery import sending
 
 Fields = Mapping[str, Any]
@@ -38,11 +38,14 @@ def fields_to_check(fields: Fields, task: Task | None = None) -> Fields:
     checked_fields = {name: fields.get(name, default_values[name]) for name in DEFAULTS}
     checked_fields["channels"] = _new_channels(fields, task)
     checked_fields["after_failures"] = _after_failures(fields)
+    checked_fields["is_manual"] = manual.is_manual(fields.get("schedule", {}))
     return checked_fields | {"limit": None} if task and checked_fields["limit"] == task.limit else checked_fields
 
 
-def check_channels(session: Session, fields: Fields, task: Task) -> None:
-    """Raise Invalid if a change adds an unknown channel to a task, or a setting of `notify` that would be ignored."""
+def check_settings(session: Session, fields: Fields, task: Task) -> None:
+    """Raise Invalid if a change adds an unknown channel to a task, or a setting that an earlier release misreads."""
+    if manual.is_manual(fields.get("schedule", {})) and (manual_errors := manual.upgrade_errors(session)):
+        raise errors.Invalid(errors=manual_errors)
     if _after_failures(fields) > 1 and (refusal := nodes.upgrade_refusal(session)):
         raise errors.Invalid(errors={"notify": {"after_failures": [refusal]}})
     added = _new_channels(fields, task)
@@ -115,6 +118,7 @@ def find_errors(session: Session, calls: Sequence[Fields]) -> Mapping[int, Mappi
     unknown_limits = limits.unknown_names(session, {call["limit"] for call in calls} - {None})
     channels = nodes.channels(session) if any(call["channels"] for call in calls) else []
     refusal = nodes.upgrade_refusal(session) if any(call["after_failures"] > 1 for call in calls) else None
+    manual_errors = manual.upgrade_errors(session) if any(call["is_manual"] for call in calls) else {}
     problems = {}
     for index, call in enumerate(calls):
         # the arguments are only for display if the app's own scheduler makes the call
@@ -125,6 +129,8 @@ def find_errors(session: Session, calls: Sequence[Fields]) -> Mapping[int, Mappi
             problem = {**problem, "limit": [f"Unknown limit {call['limit']!r}. GET /limits lists the existing limits."]}
         if refusal and call["after_failures"] > 1:
             problem = {**problem, "notify": {"after_failures": [refusal]}}
+        if call["is_manual"]:
+            problem = {**problem, **manual_errors}
         if unknown_channels := channel_errors(call["channels"], channels):
             problem = {**problem, "notify": {"channels": unknown_channels}}
         if problem:

@@ -15,7 +15,7 @@ from app.dispatch import planning
 from app.enums import IncidentKind, TaskState
 from app.messages import DEFAULT_QUEUE
 from app.models import Task, TaskLike
-from app.tasks import calendars, chains, queues, upcoming
+from app.tasks import calendars, chains, manual, queues, upcoming
 from app.tasks.one_time import is_one_time
 
 Fields = Mapping[str, Any]
@@ -129,6 +129,8 @@ def set_next_slot(task: TaskLike, now: datetime, since: datetime | None = None) 
     slot = None
     if chains.is_follower(task.schedule):
         _check_follower(task, now)
+    elif manual.is_manual(task.schedule):
+        manual.check(task)
     else:
         slot = next(upcoming.slots(planning.timetable(task, now), since or now))
     if task.max_runs is not None and (task.run_count or 0) >= task.max_runs:

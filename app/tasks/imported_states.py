@@ -17,7 +17,7 @@ from app.messages import SYSTEM_PREFIX
 from app.models import Task
 from app.monitoring import nodes
 from app.schedules import history, policies, working_days
-from app.tasks import arguments, calendars, chains, columns, lifecycle
+from app.tasks import arguments, calendars, chains, columns, lifecycle, manual
 from app.tasks.one_time import is_one_time
 from punctual.errors import by_field
 
@@ -113,7 +113,7 @@ def _set_next_slot(now: datetime, item: Fields, task: Task) -> None:
         has_no_slot = "schedule" in exc.errors
         if not has_no_slot or not (is_paused or "origin" in item):
             raise
-    if chains.is_follower(task.schedule):
+    if chains.is_follower(task.schedule) or manual.is_manual(task.schedule):
         return
     if slot := item.get("origin", {}).get("next_run_at"):
         is_missed = slot <= now
@@ -153,7 +153,7 @@ def _check(session: Session, items: Mapping[int, Fields]) -> dict[str, list[str]
         item = items[indexes[position]]
         sentences = list(by_field(problem))
         has_mask = any(sentence == redaction.MASKED_MESSAGE for _, sentence in sentences)
-        is_wrong = has_mask or "limit" in problem or item["target"].startswith(SYSTEM_PREFIX)
+        is_wrong = has_mask or problem.keys() & {"limit", "schedule"} or item["target"].startswith(SYSTEM_PREFIX)
         if is_wrong or is_upgrading or not _is_trusted(session, item):
             problems[indexes[position]] = problem
         elif item.get("state") != TaskState.COMPLETED:

@@ -154,7 +154,7 @@ def _check_change(session: Session, task: Task, fields: Fields) -> None:
     if fields.keys() & arguments.DEFAULTS.keys():
         arguments.check(session, [arguments.fields_to_check(fields, task)], lambda by_index: by_index[0])
     else:
-        arguments.check_channels(session, fields, task)
+        arguments.check_settings(session, fields, task)
 
 
 def _destination(task: Task) -> tuple[str, ...]:
@@ -310,7 +310,7 @@ def run(session: Session, now: datetime, task_id: UUID, args: list[Any] | None, 
         arguments.check(session, [arguments.fields_to_check(arguments_, task)], lambda by_index: by_index[0])
     # if one of the two is given, the run keeps both, because the target of the task may change before it is sent again
     own = {"args": task.args, "kwargs": task.kwargs} | arguments_ if arguments_ else {"args": None, "kwargs": None}
-    new_run = transitions.record_manual(session, now, task, **own)
+    new_run = transitions.record_manual(session, now, task, **own, started_by=actor.name if actor else None)
     audit_log.record(session, now, Action.RUN, [task], [(None, {"run": str(new_run.id), **arguments_})])
     wakeup.send(session, task.bucket, new_run.id)
     return session.scalars(select(Run).where(Run.id == new_run.id, Run.scheduled_for == new_run.slot)).one()

@@ -14,7 +14,7 @@ from app.enums import Catchup, Reason, RunState, Trigger
 from app.models import Run, Task
 from app.runs import expiry, kept_slots, resends, transitions
 from app.schedules import counting, policies
-from app.tasks import chains, one_time, retiming
+from app.tasks import chains, manual, one_time, retiming
 
 
 class _Skipped(NamedTuple):
@@ -66,7 +66,9 @@ def settle(session: Session, now: datetime, locked: Sequence[Task], *, catches_u
 
 
 def has_future(task: Task, now: datetime) -> bool:
-    """Return whether a task may get another slot."""
+    """Return whether a task may get another slot, or waits to be run by hand."""
+    if manual.is_manual(task.schedule):
+        return True
     if task.max_runs is not None and task.run_count >= task.max_runs:
         return False
     return bool(task.next_run_at or task.predecessor_id) or planning.may_get_slots(task, now)

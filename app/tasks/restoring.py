@@ -19,7 +19,7 @@ from app.enums import IN_USE, Action, Subject, TaskState
 from app.models import AuditEntry, Task, TaskVersion
 from app.monitoring import restored_tasks
 from app.runs import streaks
-from app.tasks import arguments, chains, lifecycle, queues, retiming, upcoming, versions
+from app.tasks import arguments, chains, lifecycle, manual, queues, retiming, upcoming, versions
 from app.tasks.one_time import is_one_time
 
 MISSED_NOTE = "Its time passed while it was deleted. Resume it to run it now."
@@ -143,7 +143,9 @@ def _undelete(session: Session, now: datetime, task: Task) -> None:
 def _check(session: Session, task: Task) -> None:
     if task.call is not None and task.call_id is None:
         raise errors.Conflict("This call has ended, because its app revoked it. Send the call again.")
-    arguments.check(session, [arguments.fields_to_check({}, task)], lambda by_index: by_index[0])
+    arguments.check(
+        session, [arguments.fields_to_check({"schedule": task.schedule}, task)], lambda by_index: by_index[0]
+    )
 
 
 def _set_state(now: datetime, task: Task, before: dict[str, Any]) -> None:
@@ -153,7 +155,7 @@ def _set_state(now: datetime, task: Task, before: dict[str, Any]) -> None:
     slot = None
     if chains.is_follower(task.schedule):
         has_ended |= task.ends_at is not None and task.ends_at <= now
-    else:
+    elif not manual.is_manual(task.schedule):
         slot = _next_slot(task, now)
         has_ended |= slot is None and not planning.may_get_slots(task, now)
     if has_ended or state == TaskState.COMPLETED:

@@ -19,7 +19,7 @@ from app.json_values import format_time
 from app.models import Calendar, Run, Task
 from app.runs import retention
 from app.schedules import history, working_days
-from app.tasks import calendar_days, calendar_warnings, calendars
+from app.tasks import calendar_days, calendar_warnings, calendars, manual
 
 BEFORE_ALL_SLOTS = datetime(1900, 1, 1, tzinfo=UTC)
 AFTER_ALL_SLOTS = datetime(9000, 1, 1, tzinfo=UTC)
@@ -67,7 +67,7 @@ def preview(
     Only a schedule with a calendar needs PostgreSQL.
     """
     parsed = parse(schedule, now)
-    if isinstance(parsed, schedules.After):
+    if isinstance(parsed, schedules.After | schedules.Manual):
         return Preview(description=schedules.describe(parsed), slots=[], warnings=[])
     calendar = None
     if name := getattr(parsed, "calendar", None):
@@ -132,8 +132,10 @@ def slots_without_runs(session: Session, now: datetime, task: Task, since: datet
     """Return the slots of a task between `since` and `until` that have no run, or only a skipped one.
 
     Raise Invalid if there are too many, or if runs of that age may have been deleted: without their records, slots
-    would run a second time.
+    would run a second time. Raise Conflict if the task has no schedule.
     """
+    if manual.is_manual(task.schedule):
+        raise errors.Conflict(manual.BACKFILL_ERROR)
     timetable = _past_timetable(task, now)
     if task.predecessor_id:
         past_slots = _slots_of_predecessor(session, task, since, until)

@@ -11,7 +11,7 @@ from punctual.types import Json
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
-KINDS = ("cron", "every", "at", "rrule", "now", "after")
+KINDS = ("cron", "every", "at", "rrule", "now", "after", "manual")
 RULES = ("cron", "rrule")
 """The kinds with a time zone and a calendar."""
 
@@ -51,6 +51,7 @@ def add_all(function: Function) -> Function:
                 help='Run once, at a time such as "tomorrow 07:00", or after a duration such as 30m.',
             ),
             click.option("--now", is_flag=True, help="Run once, immediately."),
+            click.option("--manual", is_flag=True, help="Run only by hand, as with `punctual tasks run`."),
             click.option("--after", metavar="TASK", help="Run whenever a run of this task has ended."),
             click.option(
                 "--on",
@@ -192,4 +193,5 @@ _SCHEDULES: dict[str, Callable[[Json], Json]] = {
     "rrule": lambda options: {"type": "rrule", "rule": options["rrule"]},
     "after": lambda options: {"type": "after", "task": options["after"]},
     "now": lambda _: {"type": "now"},
+    "manual": lambda _: {"type": "manual"},
 }

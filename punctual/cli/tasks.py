@@ -1,6 +1,7 @@
 """`punctual tasks`: create, list, show, change, pause, resume, run and delete tasks."""
 
 import math
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -12,6 +13,7 @@ from punctual.cli.connection import SHORT_ID
 from punctual.cli.console import Console, Group, limited, pass_console
 from punctual.cli.field_help import FIELD_HELP
 from punctual.cli.terminal import run_views, task_views
+from punctual.errors import PunctualError
 from punctual.types import Json, Task
 
 COUNT_LIMIT = 1000
@@ -237,6 +239,7 @@ def run(console: Console, /, task: str, args: Any, kwargs: Any, wait: float | No
     if follow and wait not in {None, math.inf}:
         raise click.UsageError("--follow continues until the run has ended. It cannot be combined with --wait SECONDS.")
     run_ = console.api.run_task(task, args, kwargs)
+    _warn_of_missing_cause(console, run_["task_id"])
     if wait is None and not follow:
         console.one(run_, partial(run_views.queued, "Started run"))
         return
@@ -246,6 +249,16 @@ def run(console: Console, /, task: str, args: Any, kwargs: Any, wait: float | No
         runs.follow_to_end(console, run_["id"])
     else:
         runs.print_outcome(console, run_["id"], wait or 0, run_views.outcome)
+
+
+def _warn_of_missing_cause(console: Console, task_id: str) -> None:
+    with suppress(PunctualError):  # the run has started, so a failed exit could make a script start another one
+        schedule = console.api.get(f"/tasks/{task_id}")["schedule"]
+        if schedule["type"] == "after":
+            console.say(
+                f"warning: This run gets no result of {output.cell(schedule['task'])}, and fails if it needs one."
+                " To pass a result on, run that task instead."
+            )
 
 
 @tasks.command()

@@ -311,7 +311,7 @@ def test_the_last_slot_has_jitter_too_and_may_be_after_the_end():
 def test_the_examples_in_the_documentation_are_valid():
     page = (Path(__file__).parents[2] / "docs/reference/schedules.md").read_text()
     examples = [json.loads(example) for example in re.findall(r'`(\{".*?\})`', page)]
-    assert {example["type"] for example in examples} == {"now", "once", "cron", "interval", "rrule", "after"}
+    assert {example["type"] for example in examples} == {"now", "once", "cron", "interval", "rrule", "after", "manual"}
     for example in examples:
         check_schedule(example)
         assert try_parse(example)[0] is not None

@@ -32,7 +32,7 @@ def index(query: Fields) -> queries.Page[Any]:
 @blp.response(200, web_schemas.IncidentSchema)
 @blp.error_responses(404, 409)
 def dismiss(incident_id: UUID) -> SimpleNamespace:
-    """Close an incident about late or missed runs, or about a finished task.
+    """Close an incident about late or missed runs, or about a task that is finished or has no schedule.
 
     Only paging services are notified, to close their alerts. Repeating this changes nothing.
     """

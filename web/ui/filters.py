@@ -12,11 +12,12 @@ from zoneinfo import ZoneInfo
 import flask_bootstrap
 from markupsafe import Markup
 
-from app import clock, json_values, redaction, schemas
+from app import clock, json_values, links, redaction, schemas
 from app.enums import Health, Reason, RunState, TaskState
 from app.messages import SYSTEM_PREFIX
 from app.monitoring import causes, nodes
 from app.schedules import policies, timezones
+from app.tasks import manual
 
 CSS_CLASSES: dict[str, str] = {
     RunState.PENDING: "wait",
@@ -224,12 +225,17 @@ FILTERS = {
     "error_line": error_line,
     "error_location": error_location,
     "pretty": pretty,
+    "split_links": links.split,
     "masked": redaction.mask_thoroughly,
+    "restorably_masked": redaction.mask,
     "body_text": body_text,
     "tick_age": nodes.tick_age,
     "is_present": nodes.is_present,
 }
 
-TESTS = {"system": lambda task: task.target.startswith(SYSTEM_PREFIX)}
+TESTS = {
+    "system": lambda task: task.target.startswith(SYSTEM_PREFIX),
+    "manual": lambda task: manual.is_manual(task.schedule),
+}
 
 GLOBALS = {"badge": badge, "icon": icon, "strip": strip, "time": time}

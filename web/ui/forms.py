@@ -36,6 +36,7 @@ KINDS = {
     "cron": "Cron",
     "rrule": "Rule",
     "after": "After another task",
+    "manual": "Only by hand",
 }
 OUTCOMES = {"succeeded": "succeeded", "failed": "failed", "ended": "succeeded or failed"}
 INCIDENT_KINDS = {str(each): str(each) for each in IncidentKind}
@@ -263,7 +264,7 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
         is_for_request = self.card == "url" and self.text("timeout") and isinstance(seconds, int | float)
         return min(seconds + 5, MAX_TIMEOUT.total_seconds()) if is_for_request else seconds
 
-    def schedule(self) -> dict[str, Any]:
+    def schedule(self) -> dict[str, Any]:  # noqa: PLR0911 - one for each type
         """Return the schedule as JSON for the API's schema. May raise Invalid."""
         zone = self.text("timezone") or "UTC"
         form_values.time_zone(zone)
@@ -290,6 +291,8 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
                 }
             case "after":
                 return {"type": "after", "task": self.exact_text("predecessor"), "on": self.text("outcome")}
+            case "manual":
+                return {"type": "manual"}
             case "now":
                 # the task has already run: a new schedule of this type would run it again
                 was_now = self.task is not None and self.task.schedule["type"] == "now"

@@ -15,6 +15,7 @@ from app.enums import Health, RunState
 from app.messages import COMMAND
 from app.models import Task, TaskLike
 from app.settings import load as load_settings
+from app.tasks import manual
 from punctual import CurrentRun
 from web.ui import filters, rendering
 from web.ui.fields.calls import REQUEST, REQUEST_TIMEOUT
@@ -149,6 +150,8 @@ def settings(task: Task, default_contacts: Sequence[str]) -> dict[str, Setting]:
     if task.schedule.get("type") == "after":
         overlap, window = f"{OVERLAPS[task.overlap]} if still running. After an outage, run however late", ""
     expires = f" Runs must start within {filters.duration(task.expires)}." if task.expires is not None else ""
+    if manual.is_manual(task.schedule):
+        overlap, window = "Runs by hand start even if another one is still running", ""
     return {
         "failure": Setting("If it fails", _failure(task)),
         "notify": _notify(task.notify, default_contacts),
@@ -231,4 +234,6 @@ def status(task: TaskLike, health: str, states: Sequence[str], served_queues: Co
         return "waiting"
     if states.count(RunState.SKIPPED) >= max(MIN_SKIPPED, len(states) / 3):
         return "skipping"
+    if manual.is_manual(task.schedule):  # it may wait for longer than its runs are kept
+        return health
     return health if {RunState.SUCCEEDED, RunState.FAILED}.intersection(states) or task.run_count > 1 else "new"

@@ -134,6 +134,7 @@ def show(run: Run) -> None:
             "Missed slots": run.get("missed") or None,
             **{name.capitalize(): run.get(name) for name in ("trigger", "target", "queue", "limit", "worker")},
             "Caused by": run.get("caused_by"),
+            "Started by": run.get("started_by"),
             "Skipped by": run.get("skipped_by"),
             "Task ID": run["task_id"],
             "ID": run["id"],

@@ -30,6 +30,8 @@ def schedule(fields: Mapping[str, Any]) -> str:
             return f"once, {times.brief(at)}"
         case {"type": "now"}:
             return "once"
+        case {"type": "manual"}:
+            return "only by hand"
     return output.schedule(dict(fields))
 
 

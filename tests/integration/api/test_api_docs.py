@@ -78,6 +78,7 @@ def test_openapi_document_describes_the_fields_of_a_task(document):
         "interval",
         "rrule",
         "after",
+        "manual",
     }
 
 

@@ -257,7 +257,8 @@ def test_tracebacks_and_output_are_printed_with_their_lines_below_the_fields(pun
 def test_waiting_for_a_run_that_does_not_succeed_gives_exit_code_3(punctual, state, wait, code):
     answers = {
         "GET /tasks/by-name/a": {"id": "1", "name": "a"},
-        "POST /tasks/1/run": (202, {"id": RUN, "state": "pending"}, {}),
+        "POST /tasks/1/run": (202, {"id": RUN, "task_id": "1", "state": "pending"}, {}),
+        "GET /tasks/1": {"schedule": {"type": "now"}},
         f"GET /runs/{RUN}": {"id": RUN, "state": state},
     }
     for call in (["tasks", "run", "a"], ["runs", "show", RUN]):

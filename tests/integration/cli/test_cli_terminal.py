@@ -143,7 +143,8 @@ def followed(state):
     run |= {"started_at": "2026-01-01T00:00:00.000Z", "finished_at": "2026-01-01T00:01:30.000Z"}
     return {
         "GET /tasks/by-name/a": {"id": "1"},
-        "POST /tasks/1/run": run | {"state": "pending"},
+        "POST /tasks/1/run": run | {"state": "pending", "task_id": "1"},
+        "GET /tasks/1": {"schedule": {"type": "now"}},
         f"GET /runs/{RUN}": [run | {"state": "running"}, run | {"state": state}],
         f"GET /runs/{RUN}/output": [(200, "one\n", {}), (200, "two\x1b[2J\n", {})],
     }

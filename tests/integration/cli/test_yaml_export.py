@@ -11,6 +11,7 @@ from sqlalchemy import update
 from app import db
 from app.enums import TaskState
 from app.models import SourceEntry, Task
+from app.tasks import manual
 from web.ui import forms
 
 API = "/api/v1"
@@ -91,6 +92,8 @@ def filled_form(rng, name, earlier_names):
         "notify_on": [list(forms.INCIDENT_KINDS)[:1]],
         "notify_webhook": ["https://example.com/hook?a=1"],
     }
+    if kind == "manual":
+        optional |= {name: [] for name in manual.SLOT_FIELDS}
     calls = [
         {"target": "debug.echo", "args": json.dumps([any_json(rng)]), "kwargs": json.dumps({"a": any_json(rng)})},
         {"what": "url", "url": "https://example.com/?a=b#c", "method": "POST", "headers": "X-Flag: no"}

@@ -163,6 +163,8 @@ def setting_lines(session: Session, form: forms.TaskForm, now: datetime) -> dict
     fields = {"target": calls.TARGETS.get(form.card, "function"), "schedule": {"type": "now"}}
     if form.text("kind") == "after":
         fields["schedule"] = {"type": "after", "task": "any"}
+    elif form.text("kind") == "manual":
+        fields["schedule"] = {"type": "manual"}
     with suppress(errors.Invalid):
         fields |= form.call()
     with suppress(errors.Invalid):

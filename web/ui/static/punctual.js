@@ -366,6 +366,15 @@ function placeMenu({target: menu, newState}) {
   menu.style.inset = bottom + 160 < innerHeight ? `${bottom + 4}px ${side} auto auto` : `auto ${side} ${innerHeight - top + 4}px auto`;
 }
 
+/* A link to a dialog opens it. A reload must not open it again. */
+function openLinkedSheet() {
+  const sheet = location.hash && document.getElementById(location.hash.slice(1));
+  if (!sheet?.popover) return;
+  history.replaceState(history.state, "", location.pathname + location.search);
+  if (!sheet.matches(":popover-open")) sheet.showPopover();
+}
+
+document.addEventListener("DOMContentLoaded", openLinkedSheet);
 document.addEventListener("DOMContentLoaded", () => {
   document.getElementById("zone").textContent = zone;
   arrivals.disconnect();
