@@ -18,6 +18,7 @@ from app import db, errors, models, shards
 from app.access import actors, audit_log
 from app.enums import Action
 from app.models import ApiKey, Limit, Task
+from punctual import wording
 
 ALPHABET = string.digits + string.ascii_uppercase + string.ascii_lowercase
 PREFIX = "punc_"
@@ -124,7 +125,7 @@ def require_room(session: Session, key_id: str, further_tasks: int) -> None:
 def _count_up_to(session: Session, key_id: str, maximum: int, further_tasks: int = 0) -> int:
     in_use = sum(shards.ask_each(session, lambda each: _count_in_shard(each, [key_id]).get(key_id, 0)))
     if in_use + further_tasks > maximum:
-        raise errors.Forbidden(f"This key may have {maximum:,} tasks at most.")
+        raise errors.Forbidden(f"This key may have {wording.count(maximum, 'task')} at most.")
     return in_use
 
 

@@ -14,6 +14,7 @@ from app.enums import Notified
 from app.messages import SYSTEM_PREFIX
 from app.notifications import digest
 from app.schedules import timezones
+from punctual import wording
 
 Notice = Mapping[str, Any]
 """A notification, as `digest.compose` returns it."""
@@ -234,7 +235,7 @@ def _news(notice: Notice) -> str:
         return _summary_of_cause(first)
     if notice["total"] == 1:
         return f"{single_line(first['task_name'], MAX_NAME)} {'recovered' if is_closed else _summary(first)}"
-    tasks = _count(notice["tasks"], "task")
+    tasks = wording.count(notice["tasks"], "task")
     if is_closed:
         return f"{tasks} recovered"
     return f"{tasks}: {', '.join(f'{number:,} {kind}' for kind, number in _by_count(notice['kinds']))}"
@@ -258,9 +259,11 @@ def _summary(incident: Notice) -> str:
 
 
 def _summary_of_cause(incident: Notice) -> str:
-    return (
-        f"{_count(incident['same_cause'], 'task')} {GROUP_SUBJECTS[incident['kind']]}: {single_line(incident['cause'])}"
-    )
+    return f"{wording.count(incident['same_cause'], 'task')} {GROUP_SUBJECTS[incident['kind']]}: {_cause(incident)}"
+
+
+def _cause(incident: Notice) -> str:
+    return single_line(wording.cause(incident["cause"]))
 
 
 def _about_cause(group: Sequence[Notice], notice: Notice, site_url: str) -> _Paragraph:
@@ -274,7 +277,7 @@ def _about_cause(group: Sequence[Notice], notice: Notice, site_url: str) -> _Par
     links.pop("task", None)
     if _is_closed(notice):
         links = {"all": f"{site_url}/incidents"} if site_url else {}
-        return _Paragraph(f"{_count(count, 'task')} recovered", {"tasks": names, **_past_facts(first)}, links)
+        return _Paragraph(f"{wording.count(count, 'task')} recovered", {"tasks": names, **_past_facts(first)}, links)
     facts = {"since": _time(first, "opened_at"), "tasks": names}
     return _Paragraph(_summary_of_cause(first), facts, links, _descriptions(group))
 
@@ -307,7 +310,7 @@ def _about_incident(incident: Notice, notice: Notice, site_url: str) -> _Paragra
 
 
 def _past_facts(incident: Notice) -> dict[str, str]:
-    facts = {"was": single_line(incident["cause"])} if incident["cause"] else {}
+    facts = {"was": _cause(incident)} if incident["cause"] else {}
     facts["from"] = _time(incident, "opened_at")
     if incident["closed_at"]:  # an incident that has reopened ends only its earlier alert
         facts["until"] = _time(incident, "closed_at")
@@ -357,7 +360,3 @@ def _time(incident: Notice, field: str) -> str:
     zone = incident.get("timezone", "UTC")
     moment = datetime.fromisoformat(incident[field]).astimezone(ZoneInfo(zone if zone in timezones.names() else "UTC"))
     return f"{moment:%a %Y-%m-%d %H:%M:%S %Z}"
-
-
-def _count(number: int, noun: str) -> str:
-    return f"{number:,} {noun}{'' if number == 1 else 's'}"

@@ -17,6 +17,7 @@ from app.messages import DEFAULT_QUEUE
 from app.models import Task, TaskLike
 from app.tasks import calendars, chains, manual, queues, upcoming
 from app.tasks.one_time import is_one_time
+from punctual import wording
 
 Fields = Mapping[str, Any]
 
@@ -134,7 +135,8 @@ def set_next_slot(task: TaskLike, now: datetime, since: datetime | None = None) 
     else:
         slot = next(upcoming.slots(planning.timetable(task, now), since or now))
     if task.max_runs is not None and (task.run_count or 0) >= task.max_runs:
-        raise errors.Invalid(errors={"max_runs": [f"The task already has {task.run_count} runs. Use a higher number."]})
+        problem = f"The task already has {wording.count(task.run_count, 'run')}. Use a higher number."
+        raise errors.Invalid(errors={"max_runs": [problem]})
     if since and slot:  # the new jitter may be shorter and have passed: then the slot is due now, and not late
         slot = max(slot, upcoming.to_milliseconds(min(now, task.next_run_at or now)))
     task.next_run_at = slot

@@ -29,7 +29,8 @@ SECTIONS = {
         ("incidents", "status", "List failing and late tasks."),
         ("stats", "status", "Show how runs ended and how late they started."),
         ("forecast", "forecast", "Forecast load and delays."),
-        ("cluster", "status", "Show beats, workers, queues and problems."),
+        ("system", "status", "Show beats, workers, queues and problems."),
+        ("cluster", "status", "The earlier name of system."),
         ("channels", "stored_settings", "List and set the channels for notifications."),
         ("notifications", "notifications", "Check that notifications arrive."),
     ),
@@ -52,7 +53,7 @@ SECTIONS = {
     ),
     "Single processes": (
         ("web", "server", "Serve the API and the pages."),
-        ("beat", "server", "Run a scheduler."),
+        ("beat", "server", "Run a beat, which creates the runs."),
         ("worker", "server", "Run a worker."),
         ("flower", "server", "Run Flower."),
     ),

@@ -4,6 +4,7 @@ from typing import Any
 
 import click
 
+from punctual import wording
 from punctual.cli import output
 from punctual.cli.console import Command, Console, pass_console
 from punctual.types import Json
@@ -48,7 +49,8 @@ def forecast(console: Console, /, **options: Any) -> None:
         ratio = _percent(response["unknown_duration_ratio"])
         console.say(f"{ratio} of the runs are counted without their duration, because it is not known yet")
     if response["skipped_tasks"]:
-        console.say(f"{response['skipped_tasks']} tasks are left out because their schedules take too long to compute")
+        tasks = wording.count(response["skipped_tasks"], "task")
+        console.say(f"the forecast leaves out {tasks} with a schedule that takes too long to compute")
 
 
 def effect(console: Console, response: Json) -> None:

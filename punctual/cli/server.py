@@ -41,7 +41,7 @@ def _command(name: str, summary: str, *, has_own_help: bool = False) -> click.Co
 server = _command("server", "Run the databases and all processes on this machine.", has_own_help=True)
 reload = _command("reload", "Apply new code and settings without interrupting a run.", has_own_help=True)
 web = _command("web", "Serve the API and the pages. Arguments go to gunicorn.")
-beat = _command("beat", "Run a scheduler process. Arguments go to `celery beat`.")
+beat = _command("beat", "Run a beat, which creates the runs. Arguments go to `celery beat`.")
 worker = _command("worker", "Run a worker. Arguments go to `celery worker`.")
 flower = _command("flower", "Run Flower. Arguments go to `celery flower`.")
 migrate = _command("migrate", "Create or update the tables of the database.")

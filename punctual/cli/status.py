@@ -1,4 +1,4 @@
-"""`punctual preview`, `targets`, `incidents`, `stats` and `cluster`."""
+"""`punctual preview`, `targets`, `incidents`, `stats` and `system`."""
 
 import textwrap
 from collections import defaultdict
@@ -8,6 +8,7 @@ from zoneinfo import ZoneInfo
 
 import click
 
+from punctual import wording
 from punctual.cli import output, param_types, schedule_options, times
 from punctual.cli.console import Command, Console, limited, pass_console
 from punctual.cli.terminal.cells import Cell, Column
@@ -46,7 +47,7 @@ INCIDENTS_FOR_PEOPLE = {
     "until": Column("closed_at"),
     "count": Column("occurrences"),
     "run": Column("run_id"),
-    "cause": Column("cause", "cut"),
+    "cause": Column(lambda incident: wording.cause(incident["cause"]) or None, "cut"),
 }
 BEATS: dict[str, output.Column] = {
     "beat": "name",
@@ -139,7 +140,7 @@ def stats(console: Console, /, task: str | None, since: str | None) -> None:
 
 @click.command(cls=Command, only_reads=True)
 @pass_console
-def cluster(console: Console, /) -> None:
+def system(console: Console, /) -> None:
     """Show beats, workers, queues and problems."""
     response: Any = console.api.get("/cluster")
     if console.as_json:
@@ -153,3 +154,6 @@ def cluster(console: Console, /) -> None:
 
 def _describe(item: Json) -> str:
     return output.cell("; ".join(f"{name} {output.cell(value)}" for name, value in item.items()))
+
+
+cluster = Command("cluster", callback=system.callback, only_reads=True, help="The earlier name of `punctual system`.")

@@ -18,7 +18,7 @@ READING = {
     *("audit list", "audit verify", "cluster", "export", "forecast", "incidents", "keys list", "limits list"),
     *("notifications contacts", "notifications list", "preview", "runs list", "runs output", "runs show"),
     *("stats", "targets", "tasks list", "tasks show", "calendars list", "calendars show"),
-    *("completion", "tasks versions"),
+    *("completion", "system", "tasks versions"),
 }
 """Commands that change nothing, so that an empty filter does no harm."""
 

@@ -20,6 +20,7 @@ from app.enums import OPEN, RunState
 from app.process import deadline
 from app.runs import transitions
 from app.shards import sessions
+from punctual import wording
 from web import auth, lists
 from web.blueprint import ETAG, Blueprint
 from web.schemas import bulk as bulk_schemas
@@ -86,7 +87,7 @@ def output(query: Fields, run_id: UUID) -> flask.Response:
     latest = run.attempt
     attempt = query["attempt"] or latest
     if attempt > latest:
-        raise errors.NotFound(f"This run has {latest} attempts.")
+        raise errors.NotFound(f"This run has {wording.count(latest, 'attempt')}.")
     follow = query["follow"] and _waiting.acquire(blocking=False)
     text = _output(auth.actor(), run, attempt, query["after"], flask.request.environ if follow else None)
     response = flask.Response(text, content_type="text/plain; charset=utf-8")

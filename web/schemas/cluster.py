@@ -122,7 +122,7 @@ class ShardSchema(Schema):
 class ClusterSchema(WithOldFields):
     """Beats, workers, queues and problems."""
 
-    beats = fields.List(fields.Nested(BeatSchema), metadata={"description": "The scheduler processes."})
+    beats = fields.List(fields.Nested(BeatSchema), metadata={"description": "The processes that create the runs."})
     workers = fields.List(fields.Nested(WorkerSchema), metadata={"description": "Punctual's own workers."})
     app_workers = fields.List(
         fields.Nested(AppWorkerSchema), metadata={"description": "The workers of connected apps."}

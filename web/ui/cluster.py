@@ -54,7 +54,7 @@ def cluster() -> flask.Response:
     return page(
         "cluster",
         parts=[
-            _schedulers(cluster_),
+            _beats(cluster_),
             _workers(cluster_),
             _queues(cluster_, problems),
             _broker(depths),
@@ -81,13 +81,13 @@ def _shards() -> list[Part]:
     return [Part("Shards", "ok", f"{len(summaries)} working", "Each has a beat and a worker")] if summaries else []
 
 
-def _schedulers(cluster_: Cluster) -> Part:
+def _beats(cluster_: Cluster) -> Part:
     present = [node for node in cluster_.beats if nodes.is_present(node, cluster_.now)]
     if not present:
-        return Part("Schedulers", "bad", "None running", "No task starts")
+        return Part("Beats", "bad", "None running", "No task starts")
     if lost := len(cluster_.beats) - len(present):
-        return Part("Schedulers", "warn", f"{lost} without contact", f"{len(present)} running")
-    return Part("Schedulers", "ok", f"{len(present)} running", "Tasks are scheduled")
+        return Part("Beats", "warn", f"{lost} without contact", f"{len(present)} running")
+    return Part("Beats", "ok", f"{len(present)} running", "Tasks are scheduled")
 
 
 def _workers(cluster_: Cluster) -> Part:
@@ -128,7 +128,7 @@ def _broker(depths: Mapping[str, int | None]) -> Part:
 
 def _redis(*, has_beat: bool, only_sweep_fires: bool) -> Part:
     if not has_beat:
-        return Part("Redis", "quiet", "Unknown", "Only schedulers report it")
+        return Part("Redis", "quiet", "Unknown", "Only beats report it")
     if only_sweep_fires:
         return Part("Redis", "warn", "Not in use", "Runs start 3 s late")
     return Part("Redis", "ok", "In use", "Holds the schedule")

@@ -18,6 +18,7 @@ from app.messages import SYSTEM_PREFIX
 from app.monitoring import causes, nodes
 from app.schedules import policies, timezones
 from app.tasks import manual
+from punctual import wording
 
 CSS_CLASSES: dict[str, str] = {
     RunState.PENDING: "wait",
@@ -118,9 +119,7 @@ def count(number: int | None, noun: str = "") -> str:
     """Format a number with its noun: `1 run`, `12,000 runs`, `2 processes`."""
     if number is None:
         return NOTHING
-    ending = "es" if noun.endswith("s") else "s"
-    plural = "" if number == 1 else ending
-    return f"{number:,} {noun}{plural}" if noun else f"{number:,}"
+    return wording.count(number, noun) if noun else f"{number:,}"
 
 
 def percent(share: float | None) -> str:
@@ -220,6 +219,7 @@ FILTERS = {
     "attempt_duration": attempt_duration,
     "is_late": is_late,
     "count": count,
+    "cause_text": wording.cause,
     "percent": percent,
     "advice": advice,
     "error_line": error_line,

@@ -1,4 +1,4 @@
-"""The page Schedule: which tasks run when, and why runs would start late."""
+"""The page Forecast: which tasks run when, and why runs would start late."""
 
 import math
 from collections.abc import Mapping

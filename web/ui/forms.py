@@ -92,7 +92,7 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
     in_shell = BooleanField("Run in a shell, for pipes, wildcards and variables")
     env = TextAreaField("Variables, one per line")
     cwd = StringField("Folder")
-    target = StringField("Function")
+    target = StringField("Target")
     args = TextAreaField("Positional arguments")
     kwargs = TextAreaField("More arguments (JSON object)")
     kind = RadioField("Schedule", choices=_choices(KINDS), default="weekly")
@@ -240,7 +240,7 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
         """Return the target and its arguments. May raise Invalid."""
         if self.card == "celery":
             if not self.text("target"):
-                raise errors.Invalid(errors={"target": ["Choose the function to call."]})
+                raise errors.Invalid(errors={"target": ["Choose the target to call."]})
             args = form_values.parse_json(self.text("args") or "[]", "args")
             return {"target": self.text("target"), "args": args, "kwargs": self.arguments()}
         texts = {field.name: self.text(field.name) for field in self} | {"in_shell": self.in_shell.data}

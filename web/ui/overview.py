@@ -139,7 +139,7 @@ def _affected(session: Session) -> dict[Health, int]:
 def _outage(beats: Sequence[Node], workers: Sequence[Node], queue_problems: Mapping[str, str]) -> str:
     """Return why tasks or runs do not start, or an empty string."""
     if not beats:
-        return "No scheduler is running, so no task starts"
+        return "No beat is running, so no task starts"
     if not workers:
         return "No worker is running, so runs wait"
     of_shards = [summary.problem for summary in availability.summaries() if summary.problem]

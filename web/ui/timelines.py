@@ -1,4 +1,4 @@
-"""The timeline of a run: how long it waited for a scheduler, the queue and its retries, and how long it ran."""
+"""The timeline of a run: how long it waited for a beat, the queue and its retries, and how long it ran."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -72,4 +72,4 @@ def _before_start(run: Run, now: datetime) -> list[tuple[str, datetime, datetime
         return [*limit, ("Queue", released if limit else begin, started)]
     # a message that was sent after the first start belongs to a later attempt
     sent = run.published_at if run.published_at and run.published_at <= started else released
-    return [("Scheduler", begin, run.fired_at), *limit, ("Broker", released, sent), ("Queue", sent, started)]
+    return [("Beat", begin, run.fired_at), *limit, ("Broker", released, sent), ("Queue", sent, started)]

@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from punctual import chain_order
+from punctual import chain_order, wording
 from punctual.cli import output
 from punctual.cli.console import Console
 from punctual.cli.errors import CliError
@@ -81,7 +81,8 @@ class ImportRejected(CliError):
         items = rejection.errors.get("items")
         self.rejected_drafts = [batch[int(index)] for index in items] if isinstance(items, dict) else []
         imported_count = len(imported.created) + len(imported.updated)
-        consequence = f"{imported_count} tasks were already imported" if imported_count else "nothing was imported"
+        consequences = {0: "nothing was imported", 1: "1 task was already imported"}
+        consequence = consequences.get(imported_count, f"{imported_count} tasks were already imported")
         text = "Some tasks are not valid" if self.lines else rejection.message.rstrip(".")
         super().__init__(f"{text}: {consequence}.")
 
@@ -129,7 +130,7 @@ def send(
         if len(calendars) > MAX_CALENDARS and not dry_run and not owner:
             for draft in calendars:
                 _send(console.api, [[]], [draft], dry_run=False)
-            console.say(f"{len(calendars)} calendars saved")
+            console.say(f"{wording.count(len(calendars), 'calendar')} saved")
             calendars, batches = (), list(split(drafts))
         if len(batches) > 1 and not dry_run:
             _send(console.api, batches, calendars, dry_run=True)

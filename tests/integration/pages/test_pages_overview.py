@@ -198,7 +198,7 @@ def test_a_task_that_is_paused_after_failures_is_listed_once(browser, register):
 def test_pages_without_tasks_link_to_the_form_for_a_new_one(browser):
     for address in ("/", "/tasks"):
         assert "/tasks/new" in browser.get(address).text
-    assert "No scheduler is running" in browser.get("/cluster").text
+    assert "No beat is running" in browser.get("/cluster").text
 
 
 def test_the_overview_names_a_queue_that_executes_no_test_runs(browser, task):

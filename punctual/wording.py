@@ -1,0 +1,16 @@
+"""Words that the pages, the notifications and the command line share."""
+
+REWORDED_CAUSES = {"Schedulers were late": "Beats were late", "No scheduler was running": "No beat was running"}
+"""Causes of incidents, and their texts for people. The stored texts stay, because all releases group by them."""
+
+
+def count(number: int, noun: str) -> str:
+    """Return a number with its noun: `1 run`, `12,000 runs`, `2 processes`."""
+    if number == 1:
+        return f"1 {noun}"
+    return f"{number:,} {noun}{'es' if noun.endswith('s') else 's'}"
+
+
+def cause(stored: str | None) -> str:
+    """Return the cause of an incident for people, or an empty text if it has none."""
+    return REWORDED_CAUSES.get(stored, stored) if stored else ""
