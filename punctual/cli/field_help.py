@@ -6,7 +6,7 @@ FIELD_HELP = {
         "A name that no other active or paused task has. Commands accept it instead of the ID. "
         "Without one, Punctual forms it from the target and the ID.",
     "description":
-        "A text for people. Pages show and search it.",
+        "A text for people, such as a link to a runbook. Pages and notifications show it.",
     "labels":
         "Up to 32 pairs of key and value, by which lists, bulk actions and restricted keys select"
         " tasks.",
