@@ -130,7 +130,7 @@ class Game:
     def end_maintenance(self):
         self.system.post("/tasks/bulk/resume", note="maintenance")
         for task in self.reference.tasks:
-            if task.maintenance and not task.is_deleted:
+            if task.has_note and task.state == "paused" and not task.is_deleted:
                 self.reference.resume(task, None)
 
     def skip(self, number, position):

@@ -44,6 +44,8 @@ class Task:
     is_deleted: bool = False
     resumes_at: datetime | None = None
     maintenance: str | None = None
+    has_note: bool = False
+    """Whether it has the note of the maintenance. A further pause leaves the maintenance, but keeps the note."""
     count: int = 0
     position: datetime | None = None
     """Its slots until this time have passed."""
@@ -195,6 +197,7 @@ class Reference:
 
     def pause(self, task, until=None, maintenance=None):
         task.state, task.resumes_at, task.maintenance = "paused", until, maintenance
+        task.has_note |= maintenance is not None
 
     def resume(self, task, since, time=None):
         catches_up = (since or task.maintenance) == "last"
@@ -211,6 +214,7 @@ class Reference:
                 task.runs[slot] = Run(run.planned_for, slot, "paused")
         task.state = "completed" if self.has_ended(task) else "active"
         task.resumes_at = task.maintenance = None
+        task.has_note = False
 
     def has_one_slot(self, task):
         has_fired = any(run.state != "paused" for run in task.runs.values())
