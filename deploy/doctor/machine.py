@@ -66,6 +66,9 @@ def programs(data: Path) -> Iterator[Finding]:
             f"the data needs {package.title}, which is not installed",
             f"Install `{package.apt}` with apt, or run `punctual service install` or `punctual server` to fetch it.",
         )
+    elif name := embedded_postgres.autoremovable_package(data):
+        text = f"the data needs {name}, which `apt autoremove` may delete"
+        yield warning("versions", text, f"Run `apt-mark manual {name}` as root.")
 
 
 def owners(data: Path) -> Iterator[Finding]:

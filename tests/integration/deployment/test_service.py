@@ -13,6 +13,7 @@ import pytest
 from support.ports import free_port
 from support.stores import ROOT
 
+from deploy.doctor import machine
 from deploy.local import embedded_postgres, packages, settings_file, supervisor
 from deploy.local.supervisor import StartError
 from deploy.service import accounts, command, notifications, units
@@ -142,6 +143,8 @@ def test_the_postgresql_of_existing_data_is_kept_from_autoremove(
     monkeypatch.setattr(packages, "DEBIAN_PROGRAMS", tmp_path / "debian")
     monkeypatch.setattr(packages, "DEBIAN_CLUSTERS", tmp_path / "clusters")
 
+    remedies = [finding.remedy for finding in machine.programs(tmp_path / "data")]
+    assert remedies == (["Run `apt-mark manual postgresql-93` as root."] if is_marked else [])
     assert ("\napt-mark manual postgresql-93\n" in service("install", "--dry-run")) == is_marked
     service("install")
     record = tmp_path / "bin/apt-mark.calls"
