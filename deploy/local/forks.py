@@ -97,7 +97,8 @@ class ForkedProcess:
 
     def wait(self) -> int:
         """Return the exit code when the process has ended. Only one thread may call this."""
-        self.returncode = os.waitstatus_to_exitcode(os.waitpid(self.pid, 0)[1])
+        if self.returncode is None:
+            self.returncode = os.waitstatus_to_exitcode(os.waitpid(self.pid, 0)[1])
         return self.returncode
 
 

@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
 
+from app import redaction
 from app.notifications import channel_urls
 from deploy.local import control, missing_targets, module_check, stopping, supervisor
 from deploy.local.configuration import Configuration, Sources
@@ -49,9 +50,9 @@ class Reloader:
             targets = missing_targets.Check.begin(config.settings, is_shared=self.sources.is_shared)
             programs = self.processes.programs(config)
             self._start(programs, config, requests.report)
-        except (StartError, OSError) as exc:
+        except Exception as exc:  # noqa: BLE001 - any other error would stop the server, and with it all runs
             self._retire([each for each in self.processes.all if each not in old and not each.is_leaving])
-            requests.finish(f"{str(exc).rstrip('.')}. The server runs as before.", succeeded=False)
+            requests.finish(f"{_describe(exc).rstrip('.')}. The server runs as before.", succeeded=False)
             return
         self._retire(old)
         self.config = config
@@ -152,6 +153,12 @@ class Reloader:
             self.kill_at.pop(process, None)
             if process.program.command == "worker":
                 supervisor.print_event("reload:", f"an old {process.program.name} has ended")
+
+
+def _describe(exc: Exception) -> str:
+    if isinstance(exc, StartError | OSError):
+        return str(exc)
+    return redaction.without_secrets(f"unexpected {type(exc).__name__}: {exc}")
 
 
 def _list_migrations() -> set[str]:

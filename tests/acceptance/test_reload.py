@@ -234,6 +234,19 @@ def test_a_failed_reload_names_the_cause_and_changes_nothing(shared, end, settin
     assert output.endswith("The server runs as before.\n")
     assert (shared.workers(), shared.version()) == before
     poll(lambda: len(shared.api.get("/cluster")["beats"]) == 1, within=WITHIN)
+    assert "Traceback" not in shared.output()
+
+
+def test_an_unexpected_error_in_a_reload_does_not_stop_the_server(shared):
+    file = shared.data / "secret_key"
+    before = file.read_bytes()
+    file.write_bytes(b"\xff")
+    try:
+        code, output = shared.call("reload")
+    finally:
+        file.write_bytes(before)
+    assert (code, output.endswith("The server runs as before.\n")) == (1, True)
+    assert shared.version()
 
 
 def test_a_kill_during_a_reload_leaves_no_process_and_a_stop_requeues_the_runs_of_an_old_worker(stopped):
