@@ -94,6 +94,7 @@ def environment(data: Path, urls: Mapping[str, str], given: Mapping[str, str] = 
     env |= {PREFERRED_NAMES[name]: url for name, url in urls.items() if name in PREFERRED_NAMES}
     env |= {"PATH": f"{Path(sys.executable).parent}{os.pathsep}{env.get('PATH', os.defpath)}"}
     env |= {supervisor.DATA_VARIABLE: str(data), "PYTHONUNBUFFERED": "1"}
+    env["SPT_NOENV"] = "1"  # otherwise setproctitle overwrites the variables by which leftovers are recognised
     generators: dict[str, Callable[[], str]] = {
         "SECRET_KEY": lambda: supervisor.stored_secret(data / "secret_key"),
         "PUNCTUAL_ADMIN_KEY": lambda: supervisor.stored_secret(data / "admin_key"),

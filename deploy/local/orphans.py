@@ -23,6 +23,9 @@ def guard() -> Iterator[None]:
             yield
         finally:
             shell.kill()
+            # A stop signal that raises just after a fork leaves a process that the supervisor has not recorded.
+            data = Path(os.environ[supervisor.DATA_VARIABLE])
+            supervisor.stop_leftovers(data, (), server=os.environ[supervisor.SERVER_VARIABLE])
 
 
 def main() -> None:

@@ -55,6 +55,8 @@ starts slowly."""
 POLL_INTERVAL = 0.05
 LEFTOVER_TIMEOUT = 3.0
 
+ROUTINE_LINE = re.compile(r'(\[|"level": ")(info|debug)\b')
+
 
 class StartError(Exception):
     """Something could not be started. The message is for the person who started it."""
@@ -108,6 +110,7 @@ class SupervisedProcess:
         self.ended = threading.Event()
         """Set once the program has ended by itself."""
         self._sink = sink
+        self._log_start = program.log.stat().st_size if program.log and program.log.exists() else 0
         self._lock = threading.Lock()
         self._stopping = threading.Event()
         self._has_stop_signal = False
@@ -135,6 +138,16 @@ class SupervisedProcess:
     def is_leaving(self) -> bool:
         """Whether it was asked to end, so that it is not restarted."""
         return self._stopping.is_set()
+
+    def log_hint(self) -> str:
+        """Return the end of an error message, with the line of the log that probably has the cause."""
+        log = self.program.log
+        if log is None:
+            return "; see its output above"
+        # earlier processes have written to the same log, and during a reload the old ones still do
+        lines = log.read_bytes()[self._log_start :].decode(errors="replace").splitlines()
+        causes = [line.strip() for line in lines if line.strip() and not ROUTINE_LINE.search(line)]
+        return f": {causes[-1]} (see {log})" if causes else f"; see {log}"
 
     def request_leave(self, number: signal.Signals) -> None:
         """Send a signal after which the program ends in its own time. It can still be stopped meanwhile."""
@@ -246,19 +259,12 @@ def wait_until(
         # checked after `is_ready`, which may read an old state while a program is ending
         for process in processes:
             if process.ended.is_set():
-                raise StartError(f"{process.program.name} ended before it was ready{_log_hint(process.program)}")
+                raise StartError(f"{process.program.name} ended before it was ready{process.log_hint()}")
         if ready:
             return
         if time.monotonic() > end:
             raise StartError(f"{name} was not ready within {timeout:.0f} s")
         time.sleep(interval)
-
-
-def _log_hint(program: Program) -> str:
-    if program.log is None:
-        return "; see its output above"
-    lines = program.log.read_text(errors="replace").splitlines()
-    return f": {lines[-1].strip()} (see {program.log})" if lines else ""
 
 
 def kill_group(pid: int) -> None:

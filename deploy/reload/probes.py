@@ -13,6 +13,9 @@ from app.settings import Settings
 from deploy.local import database
 from deploy.local.supervisor import SupervisedProcess
 
+WEB_PROCESS_TITLE = "gunicorn: worker"
+"""Replaces the arguments of gunicorn's forks if the library setproctitle is installed."""
+
 _NODES = "SELECT name, details FROM nodes WHERE seen_at > now() - %s AND split_part(name, '@', 2) = %s"
 _RUNNING = "SELECT task_name FROM runs WHERE state = 'running' AND worker = ANY(%s) AND NOT starts_with(target, %s)"
 
@@ -26,7 +29,9 @@ def has_web_started(web: SupervisedProcess) -> bool:
     """Return whether gunicorn has created the app and forked. A request could be answered by the old process."""
     with suppress(psutil.Error):
         parent = psutil.Process(web.pid)
-        return any(child.cmdline() == parent.cmdline() for child in parent.children())
+        for child in parent.children():  # libraries may start other programs meanwhile
+            if child.cmdline() == parent.cmdline() or " ".join(child.cmdline()).startswith(WEB_PROCESS_TITLE):
+                return True
     return False
 
 

@@ -4,12 +4,15 @@ import os
 import subprocess
 import sys
 from contextlib import redirect_stdout
+from types import SimpleNamespace
 
+import pytest
 from support import terminals
 from support.stores import ROOT
 
-from deploy.local import control, forks, start_report, supervisor
+from deploy.local import control, forks, orphans, start_report, supervisor
 from deploy.local.address import ServerAddress
+from deploy.reload import probes
 
 READ_AT_IMPORT = """
 import os
@@ -60,6 +63,40 @@ def test_the_socket_is_private_and_works_in_a_folder_with_a_long_path(tmp_path):
     with control.Requests().listen(data):
         assert [path.stat().st_mode & 0o777 for path in data.iterdir()] == [0o600]
     assert not list(data.iterdir())
+
+
+@pytest.mark.parametrize(
+    ("script", "hint"),
+    [("true", "ready; see /"), ("echo the cause; echo '[info     ] of another'", "ready: the cause")],
+)
+def test_the_cause_of_a_failed_start_is_no_line_of_an_older_process(tmp_path, script, hint):
+    (tmp_path / "log").write_text("worker: Warm shutdown\n")
+    program = supervisor.Program(name="w", argv=["/bin/sh", "-c", script], cwd=tmp_path, env={}, log=tmp_path / "log")
+    process = supervisor.SupervisedProcess(program, lambda *_: None)
+    process.start()
+    try:
+        with pytest.raises(supervisor.StartError, match=hint):
+            supervisor.wait_until(lambda: False, [process], timeout=60, name="w")
+    finally:
+        supervisor.stop([process])
+
+
+def test_a_stop_ends_a_process_that_the_supervisor_has_not_recorded(tmp_path, monkeypatch):
+    monkeypatch.setenv(supervisor.DATA_VARIABLE, str(tmp_path))
+    monkeypatch.setenv(supervisor.SERVER_VARIABLE, str(os.getpid()))
+    with orphans.guard():
+        process = subprocess.Popen(["sh", "-c", "echo; read -r _"], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        process.stdout.readline()
+    with process:
+        assert process.poll() is not None
+
+
+def test_web_counts_as_started_also_if_gunicorn_renames_its_processes():
+    argv = ["gunicorn: worker [punctual-web]", "-c", "echo; read -r _"]
+    with subprocess.Popen(argv, executable="/bin/sh", stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
+        child.stdout.readline()
+        assert probes.has_web_started(SimpleNamespace(pid=os.getpid()))
+        assert not probes.has_web_started(SimpleNamespace(pid=child.pid))
 
 
 def test_a_terminal_gets_the_link_first_and_no_secret(tmp_path):
