@@ -18,7 +18,7 @@ from app.settings import Settings
 from deploy import embedded_stores, locations
 from deploy.doctor import machine
 from deploy.doctor.findings import Finding, Level, ok, problem, skipped, warning
-from deploy.local import data_folder, embedded_postgres, module_check, settings_file, supervisor
+from deploy.local import data_folder, embedded_postgres, forks, module_check, settings_file, supervisor
 from deploy.local.supervisor import StartError
 from deploy.reload import command as reload_command
 from deploy.service import accounts, units
@@ -112,12 +112,14 @@ def _running_server(data: Path, logs: str) -> Iterator[Finding]:
         yield warning("server", "runs, but its settings have changed since it read them", remedy)
     else:
         yield ok("server", f"runs on {data}")
+    given = forks.server_environment(data)
+    others = {name: value for name, value in os.environ.items() if not settings_file.overriding_variable(name, given)}
     with chdir(_working_folder(data)):
-        modules = module_check.run(os.environ)
+        modules = module_check.run(given | others)
     yield from _modules(modules, "run `punctual reload`")
     if not modules.problems and (changed := modules.changed_since(loaded_at)):
-        others = f" and {len(changed) - 1} more" if changed[1:] else ""
-        yield warning("targets", f"the code on disk is newer than the running one: {changed[0]}{others}", remedy)
+        more = f" and {len(changed) - 1} more" if changed[1:] else ""
+        yield warning("targets", f"the code on disk is newer than the running one: {changed[0]}{more}", remedy)
     yield from machine.web(found["host"], int(found["port"]), logs)
 
 

@@ -21,6 +21,8 @@ from pathlib import Path
 from types import ModuleType
 from typing import NoReturn
 
+import psutil
+
 from app import settings
 from deploy import launcher
 from deploy.local import settings_file, supervisor
@@ -120,6 +122,18 @@ def restore_environment() -> None:
     """Remove the stored settings that `restart_interpreter` has added, because they would hide later changes."""
     for name in os.environ.pop(STORED_VARIABLE, "").split():
         os.environ.pop(name, None)
+
+
+def server_environment(data: Path) -> dict[str, str]:
+    """Return the variables that the running server of a folder was started with, or none if they are unknown."""
+    try:
+        environ = psutil.Process(int((data / supervisor.LOCK).read_bytes())).environ()
+    except (psutil.Error, ValueError):
+        return {}
+    if STORED_VARIABLE not in environ:  # a backup, or an earlier release
+        return {}
+    added = {*environ[STORED_VARIABLE].split(), STORED_VARIABLE, supervisor.DATA_VARIABLE, supervisor.SERVER_VARIABLE}
+    return {name: value for name, value in environ.items() if name not in added}
 
 
 def load_code(env: Mapping[str, str]) -> LoadedCode:

@@ -5,9 +5,7 @@ import sys
 from collections.abc import Collection, Mapping
 from pathlib import Path
 
-import psutil
-
-from deploy.local import control, data_folder, forks, hidden_input, settings_file, supervisor
+from deploy.local import control, data_folder, forks, hidden_input, settings_file
 from deploy.local.supervisor import StartError
 from deploy.service import units
 
@@ -30,13 +28,7 @@ def environment(data: Path) -> dict[str, str]:
     """Return the variables that win over the file: the running server's, or those that a start from here would get."""
     if not data_folder.is_in_use(data):
         return {} if units.service_of(data) else dict(os.environ)
-    try:
-        environ = psutil.Process(int((data / supervisor.LOCK).read_bytes())).environ()
-    except (psutil.Error, ValueError):  # the reload still checks the settings with the server's environment
-        return {}
-    if forks.STORED_VARIABLE not in environ:  # a backup, or an earlier release
-        return {}
-    return {name: value for name, value in environ.items() if name not in environ[forks.STORED_VARIABLE].split()}
+    return forks.server_environment(data)
 
 
 def check_environment(data: Path, names: Collection[str]) -> None:
