@@ -14,7 +14,7 @@ import sys
 import time
 from collections.abc import Callable, Collection, Mapping
 from contextlib import ExitStack, nullcontext, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
@@ -130,13 +130,14 @@ def _start(reloader: Reloader, urls: Mapping[str, str], mode: Mode, *, has_own_c
         supervisor.print_event("note:", note)
     configuration.check_ports(config.settings)
     start_report.services(sources.data, config.env, urls)
-    reloader.on_check(_check_task_modules(config))
+    modules = _check_task_modules(config)
+    reloader.on_check(modules)
     for warning in channel_urls.warnings(config.settings.PUNCTUAL_CHANNEL_NAME):
         supervisor.print_event("warning:", warning)
     _prepare_database(sources.data, config, processes)
     if has_own_commands and launcher.is_python("web"):
         processes.open_port(config)
-    programs = processes.programs(config)
+    programs = processes.programs(replace(config, env={**config.env, **modules.worker_env}))
     start_report.processes([program.name for program in programs], processes.logs)
     if mode.may_fork:
         processes.code = forks.load_code(without_task_secrets(config.env))
@@ -196,7 +197,8 @@ def _check_task_modules(config: Configuration) -> module_check.Result:
     """Show problems of the user's modules here, because the worker would write them only to its log."""
     modules = module_check.run(config.env)
     if modules.problems and not config.settings.PUNCTUAL_SKIP_BROKEN_MODULES:
-        sys.exit(modules.output.rstrip() or f"punctual: {modules.problems[0]}")
+        is_silent = modules.worker_env or not modules.output.strip()  # a crash leaves no traceback
+        sys.exit(f"{modules.output}punctual: {' '.join(modules.problems)}" if is_silent else modules.output.rstrip())
     for problem in modules.problems:
         supervisor.print_event("warning:", f"{problem} Its tasks wait. Correct it, and run `punctual reload`.")
     for warning in modules.warnings:

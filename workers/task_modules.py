@@ -7,7 +7,7 @@ import os
 import sys
 import sysconfig
 import traceback
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from types import ModuleType
 
@@ -22,15 +22,28 @@ OUR_PACKAGES = ("app", "beat", "deploy", "web", "workers")
 
 MAX_ERROR_LENGTH = 300
 
+FATAL_VARIABLE = "_PUNCTUAL_FATAL_MODULES"
+"""JSON with the problem of each module whose import ends or blocks a process. `deploy.local.module_check` sets it."""
+
 
 class _Unusable(Exception):
     """A module is missing or hidden. The message needs no traceback."""
 
 
-def load(*, skips_broken: bool = False) -> dict[str, str]:
+def load(
+    *,
+    skips_broken: bool = False,
+    on_import: Callable[[str], object] = lambda _: None,
+    on_error: Callable[[BaseException], object] = lambda _: None,
+) -> dict[str, str]:
     """Import the modules. With `skips_broken`, return the problem of each broken one instead of ending the process."""
     problems = {}
+    fatal = json.loads(os.environ.get(FATAL_VARIABLE, "{}"))
     for name in settings.load().PUNCTUAL_TASK_MODULES:
+        if name in fatal:
+            problems[name] = _clean(fatal[name])
+            continue
+        on_import(name)
         try:
             _load(name)
         except _Unusable as exc:
@@ -43,6 +56,7 @@ def load(*, skips_broken: bool = False) -> dict[str, str]:
                 raise
             problems[name] = f"{name} cannot be imported: {_describe(exc)}."
             sys.stderr.write(secrets.mask(traceback.format_exc()))
+            on_error(exc)
     if problems:
         _remove_incomplete_targets()
     return problems
@@ -60,9 +74,13 @@ def _load(name: str) -> None:
         raise _Unusable(f"{name} was not found. Put it in {Path.cwd()}, or install it.")
 
 
+def _clean(text: str) -> str:
+    return " ".join(redaction.without_secrets(secrets.mask(text, MAX_ERROR_LENGTH)).split())
+
+
 def _describe(exc: BaseException) -> str:
     """Return an exception on one line, with its place in the user's code, and without secrets."""
-    text = " ".join(redaction.without_secrets(secrets.mask(f"{type(exc).__name__}: {exc}", MAX_ERROR_LENGTH)).split())
+    text = _clean(f"{type(exc).__name__}: {exc}")
     frames = [frame for frame in traceback.extract_tb(exc.__traceback__) if _is_users_file(frame.filename)]
     if frames and not isinstance(exc, SyntaxError):  # its text has the place
         return f"{text} ({Path(frames[-1].filename).name}, line {frames[-1].lineno})"
@@ -133,14 +151,27 @@ def _is_within(module: str, packages: Iterable[str]) -> bool:
 def main() -> None:
     """Check the modules as a worker does. With the path of a file, write the result to it: see `module_check`."""
     importlib.import_module("workers.main")
+    if sys.argv[1:]:
+        _write_report(Path(sys.argv[1]))
+        sys.stdout.flush()
+        os._exit(0)  # a module may have started a thread that never ends
+    load()
+    sys.stderr.writelines(f"punctual: warning: {warning}\n" for warning in warnings())
+
+
+def _write_report(path: Path) -> None:
+    files: set[str] = set()
+
+    def write(**report: object) -> None:
+        path.write_text(json.dumps(report), encoding="utf-8")
+
+    def add_failed_files(exc: BaseException) -> None:  # their modules are not in `sys.modules`
+        files.update(frame.filename for frame in traceback.extract_tb(exc.__traceback__))
+        if isinstance(exc, SyntaxError) and exc.filename:
+            files.add(exc.filename)
+
     own_modules = set(sys.modules)
-    problems = load(skips_broken=bool(sys.argv[1:]))
-    if not sys.argv[1:]:
-        sys.stderr.writelines(f"punctual: warning: {warning}\n" for warning in warnings())
-        return
+    problems = load(skips_broken=True, on_import=lambda name: write(importing=name), on_error=add_failed_files)
     modules = [module for name, module in tuple(sys.modules.items()) if name not in own_modules]
-    files = {vars(module).get("__file__") or "" for module in modules if type(module) is ModuleType}
-    report = {"problems": problems, "warnings": warnings(), "files": sorted(filter(_is_users_file, files))}
-    Path(sys.argv[1]).write_text(json.dumps(report), encoding="utf-8")
-    sys.stdout.flush()
-    os._exit(0)  # a module may have started a thread that never ends
+    files.update(vars(module).get("__file__") or "" for module in modules if type(module) is ModuleType)
+    write(problems=problems, warnings=warnings(), files=sorted(filter(_is_users_file, files)))

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Any
 
 from app.settings import read_setting
 from deploy import launcher
@@ -14,6 +15,12 @@ from deploy.local import supervisor
 
 TIMEOUT = 300.0
 """Seconds for the imports. The first start on a small, busy machine also compiles all modules."""
+
+MAX_LINE_LENGTH = 10_000
+"""Characters of a module's last line that are passed on in a variable. A secret at its start must stay whole."""
+
+FATAL_VARIABLE = "_PUNCTUAL_FATAL_MODULES"
+"""See `workers.task_modules`."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -25,6 +32,8 @@ class Result:
     """The modules' source files, with the user's other files that they import."""
     output: str = ""
     """Tracebacks, and everything that the modules have printed."""
+    worker_env: dict[str, str] = field(default_factory=dict)
+    """Variables with which a worker leaves out the modules whose import would end or block it."""
 
     def changed_since(self, moment: float) -> list[Path]:
         changed = []
@@ -39,18 +48,36 @@ def run(env: Mapping[str, str]) -> Result:
     """May raise OSError."""
     if not read_setting("PUNCTUAL_TASK_MODULES", env):
         return Result()
+    fatal: dict[str, str] = {}
+    output = ""
+    while True:
+        found, printed, ending = _check({**env, FATAL_VARIABLE: json.dumps(fatal)})
+        output += printed
+        if "problems" in found:
+            break
+        last_line = printed.strip().rpartition("\n")[2].removeprefix("punctual: ")[:MAX_LINE_LENGTH]
+        cause = f"{ending}: {last_line}".rstrip(" :.")
+        if "importing" not in found:
+            return Result(problems=[f"importing the task modules {cause}."], output=output)
+        # the next check leaves this module out, and so reaches the others
+        fatal[found["importing"]] = f"{found['importing']} cannot be imported: the process {cause}."
+    without_secrets = {name: found["problems"][name] for name in fatal}
+    return Result(
+        problems=list(found["problems"].values()),
+        warnings=found["warnings"],
+        files=[Path(file) for file in found["files"]],
+        output=output,
+        worker_env={FATAL_VARIABLE: json.dumps(without_secrets)} if fatal else {},
+    )
+
+
+def _check(env: Mapping[str, str]) -> tuple[dict[str, Any], str, str]:
+    """Return the last report of one process, its output, and a description of its end."""
     # no pipes, because a program that a module starts could keep them open
     with tempfile.NamedTemporaryFile() as report, tempfile.TemporaryFile() as log:
         ending = _execute([*launcher.argv("check-modules"), report.name], env, log.fileno())
         log.seek(0)
-        output, text = log.read().decode(errors="replace"), report.read()
-    if not text:
-        last_line = output.strip().rpartition("\n")[2].removeprefix("punctual: ")
-        problem = f"importing the task modules {ending}: {last_line}".rstrip(" :.")
-        return Result(problems=[f"{problem}."], output=output)
-    found = json.loads(text)
-    files = [Path(file) for file in found["files"]]
-    return Result(problems=list(found["problems"].values()), warnings=found["warnings"], files=files, output=output)
+        return json.loads(report.read() or "{}"), log.read().decode(errors="replace"), ending
 
 
 def _execute(argv: list[str], env: Mapping[str, str], log: int) -> str:

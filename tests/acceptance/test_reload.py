@@ -277,13 +277,19 @@ def test_the_service_runs_without_a_broken_module_until_watch_reloads_its_correc
         return [each for each in stopped.api.get("/incidents")["items"] if each["task_name"] == "punctual.module.jobs"]
 
     stopped.write("broken", "import missing_package")
+    (stopped.folder / "crashes.py").write_text("import os\nos._exit(3)")
+    stopped.env["PUNCTUAL_TASK_MODULES"] = "crashes,jobs"
+    stopped.set(PUNCTUAL_TASK_MODULES=None)
     with stopped.started("--watch") as server:
         assert "warning: jobs cannot be imported" in server.output()
         assert server.ended(server.create("debug.echo"))["state"] == "succeeded"
         assert "version" not in {target["name"] for target in server.api.get("/targets")["items"]}
         [incident] = poll(incidents, within=WITHIN)
         assert "No module named 'missing_package' (jobs.py, line 18)" in incident["note"]
+        assert "punctual.module.crashes" in {each["task_name"] for each in server.api.get("/incidents")["items"]}
+        del server.env["PUNCTUAL_TASK_MODULES"]  # doctor must find it in the server's environment
         assert "jobs cannot be imported" in server.call("doctor")[1]
+        (server.folder / "crashes.py").write_text("")
         server.write("corrected")
         poll(lambda: "Reloaded" in server.output(), within=WITHIN)
         assert server.version() == "corrected"

@@ -7,6 +7,7 @@ import subprocess
 import pytest
 
 from deploy import launcher
+from deploy.local import module_check
 
 FILES = {
     "shop/__init__.py": "from shop import tasks",
@@ -52,3 +53,21 @@ def test_a_module_that_cannot_be_loaded_stops_the_start(check, module, problem):
     code, output = check(module)
     assert code == 1
     assert problem in output.splitlines()[-1]
+
+
+def test_the_check_names_a_module_that_ends_the_process_and_the_files_of_broken_ones(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "library").mkdir()
+    files = {
+        "crashes.py": "import os\nos.write(2, b'refused a-secret-value')\nos._exit(3)",
+        "library/raises.py": "1 / 0",
+        "library/typo.py": "def (",
+    }
+    for name, text in files.items():
+        (tmp_path / name).write_text(text)
+    secret = {"PUNCTUAL_SECRETS": "TOKEN@shell", "PUNCTUAL_SECRET_TOKEN": "a-secret-value"}
+    result = module_check.run(os.environ | secret | {"PUNCTUAL_TASK_MODULES": "crashes,library.raises,library.typo"})
+    assert [problem.split()[0] for problem in result.problems] == ["crashes", "library.raises", "library.typo"]
+    assert "ended with code 3: refused" in result.problems[0]
+    assert "a-secret-value" not in f"{result.problems} {result.worker_env}"
+    assert result.files == [tmp_path / "library/raises.py", tmp_path / "library/typo.py"]
