@@ -12,7 +12,7 @@ from app.messages import SYSTEM_PREFIX
 from app.models import Source, SourceEntry, Task
 from app.shards import sessions
 from app.sources import leases
-from app.tasks import bulk, problem_tasks
+from app.tasks import definitions, problem_tasks
 from punctual.celery import sending
 
 MAX_SILENCE = timedelta(minutes=2)
@@ -39,7 +39,7 @@ class Management(NamedTuple):
 
 
 def of_task(session: Session, now: datetime, task: Task) -> Management | None:
-    name = task.labels.get(bulk.OWNER)
+    name = task.labels.get(definitions.OWNER)
     if name is None or session.get(SourceEntry, task.id) is None:
         return None
     with sessions.beside(session, shards.FIRST) as first:

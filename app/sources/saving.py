@@ -19,7 +19,7 @@ from app.enums import IN_USE, TaskState
 from app.models import SourceEntry, Task
 from app.schedules import policies
 from app.sources import entries
-from app.tasks import arguments, bulk, calendars, columns, lifecycle
+from app.tasks import arguments, calendars, columns, definitions, lifecycle
 from app.tasks.one_time import is_one_time
 from punctual.errors import by_field
 
@@ -86,7 +86,7 @@ def adopt(session: Session, now: datetime, batch: Batch) -> None:
         item = batch.unsaved[key]
         is_ours = entry is not None and entry.source == batch.source
         is_imported = entry is None and task.target == item["target"]
-        is_labelled = task.labels.get(bulk.OWNER) == batch.source
+        is_labelled = task.labels.get(definitions.OWNER) == batch.source
         if task.state == TaskState.COMPLETED and (is_labelled or not is_imported):
             continue  # its name is free
         if not is_ours and not is_imported:
@@ -105,18 +105,18 @@ def adopt(session: Session, now: datetime, batch: Batch) -> None:
 
 def create(session: Session, now: datetime, batch: Batch) -> None:
     """Create the tasks of the remaining entries. Disabled and ended entries get none."""
-    definitions, tasks = {}, {}
+    by_key, tasks = {}, {}
     for key, item in list(batch.unsaved.items()):
         try:
             if item["task"] is not None:
                 definition = _load(session, batch.source, item)
                 task = _build(session, now, definition)
                 if _continue_after(task, now, item["last_run_at"]):
-                    definitions[key], tasks[key] = definition, task
+                    by_key[key], tasks[key] = definition, task
         except _REJECTIONS as exc:
             batch.reject(key, exc)
     keys = list(tasks)
-    calls = [arguments.fields_to_check(definitions[key]) for key in keys]
+    calls = [arguments.fields_to_check(by_key[key]) for key in keys]
     for index, problem in arguments.find_errors(session, calls).items() if calls else ():
         batch.reject(keys[index], errors.Invalid(errors=dict(problem)))
         del tasks[keys[index]]
@@ -262,7 +262,7 @@ def _continue_after(task: Task, now: datetime, last_run_at: datetime | None) -> 
 def _load(session: Session, source: str, item: Fields) -> Fields:
     """Return the definition of an entry's task, with the labels that its owner and a restricted key need."""
     actor = actors.current(session)
-    labels = {**(actor.labels if actor else {}), bulk.OWNER: source}
+    labels = {**(actor.labels if actor else {}), definitions.OWNER: source}
     return schemas.load(_SCHEMA, {**item["task"], "name": item["name"], "target": item["target"], "labels": labels})
 
 
@@ -302,7 +302,7 @@ def _find_earlier(session: Session, batch: Batch) -> dict[str, Any]:
         or_(*(func.right(Task.name, length).in_(names) for length, names in names_by_length.items())),
         Task.call_id.is_(None),
         models.is_in_use(Task),
-        ~Task.labels.contains({bulk.OWNER: batch.source}),
+        ~Task.labels.contains({definitions.OWNER: batch.source}),
         ~exists().where(SourceEntry.task_id == Task.id),
     )
     taken = set(found.values())

@@ -9,7 +9,7 @@ import flask
 
 from app import db, models, queries, schemas
 from app.forecast import dry_run
-from app.tasks import bulk, lifecycle, near_misses, skips
+from app.tasks import definitions, lifecycle, near_misses, skips
 from app.tasks import upcoming as task_upcoming
 from web import auth, lists
 from web.blueprint import ETAG, LOCATION, Blueprint
@@ -107,7 +107,7 @@ def put_named(query: Fields, fields: Fields, name: str) -> tuple[near_misses.Sav
     """
     schemas.load(NAME, {"name": name})
     with auth.transaction() as session:
-        task, is_new = bulk.save(session, db.now(session), name, fields, version=query["version"])
+        task, is_new = definitions.save(session, db.now(session), name, fields, version=query["version"])
         [saved] = near_misses.of_tasks(session, [task])
     if is_new:
         return saved, 201, {"Location": flask.url_for("tasks.show", task_id=task.id), **tag(task)}

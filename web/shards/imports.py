@@ -23,7 +23,7 @@ from app.access import actors, api_keys
 from app.across_shards import copies, routing
 from app.models import JSON, Task
 from app.shards import followers, sessions
-from app.tasks import bulk, calendars, chains, near_misses
+from app.tasks import calendars, chains, definitions, near_misses
 from punctual import chain_order
 from web import auth
 from web.shards import bulk as shard_bulk
@@ -94,7 +94,7 @@ def _import(session: Session, request: Import, *, is_dry: bool) -> dict[str, Any
     with db.rolled_back(session) if is_dry else nullcontext():
         saved = calendars.save_all(session, request.calendars, request.public_days)
         options: Any = {"owner": request.owner, "prune": request.prune, "dry_run": is_dry}
-        result = bulk.import_tasks(session, db.now(session), request.items, **options)
+        result = definitions.import_tasks(session, db.now(session), request.items, **options)
         warnings = near_misses.of_items(session, request.items)
     for name, found in result.warnings.items():
         warnings[name] = found + warnings.get(name, [])
@@ -154,7 +154,7 @@ def _find_unneeded(session: Session, pruned: Sequence[UUID]) -> list[UUID]:
 
 
 def _commit_step(owner: str | None, step: Step, later: Sequence[Step], session: Session, now: datetime) -> None:
-    bulk.import_tasks(session, now, step.items, owner=owner)
+    definitions.import_tasks(session, now, step.items, owner=owner)
     if not any(each.predecessors for each in later):
         return
     followed: dict[int, set[UUID]] = defaultdict(set)

@@ -10,7 +10,7 @@ from app.enums import Health, IncidentKind, Role, TaskState, Via
 from app.models import Task
 from app.monitoring import durations, incidents, recovery
 from app.queries import task_counts, task_terms
-from app.tasks import bulk, lifecycle
+from app.tasks import bulk, definitions, lifecycle
 
 TASKS = 10_000
 """ANALYZE reads all rows of so small a table, so plans do not depend on a sample."""
@@ -52,7 +52,7 @@ STEPS = {
     "counts": queries.bounded_health_counts,
     "counts of a label": partial(queries.bounded_health_counts, label=[("app", "shop")]),
     "bulk pause": lambda session: bulk.pause(session, db.now(session), {"label": [("user", "none")]}, None),
-    "import": lambda session: bulk.import_tasks(session, db.now(session), [], owner="shop"),
+    "import": lambda session: definitions.import_tasks(session, db.now(session), [], owner="shop"),
     "means": lambda session: session.execute(select(durations.TARGET_MEANS)),
     "slow tasks": lambda session: durations.slow_tasks(session, db.now(session)),
 }
