@@ -25,9 +25,17 @@ LIST_WIDTH = 80
 """A list with fewer characters is written on one line."""
 
 _MASK_IN_TEXT = re.compile(r'"\s*:\s*"\*\*\*"')
-_SECRET_IN_URL = re.compile(
-    r"://[^/?#\s:]*+:(?!\{\{)[^/?#\s@]++@|[?&][\w-]{0,40}(?:token|key|secret|password)=(?!\{\{)", re.IGNORECASE
+_SECRET_IN_TEXT = re.compile(
+    r"""
+    ://(?:[^/?#\s:@]*+:)?+(?!\{\{|\$)[^/?#\s@]++@  # a user or password in a URL
+    | (?:token|key|secret|password|pwd|signature|\bsig)=["']?+(?!\{\{|\$)\S  # a parameter, option or variable
+    | --(?!no-)[\w-]{0,40}(?:token|key|secret|password)\s++["']?+(?!\{\{|[$-])\S
+    | authorization:\s*+(?:(?:bearer|basic|token)\s++)?+(?!\{\{|\$)\S
+    | (?:hooks\.slack\.com/services|discord\.com/api/webhooks)/(?!\{\{|\$)
+    """,
+    re.IGNORECASE | re.VERBOSE,
 )
+"""The secrets inside of a URL or command. A placeholder or a variable in their place is none."""
 
 
 def lines(console: Console, exported: Iterable[Json]) -> Iterator[str]:
@@ -125,7 +133,7 @@ def _short(fields: Json, defaults: Json, prefix: str = "") -> Json:
 def _secret_comments(console: Console, entry: Json) -> Iterator[str]:
     """Name the masked values above their task, and warn of secrets that the server does not mask."""
     texts = dict(_texts({name: entry[name] for name in SECRET_FIELDS if name in entry}, ""))
-    exposed = [path for path, text in texts.items() if _SECRET_IN_URL.search(text)]
+    exposed = [path for path, text in texts.items() if _SECRET_IN_TEXT.search(text)]
     if "webhook" in entry.get("notify", ()):
         exposed.append("notify.webhook")
     if exposed:

@@ -293,3 +293,24 @@ def test_a_limit_is_saved_only_with_valid_tasks(client, apply, file):
     assert "limit api would be updated" in apply(None, "--owner", "pay", "--check", code=3).stderr
     apply(None, "--owner", "pay")
     assert (limits(), stored(client, "a")["limit"]) == ([3], "api")
+
+
+def test_the_export_warns_of_secrets_in_commands_and_addresses(punctual, create):
+    exposed = [
+        "curl -H 'Authorization: Bearer abc' https://example.com",
+        "PGPASSWORD=abc pg_dump shop",
+        "mysqldump --password=abc shop",
+        "backup --api-key abc",
+        "https://abc@example.com/shop.git",
+        "https://hooks.slack.com/services/T0/B0/abc",
+        "https://example.com/report?sig=abc",
+    ]
+    harmless = [
+        "curl -H 'Authorization: Bearer {{secret.CRM}}' https://example.com/a@b?token={{secret.CRM}}",
+        "PGPASSWORD=$PASSWORD pg_dump --no-password --file=shop",
+        "https://me:{{secret.CRM}}@example.com",
+        "Rotate the token of the basic plan",
+    ]
+    create("sync", args=exposed + harmless)
+    paths = ", ".join(f"args.{position}" for position in range(len(exposed)))
+    assert punctual("export", "--yaml").stderr == f"warning: sync: not masked, but perhaps secret: {paths}\n"
