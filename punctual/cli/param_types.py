@@ -44,19 +44,20 @@ class Duration(ParamType):
 
 
 class Time(ParamType):
-    """A time with an offset, or a local time in the zone of --timezone or of this machine."""
+    """A time with an offset, or a local time in the zone of --timezone, of `default_zone` or of this machine."""
 
     name = "time"
 
-    def __init__(self, *, is_future: bool = True) -> None:
-        self.is_future = is_future
+    def __init__(self, *, is_future: bool = True, default_zone: str | None = None) -> None:
+        self.is_future, self.default_zone = is_future, default_zone
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
         text = str(value)
         if ctx is None or ctx.resilient_parsing or not text.strip():
             return text
         try:
-            time_ = typed_times.parse(text, datetime.now(UTC), times.zone(ctx), is_future=self.is_future)
+            zone = times.zone(ctx, self.default_zone)
+            time_ = typed_times.parse(text, datetime.now(UTC), zone, is_future=self.is_future)
         except ValueError as exc:
             self.fail(str(exc), param, ctx)
         flag = param.opts[0] if param else "time"
@@ -67,7 +68,7 @@ class Time(ParamType):
             day = "tomorrow" if self.is_future else "yesterday"
             raise CliError(f'{flag}: {text!r} is not a time. Write monday, "{day} 07:00" or "2027-01-04 07:00".')
         if not (is_iso and ctx.meta.get(times.ZONE)):
-            click.echo(f"note: {flag} is {times.exact(time_.isoformat())}", err=True)
+            click.echo(f"note: {flag} is {times.exact(time_.isoformat(), self.default_zone)}", err=True)
         return times.FromLocal(time_.isoformat())
 
 

@@ -59,7 +59,7 @@ def add_all(function: Function) -> Function:
                 help="How the run of --after must end. Default: succeeded.",
             ),
             click.option("--rrule", metavar="RULE", help="Run by this recurrence rule (RFC 5545)."),
-            click.option("--starts", type=param_types.TIME, metavar="TIME", help="First possible slot of an --rrule."),
+            click.option("--starts", metavar="TIME", help="First possible slot of an --rrule, in the rule's zone."),
             click.option("--timezone", metavar="ZONE", is_eager=True, callback=times.note_zone, help=TIMEZONE_HELP),
             add_for_rules,
         )
@@ -106,25 +106,30 @@ def _working_day(_ctx: click.Context, _param: click.Parameter, text: str | None)
     return int(text)
 
 
-def new(options: Json) -> Json | None:
-    """Return the schedule from the options, or None if there is none."""
+def new(options: Json, zone: str = "UTC") -> Json | None:
+    """Return the schedule from the options, or None if there is none. `zone` is its zone without --timezone."""
     kind = _kind(options)
     _check_parts(options, kind)
-    return _SCHEDULES[kind](options) | parts(options) if kind else None
+    return _SCHEDULES[kind](options) | parts(options) | _start(options, zone) if kind else None
 
 
 def needs_present(options: Json) -> bool:
     """Return whether the options mean something only together with the present schedule."""
-    kind = _kind(options)
-    return kind in RULES or (kind is None and bool(parts(options)))
+    return _kind(options) in RULES or has_only_parts(options)
+
+
+def has_only_parts(options: Json) -> bool:
+    """Return whether the options name parts of a schedule, but not its kind."""
+    return _kind(options) is None and bool(parts(options))
 
 
 def changed(options: Json, present: Json) -> Json:
     """Return the change to a schedule. The server keeps the omitted parts, but only if the type stays."""
-    schedule = new(options) if _kind(options) else None
+    zone = present.get("timezone", "UTC")
+    schedule = new(options, zone) if _kind(options) else None
     if schedule is None:
         _check_parts(options, present["type"], f" This task's schedule has the type {present['type']}.")
-        return {"type": present["type"]} | parts(options)
+        return {"type": present["type"]} | parts(options) | _start(options, zone)
     if schedule["type"] == present["type"]:
         return schedule
     kept = {name: value for name, value in present.items() if schedule["type"] in PARTS.get(name, ())}
@@ -147,10 +152,18 @@ def replaced_expressions(options: Json, present: Json) -> list[str]:
 def parts(options: Json) -> Json:
     """Return the fields of a schedule that have their own options."""
     given = {name: options[name] for name in PARTS if options.get(name)}
-    has_local_time = any(isinstance(options[name], times.FromLocal) for name in options.keys() - {"starts"})
+    has_local_time = any(isinstance(value, times.FromLocal) for value in options.values())
     if has_local_time and _kind(options) not in RULES:
         given.pop("timezone", None)  # it is the zone of that time
     return given | {name: None for name in REMOVABLE if given.get(name) in ("none", ("none",))}
+
+
+def _start(options: Json, zone: str) -> Json:
+    """Read --starts in the zone of its rule, because the rule takes its day and its time of day from the start."""
+    if not options["starts"]:
+        return {}
+    time_type = param_types.Time(default_zone=zone)
+    return {"starts": time_type.convert(options["starts"], click.Option(["--starts"]), click.get_current_context())}
 
 
 def _kind(options: Json) -> str | None:

@@ -92,12 +92,15 @@ def add_all(function: Function) -> Function:
 
 def task(options: Json) -> Json:
     """Return the fields of a new task."""
-    return _fields(options, schedule_options.new(options))
+    return _fields(options, _read_file(options), schedule_options.new(options))
 
 
-def _fields(options: Json, schedule: Json | None) -> Json:
+def _read_file(options: Json) -> Json:
+    return param_types.read_object(options["file"]) if options["file"] else {}
+
+
+def _fields(options: Json, file_fields: Json, schedule: Json | None) -> Json:
     """Return the fields from the file and the options. Options override the file, and --set overrides both."""
-    file_fields = param_types.read_object(options["file"]) if options["file"] else {}
     option_fields = {name: options[name] for name in UNCHANGED_OPTIONS if options[name] is not None}
     if options["labels"]:
         option_fields["labels"] = dict(options["labels"])
@@ -163,19 +166,30 @@ def copies_present(options: Json, changes: Json, present: Mapping[str, Any]) -> 
 
 def change(options: Json, present: Mapping[str, Any] | None) -> Json:
     """Return the changed fields. `present` is the task, if the options need it. Raise UsageError if nothing changes."""
+    file_fields = _read_file(options)
+    _check_whole_fields(options, file_fields | dict(options["fields"]))
     if present and schedule_options.needs_present(options):
-        changes = _fields(options, schedule_options.changed(options, present["schedule"]))
+        changes = _fields(options, file_fields, schedule_options.changed(options, present["schedule"]))
     else:
-        changes = _fields(options, schedule_options.new(options))
+        changes = _fields(options, file_fields, schedule_options.new(options))
     if present and (options["labels"] or options["removed_labels"]):
-        if changes.get("labels", {}) != dict(options["labels"]):
-            raise click.UsageError("--set or --file replaces all labels. Leave out --label and --remove-label.")
         changes["labels"] = _changed_labels(options, present["labels"])
     if present and options["url"]:
         changes = _with_new_url(present, changes, options["url"])
     if not changes:
         raise click.UsageError("Nothing to change. Use an option such as --cron EXPRESSION, or --file.")
     return changes
+
+
+def _check_whole_fields(options: Json, whole: Json) -> None:
+    """Raise UsageError if an option changes a part of a field that --file or --set gives, which would drop either."""
+    if "schedule" in whole and schedule_options.has_only_parts(options):
+        flag = "--" + min(schedule_options.parts(options)).replace("_", "-")
+        raise click.UsageError(f"--set or --file gives the schedule. Put the value of {flag} there too.")
+    if "labels" in whole and options["labels"]:
+        raise click.UsageError("--set or --file replaces all labels. Put the value of --label there too.")
+    if "labels" in whole and options["removed_labels"]:
+        raise click.UsageError("--set or --file replaces all labels. Leave out --remove-label.")
 
 
 def _changed_labels(options: Json, present: Json) -> Json:

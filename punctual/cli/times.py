@@ -56,10 +56,10 @@ def _zone(name: str) -> ZoneInfo:
         raise ValueError(f"{name!r} is not a time zone such as Europe/Berlin.") from None
 
 
-def zone(ctx: click.Context | None) -> ZoneInfo | None:
-    """Return the zone of --timezone or TZ, or None for that of the system. Raise ValueError for a wrong --timezone."""
-    if ctx and ctx.meta.get(ZONE):
-        return _zone(ctx.meta[ZONE])
+def zone(ctx: click.Context | None, default: str | None = None) -> ZoneInfo | None:
+    """Return the zone of --timezone, `default` or TZ, or None for that of the system. May raise ValueError."""
+    if name := (ctx and ctx.meta.get(ZONE)) or default:
+        return _zone(name)
     # by name, because the system may lack the zone's file and then uses UTC
     with suppress(ValueError):
         return _zone(os.environ.get("TZ", "").removeprefix(":"))
@@ -87,15 +87,15 @@ def utc_note() -> str | None:
     return f"note: The schedule uses UTC. For this machine's time, add --timezone {name}."
 
 
-def _local(time_: datetime) -> datetime:
+def _local(time_: datetime, default_zone: str | None = None) -> datetime:
     with suppress(OverflowError, ValueError):  # a time near the year 1 or 9999
-        return time_.astimezone(zone(click.get_current_context(silent=True)))
+        return time_.astimezone(zone(click.get_current_context(silent=True), default_zone))
     return time_
 
 
-def exact(text: str) -> str:
+def exact(text: str, default_zone: str | None = None) -> str:
     """Format a time of the API with date, seconds and zone, and its distance from now."""
-    return f"{_local(datetime.fromisoformat(text)):%a %Y-%m-%d %H:%M:%S %Z} ({relative(text)})"
+    return f"{_local(datetime.fromisoformat(text), default_zone):%a %Y-%m-%d %H:%M:%S %Z} ({relative(text)})"
 
 
 def brief(text: str) -> str:

@@ -104,3 +104,34 @@ def test_the_help_has_the_common_options_first(punctual, command):
     text = punctual("tasks", command, "--help").stdout
     order = ["\n  --label", "\n  --attempts", "\nSchedule:", "\n  --cron", "\nLess common options:", "\n  --sent-by"]
     assert sorted(order, key=text.index) == order
+
+
+def test_the_start_of_a_rule_is_read_in_the_zone_of_the_rule(punctual, client):
+    def start_after(*words):
+        note = punctual("tasks", *words, TZ="Asia/Tokyo").stderr
+        return client.get(TASK).json["schedule"]["starts"], note.partition(" (in ")[0]
+
+    create = ("create", "--name", "report", "--target", "debug.echo", "--rrule", "FREQ=MONTHLY")
+    assert start_after(*create, "--starts", "2091-01-01") == (
+        "2091-01-01T00:00:00Z",
+        "note: --starts is Mon 2091-01-01 00:00:00 UTC",
+    )
+    change = ("change", "report", "--starts")
+    assert start_after(*change, "2091-02-01", "--timezone", "Europe/Berlin") == ("2091-01-31T23:00:00Z", "")
+    assert start_after(*change, "2091-03-01 09:00")[0] == "2091-03-01T08:00:00Z"
+    assert start_after(*change, "2091-07-01 09:00", "--rrule", "FREQ=DAILY")[0] == "2091-07-01T07:00:00Z"
+
+
+@pytest.mark.parametrize(
+    ("content", "words"),
+    [
+        ('{"schedule": {"type": "cron", "expression": "0 7 * * *"}}', ["--calendar", "shop"]),
+        ('{"labels": {"tier": "1"}}', ["--label", "team:b"]),
+    ],
+)
+def test_an_option_for_a_part_never_drops_the_field_of_a_file(punctual, client, report, tmp_path, content, words):
+    report(CRON)
+    (tmp_path / "change.json").write_text(content)
+    error = punctual("tasks", "change", "report", "--file", str(tmp_path / "change.json"), *words, code=2).stderr
+    assert f"Put the value of {words[0]} there too" in error
+    assert client.get(TASK).json["version"] == 1
