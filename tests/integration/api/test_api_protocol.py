@@ -5,7 +5,10 @@ import io
 import pytest
 from support.api_calls import BASE, GOOD, TAKE_JSON, assert_error
 
-BULK_PATHS = {"/tasks/bulk", "/tasks/import", "/sources/x/sync"}
+from web.schemas.calendars import MAX_LIST
+
+LARGE_BODIES = dict.fromkeys(["/tasks/bulk", "/tasks/import", "/sources/x/sync"], 8 * 1024 * 1024)
+LARGE_BODIES["/schedules/days"] = 2 * MAX_LIST
 
 
 @pytest.mark.parametrize("call", TAKE_JSON, ids=" ".join)
@@ -20,7 +23,7 @@ def test_a_body_without_the_content_type_json_is_malformed(client, call, content
 @pytest.mark.parametrize("call", TAKE_JSON, ids=" ".join)
 def test_a_body_that_is_too_large_is_rejected(client, call):
     method, path = call
-    size = 8 * 1024 * 1024 if path in BULK_PATHS else 64 * 1024
+    size = LARGE_BODIES.get(path, 64 * 1024)
     answer = client.open(BASE + path, method=method, data=b" " * (size + 1), content_type="application/json")
     assert_error(answer, 413, "too_large")
 
@@ -28,7 +31,7 @@ def test_a_body_that_is_too_large_is_rejected(client, call):
 @pytest.mark.parametrize("call", TAKE_JSON, ids=" ".join)
 def test_a_chunked_body_that_is_too_large_is_rejected(client, call):
     method, path = call
-    size = 8 * 1024 * 1024 if path in BULK_PATHS else 64 * 1024
+    size = LARGE_BODIES.get(path, 64 * 1024)
     chunked = {"input_stream": io.BytesIO(b"{}" + b" " * size), "environ_overrides": {"wsgi.input_terminated": True}}
     answer = client.open(BASE + path, method=method, content_type="application/json", **chunked)
     assert_error(answer, 413, "too_large")
