@@ -1,7 +1,7 @@
 """Results of which Punctual has kept only a part. A follower must not take that part for the whole."""
 
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, NoReturn
 
 from punctual import results
 
@@ -57,6 +57,26 @@ class Excerpt(dict[str, Any]):
         if self.is_note:
             raise self.error()
         return super().__len__()
+
+    def __contains__(self, key: object) -> bool:
+        if self.is_note and key not in NOTE_KEYS:
+            raise self.error()
+        return super().__contains__(key)
+
+    def pop(self, key: str, /, *default: Any) -> Any:
+        self._check(key)
+        return super().pop(key, *default)
+
+    def keys(self) -> Any:
+        if self.is_note:
+            raise self.error()
+        return super().keys()
+
+    def items(self) -> NoReturn:  # `json.dumps` calls this too
+        raise self.error()
+
+    def values(self) -> NoReturn:
+        raise self.error()
 
     def __bool__(self) -> bool:
         return True

@@ -16,6 +16,9 @@ NAMES = {"run": "run", "id": "run", "task": "task", "task_name": "task", "name":
 NAMES |= {"state": "state", "status": "state", "error": "error", "result": "result"}
 """The words that people write after the prefix, and the placeholder that each means."""
 
+REPLACED = re.compile("[\N{SYMBOL FOR NULL}\N{REPLACEMENT CHARACTER}]")
+"""The characters that a result has in place of null bytes, and of bytes that are invalid in their encoding."""
+
 NEARLY = re.compile(r"caused[-_ ]?by(?:\s*\.\s*(?P<name>\w*)(?P<path>.*))?", re.IGNORECASE)
 
 
@@ -40,7 +43,13 @@ def value(placeholder: str, cause: Cause | None) -> str:
         found = _find(cause, path)
     except ValueError as exc:
         raise ValueError(f"{{{{{placeholder}}}}} has no value. {exc}") from None
-    return str(found) if isinstance(found, str) else _to_json(found)
+    text = str(found) if isinstance(found, str) else _to_json(found)
+    if REPLACED.search(text) and _has_replaced_bytes(cause.result):
+        raise ValueError(
+            f"{{{{{placeholder}}}}} has no value. The result of {cause.task_name} had bytes that are no text."
+            " Send UTF-8 without null bytes, or use base64."
+        )
+    return text
 
 
 def corrected(text: str) -> str | None:
@@ -75,6 +84,13 @@ def _find(cause: Cause, path: list[str]) -> Any:
     if excerpts.is_of_command(cause.result) and path in (["stdout"], ["stderr"]) and isinstance(found, str):
         return found.rstrip("\r\n")  # as in a shell's $(…)
     return found
+
+
+def _has_replaced_bytes(result: Any) -> bool:
+    """Return whether a response or an output was not all text. An escape in a JSON text does not count."""
+    if not (excerpts.is_response(result) or excerpts.is_of_command(result)):
+        return False
+    return any(REPLACED.search(str(dict.get(result, key))) for key in ("body", "stdout", "stderr"))
 
 
 def _part(whole: Any, key: str, task_name: str) -> Any:

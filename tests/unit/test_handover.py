@@ -33,6 +33,8 @@ def cause(result):
         (COMMAND | {"stdout": "a\nb\r\n\n"}, ".stdout", "a\nb"),
         (COMMAND | {"stdout": '\ufeff{"id": 42}\n'}, ".stdout.id", "42"),
         ({"stdout": "a\n", "body": "b", "body_truncated": True}, ".body", "b"),
+        (RESPONSE | {"body": '{"id": 4, "name": "M\ufffdller"}'}, ".body.id", "4"),
+        (RESPONSE | {"body": '{"name": "\\ufffd"}'}, ".body.name", "\ufffd"),
         ({"truncated": True, "rows": 3}, ".rows", "3"),
     ],
 )
@@ -52,6 +54,8 @@ def test_a_placeholder_gets_the_whole_value(result, path, text):
         (CUT_RESULT, ".size", "64 KiB"),
         (RESPONSE | {"headers_truncated": True}, ".headers", "8 KiB"),
         (RESPONSE | {"headers_truncated": True}, ".headers.etag", "8 KiB"),
+        (RESPONSE | {"body": '{"name": "M\ufffdller"}'}, ".body.name", "bytes that are no text"),
+        (COMMAND | {"stdout": "a.csv\u2400b.csv\u2400"}, ".stdout", "bytes that are no text"),
         (RESPONSE | {"body": "<html>"}, ".body.id", "is not JSON"),
         (RESPONSE | {"body": '{"id": 4}'}, ".body.id.0", "lacks '0'"),
     ],
@@ -67,6 +71,25 @@ def test_a_function_cannot_take_the_note_about_a_large_result_for_its_data(read)
     assert result.get("truncated")
     with pytest.raises(ValueError, match=r"result of extract is incomplete.*64 KiB"):
         read(result)
+
+
+@pytest.mark.parametrize("result", [CUT_RESULT, CUT_RESPONSE])
+@pytest.mark.parametrize(
+    "read",
+    [
+        json.dumps,
+        dict,
+        lambda result: {**result},
+        lambda result: result.copy(),
+        lambda result: result.items(),
+        lambda result: result.values(),
+        lambda result: result.pop("body", None),
+        lambda result: "body" in result and result["body"],
+    ],
+)
+def test_a_function_cannot_pass_a_cut_result_on_as_a_whole(result, read):
+    with pytest.raises(ValueError, match="result of extract is incomplete"):
+        read(cause(result).result)
 
 
 def test_a_function_reads_a_cut_output_only_on_purpose():
