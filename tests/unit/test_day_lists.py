@@ -71,6 +71,10 @@ def test_a_yearly_day_is_listed_for_ten_more_years(text):
     assert read(text) == [f"{year}-12-24" for year in range(2026, 2037)]
 
 
+def test_a_column_with_the_last_change_is_no_end_of_a_range():
+    assert read("date,lastModified\n2027-12-24,2027-12-30") == EVE
+
+
 def test_the_order_of_day_and_month_is_proven_or_given():
     assert read("01/02/2027\n12/24/2027") == ["2027-01-02", *EVE]
     assert read("01/02/2027\n24/12/2027") == ["2027-02-01", *EVE]

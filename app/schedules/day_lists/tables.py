@@ -12,7 +12,7 @@ from app.schedules.day_lists import written_dates
 from app.schedules.day_lists.found_days import FUTURE_YEARS, FoundDays, quoted, sentence
 
 _START = r"(start|begin|first)\w*( ?(date|day))?|(date )?from( date)?|von|du|desde"
-_END = r"(end|last)\w*( ?(date|day))?|(date )?(to|until|through)( date)?|bis|au|hasta"
+_END = r"(end\w*|last)( ?(date|day))?|(date )?(to|until|through)( date)?|bis|au|hasta"
 _DAY = r"dates?|datum|fecha|data|day|tag|jour|日付|日期"
 _HEADING = re.compile(rf"{_START}|(.{{1,30}} )?({_DAY})( of .{{1,30}})?|.{{0,30}}(date|datum|月日)")
 _DASH = r"[-\u2010-\u2015~\u301c]|\.{2,3}|to|until|through|thru|bis|au"
