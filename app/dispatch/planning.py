@@ -113,7 +113,7 @@ def current(task: TaskLike, now: datetime) -> TaskLike:
     table = _stored_timetable(task, now, MAX_TIME)
     next_slot, skips = task.next_run_at, task.skips
     edits = [edit for edit in calendar.edits if edit.at > _version_of_history(task)]
-    versions = [*(working_days.Calendar(days=edit.days, changed_at=edit.since) for edit in edits), calendar]
+    versions = [*calendar.earlier_versions, calendar][-len(edits) - 1 :]
     for edit, (before, after) in zip(edits, itertools.pairwise(versions), strict=True):
         table = replace(table, calendar=before)
         position = replanning.position(table, next_slot, edit.at)

@@ -61,11 +61,12 @@ def _open_days_of_month(days: WorkingDays, first: date) -> list[date]:
 
 @dataclass(frozen=True, kw_only=True)
 class Edit:
-    """The working days that applied from `since` until they were replaced at `at`. Only the days near `at` are kept."""
+    """The working days that applied from `since` until they were replaced at `at`."""
 
     since: datetime
     at: datetime
     days: WorkingDays
+    """Its exceptions near `at`, which earlier releases read too. Of the others, only those that the edit changed."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -79,10 +80,23 @@ class Calendar:
     def edited(self, days: WorkingDays, now: datetime) -> "Calendar":
         """Return the calendar with other working days. `changed_at` is its version, so it always increases."""
         at = max(now, self.changed_at + timedelta(microseconds=1))
-        near = frozenset(day for day in self.days.exceptions if abs(day - at.date()) <= 3 * EDIT_REACH)
-        edit = Edit(since=self.changed_at, at=at, days=replace(self.days, exceptions=near))
+        kept = self.days.exceptions ^ _far_exceptions(days, at)
+        edit = Edit(since=self.changed_at, at=at, days=replace(self.days, exceptions=kept))
         recent = [each for each in self.edits if at - each.at <= 3 * EDIT_REACH]
         return Calendar(days=days, changed_at=at, edits=(*recent, edit)[-MAX_EDITS:])
+
+    @functools.cached_property
+    def earlier_versions(self) -> list["Calendar"]:
+        """The calendar before each of `edits`, with all its days."""
+        versions, days = [], self.days
+        for edit in reversed(self.edits):
+            days = replace(edit.days, exceptions=edit.days.exceptions ^ _far_exceptions(days, edit.at))
+            versions.append(Calendar(days=days, changed_at=edit.since))
+        return versions[::-1]
+
+
+def _far_exceptions(days: WorkingDays, at: datetime) -> frozenset[date]:
+    return frozenset(day for day in days.exceptions if abs(day - at.date()) > 3 * EDIT_REACH)
 
 
 def encode(calendar: Calendar) -> str:
