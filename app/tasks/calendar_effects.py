@@ -77,29 +77,32 @@ def _find(session: Session, now: datetime, name: str, old: str, new: str) -> tup
     affected, checked = [], 0
     tasks, end = calendars.first_tasks(session, name, MAX_CHECKED), clock.monotonic() + MAX_TIME
     for task in tasks:
+        if clock.monotonic() > end:
+            break
         before = cast("TaskLike", planning.Replanned(task, calendar_days=old))
         try:
             key = planning.timing(before), task.slot_history, task.max_runs, task.run_count
             if key not in shared:
-                shared[key] = _first_change(planning.current(before, now), new, now)
+                shared[key] = _first_change(planning.current(before, now), new, now, end)
         except (errors.Invalid, ValueError, OverflowError):  # it counts as unchecked
             continue
         checked += 1
         if change := shared[key]:
             zone = task.schedule["timezone"]
             affected.append(AffectedTask(id=task.id, name=task.name, timezone=zone, **change._asdict()))
-        if clock.monotonic() > end:
-            break
     return affected, checked
 
 
-def _first_change(task: TaskLike, new_days: str, now: datetime) -> _Change | None:
+def _first_change(task: TaskLike, new_days: str, now: datetime, end: float) -> _Change | None:
+    """Return the first slot that changes. Raise TooSlow if it is not found by the monotonic time `end`."""
     old = planning.timetable(task, now)
     new = planning.timetable(cast("TaskLike", planning.Replanned(task, calendar_days=new_days)), now)
     assert old.open_slots is not None
     assert new.open_slots is not None
     since = new.history.position
-    for original in _moved_differently(old.open_slots, new.open_slots, since):
+    for original in _moved_differently(old.open_slots, new.open_slots, max(since, task.starts_at or since)):
+        if clock.monotonic() > end:
+            raise errors.TooSlow
         if task.ends_at is not None and original > task.ends_at + 2 * working_days.MAX_MOVE:
             break
         before, after = _coming_slot(old, original, since), _coming_slot(new, original, since)
@@ -120,12 +123,13 @@ def _coming_slot(table: schedules.Timetable, original: datetime, since: datetime
 
 
 def _moved_differently(old: closed_days.OpenSlots, new: closed_days.OpenSlots, since: datetime) -> Iterator[datetime]:
-    """Yield the original times on the days that two calendars treat differently."""
+    """Yield the original times on the days that two calendars treat differently, for the slots from `since` on."""
     schedule, zone = old.schedule, ZoneInfo(old.schedule.timezone)
     rule = definitions.WithCalendar(on_closed=schedule.on_closed, working_day=schedule.working_day)
     days = _different_days(rule, old.days, new.days, since.date())
     if waiting := [span.after.date() for span in new.history.waiting]:
-        recent = (min(waiting) + number * timezones.DAY for number in range(-1, (since.date() - min(waiting)).days + 2))
+        count = (new.history.position.date() - min(waiting)).days
+        recent = (min(waiting) + number * timezones.DAY for number in range(-1, count + 2))
         days = sorted({*days, *recent})
     position = 0
     while position < len(days):
@@ -144,6 +148,12 @@ def _moved_differently(old: closed_days.OpenSlots, new: closed_days.OpenSlots, s
 def _different_days(
     rule: definitions.WithCalendar, old: working_days.WorkingDays, new: working_days.WorkingDays, today: date
 ) -> list[date]:
-    first = today - working_days.MAX_MOVE - timezones.DAY
-    days = (first + number * timezones.DAY for number in range(HORIZON.days))
-    return [day for day in days if closed_days.move(rule, old, day) != closed_days.move(rule, new, day)]
+    """Return the days whose slots move differently, unless both calendars put them into the past."""
+    yesterday = today - timezones.DAY  # for time zones
+    found = []
+    for number in range(HORIZON.days):
+        day = yesterday - working_days.MAX_MOVE + number * timezones.DAY
+        before, after = closed_days.move(rule, old, day), closed_days.move(rule, new, day)
+        if before != after and max(before or date.min, after or date.min) >= yesterday:
+            found.append(day)
+    return found
