@@ -6,31 +6,44 @@ from datetime import datetime
 
 from app.dispatch import planning
 from app.models import TaskLike
-from app.schedules import history, policies
+from app.schedules import Timetable, history, policies
 
 
 def skipped_by(task: TaskLike, slot: datetime, planned_for: datetime | None) -> str | None:
     """Return the name of the person who skips a slot of a follower. `planned_for` is None if it has not moved."""
     if not task.skips:
         return None
-    return task.skips.get(policies.skip_key(slot)) or _by_original(task).get(planned_for or slot)
+    original = planned_for or planning.history_of(task).origins.get(slot, slot)
+    return task.skips.get(policies.skip_key(slot)) or _by_original(task).get(original)
 
 
-def move(task: TaskLike, now: datetime, coming: Mapping[datetime, datetime | None]) -> None:
-    """Store the skips of a follower under their present slots. `coming` has the original time of each slot."""
+def move(task: TaskLike, now: datetime, coming: Mapping[datetime, datetime | None], table: Timetable | None) -> None:
+    """Store the skips of a follower under their present slots.
+
+    `coming` has the original time of each moved slot, and `table` is that of the first task of the chain.
+    """
     remembered = planning.history_of(task)
     slots = {planned_for or slot: slot for slot, planned_for in coming.items()}
-    skips, origins = {}, {}
+    skips = {}
+    origins: dict[datetime, datetime] = {}
     for key, name in (task.skips or {}).items():
         slot = datetime.fromisoformat(key)
-        original = remembered.origins.get(slot) or coming.get(slot) or slot
-        slot = slots.get(original, slot)
+        original = remembered.origins.get(slot) or coming.get(slot) or (table.nominal(slot) if table else slot)
+        # A run that has not moved has no `planned_for`, and its slot differs from the original time by the jitter.
+        unmoved = _with_jitter(table, original) if table else original
+        slot = slots.get(original) or slots.get(unmoved, slot)
         skips[policies.skip_key(slot)] = name
-        if original != slot:
-            origins[slot] = original
+        origins |= dict.fromkeys({slot, unmoved} - {original}, original)
     task.skips = skips or None
     if origins != remembered.origins:
         task.slot_history = history.encode(replace(remembered, position=now, origins=origins))
+
+
+def _with_jitter(table: Timetable, original: datetime) -> datetime:
+    """Return the slot that an original time has while no calendar moves it."""
+    plain = replace(table, calendar=None, history=history.EMPTY, starts_at=original, ends_at=None)
+    slot = plain.next_after(original - planning.MICROSECOND)
+    return slot if slot and plain.nominal(slot) == original else original
 
 
 def _by_original(task: TaskLike) -> dict[datetime, str]:

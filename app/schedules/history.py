@@ -44,7 +44,7 @@ class History:
     skips: Mapping[datetime, str] = field(default_factory=dict)
     """The names of the people who skip times that have no skipped slot at present."""
     origins: Mapping[datetime, datetime] = field(default_factory=dict)
-    """For a follower, the `planned_for` that each moved slot had when it was skipped."""
+    """For a follower, the original time of each skipped slot that a calendar or a jitter has moved."""
 
     def is_over(self, original: datetime, times: str) -> bool:
         """Return whether a time of the schedule `times` is over, also if another schedule had it then."""

@@ -117,7 +117,7 @@ def change(
     must_retime = fields.keys() & TIMING_FIELDS and not has_run_once
     since = _start_of_unfired(session, now, task) if must_retime and keeps_schedule else None
     left = None if keeps_schedule else retiming.leave_schedule(task, now)
-    previous_destination = _destination(task)
+    previous_destination, previous_jitter = _destination(task), task.jitter
     passed_on = (task.name, models.timezone_of(task))
     try:
         with (
@@ -133,6 +133,7 @@ def change(
             retiming.enter_schedule(task, now, left)
             if must_retime:
                 columns.set_next_slot(task, now, since)
+            retiming.follow_jitter(task, now, previous_jitter if keeps_schedule else task.jitter)
             mark_changed(session, task, now)
     except IntegrityError as exc:
         raise _name_taken(exc, {"name": [_NAME_TAKEN]}) from exc

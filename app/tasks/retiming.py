@@ -6,7 +6,7 @@ A task that is due before its turn is planned by the new calendar anyway, see `p
 import logging
 from collections.abc import Hashable, Sequence
 from dataclasses import replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
 
@@ -17,7 +17,7 @@ from app import clock, errors, models
 from app.dispatch import firing, planning, wakeup
 from app.enums import TaskState
 from app.models import Calendar, Task, TaskLike
-from app.schedules import history, replanning, working_days
+from app.schedules import history, policies, replanning, working_days
 from app.tasks import calendars
 
 BATCH = 250
@@ -102,6 +102,24 @@ def enter_schedule(task: Task, now: datetime, left: history.History | None) -> N
     task.slot_history = history.encode(replace(left, origins={}))
     remembered, task.skips = replanning.enter(planning.timetable(task, now))
     task.slot_history = history.encode(remembered)
+
+
+def follow_jitter(task: Task, now: datetime, previous_jitter: timedelta) -> None:
+    """Move the skips of a task to the slots that its new jitter gives their times. Its next slot must be set."""
+    if not task.skips or task.jitter == previous_jitter:
+        return
+    table = replace(planning.timetable(task, now), starts_at=None, ends_at=None)
+    previous = replace(table, jitter=previous_jitter)
+    skips = {}
+    for key, name in (task.skips or {}).items():
+        nominal = previous.nominal(datetime.fromisoformat(key))
+        slot = replace(table, starts_at=nominal).next_after(nominal - planning.MICROSECOND)
+        if slot is None or table.nominal(slot) != nominal:
+            continue
+        if task.next_run_at and previous.nominal(task.next_run_at) == nominal:
+            slot = task.next_run_at  # if a shorter jitter has passed already, the slot is due now
+        skips[policies.skip_key(slot)] = name
+    task.skips = skips or None
 
 
 def _retime(session: Session, now: datetime, locked: Sequence[Any], end: float) -> int:

@@ -1,5 +1,6 @@
 """The coming slots of a task, and the skipping of one. Firing records such a slot as a skipped run."""
 
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from uuid import UUID
@@ -35,7 +36,7 @@ class ComingSlot:
 def coming(session: Session, task: Task, now: datetime, limit: int) -> list[ComingSlot]:
     """Return the next slots of a task. A follower has those of its chain, provided that each run succeeds."""
     if task.predecessor_id:
-        planned = _slots_of_chain(session, task, now, limit)
+        planned = _slots_of_chain(session, task, chains.predecessors(session, task), now, limit)
         return [ComingSlot(slot, follower_skips.skipped_by(task, slot, time)) for slot, time in planned.items()]
     slots = upcoming.future_slots(task, now, limit)
     skips = (planning.current(task, now).skips if slots else None) or {}
@@ -91,7 +92,9 @@ def unskip(
 def _follow_edits(session: Session, now: datetime, task: Task) -> None:
     """Move the skips of a task to the present slots of their original times."""
     if task.predecessor_id and task.skips:
-        follower_skips.move(task, now, _slots_of_chain(session, task, now, MAX_SEARCHED))
+        earlier = chains.predecessors(session, task)
+        slots = _slots_of_chain(session, task, earlier, now, MAX_SEARCHED)
+        follower_skips.move(task, now, slots, planning.timetable(earlier[-1], now) if slots else None)
     elif task.state != TaskState.COMPLETED:
         announced = task.next_run_at
         retiming.retime_locked(session, now, task)
@@ -124,9 +127,10 @@ def _unfired(task: Task) -> dict[str, str]:
 
 
 @shards.reads_everywhere
-def _slots_of_chain(session: Session, task: Task, now: datetime, limit: int) -> dict[datetime, datetime | None]:
+def _slots_of_chain(
+    session: Session, task: Task, earlier: Sequence[Task], now: datetime, limit: int
+) -> dict[datetime, datetime | None]:
     """Return the coming slots of a follower, each with its original time if a calendar has moved it."""
-    earlier = chains.predecessors(session, task)
     if not earlier or earlier[-1].predecessor_id or task.state == TaskState.COMPLETED:
         return {}
     if any(each.schedule.get("on") == "failed" for each in (task, *earlier)):
@@ -136,19 +140,26 @@ def _slots_of_chain(session: Session, task: Task, now: datetime, limit: int) -> 
     planned = {run.scheduled_for: run.planned_for for run in session.execute(under_way)}
     later = upcoming.future_slots(earlier[-1], now, limit + sum(len(each.skips or ()) for each in earlier))
     moved = planning.timetable(earlier[-1], now).planned_times(later) if later else {}
-    for slot in later:
-        if all(_runs_at(each, slot, moved.get(slot)) for each in earlier):
-            planned[slot] = moved.get(slot)
+    planned |= {slot: moved.get(slot) for slot in _passed_on(earlier, later, moved)}
     left = limit if task.max_runs is None else min(limit, task.max_runs - task.run_count)
     first = max(filter(None, (task.starts_at, task.resumes_at)), default=upcoming.BEFORE_ALL_SLOTS)
     slots = [slot for slot in sorted(planned) if first <= slot <= (task.ends_at or slot)]
     return {slot: planned[slot] for slot in slots[: max(left, 0)]}
 
 
-def _runs_at(task: Task, slot: datetime, planned_for: datetime | None) -> bool:
-    """Return whether a task would execute a slot, and so pass it on to its followers."""
-    is_active = task.state == TaskState.ACTIVE or (task.resumes_at is not None and task.resumes_at <= slot)
-    # the first task has applied its bounds already, before its jitter
-    is_in_bounds = not task.predecessor_id or (task.starts_at or slot) <= slot <= (task.ends_at or slot)
-    is_skipped = follower_skips.skipped_by(task, slot, planned_for if task.predecessor_id else None)
-    return is_active and is_in_bounds and not is_skipped
+def _passed_on(
+    earlier: Sequence[Task], slots: Sequence[datetime], moved: Mapping[datetime, datetime]
+) -> list[datetime]:
+    """Return the slots that all these tasks would execute. The work must not be the product of their numbers."""
+    first, last = upcoming.BEFORE_ALL_SLOTS, upcoming.AFTER_ALL_SLOTS
+    for task in earlier:
+        if task.state != TaskState.ACTIVE:
+            first = max(first, task.resumes_at or upcoming.AFTER_ALL_SLOTS)
+        if task.predecessor_id:  # the first task has applied its bounds already, before its jitter
+            first, last = max(first, task.starts_at or first), min(last, task.ends_at or last)
+    passed = [slot for slot in slots if first <= slot <= last]
+    for task in earlier:
+        if task.skips:
+            planned = moved if task.predecessor_id else {}
+            passed = [slot for slot in passed if not follower_skips.skipped_by(task, slot, planned.get(slot))]
+    return passed

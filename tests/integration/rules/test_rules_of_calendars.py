@@ -58,3 +58,56 @@ def test_the_beat_completes_a_task_whose_closed_last_day_has_passed(system, tomo
     assert system.get(f"/tasks/{task['id']}")["state"] == "active"
     system.advance(DAY + 3600)
     system.run_until(lambda: system.get(f"/tasks/{task['id']}")["state"] == "completed")
+
+
+def set_closed(system, *slots):
+    system.call("PUT", "/calendars/office", json={"weekend": [], "closed": [str(slot.date()) for slot in slots]})
+    system.run_for(2)
+
+
+def yearly(payroll, slot):
+    return payroll["schedule"] | {"expression": f"{slot.minute} {slot.hour} {slot.day} {slot.month} *"}
+
+
+def skips_next_run(system, task):
+    task = system.get(f"/tasks/{task['id']}")
+    return [skip["slot"] for skip in task["skips"]] == [task["next_run_at"]]
+
+
+def test_the_skip_of_a_slot_that_is_months_ahead_outlasts_edits(system, tomorrow, payroll):
+    slot = tomorrow + timedelta(days=150)
+    set_closed(system, slot)
+    task = system.create(schedule=yearly(payroll, slot))
+    system.post(f"/tasks/{task['id']}/skip")
+    for closed in ([slot, tomorrow], [slot, slot - timedelta(days=1)], [], [slot]):
+        set_closed(system, *closed)
+        assert skips_next_run(system, task), closed
+
+
+@pytest.mark.parametrize("is_moved_first", [False, True])
+def test_the_skip_of_a_follower_moves_with_a_slot_that_has_jitter(system, tomorrow, payroll, is_moved_first):
+    system.patch(f"/tasks/{payroll['id']}", jitter=600)
+    follower = system.create(schedule=after("payroll"))
+    set_closed(system, *[tomorrow] * is_moved_first)
+    system.post(f"/tasks/{follower['id']}/skip")
+    set_closed(system, *[tomorrow] * (not is_moved_first))
+    system.advance(4200 + DAY * is_moved_first)
+    assert [run["reason"] for run in system.ended(follower)] == ["by_user"]
+
+
+def test_a_skip_outlasts_changes_of_the_jitter(system, tomorrow, payroll):
+    set_closed(system, tomorrow)
+    system.post(f"/tasks/{payroll['id']}/skip")
+    for jitter in (600, 0, 3600):
+        system.patch(f"/tasks/{payroll['id']}", jitter=jitter)
+        assert skips_next_run(system, payroll), jitter
+    system.advance(3600)
+    system.patch(f"/tasks/{payroll['id']}", jitter=0)  # its time has passed by now
+    assert [run["reason"] for run in system.ended(payroll)] == ["by_user"]
+
+
+def test_an_edit_finds_the_first_change_of_a_frequent_task_that_starts_next_year(system, tomorrow):
+    schedule = {"type": "cron", "expression": "* * * * *", "calendar": "office"}
+    task = system.create(schedule=schedule, starts_at=system.clock.at(400 * DAY))
+    [affected] = system.call("PUT", "/calendars/office", json={"weekend": ["SAT", "SUN"]})["affected_tasks"]
+    assert task["starts_at"][:16] <= affected["before"][:16] < system.clock.at(407 * DAY)
