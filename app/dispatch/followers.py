@@ -90,7 +90,7 @@ def _record(session: Session, now: datetime, tasks: Mapping[UUID, Task], wanted:
     _save_causes(session, new_runs, due)
     count_runs(tasks, new_runs)
     _complete(tasks, due)
-    _report_left_out(session, new_runs)
+    report_left_out(session, new_runs)
     kept_slots.skip_oldest(session, now, [run.task for run in new_runs if run.held])
     return new_runs
 
@@ -163,7 +163,7 @@ def _find_starts(session: Session, task_ids: Collection[UUID]) -> dict[UUID, dat
     return {task_id: start for task_id, start in session.execute(query.group_by(Run.task_id)) if start}
 
 
-def _report_left_out(session: Session, new_runs: Sequence[NewRun]) -> None:
+def report_left_out(session: Session, new_runs: Sequence[NewRun]) -> None:
     """Open incidents for outcomes that were skipped, although nobody asked for that."""
     by_task: dict[UUID, list[NewRun]] = defaultdict(list)
     for run in new_runs:

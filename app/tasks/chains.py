@@ -180,14 +180,20 @@ def with_predecessors(session: Session, tasks: Sequence[Task]) -> list[Task]:
     return [by_id[task_id] for task_id in ordered]
 
 
-def runs_once(session: Session, follower: Task) -> bool:
-    """Return whether the first task of a follower's chain has only one slot."""
+def find_one_time(session: Session, tasks: Sequence[Task]) -> set[UUID]:
+    """Return those of these followers whose chains begin with a task that has only one slot."""
     # Beats call this at the end of a pause. A follower that has run before is not worth a wait for another shard.
-    earlier = _earlier(session, [follower.id], crosses_shards=follower.last_run_at is None)
-    first = next(iter(earlier.values()), None)
-    if first is None or first.predecessor_id is not None:
-        return False
-    return one_time.is_one_time(first.schedule) or (first.state == TaskState.COMPLETED and first.run_count == 1)
+    earlier = _earlier(session, [task.id for task in tasks if task.last_run_at], crosses_shards=False)
+    earlier = _earlier(session, [task.id for task in tasks if not task.last_run_at]) | earlier
+    found = set()
+    for row in earlier.values():
+        if row.predecessor_id is None:
+            runs_once = one_time.is_one_time(row.schedule) or (row.state == TaskState.COMPLETED and row.run_count == 1)
+        else:
+            runs_once = row.predecessor_id in found
+        if runs_once:
+            found.add(row.id)
+    return found & {task.id for task in tasks}
 
 
 def find_stranded(session: Session, tasks: Sequence[Task]) -> set[UUID]:

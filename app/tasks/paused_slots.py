@@ -1,5 +1,6 @@
 """The slots that fell into the pause of a task: they are skipped or executed when the task resumes."""
 
+from collections import defaultdict
 from collections.abc import Hashable, Sequence
 from contextlib import suppress
 from datetime import datetime
@@ -34,11 +35,9 @@ def settle(session: Session, now: datetime, locked: Sequence[Task], *, catches_u
     shared: dict[Hashable, _Skipped] = {}
     advanced = []
     if paused_followers := [task for task in locked if task.predecessor_id]:
-        followers.record_paused(session, now, paused_followers)
+        _settle_followers(session, now, paused_followers, catches_up=catches_up)
     for task in locked:
         retiming.retime_locked(session, now, task)
-        if task.predecessor_id:
-            _settle_follower(session, now, task, catches_up=catches_up)
         if task.next_run_at is None or task.next_run_at > now:
             continue
         if one_time.has_one_slot(task, now):
@@ -84,7 +83,7 @@ def _run_missed_slot(session: Session, now: datetime, task: Task, slot: datetime
         transitions.record(session, now, [run._replace(skipped=Reason.EXPIRED)])
     elif transitions.record(session, now, [run]):
         _set_due_at(session, now, [run])
-        _send(session, task, [run])
+        _send(session, [run])
         task.run_count += 1
     task.last_run_at, task.next_run_at = slot, None
 
@@ -99,26 +98,29 @@ def _skip(task: Task, first: datetime, now: datetime) -> _Skipped:
     return _Skipped(slot, missed, table.next_after(now), table.planned_for(slot))
 
 
-def _settle_follower(session: Session, now: datetime, task: Task, *, catches_up: bool) -> None:
-    """Plan the slots that a follower has skipped in this pause again, if it catches up or its chain runs only once."""
-    outcomes = _find_paused_outcomes(session, task)
-    runs_once = len(outcomes) == 1 and chains.runs_once(session, task)
-    if not runs_once:
-        outcomes = _keep(task, outcomes, now) if catches_up else []
-    due = [
-        followers.Outcome(row.scheduled_for, row.due_at, row.planned_for)
-        for row in outcomes
-        if row.reason == Reason.PAUSED
-    ]
+def _settle_followers(session: Session, now: datetime, tasks: Sequence[Task], *, catches_up: bool) -> None:
+    """Plan the slots that followers have skipped in this pause again, if they catch up or their chains run once."""
+    followers.record_paused(session, now, tasks)
+    paused = {task: _find_paused_outcomes(session, task) for task in tasks}
+    one_time_ids = chains.find_one_time(session, [task for task in tasks if len(paused[task]) == 1])
+    due: dict[Task, list[followers.Outcome]] = defaultdict(list)
+    for task, outcomes in paused.items():
+        if task.id not in one_time_ids and not catches_up:
+            continue
+        for row in outcomes if task.id in one_time_ids else _keep(task, outcomes, now):
+            if row.reason == Reason.PAUSED:
+                due[task].append(followers.Outcome(row.scheduled_for, row.due_at, row.planned_for))
     if not due:
         return
-    runs = followers.plan(session, now, {task: due})
+    runs = followers.plan(session, now, due)
     transitions.record(session, now, runs, replaces_skipped=True)
-    expiry.update_deadlines(session, task)
-    followers.count_runs({task.id: task}, runs)
-    if runs_once:
-        _set_due_at(session, now, runs)
-    _send(session, task, runs)
+    for task in due:
+        if task.expires is not None:
+            expiry.update_deadlines(session, task)
+    followers.count_runs({task.id: task for task in due}, runs)
+    followers.report_left_out(session, runs)
+    _set_due_at(session, now, [run for run in runs if run.task.id in one_time_ids])
+    _send(session, runs)
 
 
 def _find_paused_outcomes(session: Session, task: Task) -> Sequence[Any]:
@@ -151,9 +153,9 @@ def _set_due_at(session: Session, now: datetime, runs: Sequence[transitions.NewR
         db.execute(session, update(Run).where(is_run).values(due_at=now), {})
 
 
-def _send(session: Session, task: Task, runs: Sequence[transitions.NewRun]) -> None:
+def _send(session: Session, runs: Sequence[transitions.NewRun]) -> None:
     """Have a beat send the runs that need not wait."""
     ready = [run for run in runs if not run.skipped and not run.held]
     resends.mark_never_sent(session, [(run.id, run.slot) for run in ready])
     for run in ready:
-        wakeup.send(session, task.bucket, run.id)
+        wakeup.send(session, run.task.bucket, run.id)

@@ -168,3 +168,36 @@ def test_a_maintenance_does_not_cut_a_one_time_chain(system):
     system.run_for(15)
     assert outcomes(system, verify) == outcomes(system, report) == ["succeeded"]
     assert system.get("/incidents", open=1)["items"] == []
+
+
+def test_one_resume_gives_each_follower_the_runs_of_its_own_chain(system, extract):
+    system.create(name="migrate", schedule={"type": "once", "in": 30})
+    tasks = [system.create(schedule=after(name), labels={"step": "2"}) for name in ("extract", "migrate") * 2]
+    system.post("/tasks/bulk/pause", label="step:2", note="upgrade")
+    pass_slots(system, 1)
+    system.post("/tasks/bulk/resume", note="upgrade")
+    system.run_for(5)
+    assert [outcomes(system, task) for task in tasks] == [["paused"], ["succeeded"]] * 2
+
+
+def test_the_coming_slots_of_a_follower_respect_each_task_before_it(system, extract):
+    at = system.clock.at
+    system.create(name="clean", schedule=after("extract"), ends_at=at(330))
+    check = system.create(name="check", schedule=after("clean"), starts_at=at(90))
+    load = system.create(schedule=after("check"))
+    system.post(f"/tasks/{check['id']}/skip", slot=at(240))
+    system.post(f"/tasks/{check['id']}/pause", until=at(150))
+    slots = system.get(f"/tasks/{load['id']}/upcoming")["slots"]
+    assert [slot[:19] for slot in slots] == [at(180)[:19], at(300)[:19]]
+
+
+def test_an_outcome_that_is_left_out_at_the_end_of_a_pause_opens_an_incident(system, extract):
+    load = slow_follower(system, seconds=30)
+    system.post(f"/tasks/{extract['id']}/run")
+    system.run_for(2)
+    system.post(f"/tasks/{load['id']}/pause")
+    system.post(f"/tasks/{extract['id']}/run")
+    system.run_for(2)
+    resume(system, load, **{"from": "last"})
+    assert outcomes(system, load) == ["running", "overlap"]
+    assert [incident["kind"] for incident in system.get("/incidents", open=1)["items"]] == ["missed"]
