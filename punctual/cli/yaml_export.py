@@ -1,5 +1,6 @@
 """`punctual export --yaml`: a short file for `apply`, with the predecessors, calendars and limits of its tasks."""
 
+import json
 import re
 import sys
 from collections.abc import Iterable, Iterator, Mapping
@@ -69,13 +70,19 @@ def _add_predecessors(console: Console, tasks: dict[str, Json]) -> None:
         name = follower["schedule"].get("task")
         if name is None or name in tasks:
             continue
-        found = console.api.named_task(name)
-        if found and found["state"] != "completed" and _owner(found) in {None, _owner(follower)}:
-            tasks[name] = _definition("task", found)
+        found = _find_masked(console, name)
+        if found and _owner(found) in {None, _owner(follower)}:
+            tasks[name] = found
             followers.append(tasks[name])
             console.say(f"note: {name} is included, because {follower['name']} follows it")
         else:
             console.say(f"note: {name} is not included, and must exist, because {follower['name']} follows it")
+
+
+def _find_masked(console: Console, name: str) -> Json | None:
+    """Return a task as the export has it, because the other routes show its secrets to some keys."""
+    similar: list[Json] = [json.loads(line) for line in console.api.lines("/tasks/export", {"q": name})]
+    return next((task for task in similar if task["name"] == name), None)
 
 
 def _owner(task: Mapping[str, Any]) -> Any:
@@ -99,12 +106,10 @@ def _limits(console: Console, tasks: Iterable[Json]) -> Iterator[Json]:
             task["limit"] = None
 
 
-def _definition(kind: str, item: Mapping[str, Any]) -> Json:
-    return {name: item[name] for name in field_types.DEFAULTS[kind] if name in item}
-
-
 def _entry(kind: str, item: Mapping[str, Any]) -> Json:
-    return {"kind": kind, "name": item["name"]} | _short(_definition(kind, item), field_types.DEFAULTS[kind])
+    defaults = field_types.DEFAULTS[kind]
+    definition = {name: item[name] for name in defaults if name in item}
+    return {"kind": kind, "name": item["name"]} | _short(definition, defaults)
 
 
 def _short_task(task: Json) -> Json:

@@ -314,3 +314,14 @@ def test_the_export_warns_of_secrets_in_commands_and_addresses(punctual, create)
     create("sync", args=exposed + harmless)
     paths = ", ".join(f"args.{position}" for position in range(len(exposed)))
     assert punctual("export", "--yaml").stderr == f"warning: sync: not masked, but perhaps secret: {paths}\n"
+
+
+def test_a_predecessor_that_the_filters_leave_out_is_masked_too(punctual, create):
+    name = "100% _of\\ " + "a" * 190
+    create(name, kwargs={"password": "hunter-two"})
+    create("other", description=name)
+    create("load", {"type": "after", "task": name}, labels={"team": "pay"})
+    result = punctual("export", "--yaml", "--label", "team:pay")
+    assert "hunter-two" not in result.output
+    entries = yaml.safe_load(result.stdout)
+    assert [(each["name"], each.get("kwargs")) for each in entries] == [(name, {"password": "***"}), ("load", None)]
