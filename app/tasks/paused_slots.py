@@ -133,6 +133,11 @@ def _find_paused_outcomes(session: Session, task: Task) -> Sequence[Any]:
     )
     if task.resumed_at:
         query = query.where(Run.due_at > task.resumed_at)
+    elif task.run_count:  # 0.4.0 did not store the end of a pause, but this one began after the last scheduled run
+        scheduled = (Run.task_id == task.id) & (Run.trigger == Trigger.SCHEDULE) & (Run.state != RunState.SKIPPED)
+        last_due_at = session.scalar(select(Run.due_at).where(scheduled).order_by(Run.scheduled_for.desc()).limit(1))
+        if last_due_at:
+            query = query.where(Run.due_at >= last_due_at)
     return session.execute(query.order_by(Run.scheduled_for.desc()).limit(kept_slots.MAX_OUTCOMES)).all()
 
 

@@ -3,7 +3,11 @@
 from itertools import pairwise
 
 import pytest
+from sqlalchemy import update
 from support.chains import after
+
+from app import db
+from app.models import Task
 
 EVERY_MINUTE = {"type": "interval", "every": 60}
 ALL = {"policy": "all"}
@@ -137,6 +141,21 @@ def test_a_slot_that_one_pause_has_dropped_does_not_run_after_the_next(system, e
     resume(system, load, **{"from": "last"})
     system.run_for(5)
     assert outcomes(system, load) == ["paused"]
+
+
+def test_a_slot_that_an_earlier_release_has_dropped_stays_dropped_after_a_later_run(system, extract):
+    load = system.create(schedule=after("extract"), catchup=ALL)
+    system.post(f"/tasks/{load['id']}/pause")
+    pass_slots(system, 1)
+    resume(system, load)
+    with db.transaction() as session:
+        session.execute(update(Task).values(resumed_at=None))
+    pass_slots(system, 1)
+    system.post(f"/tasks/{load['id']}/pause")
+    pass_slots(system, 1)
+    resume(system, load, **{"from": "last"})
+    system.run_for(5)
+    assert outcomes(system, load) == ["paused", "succeeded", "succeeded"]
 
 
 def test_a_one_time_task_that_a_pause_has_held_back_is_no_backfill_for_its_followers(system):
