@@ -13,15 +13,20 @@ NAMED = {"positional_or_keyword", "keyword_only"}
 
 
 def find_errors(
-    target: str, parameters: Sequence[Parameter], args: Sequence[Any], kwargs: Mapping[str, Any]
+    target: str,
+    parameters: Sequence[Parameter],
+    args: Sequence[Any],
+    kwargs: Mapping[str, Any],
+    *,
+    may_omit: bool = False,
 ) -> dict[str, Any]:
-    """Return the errors in a task's arguments by field, or an empty dictionary."""
+    """Return the errors in a task's arguments by field. With `may_omit`, a missing argument is no error."""
     positional = [parameter for parameter in parameters if parameter["kind"] in POSITIONAL]
     names = {parameter["name"] for parameter in positional[: len(args)]}
     problems = dict(_name_errors(target, parameters, names, kwargs))
     missing = [
         parameter
-        for parameter in parameters
+        for parameter in (() if may_omit else parameters)
         if parameter["kind"] in POSITIONAL | NAMED and parameter["default"] is None and parameter["name"] not in names
     ]
     problems |= {

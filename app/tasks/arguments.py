@@ -28,6 +28,9 @@ UNKNOWN_TARGET_ADVICE = (
 
 SHELL_ADVICE = f"Commands need PUNCTUAL_SHELL=on for the workers. {settings.config_hint('PUNCTUAL_SHELL=on')}"
 
+ALWAYS_COMPLETE = {"http.request", "shell.run"}
+"""The targets whose required arguments even a manual task must have, because its URL or program describes the task."""
+
 
 def fields_to_check(fields: Fields, task: Task | None = None) -> Fields:
     """Return the fields to check. Those missing in `fields` come from the task, or from DEFAULTS without a task.
@@ -39,7 +42,17 @@ def fields_to_check(fields: Fields, task: Task | None = None) -> Fields:
     checked_fields["channels"] = _new_channels(fields, task)
     checked_fields["after_failures"] = _after_failures(fields)
     checked_fields["is_manual"] = manual.is_manual(fields.get("schedule", {}))
+    checked_fields["may_omit"] = manual.is_manual({**(task.schedule if task else {}), **fields.get("schedule", {})})
     return checked_fields | {"limit": None} if task and checked_fields["limit"] == task.limit else checked_fields
+
+
+def require_complete(session: Session, task: Task, advice: str) -> None:
+    """Raise Invalid if a manual task leaves a required argument open."""
+    if not manual.is_manual(task.schedule):
+        return
+    parameters = _find_parameters(session, {task.target}).get(task.target)
+    if parameters and (problems := signatures.find_errors(task.target, parameters, task.args, task.kwargs)):
+        raise errors.Invalid(f"The arguments of this task are not sufficient for a run. {advice}", errors=problems)
 
 
 def check_settings(session: Session, fields: Fields, task: Task) -> None:
@@ -108,13 +121,7 @@ def check(session: Session, calls: Sequence[Fields], shape_errors: Any) -> None:
 
 def find_errors(session: Session, calls: Sequence[Fields]) -> Mapping[int, Mapping[str, Any]]:
     """Return the errors that `check` would raise, by position."""
-    target_names = {call["target"] for call in calls}
-    rows = shards.find_targets(session, target_names).values()
-    allowed = {name: settings.load().allowed_queues(name) for name in target_names}
-    # a worker of ours may have offered another target of this name before the other app did
-    parameters_by_target = {
-        row.name: row.parameters for row in rows if not allowed[row.name] or row.queue in allowed[row.name]
-    }
+    parameters_by_target = _find_parameters(session, {call["target"] for call in calls})
     unknown_limits = limits.unknown_names(session, {call["limit"] for call in calls} - {None})
     channels = nodes.channels(session) if any(call["channels"] for call in calls) else []
     refusal = nodes.upgrade_refusal(session) if any(call["after_failures"] > 1 for call in calls) else None
@@ -123,7 +130,7 @@ def find_errors(session: Session, calls: Sequence[Fields]) -> Mapping[int, Mappi
     for index, call in enumerate(calls):
         # the arguments are only for display if the app's own scheduler makes the call
         is_shown = call["sent_by"] == SentBy.APP and sending.find_scheduler_queue(call["message_headers"])
-        problem = {} if is_shown else _call_errors(parameters_by_target, call["target"], call["args"], call["kwargs"])
+        problem = {} if is_shown else _call_errors(parameters_by_target, call)
         problem = {**problem, **message_options.find_errors(session, call)}
         if call["limit"] in unknown_limits:
             problem = {**problem, "limit": [f"Unknown limit {call['limit']!r}. GET /limits lists the existing limits."]}
@@ -138,9 +145,15 @@ def find_errors(session: Session, calls: Sequence[Fields]) -> Mapping[int, Mappi
     return problems
 
 
-def _call_errors(
-    parameters_by_target: Mapping[str, Any], target: str, args: Sequence[Any], kwargs: Fields
-) -> Mapping[str, Any]:
+def _find_parameters(session: Session, target_names: set[str]) -> dict[str, Any]:
+    rows = shards.find_targets(session, target_names).values()
+    allowed = {name: settings.load().allowed_queues(name) for name in target_names}
+    # a worker of ours may have offered another target of this name before the other app did
+    return {row.name: row.parameters for row in rows if not allowed[row.name] or row.queue in allowed[row.name]}
+
+
+def _call_errors(parameters_by_target: Mapping[str, Any], call: Fields) -> Mapping[str, Any]:
+    target, args, kwargs = call["target"], call["args"], call["kwargs"]
     masks = {name: [redaction.MASKED_MESSAGE] for name, value in kwargs.items() if redaction.contains_mask(value, name)}
     if masks or redaction.contains_mask(args):
         return ({"kwargs": masks} if masks else {}) | (
@@ -154,7 +167,7 @@ def _call_errors(
     problems = {}
     if (parameters := parameters_by_target[target]) is not None:
         names = [parameter["name"] for parameter in parameters]
-        problems = signatures.find_errors(target, parameters, args, kwargs) or validation.find_errors(
-            target, names, args, kwargs
-        )
+        may_omit = call["may_omit"] and target not in ALWAYS_COMPLETE
+        problems = signatures.find_errors(target, parameters, args, kwargs, may_omit=may_omit)
+        problems = problems or validation.find_errors(target, names, args, kwargs)
     return problems or placeholders.find_errors(target, args, kwargs)

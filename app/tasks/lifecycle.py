@@ -156,6 +156,8 @@ def _check_change(session: Session, task: Task, fields: Fields) -> None:
         arguments.check(session, [arguments.fields_to_check(fields, task)], lambda by_index: by_index[0])
     else:
         arguments.check_settings(session, fields, task)
+        if fields.get("schedule", {}).get("type", "manual") != "manual":
+            arguments.require_complete(session, task, "Give args or kwargs together with the schedule.")
 
 
 def _destination(task: Task) -> tuple[str, ...]:
@@ -308,7 +310,10 @@ def run(session: Session, now: datetime, task_id: UUID, args: list[Any] | None, 
     task = lock(session, task_id)
     if arguments_:
         arguments_ = arguments.restore_secrets(arguments_, task)
-        arguments.check(session, [arguments.fields_to_check(arguments_, task)], lambda by_index: by_index[0])
+        call = {**arguments.fields_to_check(arguments_, task), "may_omit": False}
+        arguments.check(session, [call], lambda by_index: by_index[0])
+    else:
+        arguments.require_complete(session, task, "Give args or kwargs for this run, which requires the role editor.")
     # if one of the two is given, the run keeps both, because the target of the task may change before it is sent again
     own = {"args": task.args, "kwargs": task.kwargs} | arguments_ if arguments_ else {"args": None, "kwargs": None}
     new_run = transitions.record_manual(session, now, task, **own, started_by=actor.name if actor else None)

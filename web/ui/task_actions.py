@@ -22,7 +22,10 @@ Act = Callable[[Session, datetime, UUID], bool]
 
 
 def _run(session: Session, now: datetime, task_id: UUID) -> bool:
-    once.act(lambda: str(lifecycle.run(session, now, task_id, None, None).id), str(task_id))
+    try:
+        once.act(lambda: str(lifecycle.run(session, now, task_id, None, None).id), str(task_id))
+    except errors.Invalid as exc:  # it concerns only this task, so the other selected tasks must still run
+        raise errors.Conflict(exc.message) from exc
     return True
 
 
