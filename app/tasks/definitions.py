@@ -11,7 +11,7 @@ from sqlalchemy.orm import Session
 from app import db, errors, models, queries, schedules
 from app.enums import TaskState
 from app.models import Task
-from app.tasks import adoption, arguments, chains, columns, imported_states, lifecycle, versions
+from app.tasks import adoption, arguments, chains, columns, imported_states, lifecycle, near_misses, versions
 
 Fields = Mapping[str, Any]
 
@@ -75,6 +75,7 @@ def import_tasks(
     new_items = {index: item for index, item in enumerate(items) if item["name"] not in existing}
     old_indexes = [index for index, name in enumerate(names) if name in existing]
     warnings: dict[str, list[str]] = {}
+    earlier_skips = {task: task.skips for task in existing.values() if task.skips}
     with db.rolled_back(session) if dry_run else session.begin_nested():
         changes = {
             names[index]: _change(session, now, index, items[index], existing[names[index]]) for index in old_indexes
@@ -84,6 +85,9 @@ def import_tasks(
         if new_items:  # last, because it locks the row of the API key until the transaction ends
             created, warnings = imported_states.create(session, now, new_items)
             saved |= created
+        for task, skips in earlier_skips.items():
+            if lost := near_misses.lost_skips(skips, task, now):
+                warnings[str(task.name)] = lost
         unlinked = [task for task in saved.values() if chains.is_follower(task.schedule) and not task.predecessor_id]
         # only now, because a follower may come before its predecessor, or move from a pruned task to a new one
         if problems := chains.link(session, list(saved.values())):

@@ -4,6 +4,7 @@ import difflib
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from datetime import datetime
 from itertools import islice
 from typing import Any
 
@@ -11,6 +12,7 @@ from sqlalchemy.orm import Session
 
 from app import schedules
 from app.arguments import causes, placeholders, shell_scripts
+from app.json_values import format_time
 from app.models import Task
 from app.schedules import timezones
 from app.tasks import calendars, target_options
@@ -75,6 +77,22 @@ def dropped_parts(before: Mapping[str, Any], sent: Mapping[str, Any], after: Map
         if name not in sent and value not in (default, after.get(name)):
             dropped.append(f"{name} {'; '.join(value) if isinstance(value, list) else value}")
     return [f"The schedule no longer has: {', '.join(dropped)}."] if dropped else []
+
+
+def lost_skips(before: Mapping[str, str] | None, task: Task, now: datetime) -> list[str]:
+    """Return a warning if a change has removed coming skips. `before` is the earlier value of `task.skips`."""
+    old, new = _coming_slots(before, now), _coming_slots(task.skips, now)
+    count = len(old) - len(new)
+    if count <= 0:
+        return []
+    advice = "To leave out a run of the new schedule, skip it again."
+    if count == 1 and new <= old:  # otherwise skips have moved, and their slots do not show which one is lost
+        return [f"The skip of {format_time(min(old - new))} no longer applies. {advice}"]
+    return [f"{count} of {len(old)} skips no longer {'applies' if count == 1 else 'apply'}. {advice}"]
+
+
+def _coming_slots(skips: Mapping[str, str] | None, now: datetime) -> set[datetime]:
+    return {slot for slot in map(datetime.fromisoformat, skips or ()) if slot > now}
 
 
 def warnings(target: str, args: Sequence[Any], kwargs: Mapping[str, Any], schedule: Mapping[str, Any]) -> list[str]:

@@ -164,10 +164,13 @@ def _change(
     if options["dry_run"]:
         return _dry_run(partial(dry_run.change, task_id=task_id, fields=fields, version=query["version"]))
     with auth.transaction() as session:
-        earlier = lifecycle.lock(session, task_id).schedule if "schedule" in fields else None
-        task = lifecycle.change(session, db.now(session), task_id, fields, version=query["version"])
+        before = lifecycle.lock(session, task_id) if fields.keys() & lifecycle.TIMING_FIELDS else None
+        earlier, earlier_skips = (before.schedule, before.skips) if before else ({}, None)
+        now = db.now(session)
+        task = lifecycle.change(session, now, task_id, fields, version=query["version"])
         [saved] = near_misses.of_tasks(session, [task])
-        if earlier:
+        saved.warnings.extend(near_misses.lost_skips(earlier_skips, task, now))
+        if "schedule" in fields:
             saved.warnings.extend(near_misses.dropped_parts(earlier, fields["schedule"], task.schedule))
     return saved, tag(task)
 

@@ -138,8 +138,12 @@ def _write_and_run(form: forms.TaskForm) -> str:
         now = db.now(session)
         # a task that is already due runs now anyway
         if flask.request.form["save"] == "run" and not (task.next_run_at and task.next_run_at <= now):
-            address = flask.url_for("ui.show_run", run_id=lifecycle.run(session, now, task.id, None, None).id)
+            try:
+                address = flask.url_for("ui.show_run", run_id=lifecycle.run(session, now, task.id, None, None).id)
+            except errors.Invalid as exc:  # the task is saved, so the form must not be shown again
+                flask.flash(exc.message, "lasting")
         [saved] = near_misses.of_tasks(session, [task])
+        saved.warnings.extend(near_misses.lost_skips(form.task.skips if form.task else None, task, now))
     for warning in saved.warnings[:MAX_WARNINGS]:
         flask.flash(warning[:300], "lasting")
     return f"{task.name} {'saved' if form.task else 'created'}.\n{address}"
