@@ -64,6 +64,8 @@ class Time(ParamType):
         is_iso = ISO_START.match(text)
         if time_ is None and is_iso:
             return text  # the server validates it
+        if time_ is None and (suggestion := typed_times.with_minutes(text)):
+            raise CliError(f'{flag}: {text!r} is not a time. Write "{suggestion}", or add am or pm.')
         if time_ is None:
             day = "tomorrow" if self.is_future else "yesterday"
             raise CliError(f'{flag}: {text!r} is not a time. Write monday, "{day} 07:00" or "2027-01-04 07:00".')

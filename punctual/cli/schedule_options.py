@@ -153,7 +153,8 @@ def parts(options: Json) -> Json:
     """Return the fields of a schedule that have their own options."""
     given = {name: options[name] for name in PARTS if options.get(name)}
     has_local_time = any(isinstance(value, times.FromLocal) for value in options.values())
-    if has_local_time and _kind(options) not in RULES:
+    has_delay = bool(options.get("at")) and param_types.is_duration(options["at"])
+    if (has_local_time or has_delay) and _kind(options) not in RULES:
         given.pop("timezone", None)  # it is the zone of that time
     return given | {name: None for name in REMOVABLE if given.get(name) in ("none", ("none",))}
 

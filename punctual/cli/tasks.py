@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from punctual import blanks
-from punctual.cli import filters, forecast, output, param_types, runs, schedule_options, task_options, versions
+from punctual.cli import filters, forecast, output, param_types, runs, schedule_options, slots, task_options, versions
 from punctual.cli.connection import SHORT_ID
 from punctual.cli.console import Console, Group, limited, pass_console
 from punctual.cli.field_help import FIELD_HELP
@@ -184,19 +184,22 @@ def pause(
 
 @tasks.command()
 @click.argument("task")
-@click.option("--slot", type=param_types.TIME, metavar="TIME", help="The slot to skip. Default: the next one.")
+@click.option("--slot", type=slots.SLOT, metavar="TIME", help="The slot to skip, or its day. Default: the next one.")
 @pass_console
 def skip(console: Console, /, task: str, slot: str | None) -> None:
     """Skip one coming run of a task. It is recorded as skipped."""
-    console.one(console.api.skip_slot(task, slot), console.changed_task("Skipping a run of"))
+    with slots.explain_zone(console, slot):
+        skipping = console.api.skip_slot(task, slots.choose(console, task, slot, is_skipped=False))
+    console.one(skipping, console.changed_task("Skipping a run of"))
 
 
 @tasks.command()
 @click.argument("task")
-@click.option("--slot", type=param_types.TIME, metavar="TIME", help="The skipped slot. Default: the first one.")
+@click.option("--slot", type=slots.SLOT, metavar="TIME", help="The skipped slot, or its day. Default: the first one.")
 @pass_console
 def unskip(console: Console, /, task: str, slot: str | None) -> None:
     """Let a skipped run start after all."""
+    slot = slots.choose(console, task, slot, is_skipped=True)
     console.one(console.api.unskip_slot(task, slot), console.changed_task("Restored a run of"))
 
 

@@ -51,6 +51,17 @@ def parse(text: str, now: datetime, zone: ZoneInfo | None, *, is_future: bool) -
     return first
 
 
+def is_day(text: str) -> bool:
+    """Return whether a text names a day without a time of day."""
+    return re.fullmatch(_DAY, text.strip().lower()) is not None
+
+
+def with_minutes(text: str) -> str | None:
+    """Return `friday 09:00` for `friday at 9`, which is rejected because it may mean the evening."""
+    found = re.fullmatch(rf"({_DAY}),? (?:at )?([01]?[0-9]|2[0-3])", " ".join(text.lower().split()))
+    return f"{found[1]} {found[2]:0>2}:00" if found else None
+
+
 def _aware(naive: datetime, zone: ZoneInfo | None) -> datetime:
     return naive.replace(tzinfo=zone) if zone else naive.astimezone()
 

@@ -94,3 +94,13 @@ def test_the_help_lists_all_commands_in_groups_without_importing_them():
     assert "\nTasks and runs:\n  tasks " in text
     assert [name for name in COMMANDS if f"\n  {name} " not in text] == []
     assert {"httpx", "wcwidth", "yaml"} & set(text.split()) == set()
+
+
+def test_a_delay_accepts_a_time_zone():
+    task = created("--target", "a.b", "--at", "in 3 days", *BERLIN)
+    assert task["schedule"] == {"type": "once", "in": 3 * 86_400}
+
+
+def test_an_hour_without_minutes_gets_a_suggestion():
+    result, requests = call("tasks", "create", "--target", "a.b", "--at", "friday at 9")
+    assert ('Write "friday 09:00"' in result.stderr, requests) == (True, [])
