@@ -101,7 +101,7 @@ def _rehearse(console: Console, plan: _Plan) -> None:
     try:
         console.api.import_tasks(tasks, calendars=calendars, owner=plan.owner, prune=plan.prune, dry_run=True)
     except Rejected as exc:
-        error = upload.ImportRejected(exc, plan.tasks, upload.Outcome(), plan.calendars)
+        error = upload.ImportRejected(exc, plan.tasks, upload.Outcome(), plan.calendars, plan.owner)
         for line in error.lines:
             console.say(line)
         raise error from exc

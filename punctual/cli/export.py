@@ -66,6 +66,7 @@ def _replace(path: Path, lines: Iterable[str]) -> None:
     """Write a file completely or not at all. A new one is private, because an export may contain secrets."""
     if path.exists() and not path.is_file():
         raise CliError(f"{path} is not a regular file. Name a file, or leave --output out.")
+    path.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix=".punctual-", dir=path.parent) as folder:
         draft = Path(folder, path.name)
         draft.touch(0o600)

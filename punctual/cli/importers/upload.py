@@ -1,6 +1,7 @@
 """Upload drafts in batches that the server accepts as a whole."""
 
 import json
+import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -21,6 +22,9 @@ MAX_BYTES = 6 * 1024 * 1024
 
 MAX_CALENDARS = 20
 """The number of calendars that a batch can surely bring."""
+
+NUMBERED_PLACE = re.compile(r"(?P<file>.*), task (?P<number>\d+)")
+"""The place of an entry in a YAML file."""
 
 
 COLUMNS: dict[str, output.Column] = {
@@ -74,14 +78,20 @@ class ImportRejected(CliError):
     """The server rejected a batch. `lines` has a message for each invalid field, with its place in the source."""
 
     def __init__(
-        self, rejection: Rejected, batch: Sequence[Draft], imported: Outcome, calendars: Sequence[Draft] = ()
+        self,
+        rejection: Rejected,
+        batch: Sequence[Draft],
+        imported: Outcome,
+        calendars: Sequence[Draft] = (),
+        owner: str | None = None,
     ) -> None:
         drafts = {"items": batch, "calendars": calendars}
-        self.lines = [_with_place(field, sentence, drafts) for field, sentence in by_field(rejection.errors)]
+        lines = [_with_place(field, sentence, drafts) for field, sentence in by_field(rejection.errors)]
+        self.lines = sorted(lines, key=_position)  # a batch is ordered by chains
         items = rejection.errors.get("items")
         self.rejected_drafts = [batch[int(index)] for index in items] if isinstance(items, dict) else []
         imported_count = len(imported.created) + len(imported.updated)
-        consequences = {0: "nothing was imported", 1: "1 task was already imported"}
+        consequences = {0: "nothing was changed" if owner else "nothing was imported", 1: "1 task was already imported"}
         consequence = consequences.get(imported_count, f"{imported_count} tasks were already imported")
         text = "Some tasks are not valid" if self.lines else rejection.message.rstrip(".")
         super().__init__(f"{text}: {consequence}.")
@@ -156,7 +166,11 @@ def _report(console: Console, outcome: Outcome, *, dry_run: bool) -> None:
         console.many(changes, COLUMNS, COLUMNS_FOR_PEOPLE)
     counted = [(name, len(items)) for name, items in outcome.tasks.items() if items or name != "deleted"]
     words = {name: f"would be {name}" for name in ("created", "updated", "deleted") if dry_run}
-    console.say(", ".join(f"{number} {words.get(name, name)}" for name, number in counted))
+    parts = [f"{number} {words.get(name, name)}" for name, number in counted]
+    for name, is_new in (("created", True), ("updated", False)):
+        if number := sum(calendar["is_new"] == is_new for calendar in outcome.calendars.values()):
+            parts.append(f"{wording.count(number, 'calendar')} {words.get(name, name)}")
+    console.say(", ".join(parts))
 
 
 def _send(
@@ -180,7 +194,7 @@ def _send(
         try:
             part = api.import_tasks(tasks, calendars=calendar_fields, owner=owner, prune=prune, dry_run=dry_run)
         except Rejected as exc:
-            raise ImportRejected(exc, sent, Outcome() if dry_run else outcome, calendars) from exc
+            raise ImportRejected(exc, sent, Outcome() if dry_run else outcome, calendars, owner) from exc
         outcome.add(part, stand_ins)
         checked |= {draft.fields["name"]: draft for draft in batch}
     return outcome
@@ -265,7 +279,15 @@ def _with_place(path: str, sentence: str, drafts: Mapping[str, Sequence[Draft]])
     batch = drafts.get(items, ())
     if not index.isdecimal() or int(index) >= len(batch):
         return f"{path}: {sentence}"
-    return f"{batch[int(index)].place}: {field_path or 'the task'}: {sentence}"
+    draft = batch[int(index)]
+    line = f"{draft.place}: {field_path or 'the task'}: {sentence}"
+    name = draft.fields.get("name")
+    return f"{line} (entry {name!r})" if name and NUMBERED_PLACE.fullmatch(draft.place) else line
+
+
+def _position(line: str) -> tuple[str, int]:
+    place = NUMBERED_PLACE.fullmatch(line.partition(": ")[0])
+    return (place["file"], int(place["number"])) if place else ("", 0)
 
 
 def rows(outcome: Outcome) -> list[Json]:

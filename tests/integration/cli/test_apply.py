@@ -197,3 +197,28 @@ def test_expires_is_set_by_an_option_or_a_file_and_is_exported_and_audited(ask, 
         (tmp_path / "tasks.yaml").write_text(f"{YAML}expires: {seconds}s\n")
         ask("apply", str(tmp_path / "tasks.yaml"), "--owner", "ops")
         assert client.get(f"{TASKS}/by-name/b").json["expires"] == seconds
+
+
+def test_errors_name_their_entries_in_the_order_of_the_file(punctual, tmp_path):
+    schedules = {"a": "{type: manual}", "b": "{type: manual}", "c": "{type: after, task: a}"}
+    entries = [f"- {{name: {name}, target: no.such, schedule: {each}}}\n" for name, each in schedules.items()]
+    (tmp_path / "tasks.yaml").write_text("".join(entries))
+    *lines, last = punctual("apply", str(tmp_path), "--owner", "hr", code=1).stderr.splitlines()
+    assert [line.rpartition(" (")[2] for line in lines] == ["entry 'a')", "entry 'b')", "entry 'c')"]
+    assert last.endswith("nothing was changed.")
+
+
+def test_the_summary_counts_calendars(punctual, tmp_path):
+    def apply(day, *options):
+        (tmp_path / "days.yaml").write_text(f"- {{kind: calendar, name: office, closed: [{day}]}}")
+        return punctual("apply", str(tmp_path), "--owner", "hr", *options).stderr
+
+    assert "0 unchanged, 1 calendar created\n" in apply("2090-01-02")
+    assert "0 unchanged, 1 calendar would be updated\n" in apply("2090-01-03", "--dry-run")
+    assert "0 unchanged\n" in apply("2090-01-02")
+
+
+def test_an_export_creates_its_folder(punctual, task, tmp_path):
+    file = tmp_path / "schedules" / "pay.yaml"
+    punctual("export", "--yaml", "--output", str(file))
+    assert "debug.echo" in file.read_text()
