@@ -141,7 +141,11 @@ def _start(reloader: Reloader, urls: Mapping[str, str], mode: Mode, *, has_own_c
     start_report.processes([program.name for program in programs], processes.logs)
     if mode.may_fork:
         processes.code = forks.load_code(without_task_secrets(config.env))
-    targets = missing_targets.Check.begin(config.settings, is_shared=sources.is_shared) if has_own_commands else None
+    targets = None
+    if has_own_commands:
+        targets = missing_targets.Check.begin(
+            config.settings, is_shared=sources.is_shared, has_broken_modules=bool(modules.problems)
+        )
     for program in programs:
         processes.start(program)
     _wait_until_ready(config.address, processes.all, targets)
