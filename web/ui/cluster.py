@@ -70,6 +70,7 @@ def cluster() -> flask.Response:
         only_sweep_fires=only_sweep_fires,
         depths=depths,
         buckets=settings.load().PUNCTUAL_BUCKETS,
+        has_flower=settings.load().PUNCTUAL_SERVER_FLOWER,
         flower=f"{flask.request.scheme}://{urlsplit(flask.request.host_url).hostname}:{settings.load().FLOWER_PORT}/",
     )
 

@@ -130,6 +130,12 @@ def percent(share: float | None) -> str:
     return f"{whole:g} %"
 
 
+def code_spans(text: str) -> Markup:
+    """Show the parts of a docstring that stand in backticks as code."""
+    parts = re.split(r"``?([^`]+)``?", text)
+    return Markup().join(Markup("<code>{}</code>").format(part) if n % 2 else part for n, part in enumerate(parts))
+
+
 def pretty(value: Any) -> str:
     """Format a value as indented JSON."""
     return json.dumps(value, indent=2, ensure_ascii=False)
@@ -225,6 +231,7 @@ FILTERS = {
     "error_line": error_line,
     "error_location": error_location,
     "pretty": pretty,
+    "code_spans": code_spans,
     "split_links": links.split,
     "masked": redaction.mask_thoroughly,
     "restorably_masked": redaction.mask,
