@@ -305,8 +305,8 @@ def _unknown(key: str) -> str:
 
 def _lost(task: Task) -> str:
     return (
-        f"There is no task {task.schedule['task']!r} with the ID {task.predecessor_id} that your key can read."
-        " Use a key that can read this predecessor. If it was deleted, restore it, or give the ID of another task."
+        f"There is no task {task.schedule['task']!r} with the ID {task.predecessor_id}."
+        " If it was deleted, restore it first, or give the ID of another task. Otherwise use a key that can read it."
     )
 
 

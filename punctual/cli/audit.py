@@ -80,9 +80,10 @@ def verify(console: Console, /) -> None:
             click.echo(
                 f"The log begins at position {verdict.first}. Older entries were deleted after their retention period."
             )
-        click.echo(
-            f"{verdict.good} entries are valid, {verdict.unsealed} are not in the chain yet; last hash {verdict.head}"
-        )
+        # scripts may match this line, so only a terminal gets the singular
+        valid = "1 entry is" if verdict.good == 1 and console.is_for_people else f"{verdict.good} entries are"
+        unsealed = "1 is" if verdict.unsealed == 1 and console.is_for_people else f"{verdict.unsealed} are"
+        click.echo(f"{valid} valid, {unsealed} not in the chain yet; last hash {verdict.head}")
     if verdict.broken:
         raise CliError(f"The chain is broken at position {verdict.broken.position}: {verdict.broken.reason}.")
 

@@ -147,6 +147,9 @@ def system(console: Console, /) -> None:
         console.json(response)
         return
     console.tables((response["beats"], BEATS), (response["workers"], WORKERS), (response["queues"], QUEUES))
+    for worker in response["workers"]:
+        if worker.get("draining") and worker["present"]:
+            click.echo(f"\ndraining: {output.cell(worker['name'])} finishes its runs and takes no new ones")
     for kind, items in response["problems"].items():
         for item in items:
             click.echo(f"\n{kind.replace('_', ' ')}: {_describe(item)}")

@@ -36,7 +36,7 @@ def schedule(fields: Mapping[str, Any]) -> str:
 
 
 def _health(task: Task) -> Cell:
-    status = task["health"]["status"] if task.get("health") else task["state"]
+    status = task["health"]["status"] if task.get("health") and task["state"] != "deleted" else task["state"]
     return Cell(status, cells.mark(status)[1])
 
 
@@ -55,6 +55,8 @@ def _next_run(task: Task) -> Cell | None:
 
 
 def _details(task: Task) -> Cell:
+    if task["state"] == "deleted":
+        return Cell(f"deleted {times.relative(task['updated_at'])}", "dim")
     if task["state"] == "paused":
         until = f"until {times.brief(task['resumes_at'])}" if task.get("resumes_at") else None
         return Cell(", ".join(filter(None, [until, task["note"]])), "yellow")
@@ -121,8 +123,10 @@ def created(task: Task) -> None:
     id_ = cells.short_id(task["id"])
     if task["schedule"]["type"] == "now":
         screen.hint(f"To watch it: punctual runs output {id_} --follow")
-    else:
+    elif task["schedule"]["type"] != "after":
         screen.hint(f"To try it now: punctual tasks run {id_} --follow")
+    elif task["schedule"].get("on") != "failed":  # a run by hand would get no result of its predecessor
+        screen.hint(f"To try it now, run its predecessor: punctual tasks run {shlex.quote(task['schedule']['task'])}")
 
 
 def deleted(task: Task) -> None:

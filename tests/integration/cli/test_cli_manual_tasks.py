@@ -2,6 +2,7 @@
 
 import pytest
 from celery import Celery
+from support.browsing import add_node
 
 import punctual as package
 from punctual import declarations
@@ -53,3 +54,16 @@ def test_the_decorator_declares_it(monkeypatch):
 
 def test_system_keeps_its_earlier_name(ask):
     assert ask("system").keys() == ask("cluster").keys() >= {"beats", "workers"}
+
+
+def test_system_names_a_draining_worker(punctual):
+    add_node("worker", "old@test", processes=1, queues=[], draining=True)
+    assert "draining: old@test" in punctual("system").stdout
+
+
+def test_a_follower_is_restored_after_its_predecessor(ask, punctual, rebuild):
+    follower = ask("tasks", "create", "--target", "debug.echo", "--after", "rebuild")
+    for task in (follower, rebuild):
+        ask("tasks", "delete", task["id"])
+    error = punctual("tasks", "restore", follower["id"], code=1).stderr
+    assert error.index("If it was deleted, restore it first") < error.index("key")

@@ -191,3 +191,22 @@ def test_a_new_key_is_described_with_the_address_to_sign_in(terminal, punctual, 
     assert lines[1:5] == ["Role viewer", "Only labels team:billing", "Max tasks 100000", "Expires never"]
     assert lines[5] == f"Sign in at {url.removesuffix('/api/v1')}/sign-in"
     punctual("tasks", "list", PUNCTUAL_KEY=key)
+
+
+def test_a_follower_is_tried_by_running_its_predecessor(terminal, create):
+    create("the export")
+    text = terminal("tasks", "create", "--target", "debug.echo", "--after", "the export", columns=200)
+    assert "punctual tasks run 'the export'" in text
+
+
+def test_a_deleted_task_is_not_healthy(terminal, create, punctual):
+    create("a")
+    punctual("tasks", "delete", "a")
+    row = re.split("  +", terminal("tasks", "list", "--state", "deleted", columns=200).splitlines()[1])
+    assert row[2] == "deleted"
+    assert any(cell.startswith("deleted ") for cell in row)
+
+
+def test_a_single_audit_entry_is_singular(terminal, create):
+    create("a")
+    assert re.search("1 entry is valid|1 is not in the chain", terminal("audit", "verify", columns=200))
