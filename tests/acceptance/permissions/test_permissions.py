@@ -86,6 +86,18 @@ def test_followers_skips_and_timed_pauses_work_without_any_refused_access(stack,
     assert find_refusals(stack, stores) == []
 
 
+def test_a_follower_catches_up_after_a_maintenance_without_any_refused_access(stack, stores):
+    first = stack.create(schedule={"type": "manual"})
+    second = stack.create(schedule={"type": "after", "task": first["id"]}, expires=600)
+    assert stack.api.post(f"/tasks/{second['id']}/pause").is_success
+    assert stack.api.post(f"/tasks/{first['id']}/run").is_success
+    assert [run["reason"] for run in stack.ended(second, within=60)] == ["paused"]
+    with connect(stores["admin"]["DATABASE_URL"]) as server:
+        server.execute("UPDATE tasks SET resumes_at = now(), maintenance = 'last' WHERE id = %s", [second["id"]])
+    poll(lambda: [run["state"] for run in stack.runs(second)] == ["succeeded"], within=60)
+    assert find_refusals(stack, stores) == []
+
+
 def test_a_held_run_expires_without_any_refused_access(stack, stores):
     policies = {"overlap": "queue", "catchup": {"policy": "all"}, "max_runs": 2}
     task = stack.create(

@@ -14,6 +14,7 @@ from support.store_users import (
 )
 from support.stores import DATABASE, new_database
 
+from app.runs import transitions
 from deploy import backup, restore
 
 
@@ -226,6 +227,16 @@ def test_a_role_has_exactly_these_permissions_on_columns(databases, user, table,
             [table, f"{PREFIX}{user}", right],
         )
         assert {name for [name] in found} == columns
+
+
+@pytest.mark.parametrize("user", ["web", "beat", "worker"])
+def test_each_process_that_resumes_tasks_may_record_the_outcomes_of_a_pause(databases, user):
+    columns = (*transitions._REPLACED, "skipped_by", "caused_by", "handover", "due_at")
+    assignments = ", ".join(f'"{name}" = "{name}"' for name in columns)
+    with connect(databases[user]) as server:
+        assert server.execute("DELETE FROM due_followers WHERE false RETURNING *").rowcount == 0
+        assert server.execute(f"UPDATE runs SET {assignments} WHERE false").rowcount == 0
+        assert server.execute("UPDATE tasks SET resumed_at = now() WHERE false").rowcount == 0
 
 
 def test_tables_of_later_migrations_are_accessible_to_nobody(databases):
