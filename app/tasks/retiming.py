@@ -131,7 +131,7 @@ def _retime(session: Session, now: datetime, locked: Sequence[Any], end: float) 
             shared[key] = _replan(task, now)
         values, has_ended = shared[key]
         replanned.append(planning.Replanned(task, **values))
-        if has_ended:
+        if has_ended and task.state == TaskState.ACTIVE:  # only the end of its pause may complete a paused task
             ended.append(task)
         if values["next_run_at"] != task.next_run_at:
             buckets.add(task.bucket)
@@ -166,6 +166,6 @@ def _has_ended(task: TaskLike, now: datetime) -> bool:
 
 def _complete(session: Session, locked: Sequence[TaskLike]) -> int:
     if locked:
-        completed = update(Task).values(state=TaskState.COMPLETED, resumes_at=None)
+        completed = update(Task).values(state=TaskState.COMPLETED)
         session.execute(completed.where(Task.id.in_(task.id for task in locked)))
     return len(locked)

@@ -111,3 +111,13 @@ def test_an_edit_finds_the_first_change_of_a_frequent_task_that_starts_next_year
     task = system.create(schedule=schedule, starts_at=system.clock.at(400 * DAY))
     [affected] = system.call("PUT", "/calendars/office", json={"weekend": ["SAT", "SUN"]})["affected_tasks"]
     assert task["starts_at"][:16] <= affected["before"][:16] < system.clock.at(407 * DAY)
+
+
+def test_an_edit_does_not_complete_a_paused_task(system, tomorrow, payroll):
+    schedule = payroll["schedule"] | {"on_closed": "skip"}
+    task = system.create(schedule=schedule, ends_at=system.clock.at(2 * DAY))
+    system.post(f"/tasks/{task['id']}/pause")
+    system.advance(3 * DAY)
+    close(system, tomorrow)
+    assert system.get(f"/tasks/{task['id']}")["state"] == "paused"
+    assert system.post(f"/tasks/{task['id']}/resume")["state"] == "completed"

@@ -96,13 +96,13 @@ def test_a_task_survives_a_calendar_without_working_days(travel, edit, fields, p
     assert reread(task).next_run_at == reread(ending).next_run_at == at(4)
 
 
-def test_a_paused_task_that_an_edit_completes_keeps_no_end_of_its_pause(travel, fields):
+def test_a_paused_task_that_an_edit_leaves_without_slots_keeps_the_end_of_its_pause(travel, fields):
     task = on_calendar(fields, "0 9 7 * *", "previous", ends_at=at(6))
     with db.transaction() as session:
         lifecycle.pause(session, now(), task.id, None, until=at(10))
     save(opened=[7])
     retime()
-    assert (reread(task).state, reread(task).resumes_at) == ("completed", None)
+    assert (reread(task).state, bool(reread(task).resumes_at), reread(task).next_run_at) == ("paused", True, None)
 
 
 @pytest.mark.parametrize("seed", range(4))
