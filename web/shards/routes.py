@@ -85,7 +85,7 @@ def explain(error: errors.Unavailable) -> errors.Unavailable:
 def _open(shard: int, actor: object) -> AbstractContextManager[Session]:
     if shard != EVERYWHERE:
         return sessions.transaction(shard, actor)
-    return sessions.reading(actor) if shards.others() else db.transaction(actor)
+    return sessions.reading(actor) if shards.others() else db.transaction(actor=actor)
 
 
 def _choose(actor: object) -> int:
