@@ -335,6 +335,7 @@ class AsyncClient:
     calendars = _awaitable(Client.calendars)
     get_calendar = _awaitable(Client.get_calendar)
     put_calendar = _awaitable(Client.put_calendar)
+    read_days = _awaitable(Client.read_days)
     delete_calendar = _awaitable(Client.delete_calendar)
     send_test_notification = _awaitable(Client.send_test_notification)
     get_run = _awaitable(Client.get_run)

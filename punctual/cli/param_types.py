@@ -92,7 +92,9 @@ def _without_direction(text: str, *, is_future: bool) -> str:
     """Return the duration of `in 2h`, `2h ago` or `now`. Other texts stay as they are."""
     if text.strip().lower() == "now":
         return "0s"
-    return re.sub(r"^\s*in " if is_future else r" ago\s*$", "", text, flags=re.IGNORECASE)
+    if is_future:
+        return re.sub(r"^\s*in ", "", text, flags=re.IGNORECASE)
+    return re.sub(r" ago\s*$", "", text, flags=re.IGNORECASE)
 
 
 class RelativeTime(Time):

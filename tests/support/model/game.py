@@ -141,9 +141,11 @@ class Game:
         if not slots or first.is_deleted:
             return
         slot, originals = slots[min(position, len(slots) - 1)]
+        if task.after and len(originals) > 1:  # a follower remembers only one original time of a slot
+            return
         if self._ask("POST", task, "/skip", {"slot": slot.isoformat()}):
-            planned_for = max(set(originals) - first.skips or originals)
-            task.skips.update([planned_for] if task.after else originals)
+            task.skips.update(originals)
+            task.skipped_slots.add(slot)
 
     def unskip(self, number):
         task = self._task(number)

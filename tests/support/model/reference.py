@@ -54,6 +54,9 @@ class Task:
     waiting: dict = field(default_factory=dict)
     """The original times that waited for a working day at an edit, each with the position of that edit."""
     skips: set = field(default_factory=set)
+    """The original times that a person has skipped."""
+    skipped_slots: set = field(default_factory=set)
+    """For a follower, the slots that these times had. It skips a run that matches either."""
     paused_slots: list = field(default_factory=list)
     runs: dict = field(default_factory=dict)
 
@@ -183,7 +186,7 @@ class Reference:
     def follow(self, task, slot, run):
         if task.is_deleted or task.state == "completed" or slot in task.runs:
             return
-        if task.skips & {slot, run.planned_for}:
+        if run.planned_for in task.skips or slot in task.skipped_slots:
             run.state = "by_user"
         if task.state == "active":
             self.record(task, [(slot, run)])
