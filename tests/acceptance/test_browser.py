@@ -98,7 +98,7 @@ def size(visit):
 def fill(page, **fields):
     for name, value in fields.items():
         if name == "target":
-            page.get_by_text("Celery task").click()
+            page.get_by_text("Call a function").click()
             page.locator("[name=target]").select_option(value)
             continue
         if name == "expression":
