@@ -54,14 +54,14 @@ def value(placeholder: str, cause: Cause | None) -> str:
 
 def corrected(text: str) -> str | None:
     """Return the placeholder that a misspelt one probably means, or None if it does not resemble one of these."""
-    word = re.split(r"\s*\.", text)[0]
+    word = text.partition(".")[0].rstrip()
     if difflib.get_close_matches(word.lower(), ["caused_by"], cutoff=0.8):
         text = "caused_by" + text.removeprefix(word)
     nearly = NEARLY.fullmatch(text)
     if nearly is None:
         return None
     written = nearly["name"] or "result"
-    path = re.sub(r"\[['\"]?([^]'\"]*)['\"]?\]", r".\1", nearly["path"] or "").strip()
+    path = re.sub(r"\[['\"]?([^\[\]'\"]*)['\"]?\]", r".\1", nearly["path"] or "").strip()
     similar = difflib.get_close_matches(written.lower(), NAMES, cutoff=0.8)
     if not similar:  # probably a key of the result
         return f"{PREFIX}result.{written}{path}"
