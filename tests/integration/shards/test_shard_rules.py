@@ -141,8 +141,10 @@ def test_an_import_commits_a_new_chain_at_once(client):
 
 
 def test_a_complete_export_of_shards_keeps_the_slots_and_the_completed_tasks(client, two):
+    # without an anchor, a short jitter would let the first slot pass during the test
+    later = {"type": "interval", "every": 3600, "anchor": "2090-01-01T00:00:00Z"}
     for shard in (0, 1):
-        create_in(client, shard, name=f"first {shard}", jitter=600)
+        create_in(client, shard, name=f"first {shard}", schedule=later, jitter=600)
         create_in(client, 1 - shard, name=f"second {shard}", schedule=after(f"first {shard}"))
         create_in(client, shard, name=f"done {shard}", schedule={"type": "now"})
         two.execute(shard, "UPDATE tasks SET state = 'completed', next_run_at = NULL WHERE name LIKE 'done _'")
