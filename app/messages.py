@@ -25,7 +25,7 @@ are filtered by its target.
 """
 
 CANARY = "punctual.canary"
-"""The synchronous target of canaries, see `app.tasks.canary`."""
+"""The synchronous target of canaries, see `app.tasks.system.canary`."""
 
 ASYNC_CANARY = "punctual.async_canary"
 """The asynchronous target of canaries."""

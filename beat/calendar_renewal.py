@@ -3,7 +3,7 @@
 import logging
 
 from app import db, errors
-from app.tasks import calendar_warnings, calendars
+from app.tasks.calendars import calendar_warnings, calendars
 
 log = logging.getLogger(__name__)
 

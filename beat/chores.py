@@ -15,7 +15,8 @@ from app.monitoring import clocks, durations, incidents, recovery, rollups
 from app.notifications import clock_incident, module_incidents, reminders, sender
 from app.runs import retention
 from app.sources import health
-from app.tasks import canary, retiming
+from app.tasks.calendars import retiming
+from app.tasks.system import canary
 from beat import work
 from beat.turns import Chore, ChoreThread, TurnResult, batch_result
 

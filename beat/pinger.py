@@ -5,7 +5,7 @@ import logging
 import threading
 
 from app import db, shards
-from app.tasks import canary
+from app.tasks.system import canary
 from app.telemetry import logs
 
 INTERVAL = 60.0

@@ -9,7 +9,7 @@ from app.dispatch import firing, followers, outbox
 from app.enums import CLAIMABLE
 from app.monitoring import clocks, nodes
 from app.runs import attempts, expiry, external, limits
-from app.tasks import restored_runs, timed_pauses
+from app.tasks.pauses import restored_runs, timed_pauses
 from beat import work
 from beat.contact import DatabaseContact
 from beat.run_chores import RunChores

@@ -20,7 +20,7 @@ from app.monitoring import clocks, incidents, rollups
 from app.runs import archive, retention
 from app.shards import followers
 from app.sources import retention as source_retention
-from app.tasks import versions
+from app.tasks.history import versions
 from app.telemetry import logs, metrics
 from beat import calendar_renewal
 

@@ -9,7 +9,7 @@ from app import db
 from app.dispatch import firing, outbox
 from app.messages import CALLS_QUEUE, Message
 from app.runs import external
-from app.tasks import canary
+from app.tasks.system import canary
 from beat.contact import DatabaseContact
 from beat.shard_chores import FirstCanary
 from beat.turns import ChoreThread, TurnResult, batch_result

@@ -15,7 +15,8 @@ from app.models import Calendar, DueFollower, Incident, Run, Source, Task
 from app.notifications import module_incidents
 from app.runs import expiry
 from app.runs.attempts import backstop, leases
-from app.tasks import restored_runs, retiming, timed_pauses
+from app.tasks.calendars import retiming
+from app.tasks.pauses import restored_runs, timed_pauses
 
 LOOK_AHEAD = timedelta(seconds=1)
 """Retries count as work this long before they are due, because the next search may be that far away."""

@@ -1,6 +1,6 @@
 """The work that a restored database would start at once: a list of it, and `punctual restore --hold`.
 
-The hold is an ordinary maintenance. For its open runs, see `app.tasks.restored_runs`.
+The hold is an ordinary maintenance. For its open runs, see `app.tasks.pauses.restored_runs`.
 """
 
 from collections.abc import Iterable

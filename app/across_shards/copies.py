@@ -18,7 +18,8 @@ from app.models import Calendar, Limit, Task
 from app.runs import limits
 from app.schedules import working_days
 from app.shards import layout, sessions
-from app.tasks import calendars, chains
+from app.tasks import chains
+from app.tasks.calendars import calendars
 
 log = logging.getLogger(__name__)
 

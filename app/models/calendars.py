@@ -11,7 +11,7 @@ from app.models.base import JSON, Base
 
 
 class Calendar(Base):
-    """A named set of working days, see `app.tasks.calendars`. It is kept until a client deletes it."""
+    """A named set of working days, see `app.tasks.calendars.calendars`. It is kept until a client deletes it."""
 
     __tablename__ = "calendars"
 

@@ -62,7 +62,7 @@ class Task(Base):
     )
     """The present working days of that calendar. They are read with the task, and are no column of its table."""
     calendar_version: Mapped[datetime | None]
-    """The version of the calendar that `next_run_at` follows, see `app.tasks.retiming`."""
+    """The version of the calendar that `next_run_at` follows, see `app.tasks.calendars.retiming`."""
     calendar_fired_until: Mapped[datetime | None]
     """The latest fired slot at the last edit of the calendar, for earlier releases. Null if there was no edit."""
     slot_history: Mapped[str | None]

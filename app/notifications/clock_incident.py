@@ -16,7 +16,7 @@ from app.messages import CLOCK
 from app.models import Task
 from app.monitoring import clocks, incidents
 from app.monitoring.incidents import Problem
-from app.tasks import system_tasks
+from app.tasks.system import system_tasks
 
 
 def update_incident(session: Session, now: datetime) -> bool:

@@ -17,7 +17,7 @@ from app.messages import CHANNEL
 from app.models import Node, Task
 from app.monitoring import nodes
 from app.notifications import channel_urls, deliveries, delivery_runs, digest
-from app.tasks import arguments
+from app.tasks.checks import arguments
 
 MAX_CHECKED = 1_000
 """Number of the next due tasks that are checked for contacts. The overview must not read all tasks."""

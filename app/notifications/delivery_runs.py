@@ -15,7 +15,7 @@ from app.models import Run, Task
 from app.monitoring import nodes
 from app.notifications import digest
 from app.runs import transitions
-from app.tasks import system_tasks
+from app.tasks.system import system_tasks
 
 RETRY = {"max_attempts": 60, "backoff": 10, "backoff_max": 900, "jitter": True}
 """Retries go on for hours, so that a mail server may be unavailable for a night."""

@@ -10,7 +10,7 @@ from app.enums import IncidentKind
 from app.messages import SYSTEM_PREFIX
 from app.models import Incident, Node
 from app.monitoring import nodes
-from app.tasks import problem_tasks
+from app.tasks.system import problem_tasks
 
 TARGET = f"{SYSTEM_PREFIX}module"
 

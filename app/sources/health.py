@@ -12,7 +12,8 @@ from app.messages import SYSTEM_PREFIX
 from app.models import Source, SourceEntry, Task
 from app.shards import sessions
 from app.sources import leases
-from app.tasks import definitions, problem_tasks
+from app.tasks.import_export import definitions
+from app.tasks.system import problem_tasks
 from punctual.celery import sending
 
 MAX_SILENCE = timedelta(minutes=2)

@@ -19,7 +19,10 @@ from app.enums import IN_USE, TaskState
 from app.models import SourceEntry, Task
 from app.schedules import policies
 from app.sources import entries
-from app.tasks import arguments, calendars, columns, definitions, lifecycle
+from app.tasks import columns, lifecycle
+from app.tasks.calendars import calendars
+from app.tasks.checks import arguments
+from app.tasks.import_export import definitions
 from app.tasks.one_time import is_one_time
 from punctual.errors import by_field
 

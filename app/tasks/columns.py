@@ -15,7 +15,8 @@ from app.dispatch import planning
 from app.enums import IncidentKind, TaskState
 from app.messages import DEFAULT_QUEUE
 from app.models import Task, TaskLike
-from app.tasks import calendars, chains, manual, queues, upcoming
+from app.tasks import chains, manual, queues, upcoming
+from app.tasks.calendars import calendars
 from app.tasks.one_time import is_one_time
 from punctual import wording
 

@@ -23,8 +23,12 @@ from app.messages import SYSTEM_PREFIX, resource_of
 from app.models import Run, Task
 from app.monitoring import nodes
 from app.runs import expiry, resends, transitions
-from app.tasks import arguments, calendars, chains, columns, paused_slots, retiming, upcoming, versions
+from app.tasks import chains, columns, upcoming
+from app.tasks.calendars import calendars, retiming
+from app.tasks.checks import arguments
+from app.tasks.history import versions
 from app.tasks.one_time import is_one_time
+from app.tasks.pauses import paused_slots
 
 Fields = Mapping[str, Any]
 Since = Literal["now", "last"]

@@ -16,7 +16,8 @@ from app.json_values import format_time
 from app.models import Run, Task
 from app.monitoring import nodes
 from app.schedules import policies
-from app.tasks import chains, lifecycle, retiming, upcoming
+from app.tasks import chains, lifecycle, upcoming
+from app.tasks.calendars import retiming
 
 MAX_SKIPS = 100
 """The most coming slots of a task that can be skipped."""

@@ -19,7 +19,8 @@ from app.json_values import format_time
 from app.models import Calendar, Run, Task
 from app.runs import retention
 from app.schedules import history, working_days
-from app.tasks import calendar_days, calendar_warnings, calendars, manual
+from app.tasks import manual
+from app.tasks.calendars import calendar_days, calendar_warnings, calendars
 
 BEFORE_ALL_SLOTS = datetime(1900, 1, 1, tzinfo=UTC)
 AFTER_ALL_SLOTS = datetime(9000, 1, 1, tzinfo=UTC)

@@ -20,7 +20,7 @@ from app.monitoring import clocks, nodes
 from app.notifications import channel_urls, contacts, deliveries
 from app.redis import clients
 from app.settings import formats
-from app.tasks import canary
+from app.tasks.system import canary
 from deploy.doctor.findings import Finding, Level, ok, problem, warning
 from deploy.local import embedded_postgres
 from deploy.shards import references, replication

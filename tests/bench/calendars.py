@@ -6,7 +6,8 @@ import time
 from datetime import timedelta
 
 from app import clock, db, schemas
-from app.tasks import calendar_days, calendars, lifecycle
+from app.tasks import lifecycle
+from app.tasks.calendars import calendar_days, calendars
 from bench import environment, lateness, load, scale
 from bench.bursts import slot_ahead
 from bench.figures import Figure

@@ -6,7 +6,7 @@ import pytest
 
 from app import db
 from app.models import Node
-from app.tasks import calendar_days, calendars
+from app.tasks.calendars import calendar_days, calendars
 from beat import chores
 from support.firing import make, now, recorded
 

@@ -10,7 +10,7 @@ from app import db
 from app.enums import OPEN, RunState, Trigger
 from app.messages import CANARY
 from app.models import Run
-from app.tasks import system_tasks
+from app.tasks.system import system_tasks
 
 
 def past_run(slot, state=RunState.SUCCEEDED, late=None, **more):

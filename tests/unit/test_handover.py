@@ -5,7 +5,7 @@ import json
 import pytest
 
 from app.arguments import causes
-from app.tasks import near_misses
+from app.tasks.checks import near_misses
 from punctual import context, results
 
 RESPONSE = {"status": 200, "headers": {"content-type": "text/csv"}, "body": ""}

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from app import redaction
-from app.tasks import arguments
+from app.tasks.checks import arguments
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,7 @@ import pytest
 from app import errors, schedules
 from app.models import Calendar
 from app.schedules import counting, working_days
-from app.tasks import calendar_days, calendar_warnings
+from app.tasks.calendars import calendar_days, calendar_warnings
 
 START, END = datetime(2026, 1, 1, tzinfo=UTC), datetime(2031, 1, 1, tzinfo=UTC)
 DAY, MINUTE = timedelta(days=1), timedelta(minutes=1)

@@ -3,7 +3,7 @@
 from typing import Any
 
 from app import clock, db, schemas
-from app.tasks import calendar_days, calendar_effects, calendars
+from app.tasks.calendars import calendar_days, calendar_effects, calendars
 from web import auth
 from web.blueprint import Blueprint
 from web.schemas import calendars as calendar_schemas

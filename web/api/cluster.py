@@ -8,7 +8,7 @@ from app import db, models, queries
 from app.broker import celery_app
 from app.monitoring import clocks, nodes
 from app.shards import availability
-from app.tasks import canary
+from app.tasks.system import canary
 from web import auth
 from web.blueprint import Blueprint
 from web.schemas import cluster

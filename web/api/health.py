@@ -13,7 +13,7 @@ from app.db import schema
 from app.monitoring import nodes
 from app.redis import clients
 from app.shards import availability, sessions
-from app.tasks import canary
+from app.tasks.system import canary
 from web.blueprint import Blueprint
 from web.schemas import common
 from web.ttl_cache import Cached

@@ -18,7 +18,7 @@ from app.models import Run, Task
 from app.monitoring import incidents, nodes, rollups
 from app.runs import limits
 from app.shards import availability
-from app.tasks import canary
+from app.tasks.system import canary
 from app.telemetry import metrics_server
 from app.telemetry.metrics_server import gauge
 from web import auth

@@ -9,8 +9,10 @@ import flask
 
 from app import db, models, queries, schemas
 from app.forecast import dry_run
-from app.tasks import definitions, lifecycle, near_misses, skips
+from app.tasks import lifecycle, skips
 from app.tasks import upcoming as task_upcoming
+from app.tasks.checks import near_misses
+from app.tasks.import_export import definitions
 from web import auth, lists
 from web.blueprint import ETAG, LOCATION, Blueprint
 from web.schemas import bulk as bulk_schemas

@@ -4,7 +4,7 @@ from typing import Any
 from uuid import UUID
 
 from app import db, models, queries, schemas
-from app.tasks import restoring, versions
+from app.tasks.history import restoring, versions
 from web import auth
 from web.api.tasks import tag
 from web.blueprint import ETAG, Blueprint

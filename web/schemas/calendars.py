@@ -11,7 +11,7 @@ from app.schedules import day_lists, serialization
 from app.schedules.day_lists.found_days import FIRST_YEAR, LAST_YEAR, quoted
 from app.schemas import Schema
 from app.schemas.fields import Choice, ShortList, Text, Time, VisibleText
-from app.tasks.calendar_days import WEEKDAYS
+from app.tasks.calendars.calendar_days import WEEKDAYS
 
 MAX_DAYS = 1_000
 """The maximum number of own closed days, and of own open days."""

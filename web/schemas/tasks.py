@@ -14,9 +14,9 @@ from app.schemas import (
     TaskSchema,
 )
 from app.schemas.fields import Boolean, Choice, Integer, ShortList, Text, Time, VisibleText
-from app.tasks import near_misses
 from app.tasks.bulk import MAX_BULK
-from app.tasks.calendars import MAX_CALENDARS
+from app.tasks.calendars.calendars import MAX_CALENDARS
+from app.tasks.checks import near_misses
 from app.tasks.skips import MAX_SKIPS
 from web.schemas.bulk import ONLY_DRY, ActionSchema
 from web.schemas.calendars import ImportedCalendarSchema

@@ -9,7 +9,7 @@ from app.models import TaskVersion
 from app.schemas import Schema
 from app.schemas.fields import Integer, Time
 from app.schemas.tasks import MAX_COUNT
-from app.tasks import differences, versions
+from app.tasks.history import differences, versions
 
 
 class ChangedValueSchema(Schema):

@@ -23,7 +23,10 @@ from app.access import actors, api_keys
 from app.across_shards import copies, routing
 from app.models import JSON, Task
 from app.shards import followers, sessions
-from app.tasks import calendars, chains, definitions, near_misses
+from app.tasks import chains
+from app.tasks.calendars import calendars
+from app.tasks.checks import near_misses
+from app.tasks.import_export import definitions
 from punctual import chain_order
 from web import auth
 from web.shards import bulk as shard_bulk

@@ -13,7 +13,7 @@ from app import clock, db, errors, schemas
 from app.models import Calendar
 from app.schedules import day_lists, descriptions
 from app.schedules.day_lists import found_days
-from app.tasks import calendar_days, calendar_effects, calendars
+from app.tasks.calendars import calendar_days, calendar_effects, calendars
 from punctual import text_files
 from web import auth
 from web.schemas import calendars as calendar_schemas

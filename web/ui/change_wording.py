@@ -9,8 +9,8 @@ from typing import Any, NamedTuple
 from app import clock, redaction
 from app.enums import Action, Subject
 from app.models import AuditEntry
-from app.tasks import differences
-from app.tasks.differences import Difference
+from app.tasks.history import differences
+from app.tasks.history.differences import Difference
 from web.ui import filters, rendering, wording
 from web.ui.rendering import blp
 

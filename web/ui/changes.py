@@ -11,7 +11,8 @@ from app import db, errors, queries, schemas
 from app.access import actors
 from app.enums import Action, TaskState
 from app.models import Task
-from app.tasks import chains, restoring, versions
+from app.tasks import chains
+from app.tasks.history import restoring, versions
 from web import auth
 from web.schemas.versions import RestoreSchema
 from web.ui import change_wording, rendering, task_actions, task_list

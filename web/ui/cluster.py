@@ -12,8 +12,8 @@ from app.monitoring import nodes
 from app.queries import Cluster, Queue
 from app.schedules import policies
 from app.shards import availability
-from app.tasks import canary
-from app.tasks.canary import CanaryStatus
+from app.tasks.system import canary
+from app.tasks.system.canary import CanaryStatus
 from web import auth
 from web.ui.filters import count
 from web.ui.rendering import blp, page

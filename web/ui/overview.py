@@ -18,7 +18,8 @@ from app.models import Node
 from app.monitoring import durations, nodes, rollups
 from app.runs import limits
 from app.shards import availability
-from app.tasks import calendars, canary
+from app.tasks.calendars import calendars
+from app.tasks.system import canary
 from web import auth
 from web.ui import charts, incidents, notifications, rendering
 from web.ui import cluster as cluster_page

@@ -23,7 +23,9 @@ from app.schedules import timezones
 from app.schemas import signatures
 from app.schemas.signatures import Parameter
 from app.sources import health as source_health
-from app.tasks import arguments, calendars, lifecycle, near_misses
+from app.tasks import lifecycle
+from app.tasks.calendars import calendars
+from app.tasks.checks import arguments, near_misses
 from web import auth
 from web.ui import form_values, forms, once, rendering, wording
 from web.ui.fields import calls, curl, preview, stored

@@ -16,7 +16,7 @@ from support.stack import at
 from support.store_users import NEXT_MONTH, PREFIX, connect, find_refusals, run
 from support.stores import poll
 
-from app.tasks import versions
+from app.tasks.history import versions
 
 pytestmark = pytest.mark.timeout(900)  # the first test includes the creation of all users
 

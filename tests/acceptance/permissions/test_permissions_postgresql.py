@@ -293,7 +293,8 @@ batch = saving.Batch("s", {"1": item | {"is_static": False, "last_run_at": None,
 
 IMPORTS = """
 from app import clock, db, schemas
-from app.tasks import calendars, lifecycle, retiming
+from app.tasks.calendars import calendars, retiming
+from app.tasks import lifecycle
 now = clock.now()
 fields = {"holidays": "DE", "categories": None, "weekend": None, "closed": [], "open": []}
 schedule = {"type": "cron", "expression": "0 7 * * *", "calendar": "c"}

@@ -13,7 +13,7 @@ from support.firing import now
 import punctual as package
 from app import db
 from app.forecast import agenda, groups
-from app.tasks import calendar_days
+from app.tasks.calendars import calendar_days
 from punctual import declarations
 from workers.apps import remote_api
 

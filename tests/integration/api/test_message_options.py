@@ -8,7 +8,7 @@ from support.firing import now
 
 from app import db
 from app.models import Node, Target, Task
-from app.tasks import message_options
+from app.tasks.checks import message_options
 from workers.apps import remote_api
 
 TASKS = "/api/v1/tasks"

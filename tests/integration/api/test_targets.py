@@ -6,7 +6,7 @@ from kombu import Queue
 from sqlalchemy import text
 
 from app import db, queries
-from app.tasks import arguments
+from app.tasks.checks import arguments
 from workers.attempt.task_class import TargetTask
 from workers.node import announcements
 from workers.targets import http, shell

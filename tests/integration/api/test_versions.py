@@ -11,7 +11,7 @@ from app import db, queries
 from app.dispatch import firing
 from app.json_values import format_time
 from app.models import Task
-from app.tasks import restoring, versions
+from app.tasks.history import restoring, versions
 
 HOUR = timedelta(hours=1)
 FIRST = datetime(2090, 1, 2, 12, tzinfo=UTC)

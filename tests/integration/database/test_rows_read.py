@@ -10,7 +10,8 @@ from app.enums import Health, IncidentKind, Role, TaskState, Via
 from app.models import Task
 from app.monitoring import durations, incidents, recovery
 from app.queries import task_counts, task_terms
-from app.tasks import bulk, definitions, lifecycle
+from app.tasks import bulk, lifecycle
+from app.tasks.import_export import definitions
 
 TASKS = 10_000
 """ANALYZE reads all rows of so small a table, so plans do not depend on a sample."""

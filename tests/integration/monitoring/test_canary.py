@@ -16,7 +16,8 @@ from app.messages import ASYNC_CANARY, CANARY
 from app.models import Run, Task
 from app.monitoring import nodes
 from app.runs import transitions
-from app.tasks import canary, lifecycle
+from app.tasks import lifecycle
+from app.tasks.system import canary
 from web.api import health, metrics
 
 pytestmark = pytest.mark.usefixtures("database")

@@ -11,7 +11,7 @@ from app import db, forecast
 from app.forecast import outlook
 from app.messages import CANARY
 from app.models import Target, Task
-from app.tasks import canary
+from app.tasks.system import canary
 from workers.node import announcements
 
 TASKS = "/api/v1/tasks"

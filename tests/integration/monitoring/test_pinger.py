@@ -12,7 +12,7 @@ from app import db
 from app.enums import RunState
 from app.messages import CANARY
 from app.models import Task
-from app.tasks import canary
+from app.tasks.system import canary
 from beat.pinger import Pinger
 
 

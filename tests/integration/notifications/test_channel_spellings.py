@@ -1,6 +1,6 @@
 """A channel's name in another spelling gets advice that works."""
 
-from app.tasks.arguments import channel_errors
+from app.tasks.checks.arguments import channel_errors
 
 
 def test_nobody_is_told_to_set_a_variable_that_is_set():

@@ -17,7 +17,7 @@ from app.models import Incident, Run, Task
 from app.monitoring import incidents, nodes
 from app.monitoring.incidents import Problem
 from app.notifications import digest, sender
-from app.tasks.system_tasks import register
+from app.tasks.system.system_tasks import register
 
 MAIL = {"PUNCTUAL_SMTP_URL": "smtp://mail", "PUNCTUAL_MAIL_FROM": "punctual@example.com"}
 USUAL = MAIL | {"PUNCTUAL_NOTIFY_EMAIL": "ops@example.com", "PUNCTUAL_NOTIFY_WEBHOOK": "http://10.0.0.1/T0KEN"}

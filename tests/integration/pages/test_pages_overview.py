@@ -13,7 +13,7 @@ from app import db, forecast, messages
 from app.enums import IncidentKind, RunState
 from app.models import Duration, Incident, Node, Rollup, Run, Task
 from app.monitoring import durations, incidents
-from app.tasks import system_tasks
+from app.tasks.system import system_tasks
 
 
 def test_an_incident_appears_on_the_overview_and_on_the_page_of_its_task(browser, client, register):

@@ -10,7 +10,7 @@ from support.chains import after
 from support.shards import connect
 
 from app import db
-from app.tasks import versions
+from app.tasks.history import versions
 from deploy import overdue
 
 HOUR = 3600

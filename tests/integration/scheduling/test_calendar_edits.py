@@ -14,7 +14,8 @@ from support.firing import fire, now, recorded, reread
 from app import db, errors
 from app.dispatch import firing, planning
 from app.models import Calendar
-from app.tasks import calendar_days, calendars, lifecycle, retiming, upcoming
+from app.tasks import lifecycle, upcoming
+from app.tasks.calendars import calendar_days, calendars, retiming
 from beat import calendar_renewal, chores, work
 
 pytestmark = pytest.mark.usefixtures("database")
@@ -237,7 +238,7 @@ def test_the_holidays_are_extended_as_the_years_pass(travel):
 def test_no_server_process_imports_the_package_holidays():
     code = """if True:
         import datetime, sys, beat.main, web.main
-        from app.tasks import calendar_days
+        from app.tasks.calendars import calendar_days
         print(len(calendar_days.public_days("DE", datetime.datetime.now())["names"]) > 50, "holidays" in sys.modules)
     """
     assert check_output([sys.executable, "-c", code], text=True).split()[-2:] == ["True", "False"]

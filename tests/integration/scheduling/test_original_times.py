@@ -7,7 +7,8 @@ from support.firing import fire, now, recorded, reread
 
 from app import db
 from app.models import Task
-from app.tasks import lifecycle, retiming, skips, upcoming
+from app.tasks import lifecycle, skips, upcoming
+from app.tasks.calendars import retiming
 
 pytestmark = pytest.mark.usefixtures("database")
 

@@ -11,7 +11,8 @@ from app import db
 from app.dispatch import firing
 from app.json_values import format_time
 from app.models import Task
-from app.tasks import bulk, timed_pauses
+from app.tasks import bulk
+from app.tasks.pauses import timed_pauses
 from beat import work
 
 HOUR = timedelta(hours=1)

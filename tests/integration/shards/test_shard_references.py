@@ -11,7 +11,7 @@ from app import db, shards
 from app.across_shards import copies
 from app.dispatch import firing, planning
 from app.models import Task
-from app.tasks import retiming
+from app.tasks.calendars import retiming
 from deploy import backup, restore
 from deploy.doctor import servers
 from deploy.shards import status

@@ -21,7 +21,9 @@ from app.json_values import format_time
 from app.messages import SYSTEM_PREFIX
 from app.models import Calendar, Limit, Run, Task
 from app.schedules import history
-from app.tasks import calendars, chains, versions
+from app.tasks import chains
+from app.tasks.calendars import calendars
+from app.tasks.history import versions
 from punctual.errors import by_field
 
 Line = dict[str, Any]

@@ -13,7 +13,8 @@ from app.models import Task
 from app.monitoring import nodes
 from app.runs import limits
 from app.schemas import signatures
-from app.tasks import manual, message_options
+from app.tasks import manual
+from app.tasks.checks import message_options
 from punctual.celery import sending
 
 Fields = Mapping[str, Any]

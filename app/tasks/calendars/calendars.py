@@ -19,7 +19,7 @@ from app.enums import Action, OnClosed
 from app.models import JSON, Calendar, Task
 from app.monitoring import nodes
 from app.schedules import history, serialization, working_days
-from app.tasks import calendar_days, calendar_warnings
+from app.tasks.calendars import calendar_days, calendar_warnings
 
 Fields = Mapping[str, Any]
 

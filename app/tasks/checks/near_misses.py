@@ -15,7 +15,8 @@ from app.arguments import causes, placeholders, shell_scripts
 from app.json_values import format_time
 from app.models import Task
 from app.schedules import timezones
-from app.tasks import calendars, target_options
+from app.tasks.calendars import calendars
+from app.tasks.checks import target_options
 
 MAX_WARNINGS = 10
 

@@ -15,7 +15,7 @@ from app import clock, errors, schedules
 from app.dispatch import planning
 from app.models import TaskLike
 from app.schedules import closed_days, definitions, history, plain_slots, policies, timezones, working_days
-from app.tasks import calendars
+from app.tasks.calendars import calendars
 
 MAX_CHECKED = 500
 """The number of tasks that are checked, in the order of their names."""

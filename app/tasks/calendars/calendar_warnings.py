@@ -5,7 +5,7 @@ from datetime import date, datetime, timedelta
 
 from app.models import Calendar
 from app.schedules import descriptions, working_days
-from app.tasks import calendar_days
+from app.tasks.calendars import calendar_days
 
 NOTICE = timedelta(days=180)
 """How long in advance the end of the known holidays, or the last working day, is announced."""

@@ -15,7 +15,8 @@ from app.enums import Catchup, Reason, RunState, Trigger
 from app.models import Run, Task
 from app.runs import expiry, kept_slots, resends, transitions
 from app.schedules import counting, policies
-from app.tasks import chains, manual, one_time, retiming
+from app.tasks import chains, manual, one_time
+from app.tasks.calendars import retiming
 
 
 class _Skipped(NamedTuple):

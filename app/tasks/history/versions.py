@@ -12,7 +12,7 @@ from sqlalchemy.orm import Session
 from app import json_values, schemas
 from app.access import actors
 from app.models import Task, TaskVersion
-from app.tasks import differences
+from app.tasks.history import differences
 
 MAX_VERSIONS = 20
 """Number of earlier versions that a task keeps, so that frequent changes cannot fill the disk."""

@@ -11,7 +11,10 @@ from sqlalchemy.orm import Session
 from app import db, errors, models, queries, schedules
 from app.enums import TaskState
 from app.models import Task
-from app.tasks import adoption, arguments, chains, columns, imported_states, lifecycle, near_misses, versions
+from app.tasks import chains, columns, lifecycle
+from app.tasks.checks import arguments, near_misses
+from app.tasks.history import versions
+from app.tasks.import_export import adoption, imported_states
 
 Fields = Mapping[str, Any]
 

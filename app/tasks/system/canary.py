@@ -17,7 +17,8 @@ from app.enums import RunState, TaskState
 from app.messages import ASYNC_CANARY, CALLS_QUEUE, CANARY
 from app.models import Run, Target, Task
 from app.monitoring import nodes
-from app.tasks import lifecycle, system_tasks
+from app.tasks import lifecycle
+from app.tasks.system import system_tasks
 
 INTERVAL = timedelta(seconds=15)
 

@@ -18,7 +18,7 @@ from app.dispatch import firing, planning, wakeup
 from app.enums import TaskState
 from app.models import Calendar, Task, TaskLike
 from app.schedules import history, policies, replanning, working_days
-from app.tasks import calendars
+from app.tasks.calendars import calendars
 
 BATCH = 250
 

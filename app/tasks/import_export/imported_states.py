@@ -17,7 +17,9 @@ from app.messages import SYSTEM_PREFIX
 from app.models import Task
 from app.monitoring import nodes
 from app.schedules import history, policies, working_days
-from app.tasks import arguments, calendars, chains, columns, lifecycle, manual
+from app.tasks import chains, columns, lifecycle, manual
+from app.tasks.calendars import calendars
+from app.tasks.checks import arguments
 from app.tasks.one_time import is_one_time
 from punctual.errors import by_field
 

@@ -14,7 +14,7 @@ from app import models
 from app.enums import IncidentKind, TaskState
 from app.models import Task
 from app.monitoring import incidents
-from app.tasks import system_tasks
+from app.tasks.system import system_tasks
 
 
 def update_all(session: Session, now: datetime, reasons: Mapping[str, str], *, target: str, description: str) -> int:

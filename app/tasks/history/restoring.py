@@ -19,7 +19,10 @@ from app.enums import IN_USE, Action, Subject, TaskState
 from app.models import AuditEntry, Task, TaskVersion
 from app.monitoring import restored_tasks
 from app.runs import streaks
-from app.tasks import arguments, chains, lifecycle, manual, queues, retiming, upcoming, versions
+from app.tasks import chains, lifecycle, manual, queues, upcoming
+from app.tasks.calendars import retiming
+from app.tasks.checks import arguments
+from app.tasks.history import versions
 from app.tasks.one_time import is_one_time
 
 MISSED_NOTE = "Its time passed while it was deleted. Resume it to run it now."

@@ -1,0 +1,1 @@
+"""Errors and warnings about a task that its schema alone cannot find."""

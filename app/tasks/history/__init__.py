@@ -1,0 +1,1 @@
+"""The earlier definitions of a task, and the way back to one."""

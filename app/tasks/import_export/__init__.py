@@ -1,0 +1,1 @@
+"""Save and read complete definitions of many tasks."""
