@@ -222,7 +222,7 @@ class SentBy(StrEnum):
 
     PUNCTUAL = "punctual"
     APP = "app"
-    """A connected app, with the task's own `apply_async`, see `app.runs.app_sending`."""
+    """A connected app, with the task's own `apply_async`, see `app.runs.apps.app_sending`."""
 
 
 class Catchup(StrEnum):

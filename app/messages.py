@@ -191,11 +191,11 @@ class RunReference:
     expires_at: datetime | None = field(default=None, compare=False)
     """The time after which the attempt must not start."""
     signature: str = field(default="", compare=False)
-    """Proves that a report of another app belongs to a message that it received, see `app.broker.run_signatures`."""
+    """Proves that a report of another app belongs to a message that it received, see `app.broker.apps.run_signatures`."""
     version: int | None = field(default=None, compare=False)
     """The version of the task that the message describes, for connected apps and for the workers of 0.4.0."""
     is_copy: bool = field(default=False, compare=False)
-    """Whether another app may have received an earlier message for this attempt, see `app.runs.resends`."""
+    """Whether another app may have received an earlier message for this attempt, see `app.runs.apps.resends`."""
     is_sent_by_app: bool = field(default=False, compare=False)
     """Whether the app has built the message, so that a later change of the task cannot apply to it."""
     headers_digest: str = field(default="", compare=False)

@@ -11,7 +11,8 @@ from app import db
 from app.access import audit_log
 from app.broker import publisher
 from app.dispatch import firing
-from app.monitoring import clocks, durations, incidents, recovery, rollups
+from app.monitoring import clocks, incidents, recovery
+from app.monitoring.statistics import durations, rollups
 from app.notifications import clock_incident, module_incidents, reminders, sender
 from app.runs import retention
 from app.sources import health

@@ -9,7 +9,7 @@ from celery.signals import beat_init, setup_logging
 
 from app import settings
 from app.broker.celery_app import celery_app, ignore_option_variables
-from app.notifications import channel_urls
+from app.notifications.transports import channel_urls
 from app.process import deadline
 from app.telemetry import logs
 from beat import status

@@ -95,7 +95,7 @@ def _send(message: Message) -> Ending:
 
 
 def _deliver(message: Message) -> Ending:
-    from app.notifications import channel, mail, webhook  # noqa: PLC0415 - rarely needed, and saves 4 MB
+    from app.notifications.transports import channel, mail, webhook  # noqa: PLC0415 - rarely needed, and saves 4 MB
 
     try:
         if message.target == messages.EMAIL:

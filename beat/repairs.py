@@ -8,7 +8,8 @@ from app.broker import publisher
 from app.dispatch import firing, followers, outbox
 from app.enums import CLAIMABLE
 from app.monitoring import clocks, nodes
-from app.runs import attempts, expiry, external, limits
+from app.runs import attempts, expiry, limits
+from app.runs.apps import external
 from app.tasks.pauses import restored_runs, timed_pauses
 from beat import work
 from beat.contact import DatabaseContact

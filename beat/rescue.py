@@ -7,7 +7,8 @@ from datetime import timedelta
 from app import db, settings
 from app.broker import lost_attempts, publisher
 from app.dispatch import outbox
-from app.runs import attempts, external
+from app.runs import attempts
+from app.runs.apps import external
 from app.runs.attempts import backstop
 from beat import work
 from beat.contact import DatabaseContact

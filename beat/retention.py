@@ -16,7 +16,8 @@ from sqlalchemy.orm import Session
 
 from app import db, errors, shards
 from app.access import idempotency
-from app.monitoring import clocks, incidents, rollups
+from app.monitoring import clocks, incidents
+from app.monitoring.statistics import rollups
 from app.runs import archive, retention
 from app.shards import followers
 from app.sources import retention as source_retention

@@ -8,7 +8,7 @@ from sqlalchemy.orm import Session
 from app import db
 from app.dispatch import firing, outbox
 from app.messages import CALLS_QUEUE, Message
-from app.runs import external
+from app.runs.apps import external
 from app.tasks.system import canary
 from beat.contact import DatabaseContact
 from beat.shard_chores import FirstCanary

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 
 from app import settings
-from app.notifications import channel_urls
+from app.notifications.transports import channel_urls
 from app.settings import Settings
 from deploy import embedded_stores, locations
 from deploy.local import control, data_folder, hidden_input, settings_file, supervisor

@@ -18,7 +18,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
-from app.notifications import channel_urls
+from app.notifications.transports import channel_urls
 from app.settings import without_task_secrets
 from deploy import embedded_stores, launcher, locations, upgrade
 from deploy.local import (

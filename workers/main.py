@@ -26,7 +26,7 @@ from app import db, machine, settings, shards
 from app.broker.celery_app import celery_app, declare_queues, ignore_option_variables
 from app.broker.old_redis_keys import OldRedisKeys
 from app.db import relay
-from app.notifications import channel_urls
+from app.notifications.transports import channel_urls
 from app.process import deadline
 from app.shards import availability
 from app.telemetry import logs, metrics, metrics_server, tracing

@@ -16,7 +16,7 @@ from app import db, errors, models
 from app.db import shards
 from app.models import Calendar, Limit, Task
 from app.runs import limits
-from app.schedules import working_days
+from app.schedules.calendars import working_days
 from app.shards import layout, sessions
 from app.tasks import chains
 from app.tasks.calendars import calendars

@@ -10,7 +10,8 @@ from kombu.serialization import dumps
 from sqlalchemy import func, select
 
 from app import db, messages, settings
-from app.broker import celery_app, deferred_calls, notices, queue_names, run_signatures, sent_calls
+from app.broker import celery_app, notices, queue_names
+from app.broker.apps import deferred_calls, run_signatures, sent_calls
 from app.messages import CALLS_QUEUE, DEFAULT_PRIORITY, BrokerMessage, Message
 from app.models import Target
 from app.telemetry import tracing

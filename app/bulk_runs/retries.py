@@ -36,7 +36,7 @@ from app.db import run_conditions
 from app.enums import Action, RunState, TaskState
 from app.messages import COMMAND, async_queue
 from app.models import Run, Target, Task
-from app.monitoring import rollups
+from app.monitoring.statistics import rollups
 from app.runs import attempts, limits
 from app.tasks import lifecycle
 

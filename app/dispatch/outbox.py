@@ -19,7 +19,8 @@ from app.db import run_conditions
 from app.enums import WAITING, Reason, RunState, SentBy, TaskState, Trigger, Wait
 from app.messages import Message, RunReference, encode_cause
 from app.models import Limit, Run, Task, TaskLike
-from app.runs import limits, resends
+from app.runs import limits
+from app.runs.apps import resends
 from app.runs.transitions import NewRun
 from app.telemetry import metrics
 

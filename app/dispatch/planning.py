@@ -11,7 +11,8 @@ from uuid import UUID
 from app import clock, errors, schedules
 from app.enums import Catchup, TaskState
 from app.models import TaskLike
-from app.schedules import counting, history, policies, replanning, timezones, working_days
+from app.schedules import counting, history, policies, replanning, timezones
+from app.schedules.calendars import working_days
 
 BATCH_TIME = 1.0
 """Seconds after which a transaction plans no further tasks. The others stay due for the next transaction."""

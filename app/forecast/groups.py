@@ -31,8 +31,9 @@ from app import errors, models, schedules, shards
 from app.enums import Overlap, TaskState
 from app.forecast import followers
 from app.models import Calendar, Duration, Target, Task
-from app.monitoring import capacities, durations
-from app.schedules import working_days
+from app.monitoring import capacities
+from app.monitoring.statistics import durations
+from app.schedules.calendars import working_days
 
 SECOND = timedelta(seconds=1)
 

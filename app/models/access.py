@@ -49,7 +49,7 @@ class ApiKey(Base):
 
 
 class SigningKey(Base):
-    """The secret that signs the run references in messages to other apps: see `app.broker.run_signatures`.
+    """The secret that signs the run references in messages to other apps: see `app.broker.apps.run_signatures`.
 
     The table has one row.
     """

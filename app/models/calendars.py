@@ -25,11 +25,11 @@ class Calendar(Base):
     closed: Mapped[list[Any]]
     open: Mapped[list[Any]]
     public_days: Mapped[JSON | None] = mapped_column(JSONB(none_as_null=True))
-    """The dates of `holidays`, see `app.schedules.holiday_process`. They are stored so that all releases agree."""
+    """The dates of `holidays`, see `app.schedules.calendars.holiday_process`. They are stored so that all releases agree."""
     renewed_at: Mapped[datetime]
     """When `public_days` was computed."""
     working_days: Mapped[str]
-    """The result of the columns above, see `app.schedules.working_days`."""
+    """The result of the columns above, see `app.schedules.calendars.working_days`."""
     changed_at: Mapped[datetime]
     """The version of `working_days`."""
     is_retiming: Mapped[bool]

@@ -73,7 +73,7 @@ class Rollup(Base):
     worst: Mapped[timedelta | None]
     """The greatest lateness."""
     histogram: Mapped[JSON] = mapped_column(server_default="{}")
-    """Number of runs by lateness, in the buckets of `app.monitoring.rollups`. Histograms can be added up."""
+    """Number of runs by lateness, in the buckets of `app.monitoring.statistics.rollups`. Histograms can be added up."""
     searched_at: Mapped[datetime | None]
     """The `computed_at` of the rollup for which `app.monitoring.incidents` last searched this minute for late runs."""
 

@@ -62,7 +62,7 @@ class SourceEntry(Base):
 
 
 class AppQueue(Base):
-    """A queue that a connected app has announced for a pattern with `@*`, see `app.broker.app_queues`."""
+    """A queue that a connected app has announced for a pattern with `@*`, see `app.broker.apps.app_queues`."""
 
     __tablename__ = "app_queues"
 

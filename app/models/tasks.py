@@ -121,7 +121,7 @@ class Task(Base):
     call_id: Mapped[str | None] = mapped_column(deferred=True)
     """Celery's id of the call, if an app has deferred one as this task."""
     call: Mapped[str | None] = mapped_column(deferred=True)
-    """The original message of that call, see `app.broker.deferred_calls`."""
+    """The original message of that call, see `app.broker.apps.deferred_calls`."""
 
     __table_args__ = (
         one_of("state", enums.TaskState),
@@ -299,7 +299,7 @@ class Run(Base):
     respects_overlap: Mapped[bool | None]
     """Whether a run that a person has retried must not execute beside another run of its task. Null for other runs."""
     resends: Mapped[int | None] = mapped_column(SmallInteger)
-    """How often the attempt was sent to a connected app again, see `app.runs.resends`. Null differs from 0, see
+    """How often the attempt was sent to a connected app again, see `app.runs.apps.resends`. Null differs from 0, see
     `run_conditions.IS_LEFT_TO_FIRING`."""
     returned_claims: Mapped[list[UUID] | None] = mapped_column(ARRAY(Uuid))
     """The claims for this attempt that a connected app has given up. A delayed repetition must not be granted."""

@@ -17,7 +17,8 @@ from sqlalchemy.orm import Session
 from app import db
 from app.enums import IncidentKind
 from app.models import Incident, Rollup
-from app.monitoring import capacities, causes, nodes, rollups
+from app.monitoring import capacities, causes, nodes
+from app.monitoring.statistics import rollups
 from app.schedules import policies
 
 REOPEN_WITHIN = timedelta(minutes=10)

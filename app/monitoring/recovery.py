@@ -10,8 +10,9 @@ from sqlalchemy import text
 from sqlalchemy.orm import Session
 
 from app import db
-from app.monitoring import causes, nodes, rollups
+from app.monitoring import causes, nodes
 from app.monitoring.incidents import REOPEN_WITHIN
+from app.monitoring.statistics import rollups
 from app.schedules import policies
 
 EXPIRY = timedelta(days=1)

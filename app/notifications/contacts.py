@@ -16,7 +16,8 @@ from app.enums import Action, NodeKind, TaskState
 from app.messages import CHANNEL
 from app.models import Node, Task
 from app.monitoring import nodes
-from app.notifications import channel_urls, deliveries, delivery_runs, digest
+from app.notifications import deliveries, delivery_runs, digest
+from app.notifications.transports import channel_urls
 from app.tasks.checks import arguments
 
 MAX_CHECKED = 1_000

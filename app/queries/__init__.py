@@ -34,10 +34,10 @@ from app.queries.runs import outcomes as outcomes
 from app.queries.runs import run as run
 from app.queries.runs import runs as runs
 from app.queries.runs import task_runs as task_runs
+from app.queries.search.task_terms import candidates as candidates
 from app.queries.task_counts import AtLeast as AtLeast
 from app.queries.task_counts import bounded_health_counts as bounded_health_counts
 from app.queries.task_counts import health_counts as health_counts
-from app.queries.task_terms import candidates as candidates
 from app.queries.tasks import ORDERS as ORDERS
 from app.queries.tasks import ListedTask as ListedTask
 from app.queries.tasks import TargetDetail as TargetDetail

@@ -13,8 +13,9 @@ from sqlalchemy.orm import Session, aliased
 from app import shards
 from app.enums import Health, IncidentKind, Notified, TaskState
 from app.models import Incident, Task
-from app.queries import pagination, task_terms
+from app.queries import pagination
 from app.queries.pagination import Order, Page
+from app.queries.search import task_terms
 
 MAX_INCIDENTS_PER_GROUP = 10
 """Maximum number of incidents that `IncidentGroup` contains."""

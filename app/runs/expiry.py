@@ -19,7 +19,8 @@ from app.enums import CLAIMABLE, WAITING, IncidentKind, Reason, RunState, Trigge
 from app.messages import EXTERNAL_GRACE, MAX_APP_ABSENCE, RunReference
 from app.models import Run, Task
 from app.monitoring import causes, incidents, nodes
-from app.runs import attempts, events, external
+from app.runs import attempts, events
+from app.runs.apps import external
 from app.runs.attempts import failures
 
 BATCH = 500
@@ -78,7 +79,7 @@ def end_dropped(session: Session, reference: RunReference) -> bool:
     if reference.expires_at is None:  # the deadline is the app's own, and Celery reports no problem either
         db.execute(session, _SKIP, run_conditions.attempts_values([reference]))
         events.report_after(session, [reference], RunState.SKIPPED, Reason.EXPIRED)
-    elif run.expires_at == reference.expires_at:  # otherwise the message counts as lost, see `app.runs.resends`
+    elif run.expires_at == reference.expires_at:  # otherwise the message counts as lost, see `app.runs.apps.resends`
         _end(session, [run])
     return True
 

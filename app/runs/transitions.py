@@ -37,7 +37,7 @@ from app.db import run_conditions
 from app.enums import OPEN, WAITING, Action, Reason, RunState, Trigger, Wait
 from app.messages import RunReference, resource_of
 from app.models import Run, Task, TaskLike
-from app.monitoring import rollups
+from app.monitoring.statistics import rollups
 from app.telemetry import metrics, tracing
 from punctual.celery import claims
 

@@ -11,7 +11,9 @@ from collections.abc import Sequence
 from datetime import date, datetime, timedelta
 from zoneinfo import ZoneInfo
 
-from app.schedules import cron, definitions, timetable, timezones, working_days
+from app.schedules import definitions, timetable, timezones
+from app.schedules.calendars import working_days
+from app.schedules.recurrence import cron
 
 CPU_SECONDS = 0.5
 """Seconds of processor time for one schedule."""

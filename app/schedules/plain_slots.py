@@ -7,7 +7,8 @@ from collections.abc import Iterable, Iterator
 from datetime import datetime, timedelta
 from zoneinfo import ZoneInfo
 
-from app.schedules import cron, definitions, rrule, timezones
+from app.schedules import definitions, timezones
+from app.schedules.recurrence import cron, rrule
 
 _TICK = timedelta(microseconds=1)
 

@@ -9,7 +9,8 @@ from typing import Any
 
 from app import errors
 from app.enums import OnClosed
-from app.schedules import cron, definitions, rrule, rrule_parser, timezones
+from app.schedules import definitions, timezones
+from app.schedules.recurrence import cron, rrule, rrule_parser
 from punctual import durations
 
 MAX_INTERVAL_SECONDS = 3650 * 24 * 3600

@@ -12,8 +12,10 @@ from datetime import UTC, datetime, timedelta
 from uuid import UUID
 
 from app import errors
-from app.schedules import closed_days, definitions, plain_slots, rrule, timezones, working_days
+from app.schedules import definitions, plain_slots, timezones
+from app.schedules.calendars import closed_days, working_days
 from app.schedules.history import EMPTY, History, Span, times_of
+from app.schedules.recurrence import rrule
 
 NO_TASK = UUID(int=0)
 """The task id for a schedule without a task."""

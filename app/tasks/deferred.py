@@ -9,7 +9,7 @@ from sqlalchemy import ARRAY, Text, Uuid, any_, literal, select, update
 from sqlalchemy.orm import Session
 
 from app import errors, messages, schemas, settings
-from app.broker.deferred_calls import DeferredCall
+from app.broker.apps.deferred_calls import DeferredCall
 from app.enums import IN_USE, Reason
 from app.models import Run, Task
 from app.runs import transitions

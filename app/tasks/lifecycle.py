@@ -22,7 +22,8 @@ from app.enums import IN_USE, Action, Reason, Role, TaskState, Trigger
 from app.messages import SYSTEM_PREFIX, resource_of
 from app.models import Run, Task
 from app.monitoring import nodes
-from app.runs import expiry, resends, transitions
+from app.runs import expiry, transitions
+from app.runs.apps import resends
 from app.tasks import chains, columns, upcoming
 from app.tasks.calendars import calendars, retiming
 from app.tasks.checks import arguments

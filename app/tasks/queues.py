@@ -8,7 +8,8 @@ from sqlalchemy import Text, select, update
 from sqlalchemy.orm import Session
 
 from app import db, errors, models, settings, shards
-from app.broker import app_queues, queue_names
+from app.broker import queue_names
+from app.broker.apps import app_queues
 from app.messages import DEFAULT_QUEUE
 from app.models import Target, Task
 from app.monitoring import nodes

@@ -18,7 +18,8 @@ from app.enums import IN_USE, RunState, Trigger
 from app.json_values import format_time
 from app.models import Calendar, Run, Task
 from app.runs import retention
-from app.schedules import history, working_days
+from app.schedules import history
+from app.schedules.calendars import working_days
 from app.tasks import manual
 from app.tasks.calendars import calendar_days, calendar_warnings, calendars
 

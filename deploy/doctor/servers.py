@@ -17,7 +17,8 @@ from app.db import engine, schema, shards
 from app.enums import TaskState
 from app.models import Task
 from app.monitoring import clocks, nodes
-from app.notifications import channel_urls, contacts, deliveries
+from app.notifications import contacts, deliveries
+from app.notifications.transports import channel_urls
 from app.redis import clients
 from app.settings import formats
 from app.tasks.system import canary

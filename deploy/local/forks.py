@@ -28,10 +28,10 @@ from deploy import launcher
 from deploy.local import settings_file, supervisor
 
 SHARED_MODULES = (
-    "app.broker.deferred_inbox",
+    "app.broker.apps.deferred_inbox",
     "app.broker.old_redis_keys",
-    "app.notifications.mail",
-    "app.notifications.webhook",
+    "app.notifications.transports.mail",
+    "app.notifications.transports.webhook",
     "beat.chores",
     "beat.forecaster",
     "beat.repairs",

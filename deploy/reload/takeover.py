@@ -10,7 +10,7 @@ from contextlib import suppress
 from functools import partial
 
 from app import redaction
-from app.notifications import channel_urls
+from app.notifications.transports import channel_urls
 from deploy.local import control, missing_targets, module_check, stopping, supervisor
 from deploy.local.configuration import Configuration, Sources
 from deploy.local.processes import Processes, of_command

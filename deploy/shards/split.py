@@ -11,7 +11,7 @@ from uuid import UUID, uuid4
 from app.db import shards
 from app.db.shards import Membership
 from app.enums import ShardState
-from app.monitoring import rollups
+from app.monitoring.statistics import rollups
 from app.shards import layout
 from deploy import restore
 from deploy.local.supervisor import StartError

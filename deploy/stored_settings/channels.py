@@ -10,7 +10,7 @@ from pathlib import Path
 from pydantic import SecretStr
 
 from app import settings
-from app.notifications import channel_urls
+from app.notifications.transports import channel_urls
 from deploy import config, embedded_stores
 from deploy.local import control, data_folder, settings_file, supervisor
 from deploy.local.settings_file import Changes

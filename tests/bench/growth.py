@@ -20,7 +20,7 @@ from sqlalchemy import make_url
 from app import db, forecast, settings
 from app.access import api_keys
 from app.broker import publisher
-from app.monitoring import durations
+from app.monitoring.statistics import durations
 from beat import chores, repairs, rescue
 from beat.retention import RetentionJob
 from bench import environment, history, load, pages, scale

@@ -12,7 +12,8 @@ from sqlalchemy import text
 from app import clock, db, forecast, schemas
 from app.enums import IncidentKind
 from app.models import Task
-from app.monitoring import incidents, rollups
+from app.monitoring import incidents
+from app.monitoring.statistics import rollups
 from app.tasks import lifecycle
 from bench import environment, load, scale
 from bench.figures import Figure

@@ -8,7 +8,8 @@ from sqlalchemy import select, update
 from app import db
 from app.enums import IncidentKind, Trigger
 from app.models import Incident, Run, Task
-from app.monitoring import incidents, recovery, rollups
+from app.monitoring import incidents, recovery
+from app.monitoring.statistics import rollups
 from app.runs import transitions
 from support.firing import compute_rollups
 

@@ -12,7 +12,8 @@ from sqlalchemy import text
 from app import db, forecast, schemas
 from app.access.actors import Actor
 from app.enums import IncidentKind, Role, Via
-from app.monitoring import incidents, rollups
+from app.monitoring import incidents
+from app.monitoring.statistics import rollups
 from app.runs import limits
 from app.tasks import lifecycle
 from punctual import output

@@ -9,7 +9,7 @@ import psycopg
 from sqlalchemy import make_url, text
 
 from app import db, settings, shards
-from app.broker import run_signatures
+from app.broker.apps import run_signatures
 from app.db import engine
 from app.shards import availability, layout
 from deploy.shards import command

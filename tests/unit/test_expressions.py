@@ -10,7 +10,7 @@ from collections import deque
 import pytest
 from support.stores import ROOT
 
-from app.schedules import cron
+from app.schedules.recurrence import cron
 
 PACKAGES = ("app", "beat", "punctual", "web", "workers")
 APPLIED = {"search", "match", "fullmatch", "sub", "split", "findall", "finditer"}

@@ -11,9 +11,10 @@ from uuid import UUID
 import pytest
 
 from app.enums import Notified
-from app.notifications import digest, mail
+from app.notifications import digest
 from app.notifications import text as notification_text
 from app.notifications.digest import RecentNotifications
+from app.notifications.transports import mail
 from app.settings import Settings
 
 NOW = datetime(2026, 11, 28, 3, 0, tzinfo=UTC)

@@ -9,7 +9,8 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from app.dispatch import planning
-from app.schedules import history, policies, working_days
+from app.schedules import history, policies
+from app.schedules.calendars import working_days
 
 DAY, HOUR = timedelta(days=1), timedelta(hours=1)
 START = datetime(2027, 3, 20, 0, 30, tzinfo=UTC)

@@ -17,7 +17,8 @@ import pytest
 
 from app import errors, schedules
 from app.models import Calendar
-from app.schedules import counting, working_days
+from app.schedules import counting
+from app.schedules.calendars import working_days
 from app.tasks.calendars import calendar_days, calendar_warnings
 
 START, END = datetime(2026, 1, 1, tzinfo=UTC), datetime(2031, 1, 1, tzinfo=UTC)

@@ -11,8 +11,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from app import errors, schedules
-from app.schedules import rrule as compiled_rules
 from app.schedules import timezones
+from app.schedules.recurrence import rrule as compiled_rules
 from tests.unit import reference
 
 NOW = datetime(2026, 11, 21, 8, tzinfo=UTC)

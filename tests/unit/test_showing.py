@@ -8,7 +8,7 @@ import pytest
 from support.stores import ROOT
 
 from app import errors
-from app.monitoring import rollups
+from app.monitoring.statistics import rollups
 from web.ui import charts, filters, form_values, overview, timelines
 
 

@@ -37,7 +37,7 @@ def test_a_new_file_has_a_duration():
 @pytest.mark.parametrize(
     ("changed", "test"),
     [
-        ("app/schedules/cron.py", "tests/unit/test_schedules_cron.py"),
+        ("app/schedules/recurrence/cron.py", "tests/unit/test_schedules_cron.py"),
         ("app/runs/attempts/policy.py", "tests/integration/runs/test_attempts.py"),
         ("web/api/limits.py", "tests/integration/api/test_api_limits.py"),
         ("web/ui/templates/ui/overview.html", "tests/integration/pages/test_pages_overview.py"),
@@ -68,6 +68,6 @@ def test_a_file_that_needs_the_machine_alone_is_left_to_ci(seconds):
 
 def test_a_concerned_file_that_exceeds_the_budget_is_named(seconds):
     slow = "tests/unit/test_schedules_cron.py"
-    chosen, left_out = changes.choose(["app/schedules/cron.py"], seconds | {slow: 10 * changes.BUDGET})
+    chosen, left_out = changes.choose(["app/schedules/recurrence/cron.py"], seconds | {slow: 10 * changes.BUDGET})
     assert slow not in chosen
     assert left_out[0] == slow

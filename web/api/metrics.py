@@ -15,7 +15,8 @@ from app.dispatch import firing
 from app.enums import OPEN, RunState, TaskState
 from app.forecast.outlook import SOON_MINUTES
 from app.models import Run, Task
-from app.monitoring import incidents, nodes, rollups
+from app.monitoring import incidents, nodes
+from app.monitoring.statistics import rollups
 from app.runs import limits
 from app.shards import availability
 from app.tasks.system import canary

@@ -4,7 +4,7 @@ from datetime import timedelta
 from typing import Any
 
 from app import db, queries
-from app.monitoring import lateness
+from app.monitoring.statistics import lateness
 from web import auth
 from web.blueprint import Blueprint
 from web.schemas import cluster

@@ -2,7 +2,7 @@
 
 from marshmallow import fields, validate
 
-from app.monitoring import lateness, rollups
+from app.monitoring.statistics import lateness, rollups
 from app.schemas import Schema
 from app.schemas.fields import Choice, Time
 from web.schemas.old_fields import WithOldFields

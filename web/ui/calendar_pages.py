@@ -11,8 +11,9 @@ import flask
 
 from app import clock, db, errors, schemas
 from app.models import Calendar
-from app.schedules import day_lists, descriptions
+from app.schedules import day_lists
 from app.schedules.day_lists import found_days
+from app.schedules.wording import descriptions
 from app.tasks.calendars import calendar_days, calendar_effects, calendars
 from punctual import text_files
 from web import auth

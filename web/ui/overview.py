@@ -15,7 +15,8 @@ from app import db, forecast, queries
 from app.enums import Health, RunState, TaskState
 from app.json_values import format_time
 from app.models import Node
-from app.monitoring import durations, nodes, rollups
+from app.monitoring import nodes
+from app.monitoring.statistics import durations, rollups
 from app.runs import limits
 from app.shards import availability
 from app.tasks.calendars import calendars

@@ -15,7 +15,8 @@ from app import clock, db, errors, queries, schemas
 from app.bulk_runs import cancellations, retries
 from app.enums import OPEN, Role, RunState
 from app.json_values import format_time
-from app.monitoring import durations, nodes
+from app.monitoring import nodes
+from app.monitoring.statistics import durations
 from app.runs import transitions
 from app.schemas.fields import Choice, Text
 from app.tasks import chains

@@ -11,7 +11,7 @@ from app import db, errors, queries, schemas
 from app.bulk_runs.retries import Selection
 from app.enums import IncidentKind, Role, RunState, TaskState
 from app.models import Run
-from app.monitoring import durations
+from app.monitoring.statistics import durations
 from app.notifications import contacts, deliveries
 from app.sources import health as source_health
 from app.tasks import chains, lifecycle, upcoming

@@ -6,7 +6,8 @@ from kombu.utils import json
 from sqlalchemy import select
 
 from app import db, settings
-from app.broker import deferred_calls, envelopes, queue_names
+from app.broker import envelopes, queue_names
+from app.broker.apps import deferred_calls
 from app.db import run_conditions
 from app.dispatch import outbox
 from app.messages import RunReference

@@ -11,9 +11,10 @@ from uuid import UUID
 from kombu import Connection, Exchange, Producer, Queue
 
 from app import db, messages, settings
-from app.broker import celery_app, deferred_inbox, run_signatures
-from app.runs import app_claims, resends
-from app.runs.app_claims import AppClaim
+from app.broker import celery_app
+from app.broker.apps import deferred_inbox, run_signatures
+from app.runs.apps import app_claims, resends
+from app.runs.apps.app_claims import AppClaim
 from app.shards import availability
 from app.tasks import deferred
 from app.telemetry import logs

@@ -18,7 +18,7 @@ from app.broker import celery_app, queue_names
 from app.enums import NodeKind
 from app.models import Node
 from app.monitoring import nodes
-from app.runs import external, resends
+from app.runs.apps import external, resends
 from punctual.celery.reports import MARKER_HEADER
 
 Fields = dict[str, Any]

@@ -19,11 +19,12 @@ from celery import Task
 from sqlalchemy.orm import Session
 
 from app import db, errors, messages, secrets, settings, shards
-from app.broker import run_signatures
+from app.broker.apps import run_signatures
 from app.broker.celery_app import celery_app
 from app.enums import Reason
 from app.messages import RunReference
-from app.runs import app_claims, attempts, expiry, external, output
+from app.runs import attempts, expiry, output
+from app.runs.apps import app_claims, external
 from app.runs.attempts import Verdict
 from app.shards import sessions
 from app.tasks import queues

@@ -9,11 +9,12 @@ from uuid import UUID
 from sqlalchemy.orm import Session
 
 from app import db
-from app.broker import envelopes, queue_names, run_signatures
-from app.broker.sent_calls import SentCall
+from app.broker import envelopes, queue_names
+from app.broker.apps import run_signatures
+from app.broker.apps.sent_calls import SentCall
 from app.dispatch import outbox
 from app.messages import RunReference
-from app.runs import app_sending, external
+from app.runs.apps import app_sending, external
 from punctual.celery import sending
 from punctual.celery.claims import Answer
 from punctual.celery.sending import Step

@@ -12,9 +12,9 @@ from uuid import UUID
 
 from app import db, messages, shards
 from app.access.actors import Actor
-from app.broker import deferred_inbox
+from app.broker.apps import deferred_inbox
+from app.broker.apps.deferred_calls import DeferredCall
 from app.broker.celery_app import celery_app
-from app.broker.deferred_calls import DeferredCall
 from app.enums import Role, Via
 from app.tasks import deferred
 from app.telemetry import logs

@@ -12,7 +12,8 @@ from functools import partial
 from typing import Any
 
 from app import errors, shards
-from app.broker import celery_app, deferred_inbox
+from app.broker import celery_app
+from app.broker.apps import deferred_inbox
 from app.messages import CALLS_QUEUE, RunReference
 from app.shards import availability
 from punctual.celery.sending import Step

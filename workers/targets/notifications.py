@@ -4,9 +4,9 @@ from typing import Any
 
 from app import errors, messages
 from app.broker.celery_app import celery_app
-from app.notifications import channel as notification_channel
-from app.notifications import mail
-from app.notifications import webhook as notification_webhook
+from app.notifications.transports import channel as notification_channel
+from app.notifications.transports import mail
+from app.notifications.transports import webhook as notification_webhook
 from punctual import PermanentFailure, RetryLater
 from workers.attempt import run_context
 from workers.attempt.task_class import TargetTask

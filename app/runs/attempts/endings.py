@@ -14,7 +14,7 @@ from app.db import run_conditions
 from app.enums import RunState
 from app.messages import RunReference
 from app.models import Run
-from app.monitoring import rollups
+from app.monitoring.statistics import rollups
 from app.runs import events
 from app.runs.attempts import backstop, failures
 from app.runs.attempts.policy import Failure

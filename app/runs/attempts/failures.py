@@ -23,8 +23,9 @@ from app.db import run_conditions
 from app.enums import Action, IncidentKind, Reason, RunState, TaskState
 from app.messages import BUILT_IN_TARGETS, MAX_APP_ABSENCE, SYSTEM_PREFIX, RunReference
 from app.models import Attempt, Run, Task
-from app.monitoring import causes, incidents, rollups
+from app.monitoring import causes, incidents
 from app.monitoring.incidents import Problem
+from app.monitoring.statistics import rollups
 from app.runs import events, limits, pausing, streaks
 from app.runs.attempts import policy
 from app.runs.attempts.policy import Decision, Facts, Failure

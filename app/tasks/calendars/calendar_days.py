@@ -11,14 +11,14 @@ from collections.abc import Sequence
 from datetime import date, datetime
 from pathlib import Path
 
-from app import errors, schedules
+from app import errors
 from app.models import JSON, Calendar
-from app.schedules import working_days
+from app.schedules.calendars import working_days
 
 WEEKDAYS = ("MON", "TUE", "WED", "THU", "FRI", "SAT", "SUN")
 DEFAULT_WEEKEND = (5, 6)
 
-PROCESS = Path(schedules.__file__).with_name("holiday_process.py")
+PROCESS = Path(working_days.__file__).with_name("holiday_process.py")
 PROCESS_TIMEOUT = 25
 
 log = logging.getLogger(__name__)

@@ -14,7 +14,8 @@ from sqlalchemy.orm import Session
 from app import clock, errors, schedules
 from app.dispatch import planning
 from app.models import TaskLike
-from app.schedules import closed_days, definitions, history, plain_slots, policies, timezones, working_days
+from app.schedules import definitions, history, plain_slots, policies, timezones
+from app.schedules.calendars import closed_days, working_days
 from app.tasks.calendars import calendars
 
 MAX_CHECKED = 500

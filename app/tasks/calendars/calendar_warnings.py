@@ -4,7 +4,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from datetime import date, datetime, timedelta
 
 from app.models import Calendar
-from app.schedules import descriptions, working_days
+from app.schedules.calendars import working_days
+from app.schedules.wording import descriptions
 from app.tasks.calendars import calendar_days
 
 NOTICE = timedelta(days=180)

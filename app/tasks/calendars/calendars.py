@@ -18,7 +18,8 @@ from app.access import actors, audit_log
 from app.enums import Action, OnClosed
 from app.models import JSON, Calendar, Task
 from app.monitoring import nodes
-from app.schedules import history, serialization, working_days
+from app.schedules import history, serialization
+from app.schedules.calendars import working_days
 from app.tasks.calendars import calendar_days, calendar_warnings
 
 Fields = Mapping[str, Any]

@@ -17,7 +17,8 @@ from app import clock, errors, models
 from app.dispatch import firing, planning, wakeup
 from app.enums import TaskState
 from app.models import Calendar, Task, TaskLike
-from app.schedules import history, policies, replanning, working_days
+from app.schedules import history, policies, replanning
+from app.schedules.calendars import working_days
 from app.tasks.calendars import calendars
 
 BATCH = 250

@@ -13,7 +13,7 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from app import db, errors, queries, redaction, schemas
-from app.broker.deferred_calls import DeferredCall
+from app.broker.apps.deferred_calls import DeferredCall
 from app.db import run_conditions
 from app.dispatch import planning
 from app.enums import OPEN, TaskState, Wait

@@ -16,7 +16,8 @@ from app.enums import IN_USE, Role, TaskState
 from app.messages import SYSTEM_PREFIX
 from app.models import Task
 from app.monitoring import nodes
-from app.schedules import history, policies, working_days
+from app.schedules import history, policies
+from app.schedules.calendars import working_days
 from app.tasks import chains, columns, lifecycle, manual
 from app.tasks.calendars import calendars
 from app.tasks.checks import arguments

@@ -13,7 +13,8 @@ from app import db, errors
 from app.dispatch import followers, planning, wakeup
 from app.enums import Catchup, Reason, RunState, Trigger
 from app.models import Run, Task
-from app.runs import expiry, kept_slots, resends, transitions
+from app.runs import expiry, kept_slots, transitions
+from app.runs.apps import resends
 from app.schedules import counting, policies
 from app.tasks import chains, manual, one_time
 from app.tasks.calendars import retiming

@@ -283,7 +283,7 @@ def test_other_users_cannot_connect_to_the_database(databases):
 SOURCE_IMPORTS = """
 from datetime import timedelta
 from app import clock, db
-from app.broker import app_queues
+from app.broker.apps import app_queues
 from app.sources import entries, health, leases, retention, saving
 now = clock.now()
 later = now + timedelta(days=100)

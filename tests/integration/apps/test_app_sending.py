@@ -12,10 +12,12 @@ from sqlalchemy import select, update
 from support.firing import fire, now
 
 from app import db, settings
-from app.broker import envelopes, run_signatures
+from app.broker import envelopes
+from app.broker.apps import run_signatures
 from app.dispatch import outbox
 from app.models import Incident, Run, Task
-from app.runs import expiry, external, resends, transitions
+from app.runs import expiry, transitions
+from app.runs.apps import external, resends
 from app.tasks import lifecycle
 from punctual.celery import claims
 from workers.apps import app_claims, app_reports

@@ -11,11 +11,12 @@ from sqlalchemy import func, select, update
 from support.firing import fire, make, make_due, now
 
 from app import db, settings
-from app.broker import run_signatures
+from app.broker.apps import run_signatures
 from app.dispatch import outbox
 from app.enums import RunState
 from app.models import Attempt, Incident, Limit, Run, Task
-from app.runs import external, resends, transitions
+from app.runs import transitions
+from app.runs.apps import external, resends
 from app.tasks import lifecycle
 from punctual.celery import claims
 from workers.apps import app_claims, app_reports

@@ -15,15 +15,17 @@ from support.past_runs import add_canary_run
 from support.stores import BROKER, GIVEN
 
 from app import db, settings
-from app.broker import run_signatures
+from app.broker.apps import run_signatures
 from app.broker.celery_app import celery_app, queue
 from app.dispatch import firing, outbox
 from app.enums import RunState
 from app.messages import CALLS_QUEUE, RunReference
 from app.models import Incident, Output, Run, Target, Task
-from app.monitoring import incidents, nodes, recovery, rollups
+from app.monitoring import incidents, nodes, recovery
+from app.monitoring.statistics import rollups
 from app.redaction import MASK
-from app.runs import attempts, external, transitions
+from app.runs import attempts, transitions
+from app.runs.apps import external
 from app.tasks import lifecycle
 from beat.rescue import Rescue
 from punctual.celery.sender import BATCH, POLL_INTERVAL, Sender

@@ -16,7 +16,8 @@ from support.firing import fire
 from support.stores import GIVEN
 
 from app import db, errors
-from app.broker import celery_app, deferred_inbox
+from app.broker import celery_app
+from app.broker.apps import deferred_inbox
 from app.broker.publisher import Publisher
 from app.messages import DEAD_LETTERS
 from app.models import Run

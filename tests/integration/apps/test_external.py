@@ -13,7 +13,8 @@ from app.dispatch import batching, outbox
 from app.enums import Reason, RunState
 from app.messages import CALLS_QUEUE, EXTERNAL_GRACE, Message, RunReference
 from app.models import Run, Target
-from app.runs import external, transitions
+from app.runs import transitions
+from app.runs.apps import external
 from app.tasks import lifecycle
 from beat.repairs import Repairs
 

@@ -7,7 +7,7 @@ from sqlalchemy import event, select, text
 
 from app import db, errors
 from app.models import Target, Task
-from app.runs import resends
+from app.runs.apps import resends
 from app.tasks import lifecycle
 from punctual.celery.reports import REPORT
 from workers.apps import app_reports, report_inbox

@@ -7,7 +7,7 @@ from sqlalchemy import text
 from support.callers import signed_in
 
 from app import db, settings
-from app.broker import app_queues
+from app.broker.apps import app_queues
 from app.sources import health, retention
 from app.tasks import queues
 

@@ -8,8 +8,10 @@ from app import db, queries
 from app.access.actors import Actor
 from app.enums import Health, IncidentKind, Role, TaskState, Via
 from app.models import Task
-from app.monitoring import durations, incidents, recovery
-from app.queries import task_counts, task_terms
+from app.monitoring import incidents, recovery
+from app.monitoring.statistics import durations
+from app.queries import task_counts
+from app.queries.search import task_terms
 from app.tasks import bulk, lifecycle
 from app.tasks.import_export import definitions
 

@@ -13,7 +13,7 @@ from support.past_runs import past_run
 from app import db
 from app.enums import RunState
 from app.models import Duration, Run
-from app.monitoring import durations
+from app.monitoring.statistics import durations
 from beat import chores
 
 TASKS = "/api/v1/tasks"

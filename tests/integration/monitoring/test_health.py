@@ -13,8 +13,9 @@ from app import db, queries
 from app.enums import Health, IncidentKind, NodeKind, Reason, Trigger
 from app.messages import RunReference
 from app.models import Incident, Run, Task
-from app.monitoring import incidents, nodes, recovery, rollups
+from app.monitoring import incidents, nodes, recovery
 from app.monitoring.incidents import Problem
+from app.monitoring.statistics import rollups
 from app.runs import transitions
 from app.tasks import lifecycle
 

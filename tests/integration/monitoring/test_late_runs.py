@@ -13,7 +13,8 @@ from app import db
 from app.dispatch import firing
 from app.enums import IncidentKind
 from app.models import Incident, Run, Task
-from app.monitoring import causes, incidents, rollups
+from app.monitoring import causes, incidents
+from app.monitoring.statistics import rollups
 from app.tasks import lifecycle
 
 pytestmark = pytest.mark.usefixtures("database")

@@ -16,7 +16,7 @@ from support.past_runs import add, past_run, random_runs
 from app import db, settings
 from app.enums import OPEN, Reason, RunState, Trigger
 from app.models import Rollup, Run
-from app.monitoring import rollups
+from app.monitoring.statistics import rollups
 from app.runs import attempts, transitions
 from app.schedules import policies
 from app.tasks import lifecycle

@@ -7,7 +7,8 @@ from pydantic import SecretStr
 from app import db
 from app.enums import NodeKind
 from app.monitoring import nodes
-from app.notifications import channel_urls, contacts
+from app.notifications import contacts
+from app.notifications.transports import channel_urls
 
 TOKEN = "t0ps3cr3t"
 

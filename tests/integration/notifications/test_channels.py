@@ -15,7 +15,8 @@ from support.stores import need
 from app import db
 from app.errors import DeliveryFailed, Undeliverable
 from app.models import Task
-from app.notifications import delivery_runs, digest, mail, webhook
+from app.notifications import delivery_runs, digest
+from app.notifications.transports import mail, webhook
 from app.tasks import lifecycle
 from punctual import PermanentFailure
 from workers.targets import notifications

@@ -58,7 +58,7 @@ def test_every_service_that_can_resolve_alerts_has_a_known_key():
     """Use a separate process, because Apprise changes the logging module."""
     program = """
 import apprise
-from app.notifications.apprise_process import ALERT_KEYS
+from app.notifications.transports.apprise_process import ALERT_KEYS
 for plugin in apprise.plugins.N_MGR.plugins():
     if "map" in plugin.template_args.get("action", {}).get("values", ()):
         print(plugin.__name__, bool(set(plugin.__init__.__code__.co_names) & set(ALERT_KEYS)))

@@ -12,7 +12,8 @@ from support.browsing import Tags, add_node, fail_all, record
 from app import db, forecast, messages
 from app.enums import IncidentKind, RunState
 from app.models import Duration, Incident, Node, Rollup, Run, Task
-from app.monitoring import durations, incidents
+from app.monitoring import incidents
+from app.monitoring.statistics import durations
 from app.tasks.system import system_tasks
 
 

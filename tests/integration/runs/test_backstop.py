@@ -11,7 +11,8 @@ from support.run_rows import RETRY, do, kept, reread
 from app import db
 from app.messages import MAX_TIMEOUT
 from app.models import Task
-from app.runs import app_claims, attempts, external
+from app.runs import attempts
+from app.runs.apps import app_claims, external
 from app.runs.attempts import backstop
 from beat.rescue import Rescue
 from punctual.celery import claims

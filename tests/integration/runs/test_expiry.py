@@ -11,11 +11,13 @@ from support.incident_rows import close, find_incidents, find_late_runs
 from support.past_runs import add_canary_run
 
 from app import db
-from app.broker import envelopes, run_signatures
+from app.broker import envelopes
+from app.broker.apps import run_signatures
 from app.enums import Reason
 from app.messages import CALLS_QUEUE
 from app.models import Attempt, Limit, Target
-from app.runs import attempts, external
+from app.runs import attempts
+from app.runs.apps import external
 from app.tasks import lifecycle
 from beat.repairs import Repairs
 from beat.rescue import Rescue

@@ -15,7 +15,8 @@ from app.dispatch import outbox
 from app.enums import Reason
 from app.messages import RunReference
 from app.models import Duration, Limit, Node, Run
-from app.monitoring import incidents, rollups
+from app.monitoring import incidents
+from app.monitoring.statistics import rollups
 from app.runs import limits
 from app.tasks import lifecycle
 from beat.admitter import Admitter

@@ -14,8 +14,9 @@ import pytest
 from amqp.abstract_channel import AbstractChannel
 
 from app import settings
-from app.broker import celery_app, run_signatures
+from app.broker import celery_app
 from app.broker import publisher as broker_publisher
+from app.broker.apps import run_signatures
 from app.messages import DEAD_LETTERS, MAX_TIMEOUT, Message, RunReference
 from app.process import liveness
 from drill import tcp_proxy

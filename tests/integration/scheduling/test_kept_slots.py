@@ -10,7 +10,8 @@ from support.incident_rows import find_incidents, find_late_runs
 from app import db
 from app.enums import NodeKind
 from app.models import Limit, Target
-from app.monitoring import nodes, rollups
+from app.monitoring import nodes
+from app.monitoring.statistics import rollups
 from app.runs import attempts
 from app.schedules import policies
 from beat.repairs import Repairs

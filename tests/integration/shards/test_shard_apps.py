@@ -9,7 +9,8 @@ from support.firing import fire
 from support.shards import create_in, key_for, scalar, shard_of
 
 from app import shards
-from app.broker import celery_app, deferred_inbox, run_signatures
+from app.broker import celery_app
+from app.broker.apps import deferred_inbox, run_signatures
 from app.messages import CALLS_QUEUE
 from punctual.celery import claims
 from workers.apps import app_claims, app_reports, remote_api, shard_calls

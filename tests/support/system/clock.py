@@ -7,7 +7,8 @@ from datetime import UTC, datetime, timedelta
 from app import clock, db, shards
 from app.broker import publisher
 from app.dispatch import batching, sweep
-from app.monitoring import incidents, rollups
+from app.monitoring import incidents
+from app.monitoring.statistics import rollups
 from app.runs.attempts import claims
 from beat import status
 from punctual.celery import sender

@@ -7,7 +7,7 @@ from contextlib import ExitStack, closing, contextmanager
 import pytest
 
 from app import db, shards
-from app.broker import app_queues
+from app.broker.apps import app_queues
 from beat.shard_chores import FirstCanary
 from support import tables
 from support.callers import signed_in

@@ -1,6 +1,6 @@
 """Runs of targets that belong to other apps.
 
-An app that is connected with `punctual.celery` claims these runs (`app.runs.app_claims`), or reports their start, and
+An app that is connected with `punctual.celery` claims these runs (`app.runs.apps.app_claims`), or reports their start, and
 sends heartbeats. Other apps only answer at the end, through Celery's callbacks. Their runs stay queued until then, or
 until the time limit passes. Reports of earlier attempts are ignored, because their attempt number does not match.
 """
@@ -121,7 +121,7 @@ def fail_unanswered(session: Session) -> tuple[int, int]:
     """Fail the attempts that were not answered in time. Return how many runs are retried, and how many failed.
 
     The broker has already dropped their messages, so the other app cannot start these attempts later. Runs of a
-    connected app wait until it returns, see `app.runs.resends`.
+    connected app wait until it returns, see `app.runs.apps.resends`.
     """
     unsendable = _fail_unsendable(session)
     time_limit = Task.timeout + EXTERNAL_GRACE + ANSWER_GRACE

@@ -17,7 +17,8 @@ from app.db import run_conditions
 from app.enums import CLAIMABLE, Reason, RunState, TaskState
 from app.messages import MAX_TIMEOUT, RunReference
 from app.models import Run, Task
-from app.runs import attempts, expiry, external, limits, resends
+from app.runs import attempts, expiry, limits
+from app.runs.apps import external, resends
 from punctual.celery import claims
 from punctual.celery.claims import Answer
 

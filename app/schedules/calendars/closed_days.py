@@ -12,7 +12,8 @@ from datetime import date, datetime, time
 from zoneinfo import ZoneInfo
 
 from app.enums import OnClosed
-from app.schedules import definitions, plain_slots, timezones, working_days
+from app.schedules import definitions, plain_slots, timezones
+from app.schedules.calendars import working_days
 from app.schedules.history import KEEP, History, Span, times_of
 from app.schedules.timezones import DAY, SECOND
 

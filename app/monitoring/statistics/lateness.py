@@ -17,7 +17,7 @@ from app import db, errors, models
 from app.access import actors
 from app.enums import Trigger
 from app.models import Run
-from app.monitoring import rollups
+from app.monitoring.statistics import rollups
 from app.schedules import policies
 
 STAGES = ("fired", "limited", "published", "started")

@@ -1,7 +1,7 @@
 """Runs whose call a connected app sends itself, see `punctual.celery.sending`.
 
 Only one claim of an attempt may call `apply_async`, because that takes locks and writes records. The run stays queued,
-and its message is claimed like any other. `app.runs.resends` repeats that message if it is lost.
+and its message is claimed like any other. `app.runs.apps.resends` repeats that message if it is lost.
 """
 
 from datetime import timedelta
@@ -16,7 +16,8 @@ from app.db import run_conditions
 from app.enums import CLAIMABLE, Reason, RunState
 from app.messages import RunReference
 from app.models import Run, Task
-from app.runs import attempts, events, expiry, resends
+from app.runs import attempts, events, expiry
+from app.runs.apps import resends
 
 SENDING_TIME = timedelta(seconds=30)
 """Time that an app has for its sending code. Afterwards its attempt may count as lost."""

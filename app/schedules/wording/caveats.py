@@ -11,7 +11,9 @@ from zoneinfo import ZoneInfo
 
 from cronsim import CronSim
 
-from app.schedules import cron, definitions, descriptions, plain_slots, rrule, timetable, timezones
+from app.schedules import definitions, plain_slots, timetable, timezones
+from app.schedules.recurrence import cron, rrule
+from app.schedules.wording import descriptions
 
 YEAR = timedelta(days=366)
 

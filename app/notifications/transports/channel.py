@@ -12,7 +12,8 @@ from typing import Any
 from uuid import UUID
 
 from app import db, errors, settings
-from app.notifications import channel_urls, deliveries, digest, sender, text
+from app.notifications import deliveries, digest, sender, text
+from app.notifications.transports import channel_urls
 from app.outgoing import exchange, retry_after, route
 
 TIMEOUT = 120

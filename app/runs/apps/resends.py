@@ -19,7 +19,8 @@ from app.db import run_conditions
 from app.enums import NodeKind, Reason, RunState, Trigger
 from app.messages import EXTERNAL_GRACE, MAX_APP_ABSENCE, Message, RunReference
 from app.models import Node, Run, Target, Task
-from app.runs import attempts, expiry, external
+from app.runs import attempts, expiry
+from app.runs.apps import external
 
 OVERDUE_AFTER = timedelta(seconds=3)
 """Time after which the sweep sends a run again that no worker holds."""

@@ -16,7 +16,8 @@ from zoneinfo import ZoneInfo
 from dateutil import rrule  # type: ignore[import-untyped, unused-ignore]
 
 from app import errors
-from app.schedules import definitions, rrule_parser, timezones
+from app.schedules import definitions, timezones
+from app.schedules.recurrence import rrule_parser
 
 MAX_TIMES = 10_000
 """The maximum number of times per day in a rule."""

@@ -11,7 +11,7 @@ from kombu import Connection, Queue
 
 from app import messages, settings
 from app.broker import celery_app
-from app.broker.deferred_calls import DeferredCall
+from app.broker.apps.deferred_calls import DeferredCall
 from punctual.celery.deferred_queue import NAME, QUEUE, READ_KEY
 
 BATCH = 200

@@ -9,7 +9,8 @@ from zoneinfo import ZoneInfo
 from cronsim import CronSim
 
 from app.enums import OnClosed
-from app.schedules import cron, definitions, rrule, rrule_parser, timezones
+from app.schedules import definitions, timezones
+from app.schedules.recurrence import cron, rrule, rrule_parser
 
 _UNITS = (("day", 86_400), ("hour", 3_600), ("minute", 60), ("second", 1))
 _NOUNS = {

@@ -1,0 +1,1 @@
+"""The queues and messages of other Celery apps."""

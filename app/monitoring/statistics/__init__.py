@@ -1,0 +1,1 @@
+"""The outcomes, delays and durations of past runs."""

@@ -1,0 +1,1 @@
+"""Find tasks by words and rare values."""

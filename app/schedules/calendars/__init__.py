@@ -1,0 +1,1 @@
+"""Working days, and how they move or remove slots."""

@@ -1,0 +1,1 @@
+"""Schedules in words: descriptions and warnings."""
