@@ -25,18 +25,18 @@ from app.runs import limits
 from app.shards import availability
 from app.telemetry import logs, metrics, metrics_server, tracing
 from beat import pacing
-from beat.admitter import Admitter
-from beat.chores import Chores
-from beat.forecaster import Forecaster
+from beat.chores.repairs import Repairs
+from beat.chores.rescue import Rescue
+from beat.chores.shard_chores import ShardChores
+from beat.chores.upkeep import Chores
 from beat.leases import Leases
-from beat.notifier import Notifier
-from beat.pinger import Pinger
 from beat.redbeat_entries import Entries, Entry
 from beat.redbeat_sync import Synchronizer
-from beat.repairs import Repairs
-from beat.rescue import Rescue
-from beat.retention import RetentionJob
-from beat.shard_chores import ShardChores
+from beat.routines.admitter import Admitter
+from beat.routines.forecaster import Forecaster
+from beat.routines.notifier import Notifier
+from beat.routines.pinger import Pinger
+from beat.routines.retention import RetentionJob
 from beat.status import BeatStatus
 from beat.watchdog import Watchdog
 

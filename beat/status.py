@@ -21,8 +21,8 @@ from app.enums import NodeKind
 from app.monitoring import nodes
 from app.notifications import contacts
 from app.telemetry import metrics_server
+from beat.chores.turns import TurnResult
 from beat.leases import Leases
-from beat.turns import TurnResult
 
 NAME = f"celerybeat-{uuid4().hex[:6]}@{socket.gethostname()}"
 """Unique, because a second beat of the same name could not use its control queue."""

@@ -21,8 +21,8 @@ from app import db, forecast, settings
 from app.access import api_keys
 from app.broker import publisher
 from app.monitoring.statistics import durations
-from beat import chores, repairs, rescue
-from beat.retention import RetentionJob
+from beat.chores import repairs, rescue, upkeep
+from beat.routines.retention import RetentionJob
 from bench import environment, history, load, pages, scale
 from bench.figures import Figure
 from deploy import restore
@@ -125,7 +125,7 @@ def _cases() -> dict[str, Callable[[], object]]:
             key = api_keys.create(session, db.now(session), {"name": name, "role": "viewer"} | restrictions)
         request = _requester(key.text)
         cases |= {f"key of a {name}: {address}": partial(request, address) for address in RESTRICTED}
-    all_chores = chores.Chores(publisher.Publisher(), chores.TurnResult).all
+    all_chores = upkeep.Chores(publisher.Publisher(), upkeep.TurnResult).all
     all_chores += repairs.Repairs(publisher.Publisher()).all + rescue.Rescue(publisher.Publisher()).all
     cases |= {f"chore {chore.name}": chore.step for chore in all_chores if chore.name != "announce"}
     return cases | {

@@ -7,7 +7,7 @@ import pytest
 from app import db
 from app.models import Node
 from app.tasks.calendars import calendar_days, calendars
-from beat import chores
+from beat.chores import upkeep
 from support.firing import make, now, recorded
 
 MONDAY = datetime(2021, 3, 1, tzinfo=UTC)
@@ -46,7 +46,7 @@ def save(**fields):
 
 
 def retime():
-    while chores.retime_tasks().more:
+    while upkeep.retime_tasks().more:
         pass
 
 

@@ -10,7 +10,7 @@ from app.dispatch import firing, sweep
 from app.models import Node, Run, Task
 from app.runs import attempts
 from app.tasks import lifecycle
-from beat import chores
+from beat.chores import upkeep
 
 fire = firing.fire
 
@@ -36,7 +36,7 @@ def sweep_and_return(queue="default"):
 
 def compute_rollups():
     """Create the rollups, in as many turns of the chore as a slow machine needs."""
-    while chores.update_rollups().more:
+    while upkeep.update_rollups().more:
         pass
 
 

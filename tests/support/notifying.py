@@ -9,7 +9,7 @@ from app.enums import IncidentKind
 from app.models import Incident
 from app.monitoring import incidents
 from app.notifications import sender
-from beat.notifier import Notifier
+from beat.routines.notifier import Notifier
 
 PAGES = "https://punctual.example.com"
 

@@ -6,9 +6,9 @@ import pytest
 
 from app import clock
 from app.dispatch import firing
-from beat.chores import Chores
-from beat.repairs import SWEEP_LIMIT, Repairs
-from beat.turns import Chore, TurnResult
+from beat.chores.repairs import SWEEP_LIMIT, Repairs
+from beat.chores.turns import Chore, TurnResult
+from beat.chores.upkeep import Chores
 
 
 @pytest.fixture

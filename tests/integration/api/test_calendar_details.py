@@ -9,7 +9,7 @@ from support.api_calls import BASE, assert_error
 from support.browsing import add_node, form_values_of
 
 from app import db
-from beat import calendar_renewal
+from beat.routines import calendar_renewal
 
 OFFICE = f"{BASE}/calendars/office"
 MONTHLY = {"type": "cron", "expression": "0 9 1 * *", "timezone": "Europe/Berlin", "calendar": "office"}

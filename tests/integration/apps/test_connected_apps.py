@@ -27,7 +27,7 @@ from app.redaction import MASK
 from app.runs import attempts, transitions
 from app.runs.apps import external
 from app.tasks import lifecycle
-from beat.rescue import Rescue
+from beat.chores.rescue import Rescue
 from punctual.celery.sender import BATCH, POLL_INTERVAL, Sender
 from punctual.celery.worker_state import WorkerState
 from workers.apps import app_reports

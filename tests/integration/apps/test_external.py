@@ -16,7 +16,7 @@ from app.models import Run, Target
 from app.runs import transitions
 from app.runs.apps import external
 from app.tasks import lifecycle
-from beat.repairs import Repairs
+from beat.chores.repairs import Repairs
 
 TIMEOUT = timedelta(seconds=60)
 

@@ -9,7 +9,7 @@ from support.stores import fetched, new_database, poll
 
 from app import db, errors
 from app.db import engine
-from beat.retention import RetentionJob
+from beat.routines.retention import RetentionJob
 from deploy import backup, embedded_stores, restore
 from deploy.local.supervisor import StartError
 from drill import pgbouncer

@@ -11,7 +11,7 @@ from sqlalchemy.exc import DataError
 from support.past_runs import count, record
 
 from app import db
-from beat import chores
+from beat.chores import upkeep
 
 AHEAD = (datetime.now(UTC).date().replace(day=1) + timedelta(days=32)).replace(day=1)
 """A month for which the chore creates partitions."""
@@ -38,14 +38,14 @@ def drop(*names):
 def month(database):
     """A month without its partitions. They exist again after the test."""
     month = AHEAD
-    chores.make_partitions()  # also those of a month that has begun since the database was created
+    upkeep.make_partitions()  # also those of a month that has begun since the database was created
     drop(f"runs_{month:%Y_%m}", f"attempts_{month:%Y_%m}")
     yield month
-    chores.make_partitions()
+    upkeep.make_partitions()
 
 
 def test_the_chore_creates_missing_months(month):
-    assert chores.make_partitions() == chores.TurnResult(work=2)
+    assert upkeep.make_partitions() == upkeep.TurnResult(work=2)
     after = (month + timedelta(days=32)).replace(day=1)
     for table in ("runs", "attempts"):
         assert bounds(f"{table}_{month:%Y_%m}") == (
@@ -60,7 +60,7 @@ def test_an_existing_month_is_not_created_again(month):
 def test_rows_of_a_month_that_began_without_a_beat_move_to_its_partition(month, register):
     slots = [datetime(month.year, month.month, 1, tzinfo=UTC) + timedelta(days=day) for day in (-1, 0, 3)]
     record(register()["id"], slots)
-    chores.make_partitions()
+    upkeep.make_partitions()
     for table in ("runs", "attempts"):
         with db.transaction() as session:
             assert count(table) == 3
@@ -72,13 +72,13 @@ def test_other_transactions_do_not_wait_while_a_backup_prevents_a_new_partition(
     with closing(psycopg.connect(url)) as backup:
         backup.execute("SELECT count(*) FROM runs")
         with ThreadPoolExecutor() as pool:
-            making = pool.submit(chores.make_partitions)
+            making = pool.submit(upkeep.make_partitions)
             while not making.done():
                 with db.transaction() as session:  # a partition waits 0.1 s for its lock, other statements 3 s
                     session.execute(text("SET LOCAL lock_timeout = '2s'"))
                     session.execute(text("SELECT count(*) FROM runs"))
         assert bounds(f"runs_{month:%Y_%m}") is None
-    assert chores.make_partitions().work > 0
+    assert upkeep.make_partitions().work > 0
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,7 @@ from app import db
 from app.dispatch import outbox
 from app.runs import attempts, transitions
 from app.tasks import lifecycle
-from beat import work
+from beat.chores import work
 
 pytestmark = pytest.mark.usefixtures("analyze")
 COPIES = 5_000

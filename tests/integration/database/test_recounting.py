@@ -7,7 +7,7 @@ from support.stores import poll
 from app import db
 from app.dispatch import firing
 from app.tasks import lifecycle
-from beat import chores
+from beat.chores import upkeep
 
 TASKS = 1_000
 
@@ -17,7 +17,7 @@ ROWS = text("""
 
 
 def recount():
-    return chores.recount_tables().work
+    return upkeep.recount_tables().work
 
 
 def counted(table):

@@ -11,7 +11,8 @@ from app.enums import NodeKind
 from app.messages import RunReference
 from app.monitoring import nodes
 from app.runs import attempts
-from beat import chores, repairs, rescue, retention
+from beat.chores import repairs, rescue, upkeep
+from beat.routines import retention
 
 NOT_AGED = {
     "forecasts": "has one row",
@@ -109,10 +110,10 @@ def maintain(postbox):
         with db.transaction() as session:
             nodes.announce(session, NodeKind.BEAT, "beat", timedelta(0), {})
             session.execute(text("UPDATE targets SET last_seen_at = now() WHERE name = 'debug.echo'"))
-        return chores.TurnResult()
+        return upkeep.TurnResult()
 
     attempts.renew("worker", [RunReference(task=uuid4(), run=uuid4(), slot=datetime.now(UTC), attempt=1)])
-    for chore in chores.Chores(postbox, announce).all + repairs.Repairs(postbox).all + rescue.Rescue(postbox).all:
+    for chore in upkeep.Chores(postbox, announce).all + repairs.Repairs(postbox).all + rescue.Rescue(postbox).all:
         if chore.name.startswith("forget_") or chore.name in {"announce", "learn_durations", "seal_audit"}:
             while chore.step().more:
                 pass

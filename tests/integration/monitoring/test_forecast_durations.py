@@ -14,7 +14,7 @@ from app import db
 from app.enums import RunState
 from app.models import Duration, Run
 from app.monitoring.statistics import durations
-from beat import chores
+from beat.chores import upkeep
 
 TASKS = "/api/v1/tasks"
 
@@ -88,7 +88,7 @@ def test_each_call_continues_after_the_last_task_of_the_previous_one(register, m
     tasks = [register() for _ in range(5)]
     for task in tasks:
         add_ended_runs(task, 1.0)
-    beat = chores.Chores(publisher=None, announce=lambda: False)
+    beat = upkeep.Chores(publisher=None, announce=lambda: False)
     for count in (2, 4, 5):
         beat.learn_durations()
         assert len(estimates()) == count

@@ -13,7 +13,7 @@ from app.enums import RunState
 from app.messages import CANARY
 from app.models import Task
 from app.tasks.system import canary
-from beat.pinger import Pinger
+from beat.routines.pinger import Pinger
 
 
 def add_canary(queue, seconds_since_success):

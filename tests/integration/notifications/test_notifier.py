@@ -16,7 +16,7 @@ from app.models import Heartbeat, Run
 from app.monitoring import incidents
 from app.monitoring.incidents import Problem
 from app.notifications import sender
-from beat.notifier import Notifier
+from beat.routines.notifier import Notifier
 
 
 @pytest.fixture

@@ -19,7 +19,7 @@ from app.models import Limit, Run, Target
 from app.monitoring import nodes
 from app.runs import attempts, limits
 from app.runs.attempts import claims, leases
-from beat.rescue import Rescue
+from beat.chores.rescue import Rescue
 from workers.node import housekeeping
 
 pytestmark = pytest.mark.usefixtures("database", "frozen_clock")

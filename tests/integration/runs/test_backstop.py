@@ -14,7 +14,7 @@ from app.models import Task
 from app.runs import attempts
 from app.runs.apps import app_claims, external
 from app.runs.attempts import backstop
-from beat.rescue import Rescue
+from beat.chores.rescue import Rescue
 from punctual.celery import claims
 
 pytestmark = pytest.mark.usefixtures("database", "frozen_clock")

@@ -19,8 +19,8 @@ from app.models import Attempt, Limit, Target
 from app.runs import attempts
 from app.runs.apps import external
 from app.tasks import lifecycle
-from beat.repairs import Repairs
-from beat.rescue import Rescue
+from beat.chores.repairs import Repairs
+from beat.chores.rescue import Rescue
 from workers.apps import app_reports
 
 MINUTE = timedelta(minutes=1)

@@ -19,7 +19,7 @@ from app.monitoring import incidents
 from app.monitoring.statistics import rollups
 from app.runs import limits
 from app.tasks import lifecycle
-from beat.admitter import Admitter
+from beat.routines.admitter import Admitter
 
 pytestmark = pytest.mark.usefixtures("database")
 

@@ -18,7 +18,7 @@ from app import db, errors, settings
 from app.access import audit_log
 from app.runs import archive, retention
 from app.telemetry import metrics
-from beat import retention as beat_retention
+from beat.routines import retention as beat_retention
 
 TODAY = datetime.now(UTC).date()
 OLD = (TODAY - timedelta(days=15 * 31)).replace(day=1)

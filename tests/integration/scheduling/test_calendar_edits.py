@@ -16,7 +16,8 @@ from app.dispatch import firing, planning
 from app.models import Calendar
 from app.tasks import lifecycle, upcoming
 from app.tasks.calendars import calendar_days, calendars, retiming
-from beat import calendar_renewal, chores, work
+from beat.chores import upkeep, work
+from beat.routines import calendar_renewal
 
 pytestmark = pytest.mark.usefixtures("database")
 
@@ -219,7 +220,7 @@ def test_many_tasks_are_retimed_in_batches(travel, fields):
         db.set_time_limit(session, db.BULK_LIMIT)
         tasks = lifecycle.create_many(session, now(), [fields(schedule=schedule)] * (retiming.BATCH + 1))
     save(closed=[1])
-    assert 0 < chores.retime_tasks().work <= retiming.BATCH
+    assert 0 < upkeep.retime_tasks().work <= retiming.BATCH
     retime()
     assert {reread(task).next_run_at for task in tasks} == {at(2)}
 

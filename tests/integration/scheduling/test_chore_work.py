@@ -9,7 +9,7 @@ from sqlalchemy import text
 from support.stores import poll
 
 from app import db
-from beat import chores, repairs, rescue, work
+from beat.chores import repairs, rescue, upkeep, work
 
 SIGNS = {
     "due_followers": (
@@ -74,7 +74,7 @@ def test_each_kind_of_work_is_found_for_its_chore(idle_system, kind):
 
 def test_chores_wait_only_for_kinds_of_work_that_can_be_found(postbox):
     all_chores = (
-        chores.Chores(postbox, chores.TurnResult).all + repairs.Repairs(postbox).all + rescue.Rescue(postbox).all
+        upkeep.Chores(postbox, upkeep.TurnResult).all + repairs.Repairs(postbox).all + rescue.Rescue(postbox).all
     )
     assert {chore.required_work for chore in all_chores} == {None, *SIGNS}
 
@@ -83,7 +83,7 @@ def test_a_lost_run_is_repeated_while_another_chore_hangs(idle_system, postbox):
     def hang():
         is_hanging.set()
         may_continue.wait()
-        return chores.TurnResult()
+        return upkeep.TurnResult()
 
     def attempt():
         with db.statement() as session:
@@ -91,7 +91,7 @@ def test_a_lost_run_is_repeated_while_another_chore_hangs(idle_system, postbox):
 
     postbox.close = lambda: None
     is_hanging, may_continue = threading.Event(), threading.Event()
-    threads = [chores.Chores(postbox, announce=hang), rescue.Rescue(postbox)]
+    threads = [upkeep.Chores(postbox, announce=hang), rescue.Rescue(postbox)]
     threads[1].contact = SimpleNamespace(check=lambda: timedelta(hours=1), keep_checking=lambda _: None)
     for thread in threads:
         thread.start()

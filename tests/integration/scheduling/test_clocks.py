@@ -14,8 +14,9 @@ from app.enums import NodeKind
 from app.models import Incident, Run, Task
 from app.monitoring import clocks, nodes
 from app.telemetry import metrics
-from beat import chores, retention
-from beat.contact import DatabaseContact
+from beat.chores import upkeep
+from beat.chores.contact import DatabaseContact
+from beat.routines import retention
 
 YEAR = timedelta(days=400)
 
@@ -57,15 +58,15 @@ def test_no_task_is_fired_while_the_clock_of_postgresql_disagrees_with_every_bea
 
 
 def test_a_wrong_clock_causes_an_incident_until_it_is_right_again(database, jump):
-    assert chores.watch_clock().work == 0
+    assert upkeep.watch_clock().work == 0
     jump(YEAR)
-    assert [chores.watch_clock().work for _ in range(2)] == [1, 0]
+    assert [upkeep.watch_clock().work for _ in range(2)] == [1, 0]
     with db.transaction() as session:
         [incident] = session.scalars(select(Incident)).all()
         assert (incident.task_name, incident.kind, incident.closed_at) == ("punctual.clock", "paused", None)
         assert "No task fires until they agree" in incident.note
     jump(timedelta(0))
-    assert chores.watch_clock().work == 1
+    assert upkeep.watch_clock().work == 1
     with db.transaction() as session:
         assert session.scalars(select(Task.state)).all() == ["completed"]
 
@@ -76,13 +77,13 @@ def test_tasks_that_fired_while_all_clocks_were_ahead_continue_when_they_are_rig
     announce(timedelta(0))
     assert firing.fire(publish, [task.id]).runs
     jump(timedelta(0))
-    assert [chores.watch_clock().work for _ in range(2)] == [1, 0]
+    assert [upkeep.watch_clock().work for _ in range(2)] == [1, 0]
     with db.transaction() as session:
         assert session.get_one(Task, task.id).next_run_at <= db.now(session) + timedelta(hours=1)
 
 
 def test_after_a_jump_of_the_clock_no_rows_are_deleted_for_24_hours(database, jump):
-    chores.watch_clock()
+    upkeep.watch_clock()
     jump(YEAR)
     failures = metrics.CHORE_FAILURES.labels("retention")
     number = failures._value.get()
@@ -99,9 +100,9 @@ def test_after_a_jump_of_the_clock_no_rows_are_deleted_for_24_hours(database, ju
 
 
 def test_after_an_administrator_confirms_the_clock_old_rows_are_deleted_again(client, jump):
-    chores.watch_clock()
+    upkeep.watch_clock()
     jump(YEAR)
-    chores.watch_clock()
+    upkeep.watch_clock()
     assert client.get("/api/v1/cluster").json["deletions_held_for"] == 24 * 3600
     assert client.post("/api/v1/cluster/confirm-clock").status_code == 204
     assert client.get("/api/v1/cluster").json["deletions_held_for"] == 0

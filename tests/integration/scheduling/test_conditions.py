@@ -36,7 +36,7 @@ def test_a_worker_logs_once_that_the_database_is_unavailable(no_database, log_me
 
 
 def test_a_chore_that_fails_every_second_is_logged_once_and_its_recovery_once(database, log_messages):
-    from beat.chores import Chore, Chores, TurnResult  # noqa: PLC0415
+    from beat.chores.upkeep import Chore, Chores, TurnResult  # noqa: PLC0415
 
     outcomes = [ValueError("first"), ValueError("second"), TurnResult(), TurnResult()]
 

@@ -16,8 +16,8 @@ from app.dispatch import followers, outbox
 from app.messages import RunReference
 from app.models import DueFollower, Run, Task
 from app.runs import expiry
-from beat import work
-from beat.repairs import Repairs
+from beat.chores import work
+from beat.chores.repairs import Repairs
 from workers.attempt import run_context
 
 

@@ -14,7 +14,7 @@ from app.monitoring import nodes
 from app.monitoring.statistics import rollups
 from app.runs import attempts
 from app.schedules import policies
-from beat.repairs import Repairs
+from beat.chores.repairs import Repairs
 
 EVERY = 10
 WORKER = "w@h"

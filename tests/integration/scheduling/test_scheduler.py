@@ -13,10 +13,10 @@ from app.models import Run, Task
 from app.runs import limits
 from app.tasks import lifecycle
 from beat import buckets, pacing, redbeat_entries, redbeat_sync, scheduler
+from beat.chores.repairs import Repairs
+from beat.chores.turns import TurnResult
 from beat.main import celery_app
-from beat.repairs import Repairs
 from beat.scheduler import PunctualScheduler
-from beat.turns import TurnResult
 
 pytestmark = pytest.mark.usefixtures("database")
 

@@ -13,7 +13,7 @@ from app.json_values import format_time
 from app.models import Task
 from app.tasks import bulk
 from app.tasks.pauses import timed_pauses
-from beat import work
+from beat.chores import work
 
 HOUR = timedelta(hours=1)
 

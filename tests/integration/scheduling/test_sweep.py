@@ -18,7 +18,7 @@ from app.messages import CANARY
 from app.models import Run
 from app.runs import attempts, transitions
 from app.tasks import lifecycle
-from beat import chores
+from beat.chores import upkeep
 from workers.pool import jobs
 
 pytestmark = pytest.mark.usefixtures("database")
@@ -277,7 +277,7 @@ def test_the_sweep_reads_few_rows_of_a_long_backlog(send, analyze, analyzed, mon
         if analyzed == "during the burst":
             analyze("runs")
     if analyzed == "during the burst":
-        poll(lambda: chores.recount_tables().work)
+        poll(lambda: upkeep.recount_tables().work)
     elif analyzed == "after the burst":
         analyze("runs")
     with db.lookups() as session:

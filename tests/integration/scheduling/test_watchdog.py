@@ -21,7 +21,8 @@ from drill import tcp_proxy
 
 HUNG = """
 import time
-from beat import chores, redbeat_sync, repairs, rescue
+from beat.chores import upkeep, repairs, rescue
+from beat import redbeat_sync
 def hang(*_, **__):
     # in one piece, as another thread writes too
     print("hanging since %r\\n" % time.monotonic(), end="", flush=True)
@@ -33,10 +34,10 @@ celery_app.start(["beat"])
 
 SABOTAGE = {
     "tick": "redbeat_sync.Synchronizer.sync_batch = hang",
-    "chores": "chores.Chores.find_work = hang",
+    "chores": "upkeep.Chores.find_work = hang",
     "repairs": "repairs.Repairs.find_work = hang",
     "rescue": "rescue.Rescue.find_work = hang",
-    "chores' end": "chores.Chores.turn = lambda *_: exit()",
+    "chores' end": "upkeep.Chores.turn = lambda *_: exit()",
 }
 
 

@@ -19,9 +19,9 @@ from app.across_shards import copies
 from app.dispatch import outbox
 from app.runs import limits, retention
 from app.shards import followers
-from beat import chores
-from beat.admitter import Admitter
-from beat.pinger import Pinger
+from beat.chores import upkeep
+from beat.routines.admitter import Admitter
+from beat.routines.pinger import Pinger
 
 pytestmark = pytest.mark.usefixtures("two")
 
@@ -263,7 +263,7 @@ def test_an_edit_of_a_calendar_moves_the_tasks_of_another_shard(client):
     edited = client.put("/api/v1/calendars/office", json={"weekend": [], "closed": [day.isoformat()]})
     assert edited.json["tasks"] == 1
     with shards.on(1):
-        assert chores.retime_tasks().work == 1
+        assert upkeep.retime_tasks().work == 1
     assert client.get(f"{TASKS}/{task['id']}").json["next_run_at"][:10] > (day + timedelta(days=300)).isoformat()
     assert client.delete("/api/v1/calendars/office").status_code == 409
     client.delete(f"{TASKS}/{task['id']}")

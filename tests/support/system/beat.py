@@ -9,14 +9,15 @@ from uuid import uuid4
 from app import clock, settings, shards
 from app.broker.publisher import Publisher
 from app.dispatch import wakeup
-from beat import main, notifier
-from beat.chores import Chores
-from beat.contact import CHECK_INTERVAL, DatabaseContact
+from beat import main
+from beat.chores.contact import CHECK_INTERVAL, DatabaseContact
+from beat.chores.repairs import Repairs
+from beat.chores.rescue import Rescue
+from beat.chores.shard_chores import ShardChores
+from beat.chores.upkeep import Chores
 from beat.leases import Leases
-from beat.repairs import Repairs
-from beat.rescue import Rescue
+from beat.routines import notifier
 from beat.scheduler import PunctualScheduler
-from beat.shard_chores import ShardChores
 from support.system.clock import Timer
 from support.system.placement import in_own_shard
 

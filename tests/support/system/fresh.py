@@ -8,7 +8,7 @@ import pytest
 
 from app import db, shards
 from app.broker.apps import app_queues
-from beat.shard_chores import FirstCanary
+from beat.chores.shard_chores import FirstCanary
 from support import tables
 from support.callers import signed_in
 from support.shards import clear_caches

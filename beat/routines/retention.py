@@ -23,7 +23,7 @@ from app.shards import followers
 from app.sources import retention as source_retention
 from app.tasks.history import versions
 from app.telemetry import logs, metrics
-from beat import calendar_renewal
+from beat.routines import calendar_renewal
 
 INTERVAL = 60.0
 """Seconds between two turns."""

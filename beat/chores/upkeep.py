@@ -18,8 +18,8 @@ from app.runs import retention
 from app.sources import health
 from app.tasks.calendars import retiming
 from app.tasks.system import canary
-from beat import work
-from beat.turns import Chore, ChoreThread, TurnResult, batch_result
+from beat.chores import work
+from beat.chores.turns import Chore, ChoreThread, TurnResult, batch_result
 
 log = logging.getLogger(__name__)
 

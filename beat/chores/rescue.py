@@ -10,10 +10,10 @@ from app.dispatch import outbox
 from app.runs import attempts
 from app.runs.apps import external
 from app.runs.attempts import backstop
-from beat import work
-from beat.contact import DatabaseContact
-from beat.run_chores import RunChores
-from beat.turns import Chore, TurnResult, batch_result
+from beat.chores import work
+from beat.chores.contact import DatabaseContact
+from beat.chores.run_chores import RunChores
+from beat.chores.turns import Chore, TurnResult, batch_result
 
 RECONNECT_TIME = timedelta(seconds=2)
 """Time that workers need to notice that PostgreSQL is available again."""

@@ -11,10 +11,10 @@ from app.monitoring import clocks, nodes
 from app.runs import attempts, expiry, limits
 from app.runs.apps import external
 from app.tasks.pauses import restored_runs, timed_pauses
-from beat import work
-from beat.contact import DatabaseContact
-from beat.run_chores import RunChores
-from beat.turns import Chore, TurnResult, batch_result
+from beat.chores import work
+from beat.chores.contact import DatabaseContact
+from beat.chores.run_chores import RunChores
+from beat.chores.turns import Chore, TurnResult, batch_result
 
 SWEEP_LIMIT = 100
 """The most tasks that the overdue sweep fires per second while its beat also fires tasks from Redis."""

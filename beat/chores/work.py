@@ -23,17 +23,17 @@ LOOK_AHEAD = timedelta(seconds=1)
 
 
 def find_rescues() -> set[str]:
-    """Return the kinds of work that exist now for `beat.rescue`."""
+    """Return the kinds of work that exist now for `beat.chores.rescue`."""
     return _find(_rescues_query(leases.expired_runs()))
 
 
 def find_repairs() -> set[str]:
-    """Return the kinds of work that exist now for `beat.repairs`."""
+    """Return the kinds of work that exist now for `beat.chores.repairs`."""
     return _find(_repairs_query())
 
 
 def find_chores() -> set[str]:
-    """Return the kinds of work that exist now for `beat.chores`."""
+    """Return the kinds of work that exist now for `beat.chores.upkeep`."""
     return _find(_chores_query())
 
 

@@ -1,4 +1,4 @@
-"""The base of the two threads whose chores change runs: `beat.rescue` and `beat.repairs`."""
+"""The base of the two threads whose chores change runs: `beat.chores.rescue` and `beat.chores.repairs`."""
 
 from collections.abc import Callable
 from datetime import timedelta
@@ -10,9 +10,9 @@ from app.dispatch import firing, outbox
 from app.messages import CALLS_QUEUE, Message
 from app.runs.apps import external
 from app.tasks.system import canary
-from beat.contact import DatabaseContact
-from beat.shard_chores import FirstCanary
-from beat.turns import ChoreThread, TurnResult, batch_result
+from beat.chores.contact import DatabaseContact
+from beat.chores.shard_chores import FirstCanary
+from beat.chores.turns import ChoreThread, TurnResult, batch_result
 
 
 class RunChores(ChoreThread):

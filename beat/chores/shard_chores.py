@@ -8,7 +8,7 @@ from app.broker import publisher
 from app.messages import CALLS_QUEUE
 from app.shards import followers, sessions
 from app.tasks.system import canary
-from beat.turns import Chore, ChoreThread, TurnResult, batch_result
+from beat.chores.turns import Chore, ChoreThread, TurnResult, batch_result
 
 LOOK_BACK = timedelta(minutes=5)
 

@@ -47,7 +47,7 @@ class Chore:
     """The largest share of time that the chore may use while it has more to do. A low share keeps less urgent chores,
     such as reports about late runs, from delaying the others."""
     required_work: str | None = None
-    """The kind of work, see `beat.work`, that must exist for the chore to run. A chore without it always
+    """The kind of work, see `beat.chores.work`, that must exist for the chore to run. A chore without it always
     runs."""
     idle_interval: float | None = None
     """A longer interval for the time in which the chore has done nothing for IDLE_AFTER seconds."""

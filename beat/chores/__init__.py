@@ -1,0 +1,1 @@
+"""The chores: short steps that every beat repeats in turn."""

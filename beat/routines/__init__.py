@@ -1,0 +1,1 @@
+"""Work that has a thread of its own, because it may wait or take long."""
