@@ -39,11 +39,11 @@ from workers.attempt.task_class import TargetTask
 from workers.attempt.write_queue import WriteQueue
 from workers.celery_internals import forks
 from workers.event_loop import process
-from workers.event_loop.consumer import AsyncRuns
-from workers.event_loop.pool import loops
+from workers.event_loop.parent.consumer import AsyncRuns
+from workers.event_loop.parent.pool import loops
 from workers.node import announcements, housekeeping
-from workers.node.consumer import RunConsumer
 from workers.node.drain import drain
+from workers.node.receiving.consumer import RunConsumer
 from workers.pool import requests, sizing
 from workers.pool.intake import intake
 from workers.pool.recorder import record_output, recorder
@@ -69,7 +69,7 @@ celery_app.task_cls = TargetTask
 celery_app.events_cls = "workers.celery_internals.redaction:MaskedEvents"
 celery_app.conf.update(
     imports=(*BUILT_IN, *OPTIONAL),
-    worker_consumer="workers.node.consumer:RunConsumer",
+    worker_consumer="workers.node.receiving.consumer:RunConsumer",
     worker_autoscaler="workers.node.autoscaler:Autoscaler",
     # for Celery calls from other apps; messages of runs request no result
     result_backend="rpc://",

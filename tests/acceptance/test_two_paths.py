@@ -16,7 +16,7 @@ from support.stack import at
 from support.stack_runs import all_ended, states
 from support.stores import poll
 
-from workers.node import foreign_messages
+from workers.node.receiving import foreign_messages
 
 MODULE = """
 from urllib.request import urlopen

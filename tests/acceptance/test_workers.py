@@ -19,7 +19,7 @@ from support.stack_runs import active, children, running, with_modules
 from support.stores import ON_ONE_BROKER, ROOT, SLOWDOWN, poll
 
 from app.runs.transitions import make_run_id
-from workers.node.dead_letters import MAX_DEAD_LETTERS
+from workers.node.receiving.dead_letters import MAX_DEAD_LETTERS
 
 
 def crashes(stack):

@@ -23,8 +23,9 @@ from app.tasks import lifecycle
 from support.firing import find_lines, fire
 from support.stores import poll
 from workers import cancellation
-from workers.event_loop import pool, process
-from workers.event_loop.pool import LoopPool
+from workers.event_loop import process
+from workers.event_loop.parent import pool
+from workers.event_loop.parent.pool import LoopPool
 from workers.node import sweeper
 from workers.targets import http  # noqa: F401 - registers the target
 

@@ -23,7 +23,7 @@ from punctual import signatures
 from workers.attempt import outcomes, shortages, task_class
 from workers.attempt.task_class import TargetTask
 from workers.event_loop import places
-from workers.event_loop.pool import loops
+from workers.event_loop.parent.pool import loops
 from workers.node import declared_options, readiness
 from workers.node.drain import drain
 from workers.pool import requests, sizing

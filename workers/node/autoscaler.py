@@ -19,7 +19,7 @@ from app.monitoring import bottlenecks
 from app.monitoring.bottlenecks import Capacity
 from workers.attempt import shortages
 from workers.celery_internals import pool_internals
-from workers.event_loop.pool import loops
+from workers.event_loop.parent.pool import loops
 from workers.pool import durations, requests, sizing
 from workers.pool.intake import intake
 

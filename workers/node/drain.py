@@ -11,7 +11,7 @@ from collections.abc import Callable
 from types import FrameType
 from typing import Any
 
-from workers.event_loop.pool import loops
+from workers.event_loop.parent.pool import loops
 from workers.pool.intake import intake
 from workers.pool.requests import PoolRequest
 

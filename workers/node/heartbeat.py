@@ -13,7 +13,7 @@ from app.enums import Reason
 from app.messages import RunReference
 from app.runs import attempts
 from app.runs.attempts import Verdict
-from workers.event_loop.pool import loops
+from workers.event_loop.parent.pool import loops
 from workers.pool import requests
 from workers.pool.intake import intake
 from workers.pool.interruptions import interruptions

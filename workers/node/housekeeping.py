@@ -10,7 +10,7 @@ from typing import Any
 from app import db
 from app.runs import attempts
 from app.telemetry import logs
-from workers.event_loop.pool import loops
+from workers.event_loop.parent.pool import loops
 from workers.node import announcements, heartbeat
 from workers.pool import durations, requests
 from workers.pool.interruptions import interruptions

@@ -5,7 +5,7 @@ from typing import Any
 
 from celery.worker import state
 
-from workers.event_loop.pool import loops
+from workers.event_loop.parent.pool import loops
 from workers.node.drain import drain
 from workers.pool.intake import intake
 

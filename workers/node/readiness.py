@@ -4,7 +4,7 @@ from typing import Any
 
 from celery.worker.control import inspect_command
 
-from workers.event_loop.pool import loops
+from workers.event_loop.parent.pool import loops
 from workers.pool.recorder import recorder
 
 STALLED_AFTER = 15.0

@@ -18,7 +18,7 @@ from app import db, errors, settings
 from app.process import deadline
 from app.runs import attempts
 from workers.celery_internals import pool_internals
-from workers.event_loop.pool import loops
+from workers.event_loop.parent.pool import loops
 from workers.pool import requests
 from workers.programs import tracking
 

@@ -17,7 +17,7 @@ from app.dispatch.shares import Shares
 from app.dispatch.sweep import Line
 from app.messages import LineKey, RunKey
 from workers.attempt import task_class
-from workers.event_loop.pool import loops
+from workers.event_loop.parent.pool import loops
 from workers.node import announcements
 from workers.node.handover import Handover
 from workers.pool.intake import Intake

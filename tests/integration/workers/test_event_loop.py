@@ -28,8 +28,9 @@ from app.models import Attempt
 from app.runs import attempts, transitions
 from app.tasks import lifecycle
 from workers.attempt.writer import Writer
-from workers.event_loop import claimer, handle, runs, wire
+from workers.event_loop import claimer, runs, wire
 from workers.event_loop.demand import Turn
+from workers.event_loop.parent import handle
 
 pytestmark = pytest.mark.usefixtures("database")
 loops, start = event_loops.loops, event_loops.start  # fixtures

@@ -9,7 +9,7 @@ from support.event_loops import ended, loops, read, start  # noqa: F401 - fixtur
 from support.stores import poll
 
 from app.broker.celery_app import celery_app
-from workers.event_loop import pool
+from workers.event_loop.parent import pool
 from workers.event_loop.wire import Kind
 
 pytestmark = pytest.mark.usefixtures("database")

@@ -21,7 +21,7 @@ from app.messages import CALLS_QUEUE, RunReference, async_queue
 from app.runs.attempts import Verdict
 from workers.celery_internals.requests import RunRequest
 from workers.event_loop.groups import Group
-from workers.event_loop.pool import loops
+from workers.event_loop.parent.pool import loops
 
 PREFETCH_PER_PROCESS = 8
 """The number of messages that the worker fetches for each event loop process."""

@@ -5,7 +5,7 @@ from typing import Any
 
 from app.broker import celery_app
 from app.messages import CALLS_QUEUE, DEAD_LETTERS
-from workers.node import foreign_messages
+from workers.node.receiving import foreign_messages
 
 MAX_DEAD_LETTERS = 10_000
 """Messages in the dead letter queue from which workers drop further ones. Its arguments cannot be changed."""

@@ -21,7 +21,7 @@ from workers.attempt import shortages
 from workers.celery_internals import pool_internals
 from workers.event_loop import places, resources
 from workers.event_loop.groups import Group
-from workers.event_loop.handle import LoopProcess, Main
+from workers.event_loop.parent.handle import LoopProcess, Main
 from workers.event_loop.wire import Kind
 from workers.pool import sizing
 

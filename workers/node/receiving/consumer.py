@@ -25,10 +25,11 @@ from app.messages import CALLS_QUEUE
 from punctual.celery.reports import REPORT
 from workers.attempt import outcomes, write_queue
 from workers.celery_internals import pool_internals
-from workers.event_loop.pool import loops
-from workers.node import dead_letters, foreign_messages, shutdown
+from workers.event_loop.parent.pool import loops
+from workers.node import shutdown
 from workers.node.handover import Handover
 from workers.node.process_checks import ProcessChecks
+from workers.node.receiving import dead_letters, foreign_messages
 from workers.node.sweeper import Sweeper
 from workers.pool.intake import intake
 from workers.pool.requests import PoolRequest

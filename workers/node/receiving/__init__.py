@@ -1,0 +1,1 @@
+"""Receive messages, and put aside those that this worker cannot use."""
