@@ -9,7 +9,7 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 from uuid import UUID, uuid4
 
-from punctual import results
+from punctual.execution import results
 
 HEADER = "punctual"
 """The header of messages with runs. It contains the run reference, or the number of runs if the message has several.
@@ -298,7 +298,7 @@ class Message(NamedTuple):
     """The `message_headers` of its task. A batch has no place for them."""
     message_priority: int | None = None
     is_sent_by_app: bool = False
-    """Whether Punctual only requests the call, see `punctual.celery.sending`."""
+    """Whether Punctual only requests the call, see `punctual.celery.calling.sending`."""
 
     @property
     def id(self) -> UUID:

@@ -3,7 +3,7 @@
 import argparse
 from pathlib import Path
 
-from punctual.blanks import is_blank
+from punctual.text.blanks import is_blank
 
 ROOT = Path(__file__).resolve().parent.parent
 """The folder with `app`, `web` and the Procfile."""

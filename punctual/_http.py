@@ -16,8 +16,8 @@ from uuid import UUID, uuid4
 
 import httpx
 
-from punctual import blanks, text_files
 from punctual.errors import BlankValue, Misconfigured, PunctualError, Rejected, Unreachable
+from punctual.text import blanks, text_files
 from punctual.types import Json
 
 BASE = "/api/v1"

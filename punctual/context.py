@@ -11,7 +11,7 @@ from datetime import datetime
 from functools import cache, partial
 from typing import Any
 
-from punctual import excerpts
+from punctual.execution import excerpts
 
 
 @dataclass(frozen=True, kw_only=True)

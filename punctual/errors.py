@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 from http import HTTPStatus
 from typing import Any
 
-from punctual import blanks
+from punctual.text import blanks
 
 
 class PunctualError(Exception):

@@ -12,7 +12,7 @@ import flask
 
 from app import errors, settings
 from app.schemas.schema import MAX_UNKNOWN
-from punctual import blanks
+from punctual.text import blanks
 from web import parser
 
 View = TypeVar("View", bound=Callable[..., Any])

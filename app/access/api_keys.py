@@ -18,7 +18,7 @@ from app import db, errors, models, shards
 from app.access import actors, audit_log
 from app.enums import Action
 from app.models import ApiKey, Limit, Task
-from punctual import wording
+from punctual.text import wording
 
 ALPHABET = string.digits + string.ascii_uppercase + string.ascii_lowercase
 PREFIX = "punc_"

@@ -6,7 +6,8 @@ import re
 from contextlib import suppress
 from typing import Any
 
-from punctual import Cause, excerpts
+from punctual import Cause
+from punctual.execution import excerpts
 
 PATTERN = r"caused_by\.(?:run|task|state|error|result(?:\.[^{}]+)?)"
 

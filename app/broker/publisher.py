@@ -20,7 +20,7 @@ from app.broker import celery_app, envelopes, queue_names
 from app.messages import CALLS_QUEUE, BrokerMessage
 from app.process import failpoints, liveness
 from app.telemetry import metrics
-from punctual.celery import sending
+from punctual.celery.calling import sending
 
 CONFIRM_TIMEOUT = 3.0
 """Seconds in which the broker must confirm a batch."""

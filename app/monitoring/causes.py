@@ -68,4 +68,4 @@ HELD_NOTE = "Its previous run had not ended."
 """Why a run started late that waited for another run of its task. Other tasks do not share this cause."""
 
 MISSED_CAUSE = "No scheduler was running"
-"""The cause of missed slots. People read it as in `punctual.wording`."""
+"""The cause of missed slots. People read it as in `punctual.text.wording`."""

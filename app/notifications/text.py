@@ -14,7 +14,7 @@ from app.enums import Notified
 from app.messages import SYSTEM_PREFIX
 from app.notifications import digest
 from app.schedules import timezones
-from punctual import wording
+from punctual.text import wording
 
 Notice = Mapping[str, Any]
 """A notification, as `digest.compose` returns it."""

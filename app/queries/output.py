@@ -16,7 +16,7 @@ from app.arguments import placeholders
 from app.models import Attempt, Duration, Run, Task
 from app.runs.output import split_by_mark
 from punctual import Cause, CurrentRun
-from punctual.output import PROGRESS
+from punctual.execution.output import PROGRESS
 
 OMITTED = "omitted"
 """The stream of the line that replaces the middle of a long output."""

@@ -39,7 +39,7 @@ from app.messages import RunReference, resource_of
 from app.models import Run, Task, TaskLike
 from app.monitoring.statistics import rollups
 from app.telemetry import metrics, tracing
-from punctual.celery import claims
+from punctual.celery.claiming import claims
 
 
 def make_run_id(task_id: UUID, slot: datetime) -> UUID:

@@ -11,7 +11,7 @@ from app import errors
 from app.enums import OnClosed
 from app.schedules import definitions, timezones
 from app.schedules.recurrence import cron, rrule, rrule_parser
-from punctual import durations
+from punctual.text import durations
 
 MAX_INTERVAL_SECONDS = 3650 * 24 * 3600
 

@@ -15,7 +15,7 @@ from marshmallow import fields, validate
 
 from app import errors, schedules
 from app.json_values import check_json, check_text, format_time, seconds_number
-from punctual import blanks, durations
+from punctual.text import blanks, durations
 
 
 class Text(fields.String):

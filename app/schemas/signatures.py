@@ -1,4 +1,4 @@
-"""Check the arguments of tasks against the signature of their target, see `punctual.signatures`."""
+"""Check the arguments of tasks against the signature of their target, see `punctual.execution.signatures`."""
 
 import difflib
 from collections.abc import Iterator, Mapping, Sequence

@@ -4,7 +4,7 @@ import re
 from collections.abc import Mapping
 
 from app.settings import formats, old_settings
-from punctual import text_files
+from punctual.text import text_files
 
 PREFERRED_NAMES = {name: f"PUNCTUAL_{name}" for name in ("DATABASE_URL", "DATABASE_READ_URL", "REDIS_URL")}
 """Names that win over these settings, which another app in the same environment may have set for itself."""

@@ -14,7 +14,7 @@ from app.shards import sessions
 from app.sources import leases
 from app.tasks.import_export import definitions
 from app.tasks.system import problem_tasks
-from punctual.celery import sending
+from punctual.celery.calling import sending
 
 MAX_SILENCE = timedelta(minutes=2)
 """Time without a complete reading after which an incident opens. A deploy of the app takes less."""

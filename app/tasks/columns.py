@@ -18,7 +18,7 @@ from app.models import Task, TaskLike
 from app.tasks import chains, manual, queues, upcoming
 from app.tasks.calendars import calendars
 from app.tasks.one_time import is_one_time
-from punctual import wording
+from punctual.text import wording
 
 Fields = Mapping[str, Any]
 

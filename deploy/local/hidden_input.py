@@ -6,7 +6,7 @@ import sys
 import termios
 
 from deploy.local.supervisor import StartError
-from punctual import text_files
+from punctual.text import text_files
 
 MAX_TYPED_BYTES = 4095
 """Linux drops the rest of a longer line in a terminal."""

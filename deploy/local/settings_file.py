@@ -14,7 +14,7 @@ from app import settings
 from app.settings import Settings, old_settings
 from deploy.local import data_folder, supervisor
 from deploy.local.supervisor import StartError
-from punctual import text_files
+from punctual.text import text_files
 
 NAME_PATTERN = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 

@@ -13,8 +13,8 @@ from typing import Any
 
 from celery import Celery, signals
 
-from punctual.celery import deferral
-from punctual.celery.reporter import Reporter
+from punctual.celery.deferring import deferral
+from punctual.celery.reporting.reporter import Reporter
 
 
 def __getattr__(name: str) -> Any:

@@ -21,10 +21,12 @@ from zoneinfo import ZoneInfo
 from celery.exceptions import Reject, SoftTimeLimitExceeded
 
 from punctual import context, exceptions
-from punctual.celery import canvas, capture, claims, coroutines, interruptions, reports
-from punctual.celery.reports import HEADER, IS_DEFERRED, OUTPUT_HEADER
+from punctual.celery import canvas, coroutines, interruptions
+from punctual.celery.claiming import claims
+from punctual.celery.reporting import capture, reports
+from punctual.celery.reporting.reports import HEADER, IS_DEFERRED, OUTPUT_HEADER
 from punctual.celery.spawning import Channels
-from punctual.output import MAX_LINE_LENGTH
+from punctual.execution.output import MAX_LINE_LENGTH
 from punctual.types import Json
 
 CALLBACKS = frozenset({"punctual.record_success", "punctual.record_failure"})

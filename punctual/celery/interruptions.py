@@ -7,8 +7,8 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 from uuid import UUID
 
-from punctual import program_marks
 from punctual.celery.spawning import SharedMemory
+from punctual.execution import program_marks
 
 SIGNAL = getattr(signal, "SIGUSR2", 0)  # on Windows, an app may send calls, but its worker is refused
 

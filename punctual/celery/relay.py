@@ -11,14 +11,16 @@ from typing import Any
 
 from celery import Celery
 
-from punctual.celery import beat_calls, claims, interruptions
-from punctual.celery.caller import Caller
-from punctual.celery.cancelled_runs import CancelledRuns
-from punctual.celery.claimer import ANSWER_TIMEOUT, Claimer
-from punctual.celery.reports import IS_DEFERRED, MAX_TEXT
-from punctual.celery.sender import Sender
+from punctual.celery import interruptions
+from punctual.celery.calling import beat_calls
+from punctual.celery.calling.caller import Caller
+from punctual.celery.claiming import claims
+from punctual.celery.claiming.cancelled_runs import CancelledRuns
+from punctual.celery.claiming.claimer import ANSWER_TIMEOUT, Claimer
+from punctual.celery.reporting.reports import IS_DEFERRED, MAX_TEXT
+from punctual.celery.reporting.sender import Sender
+from punctual.celery.reporting.worker_state import Key, WorkerState, key_of
 from punctual.celery.spawning import Channels
-from punctual.celery.worker_state import Key, WorkerState, key_of
 from punctual.types import Json
 
 POLL_INTERVAL = 0.2

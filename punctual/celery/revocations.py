@@ -12,7 +12,7 @@ from celery import Celery
 from celery.worker import state
 from kombu.utils.imports import symbol_by_name
 
-from punctual.celery.reports import HEADER, REVOKED_HEADER
+from punctual.celery.reporting.reports import HEADER, REVOKED_HEADER
 
 MAX_REMEMBERED = 10_000
 

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 from billiard import context, reduction
 from celery import Celery
 
-from punctual.celery.reports import MAX_TEXT
+from punctual.celery.reporting.reports import MAX_TEXT
 
 MAX_CANCELLED_RUNS = 20_000
 

@@ -9,12 +9,13 @@ from typing import Any
 
 import click
 
-from punctual import declarations, signatures
+from punctual import declarations
 from punctual.cli.console import Command, Console, pass_console
 from punctual.cli.errors import CliError
 from punctual.cli.importers import conversion, limit_entries, python_code, upload, yaml_tasks
 from punctual.cli.importers.conversion import Conversion, Draft
 from punctual.errors import Rejected
+from punctual.execution import signatures
 
 DEFAULT_TIMEOUT = 300
 

@@ -11,10 +11,10 @@ from zoneinfo import ZoneInfo
 
 import click
 
-from punctual import text_files
 from punctual.cli import output
 from punctual.cli.console import Console, Group, pass_console
 from punctual.errors import Rejected
+from punctual.text import text_files
 from punctual.types import Json
 
 FIELDS = ("holidays", "categories", "weekend", "closed", "open")

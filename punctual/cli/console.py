@@ -8,11 +8,11 @@ from typing import Any, TypeVar
 
 import click
 
-from punctual import blanks
 from punctual.cli import completion, output, param_types, repetitions, times
 from punctual.cli.connection import Api
 from punctual.cli.errors import clean_json, for_command_line
 from punctual.cli.terminal import cells, screen, task_views
+from punctual.text import blanks
 from punctual.types import Json
 
 Function = TypeVar("Function", bound=Callable[..., Any])

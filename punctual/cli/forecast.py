@@ -4,9 +4,9 @@ from typing import Any
 
 import click
 
-from punctual import wording
 from punctual.cli import output
 from punctual.cli.console import Command, Console, pass_console
+from punctual.text import wording
 from punctual.types import Json
 
 QUEUES: dict[str, output.Column] = {

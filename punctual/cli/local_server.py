@@ -6,7 +6,7 @@ import stat
 from pathlib import Path
 from typing import NamedTuple
 
-from punctual import text_files
+from punctual.text import text_files
 
 PATHS = (Path(".data/client.env"), Path("client.env"))
 """The file that `punctual server` writes, as seen from the folder where it starts, and from its data folder."""

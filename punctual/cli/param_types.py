@@ -10,9 +10,9 @@ from typing import Any
 
 import click
 
-from punctual import durations, text_files
 from punctual.cli import times, typed_times
 from punctual.cli.errors import CliError
+from punctual.text import durations, text_files
 from punctual.types import Json
 
 ISO_START = re.compile(r"\s*[0-9]{4}")

@@ -8,10 +8,10 @@ from zoneinfo import ZoneInfo
 
 import click
 
-from punctual import wording
 from punctual.cli import output, param_types, schedule_options, times
 from punctual.cli.console import Command, Console, limited, pass_console
 from punctual.cli.terminal.cells import Cell, Column
+from punctual.text import wording
 from punctual.types import Json
 
 MAX_SIGNATURE = 80

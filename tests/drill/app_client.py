@@ -10,7 +10,7 @@ from kombu.exceptions import OperationalError
 
 from drill import jobs
 from drill.history import Answer
-from punctual.celery.deferral import Deferral
+from punctual.celery.deferring.deferral import Deferral
 
 
 class AppClient:

@@ -16,7 +16,7 @@ from app.monitoring import incidents
 from app.monitoring.statistics import rollups
 from app.runs import limits
 from app.tasks import lifecycle
-from punctual import output
+from punctual.execution import output
 
 DOWN = {"type": "ConnectionError", "message": "payment gateway: 503 Service Unavailable (request id req_8fK2mQ91)"}
 DENIED = {

@@ -5,7 +5,8 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from celery import Celery, beat, schedules
 
-from punctual.celery.scheduler import choice, items, own_calls, removals
+from punctual.celery.scheduler import own_calls, removals
+from punctual.celery.scheduler.reading import choice, items
 from punctual.celery.scheduler.removals import Removals
 
 

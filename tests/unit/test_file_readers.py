@@ -10,10 +10,11 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from app.settings import read_setting
-from punctual import _http, text_files
+from punctual import _http
 from punctual.cli import param_types
 from punctual.cli.errors import CliError, clean_json
 from punctual.cli.importers import conversion, crontab, django_celery_beat, yaml_tasks
+from punctual.text import text_files
 
 derandomized = settings(derandomize=True, deadline=None, database=None, suppress_health_check=list(HealthCheck))
 TEXTS = st.text(max_size=8) | st.sampled_from(["no", "17:30", "0644", "2030-01-01", "<<", "=", "\x9b\u202e"])

@@ -6,7 +6,8 @@ import pytest
 
 from app.arguments import causes
 from app.tasks.checks import near_misses
-from punctual import context, results
+from punctual import context
+from punctual.execution import results
 
 RESPONSE = {"status": 200, "headers": {"content-type": "text/csv"}, "body": ""}
 COMMAND = {"code": 0, "stdout": "", "stdout_truncated": False, "stderr": "", "stderr_truncated": False}

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from punctual import program_marks
+from punctual.execution import program_marks
 
 TESTS = Path(__file__).parent.parent
 

@@ -10,7 +10,7 @@ from uuid import uuid4
 import pytest
 
 from app.messages import RunReference
-from punctual import program_marks
+from punctual.execution import program_marks
 from workers.programs import tracking
 
 pytestmark = pytest.mark.skipif(not program_marks.ARE_AVAILABLE, reason="needs the marks of Linux")

@@ -8,7 +8,7 @@ from celery import Celery, signals
 from celery.worker import state
 
 from punctual.celery import revocations
-from punctual.celery.reports import HEADER
+from punctual.celery.reporting.reports import HEADER
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from app.schemas import signatures
-from punctual.signatures import describe, describe_task
+from punctual.execution.signatures import describe, describe_task
 
 
 def charge(customer, amount: float, currency: "str" = "EUR", *, note=None):

@@ -5,10 +5,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from punctual import durations, results
-from punctual.celery import capture
+from punctual.celery.reporting import capture
 from punctual.cli import param_types
 from punctual.cli.importers import crontab
+from punctual.execution import results
+from punctual.text import durations
 from workers.targets import shell
 
 

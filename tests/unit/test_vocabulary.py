@@ -7,8 +7,8 @@ import click
 import pytest
 
 from app.monitoring import causes
-from punctual import wording
 from punctual.cli.__main__ import main
+from punctual.text import wording
 
 ROOT = Path(__file__).parents[2]
 PAGES = sorted([*(ROOT / "web/ui").rglob("*.html"), *(ROOT / "web/ui").rglob("*.py")])

@@ -20,7 +20,7 @@ from app.enums import OPEN, RunState
 from app.process import deadline
 from app.runs import transitions
 from app.shards import sessions
-from punctual import wording
+from punctual.text import wording
 from web import auth, lists
 from web.blueprint import ETAG, Blueprint
 from web.schemas import bulk as bulk_schemas

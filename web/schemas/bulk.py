@@ -9,7 +9,7 @@ from app.bulk_runs import retries
 from app.enums import OPEN, RunState, TaskState
 from app.schemas import PauseSchema, ResumeSchema, Schema
 from app.schemas.fields import Boolean, Choice, Number, Time, VisibleText
-from punctual import blanks
+from punctual.text import blanks
 from web.schemas.common import Labels, YesNo
 
 Fields = dict[str, Any]

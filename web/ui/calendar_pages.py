@@ -15,7 +15,7 @@ from app.schedules import day_lists
 from app.schedules.day_lists import found_days
 from app.schedules.wording import descriptions
 from app.tasks.calendars import calendar_days, calendar_effects, calendars
-from punctual import text_files
+from punctual.text import text_files
 from web import auth
 from web.schemas import calendars as calendar_schemas
 from web.ui import rendering

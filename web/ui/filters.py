@@ -18,7 +18,7 @@ from app.messages import SYSTEM_PREFIX
 from app.monitoring import causes, nodes
 from app.schedules import policies, timezones
 from app.tasks import manual
-from punctual import wording
+from punctual.text import wording
 
 CSS_CLASSES: dict[str, str] = {
     RunState.PENDING: "wait",

@@ -14,7 +14,7 @@ from werkzeug.datastructures import MultiDict
 
 from app import errors, json_values, schemas
 from app.schedules import timezones
-from punctual import blanks
+from punctual.text import blanks
 from web.ui.rendering import lines
 
 JSON_TYPES: dict[str, tuple[tuple[type, ...], str]] = {

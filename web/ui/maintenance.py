@@ -11,7 +11,7 @@ from sqlalchemy.orm import Session
 from app import errors, schemas
 from app.enums import TaskState
 from app.tasks import bulk
-from punctual import blanks
+from punctual.text import blanks
 from web.schemas import bulk as bulk_schemas
 from web.shards import bulk as shard_bulk
 from web.ui import filters, form_values, rendering, task_actions

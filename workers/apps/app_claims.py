@@ -18,9 +18,10 @@ from app.runs.apps.app_claims import AppClaim
 from app.shards import availability
 from app.tasks import deferred
 from app.telemetry import logs
-from punctual.celery import canvas, claims
-from punctual.celery.claims import Answer
-from punctual.celery.sending import Step
+from punctual.celery import canvas
+from punctual.celery.calling.sending import Step
+from punctual.celery.claiming import claims
+from punctual.celery.claiming.claims import Answer
 from workers.apps import app_changes, app_sending, shard_calls
 
 Fields = dict[str, Any]

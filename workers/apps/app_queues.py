@@ -19,7 +19,7 @@ from app.enums import NodeKind
 from app.models import Node
 from app.monitoring import nodes
 from app.runs.apps import external, resends
-from punctual.celery.reports import MARKER_HEADER
+from punctual.celery.reporting.reports import MARKER_HEADER
 
 Fields = dict[str, Any]
 

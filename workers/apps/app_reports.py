@@ -28,8 +28,9 @@ from app.runs.apps import app_claims, external
 from app.runs.attempts import Verdict
 from app.shards import sessions
 from app.tasks import queues
-from punctual.celery import canvas, claims
-from punctual.celery.reports import REPORT
+from punctual.celery import canvas
+from punctual.celery.claiming import claims
+from punctual.celery.reporting.reports import REPORT
 from workers.apps import app_queues, remote_api, shard_calls
 from workers.attempt import outcomes
 from workers.node import announcements, declared_options

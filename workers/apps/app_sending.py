@@ -1,4 +1,4 @@
-"""Answers a connected app that sends the call of a run itself, see `punctual.celery.sending`."""
+"""Answers a connected app that sends the call of a run itself, see `punctual.celery.calling.sending`."""
 
 import logging
 from dataclasses import replace
@@ -15,9 +15,9 @@ from app.broker.apps.sent_calls import SentCall
 from app.dispatch import outbox
 from app.messages import RunReference
 from app.runs.apps import app_sending, external
-from punctual.celery import sending
-from punctual.celery.claims import Answer
-from punctual.celery.sending import Step
+from punctual.celery.calling import sending
+from punctual.celery.calling.sending import Step
+from punctual.celery.claiming.claims import Answer
 from punctual.exceptions import MAX_DELAY
 from workers.attempt import outcomes
 

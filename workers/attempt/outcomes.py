@@ -16,8 +16,9 @@ from app.messages import Message, RunKey, RunReference
 from app.runs import attempts
 from app.runs.attempts import Failure
 from app.telemetry import metrics
-from punctual import exceptions, results
-from punctual.celery import reports
+from punctual import exceptions
+from punctual.celery.reporting import reports
+from punctual.execution import results
 from workers.attempt import output, tracebacks
 from workers.cancellation import Cancelled
 from workers.programs import NoRoom

@@ -21,7 +21,7 @@ from app import db, errors, secrets
 from app.messages import RunReference
 from app.runs import output
 from app.runs.output import Part
-from punctual.output import MAX_LINE_LENGTH, Parts, ProcessMemory, clean, last_state
+from punctual.execution.output import MAX_LINE_LENGTH, Parts, ProcessMemory, clean, last_state
 from workers.attempt.output_memory import SharedMemory, own_page
 
 SAVE_INTERVAL = 0.8

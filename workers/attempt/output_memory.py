@@ -12,7 +12,7 @@ from billiard.process import current_process
 
 from app.messages import RunReference
 from app.runs.output import Part
-from punctual.output import PART_SIZE, PARTS
+from punctual.execution.output import PART_SIZE, PARTS
 
 PAGES = 512
 """Two for each process of the largest pool. The system only allocates pages that are written."""

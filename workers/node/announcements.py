@@ -19,7 +19,7 @@ from app.messages import DEFAULT_QUEUE
 from app.models import Target
 from app.monitoring import bottlenecks, nodes
 from app.monitoring.bottlenecks import Capacity
-from punctual import signatures
+from punctual.execution import signatures
 from workers.attempt import outcomes, shortages, task_class
 from workers.attempt.task_class import TargetTask
 from workers.event_loop import places

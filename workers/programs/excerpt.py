@@ -3,7 +3,7 @@
 import json
 
 from app import secrets
-from punctual import results
+from punctual.execution import results
 
 KEPT = 8 * 1024
 """Characters that are kept of the start, and of the end."""

@@ -1,6 +1,6 @@
 """Finds and ends the programs that the code of an attempt has started.
 
-On Linux, each program gets the mark of its attempt: see `punctual.program_marks`. Other systems have only the tree of
+On Linux, each program gets the mark of its attempt: see `punctual.execution.program_marks`. Other systems have only the tree of
 processes. There a program escapes if its parent has ended before the search.
 """
 
@@ -24,8 +24,8 @@ from typing import Any
 import psutil
 
 from app.messages import RunReference
-from punctual import program_marks
-from punctual.program_marks import RLIMIT_LOCKS, UNLIMITED, mark_of
+from punctual.execution import program_marks
+from punctual.execution.program_marks import RLIMIT_LOCKS, UNLIMITED, mark_of
 from workers import programs
 from workers.programs import process_reaper
 from workers.programs.process_reaper import KILL_TIMEOUT, POLL_INTERVAL

@@ -15,7 +15,8 @@ from app.arguments import placeholders, validation
 from app.broker.celery_app import celery_app
 from app.monitoring import request_causes
 from app.outgoing import exchange, http_client, retry_after, safe_http
-from punctual import CurrentRun, ReceiverBusy, results
+from punctual import CurrentRun, ReceiverBusy
+from punctual.execution import results
 from workers.attempt import run_context
 
 MAX_BODY = 16 * 1024

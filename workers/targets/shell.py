@@ -10,7 +10,7 @@ from typing import Any, TextIO
 from app import messages, secrets
 from app.arguments import placeholders, validation
 from app.broker.celery_app import celery_app
-from punctual import output
+from punctual.execution import output
 from workers import programs
 from workers.attempt import coroutines, outcomes, run_context
 from workers.attempt import output as run_output

@@ -12,8 +12,8 @@ from sqlalchemy import select
 
 from app import db, json_values, messages, redaction
 from app.models import Task
-from punctual.celery.deferred_queue import MAX_HEADERS
-from punctual.celery.reports import HIDDEN, IS_DEFERRED, REVOKED_HEADER
+from punctual.celery.deferring.deferred_queue import MAX_HEADERS
+from punctual.celery.reporting.reports import HIDDEN, IS_DEFERRED, REVOKED_HEADER
 
 MAX_NAME = 255
 """Bytes of a name or an id, as AMQP allows."""
@@ -25,7 +25,7 @@ LONG_AGO = "2000-01-01T00:00:00+00:00"
 
 
 class DeferredCall(BaseModel):
-    """A call as `punctual.celery.deferral` sends it."""
+    """A call as `punctual.celery.deferring.deferral` sends it."""
 
     key: UUID
     """The id of its task. It is the same if the message arrives twice."""

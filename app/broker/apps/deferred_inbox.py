@@ -12,7 +12,7 @@ from kombu import Connection, Queue
 from app import messages, settings
 from app.broker import celery_app
 from app.broker.apps.deferred_calls import DeferredCall
-from punctual.celery.deferred_queue import NAME, QUEUE, READ_KEY
+from punctual.celery.deferring.deferred_queue import NAME, QUEUE, READ_KEY
 
 BATCH = 200
 

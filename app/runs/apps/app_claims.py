@@ -1,6 +1,6 @@
 """The claims of connected apps. Of all copies of a message, only the one with the first claim executes.
 
-The id of a claim begins with the position of its message in the attempt, see `punctual.celery.claims`. So the message
+The id of a claim begins with the position of its message in the attempt, see `punctual.celery.claiming.claims`. So the message
 of a `self.retry` takes the attempt over from earlier messages, and its copies cannot.
 """
 
@@ -19,8 +19,8 @@ from app.messages import MAX_TIMEOUT, RunReference
 from app.models import Run, Task
 from app.runs import attempts, expiry, limits
 from app.runs.apps import external, resends
-from punctual.celery import claims
-from punctual.celery.claims import Answer
+from punctual.celery.claiming import claims
+from punctual.celery.claiming.claims import Answer
 
 UNKNOWN_VERSION = 0
 """Stands for the version in a message of 0.3.0. Such a message fits every task without headers that Punctual sends."""

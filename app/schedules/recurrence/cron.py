@@ -10,7 +10,7 @@ from cronsim import CronSim, CronSimError
 
 from app import errors
 from app.schedules import timezones
-from punctual import weekdays
+from punctual.text import weekdays
 
 MAX_LENGTH = 255
 

@@ -15,7 +15,7 @@ from app.runs import limits
 from app.schemas import signatures
 from app.tasks import manual
 from app.tasks.checks import message_options
-from punctual.celery import sending
+from punctual.celery.calling import sending
 
 Fields = Mapping[str, Any]
 

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from celery.utils.time import maybe_make_aware
 
-from punctual.celery.scheduler.readers import Found, Reader
+from punctual.celery.scheduler.reading.readers import Found, Reader
 from punctual.types import Json
 
 RETRY_INTERVAL = 5.0

@@ -3,8 +3,8 @@
 import time
 from collections.abc import Collection, Iterable, Mapping
 
-from punctual.celery.scheduler.items import Converter, Item
-from punctual.celery.scheduler.readers import Reader
+from punctual.celery.scheduler.reading.items import Converter, Item
+from punctual.celery.scheduler.reading.readers import Reader
 
 MIN_SCAN_INTERVAL = 1.0
 

@@ -10,10 +10,10 @@ from typing import Any
 from punctual.celery.scheduler import removals
 from punctual.celery.scheduler.asking import Asker
 from punctual.celery.scheduler.changes import Changes
-from punctual.celery.scheduler.items import Converter, Item, without_name
 from punctual.celery.scheduler.lease import Lease, post
 from punctual.celery.scheduler.problems import Problems
-from punctual.celery.scheduler.readers import LastRun, Reader
+from punctual.celery.scheduler.reading.items import Converter, Item, without_name
+from punctual.celery.scheduler.reading.readers import LastRun, Reader
 from punctual.client import Client
 from punctual.errors import PunctualError
 from punctual.types import Json

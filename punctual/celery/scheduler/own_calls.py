@@ -1,16 +1,16 @@
 """The thread that sends calls through the app's own scheduler, on Punctual's request.
 
-Every process has one, with or without the lease, because each call needs a claim: see `punctual.celery.sending`.
+Every process has one, with or without the lease, because each call needs a claim: see `punctual.celery.calling.sending`.
 """
 
 from typing import Any
 
 from celery import Celery
 
-from punctual.celery import beat_calls, sending
-from punctual.celery.caller import Caller
-from punctual.celery.claims import Answer
-from punctual.celery.scheduler.readers import Reader
+from punctual.celery.calling import beat_calls, sending
+from punctual.celery.calling.caller import Caller
+from punctual.celery.claiming.claims import Answer
+from punctual.celery.scheduler.reading.readers import Reader
 from punctual.types import Json
 
 

@@ -5,9 +5,10 @@ from typing import Any
 
 from celery import Celery, beat
 
-from punctual.celery.scheduler import choice, own_calls
+from punctual.celery.scheduler import own_calls
 from punctual.celery.scheduler.copier import Copier
 from punctual.celery.scheduler.lease import Lease, hide_requests
+from punctual.celery.scheduler.reading import choice
 from punctual.client import Client
 from punctual.errors import Misconfigured
 

@@ -7,9 +7,9 @@ import threading
 from http import HTTPStatus
 from typing import Any
 
-from punctual.celery.scheduler import choice
 from punctual.celery.scheduler.copier import BATCH, last_runs
 from punctual.celery.scheduler.lease import hide_requests, post
+from punctual.celery.scheduler.reading import choice
 from punctual.client import Client
 from punctual.errors import PunctualError, Rejected
 from punctual.types import Json

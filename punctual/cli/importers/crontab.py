@@ -13,8 +13,8 @@ from datetime import datetime
 
 from cronsim import CronSim, CronSimError
 
-from punctual import weekdays
 from punctual.cli.importers.conversion import LENIENT_SETTINGS, Conversion, Unconvertible, zones
+from punctual.text import weekdays
 from punctual.types import Json
 
 FIELDS = 5

@@ -11,11 +11,11 @@ from pathlib import Path
 from typing import Any
 from xml.etree import ElementTree as ET
 
-from punctual import text_files
 from punctual.cli import param_types
 from punctual.cli.errors import CliError
 from punctual.cli.importers import yaml_tasks
 from punctual.cli.importers.conversion import Conversion
+from punctual.text import text_files
 from punctual.types import Json
 
 

@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from punctual import chain_order, wording
+from punctual import chain_order
 from punctual.cli import output
 from punctual.cli.console import Console
 from punctual.cli.errors import CliError
@@ -14,6 +14,7 @@ from punctual.cli.importers.conversion import Draft
 from punctual.cli.terminal import task_views
 from punctual.client import Client
 from punctual.errors import Rejected, by_field
+from punctual.text import wording
 from punctual.types import Json
 
 MAX_ITEMS = 1000

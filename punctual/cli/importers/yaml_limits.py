@@ -4,8 +4,8 @@ from typing import Any
 
 import yaml
 
-from punctual import text_files
 from punctual.cli.errors import CliError
+from punctual.text import text_files
 
 MAX_BYTES = 8 * text_files.MIB
 MAX_VALUES = 1_000_000

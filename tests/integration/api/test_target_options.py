@@ -4,7 +4,7 @@ import pytest
 from celery import Celery
 
 from app import db
-from punctual.celery import sender
+from punctual.celery.reporting import sender
 from workers.apps import app_reports
 from workers.attempt.task_class import TargetTask
 from workers.node import announcements

@@ -19,7 +19,7 @@ from app.models import Incident, Run, Task
 from app.runs import expiry, transitions
 from app.runs.apps import external, resends
 from app.tasks import lifecycle
-from punctual.celery import claims
+from punctual.celery.claiming import claims
 from workers.apps import app_claims, app_reports
 
 CHANNEL = SimpleNamespace(prepare_message=lambda body, priority, kind, _, headers, __: (body, priority, kind, headers))

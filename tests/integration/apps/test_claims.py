@@ -18,7 +18,7 @@ from app.models import Attempt, Incident, Limit, Run, Task
 from app.runs import transitions
 from app.runs.apps import external, resends
 from app.tasks import lifecycle
-from punctual.celery import claims
+from punctual.celery.claiming import claims
 from workers.apps import app_claims, app_reports
 
 

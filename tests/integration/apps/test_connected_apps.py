@@ -28,8 +28,8 @@ from app.runs import attempts, transitions
 from app.runs.apps import external
 from app.tasks import lifecycle
 from beat.chores.rescue import Rescue
-from punctual.celery.sender import BATCH, POLL_INTERVAL, Sender
-from punctual.celery.worker_state import WorkerState
+from punctual.celery.reporting.sender import BATCH, POLL_INTERVAL, Sender
+from punctual.celery.reporting.worker_state import WorkerState
 from workers.apps import app_reports
 
 NO_DELAY = timedelta(0)
@@ -385,7 +385,7 @@ def test_a_busy_app_catches_up_with_the_answers_after_an_outage(monkeypatch):
         answers.pop()
 
     monkeypatch.setattr("kombu.Connection.drain_events", drain_events)
-    monkeypatch.setattr("punctual.celery.sender.MIN_INTERVAL", 300)  # however slow the machine is
+    monkeypatch.setattr("punctual.celery.reporting.sender.MIN_INTERVAL", 300)  # however slow the machine is
     sender = Sender(celery_app, "celery@shop", cancel=lambda _runs: None, state=WorkerState())
     sender.waiting.append({"kind": "started", "run": {}, "at": 0.0})
     with celery_app.connection_for_write() as connection:

@@ -13,9 +13,10 @@ from support.stores import GIVEN
 
 from app import db
 from punctual import Client
-from punctual.celery.scheduler import choice, way_back
+from punctual.celery.scheduler import way_back
 from punctual.celery.scheduler.copier import Copier
 from punctual.celery.scheduler.lease import Lease
+from punctual.celery.scheduler.reading import choice
 
 HOUR = timedelta(hours=1)
 

@@ -22,8 +22,9 @@ from app.broker.publisher import Publisher
 from app.messages import DEAD_LETTERS
 from app.models import Run
 from app.runs.attempts import leases
-from punctual.celery import deferred_queue, executions
-from punctual.celery.deferral import Deferral
+from punctual.celery import executions
+from punctual.celery.deferring import deferred_queue
+from punctual.celery.deferring.deferral import Deferral
 from workers.apps import app_reports
 from workers.apps.deferred_calls import DeferredCalls
 

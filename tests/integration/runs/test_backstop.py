@@ -15,7 +15,7 @@ from app.runs import attempts
 from app.runs.apps import app_claims, external
 from app.runs.attempts import backstop
 from beat.chores.rescue import Rescue
-from punctual.celery import claims
+from punctual.celery.claiming import claims
 
 pytestmark = pytest.mark.usefixtures("database", "frozen_clock")
 TIMEOUT = timedelta(seconds=100)

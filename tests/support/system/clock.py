@@ -11,7 +11,7 @@ from app.monitoring import incidents
 from app.monitoring.statistics import rollups
 from app.runs.attempts import claims
 from beat import status
-from punctual.celery import sender
+from punctual.celery.reporting import sender
 from support import database_clock
 from workers.node import sweeper
 from workers.pool import execution, jobs

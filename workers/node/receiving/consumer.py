@@ -22,7 +22,7 @@ from kombu.common import ignore_errors
 from app import messages
 from app.broker import celery_app, notices, queue_names
 from app.messages import CALLS_QUEUE
-from punctual.celery.reports import REPORT
+from punctual.celery.reporting.reports import REPORT
 from workers.attempt import outcomes, write_queue
 from workers.celery_internals import pool_internals
 from workers.event_loop.parent.pool import loops

@@ -17,9 +17,11 @@ from celery import Celery, beat, schedules, signals
 from kombu.serialization import dumps
 from kombu.utils import json
 
-from punctual.celery import reports, routes, sending
-from punctual.celery.reports import HEADER
-from punctual.celery.sending import Step
+from punctual.celery import routes
+from punctual.celery.calling import sending
+from punctual.celery.calling.sending import Step
+from punctual.celery.reporting import reports
+from punctual.celery.reporting.reports import HEADER
 from punctual.types import Json
 
 LOCK_ERRORS = frozenset({"AlreadyQueued", "DuplicateTaskError"})

@@ -16,10 +16,10 @@ from celery.app.trace import TraceInfo
 from celery.exceptions import Ignore, SoftTimeLimitExceeded
 from kombu.utils import json
 
-from punctual.celery import claims
-from punctual.celery.claimer import ANSWER_TIMEOUT, Claimant
-from punctual.celery.claims import Answer
-from punctual.celery.reports import HEADER, IS_DEFERRED, OUTPUT_HEADER
+from punctual.celery.claiming import claims
+from punctual.celery.claiming.claimer import ANSWER_TIMEOUT, Claimant
+from punctual.celery.claiming.claims import Answer
+from punctual.celery.reporting.reports import HEADER, IS_DEFERRED, OUTPUT_HEADER
 from punctual.types import Json
 
 Tracer = Callable[..., Any]

@@ -12,9 +12,10 @@ from typing import Any
 from celery.app.routes import MapRoute
 from celery.utils.time import maybe_make_aware
 
-from punctual.celery import routes, sending
-from punctual.celery.scheduler.readers import Found, Reader
-from punctual.celery.sending import NO_SLOTS
+from punctual.celery import routes
+from punctual.celery.calling import sending
+from punctual.celery.calling.sending import NO_SLOTS
+from punctual.celery.scheduler.reading.readers import Found, Reader
 from punctual.cli.importers import app_code, celery_beat, redbeat_entries
 from punctual.cli.importers.conversion import CLEANUP, LENIENT_SETTINGS, MAX_NAME, Conversion, Unconvertible
 from punctual.types import Json

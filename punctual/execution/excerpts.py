@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Any, NoReturn
 
-from punctual import results
+from punctual.execution import results
 
 NOTE_KEYS = frozenset({"truncated", "size", "start"})
 """The keys of the note that `results.truncate` stores in place of a result."""

@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterator, Mapping
 from datetime import UTC, datetime
 from typing import Any
 
-from punctual.celery.scheduler.readers import Found, LastRun, Reader, has_run
+from punctual.celery.scheduler.reading.readers import Found, LastRun, Reader, has_run
 
 RUN_COLUMNS = frozenset({"last_run_at", "total_run_count", "date_changed", "last_updated"})
 """The columns that change without an edit of the definition."""

@@ -11,12 +11,15 @@ from celery.app.trace import build_tracer
 from celery.utils.dispatch import Signal
 from celery.worker import state
 
-from punctual.celery import canvas, coroutines, deferral, gate, requirements, revocations, spawning, worker_state
-from punctual.celery.cancelled_runs import CancelledRuns
-from punctual.celery.claimer import Claimant
+from punctual.celery import canvas, coroutines, requirements, revocations, spawning
+from punctual.celery.claiming import gate
+from punctual.celery.claiming.cancelled_runs import CancelledRuns
+from punctual.celery.claiming.claimer import Claimant
+from punctual.celery.deferring import deferral
 from punctual.celery.executions import Executions
 from punctual.celery.helper import Helper
-from punctual.celery.reports import HEADER, MARKER_HEADER, MAX_TEXT, OUTPUT_HEADER
+from punctual.celery.reporting import worker_state
+from punctual.celery.reporting.reports import HEADER, MARKER_HEADER, MAX_TEXT, OUTPUT_HEADER
 from punctual.types import Json
 
 ATTRIBUTE = "punctual_reporter"

@@ -8,7 +8,7 @@ from typing import Any
 
 from celery import Celery, beat
 
-from punctual.celery.scheduler import django_rows, readers
+from punctual.celery.scheduler.reading import django_rows, readers
 from punctual.cli.importers import app_code
 from punctual.cli.importers.celery_beat import is_known
 from punctual.cli.importers.conversion import CLEANUP

@@ -1,4 +1,4 @@
-"""The thread in a worker's helper process that sends calls on Punctual's request, see `punctual.celery.sending`."""
+"""The thread in a worker's helper process that sends calls on Punctual's request, see `punctual.celery.calling.sending`."""
 
 import contextlib
 import json
@@ -13,9 +13,10 @@ from uuid import uuid4
 from celery import Celery
 from kombu import Connection, Consumer, Producer, Queue
 
-from punctual.celery import beat_calls, claims, sending
-from punctual.celery.claims import Answer
-from punctual.celery.sending import Step
+from punctual.celery.calling import beat_calls, sending
+from punctual.celery.calling.sending import Step
+from punctual.celery.claiming import claims
+from punctual.celery.claiming.claims import Answer
 from punctual.types import Json
 
 POLL_INTERVAL = 0.5

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from celery.worker import state
 
 from punctual.celery.executions import message_id
-from punctual.celery.reports import HEADER
+from punctual.celery.reporting.reports import HEADER
 from punctual.types import Json
 
 INTERVAL = 0.5

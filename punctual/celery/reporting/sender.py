@@ -14,11 +14,11 @@ from celery import Celery
 from kombu import Connection, Consumer, Producer, Queue
 
 from punctual.celery import routes
-from punctual.celery.reports import REPORT
-from punctual.celery.unanswered import Unanswered
-from punctual.celery.worker_state import WorkerState
-from punctual.output import Parts, ProcessMemory, clean
-from punctual.signatures import describe_task, time_limit
+from punctual.celery.reporting.reports import REPORT
+from punctual.celery.reporting.unanswered import Unanswered
+from punctual.celery.reporting.worker_state import WorkerState
+from punctual.execution.output import Parts, ProcessMemory, clean
+from punctual.execution.signatures import describe_task, time_limit
 from punctual.types import Json
 
 HEARTBEAT_INTERVAL = 2.0

@@ -6,8 +6,8 @@ import traceback
 from datetime import UTC, datetime
 from typing import Any
 
-from punctual import results
 from punctual.exceptions import MAX_DELAY
+from punctual.execution import results
 from punctual.types import Json
 
 HEADER = "punctual"

@@ -19,7 +19,7 @@ from uuid import uuid4
 from celery import Celery
 from kombu import Connection, Consumer, Producer, Queue
 
-from punctual.celery import claims
+from punctual.celery.claiming import claims
 from punctual.celery.spawning import Channels
 from punctual.types import Json
 

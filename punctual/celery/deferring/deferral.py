@@ -17,8 +17,8 @@ from celery.utils.time import maybe_make_aware
 from kombu.serialization import dumps
 
 from punctual.celery import executions
-from punctual.celery.deferred_queue import MAX_BODY, MAX_HEADERS, Outbox, Undeferrable
-from punctual.celery.reports import HEADER, HIDDEN, OUTPUT_HEADER
+from punctual.celery.deferring.deferred_queue import MAX_BODY, MAX_HEADERS, Outbox, Undeferrable
+from punctual.celery.reporting.reports import HEADER, HIDDEN, OUTPUT_HEADER
 from punctual.types import Json
 
 POSITIONAL = tuple(inspect.signature(Celery.send_task).parameters)[1:]

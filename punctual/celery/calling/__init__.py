@@ -1,0 +1,1 @@
+"""Send calls through the app's own code, on Punctual's request."""

@@ -1,0 +1,1 @@
+"""Ask Punctual before the app executes a message."""

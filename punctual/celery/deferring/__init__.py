@@ -1,0 +1,1 @@
+"""Hand calls with a distant start to Punctual."""

@@ -1,0 +1,1 @@
+"""Report the app's runs and workers to Punctual."""

@@ -1,0 +1,1 @@
+"""Read the entries of the app's scheduler."""

@@ -1,0 +1,1 @@
+"""The rules that Punctual's workers share with connected apps."""
