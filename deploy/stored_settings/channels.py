@@ -17,7 +17,8 @@ from deploy.local.settings_file import Changes
 from deploy.local.supervisor import StartError
 from deploy.stored_settings import steps
 from punctual.cli import errors as cli_errors
-from punctual.cli import local_server, notifications
+from punctual.cli import local_server
+from punctual.cli.commands import notifications
 from punctual.client import Client
 from punctual.errors import PunctualError, Rejected
 from punctual.types import Delivery

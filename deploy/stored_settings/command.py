@@ -52,7 +52,7 @@ def _address(url: str) -> tuple[str | None, int | None]:
 
 
 def main() -> int:
-    """Run the command. `punctual.cli.stored_settings` has checked the arguments, and has their help."""
+    """Run the command. `punctual.cli.commands.stored_settings` has checked the arguments, and has their help."""
     parser = argparse.ArgumentParser()
     parser.add_argument("kind", choices=("secrets", "channels"))
     parser.add_argument("action", choices=("set", "unset"))

@@ -12,7 +12,7 @@ DEFAULT_URL = "http://127.0.0.1:8000"
 
 SECTIONS = {
     "Tasks and runs": (
-        ("tasks", "tasks", "Create, list, change, pause and run tasks."),
+        ("tasks", "tasks.tasks", "Create, list, change, pause and run tasks."),
         ("runs", "runs", "List, follow, cancel and retry runs."),
         ("preview", "status", "Describe a schedule and list its next slots."),
         ("targets", "status", "List the targets that tasks can call."),
@@ -21,9 +21,9 @@ SECTIONS = {
         ("limits", "limits", "Limit how many runs execute at once."),
     ),
     "Tasks as files": (
-        ("apply", "apply", "Create and update the tasks of code or YAML files."),
-        ("import", "importing", "Import tasks from a file, cron or Celery beat."),
-        ("export", "export", "Export tasks as JSON lines or YAML."),
+        ("apply", "files.apply", "Create and update the tasks of code or YAML files."),
+        ("import", "files.importing", "Import tasks from a file, cron or Celery beat."),
+        ("export", "files.export", "Export tasks as JSON lines or YAML."),
     ),
     "Monitoring": (
         ("incidents", "status", "List failing and late tasks."),
@@ -79,7 +79,7 @@ class Main(repetitions.Checked, click.Group):
     def get_command(self, _ctx: click.Context, name: str) -> click.Command | None:
         if name not in COMMANDS:
             return None
-        module = importlib.import_module(f"punctual.cli.{COMMANDS[name]}")
+        module = importlib.import_module(f"punctual.cli.commands.{COMMANDS[name]}")
         command: click.Command = getattr(module, "import_" if name == "import" else name)
         return command
 

@@ -8,7 +8,8 @@ from typing import Any, TypeVar
 
 import click
 
-from punctual.cli import completion, output, param_types, repetitions, times
+from punctual.cli import output, param_types, repetitions, times
+from punctual.cli.commands import completion
 from punctual.cli.connection import Api
 from punctual.cli.errors import clean_json, for_command_line
 from punctual.cli.terminal import cells, screen, task_views

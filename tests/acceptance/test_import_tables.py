@@ -32,7 +32,7 @@ import datetime, json, shop
 from django.core import management, serializers
 from django_celery_beat import models, schedulers
 from punctual.cli.errors import CliError
-from punctual.cli.importers import celery_app, django_celery_beat
+from punctual.cli.importers.from_beat import celery_app, django_celery_beat
 
 def read():
     try:

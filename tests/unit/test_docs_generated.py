@@ -6,7 +6,7 @@ from manual import commands, fields, generated, markdown, metrics, settings
 
 from app import schemas
 from app.schemas import meanings
-from punctual.cli import tasks
+from punctual.cli.commands.tasks import tasks
 
 
 @pytest.mark.parametrize("path", generated.FILES, ids=lambda path: path.name)

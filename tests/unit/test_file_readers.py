@@ -13,7 +13,8 @@ from app.settings import read_setting
 from punctual import _http
 from punctual.cli import param_types
 from punctual.cli.errors import CliError, clean_json
-from punctual.cli.importers import conversion, crontab, django_celery_beat, yaml_tasks
+from punctual.cli.importers import conversion, crontab, yaml_tasks
+from punctual.cli.importers.from_beat import django_celery_beat
 from punctual.text import text_files
 
 derandomized = settings(derandomize=True, deadline=None, database=None, suppress_health_check=list(HealthCheck))

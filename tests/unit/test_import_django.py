@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from punctual.cli.importers import django_celery_beat
+from punctual.cli.importers.from_beat import django_celery_beat
 
 NOW = datetime(2026, 11, 21, 8, tzinfo=UTC)
 ORIGIN = "2000-01-01T00:00:00Z"

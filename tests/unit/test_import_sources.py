@@ -16,17 +16,16 @@ from celery import schedules
 from dateutil import rrule
 
 from punctual.cli.errors import CliError
-from punctual.cli.importers import (
+from punctual.cli.importers import crontab, yaml_tasks
+from punctual.cli.importers.conversion import Conversion, Unconvertible
+from punctual.cli.importers.from_beat import (
     celery_app,
     celery_beat,
-    crontab,
     django_celery_beat,
     django_fixtures,
     fixed_offsets,
     redbeat_entries,
-    yaml_tasks,
 )
-from punctual.cli.importers.conversion import Conversion, Unconvertible
 
 NOW = datetime(2026, 11, 21, tzinfo=UTC)
 CRONTAB = {

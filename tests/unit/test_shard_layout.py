@@ -6,7 +6,7 @@ import pytest
 
 from app.settings import Settings
 from app.shards import layout
-from punctual.cli import audit_chain
+from punctual.cli.commands import audit_chain
 
 REQUIRED = {"DATABASE_URL": "postgresql://a/0", "REDIS_URL": "redis://r", "BROKER_URL": "redis://r"}
 

@@ -14,7 +14,7 @@ from redbeat.schedulers import get_redis
 from redbeat.schedules import rrule
 from support.stores import GIVEN, ROOT
 
-from punctual.cli.importers import django_celery_beat
+from punctual.cli.importers.from_beat import django_celery_beat
 
 LAST_RUN = datetime.now(UTC).replace(microsecond=0) - timedelta(days=2, minutes=13)
 WEEK = timedelta(weeks=1)

@@ -20,7 +20,7 @@ from deploy import backup, restore
 from deploy.local.supervisor import StartError
 from deploy.shards import command, split
 from deploy.shards import plan as plans
-from punctual.cli import audit_chain
+from punctual.cli.commands import audit_chain
 
 
 @pytest.fixture

@@ -9,9 +9,9 @@ from typing import Any
 from celery import Celery, beat
 
 from punctual.celery.scheduler.reading import django_rows, readers
-from punctual.cli.importers import app_code
-from punctual.cli.importers.celery_beat import is_known
 from punctual.cli.importers.conversion import CLEANUP
+from punctual.cli.importers.from_beat import app_code
+from punctual.cli.importers.from_beat.celery_beat import is_known
 
 UNNAMED = ("celery.beat:PersistentScheduler", "punctual.celery:Scheduler", "punctual.celery.Scheduler")
 """The values of `beat_scheduler` that do not show which scheduler the app has used with `-S`."""

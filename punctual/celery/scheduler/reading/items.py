@@ -16,8 +16,8 @@ from punctual.celery import routes
 from punctual.celery.calling import sending
 from punctual.celery.calling.sending import NO_SLOTS
 from punctual.celery.scheduler.reading.readers import Found, Reader
-from punctual.cli.importers import app_code, celery_beat, redbeat_entries
 from punctual.cli.importers.conversion import CLEANUP, LENIENT_SETTINGS, MAX_NAME, Conversion, Unconvertible
+from punctual.cli.importers.from_beat import app_code, celery_beat, redbeat_entries
 from punctual.types import Json
 
 PLAIN_OPTIONS = frozenset({"queue", "priority", "headers", "expires", "time_limit", "soft_time_limit"})

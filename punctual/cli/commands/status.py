@@ -8,7 +8,8 @@ from zoneinfo import ZoneInfo
 
 import click
 
-from punctual.cli import output, param_types, schedule_options, times
+from punctual.cli import output, param_types, times
+from punctual.cli.commands.tasks import schedule_options
 from punctual.cli.console import Command, Console, limited, pass_console
 from punctual.cli.terminal.cells import Cell, Column
 from punctual.text import wording

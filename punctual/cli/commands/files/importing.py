@@ -5,7 +5,8 @@ from typing import Any
 
 import click
 
-from punctual.cli import export, param_types, times
+from punctual.cli import param_types, times
+from punctual.cli.commands.files import export
 from punctual.cli.console import Command, Console, pass_console
 from punctual.cli.errors import CliError
 from punctual.cli.importers import conversion, crontab, earlier_imports, inactive_entries, limit_entries, slips, upload
@@ -202,7 +203,7 @@ def _read(source: str, format_: str, options: Json) -> Conversion:
         case "json":
             return _json(source)
     try:  # only here, because importing Celery takes half a second
-        from punctual.cli.importers import celery_app, django_celery_beat, django_fixtures  # noqa: PLC0415
+        from punctual.cli.importers.from_beat import celery_app, django_celery_beat, django_fixtures  # noqa: PLC0415
     except ModuleNotFoundError:
         raise CliError(f"{source}: install celery to read this format") from None
     if format_ == "django-celery-beat":
@@ -228,7 +229,7 @@ def _json(source: str) -> Conversion:
 
 def _redbeat(source: str, options: Json) -> Conversion:
     try:
-        from punctual.cli.importers import redbeat_entries  # noqa: PLC0415
+        from punctual.cli.importers.from_beat import redbeat_entries  # noqa: PLC0415
     except ModuleNotFoundError:
         raise CliError("install celery-redbeat to read this format") from None
     return redbeat_entries.read(

@@ -11,8 +11,8 @@ from celery.utils.dispatch import Signal
 from celery.utils.imports import load_extension_class_names, symbol_by_name
 
 from punctual.celery import routes
-from punctual.cli.importers import celery_beat
 from punctual.cli.importers.conversion import CLEANUP, Conversion, Draft, Unconvertible, to_json
+from punctual.cli.importers.from_beat import celery_beat
 from punctual.types import Json
 
 PUBLISH_SIGNALS = (signals.before_task_publish, signals.after_task_publish, signals.task_sent)

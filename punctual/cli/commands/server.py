@@ -9,7 +9,7 @@ from typing import NoReturn
 
 import click
 
-PACKAGE = Path(__file__).resolve().parent.parent
+PACKAGE = Path(__file__).resolve().parents[2]
 LAUNCHERS = (PACKAGE / "_server/deploy/launcher.py", PACKAGE.parent / "deploy/launcher.py")
 """The launcher's place in an installation, and in a checkout."""
 

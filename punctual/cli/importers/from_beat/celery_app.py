@@ -13,8 +13,9 @@ from celery import Celery
 
 from punctual.celery import routes
 from punctual.cli.errors import CliError
-from punctual.cli.importers import app_code, celery_beat, django_tables, python_code
+from punctual.cli.importers import python_code
 from punctual.cli.importers.conversion import EPOCH, Conversion
+from punctual.cli.importers.from_beat import app_code, celery_beat, django_tables
 
 APPS = ("app", "celery", "celery_app")
 FACTORIES = ("create_app", "make_app")

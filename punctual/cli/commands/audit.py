@@ -7,7 +7,8 @@ from datetime import UTC, datetime
 import click
 
 from punctual._http import is_id
-from punctual.cli import audit_chain, output, param_types
+from punctual.cli import output, param_types
+from punctual.cli.commands import audit_chain
 from punctual.cli.console import Console, Group, limited, pass_console
 from punctual.cli.errors import CliError
 from punctual.cli.terminal.cells import Column

@@ -10,7 +10,8 @@ from typing import Any
 
 import click
 
-from punctual.cli import filters, repetitions
+from punctual.cli import repetitions
+from punctual.cli.commands.tasks import filters
 from punctual.cli.console import Console, pass_console
 from punctual.cli.errors import CliError, clean_json
 from punctual.types import Json
@@ -36,7 +37,7 @@ def export(console: Console, /, *, as_yaml: bool, complete: bool, output: str | 
         console.say("warning: The file has no states, so another system would run these completed tasks again.")
     received = console.api.lines("/tasks/export", filters_ | {"complete": "1" if complete else None})
     if as_yaml:
-        from punctual.cli import yaml_export  # noqa: PLC0415 - JSON needs no PyYAML
+        from punctual.cli.commands.files import yaml_export  # noqa: PLC0415 - JSON needs no PyYAML
 
         lines = yaml_export.lines(console, map(json.loads, received))
     else:

@@ -5,9 +5,10 @@ from typing import Any, TypeVar
 
 import click
 
-from punctual.cli import param_types, schedule_options
+from punctual.cli import param_types
+from punctual.cli.commands.tasks import schedule_options
+from punctual.cli.commands.tasks.field_help import FIELD_HELP
 from punctual.cli.console import AFTER_DASHES
-from punctual.cli.field_help import FIELD_HELP
 from punctual.types import Json
 
 Function = TypeVar("Function", bound=Callable[..., Any])

@@ -7,10 +7,12 @@ from typing import Any
 
 import click
 
-from punctual.cli import filters, forecast, output, param_types, runs, schedule_options, slots, task_options, versions
+from punctual.cli import output, param_types
+from punctual.cli.commands import forecast, runs
+from punctual.cli.commands.tasks import filters, schedule_options, slots, task_options, versions
+from punctual.cli.commands.tasks.field_help import FIELD_HELP
 from punctual.cli.connection import SHORT_ID
 from punctual.cli.console import Console, Group, limited, pass_console
-from punctual.cli.field_help import FIELD_HELP
 from punctual.cli.terminal import run_views, task_views
 from punctual.errors import PunctualError
 from punctual.text import blanks

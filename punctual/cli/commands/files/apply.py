@@ -150,7 +150,7 @@ def _import_task_modules(module: ModuleType, source: str) -> None:
     has_tasks = any(getattr(each.target, "__module__", "") == module.__name__ for each in declarations.declared)
     names_app = ":" in source or module.__name__.endswith(("celery", "celery_app"))
     if (names_app or not has_tasks) and importlib.util.find_spec("celery"):
-        from punctual.cli.importers import celery_app  # noqa: PLC0415 - YAML files need no Celery
+        from punctual.cli.importers.from_beat import celery_app  # noqa: PLC0415 - YAML files need no Celery
 
         if app := celery_app.find(module, source):
             app.loader.import_default_modules()

@@ -6,7 +6,8 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
-from punctual.cli import output, server
+from punctual.cli import output
+from punctual.cli.commands import server
 from punctual.cli.console import Command, Console, Group, json_option, pass_console
 
 SECRETS: dict[str, output.Column] = {"secret": "name", "hosts": "hosts", "shell": "shell"}

@@ -10,8 +10,9 @@ from celery import Celery, schedules
 from dateutil import rrule
 
 from punctual.cli.errors import CliError
-from punctual.cli.importers import app_code, celery_app, celery_beat, fixed_offsets, python_code
+from punctual.cli.importers import python_code
 from punctual.cli.importers.conversion import IS_DISABLED, Conversion, Unconvertible
+from punctual.cli.importers.from_beat import app_code, celery_app, celery_beat, fixed_offsets
 from punctual.types import Json
 
 DEFAULT_PREFIX = "redbeat:"

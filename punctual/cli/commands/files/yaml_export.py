@@ -9,7 +9,8 @@ from typing import Any
 import yaml
 
 from punctual import chain_order
-from punctual.cli import field_types, output, times
+from punctual.cli import output, times
+from punctual.cli.commands.files import field_types
 from punctual.cli.console import Console
 from punctual.cli.errors import clean, clean_json
 from punctual.types import Json

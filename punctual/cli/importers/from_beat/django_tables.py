@@ -14,9 +14,9 @@ from celery import Celery, schedules
 from celery.utils.imports import symbol_by_name
 
 from punctual.cli.errors import CliError
-from punctual.cli.importers import app_code, celery_beat, django_celery_beat
 from punctual.cli.importers.conversion import CLEANUP, Conversion, Unconvertible, to_json
-from punctual.cli.importers.django_rows import APP, TASK
+from punctual.cli.importers.from_beat import app_code, celery_beat, django_celery_beat
+from punctual.cli.importers.from_beat.django_rows import APP, TASK
 from punctual.types import Json
 
 DEFAULT_SCHEDULER = "celery.beat:PersistentScheduler"

@@ -1,0 +1,1 @@
+"""`punctual tasks` and its options."""

@@ -1,0 +1,1 @@
+"""Importers for Celery beat, RedBeat and django-celery-beat."""
