@@ -9,7 +9,8 @@ import marshmallow as ma
 from werkzeug.routing import BaseConverter
 
 from app.enums import Role
-from web import auth, idempotency, parser, undeclared
+from web.access import auth
+from web.incoming import idempotency, parser, undeclared
 
 View = TypeVar("View", bound=Callable[..., Any])
 Schema = type[ma.Schema] | ma.Schema

@@ -7,7 +7,7 @@ import flask
 from werkzeug.exceptions import HTTPException
 
 from app import errors
-from web import auth
+from web.access import auth
 from web.shards import routes
 from web.ui import sign_in
 

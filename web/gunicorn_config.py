@@ -15,7 +15,7 @@ from app import db, machine, settings
 from app.process import deadline
 from app.shards import availability
 from app.telemetry import logs, tracing
-from web import auth
+from web.access import auth
 
 auth.require_secrets()  # checked here, because gunicorn would restart a failing worker for ever
 

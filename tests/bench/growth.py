@@ -26,7 +26,7 @@ from beat.routines.retention import RetentionJob
 from bench import environment, history, load, pages, scale
 from bench.figures import Figure
 from deploy import restore
-from web import lists
+from web.incoming import lists
 
 SIZES = (scale.pick(100_000, tiny=200), scale.pick(1_000_000, tiny=400))
 TURNS = scale.pick(5, tiny=1)

@@ -83,7 +83,7 @@ def create(fields):
 @pytest.fixture
 def anonymous(app, database):
     """A client without a key, for a web process that has not connected to its databases yet."""
-    from web.api import health  # noqa: PLC0415
+    from web.api.system import health  # noqa: PLC0415
 
     health.unavailable.clear()
     return app.test_client()

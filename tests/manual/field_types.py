@@ -8,7 +8,8 @@ import marshmallow as ma
 from app import schemas
 from app.schemas import fields as strict
 from web import openapi
-from web.schemas import calendars, limits, tasks
+from web.schemas import calendars, limits
+from web.schemas.tasks import tasks
 
 HEAD = '''\
 """The types and defaults of the fields in task files. `script/docs generate` writes them from the schemas."""

@@ -15,8 +15,8 @@ from app.shards import availability, layout
 from deploy.shards import command
 from deploy.shards.addresses import Addresses
 from support.stores import DATABASE, GIVEN, new_database
-from web import identity
-from web.api import health, metrics
+from web.access import identity
+from web.api.system import health, metrics
 
 TARGETS = """
     INSERT INTO targets (name, queue, signature, documentation, last_seen_at)

@@ -4,7 +4,7 @@ import inspect
 from typing import Any
 
 from app.tasks import columns
-from web.ui import wording
+from web.ui.tasks import wording
 
 
 def test_tasks_are_not_passed_as_any():

@@ -66,7 +66,7 @@ def test_alerts_and_dashboards_use_only_exported_metrics_and_labels(name):
     exported_labels = {
         label for match in re.findall(r"\[((?:\"\w+\",? ?)+)\]", metrics) for label in re.findall(r"\w+", match)
     }
-    exported_labels |= set(re.findall(r',\s*"(\w+)",?\s*\)', (ROOT / "web/api/metrics.py").read_text())) | {
+    exported_labels |= set(re.findall(r',\s*"(\w+)",?\s*\)', (ROOT / "web/api/system/metrics.py").read_text())) | {
         "le",
         "instance",
         "job",

@@ -3,8 +3,8 @@
 from typing import Any
 
 from app import models, queries
-from web import lists
 from web.blueprint import Blueprint
+from web.incoming import lists
 from web.schemas import access
 
 Fields = dict[str, Any]

@@ -4,7 +4,7 @@ from typing import Any
 
 from app import clock, db, schemas
 from app.tasks.calendars import calendar_days, calendar_effects, calendars
-from web import auth
+from web.access import auth
 from web.blueprint import Blueprint
 from web.schemas import calendars as calendar_schemas
 from web.schemas.bulk import DryRunSchema

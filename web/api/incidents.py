@@ -8,7 +8,7 @@ from uuid import UUID
 from app import db, queries
 from app.monitoring import dismissals
 from app.notifications import deliveries
-from web import auth
+from web.access import auth
 from web.blueprint import Blueprint
 from web.schemas import common as web_schemas
 

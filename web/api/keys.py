@@ -4,7 +4,7 @@ from typing import Any
 
 from app import db, models, queries
 from app.access import api_keys
-from web import auth, identity
+from web.access import auth, identity
 from web.blueprint import Blueprint
 from web.schemas import access, common
 

@@ -4,7 +4,7 @@ from typing import Any
 
 from app import db, schemas
 from app.runs import limits
-from web import auth
+from web.access import auth
 from web.blueprint import Blueprint
 from web.schemas.limits import LimitNameSchema, LimitSchema, LimitsSchema, NewLimitSchema
 

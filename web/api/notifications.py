@@ -5,7 +5,7 @@ from typing import Any
 from app import db
 from app.monitoring import nodes
 from app.notifications import contacts, deliveries
-from web import auth
+from web.access import auth
 from web.blueprint import Blueprint
 from web.schemas.notifications import DeliveriesSchema, NotificationsSchema, NotificationTestSchema
 

@@ -21,8 +21,9 @@ from app.process import deadline
 from app.runs import transitions
 from app.shards import sessions
 from punctual.text import wording
-from web import auth, lists
+from web.access import auth
 from web.blueprint import ETAG, Blueprint
+from web.incoming import lists
 from web.schemas import bulk as bulk_schemas
 from web.schemas import common as web_schemas
 from web.shards import bulk as shard_bulk

@@ -3,7 +3,7 @@
 from typing import Any
 
 from app import queries, secrets
-from web import auth
+from web.access import auth
 from web.blueprint import Blueprint
 from web.schemas import common
 

@@ -17,7 +17,7 @@ from app.bulk_runs import cancellations, retries
 from app.models import Task
 from app.shards import availability
 from app.tasks import bulk, chains
-from web import auth
+from web.access import auth
 from web.shards import routes
 
 Result = TypeVar("Result")

@@ -28,7 +28,7 @@ from app.tasks.calendars import calendars
 from app.tasks.checks import near_misses
 from app.tasks.import_export import definitions
 from punctual import chain_order
-from web import auth
+from web.access import auth
 from web.shards import bulk as shard_bulk
 from web.shards import routes
 

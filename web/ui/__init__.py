@@ -1,35 +1,17 @@
 """The web pages. Each module adds its views to one blueprint and calls the same use cases as the REST API."""
 
-from web.ui import (
-    access,
-    calendar_pages,
-    calendars,
-    changes,
-    cluster,
-    forecast,
-    incidents,
-    limits,
-    maintenance,
-    notifications,
-    overview,
-    runs,
-    sign_in,
-    single_sign_on,
-    skips,
-    task_actions,
-    task_editor,
-    task_list,
-    tasks,
-)
+from web.ui import calendar_pages, incidents, overview, runs, sign_in, single_sign_on
 from web.ui.rendering import PART, register
+from web.ui.system import access, cluster, forecast, limits, notifications
+from web.ui.tasks import changes, feeds, maintenance, skips, task_actions, task_editor, task_list, task_page
 
 __all__ = [
     "PART",
     "access",
     "calendar_pages",
-    "calendars",
     "changes",
     "cluster",
+    "feeds",
     "forecast",
     "incidents",
     "limits",
@@ -44,5 +26,5 @@ __all__ = [
     "task_actions",
     "task_editor",
     "task_list",
-    "tasks",
+    "task_page",
 ]

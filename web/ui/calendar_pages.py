@@ -16,7 +16,7 @@ from app.schedules.day_lists import found_days
 from app.schedules.wording import descriptions
 from app.tasks.calendars import calendar_days, calendar_effects, calendars
 from punctual.text import text_files
-from web import auth
+from web.access import auth
 from web.schemas import calendars as calendar_schemas
 from web.ui import rendering
 from web.ui.rendering import blp, flat, page, redirect

@@ -18,7 +18,7 @@ from app.models import Incident
 from app.monitoring import dismissals
 from app.notifications import deliveries
 from app.queries import IncidentGroup, TaskHealth
-from web import auth
+from web.access import auth
 from web.schemas import common as web_schemas
 from web.shards import bulk as shard_bulk
 from web.ui import filters, form_values, rendering

@@ -7,7 +7,7 @@ import flask
 
 from app import db
 from app.access import idempotency
-from web import auth
+from web.access import auth
 
 FIELD = "once"
 """The hidden field with a random value for each time that a form is shown."""

@@ -21,11 +21,12 @@ from app.runs import limits
 from app.shards import availability
 from app.tasks.calendars import calendars
 from app.tasks.system import canary
-from web import auth
-from web.ui import charts, incidents, notifications, rendering
-from web.ui import cluster as cluster_page
+from web.access import auth
+from web.ui import charts, incidents, rendering
 from web.ui.filters import count
 from web.ui.rendering import blp, page
+from web.ui.system import cluster as cluster_page
+from web.ui.system import notifications
 
 HOUR = timedelta(hours=1)
 DAY = timedelta(days=1)

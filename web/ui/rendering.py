@@ -23,7 +23,7 @@ from werkzeug.datastructures import MultiDict
 
 from app import clock, errors, queries
 from app.schedules import timezones
-from web import auth
+from web.access import auth
 from web.ui import filters
 
 HERE = Path(__file__).parent

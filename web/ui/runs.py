@@ -20,7 +20,8 @@ from app.monitoring.statistics import durations
 from app.runs import transitions
 from app.schemas.fields import Choice, Text
 from app.tasks import chains
-from web import auth, lists
+from web.access import auth
+from web.incoming import lists
 from web.schemas import common as web_schemas
 from web.shards import bulk as shard_bulk
 from web.ui import charts, form_values, once, rendering, timelines

@@ -6,7 +6,7 @@ from http import HTTPStatus
 import flask
 
 from app import errors
-from web import auth, sessions
+from web.access import auth, sessions
 from web.ui import single_sign_on
 from web.ui.rendering import NOT_SAVED, add_security_headers, blp, form_page, lines, page, safe_address
 

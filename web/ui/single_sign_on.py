@@ -12,7 +12,7 @@ from flask_wtf.csrf import CSRFError
 from werkzeug.exceptions import RequestEntityTooLarge
 
 from app import errors, settings
-from web import auth, sessions
+from web.access import auth, sessions
 from web.oidc import config, pending, people
 from web.ui.rendering import MAX_FORM, NOT_SAVED, PART, blp, csrf, page, safe_address
 

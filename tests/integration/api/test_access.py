@@ -16,7 +16,7 @@ from app.dispatch import outbox, wakeup
 from app.enums import Role
 from app.models import Source
 from app.tasks import lifecycle
-from web import auth
+from web.access import auth
 
 TEAM = {"labels": {"team": "billing"}}
 HOURLY = {"type": "interval", "every": 3600}

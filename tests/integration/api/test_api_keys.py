@@ -12,7 +12,7 @@ from support.callers import Caller
 from app import db
 from app.access import api_keys
 from app.models import ApiKey
-from web import identity
+from web.access import identity
 
 KEYS = "/api/v1/keys"
 TEAM = {"labels": {"team": "billing"}}

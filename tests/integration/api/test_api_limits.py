@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from web.api import metrics
+from web.api.system import metrics
 
 URL = "/api/v1/limits"
 

@@ -206,7 +206,7 @@ def test_a_request_that_exceeds_its_time_limit_names_the_limit(client, monkeypat
 
 
 def test_hundreds_of_health_checks_cause_one_check_per_second(app, monkeypatch):
-    from web.api import health  # noqa: PLC0415
+    from web.api.system import health  # noqa: PLC0415
 
     pings = []
     monkeypatch.setattr(health, "is_available", lambda ping: pings.append(ping) or True)

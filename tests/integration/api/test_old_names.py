@@ -13,8 +13,8 @@ from support.stores import ROOT
 from app import settings
 from app.settings import old_settings
 from app.telemetry import metrics, metrics_server
-from web import sessions
-from web.schemas import forecast
+from web.access import sessions
+from web.schemas.system import forecast
 
 
 def test_an_old_setting_applies_unless_the_new_one_is_set():

@@ -11,7 +11,8 @@ import redis
 from support.callers import Caller, signed_in
 
 from app.access import api_keys
-from web import main, rate_limits
+from web import main
+from web.access import rate_limits
 
 TASKS = "/api/v1/tasks"
 

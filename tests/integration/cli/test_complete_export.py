@@ -10,7 +10,7 @@ from support.chains import after
 
 from app import db
 from punctual.cli.importers import upload
-from web.schemas import tasks as task_schemas
+from web.schemas.tasks import tasks as task_schemas
 
 
 def test_a_complete_export_restores_limits_states_and_secrets(client, register, punctual):

@@ -12,7 +12,7 @@ from app import db
 from app.enums import TaskState
 from app.models import SourceEntry, Task
 from app.tasks import manual
-from web.ui import forms
+from web.ui.tasks import forms
 
 API = "/api/v1"
 DAILY = {"type": "cron", "expression": "0 9 * * *"}

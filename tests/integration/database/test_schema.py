@@ -78,7 +78,7 @@ def test_additions_and_newer_revisions_are_accepted(change, statement):
 
 
 def test_a_wrong_schema_fails_the_migration_and_the_readiness_check(anonymous, database):
-    from web.api import health  # noqa: PLC0415
+    from web.api.system import health  # noqa: PLC0415
 
     with backup.connection(database) as connection:
         connection.execute("ALTER TABLE rollups RENAME on_time TO in_time")

@@ -103,7 +103,7 @@ def test_pages_show_lower_bounds_of_large_numbers(browser, visitor, register, mo
     monkeypatch.setattr(task_terms, "MAX_CANDIDATES", 1)
     assert 'All <span class="muted">3</span>' in visitor("viewer", labels={"team": "a"}).get("/tasks").text
     monkeypatch.setattr(task_counts, "MAX_COUNTED", 2)
-    monkeypatch.setattr("web.ui.task_list.LIMIT", 1)
+    monkeypatch.setattr("web.ui.tasks.task_list.LIMIT", 1)
     page = browser.get("/tasks").text
     assert 'All <span class="muted">3+</span>' in page
     assert 'Paused <span class="muted">0</span>' in page

@@ -197,7 +197,8 @@ def test_each_config_map_in_the_manifests_exists_with_the_keys_that_are_read(ove
 
 @pytest.mark.parametrize("process", PROCESSES)
 def test_each_probe_uses_an_endpoint_that_needs_no_key(process):
-    from web import auth, main  # noqa: PLC0415 - they read settings, which must be set first
+    from web import main  # noqa: PLC0415 - they read settings, which must be set first
+    from web.access import auth  # noqa: PLC0415 - they read settings, which must be set first
 
     _, container = own_containers("small")[process]
     ports = {each["name"]: each["containerPort"] for each in container["ports"]}

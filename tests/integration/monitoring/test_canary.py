@@ -18,7 +18,7 @@ from app.monitoring import nodes
 from app.runs import transitions
 from app.tasks import lifecycle
 from app.tasks.system import canary
-from web.api import health, metrics
+from web.api.system import health, metrics
 
 pytestmark = pytest.mark.usefixtures("database")
 

@@ -15,7 +15,7 @@ from app.dispatch import firing
 from app.enums import NodeKind
 from app.models import Node, Run, Task
 from app.monitoring import nodes
-from web.api import metrics
+from web.api.system import metrics
 from workers.node import announcements
 
 pytestmark = pytest.mark.usefixtures("database")

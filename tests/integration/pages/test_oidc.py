@@ -14,7 +14,7 @@ from support.openid_provider import DEVELOPER, IGNORE_DEPRECATIONS, Provider, ag
 from support.ports import free_port
 from support.stores import ROOT
 
-from web import auth
+from web.access import auth
 from web.oidc import config, people
 
 pytestmark = IGNORE_DEPRECATIONS

@@ -12,8 +12,8 @@ from support.tabs import assert_accessible, signed_in_tab
 
 from app import db
 from app.models import TaskVersion
-from web.ui.change_wording import shorten
 from web.ui.filters import NOTHING
+from web.ui.tasks.change_wording import shorten
 
 DAILY = {"type": "cron", "expression": "0 3 * * *"}
 FIRST_URL = "https://crm.example.com/api/v1/sync"

@@ -235,7 +235,7 @@ def test_new_runs_wait_while_the_pointer_rests_on_the_list(page, register):
 
 
 def test_all_matching_tasks_are_selected_beyond_the_page(page, client, register, monkeypatch):
-    monkeypatch.setattr("web.ui.task_list.LIMIT", 2)
+    monkeypatch.setattr("web.ui.tasks.task_list.LIMIT", 2)
     for name in ("shop a", "shop b", "shop c", "bank"):
         register(name=name)
     page.goto("/tasks?search=shop")

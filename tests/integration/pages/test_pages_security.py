@@ -12,7 +12,7 @@ from support.browsing import FOR_SOME, FORM, HOSTILE, KEY, KNOWN, PAGES, Tags, f
 from app import clock, db, queries
 from app.enums import IncidentKind, Role
 from app.monitoring import incidents
-from web import auth
+from web.access import auth
 
 
 def test_forms_without_a_csrf_token_are_rejected(app, browser, task):

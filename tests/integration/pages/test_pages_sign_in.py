@@ -7,7 +7,7 @@ from support.browsing import FORM, KEY, PAGES, token
 
 from app import settings
 from app.access import sign_in_links
-from web import sessions
+from web.access import sessions
 
 ANOTHER_KEY = "another-punctual-test-key-for-every-test-here"
 

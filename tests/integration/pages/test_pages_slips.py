@@ -51,7 +51,7 @@ def test_resuming_asks_about_the_pause_of_another_key_with_the_same_name(client,
 
 
 def test_resuming_asks_about_an_earlier_pause_without_a_note(send, register, monkeypatch):
-    monkeypatch.setattr("web.ui.pauses.MAX_GAP", timedelta(0))
+    monkeypatch.setattr("web.ui.tasks.pauses.MAX_GAP", timedelta(0))
     earlier, later = register()["id"], register()["id"]
     for task_id in (earlier, later):
         send(f"/tasks/{task_id}/pause")

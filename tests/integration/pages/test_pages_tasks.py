@@ -24,7 +24,7 @@ def test_schedules_name_a_time_zone_other_than_the_readers(browser, register, zo
 
 
 def test_pages_of_a_list_by_name_continue_after_any_name(browser, register, monkeypatch):
-    monkeypatch.setattr("web.ui.task_list.LIMIT", 1)
+    monkeypatch.setattr("web.ui.tasks.task_list.LIMIT", 1)
     names = ["a" * 200, "\N{CYRILLIC SMALL LETTER ZHE}" * 200, "\N{GRINNING FACE}" * 190]
     for name in names:
         register(name=name)
@@ -42,7 +42,7 @@ def test_a_search_finds_tasks_by_name_and_description_and_counts_them(browser, r
     register(name="other", description="Reads the ledger.")
     register(name="third")
     for max_rows in (1_000, 1):  # with more results, the list searches again
-        monkeypatch.setattr("web.ui.task_list.MAX_FOUND", max_rows)
+        monkeypatch.setattr("web.ui.tasks.task_list.MAX_FOUND", max_rows)
         page = browser.get("/tasks?q=LEDGER").text
         assert re.findall(r'href="/tasks/[-\w]{36}">([^<]+)</a>', page) == ["Ledger import", "other"]
         assert re.search(r'All <span class="muted">2</span>', page)
@@ -197,7 +197,7 @@ def test_a_backfill_asks_for_confirmation_with_the_number_of_runs(client, browse
 
 @pytest.mark.parametrize("order", ["newest", "name", "next"])
 def test_each_order_lists_every_task_once(browser, register, monkeypatch, order):
-    monkeypatch.setattr("web.ui.task_list.LIMIT", 7)
+    monkeypatch.setattr("web.ui.tasks.task_list.LIMIT", 7)
     names = {
         register(name=f"task-{n:02}", schedule={"type": "interval", "every": 60 + n % 3})["name"] for n in range(20)
     }

@@ -15,7 +15,8 @@ from support.shards import key_for
 from support.stores import ROOT
 
 from app.shards import sessions
-from web import auth, lists
+from web.access import auth
+from web.incoming import lists
 
 pytestmark = pytest.mark.parametrize("shard_count", [2])
 

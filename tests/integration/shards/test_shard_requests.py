@@ -11,7 +11,7 @@ from support.shards import clear_caches, create_in, key_for, post_task, shard_of
 from app import db, shards
 from app.access import audit_log
 from punctual.cli.commands import audit_chain
-from web import auth
+from web.access import auth
 from web.shards import routes
 
 TASKS = "/api/v1/tasks"

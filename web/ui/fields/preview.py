@@ -16,10 +16,11 @@ from app.models import Task
 from app.notifications import contacts
 from app.tasks import chains, columns, skips, upcoming
 from punctual import CurrentRun
-from web import auth
-from web.ui import filters, form_values, forms, rendering, wording
+from web.access import auth
+from web.ui import filters, form_values, rendering
 from web.ui.fields import calls, curl, stored
 from web.ui.rendering import flat
+from web.ui.tasks import forms, wording
 
 SLOTS = 3
 CLOSED_DAYS = 5

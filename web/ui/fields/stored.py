@@ -9,9 +9,10 @@ from app.json_values import seconds_number
 from app.models import Task
 from app.schedules import timezones
 from app.schemas.signatures import Parameter
-from web.ui import form_values, rendering, wording
+from web.ui import form_values, rendering
 from web.ui.fields import calls, pickers
-from web.ui.forms import ARGUMENT_PREFIX, INCIDENT_KINDS, UNITS, TaskForm
+from web.ui.tasks import wording
+from web.ui.tasks.forms import ARGUMENT_PREFIX, INCIDENT_KINDS, UNITS, TaskForm
 
 
 def from_task(task: Task, parameters: Sequence[Parameter]) -> TaskForm:

@@ -1,0 +1,155 @@
+"""Sessions of the pages: a signed cookie with a fingerprint of the key, or with a person from OpenID Connect.
+
+A session ends when its key is revoked or replaced, or when the provider no longer confirms the person's role.
+"""
+
+import hashlib
+import hmac
+import secrets
+from dataclasses import asdict
+from datetime import timedelta
+
+import flask
+
+from app import clock, db, settings
+from app.access import api_keys, idempotency, sign_in_links
+from app.access.actors import Actor
+from app.enums import Via
+from app.models import ApiKey
+from web.access import identity
+from web.oidc.people import Person
+
+MAX_AGE = timedelta(days=7)
+"""Lifetime of a session after the sign-in, used or not."""
+
+MAX_RENEWAL_AGE = timedelta(hours=12)
+"""Time after a person's sign-in in which the session is renewed. Otherwise an open tab would never be signed out."""
+
+
+def exists() -> bool:
+    """Whether this browser has signed in. The session may have ended since."""
+    return "key" in flask.session or "person" in flask.session
+
+
+def actor() -> Actor | None:
+    """Return the holder of the session if it has not expired and its key or role is still valid."""
+    holder = person()
+    if holder is None:
+        return _key_holder()
+    if holder.role is None or _age("confirmed") > _confirmation_lifetime():
+        return None
+    return Actor(id=holder.id, name=holder.name, role=holder.role, via=Via.PAGE, address=flask.request.remote_addr)
+
+
+def _key_holder() -> Actor | None:
+    key_id, fingerprint, since = (flask.session.get(name) for name in ("key", "fingerprint", "since"))
+    if not (isinstance(key_id, str) and isinstance(fingerprint, str) and isinstance(since, int | float)):
+        return None
+    if clock.now().timestamp() - since > MAX_AGE.total_seconds():
+        return None
+    if key_id == identity.ADMINISTRATOR:
+        is_current = identity.matches_any(fingerprint, administrator_fingerprints())
+        return identity.administrator(Via.PAGE) if is_current else None
+    key = identity.cache.get(key_id)
+    if key is None or not api_keys.is_valid(key, clock.now()):
+        return None
+    if not identity.matches_any(fingerprint, _fingerprints(_key_identity(key))):
+        return None
+    identity.record_use(key)
+    return identity.holder(key, Via.PAGE)
+
+
+def start(text: str) -> bool:
+    """Start a session for the holder of a key. Return False if the key is invalid."""
+    actor_ = identity.actor_of_key(text, Via.PAGE)
+    if actor_ is None:
+        return False
+    flask.session.clear()  # a new session must not inherit data or the CSRF token of an earlier one
+    flask.session.permanent = True
+    key = identity.cache.get(actor_.key) if actor_.key else None
+    fingerprint = _fingerprints(text if key is None else _key_identity(key))[0]
+    flask.session.update(
+        key=actor_.id, fingerprint=fingerprint, since=int(clock.now().timestamp()), nonce=secrets.token_hex(8)
+    )
+    return True
+
+
+def start_by_link(token: str) -> bool:
+    """Open an administrator's session with a one-time link. False if the link is invalid, expired or used."""
+    config = settings.load()
+    number = sign_in_links.read(config.secret_keys, token)
+    if number is None:
+        return False
+    with db.transaction() as session:
+        if not idempotency.record_key(session, "sign-in link", number, db.now(session)):
+            return False
+    return start(config.admin_keys[0])
+
+
+def person() -> Person | None:
+    """Return the person who signed in by OpenID Connect. The session may have ended since."""
+    return Person(**flask.session["person"]) if "person" in flask.session else None
+
+
+def start_for_person(holder: Person, login_hint: str | None) -> None:
+    flask.session.clear()
+    flask.session.permanent = True
+    now = int(clock.now().timestamp())
+    flask.session.update(person=asdict(holder), since=now, confirmed=now, login_hint=login_hint)
+
+
+def login_hint() -> str | None:
+    """Return the provider's name for the person's account. Sessions of earlier releases have only the address."""
+    holder = person()
+    return flask.session.get("login_hint") or (holder.email if holder else None)
+
+
+def is_renewable() -> bool:
+    holder = person()
+    is_our_provider = holder is not None and holder.issuer == settings.load().PUNCTUAL_OIDC_ISSUER
+    return is_our_provider and _age("since") < MAX_RENEWAL_AGE
+
+
+def claim_early_renewal() -> bool:
+    """Return True once in the second half of a session, so that a provider that is down delays only one page."""
+    if not is_renewable() or _age("confirmed") < _confirmation_lifetime() / 2 or flask.session.get("renewing"):
+        return False
+    flask.session["renewing"] = True
+    return True
+
+
+def can_renew(confirmed: Person) -> bool:
+    """Return False if another tab has signed out in the meantime, or if the provider has confirmed somebody else."""
+    holder = person()
+    return holder is not None and holder.id == confirmed.id and is_renewable()
+
+
+def renew(confirmed: Person, login_hint: str | None) -> None:
+    """Extend a person's session, and keep the CSRF token of their open forms."""
+    now = int(clock.now().timestamp())
+    flask.session.update(person=asdict(confirmed), confirmed=now, renewing=False, login_hint=login_hint)
+
+
+def _age(event: str) -> timedelta:
+    return timedelta(seconds=clock.now().timestamp() - flask.session[event])
+
+
+def _confirmation_lifetime() -> timedelta:
+    return timedelta(minutes=settings.load().PUNCTUAL_OIDC_SESSION_MINUTES)
+
+
+def administrator_fingerprints() -> list[str]:
+    """Return the fingerprints of the administrator keys in the settings, the current one first."""
+    return [fingerprint for key in settings.load().admin_keys for fingerprint in _fingerprints(key)]
+
+
+def _fingerprints(text: str) -> list[str]:
+    """Return the fingerprints of a key, one per secret key, the one for new sessions first.
+
+    A fingerprint reveals nothing about the key. It changes when the key or the secret key changes.
+    """
+    return [hmac.digest(secret.encode(), text.encode(), hashlib.sha256).hex() for secret in settings.load().secret_keys]
+
+
+def _key_identity(key: ApiKey) -> str:
+    return f"{key.id} {key.digest}"

@@ -1,0 +1,1 @@
+"""The routes of tasks and their schedules."""

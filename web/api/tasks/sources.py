@@ -1,0 +1,90 @@
+"""`/sources`: the routes with which `punctual.celery.Scheduler` copies the schedule of an app."""
+
+from datetime import datetime
+from functools import partial
+from itertools import chain
+from typing import Any
+
+from sqlalchemy.orm import Session
+
+from app import db, schemas
+from app.across_shards import routing
+from app.sources import entries, leases, saving
+from web.access import auth
+from web.blueprint import Blueprint
+from web.schemas.tasks import sources as source_schemas
+from web.shards import bulk as shard_bulk
+
+Fields = dict[str, Any]
+
+blp = Blueprint("sources", "The schedules of Celery apps. `punctual.celery:Scheduler` uses these routes.")
+
+
+@blp.view("POST", "/sources/<string:name>/lease")
+@blp.arguments(source_schemas.LeaseRequestSchema)
+@blp.response(200, source_schemas.LeaseSchema)
+@blp.error_responses(403)
+def renew_lease(fields: Fields, name: str) -> Fields:
+    """Ask for the right to copy a schedule, or renew it.
+
+    One process has it at a time.
+    """
+    schemas.load(source_schemas.SourceNameSchema(), {"name": name})
+    with auth.transaction() as session:
+        return leases.renew(session, name, **fields)._asdict()
+
+
+@blp.view("POST", "/sources/<string:name>/sync")
+@blp.arguments(source_schemas.SyncSchema)
+@blp.response(200, source_schemas.SyncedSchema)
+@blp.error_responses(403, 404, 409)
+def sync(fields: Fields, name: str) -> Fields:
+    """Apply the changes of a schedule to its tasks, and return the runs to write back.
+
+    A request is rejected if a later one was accepted, or if another process has taken the lease.
+    """
+    schemas.load(source_schemas.SourceNameSchema(), {"name": name})
+    batch = saving.Batch(name, {item["key"]: item for item in fields["entries"]})
+    # the source stays locked until all shards have committed, so that the next holder finds these changes
+    with auth.bulk_transaction() as session:
+        source = leases.advance(session, name, fields["process"], fields["version"])
+        if batch.unsaved:
+            shard_bulk.in_each(partial(saving.update_known, batch=batch))
+            shard_bulk.in_each(partial(saving.adopt, batch=batch))
+            shard_bulk.in_one(routing.of_new_tasks(None), partial(saving.create, batch=batch))
+        states = shard_bulk.in_each(partial(_exchange, fields, batch))
+        now = db.now(session)
+        source.lease_until = now + leases.LEASE_DURATION  # its renewal has waited for this request
+        if fields["reading"]:
+            leases.note_reading(source, now, fields["reading"])
+        return {"version": source.version, "problems": batch.problems, "entries": list(chain(*states))}
+
+
+def _exchange(fields: Fields, batch: saving.Batch, session: Session, now: datetime) -> list[Fields]:
+    batch.problems |= entries.remove(session, now, batch.source, fields["removed"])
+    entries.note_missing(session, batch.source, fields["missing"])
+    entries.note_written(session, batch.source, fields["written"])
+    entries.start_due(session, now, batch.source, fields["due"])
+    if fields["version"] is None:
+        return entries.describe(session, batch.source, only_news=False)
+    return entries.describe(session, batch.source, only_news=True, limit=source_schemas.MAX_ENTRIES)
+
+
+@blp.view("POST", "/sources/<string:name>/release")
+@blp.arguments(source_schemas.ReleaseSchema)
+@blp.response(200, source_schemas.ReleasedSchema)
+@blp.error_responses(403)
+def release(fields: Fields, name: str) -> Fields:
+    """Pause the tasks of a schedule, because the app's own scheduler is running.
+
+    It repeats this request every 2 s. Once it has been silent for 8 s, a process can take the lease and resume them.
+    """
+    schemas.load(source_schemas.SourceNameSchema(), {"name": name})
+    with auth.bulk_transaction() as session:
+        leases.release(session, name)
+        shard_bulk.in_each(lambda each, _now: entries.note_written(each, name, fields["written"]))
+        more = any(shard_bulk.in_each(partial(entries.pause_released, source=name)))
+        if more or not fields["with_entries"]:
+            return {"more": more, "entries": []}
+        states = shard_bulk.in_each(lambda each, _now: entries.describe(each, name, only_news=False))
+        return {"more": False, "entries": list(chain(*states))}

@@ -1,0 +1,1 @@
+"""Check, limit and deduplicate requests before their views run."""

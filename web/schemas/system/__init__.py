@@ -1,0 +1,1 @@
+"""Schemas of the routes in `web.api.system`."""

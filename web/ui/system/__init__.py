@@ -1,0 +1,1 @@
+"""The pages about the whole system, and those for administrators."""

@@ -1,0 +1,54 @@
+"""The page of notifications: contacts, tests and recent deliveries."""
+
+from datetime import datetime, timedelta
+from typing import Any
+
+import flask
+from sqlalchemy.orm import Session
+
+from app import db, schemas
+from app.monitoring import nodes
+from app.notifications import contacts, deliveries
+from web.access import auth
+from web.schemas.notifications import NotificationTestSchema
+from web.ui import form_values
+from web.ui.filters import count
+from web.ui.rendering import blp, page, redirect
+
+WARN_FOR = timedelta(days=1)
+"""For how long the overview warns of a failed delivery whose contact may have been removed since."""
+
+
+@blp.get("/notifications")
+def notifications() -> flask.Response:
+    """List the contacts and the recent deliveries."""
+    with auth.transaction() as session:
+        channels, defaults = nodes.channels(session), contacts.defaults(session)
+        recent = deliveries.recent(session, db.now(session))
+    return page("notifications", channels=channels, defaults=defaults, deliveries=recent)
+
+
+@blp.post("/notifications/test")
+def send_test() -> flask.Response:
+    """Send a test to a channel, to the contacts of a task, or to the default contacts."""
+    schema = NotificationTestSchema()
+    form_values.check_action_filters(flask.request.args, schema.fields)
+    fields = schemas.load(schema, flask.request.args.to_dict())
+    with auth.transaction() as session:
+        started = contacts.send_test(session, db.now(session), **fields)
+    return redirect(f"Sending a test to {count(len(started), 'contact')}.", flask.url_for("ui.notifications"))
+
+
+def warnings(session: Session, now: datetime) -> dict[str, Any]:
+    """Return the reasons why people may not learn of an incident, for the overview."""
+    failing = deliveries.failing(deliveries.recent(session, now))
+    channels = nodes.channels(session) if failing else []
+    beat = contacts.announced(session)
+    return {
+        "channel_warnings": beat.get("channel_warnings", []),
+        "failing_deliveries": [
+            each for each in failing if each.channel in channels or now - each.created_at < WARN_FOR
+        ],
+        # a restricted key cannot set the default contacts, and finding its next tasks may read all others
+        "lacks_contacts": deliveries.may_see_all(session) and contacts.are_missing(session, beat),
+    }

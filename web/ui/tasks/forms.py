@@ -1,0 +1,388 @@
+"""The task form: its fields, their conversion to and from the API's JSON, and the field of each error."""
+
+import re
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import flask
+from flask_wtf import FlaskForm
+from wtforms import (
+    BooleanField,
+    HiddenField,
+    RadioField,
+    SelectChoice,
+    SelectField,
+    SelectMultipleField,
+    StringField,
+    TextAreaField,
+)
+
+from app import errors
+from app.enums import IncidentKind
+from app.messages import MAX_TIMEOUT
+from app.models import Task
+from app.schedules import timezones
+from app.schemas.signatures import Parameter
+from web.ui import form_values
+from web.ui.fields import bodies, calls, pickers
+from web.ui.rendering import flat
+from web.ui.tasks import wording
+
+KINDS = {
+    "now": "Now",
+    "once": "Once",
+    "interval": "Every…",
+    "weekly": "Daily or weekly",
+    "monthly": "Monthly",
+    "cron": "Cron",
+    "rrule": "Rule",
+    "after": "After another task",
+    "manual": "Only by hand",
+}
+OUTCOMES = {"succeeded": "succeeded", "failed": "failed", "ended": "succeeded or failed"}
+INCIDENT_KINDS = {str(each): str(each) for each in IncidentKind}
+RECIPIENTS = {"default": "The contacts below, or else the default contacts", "nobody": "Nobody"}
+ON_CLOSED = {
+    "skip": "Skip the run",
+    "next": "Run on the next working day",
+    "previous": "Run on the previous working day",
+}
+SENDERS = {"punctual": "Punctual", "app": "The connected app, with apply_async"}
+UNITS = {"1": "seconds", "60": "minutes", "3600": "hours", "86400": "days"}
+ARGUMENT_PREFIX = "kw-"
+"""Prefix of the names of argument fields."""
+
+FIELDS_BY_PATH: dict[tuple[str, ...], str] = {
+    ("catchup", "policy"): "catchup_policy",
+    ("catchup", "window"): "catchup_window",
+    ("retry", "max_attempts"): "max_attempts",
+    ("retry", "max_lost"): "max_lost",
+    ("retry", "backoff"): "backoff",
+    ("retry", "backoff_max"): "backoff_max",
+    ("retry", "jitter"): "backoff_jitter",
+    ("schedule", "task"): "predecessor",
+    ("schedule", "on"): "outcome",
+    ("notify", "after_failures"): "notify_after_failures",
+    ("notify", "remind_after"): "notify_remind_after",
+    ("notify", "on"): "notify_on",
+    ("notify", "channels"): "notify_channels",
+    ("notify", "webhook"): "notify_webhook",
+    ("notify", "email"): "notify_email",
+}
+"""Form fields by their path in the API's JSON."""
+
+
+def _choices(labels: Mapping[str, str]) -> list[SelectChoice]:
+    return [SelectChoice(value, label) for value, label in labels.items()]
+
+
+class TaskForm(FlaskForm):  # type: ignore[misc]
+    """The form that creates or changes a task."""
+
+    name = StringField("Name")
+    description = TextAreaField("Description")
+    labels = TextAreaField("Labels")
+    what = StringField("What should run?")
+    method = SelectField("Method", choices=_choices({each: each for each in calls.METHODS}), default="GET")
+    url = StringField("URL")
+    headers = TextAreaField("Headers, one per line")
+    body_format = SelectField("Format", choices=_choices(bodies.FORMATS), default="json")
+    body = TextAreaField("Body")
+    expect = StringField("Expected status")
+    command = TextAreaField("Command")
+    in_shell = BooleanField("Run in a shell, for pipes, wildcards and variables")
+    env = TextAreaField("Variables, one per line")
+    cwd = StringField("Folder")
+    target = StringField("Target")
+    args = TextAreaField("Positional arguments")
+    kwargs = TextAreaField("More arguments (JSON object)")
+    kind = RadioField("Schedule", choices=_choices(KINDS), default="weekly")
+    time = StringField("At", default="09:00")
+    days = SelectMultipleField("On", choices=_choices({day: day.title() for day in pickers.DAYS}), default=pickers.DAYS)
+    month_day = SelectField("On day", choices=_choices(pickers.MONTH_DAYS), default="1")
+    timezone = StringField("Time zone", default="UTC", filters=[lambda text: timezones.find(text or "") or text])
+    expression = StringField("Expression", default="0 9 * * MON-FRI")
+    also = TextAreaField("Also at")
+    calendar = StringField("Calendar")
+    on_closed = SelectField("On a closed day", choices=_choices(ON_CLOSED), default="skip")
+    working_day = StringField("Working day of the month")
+    every = StringField("Every", default="15")
+    unit = SelectField("Unit", choices=_choices(UNITS), default="60")
+    anchor = StringField("First run at")
+    at = StringField("Date and time")
+    rule = StringField("Rule", default="FREQ=MONTHLY;BYDAY=-1FR")
+    starts = StringField("First run at")
+    predecessor = StringField("After the task")
+    outcome = SelectField("has", choices=_choices(OUTCOMES), default="succeeded")
+    starts_at = StringField("Start date")
+    ends_at = StringField("End date")
+    max_runs = StringField("Maximum runs")
+    jitter = StringField("Random delay up to", default="0")
+    queue = StringField("Queue", default="default")
+    priority = StringField("Priority", default="5")
+    limit = StringField("Limit", default="")
+    timeout = StringField("Time limit")
+    overlap = SelectField(
+        "If the previous run is still running",
+        choices=_choices(wording.OVERLAPS),
+        default="skip",
+    )
+    catchup_policy = SelectField("After an outage", choices=_choices(wording.CATCHUPS), default="latest")
+    catchup_window = StringField("Maximum age of missed runs")
+    expires = StringField("Skip a run that has not started after")
+    message_headers = TextAreaField("Message headers (JSON object)")
+    message_priority = StringField("Message priority")
+    sent_by = SelectField("Sent by", choices=_choices(SENDERS), default="punctual")
+    max_attempts = StringField("Attempts", default="1")
+    max_lost = StringField("Repeats after a crash")
+    backoff = StringField("Wait before retry", default="5")
+    backoff_max = StringField("Longest wait", default="600")
+    backoff_jitter = BooleanField("Vary the wait at random", default=True)
+    pause_after_failures = StringField("Pause the task after this many failures in a row")
+    notify = SelectField("Notify", choices=_choices(RECIPIENTS), default="default")
+    notify_on = SelectMultipleField("Notify about", choices=_choices(INCIDENT_KINDS), default=list(INCIDENT_KINDS))
+    notify_channels = SelectMultipleField("Channels", choices=[], validate_choice=False)
+    notify_webhook = StringField("Webhook")
+    notify_email = TextAreaField("E-mail")
+    notify_after_failures = StringField("Notify of failures after this many in a row", default="1")
+    notify_remind_after = StringField("Remind after")
+    version = HiddenField()
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self.typed_arguments: Mapping[str, str] = flask.request.form
+        """Text of the argument fields. The class does not declare them, because they depend on the target."""
+        self.parameters: Sequence[Parameter] = ()
+        """Parameters of the target that have their own field."""
+        self.argument_problems: dict[str, list[str]] = {}
+        self.other_problems: list[str] = []
+        self.task: Task | None = None
+        """The task that is being changed, or None for a new one."""
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the task as JSON for the API's schema. Raise Invalid if a field cannot be parsed."""
+        fields: dict[str, Any] = {}
+        problems: dict[str, Any] = {}
+        for part in (self.call, lambda: {"schedule": self.schedule()}, self.settings, self.message_options):
+            try:
+                fields |= part()
+            except errors.Invalid as exc:
+                problems |= exc.errors
+        if problems:
+            raise errors.Invalid(errors=problems)
+        return fields
+
+    def settings(self) -> dict[str, Any]:
+        """Return all fields but the call and the schedule. May raise Invalid."""
+        zone = self.text("timezone") or "UTC"
+        return {
+            "name": self.text("name") or (self.task.name if self.task else None),
+            "description": self.text("description"),
+            "labels": self._labels(),
+            "queue": self.text("queue") or "default",
+            "priority": _number(self.text("priority"), 5),
+            "limit": self.text("limit") or None,
+            "starts_at": form_values.parse_local_time(self.text("starts_at"), zone, "starts_at"),
+            "ends_at": form_values.parse_local_time(self.text("ends_at"), zone, "ends_at"),
+            "max_runs": _number(self.text("max_runs"), None),
+            "jitter": _number(self.text("jitter"), 0),
+            "overlap": self.text("overlap"),
+            "catchup": {
+                "policy": self.text("catchup_policy"),
+                "window": _number(self.text("catchup_window"), None),
+            },
+            "retry": {
+                "max_attempts": _number(self.text("max_attempts"), 1),
+                "max_lost": _number(self.text("max_lost"), None),
+                "backoff": _number(self.text("backoff"), 5),
+                "backoff_max": _number(self.text("backoff_max"), 600),
+                "jitter": bool(self.backoff_jitter.data),
+            },
+            "timeout": self._timeout(),
+            "expires": _number(self.text("expires"), None),
+            "pause_after_failures": _number(self.text("pause_after_failures"), None),
+            "notify": self.notify_settings(),
+        }
+
+    def message_options(self) -> dict[str, Any]:
+        """Return the fields of the Celery message, which the form hides for other kinds of calls. May raise Invalid."""
+        if self.card != "celery":
+            return {"message_headers": {}, "message_priority": None, "sent_by": "punctual"}
+        return {
+            "message_headers": form_values.parse_json(self.text("message_headers") or "{}", "message_headers"),
+            "message_priority": _number(self.text("message_priority"), None),
+            "sent_by": self.text("sent_by") or "punctual",
+        }
+
+    def notify_settings(self) -> dict[str, Any] | None:
+        """Return the notification settings, or None for the default contacts."""
+        webhook, email = self.text("notify_webhook"), self.text("notify_email").replace(",", "\n").split()
+        channels = sorted(self.notify_channels.data or ())
+        if self.text("notify") == "nobody":
+            if webhook or email or channels:
+                raise errors.Invalid(errors={"notify": ["To notify nobody, also remove the contacts below."]})
+            return {"on": []}
+        kinds = self.notify_on.data or []
+        after_failures = _number(self.text("notify_after_failures"), 1)
+        remind_after = _number(self.text("notify_remind_after"), None)
+        has_options = after_failures != 1 or remind_after is not None
+        has_all_kinds = set(kinds) == set(INCIDENT_KINDS) or (not self.notify.raw_data and not kinds)
+        if has_all_kinds and not (webhook or email or channels or has_options):
+            return None
+        contacts = {"webhook": webhook or None, "email": email, "channels": channels}
+        return {"on": kinds, **contacts, "after_failures": after_failures, "remind_after": remind_after}
+
+    @property
+    def card(self) -> str:
+        """The kind of call: `url`, `command` or `celery`."""
+        return self.text("what") if self.text("what") in calls.TARGETS else "celery"
+
+    def call(self) -> dict[str, Any]:
+        """Return the target and its arguments. May raise Invalid."""
+        if self.card == "celery":
+            if not self.text("target"):
+                raise errors.Invalid(errors={"target": ["Choose the target to call."]})
+            args = form_values.parse_json(self.text("args") or "[]", "args")
+            return {"target": self.text("target"), "args": args, "kwargs": self.arguments()}
+        texts = {field.name: self.text(field.name) for field in self} | {"in_shell": self.in_shell.data}
+        kwargs = calls.arguments(self.card, texts | {"body": self.exact_text("body")})
+        seconds = _number(self.text("timeout"), calls.REQUEST_TIMEOUT)
+        if self.card == "url" and seconds != calls.REQUEST_TIMEOUT:
+            kwargs["timeout"] = seconds
+        return {"target": calls.TARGETS[self.card], "args": [], "kwargs": kwargs}
+
+    def _labels(self) -> dict[str, str]:
+        """Parse labels on lines or between commas. A stored value may itself contain a comma."""
+        stored = {f"{key}: {value}" for key, value in self.task.labels.items()} if self.task else set()
+        lines = self.text("labels").splitlines()
+        return form_values.labels(
+            item for line in lines for item in ([line] if line in stored else re.split(r",(?= ?[\w.-]+:)", line))
+        )
+
+    def _timeout(self) -> Any:
+        """Return the task's timeout. That of a request must end first, because its error is more precise."""
+        seconds = _number(self.text("timeout"), 300)
+        is_for_request = self.card == "url" and self.text("timeout") and isinstance(seconds, int | float)
+        return min(seconds + 5, MAX_TIMEOUT.total_seconds()) if is_for_request else seconds
+
+    def schedule(self) -> dict[str, Any]:  # noqa: PLR0911 - one for each type
+        """Return the schedule as JSON for the API's schema. May raise Invalid."""
+        zone = self.text("timezone") or "UTC"
+        form_values.time_zone(zone)
+        match self.text("kind"):
+            case "cron" | "weekly" | "monthly":
+                return {"type": "cron", **self._cron(), "timezone": zone, **self._calendar()}
+            case "once" if not self.text("at"):
+                raise errors.Invalid(errors={"at": ["Choose a date and a time."]})
+            case "interval":
+                every = _number(self.text("every"), None)
+                anchor = form_values.parse_local_time(self.text("anchor"), zone, "anchor")
+                seconds = round(every * self._unit_seconds(), 3) if isinstance(every, int | float) else every
+                return {"type": "interval", "every": seconds, "anchor": anchor or None}
+            case "once":
+                return {"type": "once", "at": form_values.parse_local_time(self.text("at"), zone, "at")}
+            case "rrule":
+                starts = form_values.parse_local_time(self.text("starts"), zone, "starts")
+                return {
+                    "type": "rrule",
+                    "rule": self.text("rule"),
+                    "starts": starts,
+                    "timezone": zone,
+                    **self._calendar(),
+                }
+            case "after":
+                return {"type": "after", "task": self.exact_text("predecessor"), "on": self.text("outcome")}
+            case "manual":
+                return {"type": "manual"}
+            case "now":
+                # the task has already run: a new schedule of this type would run it again
+                was_now = self.task is not None and self.task.schedule["type"] == "now"
+                return dict(self.task.schedule) if self.task and was_now else {"type": "now"}
+            case _:
+                raise errors.Invalid(errors={"kind": ["Choose one of them."]})
+
+    def _cron(self) -> dict[str, Any]:
+        if self.text("kind") == "weekly":
+            return {"expression": pickers.weekly(self.text("time"), self.days.data or ()), "also": []}
+        if self.text("kind") == "monthly":
+            return {"expression": pickers.monthly(self.text("time"), self.text("month_day")), "also": []}
+        also = [line for line in self.text("also").splitlines() if line.strip()]
+        return {"expression": self.text("expression"), "also": also}
+
+    def _calendar(self) -> dict[str, Any]:
+        """Return None for no calendar, because a change keeps the fields that it omits."""
+        name = self.text("calendar") or None
+        working_day = _number(self.text("working_day").replace("\u2212", "-"), None)
+        on_closed = self.text("on_closed") if name and working_day is None else None
+        return {"calendar": name, "on_closed": on_closed, "working_day": working_day}
+
+    def arguments(self) -> dict[str, Any]:
+        """Return the named arguments: some have their own fields, the JSON field has the others. May raise Invalid."""
+        others = form_values.parse_json(self.text("kwargs") or "{}", "kwargs")
+        if not isinstance(others, dict):
+            raise errors.Invalid(errors={"kwargs": ["Must be an object."]})
+        by_field = {
+            each["name"]: form_values.checked_argument(each["name"], text, each["annotation"])
+            for each in self.parameters
+            if (text := self.typed(each["name"])).strip()
+        }
+        return others | by_field
+
+    def typed(self, name: str) -> str:
+        """Return the text in the field of an argument."""
+        return str(self.typed_arguments.get(ARGUMENT_PREFIX + name, ""))
+
+    def text(self, name: str) -> str:
+        """Return the stripped text of a field, without the carriage returns that browsers send."""
+        value = self[name].data
+        if not isinstance(value, str):
+            return ""
+        lines = value.splitlines()
+        return ("\n" if isinstance(self[name], TextAreaField) else "").join(lines).strip()
+
+    def exact_text(self, name: str) -> str:
+        """Return the text of a field as it was typed, with its spaces and final line breaks."""
+        return re.sub(r"\r\n?", "\n", self[name].data or "")
+
+    def _unit_seconds(self) -> int:
+        unit = self.text("unit")
+        if unit not in UNITS:
+            raise errors.Invalid(errors={"unit": ["Choose one of them."]})
+        return int(unit)
+
+    def add_errors(self, problems: errors.FieldErrors) -> None:
+        """Attach each error to its field. The page shows errors without a field above the form."""
+        named_arguments = {each["name"] for each in self.parameters}
+        for path, sentence in flat(problems):
+            name = _field_of_error(path)
+            if self.card != "celery" and name in {"target", "args", "kwargs"}:
+                name = (calls.FIELDS[self.card] | {"timeout": "timeout"}).get(path[-1], self.card)
+            if name == "kwargs" and len(path) > 1 and path[1] in named_arguments:
+                self.argument_problems.setdefault(path[1], []).append(sentence)
+            elif name in self:
+                self[name].errors = [*self[name].errors, sentence]
+            else:
+                self.other_problems.append(f"{'.'.join(path)}: {sentence}")
+
+    @property
+    def has_problems(self) -> bool:
+        return bool(self.errors or self.argument_problems or self.other_problems)
+
+
+def _number(text: str, default: float | None) -> Any:
+    """Parse a number. Return other text unchanged, so that the schema rejects it with its own message."""
+    if not text:
+        return default
+    for number_type in (int, float):
+        try:
+            return number_type(text)
+        except ValueError:
+            continue
+    return text
+
+
+def _field_of_error(path: tuple[str, ...]) -> str:
+    """Return the name of the form field for the path of an error."""
+    if path[0] == "schedule" and path[:2] not in FIELDS_BY_PATH:
+        return path[1] if len(path) > 1 else "kind"
+    return FIELDS_BY_PATH.get(path[:2], path[0])

@@ -1,0 +1,282 @@
+"""The pages that create and change a task, with a preview while the user types."""
+
+import difflib
+import re
+from collections.abc import Mapping, Sequence
+from datetime import timedelta
+from types import SimpleNamespace
+from typing import Any
+from uuid import UUID
+
+import flask
+from sqlalchemy import select
+from sqlalchemy.orm import Session
+
+from app import clock, db, errors, models, queries, schemas, settings, shards
+from app.forecast import dry_run
+from app.forecast.dry_run import Effect
+from app.json_values import is_equal
+from app.messages import CALLS_QUEUE, DEFAULT_QUEUE, SYSTEM_PREFIX
+from app.models import Limit, Target, Task
+from app.monitoring import nodes
+from app.schedules import timezones
+from app.schemas import signatures
+from app.schemas.signatures import Parameter
+from app.sources import health as source_health
+from app.tasks import lifecycle
+from app.tasks.calendars import calendars
+from app.tasks.checks import arguments, near_misses
+from web.access import auth
+from web.ui import form_values, once, rendering
+from web.ui.fields import calls, curl, preview, stored
+from web.ui.rendering import PART, blp, page, redirect
+from web.ui.tasks import forms, wording
+
+VERSION = re.compile(r"[0-9]{1,9}")
+LOAD_BLOCK = "load"
+"""The block with the effect on the load of the next day. It takes about a second to compute."""
+
+MAX_WARNINGS = 3
+"""Warnings that are shown after saving. They must fit into the cookie of the session."""
+
+MAX_SUGGESTED = 500
+"""Names of tasks that the form suggests. Others can be typed."""
+
+STALE_MESSAGE = "Somebody else has changed this task. This form shows your version. Saving it overwrites: {}."
+
+EXAMPLES = {
+    "cron": [
+        ("*/5 * * * *", "every 5 minutes"),
+        ("0 9 * * MON-FRI", "weekdays at 9"),
+        ("0 0 L * *", "month's end"),
+    ],
+    "rrule": [("FREQ=MONTHLY;BYDAY=-1FR", "last Friday"), ("FREQ=WEEKLY;INTERVAL=2;BYDAY=MO", "every other Monday")],
+}
+
+
+@blp.get("/tasks/new")
+def new_task() -> flask.Response:
+    """Show an empty form, or a copy of the task that `like` names."""
+    like = flask.request.args.get("like", "").replace("\0", "")
+    with auth.transaction() as session:
+        if like:
+            model = queries.task(session, queries.id_by_key(session, like))
+            form = stored.from_task(model, _parameters_of(session, model.target))
+            form.name.data = f"{model.name}-copy"
+            form.task = None  # saving must create a new task
+        else:
+            form = _empty_form(flask.request.args.get("target", calls.REQUEST))
+            if predecessor := flask.request.args.get("after", "").replace("\0", ""):
+                form.kind.data, form.predecessor.data = "after", predecessor
+                form.catchup_policy.data = "all"  # each outcome has its own data
+            form.calendar.data = flask.request.args.get("calendar")
+        return _show(session, form)
+
+
+@blp.post("/tasks/new")
+def create_task() -> flask.Response:
+    return _save(None)
+
+
+@blp.get("/tasks/<uuid:task_id>/edit")
+def edit_task(task_id: UUID) -> flask.Response:
+    """Show the form with the values of a task."""
+    with auth.transaction() as session:
+        task = queries.task(session, task_id)
+        return _show(session, stored.from_task(task, _parameters_of(session, task.target)))
+
+
+@blp.post("/tasks/<uuid:task_id>/edit")
+def change_task(task_id: UUID) -> flask.Response:
+    return _save(task_id)
+
+
+def _empty_form(target: str) -> forms.TaskForm:
+    zone = rendering.zone()
+    next_hour = f"{(clock.now() + timedelta(hours=1)).astimezone(zone):%Y-%m-%dT%H}:00"
+    card = next(({"what": what} for what, name in calls.TARGETS.items() if name == target), {"target": target})
+    return forms.TaskForm(data={"timezone": zone.key, "at": next_hour, "starts": next_hour} | card)
+
+
+def _save(task_id: UUID | None) -> flask.Response:
+    """Save the task. If the form is invalid or only a preview was requested, show the form again."""
+    form = forms.TaskForm()
+    with auth.transaction() as session:
+        form.task = queries.task(session, task_id) if task_id else None
+        form.parameters = _parameters_of(session, form.text("target"))
+    pasted = flask.request.form.get("curl") or form.exact_text("url")
+    is_submitted = PART not in flask.request.headers
+    try:
+        if is_submitted and form.card == "url" and curl.is_command(pasted):
+            form.url.data = pasted  # if it is refused, the user can correct it there
+            for name, text in curl.read(pasted).items():
+                form[name].data = text
+        elif is_submitted and "save" in flask.request.form:
+            message, _, address = once.act(lambda: _write_and_run(form)).rpartition("\n")
+            return redirect(message, address)
+    except (errors.Invalid, errors.Conflict) as exc:
+        form.add_errors(exc.errors or {"name": [exc.message]})
+    except errors.Forbidden as exc:
+        form.other_problems.append(exc.message)
+    except errors.PreconditionFailed:
+        assert form.task is not None
+        typed = form.to_json()
+        form.other_problems.append(
+            STALE_MESSAGE.format(", ".join(sorted(_changes(form.task, typed, form.parameters, typed))))
+        )
+        form.version.data = str(form.task.version)
+    wants_effect = flask.request.headers.get(PART) == LOAD_BLOCK or (
+        "look" in flask.request.form and PART not in flask.request.headers
+    )
+    effect = _effect(form) if wants_effect else None
+    with auth.transaction() as session:
+        return _show(session, form, effect, status=422 if form.has_problems else 200)
+
+
+def _write_and_run(form: forms.TaskForm) -> str:
+    """Save the task, and run it if the user asked for that. Return a message and, on its last line, the next page."""
+    task = _write(form)
+    address = flask.url_for("ui.show_task", task_id=task.id)
+    with auth.transaction() as session:
+        now = db.now(session)
+        # a task that is already due runs now anyway
+        if flask.request.form["save"] == "run" and not (task.next_run_at and task.next_run_at <= now):
+            try:
+                address = flask.url_for("ui.show_run", run_id=lifecycle.run(session, now, task.id, None, None).id)
+            except errors.Invalid as exc:  # the task is saved, so the form must not be shown again
+                flask.flash(exc.message, "lasting")
+        [saved] = near_misses.of_tasks(session, [task])
+        saved.warnings.extend(near_misses.lost_skips(form.task.skips if form.task else None, task, now))
+    for warning in saved.warnings[:MAX_WARNINGS]:
+        flask.flash(warning[:300], "lasting")
+    return f"{task.name} {'saved' if form.task else 'created'}.\n{address}"
+
+
+def _free_name(session: Session, fields: Mapping[str, Any]) -> str | None:
+    """Return the suggested name, with a number if it is taken. Without a valid one, the task gets a random name."""
+    name = wording.suggested_name(SimpleNamespace(**fields))
+    if schemas.TaskChangeSchema().validate({"name": name}):
+        return None
+    names = [name, *(f"{name} ({number})" for number in range(2, 50))]
+    taken = {name for ids in shards.ask_each(session, lambda each: queries.ids_by_name(each, names)) for name in ids}
+    return next((each for each in names if each not in taken), None)
+
+
+def _write(form: forms.TaskForm) -> Task:
+    input_fields = form.to_json()
+    fields = schemas.load(schemas.TaskSchema(), input_fields)
+    if form.task is None:
+        with auth.transaction() as session:
+            fields["name"] = fields["name"] or _free_name(session, fields)
+            return lifecycle.create(session, db.now(session), fields)
+    changed = _changes(form.task, input_fields, form.parameters, fields)
+    if not changed:
+        return form.task
+    version = form.text("version")
+    expected = int(version) if VERSION.fullmatch(version) else None
+    with auth.transaction() as session:
+        return lifecycle.change(session, db.now(session), form.task.id, changed, version=expected)
+
+
+def _changes(
+    task: Task, new_values: Mapping[str, Any], parameters: Sequence[Parameter], fields: dict[str, Any]
+) -> dict[str, Any]:
+    """Return only the fields that the user changed.
+
+    Compare the input with the form that was shown and not with the task, because the form shows some values less
+    precisely. An unchanged schedule must be left out, because setting it again could restart its interval from now.
+    """
+    try:
+        old_values = stored.from_task(task, parameters).to_json()
+    except errors.Invalid:  # this release cannot read the old schedule, so all fields are saved
+        return fields
+    return {
+        name: value
+        for name, value in fields.items()
+        if name in new_values and not is_equal(new_values[name], old_values[name])
+    }
+
+
+def _effect(form: forms.TaskForm) -> Effect | None:
+    """Return how saving would change the load of the next day, or None if the form is invalid."""
+    try:
+        input_fields = form.to_json()
+        fields = schemas.load(schemas.TaskSchema(), input_fields)
+        with auth.transaction() as session:
+            if form.task is None:
+                forecast_ = dry_run.create(session, db.now(session), fields)
+            else:
+                changed = _changes(form.task, input_fields, form.parameters, fields)
+                forecast_ = dry_run.change(session, db.now(session), form.task.id, changed)
+    except (errors.Invalid, errors.Conflict, errors.Forbidden):
+        return None
+    return forecast_.effect()
+
+
+def _show(session: Session, form: forms.TaskForm, effect: Effect | None = None, status: int = 200) -> flask.Response:
+    offered = queries.targets(session)
+    target = _target(offered, form.text("target"))
+    if form.target.errors:
+        similar = difflib.get_close_matches(form.text("target"), [each.target.name for each in offered], cutoff=0.4)
+        hint = f"Did you mean {' or '.join(similar)}?" if similar else "Choose one from the list."
+        form.target.errors = [each.replace(arguments.UNKNOWN_TARGET_ADVICE, hint) for each in form.target.errors]
+    form.parameters = _named_parameters(target)
+    channels = sorted({*nodes.channels(session), *(form.notify_channels.data or ())})
+    form.notify_channels.choices = [(name, name) for name in channels]
+    first_parameters = [
+        each for each in form.parameters if each["default"] is None or form_values.choices(each["annotation"])
+    ]
+    now, config, names = db.now(session), settings.load(), [each.target.name for each in offered]
+    schedule = preview.schedule(session, form, now)
+    functions = {*names} - {*calls.TARGETS.values()} | {form.text("target")} - {""}
+    return page(
+        "task_form",
+        status=status,
+        form=form,
+        task=form.task,
+        source=source_health.of_task(session, now, form.task) if form.task else None,
+        has_curl=curl.is_command(form.exact_text("url")),
+        functions=sorted(functions, key=lambda name: (name.startswith("debug."), name)),
+        has_commands=calls.TARGETS["command"] in names,
+        patterns=[pattern for pattern, _ in config.PUNCTUAL_EXTERNAL_TARGETS],
+        secrets=config.PUNCTUAL_SECRETS,
+        queues=sorted({DEFAULT_QUEUE, form.text("queue"), *nodes.processes(session)} - {"", CALLS_QUEUE}),
+        limits=sorted(
+            {form.text("limit"), *session.scalars(select(Limit.name).where(~Limit.name.startswith(SYSTEM_PREFIX)))}
+            - {""}
+        ),
+        calendars=sorted({form.text("calendar"), *calendars.names(session)} - {""}),
+        target=target,
+        groups=[first_parameters, [each for each in form.parameters if each not in first_parameters]],
+        preview=schedule,
+        call=preview.call(form, schedule.slots[0][0] if schedule.slots else now),
+        lines=preview.setting_lines(session, form, now),
+        type_hint=form_values.type_hint,
+        effect=effect,
+        zones=sorted(timezones.names()),
+        predecessors=[] if PART in flask.request.headers else _task_names(session, form.task),
+        examples=EXAMPLES,
+        prefix=forms.ARGUMENT_PREFIX,
+        choices=form_values.choices,
+    )
+
+
+@shards.reads_everywhere
+def _task_names(session: Session, own: Task | None) -> list[str]:
+    """Return the names to suggest as a predecessor."""
+    query = select(Task.name).where(models.is_in_use(Task), ~models.is_system(Task)).order_by(Task.name)
+    return [name for name in session.scalars(query.limit(MAX_SUGGESTED)) if not own or name != own.name]
+
+
+def _parameters_of(session: Session, name: str) -> list[Parameter]:
+    """Return the parameters of a target that have their own field."""
+    return _named_parameters(_target(queries.targets(session), name))
+
+
+def _target(offered: Sequence[queries.TargetDetail], name: str) -> Target | None:
+    return next((each.target for each in offered if each.target.name == name), None)
+
+
+def _named_parameters(target: Target | None) -> list[Parameter]:
+    parameters = target.parameters if target else None
+    return [each for each in parameters or [] if each["kind"] in signatures.NAMED]

@@ -1,0 +1,182 @@
+"""The page of a task with its history, and actions on one task."""
+
+from collections.abc import Sequence
+from itertools import groupby
+from uuid import UUID
+
+import flask
+from markupsafe import Markup
+
+from app import db, errors, queries, schemas
+from app.bulk_runs.retries import Selection
+from app.enums import IncidentKind, Role, RunState, TaskState
+from app.models import Run
+from app.monitoring.statistics import durations
+from app.notifications import contacts, deliveries
+from app.sources import health as source_health
+from app.tasks import chains, lifecycle, upcoming
+from web.access import auth
+from web.ui import charts, filters, form_values, once, rendering
+from web.ui.incidents import failed_runs
+from web.ui.rendering import blp, page, redirect, redirect_back
+from web.ui.tasks import changes, skips, task_actions, task_list, wording
+
+HISTORY = 60
+"""Number of runs in the chart of a task."""
+
+RUNS = 12
+"""Number of runs in the table of a task."""
+
+FOLLOWERS = 20
+"""Number of followers on the page of a task."""
+
+MIN_FOLDED = 3
+"""Consecutive runs with the same problem from which they share a row."""
+
+INCIDENTS = 5
+"""Number of incidents on the page of a task."""
+
+CHANGES = 5
+"""Number of changes on the page of a task. Viewers do not see them."""
+
+
+@blp.get("/tasks/<uuid:task_id>")
+def show_task(task_id: UUID) -> flask.Response:
+    """Show a task with its next and past runs, incidents and changes."""
+    may_audit = auth.may(Role.OPERATOR)
+    with auth.transaction() as session:
+        now = db.now(session)
+        task = queries.find_task(session, task_id)
+        detail = queries.task_detail(session, task_id) if task.state != TaskState.DELETED else None
+        incidents = queries.incidents(session, task_id=task_id, limit=INCIDENTS, after=None).items
+        notified = deliveries.of_incidents(session, incidents)
+        selections = [
+            Selection(since=each.scheduled_for, until=each.last_slot, task_id=task_id)
+            for each in incidents
+            if each.kind == IncidentKind.FAILED and not each.closed_at and each.scheduled_for and each.last_slot
+        ]
+        failed = failed_runs(session, selections)
+        runs = queries.runs(session, task_id=task_id, limit=RUNS, after=None).items
+        history = queries.history(session, task_id, HISTORY)
+        served = task_list.served_queues(session)
+        lines = wording.settings(task, contacts.defaults(session))
+        slow = durations.slow_tasks(session, now, task_id)
+        coming = skips.coming(session, task, now)
+        predecessor = next(iter(chains.predecessors(session, task)), None)
+        followers = chains.followers(session, task_id, FOLLOWERS + 1)
+        source = source_health.of_task(session, now, task)
+        last_changes = changes.latest(session, task_id, CHANGES) if may_audit else []
+    zone, states = rendering.zone().key, [run.state for run in reversed(runs)]
+    return page(
+        "task",
+        task=task,
+        detail=detail,
+        runs=runs,
+        failed=failed,
+        has_worker=task.state != TaskState.ACTIVE or task.queue in served,
+        condition=wording.status(task, detail.health.status, states, served)
+        if detail and detail.health
+        else task.state,
+        lines=lines,
+        repeats=_repeats(runs),
+        slow=slow,
+        chart=charts.history(history, HISTORY, lambda run: flask.url_for("ui.show_run", run_id=run.id)),
+        oldest=history[0].scheduled_for if history else None,
+        incidents=incidents,
+        notified=notified,
+        coming=[(each, filters.exact(each.slot, zone)) for each in coming],
+        next_run=next((each.slot for each in coming if not each.skipped_by), None),
+        predecessor=predecessor,
+        followers=followers,
+        max_followers=FOLLOWERS,
+        zone=zone,
+        changes=last_changes,
+        source=source,
+    )
+
+
+@blp.post("/tasks/<uuid:task_id>/pause")
+def pause_task(task_id: UUID) -> flask.Response:
+    """Pause a task with an optional note and end."""
+    try:
+        with auth.transaction() as session:
+            was_paused = queries.task(session, task_id).state == TaskState.PAUSED
+            has_changed = task_actions.pause(session, db.now(session), task_id, leaves_maintenance=True)
+            task = queries.task(session, task_id)
+    except errors.Invalid as exc:
+        return rendering.back_to_dialog(exc)
+    if not has_changed:  # without Undo, which would end somebody else's pause
+        return redirect_back(f"{task.name} is already paused, and keeps its note.", _address(task_id))
+    if was_paused:
+        return redirect_back(f"{task.name} no longer resumes with the maintenance.", _address(task_id))
+    undo = flask.url_for("ui.resume_task", task_id=task_id)
+    end = f" until {filters.exact(task.resumes_at, rendering.zone().key)}" if task.resumes_at else ""
+    message = Markup('{} paused{}. <button form="act" formaction="{}">Undo</button>').format(task.name, end, undo)
+    return redirect_back(message, _address(task_id))
+
+
+@blp.post("/tasks/<uuid:task_id>/resume")
+def resume_task(task_id: UUID) -> flask.Response:
+    """Resume a task. The form decides whether missed slots are skipped or caught up."""
+    since = task_actions.resume_from()
+    with auth.transaction() as session:
+        task = lifecycle.resume(session, db.now(session), task_id, since)
+    return redirect_back(f"{task.name} resumed.", _address(task_id))
+
+
+@blp.post("/tasks/<uuid:task_id>/run")
+def run_task(task_id: UUID) -> flask.Response:
+    """Run a task now, with its own or with other arguments, and show the run."""
+    try:
+        fields = form_values.arguments(flask.request.form)
+        with auth.transaction() as session:
+            run_id = once.act(
+                lambda: str(lifecycle.run(session, db.now(session), task_id, fields["args"], fields["kwargs"]).id)
+            )
+    except errors.Invalid as exc:
+        return rendering.back_to_dialog(exc)
+    return redirect("Run started.", flask.url_for("ui.show_run", run_id=run_id))
+
+
+@blp.post("/tasks/<uuid:task_id>/delete")
+def delete_task(task_id: UUID) -> flask.Response:
+    """Delete a task but keep its runs."""
+    with auth.transaction() as session:
+        lifecycle.delete(session, db.now(session), task_id)
+    undo = flask.url_for("ui.restore_task", task_id=task_id)
+    message = Markup('Task deleted. Its past runs are kept. <button form="act" formaction="{}">Undo</button>')
+    return redirect(message.format(undo), flask.url_for("ui.all_tasks"))
+
+
+@blp.post("/tasks/<uuid:task_id>/backfill")
+def backfill_task(task_id: UUID) -> flask.Response:
+    """Run a task for past slots that have no run. The first request only counts them and asks for confirmation."""
+    form = flask.request.form
+    zone = form.get("zone") or "UTC"
+    texts = {name: form_values.parse_local_time(form.get(name, ""), zone, name) for name in ("since", "until")}
+    fields = schemas.load(schemas.BackfillSchema(), texts)
+    with auth.bulk_transaction() as session:
+        task = queries.task(session, task_id)
+        slots = upcoming.slots_without_runs(session, db.now(session), task, **fields)
+        if form.get("confirmed") != str(len(slots)):
+            return page("backfill", task=task, slots=slots, since=form["since"], until=form["until"], zone=zone)
+        lifecycle.backfill(session, db.now(session), task_id, slots)
+    return redirect_back(f"{filters.count(len(slots), 'run')} will start within seconds.", _address(task_id))
+
+
+def _repeats(runs: Sequence[Run]) -> dict[UUID, list[Run]]:
+    """Return the rows of the table by their newest run. Runs that failed or were skipped in the same way share one."""
+
+    def problem(run: Run) -> object:
+        if run.state not in {RunState.FAILED, RunState.SKIPPED}:
+            return run.id
+        return run.reason, run.error and filters.error_kind(f"{run.error['type']}: {run.error['message']}")
+
+    rows: dict[UUID, list[Run]] = {}
+    for same in (list(group) for _, group in groupby(runs, problem)):
+        rows |= {same[0].id: same} if len(same) >= MIN_FOLDED else {run.id: [run] for run in same}
+    return rows
+
+
+def _address(task_id: UUID) -> str:
+    return flask.url_for("ui.show_task", task_id=task_id)
