@@ -23,7 +23,9 @@ from sqlalchemy import make_url
 from app import clock, settings
 from app.db import connections, schema, shards
 from deploy import embedded_stores, locations
-from deploy.local import data_folder, embedded_postgres, postgres_tools, settings_file, supervisor
+from deploy.local import data_folder, supervisor
+from deploy.local.databases import embedded_postgres, postgres_tools
+from deploy.local.settings import settings_file
 from deploy.local.supervisor import StartError
 from deploy.service import accounts
 from deploy.shards.addresses import Addresses

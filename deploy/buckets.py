@@ -7,7 +7,8 @@ from pathlib import Path
 
 from app import settings
 from deploy import embedded_stores, launcher, locations
-from deploy.local import embedded_postgres, settings_file
+from deploy.local.databases import embedded_postgres
+from deploy.local.settings import settings_file
 from deploy.local.supervisor import StartError
 
 

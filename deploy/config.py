@@ -11,8 +11,9 @@ from app import settings
 from app.notifications.transports import channel_urls
 from app.settings import Settings
 from deploy import embedded_stores, locations
-from deploy.local import control, data_folder, hidden_input, settings_file, supervisor
-from deploy.local.settings_file import Changes
+from deploy.local import control, data_folder, supervisor
+from deploy.local.settings import hidden_input, settings_file
+from deploy.local.settings.settings_file import Changes
 from deploy.local.supervisor import StartError
 from deploy.service import accounts
 

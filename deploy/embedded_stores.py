@@ -23,7 +23,8 @@ from redis.retry import Retry
 
 from app import settings
 from deploy import locations
-from deploy.local import data_folder, embedded_postgres, packages, redis_files, supervisor
+from deploy.local import data_folder, supervisor
+from deploy.local.databases import embedded_postgres, packages, redis_files
 from deploy.local.supervisor import StartError
 
 SERVERS = {"DATABASE_URL": "database", "REDIS_URL": "redis", "BROKER_URL": "redis"}

@@ -20,24 +20,24 @@ from pathlib import Path
 
 from app.notifications.transports import channel_urls
 from app.settings import without_task_secrets
-from deploy import embedded_stores, launcher, locations, upgrade
+from deploy import embedded_stores, launcher, locations
+from deploy.backups import upgrade
 from deploy.local import (
-    configuration,
     control,
     data_folder,
     forks,
     missing_targets,
     module_check,
     orphans,
-    settings_file,
     start_report,
     stopping,
     supervisor,
 )
-from deploy.local import shards as local_shards
 from deploy.local.address import ServerAddress
-from deploy.local.configuration import Configuration
+from deploy.local.databases import shards as local_shards
 from deploy.local.processes import COMMANDS, Processes, shell
+from deploy.local.settings import configuration, settings_file
+from deploy.local.settings.configuration import Configuration
 from deploy.local.supervisor import StartError, SupervisedProcess
 from deploy.locations import ROOT
 from deploy.reload.takeover import READY_TIMEOUT, Reloader

@@ -19,7 +19,8 @@ from psycopg import sql
 from alembic import command
 from app.db import connections, revision_0014, schema, shards
 from app.runs import retention
-from deploy import backup, dumps, locations, overdue
+from deploy import backup, locations
+from deploy.backups import dumps, overdue
 from deploy.local import supervisor
 from deploy.local.supervisor import StartError
 from deploy.shards import links, members, references

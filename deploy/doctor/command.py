@@ -18,7 +18,9 @@ from app.settings import Settings
 from deploy import embedded_stores, locations
 from deploy.doctor import machine
 from deploy.doctor.findings import Finding, Level, ok, problem, skipped, warning
-from deploy.local import data_folder, embedded_postgres, forks, module_check, settings_file, supervisor
+from deploy.local import data_folder, forks, module_check, supervisor
+from deploy.local.databases import embedded_postgres
+from deploy.local.settings import settings_file
 from deploy.local.supervisor import StartError
 from deploy.reload import command as reload_command
 from deploy.service import accounts, units

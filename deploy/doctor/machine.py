@@ -16,7 +16,8 @@ from packaging.requirements import Requirement
 
 from deploy import backup, locations
 from deploy.doctor.findings import Finding, ok, problem, skipped, warning
-from deploy.local import data_folder, embedded_postgres, redis_files
+from deploy.local import data_folder
+from deploy.local.databases import embedded_postgres, redis_files
 from deploy.service import accounts, units
 from punctual.cli import version
 

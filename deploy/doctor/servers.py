@@ -23,7 +23,7 @@ from app.redis import clients
 from app.settings import formats
 from app.tasks.system import canary
 from deploy.doctor.findings import Finding, Level, ok, problem, warning
-from deploy.local import embedded_postgres
+from deploy.local.databases import embedded_postgres
 from deploy.shards import references, replication
 
 OLDEST_REDIS = (6, 2)

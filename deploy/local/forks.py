@@ -25,7 +25,8 @@ import psutil
 
 from app import settings
 from deploy import launcher
-from deploy.local import settings_file, supervisor
+from deploy.local import supervisor
+from deploy.local.settings import settings_file
 
 SHARED_MODULES = (
     "app.broker.apps.deferred_inbox",

@@ -8,7 +8,7 @@ from typing import Any, Self
 from app import messages, settings
 from app.monitoring import nodes
 from app.settings import Settings
-from deploy.local import database
+from deploy.local.databases import database
 
 MAX_WARNINGS = 10
 

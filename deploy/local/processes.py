@@ -9,7 +9,7 @@ from pathlib import Path
 from app.settings import without_task_secrets
 from deploy import launcher
 from deploy.local import data_folder, forks, supervisor
-from deploy.local.configuration import Configuration
+from deploy.local.settings.configuration import Configuration
 from deploy.local.supervisor import Program, SupervisedProcess
 
 COMMANDS = ("web", "beat", "worker", "flower")

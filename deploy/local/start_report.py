@@ -8,8 +8,9 @@ from pathlib import Path
 
 from app.access import sign_in_links
 from app.settings import read_setting
-from deploy.local import data_folder, embedded_postgres, supervisor
+from deploy.local import data_folder, supervisor
 from deploy.local.address import ServerAddress
+from deploy.local.databases import embedded_postgres
 
 SERVICE_SETTINGS = {"database": "DATABASE_URL", "redis": "REDIS_URL", "broker": "BROKER_URL"}
 """The settings with the addresses of the services that `/readyz` checks."""

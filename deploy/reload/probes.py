@@ -10,7 +10,7 @@ import psutil
 from app import messages
 from app.monitoring import nodes
 from app.settings import Settings
-from deploy.local import database
+from deploy.local.databases import database
 from deploy.local.supervisor import SupervisedProcess
 
 WEB_PROCESS_TITLE = "gunicorn: worker"

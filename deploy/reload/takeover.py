@@ -12,8 +12,8 @@ from functools import partial
 from app import redaction
 from app.notifications.transports import channel_urls
 from deploy.local import control, missing_targets, module_check, stopping, supervisor
-from deploy.local.configuration import Configuration, Sources
 from deploy.local.processes import Processes, of_command
+from deploy.local.settings.configuration import Configuration, Sources
 from deploy.local.supervisor import Program, StartError, SupervisedProcess
 from deploy.locations import ROOT
 from deploy.reload import probes

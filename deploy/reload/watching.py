@@ -4,7 +4,8 @@ import threading
 from collections.abc import Collection
 from pathlib import Path
 
-from deploy.local import module_check, settings_file, supervisor
+from deploy.local import module_check, supervisor
+from deploy.local.settings import settings_file
 
 
 class Watcher:

@@ -6,7 +6,8 @@ import subprocess
 from contextlib import suppress
 from pathlib import Path
 
-from deploy.local import data_folder, packages
+from deploy.local import data_folder
+from deploy.local.databases import packages
 from deploy.local.supervisor import StartError
 from deploy.service import units
 

@@ -11,7 +11,9 @@ from pathlib import Path
 
 from app import settings
 from deploy import embedded_stores, locations
-from deploy.local import data_folder, embedded_postgres, packages, settings_file, supervisor
+from deploy.local import data_folder, supervisor
+from deploy.local.databases import embedded_postgres, packages
+from deploy.local.settings import settings_file
 from deploy.local.supervisor import StartError
 from deploy.service import accounts, units
 

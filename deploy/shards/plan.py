@@ -14,7 +14,7 @@ from app.db.shards import Membership
 from app.enums import ShardState
 from app.shards import layout
 from deploy import restore
-from deploy.local import postgres_tools
+from deploy.local.databases import postgres_tools
 from deploy.local.supervisor import StartError
 from deploy.shards import links, members, replication
 from deploy.shards.addresses import Addresses

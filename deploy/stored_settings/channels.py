@@ -12,8 +12,9 @@ from pydantic import SecretStr
 from app import settings
 from app.notifications.transports import channel_urls
 from deploy import config, embedded_stores
-from deploy.local import control, data_folder, settings_file, supervisor
-from deploy.local.settings_file import Changes
+from deploy.local import control, data_folder, supervisor
+from deploy.local.settings import settings_file
+from deploy.local.settings.settings_file import Changes
 from deploy.local.supervisor import StartError
 from deploy.stored_settings import steps
 from punctual.cli import errors as cli_errors

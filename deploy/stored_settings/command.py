@@ -7,7 +7,8 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from deploy import locations
-from deploy.local import data_folder, settings_file
+from deploy.local import data_folder
+from deploy.local.settings import settings_file
 from deploy.local.supervisor import StartError
 from deploy.service import accounts, units
 from deploy.stored_settings import channels, secrets

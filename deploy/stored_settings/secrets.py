@@ -6,8 +6,9 @@ from pathlib import Path
 
 from app import settings
 from deploy import config, embedded_stores
-from deploy.local import control, settings_file
-from deploy.local.settings_file import Changes
+from deploy.local import control
+from deploy.local.settings import settings_file
+from deploy.local.settings.settings_file import Changes
 from deploy.local.supervisor import StartError
 from deploy.stored_settings import steps
 

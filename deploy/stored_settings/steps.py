@@ -5,7 +5,8 @@ import sys
 from collections.abc import Collection, Mapping
 from pathlib import Path
 
-from deploy.local import control, data_folder, forks, hidden_input, settings_file
+from deploy.local import control, data_folder, forks
+from deploy.local.settings import hidden_input, settings_file
 from deploy.local.supervisor import StartError
 from deploy.service import units
 

@@ -13,7 +13,8 @@ from support.ports import free_port
 from support.stores import ROOT, poll
 
 from deploy import embedded_stores
-from deploy.local import settings_file, supervisor
+from deploy.local import supervisor
+from deploy.local.settings import settings_file
 from punctual import Client
 
 pytestmark = pytest.mark.timeout(900)  # each test starts the server twice

@@ -13,7 +13,8 @@ from support.ports import free_port
 from support.stores import poll
 
 from deploy import embedded_stores, launcher
-from deploy.local import settings_file, supervisor
+from deploy.local import supervisor
+from deploy.local.settings import settings_file
 from punctual import Client
 
 pytestmark = pytest.mark.timeout(900)

@@ -20,7 +20,7 @@ from support.stores import BROKER, ROOT, poll
 
 from beat import redbeat_entries
 from deploy import embedded_stores
-from deploy.local import embedded_postgres
+from deploy.local.databases import embedded_postgres
 
 pytestmark = pytest.mark.timeout(900)
 

@@ -19,7 +19,8 @@ from app import clock
 from bench import environment, scale
 from bench.figures import Figure
 from deploy import embedded_stores
-from deploy.local import data_folder, settings_file, supervisor
+from deploy.local import data_folder, supervisor
+from deploy.local.settings import settings_file
 from punctual import Client
 
 TASKS = scale.count(100)

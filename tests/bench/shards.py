@@ -16,7 +16,8 @@ from app.db import engine, shards
 from bench import environment, lateness, load, population, scale, usage
 from bench.figures import Figure
 from deploy import embedded_stores, restore
-from deploy.local import embedded_postgres, supervisor
+from deploy.local import supervisor
+from deploy.local.databases import embedded_postgres
 from deploy.shards import members, plan, split
 from deploy.shards.addresses import Addresses
 

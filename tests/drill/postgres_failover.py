@@ -16,7 +16,7 @@ from typing import Any
 import psycopg
 from sqlalchemy import make_url
 
-from deploy.local import embedded_postgres
+from deploy.local.databases import embedded_postgres
 from deploy.local.supervisor import StartError
 from drill import servers
 

@@ -21,7 +21,8 @@ from sqlalchemy import make_url
 from support.ports import free_port
 
 from deploy import embedded_stores
-from deploy.local import embedded_postgres, supervisor
+from deploy.local import supervisor
+from deploy.local.databases import embedded_postgres
 from deploy.local.supervisor import Program
 
 RABBITMQ = Path("/usr/lib/rabbitmq/bin/rabbitmq-server")

@@ -11,7 +11,8 @@ import psycopg
 from sqlalchemy import make_url
 from support.ports import free_port
 
-from deploy.local import embedded_postgres, postgres_tools, supervisor
+from deploy.local import supervisor
+from deploy.local.databases import embedded_postgres, postgres_tools
 from deploy.locations import ROOT
 from drill import programs, redis_cluster, servers
 

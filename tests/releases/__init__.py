@@ -6,7 +6,8 @@ import json
 from pathlib import Path
 
 from app.db import schema
-from deploy import backup, dumps
+from deploy import backup
+from deploy.backups import dumps
 
 FOLDER = Path(__file__).parent
 ROOT = FOLDER.parents[1]

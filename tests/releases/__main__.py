@@ -14,7 +14,7 @@ import releases
 from app import settings
 from app.db import schema
 from deploy import backup, restore
-from deploy.local import postgres_tools
+from deploy.local.databases import postgres_tools
 from releases import interface, samples
 from releases.comparison import CHANGING
 from releases.system import System

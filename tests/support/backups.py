@@ -3,7 +3,7 @@
 import subprocess
 
 from deploy import backup
-from deploy.local import postgres_tools
+from deploy.local.databases import postgres_tools
 
 
 def content(url, folder):

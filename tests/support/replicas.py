@@ -10,7 +10,8 @@ import psycopg
 from sqlalchemy import make_url
 
 from deploy import embedded_stores
-from deploy.local import embedded_postgres, postgres_tools, supervisor
+from deploy.local import supervisor
+from deploy.local.databases import embedded_postgres, postgres_tools
 from deploy.local.supervisor import StartError
 from support.stores import GIVEN, need, poll
 

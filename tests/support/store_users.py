@@ -14,7 +14,7 @@ from redis.retry import Retry
 from sqlalchemy import make_url
 
 from deploy import embedded_stores
-from deploy.local import embedded_postgres, postgres_tools
+from deploy.local.databases import embedded_postgres, postgres_tools
 from support.ports import free_port
 from support.stores import ROOT, poll
 

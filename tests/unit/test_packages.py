@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from deploy.local import packages, postgres_tools
+from deploy.local.databases import packages, postgres_tools
 from deploy.local.supervisor import StartError
 
 BOTH = [packages.postgresql(), packages.REDIS]

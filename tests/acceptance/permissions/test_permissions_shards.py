@@ -20,7 +20,8 @@ from support.stores import poll
 from app.db import shards
 from app.shards import layout
 from deploy import embedded_stores
-from deploy.local import embedded_postgres, supervisor
+from deploy.local import supervisor
+from deploy.local.databases import embedded_postgres
 from deploy.shards import links
 from deploy.shards.addresses import Addresses
 

@@ -33,7 +33,7 @@ from support.stores import poll
 
 from app import db
 from deploy import embedded_stores
-from deploy.local import embedded_postgres
+from deploy.local.databases import embedded_postgres
 
 pytestmark = [pytest.mark.campaign, pytest.mark.timeout(900)]
 PROCESSES = ("web", "beat", "worker")

@@ -11,7 +11,8 @@ import pytest
 
 from app.settings import Settings
 from deploy import config
-from deploy.local import settings_file, supervisor
+from deploy.local import supervisor
+from deploy.local.settings import settings_file
 from deploy.local.supervisor import StartError
 
 

@@ -11,7 +11,8 @@ from support.stores import need
 from app.runs import archive
 from app.telemetry import metrics
 from deploy import backup, embedded_stores, locations
-from deploy.local import data_folder, packages, supervisor
+from deploy.local import data_folder, supervisor
+from deploy.local.databases import packages
 from deploy.local.supervisor import StartError
 
 SERVERS = ("database", "redis")

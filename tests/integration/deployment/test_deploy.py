@@ -8,7 +8,8 @@ from support import composition
 from support.stores import ROOT
 
 from app import models
-from deploy.local import embedded_postgres, supervisor
+from deploy.local import supervisor
+from deploy.local.databases import embedded_postgres
 
 COMPOSE = composition.PRODUCTION
 

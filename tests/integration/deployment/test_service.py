@@ -14,7 +14,9 @@ from support.ports import free_port
 from support.stores import ROOT
 
 from deploy.doctor import machine
-from deploy.local import embedded_postgres, packages, settings_file, supervisor
+from deploy.local import supervisor
+from deploy.local.databases import embedded_postgres, packages
+from deploy.local.settings import settings_file
 from deploy.local.supervisor import StartError
 from deploy.service import accounts, command, notifications, units
 

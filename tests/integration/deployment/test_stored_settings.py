@@ -12,7 +12,8 @@ from support.stores import poll
 
 from app.settings import Settings
 from deploy import config, locations
-from deploy.local import hidden_input, settings_file, supervisor
+from deploy.local import supervisor
+from deploy.local.settings import hidden_input, settings_file
 from deploy.local.supervisor import StartError
 from deploy.service import units
 from deploy.stored_settings import command, secrets

@@ -18,8 +18,9 @@ from support.stores import DATABASE, ROOT, new_database, poll
 
 from app import db
 from app.db import revision_0014, schema
-from deploy import backup, overdue, restore
-from deploy.local import embedded_postgres, postgres_tools
+from deploy import backup, restore
+from deploy.backups import overdue
+from deploy.local.databases import embedded_postgres, postgres_tools
 from deploy.local.supervisor import StartError
 
 

@@ -17,7 +17,8 @@ from app import clock, db
 from app.models import ClockReading, Run
 from deploy import embedded_stores, launcher
 from deploy.doctor import machine, servers
-from deploy.local import settings_file, supervisor
+from deploy.local import supervisor
+from deploy.local.settings import settings_file
 
 NOW = datetime(2026, 3, 1, tzinfo=UTC)
 SECRET = "a-secret-token"

@@ -21,7 +21,8 @@ from support.stores import ROOT
 
 from deploy import embedded_stores
 from deploy.doctor import machine
-from deploy.local import embedded_postgres, postgres_tools, redis_files, supervisor
+from deploy.local import supervisor
+from deploy.local.databases import embedded_postgres, postgres_tools, redis_files
 
 REDIS = Path(embedded_stores.redis_server()).name
 

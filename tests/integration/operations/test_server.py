@@ -14,7 +14,8 @@ from support.stores import ROOT
 
 from app.settings import Settings, read_setting
 from deploy import embedded_stores, local_server
-from deploy.local import configuration, supervisor
+from deploy.local import supervisor
+from deploy.local.settings import configuration
 
 WEB = """
 import http.server, json, os

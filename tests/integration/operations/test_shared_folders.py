@@ -8,8 +8,8 @@ import pytest
 from support.stores import poll
 
 from deploy import embedded_stores
-from deploy.local import postgres_tools
-from deploy.local.postgres_account import Account, Command
+from deploy.local.databases import postgres_tools
+from deploy.local.databases.postgres_account import Account, Command
 
 
 @pytest.fixture

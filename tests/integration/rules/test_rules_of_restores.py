@@ -7,7 +7,8 @@ from support.chains import after
 from support.shards import connect
 
 from app import db, queries
-from deploy import overdue, restore
+from deploy import restore
+from deploy.backups import overdue
 
 EVERY_MINUTE = {"type": "interval", "every": 60}
 

@@ -9,7 +9,7 @@ from support.shards import create_in
 from support.stores import fetched
 
 from deploy import embedded_stores
-from deploy.local import postgres_tools
+from deploy.local.databases import postgres_tools
 from deploy.local.supervisor import StartError
 from deploy.shards import command, links, members
 from drill import pgbouncer

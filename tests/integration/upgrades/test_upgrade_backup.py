@@ -11,7 +11,8 @@ from support.ports import free_port
 from support.stores import DATABASE, ROOT, need, new_database
 
 from app.db import schema
-from deploy import backup, dumps, embedded_stores, launcher, upgrade
+from deploy import backup, embedded_stores, launcher
+from deploy.backups import dumps, upgrade
 from drill import previous_release
 
 RELEASE, REVISION = "45c3071", "0105"

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from deploy.local import packages
+from deploy.local.databases import packages
 from deploy.local.supervisor import StartError
 
 FOLDERS = (

@@ -7,8 +7,9 @@ from pathlib import Path
 
 from app import settings
 from deploy import embedded_stores
-from deploy.local import embedded_postgres, start_report
+from deploy.local import start_report
 from deploy.local.address import ServerAddress
+from deploy.local.databases import embedded_postgres
 from deploy.local.supervisor import StartError
 from deploy.shards import plan as plans
 from deploy.shards import split as splitting

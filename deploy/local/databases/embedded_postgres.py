@@ -15,8 +15,9 @@ from pathlib import Path
 import psycopg
 from sqlalchemy import URL, make_url
 
-from deploy.local import data_folder, packages, postgres_tools, supervisor
-from deploy.local.postgres_account import Account
+from deploy.local import data_folder, supervisor
+from deploy.local.databases import packages, postgres_tools
+from deploy.local.databases.postgres_account import Account
 from deploy.local.supervisor import StartError
 
 OLDEST_VERSION = 14

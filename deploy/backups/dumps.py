@@ -17,7 +17,8 @@ import psycopg
 
 from app.db import schema
 from app.db.shards import Membership
-from deploy.local import postgres_tools, supervisor
+from deploy.local import supervisor
+from deploy.local.databases import postgres_tools
 from deploy.local.supervisor import StartError
 
 OLDEST_PROGRAM = 14

@@ -10,8 +10,9 @@ from pathlib import Path
 
 from app.settings import PREFERRED_NAMES, PUBLIC_URL_PATTERN, Settings, read_setting
 from deploy import embedded_stores
-from deploy.local import data_folder, settings_file, supervisor
+from deploy.local import data_folder, supervisor
 from deploy.local.address import ServerAddress
+from deploy.local.settings import settings_file
 from deploy.local.supervisor import StartError
 
 SERVICE_DEFAULTS = {

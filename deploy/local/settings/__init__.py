@@ -1,0 +1,1 @@
+"""Where the settings of a server's processes come from."""
