@@ -191,7 +191,7 @@ class RunReference:
     expires_at: datetime | None = field(default=None, compare=False)
     """The time after which the attempt must not start."""
     signature: str = field(default="", compare=False)
-    """Proves that a report of another app belongs to a message that it received, see `app.broker.apps.run_signatures`."""
+    """Proves that an app has received the message for which it reports, see `app.broker.apps.run_signatures`."""
     version: int | None = field(default=None, compare=False)
     """The version of the task that the message describes, for connected apps and for the workers of 0.4.0."""
     is_copy: bool = field(default=False, compare=False)

@@ -11,8 +11,8 @@ from app import settings
 from app.telemetry import tracing
 from web import errors, middleware, openapi, ui
 from web.access import auth, rate_limits
-from web.api import audit, calendars, ids, incidents, keys, limits, notifications, runs, targets  # noqa: F401 - adds routes to the blueprint of `tasks`
-from web.api.system import cluster, forecast, health, metrics, stats  # noqa: F401 - adds routes to the blueprint of `tasks`
+from web.api import audit, calendars, ids, incidents, keys, limits, notifications, runs, targets
+from web.api.system import cluster, forecast, health, metrics, stats
 from web.api.tasks import schedules, sources, task_bulk, tasks, versions  # noqa: F401 - adds routes to the blueprint of `tasks`
 from web.blueprint import NameConverter, SegmentConverter
 from web.schemas import old_fields

@@ -25,7 +25,10 @@ class Calendar(Base):
     closed: Mapped[list[Any]]
     open: Mapped[list[Any]]
     public_days: Mapped[JSON | None] = mapped_column(JSONB(none_as_null=True))
-    """The dates of `holidays`, see `app.schedules.calendars.holiday_process`. They are stored so that all releases agree."""
+    """The dates of `holidays`, see `app.schedules.calendars.holiday_process`.
+
+    They are stored so that all releases agree.
+    """
     renewed_at: Mapped[datetime]
     """When `public_days` was computed."""
     working_days: Mapped[str]

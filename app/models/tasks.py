@@ -284,7 +284,8 @@ class Run(Base):
     finished_at: Mapped[datetime | None]
     claim_id: Mapped[UUID | None]
     """Identifies the latest claim, so that a worker can repeat or undo its own claim and no other. The ids of
-    a connected app are also ordered, and mark their end: see `id_range` and `ended_id` in `punctual.celery.claiming.claims`."""
+    a connected app are also ordered, and mark their end: see `id_range` and `ended_id` in
+    `punctual.celery.claiming.claims`."""
     lease_until: Mapped[datetime | None]
     """The end of the lease, unless a `Heartbeat` of the worker extends it. For an unclaimed run, the time until
     which no worker pulls it, see `sweep.RETURN_TIME`."""

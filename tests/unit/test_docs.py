@@ -97,7 +97,7 @@ def test_security_page_names_only_existing_users():
 
 def test_pages_page_names_existing_web_pages():
     paths = re.findall(r"^\| `(/\S*)` \|", (ROOT / "docs/guides/pages.md").read_text(), re.MULTILINE)
-    sources = "".join(path.read_text() for path in (ROOT / "web/ui").glob("*.py"))
+    sources = "".join(path.read_text() for path in (ROOT / "web/ui").rglob("*.py"))
     assert paths
     assert set(paths) <= set(re.findall(r'@blp\.(?:get|route)\("([^"]+)"', sources))
 

@@ -74,7 +74,8 @@ class SlowHandler(logging.Handler):
 logging.getLogger().addHandler(SlowHandler())
 forks.prepare(celery.Celery(broker="memory://"))
 for _ in range(2):  # the first fork must release the handler
-    threading.Thread(target=logging.getLogger("punctual.celery.reporting.sender").warning, args=["text"], daemon=True).start()
+    log = logging.getLogger("punctual.celery.reporting.sender")
+    threading.Thread(target=log.warning, args=["text"], daemon=True).start()
     assert is_writing.wait(20)
     if not os.fork():
         print(is_writing.is_set(), flush=True)

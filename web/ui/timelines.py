@@ -61,7 +61,8 @@ def timeline(run: Run, attempts: Sequence[Any], now: datetime) -> list[Part]:
 def _before_start(run: Run, now: datetime) -> list[tuple[str, datetime, datetime]]:
     """Return the stages before the first attempt, named after the parts of the system that delayed the run.
 
-    They are separate only if the run started late. `app.monitoring.statistics.lateness.STAGES` has their names in the API.
+    They are separate only if the run started late. `app.monitoring.statistics.lateness.STAGES` has their names in the
+    API.
     """
     # the slot of a backfilled run may be years before its request
     begin = run.fired_at if run.trigger == Trigger.BACKFILL else min(run.due_at or run.scheduled_for, run.fired_at)

@@ -1,7 +1,7 @@
 """Finds and ends the programs that the code of an attempt has started.
 
-On Linux, each program gets the mark of its attempt: see `punctual.execution.program_marks`. Other systems have only the tree of
-processes. There a program escapes if its parent has ended before the search.
+On Linux, each program gets the mark of its attempt: see `punctual.execution.program_marks`. Other systems have only
+the tree of processes. There a program escapes if its parent has ended before the search.
 """
 
 import contextlib

@@ -1,7 +1,7 @@
 """The claims of connected apps. Of all copies of a message, only the one with the first claim executes.
 
-The id of a claim begins with the position of its message in the attempt, see `punctual.celery.claiming.claims`. So the message
-of a `self.retry` takes the attempt over from earlier messages, and its copies cannot.
+The id of a claim begins with the position of its message in the attempt, see `punctual.celery.claiming.claims`. So
+the message of a `self.retry` takes the attempt over from earlier messages, and its copies cannot.
 """
 
 import json

@@ -1,8 +1,8 @@
 """Runs of targets that belong to other apps.
 
-An app that is connected with `punctual.celery` claims these runs (`app.runs.apps.app_claims`), or reports their start, and
-sends heartbeats. Other apps only answer at the end, through Celery's callbacks. Their runs stay queued until then, or
-until the time limit passes. Reports of earlier attempts are ignored, because their attempt number does not match.
+An app that is connected with `punctual.celery` claims these runs (`app.runs.apps.app_claims`), or reports their start,
+and sends heartbeats. Other apps only answer at the end, through Celery's callbacks. Their runs stay queued until then,
+or until the time limit passes. Reports of earlier attempts are ignored, because their attempt number does not match.
 """
 
 import math

@@ -1,4 +1,7 @@
-"""The thread in a worker's helper process that sends calls on Punctual's request, see `punctual.celery.calling.sending`."""
+"""The thread in a worker's helper process that sends calls on Punctual's request.
+
+See `punctual.celery.calling.sending`.
+"""
 
 import contextlib
 import json

@@ -1,6 +1,7 @@
 """The thread that sends calls through the app's own scheduler, on Punctual's request.
 
-Every process has one, with or without the lease, because each call needs a claim: see `punctual.celery.calling.sending`.
+Every process has one, with or without the lease, because each call needs a claim: see
+`punctual.celery.calling.sending`.
 """
 
 from typing import Any
