@@ -28,7 +28,7 @@ MODULES = {
     "buckets": "deploy.buckets",
     "shards": "deploy.shards.command",
     "move-tasks": "beat.buckets",
-    "check-modules": "workers.task_modules",
+    "check-modules": "workers.check_modules",
 }
 """The commands that are the `main` of a module. All others are lines of the Procfile."""
 

@@ -1,6 +1,5 @@
 """Imports the modules of PUNCTUAL_TASK_MODULES, and checks that they are the user's own and add targets."""
 
-import importlib
 import itertools
 import json
 import os
@@ -81,7 +80,7 @@ def _clean(text: str) -> str:
 def _describe(exc: BaseException) -> str:
     """Return an exception on one line, with its place in the user's code, and without secrets."""
     text = _clean(f"{type(exc).__name__}: {exc}")
-    frames = [frame for frame in traceback.extract_tb(exc.__traceback__) if _is_users_file(frame.filename)]
+    frames = [frame for frame in traceback.extract_tb(exc.__traceback__) if is_users_file(frame.filename)]
     if frames and not isinstance(exc, SyntaxError):  # its text has the place
         return f"{text} ({Path(frames[-1].filename).name}, line {frames[-1].lineno})"
     return text
@@ -94,7 +93,7 @@ def _remove_incomplete_targets() -> None:
             celery_app.tasks.unregister(name)
 
 
-def _is_users_file(file: str) -> bool:
+def is_users_file(file: str) -> bool:
     """Return whether a source file belongs to the package of a task module, or else to no library."""
     path = Path(file)
     if not path.is_absolute():
@@ -146,32 +145,3 @@ def _adds_target(name: str) -> bool:
 
 def _is_within(module: str, packages: Iterable[str]) -> bool:
     return any(f"{module}.".startswith(f"{package}.") for package in packages)
-
-
-def main() -> None:
-    """Check the modules as a worker does. With the path of a file, write the result to it: see `module_check`."""
-    importlib.import_module("workers.main")
-    if sys.argv[1:]:
-        _write_report(Path(sys.argv[1]))
-        sys.stdout.flush()
-        os._exit(0)  # a module may have started a thread that never ends
-    load()
-    sys.stderr.writelines(f"punctual: warning: {warning}\n" for warning in warnings())
-
-
-def _write_report(path: Path) -> None:
-    files: set[str] = set()
-
-    def write(**report: object) -> None:
-        path.write_text(json.dumps(report), encoding="utf-8")
-
-    def add_failed_files(exc: BaseException) -> None:  # their modules are not in `sys.modules`
-        files.update(frame.filename for frame in traceback.extract_tb(exc.__traceback__))
-        if isinstance(exc, SyntaxError) and exc.filename:
-            files.add(exc.filename)
-
-    own_modules = set(sys.modules)
-    problems = load(skips_broken=True, on_import=lambda name: write(importing=name), on_error=add_failed_files)
-    modules = [module for name, module in tuple(sys.modules.items()) if name not in own_modules]
-    files.update(vars(module).get("__file__") or "" for module in modules if type(module) is ModuleType)
-    write(problems=problems, warnings=warnings(), files=sorted(filter(_is_users_file, files)))
