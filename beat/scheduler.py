@@ -20,6 +20,7 @@ from app import clock, db, errors, settings, shards
 from app.broker import publisher
 from app.dispatch import firing, outbox, wakeup
 from app.process import liveness
+from app.process.routine import Routine
 from app.redis import clients
 from app.runs import limits
 from app.shards import availability
@@ -28,6 +29,7 @@ from beat import pacing
 from beat.chores.repairs import Repairs
 from beat.chores.rescue import Rescue
 from beat.chores.shard_chores import ShardChores
+from beat.chores.turns import ChoreThread
 from beat.chores.upkeep import Chores
 from beat.leases import Leases
 from beat.redbeat_entries import Entries, Entry
@@ -72,33 +74,36 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
         self.create_parts(client, Leases(client, settings.load().PUNCTUAL_BUCKETS), publisher.Publisher())
         self.watchdog = Watchdog(self.node)
         if not lazy:
-            rescue = Rescue(publisher.Publisher())
-            self.chore_threads = [
-                rescue,
-                Repairs(publisher.Publisher(), self.leases.held_buckets, self.admitter.check, rescue.contact),
-                Chores(publisher.Publisher(), self.node.announce),
-            ]
-            self.node.publishers = [self.publisher, self.admitter.publisher]
-            self.node.publishers += [thread.publisher for thread in self.chore_threads]
-            watched_threads = (threading.current_thread(), *self.chore_threads)
-            self.chore_threads += [ShardChores(other) for other in shards.others()]
-            db.engines()  # before a second thread can create them at the same time
-            for chore_thread in self.chore_threads:
-                chore_thread.start()
-            self.retention_job = RetentionJob()
-            self.retention_job.start()
-            self.notifier = Notifier()
-            self.notifier.start()
-            if ping_url := settings.load().PUNCTUAL_PING_URL:
-                Pinger(ping_url.get_secret_value(), self.notifier.stopping).start()
-            self.forecaster = Forecaster(self.leases.held_buckets)
-            self.forecaster.start()
-            self.admitter.start()
-            for thread in watched_threads:
-                self.watchdog.watch(thread)
-            self.watchdog.start()
+            self._start_threads()
             metrics_server.serve("beat", self.node.gauges)
             tracing.start("beat")
+
+    def _start_threads(self) -> None:
+        rescue = Rescue(publisher.Publisher())
+        own_chores = [
+            rescue,
+            Repairs(publisher.Publisher(), self.leases.held_buckets, self.admitter.check, rescue.contact),
+            Chores(publisher.Publisher(), self.node.announce),
+        ]
+        self.node.publishers = [self.publisher, self.admitter.publisher]
+        self.node.publishers += [thread.publisher for thread in own_chores]
+        self.chore_threads = [*own_chores, *(ShardChores(other) for other in shards.others())]
+        self.threads: list[ChoreThread | Routine | Admitter] = [
+            *self.chore_threads,
+            rescue.contact.routine(),
+            RetentionJob(),
+            Notifier(),
+            Forecaster(self.leases.held_buckets),
+            self.admitter,
+        ]
+        if ping_url := settings.load().PUNCTUAL_PING_URL:
+            self.threads.append(Pinger(ping_url.get_secret_value()))
+        db.engines()  # before a second thread can create them at the same time
+        for thread in self.threads:
+            thread.start()
+        for watched in (threading.current_thread(), *own_chores):
+            self.watchdog.watch(watched)
+        self.watchdog.start()
 
     def create_parts(self, client: Any, leases: Leases, run_publisher: Any) -> None:
         """Create the objects that a tick needs, except those of Celery. Starts no threads."""
@@ -173,12 +178,8 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
         """Stop, and release every lease at once, so that other beats need not wait until it expires."""
         self.watchdog.stopping.set()  # from here on, only the supervisor's timeout ends a beat that hangs
         self.watchdog.join(timeout=1)
-        for thread in self.chore_threads:
-            thread.stopping.set()
-        self.retention_job.stopping.set()
-        self.notifier.stopping.set()
-        self.forecaster.stopping.set()
-        self.admitter.stop()
+        for thread in self.threads:
+            thread.stop()
         self.leases.release()
         self.publisher.close()
         for thread in self.chore_threads:

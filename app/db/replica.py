@@ -5,7 +5,6 @@ They read from the replica in DATABASE_READ_URL if it lags by at most MAX_LAG, a
 
 import logging
 import math
-import threading
 import time
 from collections import deque
 from collections.abc import Iterator
@@ -17,6 +16,7 @@ from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
 
 from app import db, errors, settings
+from app.process.routine import Routine
 
 MAX_LAG = 10.0
 """Maximum lag in seconds at which the replica is still used."""
@@ -68,7 +68,7 @@ def replica_monitor() -> "ReplicaMonitor | None":
     return monitor
 
 
-class ReplicaMonitor(threading.Thread):
+class ReplicaMonitor(Routine):
     """Checks the replica's lag every second, so that no request has to wait for the check.
 
     It compares positions in the write-ahead log instead of clocks. Clocks differ between machines, and the time of the
@@ -77,9 +77,8 @@ class ReplicaMonitor(threading.Thread):
     """
 
     def __init__(self, engine: Engine) -> None:
-        super().__init__(name="replica", daemon=True)
+        super().__init__("replica", CHECK_INTERVAL, self.check, log)
         self.engine = engine.execution_options(**db.READ_ONLY)
-        self.stopping = threading.Event()
         self.positions: deque[tuple[int, float]] = deque(maxlen=600)
         """Log positions of the primary that the replica has not reached, oldest first.
 
@@ -89,12 +88,6 @@ class ReplicaMonitor(threading.Thread):
         """The latest time up to which the replica is known to have all commits."""
         self.trusted: bool | None = None
         """Whether the last log line reported the replica as up to date. None before the first log line."""
-
-    def run(self) -> None:
-        """Check until the thread is stopped."""
-        while not self.stopping.is_set():
-            self.check()
-            self.stopping.wait(CHECK_INTERVAL)
 
     def is_up_to_date(self) -> bool:
         """Return whether the replica lags by at most MAX_LAG. False if the checks have stopped."""

@@ -1,1 +1,1 @@
-"""What every process of Punctual has: a deadline for stopping, signs of life, and fail points."""
+"""What every process of Punctual has: a deadline for stopping, signs of life, routines, and fail points."""

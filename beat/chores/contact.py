@@ -7,12 +7,14 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 from app import clock, db, errors
-from app.telemetry import logs
+from app.process.routine import Routine
 
 MAX_GAP = 3.0
 """If PostgreSQL has not answered this beat for so many seconds, workers may have failed to record heartbeats too."""
 
 CHECK_INTERVAL = 1.0
+
+log = logging.getLogger(__name__)
 
 
 @dataclass(kw_only=True)
@@ -29,13 +31,9 @@ class DatabaseContact:
     """PostgreSQL's clock at the last check."""
     lock: threading.Lock = field(default_factory=threading.Lock)
 
-    def keep_checking(self, stopping: threading.Event) -> None:
-        """Check regularly. Call it in a thread without other work, because slow work would look like an outage."""
-        outage = logs.Outage(logging.getLogger(__name__))
-        while not stopping.is_set():
-            with outage.log_errors("the check of the contact"):
-                self.check()
-            stopping.wait(CHECK_INTERVAL)
+    def routine(self) -> Routine:
+        """Return a thread that checks regularly. It has no other work, because slow work would look like an outage."""
+        return Routine("contact", CHECK_INTERVAL, self.check, log, title="the check of the contact")
 
     def check(self) -> timedelta:
         """Return for how long the contact has lasted. It counts as interrupted unless this is called every few

@@ -1,7 +1,6 @@
 """The chores that end lost and overrun attempts, and send the next ones. No other work can delay them."""
 
 import logging
-import threading
 from datetime import timedelta
 
 from app import db, settings
@@ -22,7 +21,7 @@ log = logging.getLogger(__name__)
 
 
 class Rescue(RunChores):
-    """Also keeps the clock of the contact with PostgreSQL running, in a further thread."""
+    """Needs the routine of its `contact` to run too, or else every pause counts as an outage of PostgreSQL."""
 
     def __init__(self, publisher: publisher.Publisher) -> None:
         chores = [
@@ -32,10 +31,6 @@ class Rescue(RunChores):
         ]
         super().__init__("rescue", publisher, work.find_rescues, chores)
         self.contact = DatabaseContact()
-
-    def run(self) -> None:
-        threading.Thread(target=self.contact.keep_checking, args=(self.stopping,), name="contact", daemon=True).start()
-        super().run()
 
     def rescue_lost(self) -> TurnResult:
         """End attempts whose workers are gone. Runs of connected apps wait until their latest heartbeats were read."""

@@ -82,6 +82,9 @@ class ChoreThread(threading.Thread):
             self.stopping.wait(max(0.0, next_at - clock.monotonic()))
         self.publisher.close()
 
+    def stop(self) -> None:
+        self.stopping.set()
+
     def has_work(self, chore: Chore) -> bool:
         return chore.required_work is None or chore.required_work in self.work
 

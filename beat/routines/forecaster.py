@@ -1,11 +1,15 @@
 """Stores the forecast every minute, so that pages need not compute it."""
 
 import logging
-import threading
 from collections.abc import Callable, Collection
+from datetime import timedelta
 
 from app import clock, forecast
-from app.telemetry import logs, metrics
+from app.process.routine import Routine
+from app.telemetry import metrics
+
+INTERVAL = 60
+"""Seconds between two forecasts."""
 
 START_SECOND = 30
 """The second of each minute at which this starts. It is half a minute after most tasks are due, because computing the
@@ -17,22 +21,31 @@ REST_FACTOR = 20
 log = logging.getLogger(__name__)
 
 
-class Forecaster(threading.Thread):
+class Forecaster(Routine):
     """Works in its own thread, because computing the forecast of 100,000 tasks takes seconds."""
 
     def __init__(self, held_buckets: Callable[[], Collection[int]]) -> None:
-        super().__init__(name="forecaster", daemon=True)
+        super().__init__("forecaster", INTERVAL, _store, log, pauses_first=True)
         self.held_buckets = held_buckets
         """Returns the buckets whose tasks this beat fires. Only the beat with the first bucket stores the forecast."""
-        self.stopping = threading.Event()
-        self.outage = logs.Outage(log)
+        self.rest = 0.0
 
-    def run(self) -> None:
-        rest = 0.0
-        while not self.stopping.wait(rest) and not self.stopping.wait((START_SECOND - clock.now().second) % 60 or 60):
-            if 0 not in self.held_buckets():
-                continue
-            started = clock.monotonic()
-            with self.outage.log_errors("forecaster"), metrics.measure_turn("forecast"):
-                forecast.store()
-            rest = REST_FACTOR * (clock.monotonic() - started)
+    def turn(self) -> bool:
+        self.rest = 0.0
+        if 0 not in self.held_buckets():
+            return True
+        started = clock.monotonic()
+        has_succeeded = super().turn()
+        self.rest = REST_FACTOR * (clock.monotonic() - started)
+        return has_succeeded
+
+    def next_pause(self) -> float:
+        """Return the seconds until the first START_SECOND after the rest."""
+        rested_at = clock.now() + timedelta(seconds=self.rest)
+        until_start = (START_SECOND - rested_at.second) % INTERVAL
+        return self.rest + (until_start or INTERVAL)
+
+
+def _store() -> None:
+    with metrics.measure_turn("forecast"):
+        forecast.store()

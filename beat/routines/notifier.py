@@ -18,6 +18,7 @@ from app import db, errors, messages
 from app.enums import Reason
 from app.messages import Message
 from app.notifications import delivery_runs
+from app.process.routine import Routine
 from app.runs import attempts
 from app.telemetry import logs
 from beat import status
@@ -36,20 +37,16 @@ log = logging.getLogger(__name__)
 Ending = attempts.Success | attempts.Failure
 
 
-class Notifier(threading.Thread):
+class Notifier(Routine):
     """Sends unclaimed notifications, in a thread for each receiver, so that a receiver that hangs delays no other."""
 
     def __init__(self) -> None:
-        super().__init__(name="notifier", daemon=True)
-        self.stopping = threading.Event()
-        self.outage = logs.Outage(log)
+        super().__init__("notifier", POLL_INTERVAL, self.step, log, pauses_first=True)
         self.senders: dict[str, threading.Thread] = {}
         """The thread of each busy receiver. It is named after its target."""
 
-    def run(self) -> None:
-        while not self.stopping.wait(BUSY_INTERVAL if self.senders else POLL_INTERVAL):
-            with self.outage.log_errors("notifier"):
-                self.step()
+    def next_pause(self) -> float:
+        return BUSY_INTERVAL if self.senders else self.interval
 
     def step(self) -> list[threading.Thread]:
         """Start to send one notification to each receiver that is not busy. Return the new threads."""

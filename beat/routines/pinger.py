@@ -2,11 +2,10 @@
 
 import asyncio
 import logging
-import threading
 
 from app import db, shards
+from app.process.routine import Routine
 from app.tasks.system import canary
-from app.telemetry import logs
 
 INTERVAL = 60.0
 """Seconds between two pings."""
@@ -20,22 +19,15 @@ TIMEOUT = 10.0
 log = logging.getLogger(__name__)
 
 
-class Pinger(threading.Thread):
+class Pinger(Routine):
     """Every beat pings, so that a failover leaves no gap. The URL is a secret and is never logged."""
 
-    def __init__(self, url: str, stopping: threading.Event) -> None:
-        super().__init__(name="pinger", daemon=True)
+    def __init__(self, url: str) -> None:
+        super().__init__("pinger", INTERVAL, self._ping_and_plan, log, retry_interval=RETRY_INTERVAL)
         self.url = url
-        self.stopping = stopping
-        self.outage = logs.Outage(log)
 
-    def run(self) -> None:
-        pause = 0.0
-        while not self.stopping.wait(pause):
-            pause = RETRY_INTERVAL
-            with self.outage.log_errors("pinger"):
-                if self.step():
-                    pause = INTERVAL
+    def _ping_and_plan(self) -> None:
+        self.interval = INTERVAL if self.step() else RETRY_INTERVAL
 
     def step(self) -> bool:
         """Ping if the runs of all queues are executed, in all shards. Return whether a ping was accepted."""

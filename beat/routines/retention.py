@@ -5,7 +5,6 @@ beat at a time do this work. If that beat dies, another one archives the month a
 """
 
 import logging
-import threading
 import time
 from collections.abc import Callable
 from datetime import date, datetime
@@ -18,6 +17,7 @@ from app import db, errors, shards
 from app.access import idempotency
 from app.monitoring import clocks, incidents
 from app.monitoring.statistics import rollups
+from app.process.routine import Routine
 from app.runs import archive, retention
 from app.shards import followers
 from app.sources import retention as source_retention
@@ -42,35 +42,35 @@ class ClockJumped(BaseException):
     """Nothing may be deleted, because PostgreSQL's clock has jumped. Metrics do not count this as a failure."""
 
 
-class RetentionJob(threading.Thread):
+class RetentionJob(Routine):
     """Deletes old rows in its own thread, because a turn may take any time. After each step the job rests for as long
     as the step took, so it uses half a processor at most."""
 
     def __init__(self) -> None:
-        super().__init__(name="retention", daemon=True)
-        self.stopping = threading.Event()
+        super().__init__("retention", INTERVAL, self.delete_expired, log, pauses_first=True)
         self.next_prune_at = 0.0
-        self.waiting = logs.Outage(log)
         self.renewal = logs.Outage(log)
         self.postponement = logs.Outage(log)
 
-    def run(self) -> None:
-        """Delete expired rows every INTERVAL seconds."""
-        while not self.stopping.wait(INTERVAL):
-            try:
-                with metrics.measure_turn("retention"):
-                    self.delete_expired()
-                self.waiting.end("retention job works again")
-            except Stopped:
-                return
-            except ClockJumped as exc:
-                self.waiting.begin("retention job waits: %s", exc)
-            except errors.Unavailable:
-                self.waiting.begin("retention job waits: PostgreSQL unavailable")
-            except OSError as exc:
-                self.waiting.begin("retention job waits: cannot write the archive: %s", exc)
-            except Exception as exc:  # noqa: BLE001 - the next turn may succeed
-                self.waiting.begin("retention job failed with %s; retrying", type(exc).__name__, exc_info=True)
+    def turn(self) -> bool:
+        """Delete expired rows. The job has more reasons to wait than other routines, so it logs them itself."""
+        try:
+            with metrics.measure_turn("retention"):
+                self.work()
+        except Stopped:
+            pass
+        except ClockJumped as exc:
+            self.outage.begin("retention job waits: %s", exc)
+        except errors.Unavailable:
+            self.outage.begin("retention job waits: PostgreSQL unavailable")
+        except OSError as exc:
+            self.outage.begin("retention job waits: cannot write the archive: %s", exc)
+        except Exception as exc:  # noqa: BLE001 - the next turn may succeed
+            self.outage.begin("retention job failed with %s; retrying", type(exc).__name__, exc_info=True)
+        else:
+            self.outage.end("retention job works again")
+            return True
+        return False
 
     def delete_expired(self) -> None:
         """Delete individual old rows once an hour, and expired months, unless another beat already does this."""

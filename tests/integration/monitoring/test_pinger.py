@@ -1,6 +1,5 @@
 """PUNCTUAL_PING_URL is called only while canaries succeed."""
 
-import threading
 from datetime import timedelta
 
 import pytest
@@ -30,13 +29,13 @@ def test_a_beat_pings_only_while_the_canaries_of_all_queues_succeed(database, fr
     for number, age in enumerate(ages):
         add_canary(f"queue{number}", age)
     with receivers.echo() as monitor:
-        assert Pinger(f"{monitor.url}/T0KEN", threading.Event()).step() == bool(pings)
+        assert Pinger(f"{monitor.url}/T0KEN").step() == bool(pings)
     assert [path for path, *_ in monitor.seen] == ["/T0KEN"] * pings
 
 
 def test_a_rejected_ping_is_logged_without_its_url(database, frozen_clock, caplog):
     add_canary("default", 10)
     with receivers.echo() as monitor:
-        assert not Pinger(f"{monitor.url}/moved/T0KEN", threading.Event()).step()
+        assert not Pinger(f"{monitor.url}/moved/T0KEN").step()
     assert "PUNCTUAL_PING_URL answered 302" in caplog.text
     assert "T0KEN" not in caplog.text

@@ -3,6 +3,7 @@
 import time
 from dataclasses import replace
 from datetime import timedelta
+from types import SimpleNamespace
 from uuid import uuid4
 
 import pytest
@@ -213,7 +214,9 @@ def test_a_worker_that_starts_without_postgresql_pauses_between_its_tries():
     def step():
         raise errors.Unavailable
 
-    routine, pauses = housekeeping.Routine("targets", 15, step), []
+    consumer = SimpleNamespace(hostname=WORKER, sweeper=SimpleNamespace(step=None))
+    routine, pauses = housekeeping.routines(consumer)[-2], []
+    routine.work = step
     routine.stopping.wait = lambda seconds: pauses.append(seconds) or len(pauses) == 3
     routine.run()
     assert pauses == [0, 0.5, 0.5]

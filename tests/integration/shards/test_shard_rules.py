@@ -1,7 +1,6 @@
 """Chains, limits and calendars across shards."""
 
 import json
-import threading
 from concurrent.futures import ThreadPoolExecutor
 from datetime import date, timedelta
 from uuid import UUID
@@ -283,7 +282,7 @@ def test_shards_archive_their_runs_in_separate_folders(client, two, configure, t
 
 def test_the_ping_stops_if_another_shard_executes_no_canary():
     with receivers.echo() as monitor:
-        pinger = Pinger(monitor.url, threading.Event())
+        pinger = Pinger(monitor.url)
         add_canary_run("default")
         assert not pinger.step()
         with shards.on(1):
