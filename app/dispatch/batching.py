@@ -62,7 +62,7 @@ class Throughput:
     asynchronous: frozenset[str] = frozenset()
     """Targets that are coroutine functions."""
     event_loops: Mapping[str, bool] = field(default_factory=dict)
-    """Whether the workers of a queue have event loops, which execute asynchronous targets concurrently.
+    """Whether the workers of a queue have event loops, which execute asynchronous and supervised targets.
 
     A queue without live workers keeps its last value. Otherwise runs that fall due while its only worker is restarted
     or disconnected would later be executed in the pool, one per process.
@@ -71,8 +71,6 @@ class Throughput:
     """Targets that have never run."""
     supervised: frozenset[str] = frozenset()
     """Targets that execute in a thread or as a program."""
-    supervisors: Mapping[str, bool] = field(default_factory=dict)
-    """Like `event_loops`, but whether these can also supervise threads and programs."""
     short_queues: frozenset[str] = frozenset()
     """The queues whose workers are all known to read short batches."""
 
@@ -80,7 +78,7 @@ class Throughput:
         """Return whether a run goes to an event loop. `is_expected` applies to queues whose workers are unknown."""
         if message.target in self.asynchronous:
             return self.event_loops.get(message.queue, is_expected)
-        return message.target in self.supervised and self.supervisors.get(message.queue, False)
+        return message.target in self.supervised and self.event_loops.get(message.queue, False)
 
 
 class _Cached:
@@ -109,7 +107,6 @@ def _read(known: Throughput) -> Throughput:
         ).all()
         processes = nodes.processes(session)
         event_loops = {**known.event_loops, **nodes.event_loop_support(session)}
-        supervisors = {**known.supervisors, **nodes.event_loop_support(session, "commands")}
         reads_short = nodes.event_loop_support(session, "short_messages")
     return Throughput(
         durations={
@@ -121,7 +118,6 @@ def _read(known: Throughput) -> Throughput:
         asynchronous=frozenset(target.name for target in targets if target.is_async) | {ASYNC_CANARY},
         event_loops=event_loops,
         supervised=frozenset(target.name for target in targets if target.is_supervised),
-        supervisors=supervisors,
         short_queues=frozenset(queue for queue, is_supported in reads_short.items() if is_supported),
         unmeasured=frozenset(target.name for target in targets if target.duration is None),
     )

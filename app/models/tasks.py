@@ -293,7 +293,7 @@ class Run(Base):
     """The time after `attempt_started_at` in which the claimed execution must end, see `app.runs.attempts.backstop`.
     Null while Punctual knows no limit."""
     heartbeat_at: Mapped[datetime | None]
-    """The last sign of life for processes of releases without leases. For a queued run, the time until which an app
+    """The last sign of life in runs that 0.2.0 has left, before leases. For a queued run, the time until which an app
     holds its message, see `run_conditions.IS_HELD_BY_APP`."""
     overflow: Mapped[str | None]
     """The host that the run calls, see `messages.resource_of`. Workers of 0.4.0 read the column by this name."""

@@ -80,7 +80,7 @@ def queues_offering(session: Session, target: str) -> set[str]:
 
 
 def channels(session: Session) -> list[str]:
-    """Return the channels that all beats have. A beat of an earlier release has none, and would ignore a task's.
+    """Return the channels that all beats have. A beat without a channel would ignore it in a task.
 
     While no beat is alive, the last ones count, and then the settings of this process.
     """
@@ -103,8 +103,7 @@ def upgrade_refusal(session: Session, feature: str = "message_options") -> str |
 def event_loop_support(session: Session, capacity: str = "event_loops") -> dict[str, bool]:
     """Return for each queue whether all its live workers have event loops for asynchronous runs.
 
-    With the capacity `commands`, these must also supervise programs and threads. With `short_messages`, they must
-    read batches without arguments. Earlier releases can do neither.
+    With the capacity `short_messages`, they must read batches without arguments.
     """
     has_loops = func.coalesce(Node.details[capacity].as_integer() > 0, false())
     # event loops take no runs from CALLS_QUEUE

@@ -64,16 +64,12 @@ class DeferredCall(BaseModel):
 
     def to_stored(self) -> str:
         """Return the text for `tasks.call`."""
-        fields = dict(vars(self))
-        if self.hidden:
-            # A beat of 0.3.0 would send the masks. Without a body it leaves the run pending, for a newer beat.
-            fields |= {"body": "", "hidden_body": self.body}
-        return json.dumps(fields, default=str)
+        return json.dumps(vars(self), default=str)
 
     @classmethod
     def from_stored(cls, text: str) -> Self:
         fields = json.loads(text)
-        fields["body"] = fields.pop("hidden_body", fields["body"])
+        fields["body"] = fields.pop("hidden_body", fields["body"])  # 0.4.0 stores hidden arguments there
         return cls.model_construct(**fields)
 
     def as_revoked(self) -> Self:

@@ -168,8 +168,6 @@ def build(choice: str, *, starts: str, is_claimable: str) -> db.DriverStatement:
 
     `choice` defines the CTE `chosen`, with the columns `position`, `id`, `slot`, `sent_at` and `may_share`. The two
     conditions may read it, and the `run`. `starts` is true for a run that starts at once.
-
-    `heartbeat_at` stays empty, so that beats without leases do not rescue these runs.
     """
     statement = f"""
         WITH {choice}, claimed AS (

@@ -83,7 +83,7 @@ def renew_reported(
 
 
 def reported_values(lease: timedelta) -> dict[str, Any]:
-    """Return the column values for a lease of another app. Processes without leases read `heartbeat_at`."""
+    """Return the column values for a lease of another app. `IS_HELD_BY_APP` reads `heartbeat_at`."""
     until = func.statement_timestamp() + lease
     return {"lease_until": until, "heartbeat_at": until - MIN_LEASE}
 
@@ -125,18 +125,17 @@ def rescue_lost(session: Session, contact: timedelta, excluded_queues: Collectio
 def expired_runs() -> str:
     """Return the FROM and WHERE clauses for running runs whose leases have expired. The column `lease` is the length.
 
-    Workers without leases write a `heartbeat_at` into each run, and no `lease_until`.
+    A run that 0.2.0 has left in this state has a `heartbeat_at`, and no `lease_until`.
     """
     shortest, longest = map(db.interval, (MIN_LEASE, timedelta(seconds=settings.load().PUNCTUAL_LOST_AFTER)))
     return f"""
         FROM runs
         LEFT JOIN heartbeats ON heartbeats.worker = runs.worker,
-        LATERAL (SELECT coalesce(seen_at, CASE WHEN lease_until IS NULL THEN heartbeat_at END) AS alive_at) AS sign,
         LATERAL (
-            SELECT least({longest}, {shortest} + {LEASE_GROWTH} * greatest(alive_at - attempt_started_at, '0')) AS lease
+            SELECT least({longest}, {shortest} + {LEASE_GROWTH} * greatest(seen_at - attempt_started_at, '0')) AS lease
         ) AS length
         WHERE state = 'running'
-            AND greatest(lease_until, heartbeat_at + {shortest}, alive_at + lease) < statement_timestamp()
+            AND greatest(lease_until, heartbeat_at + {shortest}, seen_at + lease) < statement_timestamp()
     """
 
 

@@ -84,11 +84,11 @@ def test_a_beat_counts_only_the_silence_since_it_has_reached_postgresql(claimed,
     assert [attempt.outcome for attempt in kept(reference)] == outcomes
 
 
-def test_the_heartbeats_of_a_worker_without_leases_count(claimed):
+def test_a_running_run_that_a_release_without_leases_has_left_is_rescued(claimed):
     claimed()
     do(executor.pass_time, timedelta(hours=1))
     execute(update(Run).values(lease_until=None, claim_id=None, heartbeat_at=func.now()))
-    assert [after(29), after(2)] == [(0, 0), (1, 0)]
+    assert [after(1), after(3)] == [(0, 0), (1, 0)]
 
 
 def test_the_silence_during_an_outage_of_postgresql_does_not_count(claimed):
