@@ -65,7 +65,7 @@ def pause(
 
     A pause of all tasks with a note is a maintenance. When it ends, they resume from `since`.
     """
-    lifecycle.check_until(session, now, until)
+    lifecycle.check_until(now, until)
     query = _matching(session, filters, TaskState.ACTIVE)
     if dry_run:
         return _dry_result(session, query)
@@ -79,7 +79,7 @@ def change_maintenance(
     session: Session, now: datetime, note: str, until: datetime | None, since: lifecycle.Since
 ) -> BulkResult:
     """Change when and how the tasks of a maintenance resume."""
-    lifecycle.check_until(session, now, until)
+    lifecycle.check_until(now, until)
     query = _matching(session, {"maintenance": note}, TaskState.PAUSED)
     tasks, more = _lock(session, query.where(Task.resumes_at.is_distinct_from(until) | (Task.maintenance != since)))
     lifecycle.pause_all(session, now, tasks, note, until, since)

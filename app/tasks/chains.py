@@ -21,7 +21,6 @@ from app.access import actors
 from app.enums import IN_USE, RunState, TaskState
 from app.messages import SYSTEM_PREFIX
 from app.models import DueFollower, Run, Task
-from app.monitoring import nodes
 from app.tasks import one_time
 from punctual import chain_order
 
@@ -48,8 +47,6 @@ def link(session: Session, tasks: Sequence[Any]) -> dict[int, Any]:
     positions = [index for index, task in enumerate(tasks) if is_follower(task.schedule)]
     if not positions:
         return {}
-    if refusal := nodes.upgrade_refusal(session):
-        return {index: {"schedule": {"type": [refusal]}} for index in positions}
     session.flush()
     db.lock(shards.coordinator(session), db.Lock.CHAINS)
     found = _find(session, {tasks[index].schedule["task"] for index in positions if not tasks[index].predecessor_id})

@@ -21,7 +21,6 @@ from app.dispatch import firing, followers, outbox, wakeup
 from app.enums import IN_USE, Action, Reason, Role, TaskState, Trigger
 from app.messages import SYSTEM_PREFIX, resource_of
 from app.models import Run, Task
-from app.monitoring import nodes
 from app.runs import expiry, transitions
 from app.runs.apps import resends
 from app.tasks import chains, columns, upcoming
@@ -211,7 +210,7 @@ def pause(
     task = lock(session, task_id, version)
     if task.state == TaskState.COMPLETED:
         raise errors.Conflict("A completed task cannot be paused: it has no slots left.")
-    check_until(session, now, until)
+    check_until(now, until)
     if task.state == TaskState.ACTIVE or not keep_note:
         pause_all(session, now, [task], note, until)
     elif until != task.resumes_at or task.maintenance:
@@ -219,12 +218,10 @@ def pause(
     return task
 
 
-def check_until(session: Session, now: datetime, until: datetime | None) -> None:
+def check_until(now: datetime, until: datetime | None) -> None:
     """Raise Invalid if a pause could not end at this time."""
     if until is not None and until <= now:
         raise errors.Invalid(errors={"until": ["This time has passed. Choose a time in the future."]})
-    if until is not None and (refusal := nodes.upgrade_refusal(session)):
-        raise errors.Invalid(errors={"until": [refusal]})
 
 
 def pause_all(

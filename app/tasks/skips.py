@@ -14,7 +14,6 @@ from app.dispatch import follower_skips, planning, wakeup
 from app.enums import Action, TaskState
 from app.json_values import format_time
 from app.models import Run, Task
-from app.monitoring import nodes
 from app.schedules import policies
 from app.tasks import chains, lifecycle, upcoming
 from app.tasks.calendars import retiming
@@ -56,8 +55,6 @@ def skip(session: Session, now: datetime, task_id: UUID, slot: datetime | None, 
     Raise NotFound, PreconditionFailed, Forbidden, Invalid, or Conflict if no slot is coming.
     """
     task = lifecycle.lock(session, task_id, version)
-    if refusal := nodes.upgrade_refusal(session):
-        raise errors.Conflict(refusal)
     _follow_edits(session, now, task)
     slot = _choose(session, now, task, slot)
     skips = _unfired(task)

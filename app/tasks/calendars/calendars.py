@@ -224,9 +224,6 @@ def attach(session: Session, task: Task, *, is_unchanged: bool = False) -> None:
     """Give a task the calendar of its new schedule. Raise Invalid if it is unknown, or if a process is too old."""
     if is_unchanged:
         return
-    new_fields = [field for field in ("also", "calendar") if field in task.schedule]
-    if new_fields and (refusal := nodes.upgrade_refusal(session)):
-        raise errors.Invalid(errors={"schedule": {field: [refusal] for field in new_fields}})
     if "working_day" in task.schedule and (refusal := nodes.upgrade_refusal(session, "original_times")):
         raise errors.Invalid(errors={"schedule": {"working_day": [refusal]}})
     task.calendar_name = task.schedule.get("calendar")

@@ -41,7 +41,6 @@ def fields_to_check(fields: Fields, task: Task | None = None) -> Fields:
     default_values = {name: getattr(task, name) for name in DEFAULTS} if task else DEFAULTS
     checked_fields = {name: fields.get(name, default_values[name]) for name in DEFAULTS}
     checked_fields["channels"] = _new_channels(fields, task)
-    checked_fields["after_failures"] = _after_failures(fields)
     checked_fields["is_manual"] = manual.is_manual(fields.get("schedule", {}))
     checked_fields["may_omit"] = manual.is_manual({**(task.schedule if task else {}), **fields.get("schedule", {})})
     return checked_fields | {"limit": None} if task and checked_fields["limit"] == task.limit else checked_fields
@@ -60,8 +59,6 @@ def check_settings(session: Session, fields: Fields, task: Task) -> None:
     """Raise Invalid if a change adds an unknown channel to a task, or a setting that an earlier release misreads."""
     if manual.is_manual(fields.get("schedule", {})) and (manual_errors := manual.upgrade_errors(session)):
         raise errors.Invalid(errors=manual_errors)
-    if _after_failures(fields) > 1 and (refusal := nodes.upgrade_refusal(session)):
-        raise errors.Invalid(errors={"notify": {"after_failures": [refusal]}})
     added = _new_channels(fields, task)
     if added and (problems := channel_errors(added, nodes.channels(session))):
         raise errors.Invalid(errors={"notify": {"channels": problems}})
@@ -81,10 +78,6 @@ def _channel_advice(typed: str, known: Sequence[str]) -> str:
         name = "NAME"
     setting = f"{settings.CHANNEL_PREFIX}{name.upper()}"
     return f"{choice} {setting} for all beats and workers. {settings.command_hint(f'channels set {name}')}"
-
-
-def _after_failures(fields: Fields) -> int:
-    return int((fields.get("notify") or {}).get("after_failures", 1))
 
 
 def _new_channels(fields: Fields, task: Task | None) -> list[str]:
@@ -125,7 +118,6 @@ def find_errors(session: Session, calls: Sequence[Fields]) -> Mapping[int, Mappi
     parameters_by_target = _find_parameters(session, {call["target"] for call in calls})
     unknown_limits = limits.unknown_names(session, {call["limit"] for call in calls} - {None})
     channels = nodes.channels(session) if any(call["channels"] for call in calls) else []
-    refusal = nodes.upgrade_refusal(session) if any(call["after_failures"] > 1 for call in calls) else None
     manual_errors = manual.upgrade_errors(session) if any(call["is_manual"] for call in calls) else {}
     problems = {}
     for index, call in enumerate(calls):
@@ -135,8 +127,6 @@ def find_errors(session: Session, calls: Sequence[Fields]) -> Mapping[int, Mappi
         problem = {**problem, **message_options.find_errors(session, call)}
         if call["limit"] in unknown_limits:
             problem = {**problem, "limit": [f"Unknown limit {call['limit']!r}. GET /limits lists the existing limits."]}
-        if refusal and call["after_failures"] > 1:
-            problem = {**problem, "notify": {"after_failures": [refusal]}}
         if call["is_manual"]:
             problem = {**problem, **manual_errors}
         if unknown_channels := channel_errors(call["channels"], channels):

@@ -7,7 +7,6 @@ from sqlalchemy.orm import Session
 
 from app import redaction, settings, shards
 from app.enums import SentBy
-from app.monitoring import nodes
 
 Fields = Mapping[str, Any]
 
@@ -19,8 +18,7 @@ INFORMATIVE_HEADERS = frozenset({"periodic_task_name"})
 
 def find_errors(session: Session, call: Fields) -> dict[str, list[str]]:
     """Return the errors of a task's fields, by field."""
-    used = [name for name, default in DEFAULTS.items() if call[name] != default]
-    if not used:
+    if all(call[name] == default for name, default in DEFAULTS.items()):
         return {}
     if redaction.contains_mask(call["message_headers"]):
         return {"message_headers": [redaction.MASKED_MESSAGE]}
@@ -32,8 +30,6 @@ def find_errors(session: Session, call: Fields) -> dict[str, list[str]]:
         if call["message_headers"].keys() - INFORMATIVE_HEADERS and _shares_messages(session, target):
             advice = f"The runs of {target} have no Celery message of their own. Pass the values as arguments."
             return {"message_headers": [advice]}
-    if refusal := nodes.upgrade_refusal(session):
-        return {name: [refusal] for name in used}
     return {}
 
 

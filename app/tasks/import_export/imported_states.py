@@ -15,7 +15,6 @@ from app.dispatch import planning
 from app.enums import IN_USE, Role, TaskState
 from app.messages import SYSTEM_PREFIX
 from app.models import Task
-from app.monitoring import nodes
 from app.schedules import history, policies
 from app.schedules.calendars import working_days
 from app.tasks import chains, columns, lifecycle, manual
@@ -46,9 +45,6 @@ def definition(item: Fields) -> dict[str, Any]:
 
 def create(session: Session, now: datetime, items: Mapping[int, Fields]) -> Created:
     """Create tasks, all or none. The caller must call `chains.link`. Errors name the index."""
-    is_timed = any(item.get("skips") or item.get("resumes_at") for item in items.values())
-    if is_timed and (refusal := nodes.upgrade_refusal(session)):
-        raise errors.Conflict(refusal)
     ids = _free_ids(session, items)
     tasks, problems = {}, {}
     for index, item in items.items():
@@ -150,14 +146,13 @@ def _check(session: Session, items: Mapping[int, Fields]) -> dict[str, list[str]
     """
     indexes = list(items)
     found = arguments.find_errors(session, [arguments.fields_to_check(item) for item in items.values()])
-    is_upgrading = bool(found) and nodes.upgrade_refusal(session) is not None
     warnings, problems = {}, {}
     for position, problem in found.items():
         item = items[indexes[position]]
         sentences = list(by_field(problem))
         has_mask = any(sentence == redaction.MASKED_MESSAGE for _, sentence in sentences)
         is_wrong = has_mask or problem.keys() & {"limit", "schedule"} or item["target"].startswith(SYSTEM_PREFIX)
-        if is_wrong or is_upgrading or not _is_trusted(session, item):
+        if is_wrong or not _is_trusted(session, item):
             problems[indexes[position]] = problem
         elif item.get("state") != TaskState.COMPLETED:
             warnings[item["name"]] = [f"{path}: {sentence}" for path, sentence in sentences]

@@ -7,7 +7,7 @@ from datetime import UTC, date, datetime, timedelta
 import pytest
 from sqlalchemy import text
 from support.api_calls import BASE, assert_error
-from support.browsing import KEY, add_node
+from support.browsing import KEY
 from support.firing import now
 
 import punctual as package
@@ -107,16 +107,6 @@ def test_only_unrestricted_editors_change_calendars(client, office, register, ma
     for key in (restricted, make_key("operator")):
         assert [call(method, key).status_code for method in ("PUT", "DELETE")] == [403, 403]
     assert call("PUT", make_key("editor")).json["tasks"] == 2
-
-
-@pytest.mark.parametrize("field", [{"calendar": "office"}, {"also": ["0 9 * * *"]}], ids=str)
-def test_the_fields_are_refused_while_an_earlier_release_runs(client, office, task, field):
-    add_node("beat", "beat@old")
-    body = {"target": "debug.echo", "schedule": {"type": "cron", "expression": "0 7 * * *"} | field}
-    for answer in (client.post(f"{BASE}/tasks", json=body), client.patch(f"{BASE}/tasks/{task['id']}", json=body)):
-        assert (
-            "beat@old runs an earlier release" in assert_error(answer, 422, "invalid")["schedule"][next(iter(field))][0]
-        )
 
 
 def test_a_task_that_would_never_run_is_refused_and_the_last_working_day_is_announced(client, browser):

@@ -8,7 +8,6 @@ from itertools import permutations
 import pytest
 from sqlalchemy import text
 from support.api_calls import GOOD, HOURLY
-from support.browsing import add_node
 from support.chains import TASKS, after, fire_followers, start, succeed
 from support.run_rows import do
 
@@ -206,17 +205,3 @@ def test_a_restricted_key_cannot_reach_another_task_through_a_chain(client, regi
         caller.post(f"{TASKS}/bulk/delete", json={"q": "own", "dry_run": True}, headers=headers),
     ):
         assert (answer.status_code, "secret-follower" in answer.text) == (409, False)
-
-
-def test_an_earlier_release_blocks_what_it_would_misread(client, task):
-    add_node("beat", "beat@old")
-    for answer in (
-        client.post(TASKS, json=GOOD | {"schedule": after(task["name"])}),
-        client.post(TASKS, json=GOOD | {"notify": {"after_failures": 2}}),
-        client.patch(f"{TASKS}/{task['id']}", json={"notify": {"after_failures": 2}}),
-        client.post(f"{TASKS}/{task['id']}/skip"),
-        client.post(f"{TASKS}/{task['id']}/pause", json={"until": "2099-01-01T00:00:00Z"}),
-        client.post(f"{TASKS}/bulk/pause", json={"state": "active", "until": "2099-01-01T00:00:00Z"}),
-    ):
-        assert answer.status_code in {409, 422}
-        assert "beat@old runs an earlier release" in answer.text

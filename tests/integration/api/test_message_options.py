@@ -4,10 +4,9 @@ import json
 
 import pytest
 from sqlalchemy import update
-from support.firing import now
 
 from app import db
-from app.models import Node, Target, Task
+from app.models import Target, Task
 from app.tasks.checks import message_options
 from workers.apps import remote_api
 
@@ -40,16 +39,6 @@ def test_fields_without_an_effect_on_the_target_are_refused(client):
     assert "PUNCTUAL_EXTERNAL_TARGETS" in errors_of(client, target="debug.echo", sent_by="app")["sent_by"][0]
     db.run_in_transaction(lambda session: session.execute(update(Target).values(is_async=True)))
     assert "as arguments" in errors_of(client, target="debug.echo", message_headers=HEADERS)["message_headers"][0]
-
-
-def test_the_fields_are_refused_while_an_earlier_release_is_alive(client, register):
-    with db.transaction() as session:
-        later = now().replace(year=2100)
-        session.add(Node(name="old-beat", kind="beat", started_at=now(), seen_at=later, details={}))
-    errors = errors_of(client, **OPTIONS)
-    assert errors.keys() == OPTIONS.keys()
-    assert errors["sent_by"][0].startswith("old-beat runs an earlier release")
-    assert register(target="till.sell")["sent_by"] == "punctual"
 
 
 def test_only_editors_see_secret_headers(app, client, browser, register):
