@@ -13,9 +13,9 @@ from dataclasses import dataclass, field
 from sqlalchemy import select
 
 from app import db, errors, settings
-from app.messages import ASYNC_CANARY, Batch, BrokerMessage, Message
+from app.messages import ASYNC_CANARY, CALLS_QUEUE, Batch, BrokerMessage, Message
 from app.models import Target
-from app.monitoring import nodes
+from app.monitoring import nodes, releases
 
 MAX_DURATION = 0.2
 """Maximum seconds of work in a batch, estimated from recent runs of the target."""
@@ -107,7 +107,7 @@ def _read(known: Throughput) -> Throughput:
         ).all()
         processes = nodes.processes(session)
         event_loops = {**known.event_loops, **nodes.event_loop_support(session)}
-        reads_short = nodes.event_loop_support(session, "short_messages")
+        short_queues = nodes.queues_supporting(session, releases.SHORT_BATCHES) - {CALLS_QUEUE}
     return Throughput(
         durations={
             target.name: UNKNOWN_DURATION if target.duration is None else target.duration.total_seconds()
@@ -118,7 +118,7 @@ def _read(known: Throughput) -> Throughput:
         asynchronous=frozenset(target.name for target in targets if target.is_async) | {ASYNC_CANARY},
         event_loops=event_loops,
         supervised=frozenset(target.name for target in targets if target.is_supervised),
-        short_queues=frozenset(queue for queue, is_supported in reads_short.items() if is_supported),
+        short_queues=frozenset(short_queues),
         unmeasured=frozenset(target.name for target in targets if target.duration is None),
     )
 

@@ -2,16 +2,19 @@
 
 import json
 import os
+from collections.abc import Collection
 from datetime import datetime, timedelta
 from typing import Any
 
-from sqlalchemy import ColumnElement, delete, false, func, select, text, true
+from sqlalchemy import ColumnElement, delete, false, func, literal, select, text, true
+from sqlalchemy.dialects.postgresql import JSONB
 from sqlalchemy.orm import Session
 
 from app import db, settings
 from app.enums import NodeKind
 from app.messages import CALLS_QUEUE, MAX_APP_ABSENCE
 from app.models import Node
+from app.monitoring import releases
 
 MAX_SILENCE = timedelta(seconds=5)
 """A node without an update for this long counts as gone."""
@@ -27,14 +30,10 @@ Workers repeat the announcement every 15 s, and one repetition may fail.
 """
 
 
-FEATURES = ("message_options", "original_times", "manual_tasks")
-"""Keys in the details of each beat and worker, one for each release with fields that earlier ones would misread."""
-
-
 def announce(session: Session | None, kind: NodeKind, name: str, uptime: timedelta, details: dict[str, Any]) -> None:
     """Update the row of a node, and delete the rows of nodes that are long gone, in one statement."""
     if kind != NodeKind.APP:
-        details = details | dict.fromkeys(FEATURES, True) | {"pid": os.getpid()}
+        details = details | releases.DETAILS | {"pid": os.getpid()}
     _announce({"name": name, "kind": str(kind), "uptime": uptime, "details": json.dumps(details)}, session)
 
 
@@ -91,21 +90,42 @@ def channels(session: Session) -> list[str]:
     return sorted(set.intersection(*by_beat) if by_beat else settings.load().PUNCTUAL_CHANNEL_NAME)
 
 
-def upgrade_refusal(session: Session, feature: str = "message_options") -> str | None:
-    """Return the error for a field or action while a beat or worker without this one of FEATURES is alive."""
+def upgrade_errors(session: Session, features: Collection[releases.Feature]) -> dict[str, Any]:
+    """Return an error for each of these fields that a live beat or worker would misread, nested like the fields."""
+    problems: dict[str, Any] = {}
+    for feature in features:
+        if refusal := upgrade_refusal(session, feature):
+            parent = problems
+            for name in feature.path[:-1]:
+                parent = parent.setdefault(name, {})
+            parent[feature.path[-1]] = [refusal]
+    return problems
+
+
+def upgrade_refusal(session: Session, feature: releases.Feature) -> str | None:
+    """Return the error for a field or action while a beat or worker of a release without it is alive."""
     is_alive = Node.seen_at > func.statement_timestamp() - MAX_SILENCE
-    is_outdated = (Node.kind != NodeKind.APP) & ~Node.details.has_key(feature)
-    if outdated := list(session.scalars(select(Node.name).where(is_alive, is_outdated).order_by(Node.name))):
-        return f"{outdated[0]} runs an earlier release, which would ignore or misread this. Finish the upgrade first."
+    query = select(Node.name).where(is_alive, Node.kind != NodeKind.APP, ~_supports(feature)).order_by(Node.name)
+    if outdated := session.scalars(query).first():
+        return f"{outdated} runs an earlier release, which would ignore or misread this. Finish the upgrade first."
     return None
 
 
-def event_loop_support(session: Session, capacity: str = "event_loops") -> dict[str, bool]:
-    """Return for each queue whether all its live workers have event loops for asynchronous runs.
+def queues_supporting(session: Session, feature: releases.Feature) -> set[str]:
+    """Return the queues whose live workers all have the release of this feature, or a later one."""
+    by_queue = _by_queue(session, func.bool_and(_supports(feature)))
+    return {queue for queue, is_supported in by_queue.items() if is_supported}
 
-    With the capacity `short_messages`, they must read batches without arguments.
-    """
-    has_loops = func.coalesce(Node.details[capacity].as_integer() > 0, false())
+
+def _supports(feature: releases.Feature) -> ColumnElement[bool]:
+    # PostgreSQL compares JSON arrays of the same length number by number
+    release = func.coalesce(Node.details["release"], literal(releases.UNANNOUNCED, JSONB))
+    return release >= literal(feature.release, JSONB)
+
+
+def event_loop_support(session: Session) -> dict[str, bool]:
+    """Return for each queue whether all its live workers have event loops. A setting can turn them off."""
+    has_loops = func.coalesce(Node.details["event_loops"].as_integer() > 0, false())
     # event loops take no runs from CALLS_QUEUE
     return _by_queue(session, func.bool_and(has_loops)) | {CALLS_QUEUE: False}
 

@@ -3,11 +3,8 @@
 from collections.abc import Mapping
 from typing import Any
 
-from sqlalchemy.orm import Session
-
 from app import errors
 from app.models import TaskLike
-from app.monitoring import nodes
 
 SLOT_FIELDS = ("starts_at", "ends_at", "max_runs", "jitter")
 """The fields that affect only slots. They are rejected, because they would not restrict a run by hand."""
@@ -24,9 +21,3 @@ def check(task: TaskLike) -> None:
     """Raise Invalid if a task without a schedule has a field that needs slots."""
     if problems := {name: [SLOT_FIELD_ERROR] for name in SLOT_FIELDS if getattr(task, name)}:
         raise errors.Invalid(errors=problems)
-
-
-def upgrade_errors(session: Session) -> dict[str, Any]:
-    """Return the errors for this schedule while an earlier release runs, which would complete the task on a resume."""
-    refusal = nodes.upgrade_refusal(session, "manual_tasks")
-    return {"schedule": {"type": [refusal]}} if refusal else {}

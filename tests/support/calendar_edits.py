@@ -6,6 +6,7 @@ import pytest
 
 from app import db
 from app.models import Node
+from app.monitoring import releases
 from app.tasks.calendars import calendar_days, calendars
 from beat.chores import upkeep
 from support.firing import make, now, recorded
@@ -27,9 +28,8 @@ def travel(set_clock):
         set_clock(f"timestamptz '{at(day, hour).isoformat()}'")
 
     go(1, 0)
-    details = {"message_options": True, "original_times": True}
     with db.transaction() as session:  # a beat that agrees with this clock
-        session.add(Node(name="b", kind="beat", started_at=now(), seen_at=at(99), details=details))
+        session.add(Node(name="b", kind="beat", started_at=now(), seen_at=at(99), details=releases.DETAILS))
     save()
     return go
 

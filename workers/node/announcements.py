@@ -139,7 +139,6 @@ def _details(consumer: Any) -> dict[str, Any]:
         "queues": queues(),
         "processes": processes,
         "event_loops": loops.size,
-        "short_messages": 1,
         "blocked_loops": sum(each.blocked_for > 0 for each in loops.processes),
         **_capacities(max(processes, autoscaler.capacity) if autoscaler else processes),
         "is_stalled": readiness.is_stalled(),

@@ -17,7 +17,7 @@ from app import clock, db, errors, json_values, models, schedules, shards
 from app.access import actors, audit_log
 from app.enums import Action, OnClosed
 from app.models import JSON, Calendar, Task
-from app.monitoring import nodes
+from app.monitoring import nodes, releases
 from app.schedules import history, serialization
 from app.schedules.calendars import working_days
 from app.tasks.calendars import calendar_days, calendar_warnings
@@ -129,9 +129,9 @@ def save(session: Session, name: str, fields: Fields, public_days: JSON | None) 
     """
     now = lock(session, name)
     calendar = session.get(Calendar, name, populate_existing=True)
-    is_chosen = fields["categories"] and fields["categories"] != (calendar and calendar.categories)
-    if is_chosen and (refusal := nodes.upgrade_refusal(session, "original_times")):  # its renewal would drop their days
-        raise errors.Invalid(errors={"categories": [refusal]})
+    changed = {field: value for field, value in fields.items() if value != getattr(calendar, field, None)}
+    if upgrade_errors := nodes.upgrade_errors(session, releases.used_by("calendar", changed)):
+        raise errors.Invalid(errors=upgrade_errors)
     if calendar is None:
         _create(session, now, Calendar(name=name, **fields, public_days=public_days, renewed_at=now))
         return None
@@ -221,11 +221,9 @@ def renew(session: Session, name: str, fields: Fields, public_days: JSON | None)
 
 
 def attach(session: Session, task: Task, *, is_unchanged: bool = False) -> None:
-    """Give a task the calendar of its new schedule. Raise Invalid if it is unknown, or if a process is too old."""
+    """Give a task the calendar of its new schedule. Raise Invalid if it is unknown."""
     if is_unchanged:
         return
-    if "working_day" in task.schedule and (refusal := nodes.upgrade_refusal(session, "original_times")):
-        raise errors.Invalid(errors={"schedule": {"working_day": [refusal]}})
     task.calendar_name = task.schedule.get("calendar")
     task.calendar_days = task.calendar_version = task.calendar_fired_until = None
     if task.calendar_name is not None:

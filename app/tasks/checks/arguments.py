@@ -10,7 +10,7 @@ from app.arguments import placeholders, validation
 from app.enums import SentBy
 from app.json_values import is_equal
 from app.models import Task
-from app.monitoring import nodes
+from app.monitoring import nodes, releases
 from app.runs import limits
 from app.schemas import signatures
 from app.tasks import manual
@@ -41,7 +41,7 @@ def fields_to_check(fields: Fields, task: Task | None = None) -> Fields:
     default_values = {name: getattr(task, name) for name in DEFAULTS} if task else DEFAULTS
     checked_fields = {name: fields.get(name, default_values[name]) for name in DEFAULTS}
     checked_fields["channels"] = _new_channels(fields, task)
-    checked_fields["is_manual"] = manual.is_manual(fields.get("schedule", {}))
+    checked_fields["features"] = releases.used_by("task", fields)
     checked_fields["may_omit"] = manual.is_manual({**(task.schedule if task else {}), **fields.get("schedule", {})})
     return checked_fields | {"limit": None} if task and checked_fields["limit"] == task.limit else checked_fields
 
@@ -57,8 +57,8 @@ def require_complete(session: Session, task: Task, advice: str) -> None:
 
 def check_settings(session: Session, fields: Fields, task: Task) -> None:
     """Raise Invalid if a change adds an unknown channel to a task, or a setting that an earlier release misreads."""
-    if manual.is_manual(fields.get("schedule", {})) and (manual_errors := manual.upgrade_errors(session)):
-        raise errors.Invalid(errors=manual_errors)
+    if upgrade_errors := nodes.upgrade_errors(session, releases.used_by("task", fields)):
+        raise errors.Invalid(errors=upgrade_errors)
     added = _new_channels(fields, task)
     if added and (problems := channel_errors(added, nodes.channels(session))):
         raise errors.Invalid(errors={"notify": {"channels": problems}})
@@ -118,7 +118,8 @@ def find_errors(session: Session, calls: Sequence[Fields]) -> Mapping[int, Mappi
     parameters_by_target = _find_parameters(session, {call["target"] for call in calls})
     unknown_limits = limits.unknown_names(session, {call["limit"] for call in calls} - {None})
     channels = nodes.channels(session) if any(call["channels"] for call in calls) else []
-    manual_errors = manual.upgrade_errors(session) if any(call["is_manual"] for call in calls) else {}
+    used_features = {call["features"] for call in calls}
+    upgrade_errors = {features: nodes.upgrade_errors(session, features) for features in used_features}
     problems = {}
     for index, call in enumerate(calls):
         # the arguments are only for display if the app's own scheduler makes the call
@@ -127,8 +128,7 @@ def find_errors(session: Session, calls: Sequence[Fields]) -> Mapping[int, Mappi
         problem = {**problem, **message_options.find_errors(session, call)}
         if call["limit"] in unknown_limits:
             problem = {**problem, "limit": [f"Unknown limit {call['limit']!r}. GET /limits lists the existing limits."]}
-        if call["is_manual"]:
-            problem = {**problem, **manual_errors}
+        problem = {**problem, **upgrade_errors[call["features"]]}
         if unknown_channels := channel_errors(call["channels"], channels):
             problem = {**problem, "notify": {"channels": unknown_channels}}
         if problem:

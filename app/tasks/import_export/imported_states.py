@@ -15,6 +15,7 @@ from app.dispatch import planning
 from app.enums import IN_USE, Role, TaskState
 from app.messages import SYSTEM_PREFIX
 from app.models import Task
+from app.monitoring import nodes, releases
 from app.schedules import history, policies
 from app.schedules.calendars import working_days
 from app.tasks import chains, columns, lifecycle, manual
@@ -152,7 +153,8 @@ def _check(session: Session, items: Mapping[int, Fields]) -> dict[str, list[str]
         sentences = list(by_field(problem))
         has_mask = any(sentence == redaction.MASKED_MESSAGE for _, sentence in sentences)
         is_wrong = has_mask or problem.keys() & {"limit", "schedule"} or item["target"].startswith(SYSTEM_PREFIX)
-        if is_wrong or not _is_trusted(session, item):
+        is_too_new = bool(nodes.upgrade_errors(session, releases.used_by("task", item)))
+        if is_wrong or is_too_new or not _is_trusted(session, item):
             problems[indexes[position]] = problem
         elif item.get("state") != TaskState.COMPLETED:
             warnings[item["name"]] = [f"{path}: {sentence}" for path, sentence in sentences]

@@ -17,7 +17,7 @@ from app import db
 from app.dispatch import followers
 from app.enums import IncidentKind
 from app.models import Run
-from app.monitoring import causes, incidents
+from app.monitoring import causes, incidents, releases
 
 MANUAL = {"type": "manual"}
 RUNBOOK = "https://wiki.example/ops/" + "rebuilding-the-index-" * 5 + "?a=1&b=2"
@@ -53,7 +53,7 @@ def is_whole(element):
 
 
 def test_a_task_without_a_schedule_is_created_and_asks_for_its_arguments(page, client):
-    add_node("worker", queues=["default"], processes=1, manual_tasks=True)
+    add_node("worker", queues=["default"], processes=1, **releases.DETAILS)
     page.get_by_label("Only by hand").check()
     page.get_by_label("Name", exact=True).fill("rebuild")
     expect(page.locator("#preview")).to_contain_text("Only by hand")

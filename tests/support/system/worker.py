@@ -110,7 +110,6 @@ class Worker:
             details = {
                 "queues": sorted(self.queues),
                 "processes": self.processes,
-                "short_messages": 1,
                 "running": len(self.busy),
                 "system": sorted(target.name for target in SYSTEM_TARGETS),
             }
