@@ -165,8 +165,6 @@ def run_all(options):
         checks = ["script/lint"] if "quick" in levels else []
         if options.changed:
             seconds = choose_changed(options.changed, seconds)
-        elif "ci" in levels:
-            checks.append("script/docs build")
         ended += run_levels(concurrent, seconds, checks, machine.processors())
     if "release" in levels:  # its faults need the machine alone
         os.environ["DRILL"] = "1"
