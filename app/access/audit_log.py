@@ -17,7 +17,7 @@ from uuid import UUID
 from sqlalchemy import insert, select
 from sqlalchemy.orm import Session
 
-from app import db, json_values, redaction
+from app import db, json_values, models, redaction
 from app.access import actors
 from app.enums import Action, Subject
 from app.models import JSON, ApiKey, AuditEntry, Calendar, Limit, Run, Task
@@ -45,40 +45,7 @@ BATCH = 1_000
 MAX_ARGUMENTS_SIZE = 1024
 """Size in bytes from which only a hash of the arguments is logged, so that clients cannot fill the disk."""
 
-_TASK = {
-    "name": "name",
-    "description": "description",
-    "labels": "labels",
-    "target": "target",
-    "args": "args",
-    "kwargs": "kwargs",
-    "queue": "queue",
-    "priority": "priority",
-    "schedule": "schedule",
-    "starts_at": "starts_at",
-    "ends_at": "ends_at",
-    "max_runs": "max_runs",
-    "jitter": "jitter",
-    "overlap": "overlap",
-    "catchup_policy": "catchup.policy",
-    "catchup_window": "catchup.window",
-    "max_attempts": "retry.max_attempts",
-    "max_lost": "retry.max_lost",
-    "backoff": "retry.backoff",
-    "backoff_max": "retry.backoff_max",
-    "backoff_jitter": "retry.jitter",
-    "timeout": "timeout",
-    "expires": "expires",
-    "message_headers": "message_headers",
-    "message_priority": "message_priority",
-    "sent_by": "sent_by",
-    "pause_after_failures": "pause_after_failures",
-    "notify": "notify",
-    "limit": "limit",
-    "state": "state",
-    "note": "note",
-    "resumes_at": "resumes_at",
-}
+_TASK = models.audited_columns(Task)
 _RUN = {"state": "state", "reason": "reason", "cancel_reason": "cancelling", "attempt": "attempt"}
 # without the digest of the key
 _KEY = {name: name for name in ("name", "role", "queues", "labels", "limit", "max_tasks", "expires_at", "revoked_at")}

@@ -7,6 +7,7 @@ from app.models.access import SigningKey as SigningKey
 from app.models.base import JSON as JSON
 from app.models.base import SYSTEM_TARGET as SYSTEM_TARGET
 from app.models.base import Base as Base
+from app.models.base import audited_columns as audited_columns
 from app.models.base import is_completed as is_completed
 from app.models.base import is_in_use as is_in_use
 from app.models.base import is_system as is_system

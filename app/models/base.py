@@ -1,4 +1,4 @@
-"""The base class of all tables, and conditions that match their partial indexes."""
+"""The base class of all tables, the mark for the audit log, and conditions that match partial indexes."""
 
 from datetime import datetime, timedelta
 from enum import StrEnum
@@ -43,6 +43,23 @@ class Base(DeclarativeBase):
         JSON: JSONB(),
         list[Any]: JSONB(),
     }
+
+
+def audited(field: str | None = None) -> dict[str, Any]:
+    """Return the `info` of a column whose values the audit log records. Give `field` if the API has another name.
+
+    The log omits all other columns, because a secret cannot be removed from its chain of hashes.
+    """
+    return {"audited_as": field}
+
+
+def audited_columns(model: type[Base]) -> dict[str, str]:
+    """Return the columns that are marked as `audited`, with their field names in the API."""
+    names = {}
+    for column in model.__table__.columns:
+        if "audited_as" in column.info:
+            names[column.key] = column.info["audited_as"] or column.key
+    return names
 
 
 SYSTEM_TARGET = f"target LIKE '{SYSTEM_PREFIX}%'"

@@ -22,7 +22,7 @@ from sqlalchemy.dialects.postgresql import ARRAY, JSONB
 from sqlalchemy.orm import Mapped, column_property, mapped_column
 
 from app import enums
-from app.models.base import IN_USE_STATES, JSON, OPEN_STATES, SYSTEM_TARGET, UNSUCCESSFUL_STATES, Base, one_of
+from app.models.base import IN_USE_STATES, JSON, OPEN_STATES, SYSTEM_TARGET, UNSUCCESSFUL_STATES, Base, audited, one_of
 from app.models.calendars import Calendar
 
 
@@ -33,15 +33,15 @@ class Task(Base):
 
     id: Mapped[UUID] = mapped_column(primary_key=True)
     bucket: Mapped[int] = mapped_column(SmallInteger)
-    name: Mapped[str]
-    description: Mapped[str]
-    labels: Mapped[JSON]
-    target: Mapped[str]
-    args: Mapped[list[Any]]
-    kwargs: Mapped[JSON]
-    queue: Mapped[str]
-    priority: Mapped[int] = mapped_column(SmallInteger)
-    schedule: Mapped[JSON]
+    name: Mapped[str] = mapped_column(info=audited())
+    description: Mapped[str] = mapped_column(info=audited())
+    labels: Mapped[JSON] = mapped_column(info=audited())
+    target: Mapped[str] = mapped_column(info=audited())
+    args: Mapped[list[Any]] = mapped_column(info=audited())
+    kwargs: Mapped[JSON] = mapped_column(info=audited())
+    queue: Mapped[str] = mapped_column(info=audited())
+    priority: Mapped[int] = mapped_column(SmallInteger, info=audited())
+    schedule: Mapped[JSON] = mapped_column(info=audited())
     predecessor_id: Mapped[UUID | None]
     """The task that a schedule of the type `after` names, see `app.tasks.chains`."""
     inherited_timezone: Mapped[str | None]
@@ -67,37 +67,39 @@ class Task(Base):
     """The latest fired slot at the last edit of the calendar, for earlier releases. Null if there was no edit."""
     slot_history: Mapped[str | None]
     """The original times that the task remembers over edits, see `app.schedules.history`."""
-    starts_at: Mapped[datetime | None]
-    ends_at: Mapped[datetime | None]
-    max_runs: Mapped[int | None]
-    jitter: Mapped[timedelta]
-    overlap: Mapped[str]
-    catchup_policy: Mapped[str]
-    catchup_window: Mapped[timedelta | None]
-    max_attempts: Mapped[int]
-    max_lost: Mapped[int | None]
+    starts_at: Mapped[datetime | None] = mapped_column(info=audited())
+    ends_at: Mapped[datetime | None] = mapped_column(info=audited())
+    max_runs: Mapped[int | None] = mapped_column(info=audited())
+    jitter: Mapped[timedelta] = mapped_column(info=audited())
+    overlap: Mapped[str] = mapped_column(info=audited())
+    catchup_policy: Mapped[str] = mapped_column(info=audited("catchup.policy"))
+    catchup_window: Mapped[timedelta | None] = mapped_column(info=audited("catchup.window"))
+    max_attempts: Mapped[int] = mapped_column(info=audited("retry.max_attempts"))
+    max_lost: Mapped[int | None] = mapped_column(info=audited("retry.max_lost"))
     """Lost attempts that do not count toward `max_attempts`. Null means the default of the target."""
-    backoff: Mapped[timedelta]
-    backoff_max: Mapped[timedelta]
-    backoff_jitter: Mapped[bool]
-    timeout: Mapped[timedelta]
-    expires: Mapped[timedelta | None]
+    backoff: Mapped[timedelta] = mapped_column(info=audited("retry.backoff"))
+    backoff_max: Mapped[timedelta] = mapped_column(info=audited("retry.backoff_max"))
+    backoff_jitter: Mapped[bool] = mapped_column(info=audited("retry.jitter"))
+    timeout: Mapped[timedelta] = mapped_column(info=audited())
+    expires: Mapped[timedelta | None] = mapped_column(info=audited())
     """Time after a slot in which an attempt of its run may start. Null means any time."""
-    message_headers: Mapped[JSON] = mapped_column(default=dict, server_default=text("'{}'::jsonb"))
-    message_priority: Mapped[int | None] = mapped_column(SmallInteger)
+    message_headers: Mapped[JSON] = mapped_column(default=dict, server_default=text("'{}'::jsonb"), info=audited())
+    message_priority: Mapped[int | None] = mapped_column(SmallInteger, info=audited())
     """The priority of the message for another app, as its broker understands it. Null means that `priority` decides."""
-    sent_by: Mapped[str] = mapped_column(default=enums.SentBy.PUNCTUAL, server_default=enums.SentBy.PUNCTUAL.value)
-    pause_after_failures: Mapped[int | None]
+    sent_by: Mapped[str] = mapped_column(
+        default=enums.SentBy.PUNCTUAL, server_default=enums.SentBy.PUNCTUAL.value, info=audited()
+    )
+    pause_after_failures: Mapped[int | None] = mapped_column(info=audited())
     """Number of consecutive failed runs after which the task is paused. Null means never."""
-    notify: Mapped[JSON | None] = mapped_column(JSONB(none_as_null=True))
+    notify: Mapped[JSON | None] = mapped_column(JSONB(none_as_null=True), info=audited())
     """Recipients of notifications about incidents: see `NotifySchema`. Null means the defaults from the settings."""
-    limit: Mapped[str | None]
+    limit: Mapped[str | None] = mapped_column(info=audited())
     """The limit for its runs. It has no effect while no limit has this name, for example after its deletion."""
-    state: Mapped[str]
-    note: Mapped[str | None]
+    state: Mapped[str] = mapped_column(info=audited())
+    note: Mapped[str | None] = mapped_column(info=audited())
     auto_pause_reason: Mapped[str | None]
     """Why Punctual paused the task. Any change by a person clears it."""
-    resumes_at: Mapped[datetime | None]
+    resumes_at: Mapped[datetime | None] = mapped_column(info=audited())
     """When a paused task resumes by itself. Null means that a person must resume it."""
     resumed_at: Mapped[datetime | None]
     """When its last pause ended. A follower catches up only on later outcomes."""
