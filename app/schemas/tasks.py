@@ -85,6 +85,12 @@ _CATCHUP: Fields = CatchupSchema().load({})
 _RETRY: Fields = RetrySchema().load({})
 """Loaded once, because creating a schema takes longer than everything else that a request does with a task."""
 
+NESTED_COLUMNS = {
+    "catchup": {part: f"catchup_{part}" for part in _CATCHUP},
+    "retry": {part: part for part in _RETRY} | {"jitter": "backoff_jitter"},
+}
+"""The objects of a task that have a column for each part, with the names of these columns."""
+
 
 class TaskSchema(SizedSchema):
     """A task."""
@@ -314,16 +320,11 @@ class TaskSchema(SizedSchema):
 
     def _row(self, task: models.Task) -> Fields:
         computed_fields = {"catchup", "retry", "health", "target_available", "warnings"}
-        column_values = {name: getattr(task, name) for name in self.fields if name not in computed_fields}
-        catchup = {"policy": task.catchup_policy, "window": task.catchup_window}
-        retry = {
-            "max_attempts": task.max_attempts,
-            "max_lost": task.max_lost,
-            "backoff": task.backoff,
-            "backoff_max": task.backoff_max,
-            "jitter": task.backoff_jitter,
-        }
-        return column_values | {"catchup": catchup, "retry": retry, "skips": coming_skips(task)}
+        row = {name: getattr(task, name) for name in self.fields if name not in computed_fields}
+        for name, columns in NESTED_COLUMNS.items():
+            row[name] = {part: getattr(task, column) for part, column in columns.items()}
+        row["skips"] = coming_skips(task)
+        return row
 
 
 class TaskChangeSchema(TaskSchema):

@@ -64,6 +64,18 @@ def period(wanted: Mapping[str, Any], zone: str) -> dict[str, str]:
     return {name: format_local_time(wanted.get(name), zone) for name in ("since", "until")}
 
 
+def parse_number(text: str, default: float | None) -> Any:
+    """Parse a number. Return other text unchanged, so that the schema rejects it with its own message."""
+    if not text:
+        return default
+    for number_type in (int, float):
+        try:
+            return number_type(text)
+        except ValueError:
+            continue
+    return text
+
+
 def parse_json(text: str, field: str) -> Any:
     """Parse JSON. Raise Invalid for the field."""
     try:

@@ -10,7 +10,7 @@ from app.models import Task
 from app.schedules import timezones
 from app.schemas.signatures import Parameter
 from web.ui import form_values, rendering
-from web.ui.fields import calls, pickers
+from web.ui.fields import calls, pickers, plain
 from web.ui.tasks import wording
 from web.ui.tasks.forms import ARGUMENT_PREFIX, INCIDENT_KINDS, UNITS, TaskForm
 
@@ -26,21 +26,16 @@ def from_task(task: Task, parameters: Sequence[Parameter]) -> TaskForm:
         if name in annotations
     }
     others = {name: value for name, value in task.kwargs.items() if not own_field_texts.get(name)}
-    data = {
-        "name": task.name,
-        "description": task.description,
+    data: dict[str, Any] = {
         "labels": "\n".join(f"{key}: {value}" for key, value in task.labels.items()),
-        "target": task.target,
         "args": json.dumps(task.args) if task.args else "",
         "kwargs": json.dumps(others, indent=2, ensure_ascii=False) if others else "",
         "message_headers": json.dumps(task.message_headers, ensure_ascii=False) if task.message_headers else "",
-        "message_priority": _text(task.message_priority),
-        "sent_by": task.sent_by,
         "starts_at": form_values.format_local_time(task.starts_at, zone),
         "ends_at": form_values.format_local_time(task.ends_at, zone),
         "version": _text(task.version),
     }
-    data |= _schedule_values(task.schedule, zone) | _policy_values(task) | _notify_values(task.notify)
+    data |= _schedule_values(task.schedule, zone) | _plain_values(task) | _notify_values(task.notify)
     if texts := calls.texts_of(task.target, task.args, task.kwargs):
         data |= texts | {"target": "", "kwargs": "", "timeout": _text(seconds_number(wording.time_limit(task)))}
     form = TaskForm(formdata=None, data=data)  # without `formdata`, it would read the current request
@@ -71,25 +66,8 @@ def _schedule_values(schedule: Mapping[str, Any], zone: str) -> dict[str, str]:
     } | ({} if "also" in schedule else pickers.texts_of(schedule.get("expression", "")))
 
 
-def _policy_values(task: Task) -> dict[str, Any]:
-    return {
-        "max_runs": _text(task.max_runs),
-        "jitter": _text(seconds_number(task.jitter)),
-        "queue": task.queue,
-        "priority": _text(task.priority),
-        "limit": task.limit or "",
-        "timeout": _text(seconds_number(task.timeout)),
-        "overlap": task.overlap,
-        "catchup_policy": task.catchup_policy,
-        "catchup_window": "" if task.catchup_window is None else _text(seconds_number(task.catchup_window)),
-        "expires": "" if task.expires is None else _text(seconds_number(task.expires)),
-        "max_attempts": _text(task.max_attempts),
-        "max_lost": _text(task.max_lost),
-        "backoff": _text(seconds_number(task.backoff)),
-        "backoff_max": _text(seconds_number(task.backoff_max)),
-        "backoff_jitter": task.backoff_jitter,
-        "pause_after_failures": _text(task.pause_after_failures),
-    }
+def _plain_values(task: Task) -> dict[str, Any]:
+    return {name: field.to_form(getattr(task, name)) for name, field in plain.FIELDS.items()}
 
 
 def _notify_values(notify: Mapping[str, Any] | None) -> dict[str, Any]:

@@ -12,6 +12,7 @@ from app.models import AuditEntry
 from app.tasks.history import differences
 from app.tasks.history.differences import Difference
 from web.ui import filters, rendering
+from web.ui.fields import plain
 from web.ui.rendering import blp
 from web.ui.tasks import wording
 
@@ -62,7 +63,7 @@ VERBS: dict[str, str] = {
     Action.DISMISS: "Dismissed an incident",
 }
 
-SECONDS = {"jitter", "timeout", "expires", "catchup.window", "retry.backoff", "retry.backoff_max"}
+SECONDS = {".".join(field.path) for field in plain.FIELDS.values() if field.is_duration}
 TIMES = {"starts_at", "ends_at", "resumes_at"}
 
 NEW_OBJECT_FIELDS = ("target", "schedule", "role", "labels", "queues", "holidays", "weekend")

@@ -24,7 +24,8 @@ from app.models import Task
 from app.schedules import timezones
 from app.schemas.signatures import Parameter
 from web.ui import form_values
-from web.ui.fields import bodies, calls, pickers
+from web.ui.fields import bodies, calls, pickers, plain
+from web.ui.form_values import parse_number
 from web.ui.rendering import flat
 from web.ui.tasks import wording
 
@@ -53,13 +54,7 @@ ARGUMENT_PREFIX = "kw-"
 """Prefix of the names of argument fields."""
 
 FIELDS_BY_PATH: dict[tuple[str, ...], str] = {
-    ("catchup", "policy"): "catchup_policy",
-    ("catchup", "window"): "catchup_window",
-    ("retry", "max_attempts"): "max_attempts",
-    ("retry", "max_lost"): "max_lost",
-    ("retry", "backoff"): "backoff",
-    ("retry", "backoff_max"): "backoff_max",
-    ("retry", "jitter"): "backoff_jitter",
+    **{field.path: field.name for field in plain.FIELDS.values()},
     ("schedule", "task"): "predecessor",
     ("schedule", "on"): "outcome",
     ("notify", "after_failures"): "notify_after_failures",
@@ -71,9 +66,17 @@ FIELDS_BY_PATH: dict[tuple[str, ...], str] = {
 }
 """Form fields by their path in the API's JSON."""
 
+CONVERTED_BY_HAND = frozenset({"name", "target", "timeout", "message_priority", "sent_by"})
+"""The plain fields whose values also depend on the task or on the kind of call."""
+
 
 def _choices(labels: Mapping[str, str]) -> list[SelectChoice]:
     return [SelectChoice(value, label) for value, label in labels.items()]
+
+
+def _plain(name: str, label: str) -> Any:
+    """Return the input for a plain field, with the type and the default from the schema."""
+    return plain.FIELDS[name].input(label)
 
 
 class TaskForm(FlaskForm):  # type: ignore[misc]
@@ -116,11 +119,11 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
     outcome = SelectField("has", choices=_choices(OUTCOMES), default="succeeded")
     starts_at = StringField("Start date")
     ends_at = StringField("End date")
-    max_runs = StringField("Maximum runs")
-    jitter = StringField("Random delay up to", default="0")
-    queue = StringField("Queue", default="default")
-    priority = StringField("Priority", default="5")
-    limit = StringField("Limit", default="")
+    max_runs = _plain("max_runs", "Maximum runs")
+    jitter = _plain("jitter", "Random delay up to")
+    queue = _plain("queue", "Queue")
+    priority = _plain("priority", "Priority")
+    limit = _plain("limit", "Limit")
     timeout = StringField("Time limit")
     overlap = SelectField(
         "If the previous run is still running",
@@ -128,17 +131,17 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
         default="skip",
     )
     catchup_policy = SelectField("After an outage", choices=_choices(wording.CATCHUPS), default="latest")
-    catchup_window = StringField("Maximum age of missed runs")
-    expires = StringField("Skip a run that has not started after")
+    catchup_window = _plain("catchup_window", "Maximum age of missed runs")
+    expires = _plain("expires", "Skip a run that has not started after")
     message_headers = TextAreaField("Message headers (JSON object)")
-    message_priority = StringField("Message priority")
+    message_priority = _plain("message_priority", "Message priority")
     sent_by = SelectField("Sent by", choices=_choices(SENDERS), default="punctual")
-    max_attempts = StringField("Attempts", default="1")
-    max_lost = StringField("Repeats after a crash")
-    backoff = StringField("Wait before retry", default="5")
-    backoff_max = StringField("Longest wait", default="600")
-    backoff_jitter = BooleanField("Vary the wait at random", default=True)
-    pause_after_failures = StringField("Pause the task after this many failures in a row")
+    max_attempts = _plain("max_attempts", "Attempts")
+    max_lost = _plain("max_lost", "Repeats after a crash")
+    backoff = _plain("backoff", "Wait before retry")
+    backoff_max = _plain("backoff_max", "Longest wait")
+    backoff_jitter = _plain("backoff_jitter", "Vary the wait at random")
+    pause_after_failures = _plain("pause_after_failures", "Pause the task after this many failures in a row")
     notify = SelectField("Notify", choices=_choices(RECIPIENTS), default="default")
     notify_on = SelectMultipleField("Notify about", choices=_choices(INCIDENT_KINDS), default=list(INCIDENT_KINDS))
     notify_channels = SelectMultipleField("Channels", choices=[], validate_choice=False)
@@ -177,32 +180,32 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
         zone = self.text("timezone") or "UTC"
         return {
             "name": self.text("name") or (self.task.name if self.task else None),
-            "description": self.text("description"),
             "labels": self._labels(),
-            "queue": self.text("queue") or "default",
-            "priority": _number(self.text("priority"), 5),
-            "limit": self.text("limit") or None,
             "starts_at": form_values.parse_local_time(self.text("starts_at"), zone, "starts_at"),
             "ends_at": form_values.parse_local_time(self.text("ends_at"), zone, "ends_at"),
-            "max_runs": _number(self.text("max_runs"), None),
-            "jitter": _number(self.text("jitter"), 0),
-            "overlap": self.text("overlap"),
-            "catchup": {
-                "policy": self.text("catchup_policy"),
-                "window": _number(self.text("catchup_window"), None),
-            },
-            "retry": {
-                "max_attempts": _number(self.text("max_attempts"), 1),
-                "max_lost": _number(self.text("max_lost"), None),
-                "backoff": _number(self.text("backoff"), 5),
-                "backoff_max": _number(self.text("backoff_max"), 600),
-                "jitter": bool(self.backoff_jitter.data),
-            },
             "timeout": self._timeout(),
-            "expires": _number(self.text("expires"), None),
-            "pause_after_failures": _number(self.text("pause_after_failures"), None),
             "notify": self.notify_settings(),
+            **self._plain_settings(),
         }
+
+    def _plain_settings(self) -> dict[str, Any]:
+        """Return the plain fields, each at its place in the API's JSON."""
+        values: dict[str, Any] = {}
+        for field in plain.FIELDS.values():
+            if field.name in CONVERTED_BY_HAND:
+                continue
+            parent = values
+            for key in field.path[:-1]:
+                parent = parent.setdefault(key, {})
+            parent[field.path[-1]] = self._plain_value(field)
+        return values
+
+    def _plain_value(self, field: plain.PlainField) -> Any:
+        if isinstance(self[field.name], BooleanField):
+            return bool(self[field.name].data)
+        if isinstance(self[field.name], SelectField):  # it has no empty choice that could mean the default
+            return self.text(field.name)
+        return field.from_text(self.text(field.name))
 
     def message_options(self) -> dict[str, Any]:
         """Return the fields of the Celery message, which the form hides for other kinds of calls. May raise Invalid."""
@@ -210,7 +213,7 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
             return {"message_headers": {}, "message_priority": None, "sent_by": "punctual"}
         return {
             "message_headers": form_values.parse_json(self.text("message_headers") or "{}", "message_headers"),
-            "message_priority": _number(self.text("message_priority"), None),
+            "message_priority": parse_number(self.text("message_priority"), None),
             "sent_by": self.text("sent_by") or "punctual",
         }
 
@@ -223,8 +226,8 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
                 raise errors.Invalid(errors={"notify": ["To notify nobody, also remove the contacts below."]})
             return {"on": []}
         kinds = self.notify_on.data or []
-        after_failures = _number(self.text("notify_after_failures"), 1)
-        remind_after = _number(self.text("notify_remind_after"), None)
+        after_failures = parse_number(self.text("notify_after_failures"), 1)
+        remind_after = parse_number(self.text("notify_remind_after"), None)
         has_options = after_failures != 1 or remind_after is not None
         has_all_kinds = set(kinds) == set(INCIDENT_KINDS) or (not self.notify.raw_data and not kinds)
         if has_all_kinds and not (webhook or email or channels or has_options):
@@ -246,7 +249,7 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
             return {"target": self.text("target"), "args": args, "kwargs": self.arguments()}
         texts = {field.name: self.text(field.name) for field in self} | {"in_shell": self.in_shell.data}
         kwargs = calls.arguments(self.card, texts | {"body": self.exact_text("body")})
-        seconds = _number(self.text("timeout"), calls.REQUEST_TIMEOUT)
+        seconds = parse_number(self.text("timeout"), calls.REQUEST_TIMEOUT)
         if self.card == "url" and seconds != calls.REQUEST_TIMEOUT:
             kwargs["timeout"] = seconds
         return {"target": calls.TARGETS[self.card], "args": [], "kwargs": kwargs}
@@ -261,7 +264,7 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
 
     def _timeout(self) -> Any:
         """Return the task's timeout. That of a request must end first, because its error is more precise."""
-        seconds = _number(self.text("timeout"), 300)
+        seconds = parse_number(self.text("timeout"), 300)
         is_for_request = self.card == "url" and self.text("timeout") and isinstance(seconds, int | float)
         return min(seconds + 5, MAX_TIMEOUT.total_seconds()) if is_for_request else seconds
 
@@ -275,7 +278,7 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
             case "once" if not self.text("at"):
                 raise errors.Invalid(errors={"at": ["Choose a date and a time."]})
             case "interval":
-                every = _number(self.text("every"), None)
+                every = parse_number(self.text("every"), None)
                 anchor = form_values.parse_local_time(self.text("anchor"), zone, "anchor")
                 seconds = round(every * self._unit_seconds(), 3) if isinstance(every, int | float) else every
                 return {"type": "interval", "every": seconds, "anchor": anchor or None}
@@ -312,7 +315,7 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
     def _calendar(self) -> dict[str, Any]:
         """Return None for no calendar, because a change keeps the fields that it omits."""
         name = self.text("calendar") or None
-        working_day = _number(self.text("working_day").replace("\u2212", "-"), None)
+        working_day = parse_number(self.text("working_day").replace("\u2212", "-"), None)
         on_closed = self.text("on_closed") if name and working_day is None else None
         return {"calendar": name, "on_closed": on_closed, "working_day": working_day}
 
@@ -369,16 +372,18 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
         return bool(self.errors or self.argument_problems or self.other_problems)
 
 
-def _number(text: str, default: float | None) -> Any:
-    """Parse a number. Return other text unchanged, so that the schema rejects it with its own message."""
-    if not text:
-        return default
-    for number_type in (int, float):
-        try:
-            return number_type(text)
-        except ValueError:
-            continue
-    return text
+def _add_further_fields() -> list[plain.PlainField]:
+    """Add an input to the form for each plain field that it does not declare. Return these fields."""
+    added = []
+    for field in plain.FIELDS.values():
+        if not hasattr(TaskForm, field.name):
+            setattr(TaskForm, field.name, field.input(field.label))
+            added.append(field)
+    return added
+
+
+FURTHER_FIELDS = _add_further_fields()
+"""The plain fields that have no place of their own in the template. It shows them under "More"."""
 
 
 def _field_of_error(path: tuple[str, ...]) -> str:

@@ -18,11 +18,19 @@ from app.settings import load as load_settings
 from app.tasks import manual
 from punctual import CurrentRun
 from web.ui import filters, rendering
+from web.ui.fields import plain
 from web.ui.fields.calls import REQUEST, REQUEST_TIMEOUT
 from web.ui.rendering import blp
 
 OVERLAPS = {"skip": "Skip", "queue": "Wait", "cancel": "Cancel the previous run", "allow": "Start anyway"}
 CATCHUPS = {"latest": "Run only the latest", "all": "Run all missed runs", "none": "Run none"}
+
+WORDED_FIELDS = frozenset({
+    "name", "description", "target", "queue", "priority", "limit", "max_runs", "jitter", "overlap", "catchup_policy",
+    "catchup_window", "max_attempts", "max_lost", "backoff", "backoff_max", "backoff_jitter", "timeout", "expires",
+    "message_priority", "sent_by", "pause_after_failures",
+})  # fmt: skip
+"""The plain fields that the pages state in words of their own, or omit. The line "More" names all others."""
 
 MIN_SKIPPED = 3
 """Skipped runs from which a task counts as skipping, if they are also a third of its recent runs."""
@@ -216,8 +224,29 @@ def _more(task: TaskLike) -> str:
         task.sent_by == "app" and "sent by its app",
         task.message_priority is not None and f"message priority {task.message_priority}",
         task.message_headers and f"message headers {_headers(task.message_headers)}",
+        *further_settings(task),
     ]
     return ", ".join(str(part) for part in parts if part) + "."
+
+
+def further_settings(task: TaskLike) -> list[str]:
+    """Name the plain fields that have no words of their own, if they differ from their defaults."""
+    parts = []
+    for field in plain.FIELDS.values():
+        if field.name in WORDED_FIELDS:
+            continue
+        value = getattr(task, field.name)
+        if value != field.default:
+            parts.append(f"{field.label.lower()}: {_value_text(value)}")
+    return parts
+
+
+def _value_text(value: Any) -> str:
+    if isinstance(value, bool):
+        return "yes" if value else "no"
+    if isinstance(value, timedelta):
+        return filters.duration(value)
+    return filters.plain(value)
 
 
 def _headers(headers: Mapping[str, Any]) -> str:
