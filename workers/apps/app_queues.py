@@ -36,31 +36,59 @@ def check(worker: str, heartbeat: Fields, sent_at: datetime | None) -> None:
 
     The worker's row in `nodes` keeps the observations until its next heartbeat. All times in it are timestamps.
     """
-    consumed = map(settings.app_queue, heartbeat.get("consumes") or heartbeat["queues"])
-    if not (queues := sorted(settings.load().external_queues.intersection(consumed))):
+    queues = _external_queues(heartbeat)
+    if not queues:
         return
-    support = {"claims": True} if heartbeat.get("claims") else {}
-    name = " ".join([worker, ",".join(queues), *support])  # workers on one machine often have the same name
+    name = f"{worker} {','.join(queues)}"  # workers on one machine often have the same name
+    if heartbeat.get("claims"):
+        name += " claims"
     with db.transaction() as session:
-        now, node = db.now(session), session.get(Node, name)
-        details: Fields = dict(node.details) if node else {"reported_at": 0, "marked_at": 0, "drained": {}}
+        now = db.now(session)
+        details = _stored_details(session, name)
         overdue = resends.find_overdue(session, queues)
-    details |= {"worker": worker, "queues": queues, "sends": bool(heartbeat.get("sends"))} | support
+    details["worker"] = worker
+    details["queues"] = queues
+    details["sends"] = bool(heartbeat.get("sends"))
+    if heartbeat.get("claims"):
+        details["claims"] = True
     if sent_at and heartbeat["queues"]:  # otherwise it may hold messages that it has not seen
         details["reported_at"] = min(sent_at, now).timestamp()
     _observe(details, overdue, heartbeat.get("markers"), now.timestamp())
+    lost = []
     with db.transaction() as session:
         nodes.announce(session, NodeKind.APP, name, timedelta(0), details)
-        lost = [run for queue, times in details["drained"].items() for run in _resend(session, queue, *times)]
+        for queue, (sent_before, seen_at) in details["drained"].items():
+            lost.extend(_resend(session, queue, sent_before, seen_at))
     if lost:
         log.warning("a queue of another app has lost %d runs, sending them again", len(lost))
         _forget_unacknowledged(lost, now)
 
 
+def _external_queues(heartbeat: Fields) -> list[str]:
+    """Return the queues of other apps that a worker consumes."""
+    names = heartbeat.get("consumes") or heartbeat["queues"]
+    consumed = {settings.app_queue(name) for name in names}
+    return sorted(consumed.intersection(settings.load().external_queues))
+
+
+def _stored_details(session: Session, name: str) -> Fields:
+    """Return the observations of a worker's last heartbeat."""
+    node = session.get(Node, name)
+    if node is None:
+        return {"reported_at": 0, "marked_at": 0, "drained": {}}
+    return dict(node.details)
+
+
 def _observe(details: Fields, queues: Collection[str], markers: Fields | None, now: float) -> None:
     """Note for each queue up to when its messages have left it, and when that was seen."""
-    drained = {queue: times for queue, times in details["drained"].items() if now - times[1] < MAX_AGE}
-    drained = details["drained"] = {queue: drained[queue] for queue in queues if queue in drained}
+    drained = {}
+    for queue in queues:
+        if queue not in details["drained"]:
+            continue
+        sent_before, seen_at = details["drained"][queue]
+        if now - seen_at < MAX_AGE:
+            drained[queue] = [sent_before, seen_at]
+    details["drained"] = drained
     must_mark = markers is not None and now - details["marked_at"] > MARKER_INTERVAL  # older apps ignore markers
     try:
         for queue in set(queues) - drained.keys():
@@ -86,12 +114,12 @@ def _send_marker(queue: str, now: float) -> None:
 
 
 def _resend(session: Session, queue: str, sent_before: float, seen_at: float) -> list[UUID]:
-    workers = session.scalars(
-        select(Node.details).where(Node.kind == NodeKind.APP, Node.details["queues"].contains([queue]))
-    )
+    consumers = select(Node.details).where(Node.kind == NodeKind.APP, Node.details["queues"].contains([queue]))
     # a worker may have fetched a message just before the observation, and names it only in a later heartbeat
-    if any(worker["reported_at"] < seen_at + external.MAX_REPORT_DELAY.total_seconds() for worker in workers):
-        return []
+    reported_by = seen_at + external.MAX_REPORT_DELAY.total_seconds()
+    for worker in session.scalars(consumers):
+        if worker["reported_at"] < reported_by:
+            return []
     return resends.resend_lost(session, queue, datetime.fromtimestamp(sent_before, UTC))
 
 
@@ -103,6 +131,9 @@ def _forget_unacknowledged(runs: Collection[UUID], now: datetime) -> None:
     with celery_app.open_connection() as connection:
         client = connection.default_channel.client
         for tag, entry in client.hscan_iter("unacked", count=1_000):
-            reference = messages.RunReference.read(json.loads(entry)[0]["headers"].get(messages.HEADER))
-            if reference and reference.run in lost and (reference.sent_at is None or reference.sent_at < now):
+            message = json.loads(entry)[0]
+            reference = messages.RunReference.read(message["headers"].get(messages.HEADER))
+            if not reference or reference.run not in lost:
+                continue
+            if reference.sent_at is None or reference.sent_at < now:
                 client.pipeline().hdel("unacked", tag).zrem("unacked_index", tag).execute()
