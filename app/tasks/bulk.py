@@ -71,7 +71,10 @@ def pause(
         return _dry_result(session, query)
     tasks, more = _lock(session, query)
     is_of_all = not any(value for name, value in filters.items() if name != "state")
-    lifecycle.pause_all(session, now, tasks, note, until, since if note and is_of_all else None)
+    maintenance = None
+    if note and is_of_all:
+        maintenance = since
+    lifecycle.pause_all(session, now, tasks, note, until, maintenance)
     return BulkResult(tasks=len(tasks), more=more)
 
 
@@ -81,7 +84,8 @@ def change_maintenance(
     """Change when and how the tasks of a maintenance resume."""
     lifecycle.check_until(now, until)
     query = _matching(session, {"maintenance": note}, TaskState.PAUSED)
-    tasks, more = _lock(session, query.where(Task.resumes_at.is_distinct_from(until) | (Task.maintenance != since)))
+    differs = Task.resumes_at.is_distinct_from(until) | (Task.maintenance != since)
+    tasks, more = _lock(session, query.where(differs))
     lifecycle.pause_all(session, now, tasks, note, until, since)
     return BulkResult(tasks=len(tasks), more=more)
 
@@ -98,7 +102,8 @@ def resume(
     for count in range(0, len(tasks), RESUME_STEP):
         if time.monotonic() > deadline:  # skipping the slots of a long pause takes long
             return BulkResult(tasks=count, more=True)
-        lifecycle.resume_all(session, now, tasks[count : count + RESUME_STEP], since)
+        step = tasks[count : count + RESUME_STEP]
+        lifecycle.resume_all(session, now, step, since)
     return BulkResult(tasks=len(tasks), more=more)
 
 
@@ -112,7 +117,8 @@ def delete(session: Session, now: datetime, filters: Fields, *, dry_run: bool = 
     tasks, more = _lock(session, query)
     if more:  # followers first, so that none is left without its predecessor between two calls
         chains.require_unfollowed(session, matching, spared=matching)
-        tasks, _ = _lock(session, query.where(Task.id.in_(find_deletable(session, filters, MAX_BULK))))
+        deletable = find_deletable(session, filters, MAX_BULK)
+        tasks, _ = _lock(session, query.where(Task.id.in_(deletable)))
     lifecycle.delete_all(session, now, tasks)
     chains.require_unfollowed(session, [task.id for task in tasks])
     return BulkResult(tasks=len(tasks), more=more)
@@ -125,25 +131,31 @@ def find_deletable(session: Session, filters: Fields, limit: int) -> list[UUID]:
     if len(unfollowed) == limit:
         return unfollowed
     followed = session.scalars(query.where(chains.has_followers())).all()
-    return [*unfollowed, *chains.followers_first(session, followed)][:limit]
+    ordered = [*unfollowed, *chains.followers_first(session, followed)]
+    return ordered[:limit]
 
 
 def find_unfollowed(session: Session, filters: Fields, limit: int) -> list[UUID]:
     """Return tasks that `delete` selects, and that have no followers."""
-    query = _matching(session, filters, None).with_only_columns(Task.id).where(~chains.has_followers())
-    return list(session.scalars(query.limit(limit)))
+    query = _matching(session, filters, None).with_only_columns(Task.id)
+    unfollowed = query.where(~chains.has_followers()).limit(limit)
+    return list(session.scalars(unfollowed))
 
 
 def _matching(session: Session, filters: Fields, required_state: TaskState | None) -> Select[Task]:
     """Return a query for the tasks that match the filters and are in the required state."""
     conditions = dict(filters)
     state = conditions.pop("state", required_state)
-    in_state = Task.state == state if state else Task.state != TaskState.DELETED
-    if (required_state and state != required_state) or state == TaskState.DELETED:
+    if required_state and state != required_state:
         return select(Task).where(false())
-    in_state &= ~models.is_system(Task)
-    matches = queries.task_filter(**conditions) & queries.candidates(session, **conditions).include()
-    return select(Task).where(in_state, matches)
+    if state == TaskState.DELETED:
+        return select(Task).where(false())
+    in_state = Task.state != TaskState.DELETED
+    if state:
+        in_state = Task.state == state
+    matches = queries.task_filter(**conditions)
+    candidates = queries.candidates(session, **conditions)
+    return select(Task).where(in_state, ~models.is_system(Task), matches, candidates.include())
 
 
 def _lock(session: Session, query: Select[Task]) -> tuple[Sequence[Task], bool]:
@@ -151,7 +163,8 @@ def _lock(session: Session, query: Select[Task]) -> tuple[Sequence[Task], bool]:
 
     They are locked in the order of their ids, so that two calls cannot deadlock.
     """
-    tasks = session.scalars(query.order_by(Task.id).limit(MAX_BULK + 1).with_for_update()).all()
+    first_tasks = query.order_by(Task.id).limit(MAX_BULK + 1)
+    tasks = session.scalars(first_tasks.with_for_update()).all()
     return tasks[:MAX_BULK], len(tasks) > MAX_BULK
 
 
@@ -159,6 +172,9 @@ def _dry_result(session: Session, query: Select[Task]) -> DryResult:
     """Name the tasks that `_lock` would return. It takes no locks, because beats skip locked tasks."""
     named = query.with_only_columns(Task.id, Task.name, Task.note, func.count().over().label("total"))
     rows = session.execute(named.order_by(Task.id).limit(MAX_BULK)).all()
-    total = rows[0].total if rows else 0
-    items = [{"id": row.id, "name": row.name, "note": row.note} for row in sorted(rows, key=lambda row: row.name)]
+    if not rows:
+        return DryResult(tasks=0, more=False, total=0, items=[])
+    by_name = sorted(rows, key=lambda row: row.name)
+    items = [{"id": row.id, "name": row.name, "note": row.note} for row in by_name]
+    total = rows[0].total
     return DryResult(tasks=len(rows), more=total > len(rows), total=total, items=items)
