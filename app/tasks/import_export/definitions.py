@@ -17,6 +17,8 @@ from app.tasks.history import versions
 from app.tasks.import_export import adoption, imported_states
 
 Fields = Mapping[str, Any]
+Changes = dict[str, dict[str, Any]]
+"""The changed fields of a task, each with its value before and after."""
 
 OWNER = "owner"
 """The label of tasks that are declared elsewhere, with the name of their declaration."""
@@ -27,7 +29,7 @@ class ChangedTask:
     """The fields of an existing task that an import changes, each with its value before and after."""
 
     name: str
-    fields: dict[str, dict[str, Any]]
+    fields: Changes
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -61,53 +63,105 @@ def import_tasks(
     names = [item["name"] for item in items]
     if owner:
         # two imports of one owner at the same time would mix, or delete each other's new tasks
-        session.execute(select(func.pg_advisory_xact_lock(func.hashtextextended(f"owner\n{owner}", 0))))
-        items = [{**item, "labels": {**item["labels"], OWNER: owner}} for item in items]
-    # a task may be deleted between these two queries, so the second one checks its state again
-    condition = Task.id.in_(queries.ids_by_name(session, names).values()) & (Task.state != TaskState.DELETED)
-    if owner:
-        candidates = queries.candidates(session, label=[(OWNER, owner)])
-        condition |= models.is_in_use(Task) & Task.labels.contains({OWNER: owner}) & candidates.include()
-    locked = session.scalars(select(Task).where(condition).order_by(Task.id).with_for_update()).all()
-    existing = {task.name: task for task in locked if task.name in names}
-    undeclared = [task for task in locked if prune and task.name not in names]
+        _lock_key(session, f"owner\n{owner}")
+        items = [_with_owner(item, owner) for item in items]
+    existing = {}
+    undeclared = []
+    for task in _lock_tasks(session, names, owner):
+        if task.name in names:
+            existing[task.name] = task
+        elif prune:
+            undeclared.append(task)
     if owner:
         _check_owner(session, owner, items, existing)
     else:
         _check_unowned(items, existing)
-    new_items = {index: item for index, item in enumerate(items) if item["name"] not in existing}
-    old_indexes = [index for index, name in enumerate(names) if name in existing]
-    warnings: dict[str, list[str]] = {}
+    if dry_run:
+        with db.rolled_back(session):
+            return _apply(session, now, items, existing, undeclared)
+    with session.begin_nested():
+        return _apply(session, now, items, existing, undeclared)
+
+
+def _lock_key(session: Session, key: str) -> None:
+    """Take an advisory lock until the transaction ends."""
+    number = func.hashtextextended(key, 0)
+    session.execute(select(func.pg_advisory_xact_lock(number)))
+
+
+def _with_owner(item: Fields, owner: str) -> Fields:
+    labels = {**item["labels"], OWNER: owner}
+    return {**item, "labels": labels}
+
+
+def _lock_tasks(session: Session, names: list[str], owner: str | None) -> Sequence[Task]:
+    """Lock the tasks with these names, and all tasks of the owner."""
+    ids = queries.ids_by_name(session, names).values()
+    # a task may be deleted between these two queries, so the second one checks its state again
+    condition = Task.id.in_(ids) & (Task.state != TaskState.DELETED)
+    if owner:
+        candidates = queries.candidates(session, label=[(OWNER, owner)])
+        condition |= models.is_in_use(Task) & Task.labels.contains({OWNER: owner}) & candidates.include()
+    query = select(Task).where(condition).order_by(Task.id)
+    return session.scalars(query.with_for_update()).all()
+
+
+def _apply(
+    session: Session, now: datetime, items: Sequence[Fields], existing: Mapping[str, Task], undeclared: Sequence[Task]
+) -> ImportResult:
+    """Change the existing tasks, delete the undeclared ones, and create the missing ones."""
     earlier_skips = {task: task.skips for task in existing.values() if task.skips}
-    with db.rolled_back(session) if dry_run else session.begin_nested():
-        changes = {
-            names[index]: _change(session, now, index, items[index], existing[names[index]]) for index in old_indexes
-        }
-        lifecycle.delete_all(session, now, undeclared)
-        saved = {index: existing[names[index]] for index in old_indexes if changes[names[index]]}
-        if new_items:  # last, because it locks the row of the API key until the transaction ends
-            created, warnings = imported_states.create(session, now, new_items)
-            saved |= created
-        for task, skips in earlier_skips.items():
-            if lost := near_misses.lost_skips(skips, task, now):
-                warnings[str(task.name)] = lost
-        unlinked = [task for task in saved.values() if chains.is_follower(task.schedule) and not task.predecessor_id]
-        # only now, because a follower may come before its predecessor, or move from a pruned task to a new one
-        if problems := chains.link(session, list(saved.values())):
-            raise errors.Invalid(errors={"items": {list(saved)[index]: each for index, each in problems.items()}})
-        if undeclared:
-            chains.require_unfollowed(session, [task.id for task in undeclared])
-        links = chains.describe_links(session, unlinked, {saved[index].id for index in new_items})
+    new_items: dict[int, Fields] = {}
+    changes: dict[str, Changes] = {}
+    saved: dict[int, Task] = {}
+    for index, item in enumerate(items):
+        name = item["name"]
+        if name not in existing:
+            new_items[index] = item
+            continue
+        changes[name] = _change(session, now, index, item, existing[name])
+        if changes[name]:
+            saved[index] = existing[name]
+    lifecycle.delete_all(session, now, undeclared)
+    warnings: dict[str, list[str]] = {}
+    if new_items:  # last, because it locks the row of the API key until the transaction ends
+        created, warnings = imported_states.create(session, now, new_items)
+        saved |= created
+    for task, skips in earlier_skips.items():
+        lost = near_misses.lost_skips(skips, task, now)
+        if lost:
+            warnings[str(task.name)] = lost
+    unlinked = [task for task in saved.values() if chains.is_follower(task.schedule) and not task.predecessor_id]
+    # only now, because a follower may come before its predecessor, or move from a pruned task to a new one
+    _link(session, saved)
+    if undeclared:
+        chains.require_unfollowed(session, [task.id for task in undeclared])
+    new_ids = {saved[index].id for index in new_items}
+    links = chains.describe_links(session, unlinked, new_ids)
+    updated = []
+    unchanged = []
+    for name, changed_fields in changes.items():
+        if changed_fields:
+            updated.append(ChangedTask(name=name, fields=changed_fields))
+        else:
+            unchanged.append(name)
     return ImportResult(
         links=links,
         warnings=warnings,
-        created=[names[index] for index in new_items],
-        updated=[
-            ChangedTask(name=name, fields=changed_fields) for name, changed_fields in changes.items() if changed_fields
-        ],
-        unchanged=[name for name, changed_fields in changes.items() if not changed_fields],
+        created=[item["name"] for item in new_items.values()],
+        updated=updated,
+        unchanged=unchanged,
         deleted=[task.name or str(task.id) for task in undeclared],
     )
+
+
+def _link(session: Session, saved: Mapping[int, Task]) -> None:
+    """Link the saved tasks with their predecessors. Errors name the index of the item."""
+    problems = chains.link(session, list(saved.values()))
+    if problems:
+        indexes = list(saved)
+        by_index = {indexes[position]: problem for position, problem in problems.items()}
+        raise errors.Invalid(errors={"items": by_index})
 
 
 def _check_owner(session: Session, owner: str, items: Sequence[Fields], existing: Mapping[str, Task]) -> None:
@@ -139,20 +193,21 @@ def _check_unowned(items: Sequence[Fields], existing: Mapping[str, Task]) -> Non
         raise errors.Conflict(errors={"items": problems})
 
 
-def _change(session: Session, now: datetime, index: int, item: Fields, task: Task) -> dict[str, dict[str, Any]]:
+def _change(session: Session, now: datetime, index: int, item: Fields, task: Task) -> Changes:
     """Replace the definition of a task. Return the changed fields. Errors name the index."""
     if item.get("state") == TaskState.COMPLETED:  # its definition would make the existing task run again
         return {}
     try:
+        definition = imported_states.definition(item)
         if item.get("adopt") and not task.labels.get(OWNER):
-            return _adopt(session, now, imported_states.definition(item), task)
+            return _adopt(session, now, definition, task)
         keeps_time = OWNER in item["labels"] or task.state == TaskState.COMPLETED
-        return _replace(session, now, imported_states.definition(item), task, keeps_time=keeps_time)
+        return _replace(session, now, definition, task, keeps_time=keeps_time)
     except (errors.Invalid, errors.Conflict) as exc:
         raise type(exc)(exc.message, errors={"items": {index: exc.errors}}) from exc
 
 
-def _adopt(session: Session, now: datetime, item: Fields, task: Task) -> dict[str, dict[str, Any]]:
+def _adopt(session: Session, now: datetime, item: Fields, task: Task) -> Changes:
     """Replace the definition of a task without an owner. Raise Conflict if a completed task would run again."""
     was_completed = task.state == TaskState.COMPLETED
     changes = _replace(session, now, adoption.with_stored_time(item, task), task)
@@ -171,7 +226,7 @@ def save(session: Session, now: datetime, name: str, item: Fields, *, version: i
         raise errors.Invalid(errors={"name": ["Must equal the name in the URL. To rename a task, use PATCH."]})
     item = {**item, "name": name}
     # if two requests arrive at once, the second must find the task of the first, even if that task has completed
-    session.execute(select(func.pg_advisory_xact_lock(func.hashtextextended(f"task\n{name}", 0))))
+    _lock_key(session, f"task\n{name}")
     task_id = queries.ids_by_name(session, [name]).get(name)
     if task_id is None:
         if version is not None:
@@ -185,36 +240,48 @@ def save(session: Session, now: datetime, name: str, item: Fields, *, version: i
     return task, False
 
 
-def _replace(
-    session: Session, now: datetime, item: Fields, task: Task, *, keeps_time: bool = False
-) -> dict[str, dict[str, Any]]:
+def _replace(session: Session, now: datetime, item: Fields, task: Task, *, keeps_time: bool = False) -> Changes:
     """Set the fields of a task that differ from a complete definition. Return them with their old and new values.
 
     With `keeps_time`, `in` counts again only if another field differs, so that an unchanged file causes no second run.
     The caller must call `chains.link`.
     """
-    start_fields = {name: value for name, value in task.schedule.items() if name in schedules.START_FIELDS}
-    if item["schedule"].get("in") is not None:  # replaces `at`
-        start_fields = {}
-    if task.predecessor_id and item["schedule"].get("task") == str(task.predecessor_id):
-        item = {**item, "schedule": {**item["schedule"], "task": task.schedule["task"]}}
-    is_same_kind = item["schedule"].get("type") == task.schedule["type"]
-    new_fields = arguments.restore_secrets(item, task) | (
-        {"schedule": start_fields | dict(item["schedule"])} if is_same_kind else {}
-    )
-    before, after = versions.definition(task), versions.definition(columns.build(session, now, new_fields))
+    schedule = item["schedule"]
+    is_same_kind = schedule.get("type") == task.schedule["type"]
+    is_relative = schedule.get("in") is not None
+    new_fields = _with_stored_values(item, task)
+    before = versions.definition(task)
+    after = versions.definition(columns.build(session, now, new_fields))
     changed = versions.changed_fields(before, after)
-    if keeps_time and is_same_kind and changed == ["schedule"] and item["schedule"].get("in") is not None:
+    if not changed:
         return {}
-    if changed and item["schedule"].get("type") == "now" and item["schedule"].get("at") is None:
+    if keeps_time and is_same_kind and is_relative and changed == ["schedule"]:
+        return {}
+    if schedule.get("type") == "now" and schedule.get("at") is None:
         # a changed task with this schedule runs once more
-        changed, after["schedule"] = [*{*changed, "schedule"}], {"type": "now"}
-    if changed:
-        # a definition is complete: omitted parts of the schedule take their defaults
-        omitted = dict.fromkeys(task.schedule) if is_same_kind else {}
-        complete = new_fields | {"schedule": omitted | after["schedule"]}
-        if task.state == TaskState.COMPLETED and lifecycle.TIMING_FIELDS.intersection(changed):
-            task.run_count = 0  # `max_runs` is a part of the new definition
-        # always with `catchup`, because another kind of schedule resets a window that is not given
-        lifecycle.change(session, now, task.id, {name: complete[name] for name in {*changed, "catchup"}}, links=False)
+        after["schedule"] = {"type": "now"}
+        if "schedule" not in changed:
+            changed.append("schedule")
+    new_fields["schedule"] = dict(after["schedule"])
+    if is_same_kind:
+        for part in task.schedule:  # a definition is complete: omitted parts of the schedule take their defaults
+            new_fields["schedule"].setdefault(part, None)
+    if task.state == TaskState.COMPLETED and lifecycle.TIMING_FIELDS.intersection(changed):
+        task.run_count = 0  # `max_runs` is a part of the new definition
+    # always with `catchup`, because another kind of schedule resets a window that is not given
+    fields = {name: new_fields[name] for name in {*changed, "catchup"}}
+    lifecycle.change(session, now, task.id, fields, links=False)
     return {name: {"before": before[name], "after": after[name]} for name in changed}
+
+
+def _with_stored_values(item: Fields, task: Task) -> dict[str, Any]:
+    """Return a definition with the task's secrets, the start of its schedule, and the name of its predecessor."""
+    schedule = dict(item["schedule"])
+    if task.predecessor_id and schedule.get("task") == str(task.predecessor_id):
+        schedule["task"] = task.schedule["task"]
+    is_same_kind = schedule.get("type") == task.schedule["type"]
+    if is_same_kind and schedule.get("in") is None:  # `in` replaces `at`
+        for name, value in task.schedule.items():
+            if name in schedules.START_FIELDS:
+                schedule.setdefault(name, value)
+    return arguments.restore_secrets(item, task) | {"schedule": schedule}
