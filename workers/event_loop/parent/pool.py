@@ -4,7 +4,6 @@ Commands and threaded functions have processes of their own while there are any.
 can end a long backup, and no interrupted thread can harm an HTTP call.
 """
 
-import itertools
 import logging
 import time
 from collections import defaultdict
@@ -38,6 +37,13 @@ MAX_SPENT = {Kind.ASYNC: 4, Kind.THREADS: 16, Kind.COMMANDS: 4}
 log = logging.getLogger(__name__)
 
 
+def _workload(process: LoopProcess) -> tuple[bool, int, int]:
+    """Return the sort key of a process: the least work comes first, and blocked processes last."""
+    is_blocked = process.blocked_for > 0
+    unsettled = process.submitted - process.settled
+    return is_blocked, unsettled, process.count
+
+
 class LoopPool:
     """All event loop processes of this worker."""
 
@@ -63,9 +69,11 @@ class LoopPool:
 
     def start(self, worker: str, main: Main) -> None:
         """Fork the processes. No other thread may run yet, because a fork copies the locks that it holds."""
-        self.worker, self.main = worker, main
-        self.size = settings.load().PUNCTUAL_ASYNC_PROCESSES
-        self.min_size = min(self.size, settings.load().PUNCTUAL_ASYNC_MIN_PROCESSES or self.size)
+        config = settings.load()
+        self.worker = worker
+        self.main = main
+        self.size = config.PUNCTUAL_ASYNC_PROCESSES
+        self.min_size = min(self.size, config.PUNCTUAL_ASYNC_MIN_PROCESSES or self.size)
         names = [f"{Kind.ASYNC}{number}" for number in range(self.min_size)]
         self.processes = [LoopProcess(Kind.ASYNC, name, worker, main) for name in names]
         for each in self.processes:
@@ -79,11 +87,14 @@ class LoopPool:
 
     def usable(self, kind: Kind) -> list[LoopProcess]:
         """Return the processes of a kind that take new runs."""
-        return [each for each in self.processes if each.kind == kind and each.is_usable]
+        return [each for each in self._of_kind(kind) if each.is_usable]
+
+    def _of_kind(self, kind: Kind) -> list[LoopProcess]:
+        return [each for each in self.processes if each.kind == kind]
 
     @property
     def running_commands(self) -> int:
-        return sum(each.count for each in self.processes if each.kind == Kind.COMMANDS)
+        return sum(each.count for each in self._of_kind(Kind.COMMANDS))
 
     @property
     def is_busy(self) -> bool:
@@ -103,8 +114,8 @@ class LoopPool:
 
         If no process accepts it, the sweep finds its runs.
         """
-        usable = self._provide(resources.kind(headers["task"]))
-        for each in sorted(usable, key=lambda each: (each.blocked_for > 0, each.submitted - each.settled, each.count)):
+        kind = resources.kind(headers["task"])
+        for each in sorted(self._provide(kind), key=_workload):
             if each.submit(message=[headers, queue, body]):
                 return
 
@@ -112,26 +123,38 @@ class LoopPool:
         """Return the processes for new runs of a kind. Fork one if that is useful. Called on the main thread."""
         if self.is_draining:
             return []
-        usable = self.usable(kind)
-        if kind == Kind.COMMANDS and not usable:
+        if self._needs_process(kind):
             self._fork(kind)
-        elif kind == Kind.ASYNC:
-            if self.min_size <= self._count_async() < self.size and all(each.is_busy for each in usable):
-                self._fork(kind)
-        elif kind == Kind.THREADS and len(usable) < self.size and all(each.is_busy for each in usable):
-            # the first one ignores the memory, so that the work is late but gets done
-            is_first = not any(each.kind == kind for each in self.processes)
-            if is_first or machine.spare_memory() > sizing.NEW_PROCESS_MEMORY:
-                self._fork(kind)
         if kind == Kind.COMMANDS:
             for each in self.usable(kind):
                 each.command(max_commands=self.max_commands)
         return self.usable(kind)
 
+    def _needs_process(self, kind: Kind) -> bool:
+        """Whether a further process would help new runs of a kind, and is allowed."""
+        usable = self.usable(kind)
+        if kind == Kind.COMMANDS:
+            return not usable
+        if not all(each.is_busy for each in usable):
+            return False
+        if kind == Kind.ASYNC:
+            return self.min_size <= self._count_async() < self.size
+        if len(usable) >= self.size:
+            return False
+        if not self._of_kind(kind):  # the first one ignores the memory, so that the work is late but gets done
+            return True
+        return machine.spare_memory() > sizing.NEW_PROCESS_MEMORY
+
+    def _free_name(self, kind: Kind) -> str:
+        taken = {each.name for each in self.processes if not each.is_collected}
+        number = 0
+        while f"{kind}{number}" in taken:
+            number += 1
+        return f"{kind}{number}"
+
     def _fork(self, kind: Kind) -> None:
         """Add a process, unless the system refuses it. It continues the metrics of the last one with its name."""
-        names = {each.name for each in self.processes if not each.is_collected}
-        name = next(f"{kind}{number}" for number in itertools.count() if f"{kind}{number}" not in names)
+        name = self._free_name(kind)
         others = self.processes
         try:
             pool_internals.probe_for_fork()
@@ -148,10 +171,10 @@ class LoopPool:
         """Let the processes pull from these overdue lines."""
         by_kind = defaultdict(list)
         for line in lines:
-            by_kind[resources.kind(line.target)].append([*line.key, line.runs])
+            kind = resources.kind(line.target)
+            by_kind[kind].append([*line.key, line.runs])
             if line.key in self.offered:  # otherwise only its message may have been lost
-                has_maximum = self.max_commands is not None
-                shortages.note(*resources.bottleneck(places.resource_name(line.key), has_maximum=has_maximum))
+                self._note_shortage(line)
         self.offered = {line.key for line in lines}
         for kind, offers in by_kind.items():
             if kind == Kind.ASYNC and self.min_size == self.size:  # nothing is forked, so it need not wait
@@ -159,27 +182,43 @@ class LoopPool:
             else:
                 self.on_main_thread(partial(self._offer, kind, offers))
 
+    def _note_shortage(self, line: sweep.Line) -> None:
+        resource = places.resource_name(line.key)
+        has_maximum = self.max_commands is not None
+        bottleneck = resources.bottleneck(resource, has_maximum=has_maximum)
+        shortages.note(*bottleneck)
+
     def _offer(self, kind: Kind, offers: Sequence[Any]) -> None:
-        if not self.is_stopping:
-            for each in self._provide(kind):
-                each.submit(lines=offers)
+        if self.is_stopping:
+            return
+        for each in self._provide(kind):
+            each.submit(lines=offers)
 
     def _spend(self, process: LoopProcess) -> None:
         """Give a damaged process no new runs, unless too many spent ones still wait for their last runs."""
-        others = sum(each.kind == process.kind and each.is_spent and not each.has_ended for each in self.processes)
-        if process.is_usable and (others < MAX_SPENT[process.kind] or not process.is_busy):
-            process.is_spent = True
-            process.drain()
-            log.info("%s takes no new runs, because a run was interrupted or abandoned in it", process.name)
-            self.on_main_thread(self.replace_dead)
+        waiting = sum(each.is_spent and not each.has_ended for each in self._of_kind(process.kind))
+        if not process.is_usable:
+            return
+        if waiting >= MAX_SPENT[process.kind] and process.is_busy:
+            return
+        process.is_spent = True
+        process.drain()
+        log.info("%s takes no new runs, because a run was interrupted or abandoned in it", process.name)
+        self.on_main_thread(self.replace_dead)
 
     def references(self) -> list[RunReference]:
         """Return the runs that the processes execute."""
-        return [reference for each in self.processes for reference in each.references()]
+        references = []
+        for each in self.processes:
+            references.extend(each.references())
+        return references
 
     def in_hand(self) -> list[RunReference]:
         """Return the runs that need a heartbeat."""
-        return [reference for each in tuple(self.processes) for reference in each.references(FIRST_HEARTBEAT_AFTER)]
+        references = []
+        for each in tuple(self.processes):
+            references.extend(each.references(FIRST_HEARTBEAT_AFTER))
+        return references
 
     def interrupt(self, verdicts: Mapping[RunReference, Verdict]) -> None:
         for each in self.processes:
@@ -193,14 +232,21 @@ class LoopPool:
                 self._spend(each)
             if each.is_spent or self.is_draining:
                 each.retire(0)
-            elif each.kind != Kind.ASYNC or each in self.usable(Kind.ASYNC)[self.min_size :]:
+            elif self._is_optional(each):
                 each.retire(settings.load().PUNCTUAL_AUTOSCALE_COOLDOWN)
         if self._count_missing() > 0:  # a fork has failed
             self.on_main_thread(self.replace_dead)
 
+    def _is_optional(self, process: LoopProcess) -> bool:
+        """Whether a process may end when it has no work."""
+        if process.kind != Kind.ASYNC:
+            return True
+        beyond_minimum = self.usable(Kind.ASYNC)[self.min_size :]
+        return process in beyond_minimum
+
     def _count_async(self) -> int:
         """Return the number of processes for `async def` targets that need no successor yet."""
-        return sum(each.kind == Kind.ASYNC and not (each.is_spent or each.is_settled) for each in self.processes)
+        return sum(not (each.is_spent or each.is_settled) for each in self._of_kind(Kind.ASYNC))
 
     def _count_missing(self) -> int:
         return self.min_size - self._count_async()
@@ -250,7 +296,8 @@ class LoopPool:
         except Exception:
             log.exception("cannot settle the runs of %s; they count as lost", dead.name)
         dead.forget_runs()
-        time.sleep(max(0.0, dead.started + MIN_RESTART_INTERVAL - time.monotonic()))
+        restart_at = dead.started + MIN_RESTART_INTERVAL
+        time.sleep(max(0.0, restart_at - time.monotonic()))
         dead.is_settled = True
         self.on_main_thread(self.replace_dead)
 
