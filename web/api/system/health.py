@@ -1,6 +1,6 @@
 """`GET /healthz` and `GET /readyz`, for load balancers and monitoring."""
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
@@ -54,25 +54,48 @@ def stores(query: dict[str, Any]) -> dict[str, Any]:
 
     With `deep`, also check the canary of every queue, that the beats hold buckets, and that workers record outcomes.
     """
-    checked = [query["store"]] if "store" in query else list(SERVICES)
+    checked = list(SERVICES)
+    if "store" in query:
+        checked = [query["store"]]
     outages = unavailable()
+    _require_services(checked, outages)
+    if "store" not in query:
+        _require_all_shards(outages)
+    if "database" in checked:
+        _require_schema()
+    ready: dict[str, Any] = {"status": "ready", "stores": dict.fromkeys(checked, "ready")}
+    if query["deep"]:
+        _require_beats_and_workers()
+        ready["canaries"] = _canaries()
+    return ready
+
+
+def _require_services(checked: Sequence[str], outages: Outages) -> None:
     failed = [store for store in checked if store in outages.services]
     if failed:
         does_not_answer = {store: ["Does not answer."] for store in failed}
         raise errors.Unavailable(f"Unavailable: {', '.join(failed)}.", errors=does_not_answer)
-    if "store" not in query and outages.shards:
+
+
+def _require_all_shards(outages: Outages) -> None:
+    if outages.shards:
         facts = [f"Shard {shard} does not answer." for shard in outages.shards]
         raise errors.Unavailable("Unavailable: database.", errors={"database": facts})
-    if "database" in checked and (problem := schema_problem()):
-        raise errors.Unavailable(
-            "The schema of the database does not fit this release.", errors={"database": [problem]}
-        )
-    if query["deep"] and only_sweep_fires():
+
+
+def _require_schema() -> None:
+    problem = schema_problem()
+    if problem:
+        message = "The schema of the database does not fit this release."
+        raise errors.Unavailable(message, errors={"database": [problem]})
+
+
+def _require_beats_and_workers() -> None:
+    if only_sweep_fires():
         raise errors.Unavailable("No beat holds a bucket, so runs start 3 s late. Check REDIS_URL and the beats' logs.")
-    if query["deep"] and (count := stalled_workers()):
+    count = stalled_workers()
+    if count:
         raise errors.Unavailable(f"The recording of outcomes has stalled in {count} of the workers. Check their logs.")
-    ready: dict[str, Any] = {"status": "ready", "stores": dict.fromkeys(checked, "ready")}
-    return ready | {"canaries": _canaries()} if query["deep"] else ready
 
 
 def _canaries() -> int:
@@ -83,9 +106,11 @@ def _canaries() -> int:
     by_shard = canaries()
     if not any(by_shard):
         raise errors.Unavailable("No queue has a canary.")
-    if not all(by_shard):
-        raise errors.Unavailable(f"No queue has a canary in shard {by_shard.index([])}.")
-    statuses = [status for of_shard in by_shard for status in of_shard]
+    statuses = []
+    for shard, of_shard in enumerate(by_shard):
+        if not of_shard:
+            raise errors.Unavailable(f"No queue has a canary in shard {shard}.")
+        statuses.extend(of_shard)
     silent = [status for status in statuses if status.is_silent]
     if silent:
         raise errors.Unavailable(f"The canary is silent on {len(silent)} of {len(statuses)} queues. See GET /cluster.")
@@ -93,21 +118,30 @@ def _canaries() -> int:
 
 
 def _find_unavailable() -> Outages:
+    by_service = {}
+    by_shard = {}
     # in parallel, so that a health check does not wait for one timeout after the other
     with ThreadPoolExecutor(len(SERVICES) + shards.count()) as pool:
-        by_service = {name: pool.submit(is_available, ping) for name, ping in SERVICES.items() if name != "database"}
-        pings = [partial(availability.attempt, shard, SERVICES["database"]) for shard in range(shards.count())]
-        by_shard = list(pool.map(is_available, pings))
-    services = [name for name, answer in by_service.items() if not answer.result()]
-    if not any(by_shard):
-        services.append("database")
-    return Outages(services, [shard for shard, has_answered in enumerate(by_shard) if not has_answered])
+        for name, ping in SERVICES.items():
+            if name != "database":
+                by_service[name] = pool.submit(is_available, ping)
+        for shard in range(shards.count()):
+            ping_shard = partial(availability.attempt, shard, SERVICES["database"])
+            by_shard[shard] = pool.submit(is_available, ping_shard)
+    failed_shards = [shard for shard, answer in by_shard.items() if not answer.result()]
+    failed_services = [name for name, answer in by_service.items() if not answer.result()]
+    if len(failed_shards) == len(by_shard):
+        failed_services.append("database")
+    return Outages(failed_services, failed_shards)
 
 
 def _find_schema_problem() -> str | None:
     down = unavailable().shards
     problems = _in_each(lambda session: schema.problem(session.connection().exec_driver_sql), left_out=down)
-    return next(filter(None, problems), None)
+    for problem in problems:
+        if problem:
+            return problem
+    return None
 
 
 def _find_canaries() -> list[list[canary.CanaryStatus]]:
@@ -126,9 +160,10 @@ def _in_each(check: Callable[[Session], Result], left_out: Collection[int] = ())
     """Check each shard by itself, because a healthy one could hide another. It sees all tasks, as it has no actor."""
     results = []
     for shard in range(shards.count()):
-        if shard not in left_out:
-            with sessions.transaction(shard) as session:
-                results.append(check(session))
+        if shard in left_out:
+            continue
+        with sessions.transaction(shard) as session:
+            results.append(check(session))
     return results
 
 
