@@ -1,7 +1,8 @@
 """The forecast: the load in each minute of the next day, the runs that would start late, and why.
 
 One short transaction reads `groups` of similar tasks, and the workers. Everything else is pure and runs after it:
-`queue_model` simulates how long runs wait, and `outlook` interprets the result. A beat stores it every minute.
+`queue_model` simulates how long runs wait, `calculation` makes an `outlook` of it, and `explanation` finds the causes
+of late periods. A beat stores the outlook every minute.
 """
 
 import json
@@ -20,7 +21,7 @@ from sqlalchemy.orm import Session
 from app import db, settings, shards
 from app.access import actors
 from app.enums import NodeKind
-from app.forecast import agenda, groups, limits, outlook
+from app.forecast import agenda, calculation, groups, limits
 from app.forecast.groups import Group
 from app.forecast.outlook import Outlook
 from app.forecast.queue_model import Pool
@@ -58,7 +59,7 @@ class ForecastInput:
         """Compute the outlook. This takes a few seconds for 100,000 tasks, so call it outside of transactions."""
         external = settings.load().external_queues
         spread_groups = limits.spread_runs(self.groups, self.limits)
-        computed = outlook.compute(spread_groups, self.pools, self.start, self.minutes, external)
+        computed = calculation.compute(spread_groups, self.pools, self.start, self.minutes, external)
         return replace(computed, bursts=limits.bursts(self.groups, self.limits, self.start, self.minutes))
 
 

@@ -5,7 +5,7 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator
 from datetime import datetime, timedelta
 
-from app.forecast import outlook
+from app.forecast import calculation
 from app.forecast.groups import Group
 from app.forecast.outlook import Burst
 from app.forecast.queue_model import BIN, START_TOLERANCE, Load
@@ -29,7 +29,7 @@ def bursts(groups: Iterable[Group], limits: Iterable[Usage], start: datetime, mi
         groups_by_limit[group.limit].append(group)
     all_bursts: list[Burst] = []
     for limit in limits:
-        loads, _ = outlook.load(groups_by_limit[limit.name], start, minutes)
+        loads, _ = calculation.load(groups_by_limit[limit.name], start, minutes)
         all_bursts += _bursts(start, limit, loads.values())
     return sorted(all_bursts, key=lambda burst: (burst.since, burst.limit))
 

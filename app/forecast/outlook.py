@@ -1,41 +1,14 @@
-"""Computes a forecast from groups of tasks: the load of each queue by the minute, and the runs that would start late.
-Pure."""
+"""The result of a forecast: the load of each queue by the minute, and the runs that would start late."""
 
-import time
-from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
-from heapq import nlargest
-from itertools import count
 
-from app.forecast import groups, queue_model, supervised
 from app.forecast.agenda import Agenda
-from app.forecast.groups import Group
-from app.forecast.queue_model import PER_MINUTE, START_TOLERANCE, Load, Loads, Pool, Waits
+from app.forecast.queue_model import START_TOLERANCE
 from app.monitoring.bottlenecks import Capacity
 
 MINUTE = 60
-
-SINGLE_OVERHEAD, BATCH_OVERHEAD = 0.004, 0.0002
-"""Overhead in seconds of a run that is sent by itself, and of one that is sent in a batch. These were measured: see
-docs/explanation/performance.md."""
-
-MAX_BATCHED_SECONDS = 0.1
-"""Runs that take fewer seconds are sent in batches if many are due together."""
-
-TIMEOUT_SECONDS = 10.0
-"""Seconds for computing slots. Tasks beyond this limit are skipped and counted as missing."""
-
-MAX_EXPLAINED = 20
-"""Maximum number of late periods to explain. If there are more, only the worst are explained."""
-
-MAX_CAUSES = 3
-"""Maximum number of causes of a late period."""
-
-MINUTES_BEFORE, MINUTES_AFTER = 3, 10
-"""Minutes before and after the start of a late period in which its causes are searched, and in which more processes
-must help."""
 
 SOON_MINUTES = 15
 """Minutes for which `Queue.processes_needed` is computed."""
@@ -78,7 +51,9 @@ class Queue:
     @property
     def peak_utilization(self) -> float | None:
         """Return the utilization of the processes in the busiest minute, or None without processes."""
-        return max(self.work_seconds) / MINUTE / self.processes if self.processes else None
+        if not self.processes:
+            return None
+        return max(self.work_seconds) / MINUTE / self.processes
 
     @property
     def late_minutes(self) -> list[int]:
@@ -88,8 +63,12 @@ class Queue:
         """Yield each sequence of late minutes."""
         late_minutes = set(self.late_minutes)
         for start in sorted(late_minutes):
-            if start - 1 not in late_minutes:
-                yield range(start, next(minute for minute in count(start) if minute not in late_minutes))
+            if start - 1 in late_minutes:
+                continue
+            end = start + 1
+            while end in late_minutes:
+                end += 1
+            yield range(start, end)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -161,190 +140,25 @@ class Outlook:
     @property
     def unexplained_periods(self) -> int:
         """Return the number of late periods that are not explained."""
-        return sum(len(list(queue.late_periods())) for queue in self.queues) - len(self.late_periods)
+        periods: list[range] = []
+        for queue in self.queues:
+            periods.extend(queue.late_periods())
+        return len(periods) - len(self.late_periods)
 
     def for_queue(self, name: str) -> "Outlook":
         """Return the outlook of one queue."""
         queues = [queue for queue in self.queues if queue.name == name]
         periods = [period for period in self.late_periods if period.queue == name]
-        return replace(self, queues=queues, late_periods=periods, processes=sum(each.processes for each in queues))
+        processes = sum(queue.processes for queue in queues)
+        return replace(self, queues=queues, late_periods=periods, processes=processes)
 
     def time_of(self, minute: int) -> datetime:
         return self.start + minute * timedelta(minutes=1)
 
     @property
     def late_minutes(self) -> set[datetime]:
-        return {self.time_of(minute) for queue in self.queues for minute in queue.late_minutes}
-
-
-def compute(
-    task_groups: Sequence[Group], pools: Sequence[Pool], start: datetime, minutes: int, external: Collection[str] = ()
-) -> Outlook:
-    """Compute the outlook for these tasks and workers."""
-    bins, waiting = range(minutes * PER_MINUTE), [group for group in task_groups if group.seconds >= 1]
-    task_groups = [group._replace(seconds=_busy_seconds(group, external)) for group in task_groups]
-    loads, skipped = load(task_groups, start, minutes)
-    waits = queue_model.simulate(loads, pools, external, bins)
-    by_capacity = {Capacity.POOL: task_groups}
-    for capacity in (Capacity.COMMANDS, Capacity.LOOPS):
-        by_capacity[capacity] = [group for group in waiting if group.capacity == capacity]
-        supervised.add_waits(waits, capacity, load(by_capacity[capacity], start, minutes)[0], pools, bins)
-    queues = [_queue(name, loads, waits[name], pools, external) for name in sorted(waits)]
-    unknown_runs = sum(
-        len(groups.due(each, start, minutes * MINUTE)) * (each.tasks - each.known_durations)
-        for each in task_groups
-        if each.known_durations < each.tasks
-    )
-    runs = sum(queue.runs for queue in queues)
-    return Outlook(
-        start=start,
-        minutes=minutes,
-        unknown_share=unknown_runs / runs if runs else None,
-        skipped_tasks=skipped,
-        processes=sum(pool.processes for pool in pools),
-        queues=queues,
-        late_periods=_explain(by_capacity, loads, pools, start, queues),
-        bursts=[],
-    )
-
-
-def _queue(name: str, loads: Loads, waits: Waits, pools: Sequence[Pool], external: Collection[str]) -> Queue:
-    own_loads = {key: each for key, each in loads.items() if key[0] == name}
-    minutes, is_external = len(waits.longest), name in external
-    processes_needed = (
-        None
-        if is_external
-        else queue_model.processes_needed(own_loads, (), name, range(min(minutes, SOON_MINUTES) * PER_MINUTE))
-    )
-    return Queue(
-        name=name,
-        is_external=is_external,
-        processes=sum(pool.processes for pool in pools if name in pool.queues),
-        processes_needed=processes_needed,
-        due_runs=_by_minute([each.runs for each in own_loads.values()]),
-        work_seconds=_by_minute([each.work for each in own_loads.values()]),
-        longest_waits=waits.longest,
-        late_runs=waits.late,
-        full=waits.full,
-    )
-
-
-def _busy_seconds(group: Group, external: Collection[str]) -> float:
-    """Return the seconds for which a run occupies a process of our workers."""
-    if group.queue in external:
-        return 0.0
-    return (
-        BATCH_OVERHEAD
-        if group.capacity != Capacity.POOL
-        else group.seconds + (BATCH_OVERHEAD if group.seconds < MAX_BATCHED_SECONDS else SINGLE_OVERHEAD)
-    )
-
-
-def load(task_groups: Iterable[Group], start: datetime, minutes: int) -> tuple[dict[tuple[str, int], Load], int]:
-    """Add up the runs of all tasks. Also return the number of tasks that were skipped."""
-    loads: dict[tuple[str, int], Load] = {}
-    length, skipped, end = minutes * MINUTE, 0, time.monotonic() + TIMEOUT_SECONDS
-    for group in task_groups:
-        if time.monotonic() > end:
-            skipped += group.tasks
-            continue
-        slots = groups.due(group, start, length)
-        if not slots:
-            continue
-        key = group.queue, group.log2_seconds
-        if key not in loads:
-            loads[key] = Load(minutes * PER_MINUTE)
-        runs, work = loads[key].runs, loads[key].work
-        for tasks, shift in groups.jitter_shifts(group, slots):
-            for second in slots:
-                index = (second + shift) // queue_model.BIN
-                if index < len(runs):
-                    runs[index] += tasks
-                    work[index] += tasks * group.seconds
-    return loads, skipped
-
-
-def _by_minute(bins: Sequence[Sequence[float]]) -> list[float]:
-    total = [sum(values) for values in zip(*bins, strict=True)]
-    return [sum(total[index : index + PER_MINUTE]) for index in range(0, len(total), PER_MINUTE)]
-
-
-def _explain(
-    task_groups: Mapping[Capacity, Sequence[Group]],
-    loads: Loads,
-    pools: Sequence[Pool],
-    start: datetime,
-    queues: Sequence[Queue],
-) -> list[LatePeriod]:
-    """Explain the worst late periods. Periods with the same main cause need the same number of processes."""
-    late_periods = [
-        (sum(queue.late_runs[minutes.start : minutes.stop]), queue, minutes)
-        for queue in queues
-        for minutes in queue.late_periods()
-    ]
-    worst = sorted(late_periods, key=lambda period: (-period[0], period[2].start))[:MAX_EXPLAINED]
-    full = {(queue.name, minutes): queue.full.get(minutes.start, Capacity.POOL) for _, queue, minutes in worst}
-    causes = {each: _causes(task_groups[each], start, [key for key in full if full[key] == each]) for each in Capacity}
-    process_counts: dict[tuple[str, str], int | None] = {}
-    periods = []
-    for late_runs, queue, minutes in worst:
-        capacity = full[queue.name, minutes]
-        period_causes = causes[capacity][queue.name, minutes]
-        key = queue.name, period_causes[0].schedule if period_causes else ""
-        if key not in process_counts:
-            bins = range(
-                max(0, minutes.start - MINUTES_BEFORE) * PER_MINUTE,
-                min(minutes.stop, minutes.start + MINUTES_AFTER) * PER_MINUTE,
-            )
-            process_counts[key] = queue_model.processes_needed(loads, pools, queue.name, bins)
-        periods.append(
-            LatePeriod(
-                queue=queue.name,
-                since=start + timedelta(minutes=minutes.start),
-                until=start + timedelta(minutes=minutes.stop),
-                max_wait=max(queue.longest_waits[minutes.start : minutes.stop]),
-                late_runs=late_runs,
-                causes=period_causes,
-                processes_needed=process_counts[key] if capacity == Capacity.POOL else None,
-                advice=supervised.advice(queue.name, capacity, pools),
-            )
-        )
-    return sorted(periods, key=lambda period: (period.since, period.queue))
-
-
-def _causes(
-    task_groups: Iterable[Group], start: datetime, periods: Sequence[tuple[str, range]]
-) -> Mapping[tuple[str, range], list[Cause]]:
-    """Return the schedules that cause most work at the start of each late period."""
-    minutes = {
-        (queue, minute): (queue, period)
-        for queue, period in periods
-        for minute in range(period.start - MINUTES_BEFORE, min(period.stop, period.start + MINUTES_AFTER))
-    }
-    totals: dict[tuple[str, range], dict[str, list[tuple[Group, int]]]] = defaultdict(lambda: defaultdict(list))
-    late_queues = {queue for queue, _ in periods}
-    end = max((period.start + MINUTES_AFTER for _, period in periods), default=0) * MINUTE
-    for group in task_groups:
-        if group.queue in late_queues:
-            seconds = groups.due(group, start, end)
-            slots = Counter(period for second in seconds if (period := minutes.get((group.queue, second // MINUTE))))
-            for period, number in slots.items():
-                totals[period][group.schedule].append((group, number * group.tasks))
-    return {
-        period: [*map(_to_cause, nlargest(MAX_CAUSES, totals[period].values(), key=_work_seconds))]
-        for period in periods
-    }
-
-
-def _work_seconds(group_runs: Iterable[tuple[Group, int]]) -> float:
-    return sum(runs * group.seconds for group, runs in group_runs)
-
-
-def _to_cause(group_runs: Sequence[tuple[Group, int]]) -> Cause:
-    return Cause(
-        schedule=group_runs[0][0].description,
-        example=min(group.example for group, _ in group_runs),
-        tasks=sum(group.tasks for group, _ in group_runs),
-        runs=sum(runs for _, runs in group_runs),
-        work_seconds=_work_seconds(group_runs),
-    )
+        times = set()
+        for queue in self.queues:
+            for minute in queue.late_minutes:
+                times.add(self.time_of(minute))
+        return times

@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from app import schedules
-from app.forecast import groups, outlook
+from app.forecast import calculation, groups
 from app.forecast.groups import Group
 from app.forecast.queue_model import BIN
 from app.schedules import Cron, Interval, Rrule, Timetable
@@ -146,7 +146,7 @@ def test_jitter_spreads_tasks_but_not_past_their_next_slot():
 
 def test_the_load_contains_each_run_once():
     groups_ = [every(60, first=1, tasks=3, seconds=2.0), cron("0 * * * *", jitter=600, tasks=300)]
-    loads, missing = outlook.load(groups_, START, 60)
+    loads, missing = calculation.load(groups_, START, 60)
     assert missing == 0
     [load] = loads.values()
     assert sum(load.runs) == 3 * 60 + 300
@@ -156,5 +156,5 @@ def test_the_load_contains_each_run_once():
 
 
 def test_tasks_are_counted_as_skipped_once_time_is_over(monkeypatch):
-    monkeypatch.setattr(outlook, "TIMEOUT_SECONDS", -1)
-    assert outlook.load([cron("* * * * *", tasks=4)], START, 60) == ({}, 4)
+    monkeypatch.setattr(calculation, "TIMEOUT_SECONDS", -1)
+    assert calculation.load([cron("* * * * *", tasks=4)], START, 60) == ({}, 4)

@@ -8,7 +8,7 @@ from sqlalchemy import text, update
 from support.forecasting import NOON, add_worker_for_a_day, get_forecast, set_duration
 
 from app import db, forecast
-from app.forecast import outlook
+from app.forecast import calculation
 from app.messages import CANARY
 from app.models import Target, Task
 from app.tasks.system import canary
@@ -203,7 +203,7 @@ def test_a_worker_announces_its_maximum_number_of_processes():
 def test_the_stored_forecast_covers_a_thousand_mixed_tasks(client, monkeypatch):
     from bench import mixed  # noqa: PLC0415 - only after the environment stands
 
-    monkeypatch.setattr(outlook, "TIMEOUT_SECONDS", 20.0)
+    monkeypatch.setattr(calculation, "TIMEOUT_SECONDS", 20.0)
     mixed.fill(1_000)
     forecast.store()
     whole_outlook = get_forecast(client)

@@ -1,0 +1,161 @@
+"""Explains the periods in which runs would start late: their causes, and the processes that they need. Pure."""
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import datetime, timedelta
+from heapq import nlargest
+from typing import NamedTuple
+
+from app.forecast import groups, queue_model, supervised
+from app.forecast.groups import Group
+from app.forecast.outlook import MINUTE, Cause, LatePeriod, Queue
+from app.forecast.queue_model import PER_MINUTE, Loads, Pool
+from app.monitoring.bottlenecks import Capacity
+
+MAX_EXPLAINED = 20
+"""Maximum number of late periods to explain. If there are more, only the worst are explained."""
+
+MAX_CAUSES = 3
+"""Maximum number of causes of a late period."""
+
+MINUTES_BEFORE = 3
+"""Minutes before the start of a late period in which its causes are searched, and in which more processes must help."""
+
+MINUTES_AFTER = 10
+"""The same after its start."""
+
+PeriodKey = tuple[str, range]
+"""The name of a queue, and the minutes of one of its late periods."""
+
+GroupRuns = list[tuple[Group, int]]
+"""Groups, each with a number of its runs."""
+
+
+class _Period(NamedTuple):
+    """A late period that is not explained yet."""
+
+    queue: Queue
+    minutes: range
+    late_runs: float
+    capacity: Capacity
+    """The part of the workers that is full at its start."""
+
+    @property
+    def key(self) -> PeriodKey:
+        return self.queue.name, self.minutes
+
+
+def explain(
+    task_groups: Mapping[Capacity, Sequence[Group]],
+    loads: Loads,
+    pools: Sequence[Pool],
+    start: datetime,
+    queues: Sequence[Queue],
+) -> list[LatePeriod]:
+    """Explain the worst late periods. Periods with the same main cause need the same number of processes."""
+    worst = _find_worst(queues)
+    causes: dict[PeriodKey, list[Cause]] = {}
+    for capacity in Capacity:
+        keys = [period.key for period in worst if period.capacity == capacity]
+        causes |= _causes(task_groups[capacity], start, keys)
+    process_counts: dict[tuple[str, str], int | None] = {}
+    explained = []
+    for period in worst:
+        name, minutes = period.key
+        main_cause = ""
+        if causes[period.key]:
+            main_cause = causes[period.key][0].schedule
+        if (name, main_cause) not in process_counts:
+            process_counts[name, main_cause] = _count_processes(period, loads, pools)
+        processes_needed = None
+        if period.capacity == Capacity.POOL:
+            processes_needed = process_counts[name, main_cause]
+        explained.append(
+            LatePeriod(
+                queue=name,
+                since=start + timedelta(minutes=minutes.start),
+                until=start + timedelta(minutes=minutes.stop),
+                max_wait=max(period.queue.longest_waits[minutes.start : minutes.stop]),
+                late_runs=period.late_runs,
+                causes=causes[period.key],
+                processes_needed=processes_needed,
+                advice=supervised.advice(name, period.capacity, pools),
+            )
+        )
+    return sorted(explained, key=lambda period: (period.since, period.queue))
+
+
+def _find_worst(queues: Sequence[Queue]) -> list[_Period]:
+    """Return the periods with most late runs, the worst first."""
+    periods = []
+    for queue in queues:
+        for minutes in queue.late_periods():
+            late_runs = sum(queue.late_runs[minutes.start : minutes.stop])
+            capacity = queue.full.get(minutes.start, Capacity.POOL)
+            periods.append(_Period(queue, minutes, late_runs, capacity))
+    periods.sort(key=lambda period: (-period.late_runs, period.minutes.start))
+    return periods[:MAX_EXPLAINED]
+
+
+def _around_start(minutes: range) -> range:
+    """Return the minutes around the start of a late period. The first ones may be negative."""
+    end = min(minutes.stop, minutes.start + MINUTES_AFTER)
+    return range(minutes.start - MINUTES_BEFORE, end)
+
+
+def _count_processes(period: _Period, loads: Loads, pools: Sequence[Pool]) -> int | None:
+    """Return the number of processes with which the start of a period is not late."""
+    minutes = _around_start(period.minutes)
+    first_minute = max(0, minutes.start)
+    bins = range(first_minute * PER_MINUTE, minutes.stop * PER_MINUTE)
+    return queue_model.processes_needed(loads, pools, period.queue.name, bins)
+
+
+def _causes(
+    task_groups: Iterable[Group], start: datetime, periods: Sequence[PeriodKey]
+) -> dict[PeriodKey, list[Cause]]:
+    """Return the schedules that cause most work at the start of each late period."""
+    by_minute: dict[str, dict[int, PeriodKey]] = defaultdict(dict)
+    last_minute = 0
+    for period in periods:
+        queue, minutes = period
+        for minute in _around_start(minutes):
+            by_minute[queue][minute] = period
+        last_minute = max(last_minute, minutes.start + MINUTES_AFTER)
+    by_schedule: dict[PeriodKey, dict[str, GroupRuns]] = {period: defaultdict(list) for period in periods}
+    for group in task_groups:
+        if group.queue not in by_minute:
+            continue
+        slots = groups.due(group, start, last_minute * MINUTE)
+        for period, number in _count_slots(slots, by_minute[group.queue]).items():
+            by_schedule[period][group.schedule].append((group, number * group.tasks))
+    causes = {}
+    for period, schedules in by_schedule.items():
+        largest = nlargest(MAX_CAUSES, schedules.values(), key=_work_seconds)
+        causes[period] = [_to_cause(group_runs) for group_runs in largest]
+    return causes
+
+
+def _count_slots(slots: Iterable[int], by_minute: Mapping[int, PeriodKey]) -> Counter[PeriodKey]:
+    """Count the slots around the start of each late period. A slot is given as seconds from the outlook's start."""
+    counts: Counter[PeriodKey] = Counter()
+    for second in slots:
+        period = by_minute.get(second // MINUTE)
+        if period:
+            counts[period] += 1
+    return counts
+
+
+def _work_seconds(group_runs: GroupRuns) -> float:
+    return sum(runs * group.seconds for group, runs in group_runs)
+
+
+def _to_cause(group_runs: GroupRuns) -> Cause:
+    first_group, _ = group_runs[0]
+    return Cause(
+        schedule=first_group.description,
+        example=min(group.example for group, _ in group_runs),
+        tasks=sum(group.tasks for group, _ in group_runs),
+        runs=sum(runs for _, runs in group_runs),
+        work_seconds=_work_seconds(group_runs),
+    )
