@@ -46,8 +46,11 @@ def _objects(node: Any, schemas: Json) -> set[str]:
     """Return the names of all schemas of objects that a part of the document uses."""
     if name := _reference(node):
         return _objects(schemas[name], schemas) | ({name} if "properties" in schemas[name] else set())
-    children = node.values() if isinstance(node, dict) else node if isinstance(node, list) else ()
-    return {name for child in children for name in _objects(child, schemas)}
+    if isinstance(node, dict):
+        node = list(node.values())
+    if not isinstance(node, list):
+        return set()
+    return {name for child in node for name in _objects(child, schemas)}
 
 
 def _inline(node: Any, schemas: Json) -> Any:

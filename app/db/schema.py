@@ -45,7 +45,11 @@ def search_path_problem(execute: Execute) -> str | None:
 def version_table(execute: Execute) -> str | None:
     """Return the table with Punctual's revision, or None if the database was never migrated."""
     [(has_new, has_old)] = execute(_FIND_VERSION_TABLES)
-    return VERSION_TABLE if has_new else OLD_VERSION_TABLE if has_old else None
+    if has_new:
+        return VERSION_TABLE
+    if has_old:
+        return OLD_VERSION_TABLE
+    return None
 
 
 def revision(execute: Execute) -> str | None:

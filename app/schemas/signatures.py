@@ -50,7 +50,12 @@ def _name_errors(
             yield name, ["Given twice: args also contain it."]
         elif name not in named and not accepts_any:
             similar = difflib.get_close_matches(name, named, n=1)
-            hint = f" Did you mean {similar[0]}?" if similar else f" It takes {', '.join(named)}." if named else ""
+            if similar:
+                hint = f" Did you mean {similar[0]}?"
+            elif named:
+                hint = f" It takes {', '.join(named)}."
+            else:
+                hint = ""
             yield name, [f"{target} has no such argument.{hint}"]
 
 

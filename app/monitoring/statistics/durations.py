@@ -97,9 +97,12 @@ def update_estimates(session: Session, now: datetime, after: UUID) -> tuple[int,
         parameters = db.table_values("wanted", id=(row.id for row in stale), target=(row.target for row in stale))
         db.execute(session, _UPDATE_ESTIMATES, parameters | {"now": now, "since": now - MAX_RUN_AGE})
     # continue after the last task that was handled, or start again when all tasks were checked
-    next_after = (
-        stale[-1].id if len(stale) == ESTIMATES_PER_CALL else tasks[-1].id if len(tasks) == TASKS_PER_CALL else FIRST_ID
-    )
+    if len(stale) == ESTIMATES_PER_CALL:
+        next_after = stale[-1].id
+    elif len(tasks) == TASKS_PER_CALL:
+        next_after = tasks[-1].id
+    else:
+        next_after = FIRST_ID
     return len(stale), next_after
 
 

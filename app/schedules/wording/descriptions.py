@@ -137,11 +137,21 @@ def _describe_days(
 ) -> str:
     """Describe the days of a cron expression: days of the month, weekdays, or both."""
     is_weekday = weekly_days == _WORKING_DAYS and not numbered_weekdays
-    names = [calendar.day_name[day] for day in sorted(weekly_days)]
-    weekdays = [] if weekly_days == _FULL_WEEK else ["weekdays"] if is_weekday else [*names, *numbered_weekdays]
+    if weekly_days == _FULL_WEEK:
+        weekdays = []
+    elif is_weekday:
+        weekdays = ["weekdays"]
+    else:
+        names = [calendar.day_name[day] for day in sorted(weekly_days)]
+        weekdays = [*names, *numbered_weekdays]
     if days and not weekdays:
         return f" on {days} of {months or 'every month'}"
-    in_months = f", in {months}" if days and months else f" in {months}" if months else ""
+    if not months:
+        in_months = ""
+    elif days:
+        in_months = f", in {months}"
+    else:
+        in_months = f" in {months}"
     if not days:
         return (f" on {join_words(weekdays)}" if weekdays else "") + in_months
     options = "a weekday" if is_weekday else join_words(weekdays, "or")

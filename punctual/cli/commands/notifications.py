@@ -58,6 +58,11 @@ def wait_for(client: Client, deliveries: Iterable[Delivery]) -> list[Json]:
     deadline, outcomes = time.monotonic() + TEST_TIMEOUT, []
     for delivery in deliveries:
         run = client.wait_for_run(delivery["run_id"], deadline - time.monotonic())
-        state = "delivered" if run["state"] == "succeeded" else run["state"] if run["finished_at"] else "sending"
+        if run["state"] == "succeeded":
+            state = "delivered"
+        elif run["finished_at"]:
+            state = run["state"]
+        else:
+            state = "sending"
         outcomes.append({**delivery, "state": state, "error": (run["error"] or {}).get("message")})
     return outcomes

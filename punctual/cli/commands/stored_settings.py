@@ -97,7 +97,9 @@ def set_channel(name: str, data: str | None, *, is_default: bool | None) -> None
 
     It asks for the URL, or reads it from standard input. It exits with 3 if the test is not delivered.
     """
-    options = [] if is_default is None else ["--default" if is_default else "--no-default"]
+    options = []
+    if is_default is not None:
+        options.append("--default" if is_default else "--no-default")
     _change("channels", "set", name, data, options)
 
 

@@ -140,7 +140,10 @@ class _Loader(yaml.SafeLoader):
     def tasks(self) -> Iterator[Any]:
         while self.check_node():
             document = self._value(self.get_node(), ())
-            yield from document if isinstance(document, list) else [document] if document else []
+            if isinstance(document, list):
+                yield from document
+            elif document:
+                yield document
 
     def _value(self, node: Any, keys: Keys) -> Any:
         """Return the value of a node. `keys` lead from the entry to it."""
