@@ -33,7 +33,7 @@ class PlainField:
 
     @property
     def label(self) -> str:
-        """The label for pages that have no words of their own for this field."""
+        """The default label: the name with spaces and a capital letter."""
         return self.name.replace("_", " ").capitalize()
 
     @property

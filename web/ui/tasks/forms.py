@@ -383,7 +383,7 @@ def _add_further_fields() -> list[plain.PlainField]:
 
 
 FURTHER_FIELDS = _add_further_fields()
-"""The plain fields that have no place of their own in the template. It shows them under "More"."""
+"""The plain fields that `TaskForm` does not declare. The template shows them under "More"."""
 
 
 def _field_of_error(path: tuple[str, ...]) -> str:

@@ -30,7 +30,7 @@ WORDED_FIELDS = frozenset({
     "catchup_window", "max_attempts", "max_lost", "backoff", "backoff_max", "backoff_jitter", "timeout", "expires",
     "message_priority", "sent_by", "pause_after_failures",
 })  # fmt: skip
-"""The plain fields that the pages state in words of their own, or omit. The line "More" names all others."""
+"""The plain fields that have a sentence on the pages, or need none. The line "More" names all others."""
 
 MIN_SKIPPED = 3
 """Skipped runs from which a task counts as skipping, if they are also a third of its recent runs."""
@@ -230,7 +230,7 @@ def _more(task: TaskLike) -> str:
 
 
 def further_settings(task: TaskLike) -> list[str]:
-    """Name the plain fields that have no words of their own, if they differ from their defaults."""
+    """Name the plain fields outside of WORDED_FIELDS, if they differ from their defaults."""
     parts = []
     for field in plain.FIELDS.values():
         if field.name in WORDED_FIELDS:
