@@ -18,7 +18,7 @@ from redbeat.schedulers import REDBEAT_REDIS_KEY
 
 from app import clock, db, errors, settings, shards
 from app.broker import publisher
-from app.dispatch import firing, outbox, wakeup
+from app.dispatch import firing, outbox, publishing, wakeup
 from app.process import liveness
 from app.process.routine import Routine
 from app.redis import clients
@@ -256,7 +256,7 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
             with db.transaction() as session:
                 messages = outbox.reserve_run(session, run_id)
                 awaited = [] if messages else limits.awaited_by(session, run_id)
-            firing.send(self.publisher.publish, messages)
+            publishing.send(self.publisher.publish, messages)
             self.admitter.check(awaited)
 
     def _log_unavailable(self, service: str, exc: Exception) -> None:

@@ -16,7 +16,7 @@ from sqlalchemy.orm import Session
 
 from app import db, shards
 from app.db import run_conditions
-from app.dispatch import firing, follower_skips, outbox, planning
+from app.dispatch import firing, follower_skips, outbox, planning, recording
 from app.enums import IN_USE, Catchup, IncidentKind, Overlap, Reason, TaskState, Trigger
 from app.messages import Message
 from app.models import DueFollower, Run, Task, TaskLike
@@ -137,7 +137,7 @@ def plan(session: Session, now: datetime, outcomes: Mapping[Task, Sequence[Outco
             due = policies.DueSlot(slot=slot, planned_for=planned_for, must_run=must_run, is_expired=is_expired)
             due_slots.append(due._replace(skipped=is_expired or name is not None, skipped_by=name))
         plans.append(planning.Plan(task, due_slots, None))
-    return firing.plan_runs(session, now, plans)
+    return recording.plan_runs(session, now, plans)
 
 
 def _must_run(task: Task, slot: datetime, started_at: datetime | None, *, has_line: bool) -> bool:

@@ -129,7 +129,7 @@ def reserve_held(session: Session) -> list[Message]:
 def reserve_limited(session: Session, names: Collection[str]) -> tuple[list[Message], dict[str, float]]:
     """Reserve the runs that these limits now permit. Return their messages, and when to check which limit again.
 
-    Send the messages with `firing.send_queued`. That saves a write for each run of a burst.
+    Send the messages with `publishing.send_queued`. That saves a write for each run of a burst.
     """
     runs, waiting = limits.choose_runs(session, names)
     state = case((Run.queue.in_(settings.load().external_queues), RunState.PENDING), else_=RunState.QUEUED)

@@ -5,7 +5,7 @@ from collections.abc import Callable, Collection, Sequence
 
 from app import db, settings
 from app.broker import publisher
-from app.dispatch import firing, followers, outbox
+from app.dispatch import firing, followers, outbox, publishing
 from app.enums import CLAIMABLE
 from app.monitoring import clocks, nodes
 from app.runs import attempts, expiry, limits
@@ -67,7 +67,7 @@ class Repairs(RunChores):
         with db.transaction() as session:
             fired = followers.record_due(session, db.now(session))
         if self.publisher.is_connected():  # otherwise the workers' sweep takes the runs
-            firing.send(self.publisher.publish, fired.messages)
+            publishing.send(self.publisher.publish, fired.messages)
         if fired.limits:
             self.check_limits(fired.limits)
         return batch_result(fired.slots, followers.BATCH)

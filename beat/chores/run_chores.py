@@ -6,7 +6,7 @@ from datetime import timedelta
 from sqlalchemy.orm import Session
 
 from app import db
-from app.dispatch import firing, outbox
+from app.dispatch import outbox, publishing
 from app.messages import CALLS_QUEUE, Message
 from app.runs.apps import external
 from app.tasks.system import canary
@@ -39,4 +39,4 @@ class RunChores(ChoreThread):
         with db.transaction() as session:
             batch = claim(session)
         # counts only runs that the broker accepted: if it accepts none, the next batch must not follow at once
-        return batch_result(firing.send(self.publisher.publish, batch), outbox.BATCH)
+        return batch_result(publishing.send(self.publisher.publish, batch), outbox.BATCH)

@@ -10,7 +10,7 @@ from sqlalchemy import func, select
 from app import db
 from app.access import audit_log
 from app.broker import publisher
-from app.dispatch import firing
+from app.dispatch import firing, publishing
 from app.monitoring import clocks, incidents, recovery
 from app.monitoring.statistics import durations, rollups
 from app.notifications import clock_incident, module_incidents, reminders, sender
@@ -83,14 +83,14 @@ class Chores(ChoreThread):
         """Send notifications about incidents that opened or closed."""
         with db.transaction() as session:
             notices = sender.create_notifications(session, db.now(session))
-        firing.send(self.publisher.publish, notices)
+        publishing.send(self.publisher.publish, notices)
         return TurnResult(len(notices))
 
     def remind(self) -> TurnResult:
         """Send reminders about incidents that stay open."""
         with db.transaction() as session:
             notices = reminders.create(session, db.now(session))
-        firing.send(self.publisher.publish, notices)
+        publishing.send(self.publisher.publish, notices)
         return TurnResult(len(notices))
 
     def learn_durations(self) -> TurnResult:

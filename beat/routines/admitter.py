@@ -7,7 +7,7 @@ from collections.abc import Collection
 
 from app import clock, db
 from app.broker.publisher import Publisher
-from app.dispatch import firing, outbox
+from app.dispatch import outbox, publishing
 from app.runs import limits
 from app.telemetry import logs
 
@@ -73,4 +73,4 @@ class Admitter(threading.Thread):
                 with db.transaction() as session:
                     messages, waiting = outbox.reserve_limited(session, ready)
                 self.next_checks.update({name: now + delay for name, delay in waiting.items()})
-                firing.send_queued(self.publisher.publish, messages)
+                publishing.send_queued(self.publisher.publish, messages)

@@ -18,6 +18,7 @@ import redis
 from kombu import Connection
 from support.stores import GIVEN, ROOT, need, new_database, poll
 
+from app.dispatch import publishing
 from drill import checker, expected_slots, recorder, run_records, stock_redbeat, tcp_proxy
 from drill.history import Answer, Call, History, Operation
 from drill.violations import Violation
@@ -189,7 +190,7 @@ FROM runs WHERE task_name = %s
 
 def test_without_the_unique_constraint_a_slot_is_reported_as_recorded_and_executed_twice(scene, own_database):
     from app import db  # noqa: PLC0415
-    from app.dispatch import firing, outbox  # noqa: PLC0415
+    from app.dispatch import outbox  # noqa: PLC0415
 
     scene.register(now())
     scene.fire(Courier())
@@ -200,7 +201,7 @@ def test_without_the_unique_constraint_a_slot_is_reported_as_recorded_and_execut
         connection.execute(COPY, [f"{scene.prefix}0"])
         with db.transaction() as session:
             batch = outbox.reserve_pending(session)
-        firing.send(Courier().publish, batch)
+        publishing.send(Courier().publish, batch)
         verdict = scene.verdict(until=now() + timedelta(seconds=11))
         connection.execute("DELETE FROM runs WHERE task_name = %s", [f"{scene.prefix}0"])
         connection.execute("ALTER TABLE runs ADD CONSTRAINT uq_runs_task_slot UNIQUE (task_id, scheduled_for)")
@@ -228,7 +229,7 @@ def test_a_start_before_its_time_is_reported_as_early(scene):
     scene.register(now() + timedelta(seconds=30))
     with db.transaction() as session:  # as if the clock were half a minute ahead
         fired = firing.record_due(session, now() + timedelta(seconds=31), scene.ids)
-    firing.send(Courier().publish, fired.messages()[:1])
+    publishing.send(Courier().publish, fired.messages()[:1])
     verdict = scene.verdict()
     assert verdict.counts == {Violation.EARLY: 1}
     assert not verdict.valid

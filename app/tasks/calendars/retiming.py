@@ -14,7 +14,7 @@ from sqlalchemy import exists, select, update
 from sqlalchemy.orm import Session
 
 from app import clock, errors, models
-from app.dispatch import firing, planning, wakeup
+from app.dispatch import firing, planning, recording, wakeup
 from app.enums import TaskState
 from app.models import Calendar, Task, TaskLike
 from app.schedules import history, policies, replanning
@@ -138,7 +138,7 @@ def _retime(session: Session, now: datetime, locked: Sequence[Any], end: float) 
             buckets.add(task.bucket)
         if clock.monotonic() > end:
             break
-    firing.save_replanned(session, replanned)
+    recording.save_replanned(session, replanned)
     _complete(session, ended)
     for bucket in buckets:
         wakeup.send(session, bucket)

@@ -17,7 +17,7 @@ from support.stores import BROKER, GIVEN
 from app import db, settings
 from app.broker.apps import run_signatures
 from app.broker.celery_app import celery_app, queue
-from app.dispatch import firing, outbox
+from app.dispatch import outbox, publishing
 from app.enums import RunState
 from app.messages import CALLS_QUEUE, RunReference
 from app.models import Incident, Output, Run, Target, Task
@@ -405,6 +405,6 @@ def test_a_report_in_progress_does_not_leave_other_sent_runs_to_be_sent_again(se
         session.execute(update(Run).values(state=RunState.PENDING))
     with ThreadPoolExecutor() as threads, db.transaction() as session:
         session.execute(select(Run.id).where(Run.id == reported.run).with_for_update())
-        threads.submit(firing.mark_queued, postbox.sent)
+        threads.submit(publishing.mark_queued, postbox.sent)
         eventually(lambda: state(other) == RunState.QUEUED)
     assert state(reported) == RunState.QUEUED

@@ -9,7 +9,7 @@ from sqlalchemy import func, select, update
 from support.firing import every, fire, make, make_due, now, recorded, reread
 
 from app import db, errors, queries
-from app.dispatch import batching, firing, outbox, planning
+from app.dispatch import batching, firing, outbox, planning, publishing
 from app.enums import RunState, TaskState
 from app.messages import RunReference
 from app.models import Run, Task
@@ -87,7 +87,7 @@ def test_a_run_that_the_broker_rejected_stays_pending_and_is_sent_again(fields, 
     with db.transaction() as session:
         assert outbox.reserve_pending(session) == []  # another process is sending it now
     postbox.takes = True
-    firing.send(postbox.publish, [message])
+    publishing.send(postbox.publish, [message])
     assert recorded(task)[0].state == RunState.QUEUED
 
 
