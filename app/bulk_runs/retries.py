@@ -38,7 +38,7 @@ from app.messages import COMMAND, async_queue
 from app.models import Run, Target, Task
 from app.monitoring.statistics import rollups
 from app.runs import attempts, limits
-from app.tasks import lifecycle
+from app.tasks import extra_runs
 
 MAX_RUNS = 10_000
 """Maximum number of runs that one call retries."""
@@ -85,7 +85,7 @@ def retry_one(
     """Retry a failed run, or execute a skipped one.
 
     If `args` or `kwargs` are given, start a new run of its task with these arguments instead. The other argument is
-    copied from the given run. Raise the errors of `attempts.retry`, `lifecycle.backfill` and `lifecycle.run`.
+    copied from the given run. Raise the errors of `attempts.retry`, `extra_runs.backfill` and `extra_runs.run`.
     """
     has_arguments = args is not None or kwargs is not None
     # only the state is read, because `attempts.retry` must see the run as it is after locking it
@@ -94,10 +94,10 @@ def retry_one(
     old = queries.run(session, run_id).run
     run_conditions.require_tag(old, tag)
     if not has_arguments:
-        lifecycle.backfill(session, now, old.task_id, [old.scheduled_for], old.id)
+        extra_runs.backfill(session, now, old.task_id, [old.scheduled_for], old.id)
         session.refresh(old)
         return old
-    return lifecycle.run(
+    return extra_runs.run(
         session,
         now,
         old.task_id,

@@ -10,7 +10,7 @@ from sqlalchemy.orm import Session
 from app import errors
 from app.enums import CLAIMABLE, SentBy, TaskState
 from app.models import Run, SourceEntry, Task
-from app.tasks import bulk, chains, lifecycle
+from app.tasks import bulk, chains, extra_runs, lifecycle
 
 DISABLED_NOTE = "Disabled in the app."
 RELEASED_NOTE = "The app's own scheduler has taken over again."
@@ -82,7 +82,7 @@ def start_due(session: Session, now: datetime, source: str, due: Mapping[str, da
         if task.last_run_at is not None and task.last_run_at >= due[entry.key]:
             continue
         if task.state == TaskState.ACTIVE:
-            lifecycle.run(session, now, task.id, None, None)
+            extra_runs.run(session, now, task.id, None, None)
             task.run_count += 1
         task.last_run_at = due[entry.key]
 

@@ -1,4 +1,4 @@
-"""Register, change, pause, resume, delete and run tasks.
+"""Register, change, pause, resume and delete tasks.
 
 Each function takes a session and `now`, and never commits. `fields` are the result of loading `schemas.TaskSchema`.
 """
@@ -17,10 +17,10 @@ from sqlalchemy.orm.attributes import flag_modified
 
 from app import db, errors, models, shards
 from app.access import actors, api_keys, audit_log
-from app.dispatch import firing, followers, outbox, wakeup
-from app.enums import IN_USE, Action, Reason, Role, TaskState, Trigger
+from app.dispatch import firing, outbox, wakeup
+from app.enums import IN_USE, Action, Reason, TaskState
 from app.messages import SYSTEM_PREFIX, resource_of
-from app.models import Run, Task
+from app.models import Task
 from app.runs import expiry, transitions
 from app.runs.apps import resends
 from app.tasks import chains, columns, upcoming
@@ -295,60 +295,6 @@ def delete_all(session: Session, now: datetime, locked: Sequence[Task]) -> None:
             mark_changed(session, task, now)
     transitions.cancel_waiting(session, now, [task.id for task in locked], Reason.TASK_DELETED)
     api_keys.subtract_tasks(session, in_use)
-
-
-def run(session: Session, now: datetime, task_id: UUID, args: list[Any] | None, kwargs: dict[str, Any] | None) -> Run:
-    """Start a run now, with the given arguments or those of the task.
-
-    Raise Forbidden if an actor below the role `editor` gives arguments, because they decide what a worker executes.
-    Raise Invalid if the arguments do not fit the target.
-    """
-    arguments_: dict[str, Any] = {
-        name: value for name, value in (("args", args), ("kwargs", kwargs)) if value is not None
-    }
-    actor = actors.current(session)
-    if arguments_ and actor is not None and not actor.role.includes(Role.EDITOR):
-        raise errors.Forbidden(f"Giving args or kwargs requires the role editor. Your key has the role {actor.role}.")
-    task = lock(session, task_id)
-    if arguments_:
-        arguments_ = arguments.restore_secrets(arguments_, task)
-        call = {**arguments.fields_to_check(arguments_, task), "may_omit": False}
-        arguments.check(session, [call], lambda by_index: by_index[0])
-    else:
-        arguments.require_complete(session, task, "Give args or kwargs for this run, which requires the role editor.")
-    # if one of the two is given, the run keeps both, because the target of the task may change before it is sent again
-    own = {"args": task.args, "kwargs": task.kwargs} | arguments_ if arguments_ else {"args": None, "kwargs": None}
-    new_run = transitions.record_manual(session, now, task, **own, started_by=actor.name if actor else None)
-    audit_log.record(session, now, Action.RUN, [task], [(None, {"run": str(new_run.id), **arguments_})])
-    wakeup.send(session, task.bucket, new_run.id)
-    return session.scalars(select(Run).where(Run.id == new_run.id, Run.scheduled_for == new_run.slot)).one()
-
-
-def backfill(
-    session: Session, now: datetime, task_id: UUID, slots: Sequence[datetime], run_id: UUID | None = None
-) -> int:
-    """Run the given past slots that have not run yet. Return their number.
-
-    `publish_pending` sends them. The overlap policy does not apply, because a backfill must fill every slot.
-    `run_id` is the id of the skipped run of a single slot, because that of a manual run cannot be computed.
-    """
-    task = lock(session, task_id)
-    planned = upcoming.planned_times(task, now, slots)
-    new = [
-        transitions.NewRun(
-            id=run_id or transitions.make_run_id(task.id, slot),
-            task=task,
-            slot=slot,
-            planned_for=planned.get(slot),
-            trigger=Trigger.BACKFILL,
-        )
-        for slot in slots
-    ]
-    count = len(transitions.record(session, now, new, replaces_skipped=True))
-    if chains.predecessors(session, task):  # only for an actor who can read the past results
-        followers.save_past_causes(session, task, slots)
-    audit_log.record(session, now, Action.BACKFILL, [task], [(None, {"runs": count})])
-    return count
 
 
 _NAME_TAKEN = "Another task has this name. Choose a different one."

@@ -27,7 +27,7 @@ from app.enums import Role, Via
 from app.models import Run
 from app.schemas.fields import Text, VisibleText
 from app.shards import availability, sessions
-from app.tasks import lifecycle
+from app.tasks import extra_runs, lifecycle
 from punctual.errors import by_field
 from workers.apps import shard_calls
 
@@ -212,7 +212,7 @@ def run_task(session: Session, now: datetime, fields: Fields) -> Fields:
     """Run a task now, with its own arguments or with these `args` and `kwargs`."""
     task_id = _pop_task_id(session, fields)
     arguments = schemas.load(schemas.RunNowSchema(), fields)
-    new_run = lifecycle.run(session, now, task_id, arguments["args"], arguments["kwargs"])
+    new_run = extra_runs.run(session, now, task_id, arguments["args"], arguments["kwargs"])
     return dict(schemas.RunSchema().dump(new_run))
 
 

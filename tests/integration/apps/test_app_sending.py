@@ -18,7 +18,7 @@ from app.dispatch import outbox
 from app.models import Incident, Run, Task
 from app.runs import expiry, transitions
 from app.runs.apps import external, resends
-from app.tasks import lifecycle
+from app.tasks import extra_runs, lifecycle
 from punctual.celery.claiming import claims
 from workers.apps import app_claims, app_reports
 
@@ -231,7 +231,7 @@ def test_an_expired_run_is_sent_anew_if_a_person_wants_it(start):
     change(Run, expires_at=now() - timedelta(minutes=1))
     assert db.run_in_transaction(lambda session: expiry.end_expired(session, has_read_reports=True)) == 1
     with db.transaction() as session:
-        lifecycle.backfill(session, now(), message.reference.task, [message.reference.slot])
+        extra_runs.backfill(session, now(), message.reference.task, [message.reference.slot])
     [again] = sweep_after(5)
     assert published(again)[0] == "till.punctual"
     assert ask(claim_of(again))["answer"] == "granted"

@@ -17,7 +17,7 @@ from app.enums import RunState
 from app.models import Attempt, Incident, Limit, Run, Task
 from app.runs import transitions
 from app.runs.apps import external, resends
-from app.tasks import lifecycle
+from app.tasks import extra_runs, lifecycle
 from punctual.celery.claiming import claims
 from workers.apps import app_claims, app_reports
 
@@ -342,7 +342,7 @@ def test_an_unconfirmed_run_that_must_execute_at_most_once_is_not_sent_again(sen
 
 def test_a_backfill_that_must_execute_at_most_once_is_sent_once(send):
     task_id = row(send(max_lost=0)).task_id
-    db.run_in_transaction(lambda session: lifecycle.backfill(session, now(), task_id, [now() - timedelta(days=1)]))
+    db.run_in_transaction(lambda session: extra_runs.backfill(session, now(), task_id, [now() - timedelta(days=1)]))
     sent = []
     for _ in range(2):  # the beat dies before it marks the run as queued
         age(60)

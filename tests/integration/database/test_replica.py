@@ -19,7 +19,7 @@ from app import db, settings
 from app.db import replica as reads
 from app.dispatch import firing, outbox
 from app.runs import transitions
-from app.tasks import lifecycle
+from app.tasks import extra_runs, lifecycle
 
 KEY = "punctual-test-key-for-every-test-here"
 
@@ -187,8 +187,8 @@ DECISIONS = {
     "fire": lambda session, task: firing.record_due(session, NOW, [task]),
     "pause": lambda session, task: lifecycle.pause(session, NOW, task, None),
     "change": lambda session, task: lifecycle.change(session, NOW, task, {"description": "other"}),
-    "run": lambda session, task: lifecycle.run(session, NOW, task, None, None),
-    "backfill": lambda session, task: lifecycle.backfill(session, NOW, task, []),
+    "run": lambda session, task: extra_runs.run(session, NOW, task, None, None),
+    "backfill": lambda session, task: extra_runs.backfill(session, NOW, task, []),
     "take what is pending": lambda session, _: outbox.reserve_pending(session),
     "cancel": lambda session, _: transitions.cancel(session, NOW, UUID(int=1)),
     "rescue": lambda session, _: executor.rescue(session),

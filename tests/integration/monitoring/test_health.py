@@ -17,7 +17,7 @@ from app.monitoring import incidents, nodes, recovery
 from app.monitoring.incidents import Problem
 from app.monitoring.statistics import rollups
 from app.runs import transitions
-from app.tasks import lifecycle
+from app.tasks import extra_runs, lifecycle
 
 pytestmark = pytest.mark.usefixtures("database")
 
@@ -27,7 +27,7 @@ BUSY = {"type": "UnexpectedStatus", "message": "GET https://api.example/x answer
 def finish(task, error=None):
     """Execute the task once by a manual run. It succeeds unless an error is given."""
     with db.transaction() as session:
-        run = lifecycle.run(session, db.now(session), task.id, None, None)
+        run = extra_runs.run(session, db.now(session), task.id, None, None)
     reference = RunReference(task=task.id, run=run.id, slot=run.scheduled_for, attempt=1)
     assert executor.claim(reference, "worker@host")
     if error is None:

@@ -19,7 +19,7 @@ from app.models import Incident, Task
 from app.monitoring import incidents, recovery
 from app.monitoring.incidents import Problem
 from app.runs import transitions
-from app.tasks import lifecycle
+from app.tasks import extra_runs, lifecycle
 from app.tasks.system import system_tasks
 
 pytestmark = pytest.mark.usefixtures("database")
@@ -36,7 +36,7 @@ def task(create):
 def manual(task):
     """Return the reference of a manual run that a worker has claimed."""
     with db.transaction() as session:
-        run = lifecycle.run(session, db.now(session), task.id, None, None)
+        run = extra_runs.run(session, db.now(session), task.id, None, None)
     reference = RunReference(task=task.id, run=run.id, slot=run.scheduled_for, attempt=1)
     assert executor.claim(reference, "w@h")
     return reference

@@ -15,7 +15,7 @@ from app.enums import IncidentKind
 from app.models import Incident, Run, Task
 from app.monitoring import causes, incidents
 from app.monitoring.statistics import rollups
-from app.tasks import lifecycle
+from app.tasks import extra_runs, lifecycle
 
 pytestmark = pytest.mark.usefixtures("database")
 
@@ -93,7 +93,7 @@ def test_late_runs_are_counted_but_punctual_runs_and_backfills_are_not(create):
     add_run(on_time, LATE, started=timedelta(seconds=9))
     with db.transaction() as session:
         now = db.now(session)
-        lifecycle.backfill(session, now, filled.id, [now - LATE])
+        extra_runs.backfill(session, now, filled.id, [now - LATE])
     while find_late_runs():
         pass
     [incident] = find_incidents()

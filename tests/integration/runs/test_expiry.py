@@ -18,7 +18,7 @@ from app.messages import CALLS_QUEUE
 from app.models import Attempt, Limit, Target
 from app.runs import attempts
 from app.runs.apps import external
-from app.tasks import lifecycle
+from app.tasks import extra_runs, lifecycle
 from beat.chores.repairs import Repairs
 from beat.chores.rescue import Rescue
 from workers.apps import app_reports
@@ -218,7 +218,7 @@ def test_a_change_of_expires_applies_to_waiting_runs_but_not_to_backfills(
 ):
     task = fired(expires=before)
     with db.transaction() as session:
-        lifecycle.backfill(session, slot, task.id, [slot - 60 * MINUTE])
+        extra_runs.backfill(session, slot, task.id, [slot - 60 * MINUTE])
     assert client.patch(f"/api/v1/tasks/{task.id}", json={"expires": after}).json["expires"] == after
     assert end_at(61) == ended
     assert outcomes(task)[0] == ("pending", None)
@@ -298,7 +298,7 @@ def test_the_old_message_of_an_expired_run_does_not_fail_its_retry_by_hand(sold,
     task, reference = sold(is_connected=True)
     read_reports_at(move_to, 105)
     assert end_at(105) == 1
-    db.run_in_transaction(lambda session: lifecycle.backfill(session, now(), task.id, [slot]))
+    db.run_in_transaction(lambda session: extra_runs.backfill(session, now(), task.id, [slot]))
     report("failed", reference, error=ERROR | {"type": "TaskExpired"}, is_dropped=True)
     assert outcomes(task) == [("pending", None)]
 

@@ -17,7 +17,7 @@ from app.enums import Reason, RunState
 from app.messages import RunReference
 from app.models import Attempt, Run, Task
 from app.runs import attempts, transitions
-from app.tasks import lifecycle
+from app.tasks import extra_runs, lifecycle
 
 pytestmark = pytest.mark.usefixtures("database")
 
@@ -197,7 +197,7 @@ def test_only_a_failed_run_of_an_existing_task_can_be_retried(reference):
 def manual(reference):
     """Return another claimed run of the same task."""
     with db.transaction() as session:
-        run = lifecycle.run(session, db.now(session), reference.task, None, None)
+        run = extra_runs.run(session, db.now(session), reference.task, None, None)
     new_reference = RunReference(task=reference.task, run=run.id, slot=run.scheduled_for, attempt=1)
     assert executor.claim(new_reference, "one@host")
     return new_reference
@@ -251,7 +251,7 @@ def test_runs_that_cannot_be_sent_do_not_prevent_others_from_being_sent(referenc
 
 def test_a_manual_run_can_have_its_own_arguments(reference):
     with db.transaction() as session:
-        run = lifecycle.run(session, db.now(session), reference.task, ["a"], None)
+        run = extra_runs.run(session, db.now(session), reference.task, ["a"], None)
     [message] = do(outbox.reserve_run, run.id)
     assert (message.args, message.kwargs, run.trigger) == (["a"], {}, "manual")
     assert do(outbox.reserve_run, run.id) == []  # it is being sent
@@ -271,7 +271,7 @@ def test_the_next_attempt_uses_the_present_target_and_arguments_of_the_task(refe
 
 def test_a_run_with_its_own_arguments_keeps_the_target_that_they_were_meant_for(reference):
     with db.transaction() as session:
-        run = lifecycle.run(session, db.now(session), reference.task, ["a"], None)
+        run = extra_runs.run(session, db.now(session), reference.task, ["a"], None)
         lifecycle.change(session, db.now(session), reference.task, {"target": "debug.sleep", "kwargs": {"seconds": 3}})
     [message] = do(outbox.reserve_run, run.id)
     assert (message.target, message.args, message.kwargs) == ("debug.echo", ["a"], {})
@@ -280,7 +280,7 @@ def test_a_run_with_its_own_arguments_keeps_the_target_that_they_were_meant_for(
 def test_two_manual_runs_in_the_same_microsecond_have_different_slots(reference):
     with db.transaction() as session:
         now = db.now(session)
-        first, second = (lifecycle.run(session, now, reference.task, None, None) for _ in range(2))
+        first, second = (extra_runs.run(session, now, reference.task, None, None) for _ in range(2))
     assert first.id != second.id
     assert first.scheduled_for < second.scheduled_for
 

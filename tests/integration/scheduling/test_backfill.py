@@ -10,7 +10,7 @@ from app import db, errors
 from app.bulk_runs import retries
 from app.enums import RunState
 from app.models import Run, Task
-from app.tasks import lifecycle, upcoming
+from app.tasks import extra_runs, upcoming
 
 pytestmark = pytest.mark.usefixtures("database")
 
@@ -21,7 +21,7 @@ def backfill(task, since, until=0):
         at = db.now(session)
         period = at - timedelta(hours=since), at - timedelta(hours=until)
         slots = upcoming.slots_without_runs(session, at, session.get_one(Task, task.id), *period)
-        return lifecycle.backfill(session, at, task.id, slots)
+        return extra_runs.backfill(session, at, task.id, slots)
 
 
 def test_a_backfill_executes_skipped_runs_under_their_ids(fields, postbox):

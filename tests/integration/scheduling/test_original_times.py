@@ -7,7 +7,7 @@ from support.firing import fire, now, recorded, reread
 
 from app import db
 from app.models import Task
-from app.tasks import lifecycle, skips, upcoming
+from app.tasks import extra_runs, lifecycle, skips, upcoming
 from app.tasks.calendars import retiming
 
 pytestmark = pytest.mark.usefixtures("database")
@@ -32,7 +32,7 @@ def coming(task, count=1):
 def backfill(task, since, until):
     with db.transaction() as session:
         missing = upcoming.slots_without_runs(session, now(), session.get_one(Task, task.id), since, until)
-        return lifecycle.backfill(session, now(), task.id, missing)
+        return extra_runs.backfill(session, now(), task.id, missing)
 
 
 def times(task):

@@ -13,7 +13,7 @@ from app.dispatch import outbox
 from app.enums import Reason, TaskState
 from app.models import Run, Task
 from app.runs import transitions
-from app.tasks import lifecycle
+from app.tasks import extra_runs, lifecycle
 
 pytestmark = pytest.mark.usefixtures("database")
 
@@ -170,7 +170,7 @@ def test_with_cancel_the_newest_slot_waits_until_the_running_run_has_ended(field
 def test_a_due_slot_and_a_backfill_do_not_affect_each_other(fields, postbox, overlap):
     task = make(fields, schedule=every(60, ago=30), overlap=overlap)
     with db.transaction() as session:
-        lifecycle.backfill(session, now(), task.id, [now() - timedelta(hours=hours) for hours in (3, 2)])
+        extra_runs.backfill(session, now(), task.id, [now() - timedelta(hours=hours) for hours in (3, 2)])
     make_due(task)
     fire(postbox.publish, [task.id])
     assert [(run.trigger, run.state, run.waits_for) for run in recorded(task)] == [

@@ -11,7 +11,7 @@ from app import clock, db, errors, settings
 from app.dispatch import firing, outbox, planning
 from app.models import Run, Task
 from app.runs import limits
-from app.tasks import lifecycle
+from app.tasks import extra_runs, lifecycle
 from beat import buckets, pacing, redbeat_entries, redbeat_sync, scheduler
 from beat.chores.repairs import Repairs
 from beat.chores.turns import TurnResult
@@ -239,7 +239,7 @@ def test_after_recording_a_run_with_a_limit_a_beat_checks_that_limit(beat, field
     assert list(beat.admitter.next_checks) == ["crm"]
     beat.admitter.next_checks.clear()
     with db.transaction() as session:  # a web process does this, and wakes the beat
-        run = lifecycle.run(session, db.now(session), task.id, None, None)
+        run = extra_runs.run(session, db.now(session), task.id, None, None)
     beat._send_run(run.id)
     assert list(beat.admitter.next_checks) == ["crm"]
 

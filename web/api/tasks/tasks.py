@@ -9,7 +9,7 @@ import flask
 
 from app import db, models, queries, schemas
 from app.forecast import dry_run
-from app.tasks import lifecycle, skips
+from app.tasks import extra_runs, lifecycle, skips
 from app.tasks import upcoming as task_upcoming
 from app.tasks.checks import near_misses
 from app.tasks.import_export import definitions
@@ -258,7 +258,7 @@ def unskip(query: Fields, fields: Fields, task_id: UUID) -> tuple[models.Task, d
 def run(fields: Fields, task_id: UUID) -> tuple[models.Run, dict[str, str]]:
     """Run a task now, regardless of its schedule."""
     with auth.transaction() as session:
-        new_run = lifecycle.run(session, db.now(session), task_id, fields["args"], fields["kwargs"])
+        new_run = extra_runs.run(session, db.now(session), task_id, fields["args"], fields["kwargs"])
     return new_run, {"Location": flask.url_for("runs.show", run_id=new_run.id)}
 
 
@@ -275,9 +275,9 @@ def backfill(query: Fields, fields: Fields, task_id: UUID) -> tuple[Fields, int]
         now = db.now(session)
         missing = task_upcoming.slots_without_runs(session, now, queries.task(session, task_id), **fields)
         if not is_dry:
-            return {"runs": lifecycle.backfill(session, now, task_id, missing)}, 202
+            return {"runs": extra_runs.backfill(session, now, task_id, missing)}, 202
         with db.rolled_back(session):
-            number = lifecycle.backfill(session, now, task_id, missing)
+            number = extra_runs.backfill(session, now, task_id, missing)
     return {"runs": number, "slots": missing}, 200
 
 

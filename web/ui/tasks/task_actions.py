@@ -11,7 +11,7 @@ from sqlalchemy.orm import Session
 
 from app import db, errors, queries, schemas, shards
 from app.enums import Role, TaskState
-from app.tasks import chains, lifecycle
+from app.tasks import chains, extra_runs, lifecycle
 from web.access import auth
 from web.shards import routes
 from web.ui import filters, form_values, once, rendering
@@ -24,7 +24,7 @@ Act = Callable[[Session, datetime, UUID], bool]
 
 def _run(session: Session, now: datetime, task_id: UUID) -> bool:
     try:
-        once.act(lambda: str(lifecycle.run(session, now, task_id, None, None).id), str(task_id))
+        once.act(lambda: str(extra_runs.run(session, now, task_id, None, None).id), str(task_id))
     except errors.Invalid as exc:  # it concerns only this task, so the other selected tasks must still run
         raise errors.Conflict(exc.message) from exc
     return True

@@ -23,7 +23,7 @@ from app.schedules import timezones
 from app.schemas import signatures
 from app.schemas.signatures import Parameter
 from app.sources import health as source_health
-from app.tasks import lifecycle
+from app.tasks import extra_runs, lifecycle
 from app.tasks.calendars import calendars
 from app.tasks.checks import arguments, near_misses
 from web.access import auth
@@ -142,7 +142,7 @@ def _write_and_run(form: forms.TaskForm) -> str:
         # a task that is already due runs now anyway
         if flask.request.form["save"] == "run" and not (task.next_run_at and task.next_run_at <= now):
             try:
-                address = flask.url_for("ui.show_run", run_id=lifecycle.run(session, now, task.id, None, None).id)
+                address = flask.url_for("ui.show_run", run_id=extra_runs.run(session, now, task.id, None, None).id)
             except errors.Invalid as exc:  # the task is saved, so the form must not be shown again
                 flask.flash(exc.message, "lasting")
         [saved] = near_misses.of_tasks(session, [task])

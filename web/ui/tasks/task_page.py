@@ -14,7 +14,7 @@ from app.models import Run
 from app.monitoring.statistics import durations
 from app.notifications import contacts, deliveries
 from app.sources import health as source_health
-from app.tasks import chains, lifecycle, upcoming
+from app.tasks import chains, extra_runs, lifecycle, upcoming
 from web.access import auth
 from web.ui import charts, filters, form_values, once, rendering
 from web.ui.incidents import failed_runs
@@ -131,7 +131,7 @@ def run_task(task_id: UUID) -> flask.Response:
         fields = form_values.arguments(flask.request.form)
         with auth.transaction() as session:
             run_id = once.act(
-                lambda: str(lifecycle.run(session, db.now(session), task_id, fields["args"], fields["kwargs"]).id)
+                lambda: str(extra_runs.run(session, db.now(session), task_id, fields["args"], fields["kwargs"]).id)
             )
     except errors.Invalid as exc:
         return rendering.back_to_dialog(exc)
@@ -160,7 +160,7 @@ def backfill_task(task_id: UUID) -> flask.Response:
         slots = upcoming.slots_without_runs(session, db.now(session), task, **fields)
         if form.get("confirmed") != str(len(slots)):
             return page("backfill", task=task, slots=slots, since=form["since"], until=form["until"], zone=zone)
-        lifecycle.backfill(session, db.now(session), task_id, slots)
+        extra_runs.backfill(session, db.now(session), task_id, slots)
     return redirect_back(f"{filters.count(len(slots), 'run')} will start within seconds.", _address(task_id))
 
 
