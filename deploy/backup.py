@@ -26,7 +26,7 @@ from deploy import embedded_stores, locations
 from deploy.local import data_folder, supervisor
 from deploy.local.databases import embedded_postgres, postgres_tools
 from deploy.local.settings import settings_file
-from deploy.local.supervisor import StartError
+from deploy.local.supervisor import StartError, data_files, interrupts
 from deploy.service import accounts
 from deploy.shards.addresses import Addresses
 
@@ -71,7 +71,7 @@ def database(data: Path) -> Iterator[str]:
         with embedded_stores.stores(data, servers=("database",)) as urls:
             is_started = True
             yield urls["DATABASE_URL"]
-    except supervisor.AlreadyRunning:
+    except data_files.AlreadyRunning:
         if is_started:
             raise
         yield embedded_postgres.database_url(data.resolve())
@@ -139,8 +139,8 @@ def make_backup(url: str, folder: Path, keep: int | None = None, *, name: str | 
     A `name` replaces the usual one, and any backup that has it. May raise StartError.
     """
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    with supervisor.lock_folder(folder):
-        partial = folder / f"{supervisor.TEMPORARY_PREFIX}backup"
+    with data_files.lock_folder(folder):
+        partial = folder / f"{data_files.TEMPORARY_PREFIX}backup"
         with connection(url) as server:
             version = server.info.server_version // 10_000
             selection = _selection(server)
@@ -295,7 +295,7 @@ def main() -> int:
         "--every", type=_positive_integer, metavar="HOURS", help="keep running, and make a backup this often"
     )
     options = parser.parse_args()
-    supervisor.interrupt_on_signal()
+    interrupts.interrupt_on_signal()
     try:
         if options.every is None:
             return _run_once(options)

@@ -25,7 +25,7 @@ from app import settings
 from deploy import locations
 from deploy.local import data_folder, supervisor
 from deploy.local.databases import embedded_postgres, packages, redis_files
-from deploy.local.supervisor import StartError
+from deploy.local.supervisor import StartError, data_files, interrupts, leftovers
 
 SERVERS = {"DATABASE_URL": "database", "REDIS_URL": "redis", "BROKER_URL": "redis"}
 """Maps settings to the server that they need. The embedded Redis is the message broker too."""
@@ -52,7 +52,7 @@ REDIS_EMPTIED = (
 )
 
 TEMPORARY_PREFIX = "punctual-data-"
-TEMPORARY_MARK = f"{supervisor.TEMPORARY_PREFIX}temporary"
+TEMPORARY_MARK = f"{data_files.TEMPORARY_PREFIX}temporary"
 """A file in each temporary folder, locked by the process that uses the folder.
 
 The name of the folder proves nothing, because a user may choose it for --data.
@@ -81,8 +81,8 @@ def stores(
     missing = [name for name, store in SERVERS.items() if store in servers and not is_set(name, os.environ)]
     needed = {SERVERS[name] for name in missing}
     data_folder.prepare(data, needed)  # before the lock, whose file marks the folder as used by Punctual
-    with supervisor.lock_folder(data), ExitStack() as stack:
-        supervisor.stop_leftovers(data, data_folder.database_folders(data))
+    with data_files.lock_folder(data), ExitStack() as stack:
+        leftovers.stop_leftovers(data, data_folder.database_folders(data))
         fetch_programs(data, needed, yes=yes)
         urls = {}
         if REDIS_DATABASES.keys() & missing:
@@ -125,9 +125,9 @@ def is_set(name: str, environ: Mapping[str, str]) -> bool:
 def _redis(data: Path) -> Iterator[None]:
     folder = data / data_folder.REDIS
     folder.mkdir(mode=0o700, exist_ok=True)
-    port, password = _redis_port(folder), supervisor.stored_secret(data / "redis_password")
+    port, password = _redis_port(folder), data_files.stored_secret(data / "redis_password")
     # in a file, because every user can read the arguments of a process
-    supervisor.write_private_file(folder / "redis.conf", REDIS_SETTINGS.format(port=port, password=password))
+    data_files.write_private_file(folder / "redis.conf", REDIS_SETTINGS.format(port=port, password=password))
     with ExitStack() as stack:
         _start_or_repair(folder, lambda: stack.enter_context(_running_redis(folder, port, password)))
         yield
@@ -270,8 +270,8 @@ def _remove_stale(folder: Path) -> None:
     if status.st_uid == os.geteuid() and time.time() - status.st_mtime > STALE_AFTER:
         with (folder / TEMPORARY_MARK).open("rb") as mark:
             fcntl.flock(mark, fcntl.LOCK_EX | fcntl.LOCK_NB)  # raises an OSError while its process lives
-            with supervisor.lock_folder(folder):
-                supervisor.stop_leftovers(folder.resolve())
+            with data_files.lock_folder(folder):
+                leftovers.stop_leftovers(folder.resolve())
                 embedded_postgres.remove(folder.resolve())
 
 
@@ -294,7 +294,7 @@ def run(command: Sequence[str], data: Path, *, scratch: bool = False, yes: bool 
 def _handle_signals(forward: Callable[[int], None]) -> None:
     """Forward SIGTERM and SIGHUP. Do nothing at SIGINT, because a terminal also sends it to the command."""
     signal.signal(signal.SIGINT, lambda _number, _frame: None)  # the command would inherit SIG_IGN
-    for number in set(supervisor.stop_signals()) - {signal.SIGINT}:
+    for number in set(interrupts.stop_signals()) - {signal.SIGINT}:
         signal.signal(number, lambda number, _frame: forward(number))
 
 
@@ -311,7 +311,7 @@ def main() -> int:
     options, command = parser.parse_args(arguments[:end]), arguments[end + 1 :]
     if not command:
         parser.error("no command after --")
-    supervisor.interrupt_on_signal()
+    interrupts.interrupt_on_signal()
     try:
         with ExitStack() as stack:
             data = options.data or stack.enter_context(temporary_folder())

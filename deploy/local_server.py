@@ -38,7 +38,7 @@ from deploy.local.databases import shards as local_shards
 from deploy.local.processes import COMMANDS, Processes, shell
 from deploy.local.settings import configuration, settings_file
 from deploy.local.settings.configuration import Configuration
-from deploy.local.supervisor import StartError, SupervisedProcess
+from deploy.local.supervisor import StartError, SupervisedProcess, interrupts
 from deploy.locations import ROOT
 from deploy.reload.takeover import READY_TIMEOUT, Reloader
 from deploy.reload.watching import Watcher
@@ -112,7 +112,7 @@ def serve(
                 announce(reloader.config.address)
                 manager.report_ready()
                 _supervise(reloader, requests, watcher)
-        except supervisor.Stopped as stop:
+        except interrupts.Stopped as stop:
             supervisor.print_event("stopping,", f"because {stop}")
             raise
         finally:
@@ -252,7 +252,7 @@ def main() -> int:
     mode = Mode(
         is_service=options.service, may_fork=options.procfile is None, shards=options.shards, watches=options.watch
     )
-    supervisor.interrupt_on_signal()
+    interrupts.interrupt_on_signal()
     try:
         accounts.leave_root(options.data)
         if mode.may_fork:

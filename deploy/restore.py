@@ -21,8 +21,7 @@ from app.db import connections, revision_0014, schema, shards
 from app.runs import retention
 from deploy import backup, locations
 from deploy.backups import dumps, overdue
-from deploy.local import supervisor
-from deploy.local.supervisor import StartError
+from deploy.local.supervisor import StartError, interrupts
 from deploy.shards import links, members, references
 from deploy.shards.addresses import Addresses
 
@@ -266,7 +265,7 @@ def main() -> int:
     hold = options.hold
     if hold is None and not (sys.stdin and sys.stdin.isatty() and sys.stdout.isatty()):
         hold = False
-    supervisor.interrupt_on_signal()
+    interrupts.interrupt_on_signal()
     try:
         message = _restore_file(options.backup.resolve(), options.data, force=options.force, hold=hold)
     except (StartError, OSError) as exc:

@@ -21,7 +21,7 @@ from deploy.doctor.findings import Finding, Level, ok, problem, skipped, warning
 from deploy.local import data_folder, forks, module_check, supervisor
 from deploy.local.databases import embedded_postgres
 from deploy.local.settings import settings_file
-from deploy.local.supervisor import StartError
+from deploy.local.supervisor import StartError, data_files
 from deploy.reload import command as reload_command
 from deploy.service import accounts, units
 
@@ -128,7 +128,7 @@ def _running_server(data: Path, logs: str) -> Iterator[Finding]:
 def _working_folder(data: Path) -> Path:
     """Return the folder in which the running server finds the task modules."""
     with suppress(psutil.Error, OSError, ValueError):
-        return Path(psutil.Process(int((data / supervisor.LOCK).read_text(encoding="ascii"))).cwd())
+        return Path(psutil.Process(int((data / data_files.LOCK).read_text(encoding="ascii"))).cwd())
     return Path.cwd()
 
 

@@ -12,8 +12,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from deploy import locations
-from deploy.local import git_ignore, supervisor
-from deploy.local.supervisor import StartError
+from deploy.local import git_ignore
+from deploy.local.supervisor import StartError, data_files
 
 POSTGRESQL = "postgresql"
 REDIS = "redis"
@@ -25,7 +25,7 @@ CONTROL = "punctual.sock"
 
 PROCESS_LOGS = tuple(f"{LOGS}/{name}.log" for name in ("release", "web.1", "beat.1", "beat.2", "worker.1", "flower.1"))
 SECRETS = ("secret_key", "admin_key", "flower_password")
-COMMON_FILES = (supervisor.LOCK, CLIENT_SETTINGS, SETTINGS, *SECRETS, *PROCESS_LOGS)
+COMMON_FILES = (data_files.LOCK, CLIENT_SETTINGS, SETTINGS, *SECRETS, *PROCESS_LOGS)
 SERVER_FILES = {"database": (POSTGRESQL, "postgresql.log"), "redis": (REDIS, "redis.log", "redis_password")}
 """The files and folders of each embedded server."""
 
@@ -61,7 +61,7 @@ def prepare(data: Path, servers: Collection[str]) -> None:
             f" Nothing was changed. Choose another folder, such as --data {data / '.data'}"
         )
     own = [name for name in _files(SERVER_FILES) if not _is_foreign(data, name)]
-    git_ignore.add(data, [*own, *OWN_PATTERNS, f"{supervisor.TEMPORARY_PREFIX}*"])
+    git_ignore.add(data, [*own, *OWN_PATTERNS, f"{data_files.TEMPORARY_PREFIX}*"])
 
 
 def foreign_files(data: Path) -> list[str]:
@@ -71,14 +71,14 @@ def foreign_files(data: Path) -> list[str]:
     own = {name for name in _files(SERVER_FILES) if not _is_foreign(data, name)} | {LOGS, *OPTIONAL_FILES}
     own |= {name + suffix for name in _logs_of_shards(data) for suffix in ("", PREVIOUS_LOG_SUFFIX)}
     paths = [*data.iterdir(), *data.glob(f"{LOGS}/*")]
-    names = [str(path.relative_to(data)) for path in paths if not path.name.startswith(supervisor.TEMPORARY_PREFIX)]
+    names = [str(path.relative_to(data)) for path in paths if not path.name.startswith(data_files.TEMPORARY_PREFIX)]
     return sorted(name for name in names if name not in own)
 
 
 def is_in_use(data: Path) -> bool:
     """Return whether a process has locked the folder. A start at this very moment may find it locked, and end."""
     try:
-        with (data / supervisor.LOCK).open("rb") as lock:
+        with (data / data_files.LOCK).open("rb") as lock:
             fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
     except FileNotFoundError:
         return False
@@ -140,8 +140,8 @@ def _is_own(data: Path, name: str) -> bool:
     path = data / name
     if name == LOGS:
         return path.is_dir()  # it may be shared, because only single files in it are written
-    if name == supervisor.LOCK:
-        return supervisor.is_lock_file(path)
+    if name == data_files.LOCK:
+        return data_files.is_lock_file(path)
     if name == POSTGRESQL:
         return path.is_dir() and _is_own_postgresql(path)
     if name == REDIS:
@@ -171,8 +171,8 @@ def _is_own_redis(folder: Path) -> bool:
 
 def _was_used(data: Path) -> bool:
     """Return whether a start has locked the folder, or has generated a password in it."""
-    lock = data / supervisor.LOCK
-    if supervisor.is_lock_file(lock) and _head(lock):
+    lock = data / data_files.LOCK
+    if data_files.is_lock_file(lock) and _head(lock):
         return True
     return _has_secret(data / "redis_password") or _has_secret(data / "flower_password")
 

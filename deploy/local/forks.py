@@ -27,6 +27,7 @@ from app import settings
 from deploy import launcher
 from deploy.local import supervisor
 from deploy.local.settings import settings_file
+from deploy.local.supervisor import data_files, interrupts
 
 SHARED_MODULES = (
     "app.broker.apps.deferred_inbox",
@@ -128,7 +129,7 @@ def restore_environment() -> None:
 def server_environment(data: Path) -> dict[str, str]:
     """Return the variables that the running server of a folder was started with, or none if they are unknown."""
     try:
-        environ = psutil.Process(int((data / supervisor.LOCK).read_bytes())).environ()
+        environ = psutil.Process(int((data / data_files.LOCK).read_bytes())).environ()
     except (psutil.Error, ValueError):
         return {}
     if STORED_VARIABLE not in environ:  # a backup, or an earlier release
@@ -156,7 +157,7 @@ def load_code(env: Mapping[str, str]) -> LoadedCode:
 def start(command: str, program: supervisor.Program, arguments: Sequence[str] = ()) -> ForkedProcess:
     """Fork a process that runs a command of the launcher. Call it on the main thread. May raise OSError."""
     # A stop signal must not raise in the fork, because the supervisor's cleanup would stop the databases.
-    mask = signal.pthread_sigmask(signal.SIG_BLOCK, supervisor.STOP_SIGNALS)
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, interrupts.STOP_SIGNALS)
     try:
         # the other threads only wait, for the end of a process or for a changed file
         with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
@@ -205,10 +206,10 @@ def _leave_supervisor(command: str, program: supervisor.Program) -> None:
     _use_environment(program.env)
     importlib.invalidate_caches()  # the user's folders may have other files than at the supervisor's start
     importlib.import_module("app.telemetry.metrics").use_new_folder()
-    for number in supervisor.STOP_SIGNALS:
+    for number in interrupts.STOP_SIGNALS:
         signal.signal(number, signal.SIG_DFL)
     signal.signal(signal.SIGINT, signal.default_int_handler)
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, supervisor.STOP_SIGNALS)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, interrupts.STOP_SIGNALS)
 
 
 def _open_descriptors() -> set[int]:

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from deploy import launcher
 from deploy.local import data_folder, supervisor
+from deploy.local.supervisor import leftovers
 
 
 @contextmanager
@@ -25,10 +26,10 @@ def guard() -> Iterator[None]:
             shell.kill()
             # A stop signal that raises just after a fork leaves a process that the supervisor has not recorded.
             data = Path(os.environ[supervisor.DATA_VARIABLE])
-            supervisor.stop_leftovers(data, (), server=os.environ[supervisor.SERVER_VARIABLE])
+            leftovers.stop_leftovers(data, (), server=os.environ[supervisor.SERVER_VARIABLE])
 
 
 def main() -> None:
     # It takes no lock, because the next start must not fail. That start ends this process before it starts a database.
     data = Path(os.environ[supervisor.DATA_VARIABLE])
-    supervisor.stop_leftovers(data, data_folder.database_folders(data), server=os.environ[supervisor.SERVER_VARIABLE])
+    leftovers.stop_leftovers(data, data_folder.database_folders(data), server=os.environ[supervisor.SERVER_VARIABLE])

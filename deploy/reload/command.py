@@ -6,14 +6,15 @@ import sys
 from pathlib import Path
 
 from deploy import locations
-from deploy.local import control, supervisor
+from deploy.local import control
+from deploy.local.supervisor import data_files
 from deploy.service import accounts, units
 
 
 def default_data() -> Path:
     """Return the service's data folder, unless a server has used the default folder."""
     service = units.installed()
-    if service and not os.path.lexists(locations.DATA / supervisor.LOCK):
+    if service and not os.path.lexists(locations.DATA / data_files.LOCK):
         return service.data
     return locations.DATA
 

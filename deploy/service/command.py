@@ -14,7 +14,7 @@ from deploy import embedded_stores, locations
 from deploy.local import data_folder, supervisor
 from deploy.local.databases import embedded_postgres, packages
 from deploy.local.settings import settings_file
-from deploy.local.supervisor import StartError
+from deploy.local.supervisor import StartError, data_files
 from deploy.service import accounts, units
 
 SYSTEMD = Path("/run/systemd/system")
@@ -77,7 +77,7 @@ def install(options: argparse.Namespace) -> None:
     _run(preparation)
     _prepare_data(data, user, port)
     for path, text in _render(service).items():  # again, because programs may have been fetched
-        supervisor.write_private_file(path, text)
+        data_files.write_private_file(path, text)
         path.chmod(0o644)
         print(f"  wrote {path}", flush=True)
     print("  starting the service, and making a backup", flush=True)

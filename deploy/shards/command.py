@@ -11,8 +11,7 @@ import psycopg
 from app.db import connections
 from app.shards import layout
 from deploy import backup, locations
-from deploy.local import supervisor
-from deploy.local.supervisor import StartError
+from deploy.local.supervisor import StartError, interrupts
 from deploy.shards import plan as plans
 from deploy.shards import replication, split, status
 from deploy.shards.addresses import Addresses
@@ -114,7 +113,7 @@ def main() -> int:
             "--data", type=locations.path, default=locations.DATA, help="data folder of `punctual server`"
         )
     options = parser.parse_args()
-    supervisor.interrupt_on_signal()
+    interrupts.interrupt_on_signal()
     try:
         with backup.databases(options.data) as addresses:
             if options.command == "status":

@@ -13,8 +13,8 @@ from support.ports import free_port
 from support.stores import ROOT, poll
 
 from deploy import embedded_stores
-from deploy.local import supervisor
 from deploy.local.settings import settings_file
+from deploy.local.supervisor import leftovers
 from punctual import Client
 
 pytestmark = pytest.mark.timeout(900)  # each test starts the server twice
@@ -29,7 +29,7 @@ def data():
         ports = {name: str(free_port()) for name in ("PORT", "FLOWER_PORT")}
         settings_file.update(folder, ports | {"PUNCTUAL_ADMIN_KEY": KEY, "PUNCTUAL_SHELL": "on"})
         yield folder
-        supervisor.stop_leftovers(folder)
+        leftovers.stop_leftovers(folder)
 
 
 @pytest.fixture
@@ -87,7 +87,7 @@ def named(server, name):
     found = []
     for process in psutil.Process(server.pid).children(recursive=True):
         with suppress(psutil.NoSuchProcess):
-            if process.name() == name and supervisor.is_alive(process):
+            if process.name() == name and leftovers.is_alive(process):
                 found.append(process)
     return found
 
@@ -142,7 +142,7 @@ def test_forks_are_replaced_and_a_start_after_sigkill_ends_them_and_names_missin
         assert "warning" not in process.says()
     settings_file.update(data, {"PUNCTUAL_SHELL": None})
     with server() as process:
-        assert not any(map(supervisor.is_alive, web))
+        assert not any(map(leftovers.is_alive, web))
         assert '1 active task calls shell.run, such as "tidy", but no worker offers' in process.says()
         assert "`punctual config set PUNCTUAL_SHELL=on`" in process.says()
 

@@ -19,7 +19,7 @@ from support.ports import free_port
 from support.stores import ROOT, need, poll
 
 from deploy import embedded_stores
-from deploy.local import supervisor
+from deploy.local.supervisor import leftovers
 
 pytestmark = [pytest.mark.package, pytest.mark.timeout(900)]
 
@@ -81,7 +81,7 @@ def new_project(venv):
         try:
             yield Project(folder, venv)
         finally:
-            supervisor.stop_leftovers(folder / ".data")
+            leftovers.stop_leftovers(folder / ".data")
 
 
 @pytest.fixture(scope="module")

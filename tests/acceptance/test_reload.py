@@ -13,8 +13,8 @@ from support.ports import free_port
 from support.stores import poll
 
 from deploy import embedded_stores, launcher
-from deploy.local import supervisor
 from deploy.local.settings import settings_file
+from deploy.local.supervisor import leftovers
 from punctual import Client
 
 pytestmark = pytest.mark.timeout(900)
@@ -118,7 +118,7 @@ class Server:
         return {child.pid for child in psutil.Process(self.process.pid).children()}
 
     def remaining(self):
-        return [each for each in psutil.process_iter() if supervisor._belongs_to(each, self.data)]
+        return [each for each in psutil.process_iter() if leftovers._belongs_to(each, self.data)]
 
 
 @contextmanager
@@ -127,7 +127,7 @@ def new_server(folder):
         server = Server(data, folder)
         with server.api:
             yield server
-        supervisor.stop_leftovers(data)
+        leftovers.stop_leftovers(data)
 
 
 @pytest.fixture(scope="module")
@@ -259,7 +259,7 @@ def test_a_kill_during_a_reload_leaves_no_process_and_a_stop_requeues_the_runs_o
             poll(lambda: "starting new processes" in server.output() and len(server.children()) > count, within=WITHIN)
             server.process.kill()
             assert "the server has stopped" in reload.communicate()[0]
-        poll(lambda: not any(map(supervisor.is_alive, server.remaining())), within=WITHIN)
+        poll(lambda: not any(map(leftovers.is_alive, server.remaining())), within=WITHIN)
     assert stopped.call("reload")[1].startswith("punctual: no server runs on")
     with stopped.started() as server:
         poll(lambda: (server.folder / "payroll").read_text() == "start\n" * 2, within=WITHIN)
@@ -267,7 +267,7 @@ def test_a_kill_during_a_reload_leaves_no_process_and_a_stop_requeues_the_runs_o
         server.process.send_signal(signal.SIGTERM)
         assert server.process.wait(WITHIN) == 0
         assert "an interrupted run starts again from its beginning" in server.output()
-        assert not any(map(supervisor.is_alive, server.remaining()))
+        assert not any(map(leftovers.is_alive, server.remaining()))
     stopped.release("payroll")
     with stopped.started() as server:
         assert [each["outcome"] for each in server.ended(payroll)["attempts"]][1:] == ["requeued", "succeeded"]

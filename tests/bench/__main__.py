@@ -13,6 +13,7 @@ from pathlib import Path
 from bench import catalog, chart, environment, figures, saved, scale, shapes
 from bench.catalog import BENCHMARKS, GROUPS
 from deploy.local import supervisor
+from deploy.local.supervisor import interrupts
 
 DEFAULT_ROUNDS = 5
 
@@ -39,7 +40,7 @@ class Round:
 
 def main() -> int:
     options = _options()
-    supervisor.interrupt_on_signal()
+    interrupts.interrupt_on_signal()
     rounds = []
     try:
         with environment.stores():

@@ -16,8 +16,8 @@ from app.db import engine, shards
 from bench import environment, lateness, load, population, scale, usage
 from bench.figures import Figure
 from deploy import embedded_stores, restore
-from deploy.local import supervisor
 from deploy.local.databases import embedded_postgres
+from deploy.local.supervisor import data_files
 from deploy.shards import members, plan, split
 from deploy.shards.addresses import Addresses
 
@@ -129,7 +129,7 @@ def _servers(count: int) -> Iterator[Addresses]:
         urls = []
         for _ in range(count):
             data = stack.enter_context(embedded_stores.temporary_folder())
-            stack.enter_context(supervisor.lock_folder(data))
+            stack.enter_context(data_files.lock_folder(data))
             urls.append(stack.enter_context(embedded_postgres.run(data)))
         restore.migrate(urls[0])
         yield Addresses(urls=urls, link_urls=urls, buckets=settings.load().PUNCTUAL_BUCKETS)

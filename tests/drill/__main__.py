@@ -10,8 +10,7 @@ from pathlib import Path
 
 from manual.measured import store
 
-from deploy.local import supervisor
-from deploy.local.supervisor import StartError
+from deploy.local.supervisor import StartError, interrupts
 from drill import previous_release, report, runner, scenarios, servers, stack
 from drill.faults import Fault
 from drill.runner import Plan, Result
@@ -100,7 +99,7 @@ def _drill(rows: Sequence[Fault], plan: Plan, options: argparse.Namespace) -> in
     results: list[Result] = []
     logs = options.json.with_suffix(".logs") if options.json else None
     code = 0
-    supervisor.interrupt_on_signal()
+    interrupts.interrupt_on_signal()
     if options.json:  # fail now, not after the first result
         options.json.parent.mkdir(parents=True, exist_ok=True)
     try:

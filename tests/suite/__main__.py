@@ -13,6 +13,7 @@ import psutil
 from app import machine
 from deploy import embedded_stores
 from deploy.local import supervisor
+from deploy.local.supervisor import data_files, interrupts
 from suite import ROOT, branch_coverage, changes, durations, jobs, plan, summary
 
 LOGS = ROOT / ".data/tests"
@@ -174,8 +175,8 @@ def run_all(options):
 
 def main():
     options = parse_arguments()
-    supervisor.interrupt_on_signal()
-    with supervisor.lock_folder(LOGS):  # a second run would delete the logs and reports of the first
+    interrupts.interrupt_on_signal()
+    with data_files.lock_folder(LOGS):  # a second run would delete the logs and reports of the first
         embedded_stores.fetch_programs(LOGS, {"database", "redis"}, yes=options.yes)
         ended = run_all(options)
     reports = summary.reports_of(ended)

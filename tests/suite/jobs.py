@@ -12,6 +12,7 @@ import pytest
 
 from deploy import embedded_stores
 from deploy.local import supervisor
+from deploy.local.supervisor import leftovers
 from suite import ROOT, reports
 
 LOW_PRIORITY = 4
@@ -92,7 +93,7 @@ class Tests(Job):
 
     def start_tests(self, options, broker):
         data = self._cleanup.enter_context(embedded_stores.temporary_folder())
-        self._cleanup.callback(supervisor.stop_leftovers, data)  # the stacks of tests that were interrupted
+        self._cleanup.callback(leftovers.stop_leftovers, data)  # the stacks of tests that were interrupted
         env = os.environ | dict.fromkeys(embedded_stores.SERVERS, "")
         env |= {"BROKER_URL": broker, reports.VARIABLE: str(self._reader.path)}
         if "COVERAGE_FILE" in env:

@@ -28,7 +28,7 @@ def _copied_results(monkeypatch, tmp_path):
         copy = tmp_path / f"{name}.json"
         shutil.copy(getattr(store, name), copy)
         monkeypatch.setattr(store, name, copy)
-    monkeypatch.setattr("deploy.local.supervisor.interrupt_on_signal", lambda: None)
+    monkeypatch.setattr("deploy.local.supervisor.interrupts.interrupt_on_signal", lambda: None)
 
 
 @pytest.fixture

@@ -18,7 +18,7 @@ from sqlalchemy import URL, make_url
 from deploy.local import data_folder, supervisor
 from deploy.local.databases import packages, postgres_tools
 from deploy.local.databases.postgres_account import Account
-from deploy.local.supervisor import StartError
+from deploy.local.supervisor import StartError, data_files
 
 OLDEST_VERSION = 14
 
@@ -159,7 +159,7 @@ def _programs(folder: Path) -> Path:
 
 def _initialise(folder: Path, programs: Path, account: Account) -> None:
     """Create the data in a temporary folder and rename it, so that incomplete data is never used."""
-    new_folder = folder.with_name(f"{supervisor.TEMPORARY_PREFIX}{FOLDER}")
+    new_folder = folder.with_name(f"{data_files.TEMPORARY_PREFIX}{FOLDER}")
     shutil.rmtree(new_folder, ignore_errors=True)
     new_folder.mkdir(mode=0o700)
     if account.is_other:

@@ -13,7 +13,7 @@ from deploy import embedded_stores
 from deploy.local import data_folder, supervisor
 from deploy.local.address import ServerAddress
 from deploy.local.settings import settings_file
-from deploy.local.supervisor import StartError
+from deploy.local.supervisor import StartError, data_files
 
 SERVICE_DEFAULTS = {
     "PUNCTUAL_SERVER_BEATS": "1",  # a beat that ends is restarted within seconds
@@ -43,7 +43,7 @@ class Configuration:
         broker = {"PUNCTUAL_BROKER_URL": read_setting("BROKER_URL", self.env) or ""}
         client = {"PUNCTUAL_URL": self.address.api, "PUNCTUAL_KEY": self.address.admin_key} | broker
         lines = [f"export {name}={shlex.quote(value)}\n" for name, value in client.items()]
-        supervisor.write_private_file(data / data_folder.CLIENT_SETTINGS, "".join(lines))
+        data_files.write_private_file(data / data_folder.CLIENT_SETTINGS, "".join(lines))
         os.utime(data / data_folder.CLIENT_SETTINGS, (self.read_at, self.read_at))
 
 
@@ -97,9 +97,9 @@ def environment(data: Path, urls: Mapping[str, str], given: Mapping[str, str] = 
     env |= {supervisor.DATA_VARIABLE: str(data), "PYTHONUNBUFFERED": "1"}
     env["SPT_NOENV"] = "1"  # otherwise setproctitle overwrites the variables by which leftovers are recognised
     generators: dict[str, Callable[[], str]] = {
-        "SECRET_KEY": lambda: supervisor.stored_secret(data / "secret_key"),
-        "PUNCTUAL_ADMIN_KEY": lambda: supervisor.stored_secret(data / "admin_key"),
-        "FLOWER_BASIC_AUTH": lambda: f"admin:{supervisor.stored_secret(data / 'flower_password')}",
+        "SECRET_KEY": lambda: data_files.stored_secret(data / "secret_key"),
+        "PUNCTUAL_ADMIN_KEY": lambda: data_files.stored_secret(data / "admin_key"),
+        "FLOWER_BASIC_AUTH": lambda: f"admin:{data_files.stored_secret(data / 'flower_password')}",
         "LOG_FORMAT": lambda: "console",
         "PUNCTUAL_ASYNC_MIN_PROCESSES": lambda: "1",
         "PORT": lambda: str(supervisor.free_port(_settings(env).HOST, 8000)),

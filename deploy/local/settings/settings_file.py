@@ -13,7 +13,7 @@ from dotenv import parser
 from app import settings
 from app.settings import Settings, old_settings
 from deploy.local import data_folder, supervisor
-from deploy.local.supervisor import StartError
+from deploy.local.supervisor import StartError, data_files
 from punctual.text import text_files
 
 NAME_PATTERN = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
@@ -196,7 +196,7 @@ def _write(data: Path, text: str) -> None:
     # the account that owns the folder could link to any file of the system
     if os.geteuid() == 0 and is_link and data.stat().st_uid not in {0, before.st_uid}:
         raise StartError(f"{path(data)} links to {file}, which belongs to another account. Replace the link by a copy")
-    supervisor.write_private_file(file, text, owner=(before.st_uid, before.st_gid) if os.geteuid() == 0 else None)
+    data_files.write_private_file(file, text, owner=(before.st_uid, before.st_gid) if os.geteuid() == 0 else None)
 
 
 @contextmanager

@@ -20,8 +20,8 @@ from support.stores import poll
 from app.db import shards
 from app.shards import layout
 from deploy import embedded_stores
-from deploy.local import supervisor
 from deploy.local.databases import embedded_postgres
+from deploy.local.supervisor import data_files
 from deploy.shards import links
 from deploy.shards.addresses import Addresses
 
@@ -53,7 +53,7 @@ def apply_permissions(servers):
 
 def start_server(last):
     data = last.enter_context(embedded_stores.temporary_folder())
-    last.enter_context(supervisor.lock_folder(data))
+    last.enter_context(data_files.lock_folder(data))
     url = last.enter_context(embedded_postgres.run(data, **embedded_postgres.SCRATCH_SETTINGS))
     rules = "local all postgres trust\nlocal all all scram-sha-256\n"
     (data / embedded_postgres.FOLDER / "pg_hba.conf").write_text(rules)

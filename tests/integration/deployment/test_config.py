@@ -11,9 +11,8 @@ import pytest
 
 from app.settings import Settings
 from deploy import config
-from deploy.local import supervisor
 from deploy.local.settings import settings_file
-from deploy.local.supervisor import StartError
+from deploy.local.supervisor import StartError, data_files
 
 
 @pytest.fixture
@@ -44,7 +43,7 @@ def test_settings_are_stored_below_the_comments_in_a_private_file(run, data):
 
 def test_a_reload_or_restart_is_advised_only_while_the_server_runs(run, data):
     assert run("set", "PUNCTUAL_SHELL=on")[1].endswith("It applies when the server starts.\n")
-    with (data / supervisor.LOCK).open("w") as lock:
+    with (data / data_files.LOCK).open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         assert run("set", "PUNCTUAL_SHELL=off")[1].endswith("Run `punctual reload` to apply it.\n")
         assert run("set", "PORT=8123")[1].endswith("Restart the server to apply it.\n")

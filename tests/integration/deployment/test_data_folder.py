@@ -11,9 +11,9 @@ from support.stores import need
 from app.runs import archive
 from app.telemetry import metrics
 from deploy import backup, embedded_stores, locations
-from deploy.local import data_folder, supervisor
+from deploy.local import data_folder
 from deploy.local.databases import packages
-from deploy.local.supervisor import StartError
+from deploy.local.supervisor import StartError, data_files
 
 SERVERS = ("database", "redis")
 SECRET = "s" * 43
@@ -141,9 +141,9 @@ def test_only_backups_with_their_original_name_are_pruned_and_added_files_stay(t
 def test_the_lock_of_another_program_is_not_overwritten(tmp_path):
     write(tmp_path, {"text/lock": "mine", "pid/lock": "123"})
     (tmp_path / "pid/lock").chmod(0o644)
-    with pytest.raises(StartError, match="not created by Punctual"), supervisor.lock_folder(tmp_path / "text"):
+    with pytest.raises(StartError, match="not created by Punctual"), data_files.lock_folder(tmp_path / "text"):
         pass
-    with supervisor.lock_folder(tmp_path / "pid"):
+    with data_files.lock_folder(tmp_path / "pid"):
         assert read(tmp_path) == {"text/lock": "mine", "pid/lock": "123"}
 
 
@@ -181,7 +181,7 @@ def test_fetching_a_program_does_not_replace_a_folder_of_the_same_name(tmp_path,
 
 def test_a_large_log_is_rotated_while_its_process_keeps_it_open(tmp_path, monkeypatch):
     monkeypatch.setattr(data_folder, "MAX_LOG_BYTES", 5)
-    with supervisor.lock_folder(tmp_path):
+    with data_files.lock_folder(tmp_path):
         log = data_folder.start_log(tmp_path / "logs/beat.1.log")
         (tmp_path / "logs/app.log").write_text("the user's log")
         with log.open("ab", buffering=0) as output:

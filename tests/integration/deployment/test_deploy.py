@@ -10,6 +10,7 @@ from support.stores import ROOT
 from app import models
 from deploy.local import supervisor
 from deploy.local.databases import embedded_postgres
+from deploy.local.supervisor import data_files
 
 COMPOSE = composition.PRODUCTION
 
@@ -120,9 +121,9 @@ def test_the_url_of_the_embedded_postgresql_names_its_socket():
 
 
 def test_a_secret_is_created_once_and_only_its_owner_can_read_it(tmp_path):
-    secret = supervisor.stored_secret(tmp_path / "key")
+    secret = data_files.stored_secret(tmp_path / "key")
     assert len(secret) > 40
-    assert supervisor.stored_secret(tmp_path / "key") == secret
+    assert data_files.stored_secret(tmp_path / "key") == secret
     assert (tmp_path / "key").stat().st_mode & 0o777 == 0o600
 
 

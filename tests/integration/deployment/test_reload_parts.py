@@ -12,6 +12,7 @@ from support.stores import ROOT
 
 from deploy.local import control, forks, orphans, start_report, supervisor
 from deploy.local.address import ServerAddress
+from deploy.local.supervisor import data_files
 from deploy.reload import probes
 
 READ_AT_IMPORT = """
@@ -52,7 +53,7 @@ def test_loaded_code_is_not_forked_after_a_change_of_a_library_or_of_the_path(tm
 def test_a_reload_tells_a_stopped_server_from_another_user_of_the_folder(tmp_path, capsys):
     assert control.reload(tmp_path / "none") == control.Outcome.NOT_RUNNING
     assert not capsys.readouterr().err
-    with supervisor.lock_folder(tmp_path):
+    with data_files.lock_folder(tmp_path):
         assert control.reload(tmp_path) == control.Outcome.FAILED
     assert "no server accepts a reload" in capsys.readouterr().err
 

@@ -14,10 +14,9 @@ from support.ports import free_port
 from support.stores import ROOT
 
 from deploy.doctor import machine
-from deploy.local import supervisor
 from deploy.local.databases import embedded_postgres, packages
 from deploy.local.settings import settings_file
-from deploy.local.supervisor import StartError
+from deploy.local.supervisor import StartError, data_files
 from deploy.service import accounts, command, notifications, units
 
 IS_ROOT = os.geteuid() == 0
@@ -210,7 +209,7 @@ def test_a_busy_port_or_data_folder_stops_the_installation(service, folder, tmp_
     assert content(folder) == {}
     service("install")
     monkeypatch.setenv("FAILING", "is-active")
-    with supervisor.lock_folder(tmp_path / "data"):
+    with data_files.lock_folder(tmp_path / "data"):
         os.chown(tmp_path / "data/lock", ACCOUNT.pw_uid, -1)
         assert "a server is running" in service("install", code=1)
 

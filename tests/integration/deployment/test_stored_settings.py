@@ -12,9 +12,8 @@ from support.stores import poll
 
 from app.settings import Settings
 from deploy import config, locations
-from deploy.local import supervisor
 from deploy.local.settings import hidden_input, settings_file
-from deploy.local.supervisor import StartError
+from deploy.local.supervisor import StartError, data_files
 from deploy.service import units
 from deploy.stored_settings import command, secrets
 from punctual.cli.__main__ import main
@@ -133,8 +132,8 @@ def test_a_secret_that_the_environment_overrides_is_refused(run, data, monkeypat
 def test_the_address_in_the_environment_must_be_that_of_the_data_folder(run, data, monkeypatch):
     run("secrets set A --host shell")
     text = "export PUNCTUAL_URL=http://127.0.0.1:1/api/v1\nexport PUNCTUAL_KEY=key\n"
-    supervisor.write_private_file(data / "client.env", text)
-    (data / supervisor.LOCK).write_text("1")
+    data_files.write_private_file(data / "client.env", text)
+    (data / data_files.LOCK).write_text("1")
     monkeypatch.setenv("PUNCTUAL_URL", "http://localhost:2")
     run("secrets set A", code=1)
     run(f"secrets set A --data {data}")

@@ -17,8 +17,8 @@ from app import clock, db
 from app.models import ClockReading, Run
 from deploy import embedded_stores, launcher
 from deploy.doctor import machine, servers
-from deploy.local import supervisor
 from deploy.local.settings import settings_file
+from deploy.local.supervisor import data_files
 
 NOW = datetime(2026, 3, 1, tzinfo=UTC)
 SECRET = "a-secret-token"
@@ -80,7 +80,7 @@ def test_servers_that_do_not_answer_are_named_without_their_passwords(tmp_path):
     urls = {"DATABASE_URL": f"postgresql://{place}/x", "REDIS_URL": f"redis://{place}", "BROKER_URL": f"amqp://{place}"}
     settings_file.update(tmp_path, urls)
     (tmp_path / "client.env").write_text("export PUNCTUAL_URL=http://127.0.0.1:1/api/v1\n")
-    with supervisor.lock_folder(tmp_path):
+    with data_files.lock_folder(tmp_path):
         subjects = [line.partition(":")[0] for line in doctor(tmp_path).splitlines()]
     assert subjects == ["web", "Redis", "broker", "PostgreSQL"]
 

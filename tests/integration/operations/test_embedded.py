@@ -23,6 +23,7 @@ from deploy import embedded_stores
 from deploy.doctor import machine
 from deploy.local import supervisor
 from deploy.local.databases import embedded_postgres, postgres_tools, redis_files
+from deploy.local.supervisor import leftovers
 
 REDIS = Path(embedded_stores.redis_server()).name
 
@@ -39,7 +40,7 @@ def nothing_given(monkeypatch):
 def data():
     with embedded_stores.temporary_folder() as folder:
         yield folder
-        supervisor.stop_leftovers(folder)
+        leftovers.stop_leftovers(folder)
 
 
 def ask(urls, statement):
@@ -68,7 +69,7 @@ def is_kept(urls):
 
 def running(data):
     """Return the processes that run for a data folder."""
-    return [process for process in psutil.process_iter() if supervisor._belongs_to(process, data)]
+    return [process for process in psutil.process_iter() if leftovers._belongs_to(process, data)]
 
 
 @contextmanager
@@ -106,7 +107,7 @@ def test_a_start_after_sigkill_ends_the_remaining_processes_and_finds_the_data(d
         process.wait()
     assert running(data) != []
     with embedded_stores.stores(data) as urls:
-        assert [each for each in processes if supervisor.is_alive(each)] == []
+        assert [each for each in processes if leftovers.is_alive(each)] == []
         write(urls)
         os.kill(processes_of("postgres", data).pid, signal.SIGKILL)
     with embedded_stores.stores(data) as urls:

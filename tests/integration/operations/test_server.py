@@ -16,6 +16,7 @@ from app.settings import Settings, read_setting
 from deploy import embedded_stores, local_server
 from deploy.local import supervisor
 from deploy.local.settings import configuration
+from deploy.local.supervisor import leftovers
 
 WEB = """
 import http.server, json, os
@@ -46,7 +47,7 @@ LINES = {
 def data():
     with embedded_stores.temporary_folder() as folder:
         yield folder
-        supervisor.stop_leftovers(folder)
+        leftovers.stop_leftovers(folder)
 
 
 @pytest.fixture
@@ -87,7 +88,7 @@ def server(data, tmp_path):
 
 
 def running(data):
-    return [process for process in psutil.process_iter() if supervisor._belongs_to(process, data)]
+    return [process for process in psutil.process_iter() if leftovers._belongs_to(process, data)]
 
 
 def wait_ready(process, eventually):
@@ -182,7 +183,7 @@ def test_a_process_that_dies_is_restarted_after_its_children_were_killed(server,
         children = first[0].children()
         first[0].kill()
         eventually(lambda: "punctual: beat.1 ended with code -9" in process.says() or "beat.2 ended" in process.says())
-        eventually(lambda: not any(supervisor.is_alive(each) for each in children))
+        eventually(lambda: not any(leftovers.is_alive(each) for each in children))
         eventually(lambda: sum(each.name() == "sh" and "wait" in each.cmdline()[-1] for each in running(data)) == 2)
 
 
@@ -190,10 +191,10 @@ def test_a_start_after_sigkill_ends_the_remaining_processes(server, data, eventu
     with server() as process:
         wait_ready(process, eventually)
         processes = running(data)
-    assert [each for each in processes if supervisor.is_alive(each)] != []
+    assert [each for each in processes if leftovers.is_alive(each)] != []
     with server() as process:
         wait_ready(process, eventually)
-        assert [each for each in processes if supervisor.is_alive(each)] == []
+        assert [each for each in processes if leftovers.is_alive(each)] == []
 
 
 def test_a_second_start_reports_that_the_server_is_running(server, data, eventually):

@@ -8,7 +8,7 @@ import psutil
 import pytest
 from support.stores import poll
 
-from deploy.local import supervisor
+from deploy.local.supervisor import leftovers
 
 DISARM = """
 import pytest, re, signal, subprocess, time
@@ -49,4 +49,4 @@ def test_the_programs_of_a_test_end_with_it(tmp_path):
     start = "print(subprocess.Popen(['sleep', '600'], start_new_session=True).pid, file=open('pid', 'w'), flush=True)"
     run_pytest(tmp_path, f"{start}; time.sleep(600)")
     pid = int((tmp_path / "pid").read_text())
-    poll(lambda: not any(each.pid == pid and supervisor.is_alive(each) for each in psutil.process_iter()))
+    poll(lambda: not any(each.pid == pid and leftovers.is_alive(each) for each in psutil.process_iter()))

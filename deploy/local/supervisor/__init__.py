@@ -1,28 +1,19 @@
-"""Starts processes, keeps them running, and stops them, including those that an earlier start left behind.
+"""Starts processes, keeps them running, and stops them."""
 
-A process belongs to a data folder if its environment names the folder, or if it works inside the folder. No file with
-process ids is used, because it could be stale.
-"""
-
-import fcntl
 import os
 import re
 import secrets
 import signal
 import socket
-import stat
 import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from types import FrameType
 from typing import IO, Protocol
-
-import psutil
 
 DATA_VARIABLE = "PUNCTUAL"
 """The environment variable that holds the data folder of each process that this module starts."""
@@ -30,30 +21,16 @@ DATA_VARIABLE = "PUNCTUAL"
 SERVER_VARIABLE = "_PUNCTUAL_SERVER"
 """The environment variable that holds the process id of the `punctual server` to which a process belongs."""
 
-DATABASE_PROGRAMS = frozenset({"postgres", "redis-server", "valkey-server"})
-"""These programs overwrite their environment, so they are recognised by their working folder."""
-
-LOCK = "lock"
-
-TEMPORARY_PREFIX = ".punctual-new-"
-"""Begins the names of incomplete files and folders, so that they never have the name of a user's file."""
 
 RESTART_DELAY = 0.5
 """Seconds before a process that ended is started again."""
 
-STOP_SIGNALS = {
-    signal.SIGINT: "of Ctrl-C",
-    signal.SIGTERM: "of SIGTERM",
-    signal.SIGHUP: "the terminal was closed. Use nohup or `punctual service install` to keep it running",
-}
-"""The signals that stop this process, each with the end of the sentence "stopping, because…"."""
 
 PORTS = range(20_000, 30_000)
 """Ports for servers. Systems choose higher ones for outgoing connections, which could take the port of a server that
 starts slowly."""
 
 POLL_INTERVAL = 0.05
-LEFTOVER_TIMEOUT = 3.0
 
 ROUTINE_LINE = re.compile(r'(\[|"level": ")(info|debug)\b')
 
@@ -81,14 +58,6 @@ class Program:
     def command(self) -> str:
         """The name without its number, such as `worker`."""
         return self.name.partition(".")[0]
-
-
-class AlreadyRunning(StartError):
-    """Another process uses the data folder."""
-
-
-class Stopped(KeyboardInterrupt):
-    """A stop signal has arrived. The message is its entry in STOP_SIGNALS."""
 
 
 class Process(Protocol):
@@ -279,141 +248,6 @@ def print_event(name: str, line: str) -> None:
     log."""
     with suppress(OSError):
         print(f"punctual: {name} {line}", file=sys.stderr, flush=True)
-
-
-@contextmanager
-def lock_folder(data: Path) -> Iterator[None]:
-    """Create a data folder and lock it for this process. Raise AlreadyRunning if another process has locked it.
-
-    The kernel releases the lock however the process ends.
-    """
-    data.mkdir(parents=True, exist_ok=True)
-    path = data / LOCK
-    if os.path.lexists(path) and not is_lock_file(path):
-        raise StartError(f"{path} was not created by Punctual, which needs that name: choose another folder")
-    lock = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
-    try:
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            holder = os.read(lock, 20).decode() or "?"
-            raise AlreadyRunning(f"already running on {data}, as process {holder}: stop that process first") from None
-        if not os.fstat(lock).st_mode & (stat.S_IRWXG | stat.S_IRWXO):  # otherwise it may be another program's
-            os.ftruncate(lock, 0)
-            os.pwrite(lock, str(os.getpid()).encode(), 0)
-        yield
-    finally:
-        os.close(lock)
-
-
-def is_lock_file(path: Path) -> bool:
-    """Return whether a file holds at most a process id, as that of `lock_folder` does."""
-    if path.is_symlink() or not path.is_file():
-        return False
-    with path.open("rb") as file:
-        return bool(re.fullmatch(rb"\d{0,10}", file.read(11)))
-
-
-def stop_leftovers(data: Path, database_folders: Collection[Path] | None = None, *, server: str = "") -> None:
-    """Stop processes that an earlier start left running for `data`. The caller must hold the lock on `data`.
-
-    Databases are stopped if they work in one of `database_folders`, by default anywhere in `data`. With `server`, the
-    value of SERVER_VARIABLE, the programs of other servers are spared, and no lock is needed.
-    """
-    own_pids = {process.pid for process in (psutil.Process(), *psutil.Process().parents())}
-    leftovers = [
-        process
-        for process in psutil.process_iter()
-        if process.pid not in own_pids and _belongs_to(process, data, database_folders, server)
-    ]
-    # the databases last, because their clients stop better while they are available
-    _end_processes([process for process in leftovers if not _is_database(process)])
-    _end_processes([process for process in leftovers if _is_database(process)])
-
-
-def _end_processes(processes: Sequence[psutil.Process]) -> None:
-    pids = {process.pid for process in processes}
-    for process in processes:
-        with suppress(psutil.Error):
-            if process.ppid() not in pids:  # the parent stops its children itself
-                # postgres: SIGINT stops it at once and safely, SIGTERM waits for its clients
-                process.send_signal(signal.SIGINT if process.name() == "postgres" else signal.SIGTERM)
-    for process in _alive_after(LEFTOVER_TIMEOUT, processes):
-        with suppress(psutil.Error):
-            process.kill()
-    _alive_after(LEFTOVER_TIMEOUT, processes)
-
-
-def _alive_after(seconds: float, processes: Sequence[psutil.Process]) -> list[psutil.Process]:
-    """Return the processes that are still alive after some seconds. Return early if none is."""
-    end = time.monotonic() + seconds
-    while (alive := [process for process in processes if is_alive(process)]) and time.monotonic() < end:
-        time.sleep(POLL_INTERVAL)
-    return alive
-
-
-def is_alive(process: psutil.Process) -> bool:
-    """Return whether a process is running. A zombie is not: in some containers it stays forever."""
-    with suppress(psutil.Error):
-        return process.is_running() and process.status() != psutil.STATUS_ZOMBIE
-    return False
-
-
-def _is_database(process: psutil.Process) -> bool:
-    with suppress(psutil.Error):
-        return process.name() in DATABASE_PROGRAMS
-    return False
-
-
-def _belongs_to(
-    process: psutil.Process, data: Path, database_folders: Collection[Path] | None = None, server: str = ""
-) -> bool:
-    try:
-        if _is_database(process):
-            folders = [data] if database_folders is None else database_folders
-            return any(Path(process.cwd()).is_relative_to(folder) for folder in folders)
-        env = process.environ()
-        return env.get(DATA_VARIABLE) == str(data) and server in {"", env.get(SERVER_VARIABLE)}
-    except (psutil.Error, OSError):  # another user's process, or it has ended
-        return False
-
-
-def stop_signals() -> list[signal.Signals]:
-    """Return the signals that stop this process. SIGHUP stays ignored if it was started so, as by `nohup`."""
-    is_detached = signal.getsignal(signal.SIGHUP) == signal.SIG_IGN
-    return [number for number in STOP_SIGNALS if not (is_detached and number == signal.SIGHUP)]
-
-
-def interrupt_on_signal() -> None:
-    """Raise Stopped at the first stop signal, and ignore further ones so that they cannot break the cleanup."""
-
-    def interrupt(number: int, _frame: FrameType | None) -> None:
-        for each in STOP_SIGNALS:
-            signal.signal(each, signal.SIG_IGN)
-        raise Stopped(STOP_SIGNALS[signal.Signals(number)])
-
-    for number in stop_signals():
-        signal.signal(number, interrupt)
-
-
-def stored_secret(path: Path) -> str:
-    """Return the secret in this file. Create it at the first use. The caller must hold the lock on the folder."""
-    if not path.exists():
-        write_private_file(path, secrets.token_urlsafe(32))
-    return path.read_text(encoding="ascii")
-
-
-def write_private_file(path: Path, text: str, *, owner: tuple[int, int] | None = None) -> None:
-    """Write a file atomically that only its owner may read. `owner` has the ids of another user and a group."""
-    new_path = path.with_name(TEMPORARY_PREFIX + path.name)
-    new_path.unlink(missing_ok=True)
-    with os.fdopen(os.open(new_path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="utf-8") as file:
-        if owner:
-            os.fchown(file.fileno(), *owner)
-        file.write(text)
-        file.flush()
-        os.fsync(file.fileno())  # otherwise the file may be empty after a loss of power
-    new_path.replace(path)
 
 
 def free_port(host: str = "127.0.0.1", preferred: int = 0) -> int:
