@@ -1,1 +1,1 @@
-"""What every process of Punctual has: a deadline for stopping, signs of life, routines, and fail points."""
+"""The parts that all processes share: a deadline for stopping, signs of life, routines, and fail points."""
