@@ -92,7 +92,11 @@ class Version(Tag):
 
     def _deserialize(self, value: str, attr: str | None, data: Any, **kwargs: Any) -> Any:
         tag = super()._deserialize(value, attr, data, **kwargs)
-        return tag if tag is None else int(tag) if re.fullmatch(r"[1-9][0-9]{0,9}", tag) else 0
+        if tag is None:
+            return None
+        if re.fullmatch(r"[1-9][0-9]{0,9}", tag):
+            return int(tag)
+        return 0
 
 
 class ConditionSchema(Schema):
