@@ -98,6 +98,33 @@ def test_the_new_fields_are_refused_while_the_previous_release_runs(client):
         assert "beat@old runs an earlier release" in answer.text
 
 
+def test_no_other_request_stores_a_working_day_while_the_previous_release_runs(client, browser, send, register):
+    warnings(client)
+    schedule = MONTHLY | {"working_day": 3}
+    task, deleted = register(name="existing", schedule=schedule), register(schedule=schedule)
+    address = f"/tasks/{task['id']}"
+    client.patch(BASE + address, json={"schedule": {"type": "cron", "working_day": None}})
+    client.delete(f"{BASE}/tasks/{deleted['id']}")
+    add_node("beat", "beat@old", message_options=True)
+    new = {"name": "new", "target": "debug.echo", "schedule": schedule}
+    changed = new | {"name": "existing"}
+    form = form_values_of(browser.get(f"{address}/edit").text) | {"working_day": "3"}
+    for answer in (
+        client.post(f"{BASE}/tasks/bulk", json={"items": [new]}),
+        client.post(f"{BASE}/tasks/import", json={"items": [new]}),
+        client.post(f"{BASE}/tasks/import", json={"items": [new | {"origin": {"id": deleted["id"]}}]}),
+        client.post(f"{BASE}/tasks/import", json={"items": [changed]}),
+        client.put(f"{BASE}/tasks/by-name/new", json=new),
+        client.put(f"{BASE}/tasks/by-name/existing", json=changed),
+        client.patch(BASE + address, json={"schedule": {"type": "cron", "working_day": 3}}),
+        client.patch(BASE + address, json={"schedule": schedule, "args": [1]}),
+        client.post(f"{BASE}{address}/restore", json={"version": task["version"]}),
+        client.post(f"{BASE}/tasks/{deleted['id']}/restore", json={}),
+        send(f"{address}/edit", **form, save="1"),
+    ):
+        assert (answer.status_code, "beat@old runs an earlier release" in answer.text) == (422, True), answer.text
+
+
 def test_the_task_form_sets_and_removes_the_working_day(client, browser, send, register):
     warnings(client)
     address = f"/tasks/{register(schedule=MONTHLY | {'on_closed': 'next'})['id']}"
