@@ -24,8 +24,6 @@ def main() -> int:
     options = parser.parse_args()
     if options.save and (options.soak or options.broker != "rabbitmq"):
         parser.error("the manual shows single faults with RabbitMQ; omit --soak and --broker, or --save")
-    if options.save and not options.full:
-        parser.error("the manual shows the full drill, and the short one has milder faults; add --full")
     plan = replace(
         runner.FULL if options.full or options.soak else runner.SHORT, per_second=options.per_second, hits=options.hits
     )
@@ -62,7 +60,9 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--list", action="store_true", help="list the faults and exit")
     parser.add_argument("--markdown", action="store_true", help="print the table as Markdown")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write all details to this file, and logs beside it")
-    parser.add_argument("--save", action="store_true", help="keep the results for `script/docs generate`")
+    parser.add_argument(
+        "--save", action="store_true", help="keep the results for `script/docs generate`; drop those of other machines"
+    )
     return parser
 
 

@@ -81,8 +81,6 @@ def summary(result: Result) -> dict[str, Any]:
     verdict = result.verdict
     if verdict is None:
         return figures
-    if any(hit.spared for hit in result.hits_done):
-        figures["worst_spared"] = round(result.worst_spared, 3)
     return figures | {
         "slots": verdict.slots,
         "late": verdict.late,

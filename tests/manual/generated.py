@@ -4,7 +4,7 @@ from functools import partial
 
 from manual import client, commands, field_types, fields, metrics, settings
 from manual.markdown import ROOT
-from manual.measured import bursts, pages
+from manual.measured import pages
 
 FILES = {
     ROOT / "punctual/cli/commands/tasks/field_help.py": fields.help_module,  # first, because the commands import it
@@ -15,6 +15,5 @@ FILES = {
     ROOT / "docs/reference/client.md": client.page,
     ROOT / "docs/reference/metrics.md": metrics.page,
     ROOT / "docs/settings.md": settings.page,
-    ROOT / "docs/images/burst.svg": bursts.picture,
     **{path: partial(pages.render, path) for path in pages.PAGES},
 }

@@ -7,19 +7,27 @@ import socket
 
 import pytest
 from manual.markdown import ROOT, Undescribed
-from manual.measured import bursts, faults, pages, store
+from manual.measured import faults, pages, performance, store
 from manual.measured.lookup import Lookup
 
 from bench import __main__ as bench
 from bench import catalog, environment, saved, scale
 from bench.figures import Figure
 from drill import __main__ as drill
-from drill import checker, runner
+from drill import checker, runner, scenarios, shortage_faults
 from drill.faults import Bound
 
 README = ROOT / "README.md"
 PERFORMANCE = ROOT / "docs/explanation/performance.md"
 RELIABILITY = ROOT / "docs/explanation/reliability.md"
+
+
+def store_on_this_machine(path):
+    """Give the saved results the machine of the test, because saving drops those of another."""
+    results = store.load(path)
+    for result in results.values():
+        result["machine"] = store.machine()
+    path.write_text(json.dumps(results))
 
 
 @pytest.fixture(autouse=True)
@@ -28,6 +36,7 @@ def _copied_results(monkeypatch, tmp_path):
         copy = tmp_path / f"{name}.json"
         shutil.copy(getattr(store, name), copy)
         monkeypatch.setattr(store, name, copy)
+        store_on_this_machine(copy)
     monkeypatch.setattr("deploy.local.supervisor.interrupts.interrupt_on_signal", lambda: None)
 
 
@@ -39,7 +48,7 @@ def run_bench(monkeypatch):
     monkeypatch.setattr(environment, "stores", contextlib.nullcontext)
     monkeypatch.setattr(environment, "clean", lambda: None)
 
-    def run(*arguments, values=(), name=bursts.FUNCTIONS):
+    def run(*arguments, values=(), name=performance.FUNCTIONS):
         remaining = iter(values)
         monkeypatch.setattr("bench.bursts.burst", lambda: [Figure(name=name, value=next(remaining), unit="s")])
         monkeypatch.setattr("sys.argv", ["bench", "burst", *arguments])
@@ -65,7 +74,8 @@ def test_saving_replaces_only_the_benchmarks_that_ran(run_bench, tmp_path):
     assert run_bench("--rounds=3", "--save", "--json", str(tmp_path / "all.json"), values=[1.0, 9.0, 4.0]) == 0
     after = store.load(store.BENCH)
     result = after.pop("burst")
-    del before["burst"]
+    before.pop("burst", None)
+    assert before
     assert after == before
     assert result["command"] == "script/bench burst --rounds=3 --save"
     assert result["machine"] == store.machine()
@@ -76,8 +86,28 @@ def test_saving_replaces_only_the_benchmarks_that_ran(run_bench, tmp_path):
 def test_a_saved_delay_appears_in_the_pages_with_its_machine_and_is_bold_above_the_bound(run_bench, monkeypatch):
     monkeypatch.setattr(store, "machine", lambda: {"processor": "Abacus", "cores": 7})
     run_bench("--rounds=1", "--save", values=[12.34])
-    assert "| 10,000 empty functions at once | **12.3 s** |" in pages.render(PERFORMANCE)
-    assert "Measured on 7 cores (Abacus): `burst`, single samples." in pages.render(PERFORMANCE)
+    assert "| 10,000 empty functions | **12.3 s** |  | `burst` | 1 |" in pages.render(PERFORMANCE)
+    assert "Measured on 7 cores (Abacus)." in pages.render(PERFORMANCE)
+
+
+def test_a_result_from_another_machine_removes_all_other_rows(run_bench, monkeypatch):
+    shown = pages.shown_figures("idle")
+    saved.save("idle", [Figure(name=name, system=system, value=1.0, unit="MB") for name, system in shown], 1)
+    assert "`idle` |" in pages.render(PERFORMANCE)
+    monkeypatch.setattr(store, "machine", lambda: {"processor": "Abacus", "cores": 7})
+    run_bench("--rounds=1", "--save", values=[1.0])
+    assert list(store.load(store.BENCH)) == ["burst"]
+    rows = [line for line in pages.render(PERFORMANCE).splitlines() if line.startswith("| ")]
+    assert [row.split(" | ")[0] for row in rows[2:]] == [
+        "| **Bursts: time until the last start**",
+        "| 10,000 empty functions",
+    ]
+
+
+@pytest.mark.parametrize("name", ["bench", "drill"])
+def test_the_results_in_the_manual_are_from_one_machine(name):
+    results = store.load(ROOT / f"docs/measurements/{name}.json")
+    assert len({json.dumps(result["machine"]) for result in results.values()}) == 1
 
 
 def test_the_first_result_of_a_benchmark_replaces_the_note_in_the_readme(monkeypatch):
@@ -89,8 +119,8 @@ def test_the_first_result_of_a_benchmark_replaces_the_note_in_the_readme(monkeyp
     shown = pages.shown_figures("peers-https-50")
     saved.save("peers-https-50", [Figure(name=name, system=system, value=12.34, unit="s") for name, system in shown], 1)
     readme = " ".join(pages.render(README).split())
-    assert "On 7 cores (Abacus), the last of 10,000 HTTPS calls" in readme
-    assert "after 12.3 s" in readme
+    assert "On 7 cores (Abacus), 10,000 HTTPS calls" in readme
+    assert "within 12.3 s" in readme
 
 
 def test_a_long_benchmark_has_only_its_own_number_of_rounds(run_bench, monkeypatch):
@@ -130,12 +160,12 @@ def test_a_run_with_redis_as_the_broker_cannot_be_saved(run_bench, monkeypatch, 
 def test_a_tiny_run_fails_if_it_lacks_a_figure_of_the_manual(run_bench, capsys):
     assert run_bench("--tiny", values=[1.0]) == 0
     assert run_bench("--tiny", values=[1.0], name="renamed") == 1
-    assert bursts.FUNCTIONS in capsys.readouterr().err
+    assert performance.FUNCTIONS in capsys.readouterr().err
 
 
 def test_the_headline_measures_exactly_the_benchmarks_of_the_readme():
     lookup = Lookup()
-    bursts.headline(lookup)
+    performance.headline(lookup)
     assert set(lookup.used) == set(catalog.HEADLINE)
 
 
@@ -146,7 +176,7 @@ def test_each_measured_part_is_in_a_page():
 
 
 def test_a_missing_result_names_the_command_that_measures_it():
-    store.save(store.BENCH, "peers-https-50", {"figures": []})
+    store.save(store.BENCH, "peers-https-50", {"figures": [], "machine": store.machine()})
     with pytest.raises(Undescribed, match="script/bench peers-https-50 --save"):
         pages.render(README)
 
@@ -172,22 +202,27 @@ def test_a_saved_fault_replaces_its_row_and_shows_its_missed_bound(run_drill):
     assert run_drill(result) == 1
     assert store.load(store.DRILL) == before
     assert run_drill(result, "--full", "--save") == 1
-    assert [name for name, entry in store.load(store.DRILL).items() if entry != before[name]] == ["leader killed"]
+    assert [name for name, entry in store.load(store.DRILL).items() if entry != before.get(name)] == ["leader killed"]
     page = pages.render(RELIABILITY)
-    assert "| **leader killed** | 0 | 0.0 s | 8 s |" in page
-    assert "“leader killed”: **Missed:** 2 processes ended." in page
+    assert f"| **leader killed** | {faults.EVENTS['leader killed']} | 0 | 0 | 0 | 0 | 0.0 s | 8 s |" in page
+    assert "**“leader killed” missed its bound:** 2 processes ended." in page
     assert "`script/drill --seed 3 --full --save`" in page
 
 
-def test_the_short_drill_is_not_saved(run_drill, capsys):
-    with pytest.raises(SystemExit):
-        run_drill(runner.Result(fault="leader killed", bound=Bound(worst=8)), "--save")
-    assert "add --full" in capsys.readouterr().err
+def test_the_short_drill_is_saved_with_its_command(run_drill):
+    run_drill(runner.Result(fault="leader killed", bound=Bound(worst=8)), "--save")
+    assert "- `script/drill --seed 3 --save`" in pages.render(RELIABILITY)
+
+
+def test_each_described_fault_exists():
+    names = {fault.name for fault in scenarios.all_faults(0, own_rabbitmq=True)}
+    needing_root = {fault.name for fault in shortage_faults.FAULTS}
+    assert faults.EVENTS.keys() <= names | needing_root
 
 
 def test_a_new_fault_that_ended_with_an_error_is_shown_without_the_message(run_drill):
     result = runner.Result(fault="flood", bound=Bound(worst=8), broken=["OSError: /home/somebody is full"])
     run_drill(result, "--full", "--save")
-    assert "| **flood** |  | unknown | 8 s |" in faults.table("servers")
-    assert "OSError" in faults.table("servers")
+    assert "| **flood** |  | unknown | unknown | unknown | unknown | unknown | 8 s |" in faults.table()
+    assert "OSError" in faults.table()
     assert "somebody" not in store.DRILL.read_text("utf-8")

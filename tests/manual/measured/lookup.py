@@ -1,4 +1,4 @@
-"""Finds the saved figures of benchmarks for one part of a page, and describes their origin."""
+"""Finds the saved figures of benchmarks for one part of a page."""
 
 import math
 from collections import defaultdict
@@ -12,18 +12,19 @@ MAX_DELAY = 10
 
 
 class Lookup:
-    """Remembers the figures that were read, so that the caption names exactly their benchmarks."""
+    """Remembers the figures that were read, so that a benchmark can check that it measures all of them."""
 
     def __init__(self):
         self.results = store.load(store.BENCH)
         self.used = defaultdict(set)
-        self.unmeasured = set()
-        """The benchmarks that were read but never saved. Their entries are placeholders, which no page may show."""
+
+    def has(self, benchmark):
+        """Return whether a benchmark has a result. Otherwise its entries are placeholders, which no page may show."""
+        return benchmark in self.results
 
     def entry(self, benchmark, name, system=PUNCTUAL):
         self.used[benchmark].add((name, system))
-        if benchmark not in self.results:  # its first result can be saved only after its figures were listed
-            self.unmeasured.add(benchmark)
+        if not self.has(benchmark):  # its first result can be saved only after its figures were listed
             return {"median": math.nan, "unit": ""}
         for entry in self.results[benchmark]["figures"]:
             if (entry["name"], entry["system"]) == (name, system):
@@ -42,39 +43,23 @@ class Lookup:
         return f"{self.median(benchmark, name, system):,.0f}"
 
     def delay(self, benchmark, name, system=PUNCTUAL):
-        """Return a delay in seconds. It is bold if Punctual missed its bound."""
+        """Return a delay. It is bold if Punctual missed its bound."""
         entry = self.entry(benchmark, name, system)
         seconds = entry["median"]
         if entry["unit"] == "ms":
             seconds /= 1000
-        text = f"{wording.number(seconds)} s"
+        text = self.text(benchmark, name, system)
         if system == PUNCTUAL and seconds > MAX_DELAY:
             return f"**{text}**"
         return text
 
-    def spread(self, benchmark, name, system=PUNCTUAL):
-        """Return the range of the rounds. It is empty for a single round, or if the range is unknown."""
-        entry = self.entry(benchmark, name, system)
-        if "least" not in entry or self.results[benchmark]["rounds"] == 1:
-            return ""
-        return f"{wording.span([entry['least'], entry['most']])} {entry['unit']}"
+    def rounds(self, benchmark):
+        if not self.has(benchmark):
+            return 0
+        return self.results[benchmark]["rounds"]
 
-    def machines(self):
-        measured = [benchmark for benchmark in self.used if benchmark in self.results]
-        names = [wording.machine(self.results[benchmark]["machine"]) for benchmark in measured]
-        return " or ".join(dict.fromkeys(names))
-
-    def caption(self):
-        """Return the machine and rounds of each benchmark that was read, and their notes."""
-        groups = defaultdict(lambda: defaultdict(list))
-        notes = []
-        for benchmark in self.used:
-            result = self.results[benchmark]
-            groups[wording.machine(result["machine"])][result["rounds"]].append(f"`{benchmark}`")
-            if "note" in result:
-                notes.append(result["note"])
-        sentences = []
-        for machine, by_rounds in groups.items():
-            parts = [f"{', '.join(names)}, {wording.rounds(count)}" for count, names in by_rounds.items()]
-            sentences.append(f"Measured on {machine}: {'; '.join(parts)}.")
-        return " ".join([*sentences, *dict.fromkeys(notes)])
+    def machine(self):
+        """Return the machine of the results. They all have the same, see `store.save`."""
+        for result in self.results.values():
+            return wording.machine(result["machine"])
+        return "no machine"

@@ -4,11 +4,10 @@ A part begins with the line `<!-- measured: NAME -->`, and ends with the line `<
 """
 
 import re
-from functools import partial
 
 from manual import markdown
 from manual.markdown import ROOT
-from manual.measured import bursts, faults, loads
+from manual.measured import faults, performance, sizes
 from manual.measured.lookup import Lookup
 
 PART = re.compile(r"^(<!-- measured: (?P<name>[^\n]+) -->)\n.*?^(<!-- end -->)$", re.MULTILINE | re.DOTALL)
@@ -22,22 +21,14 @@ PAGES = (
 )
 
 BENCHMARK_PARTS = {
-    "headline": bursts.headline,
-    "peers": bursts.peers,
-    "processor time": bursts.processor_time,
-    "functions": bursts.functions,
-    "https": bursts.https,
-    "steady": loads.steady,
-    "ordinary work": loads.ordinary_work,
-    "waiting": loads.waiting,
-    "requests and size": loads.requests_and_size,
-    "idle": loads.idle,
-    "ten million": loads.ten_million,
-    "shards": loads.shards,
-    "split": loads.split,
+    "headline": performance.headline,
+    "performance": performance.table,
+    "ten million": sizes.ten_million,
+    "shards": sizes.shards,
+    "split": sizes.split,
 }
 
-DRILL_PARTS = {"setups": faults.setups} | {f"faults, {group}": partial(faults.table, group) for group in faults.GROUPS}
+DRILL_PARTS = {"faults": faults.table}
 
 
 def render(path):
@@ -63,8 +54,9 @@ def _part(name):
         raise markdown.Undescribed(f"Unknown measured part {name!r}. Add it to tests/manual/measured/pages.py.")
     saved = Lookup()
     text = BENCHMARK_PARTS[name](saved)
-    if saved.unmeasured:
-        return f"Not measured yet. Run `script/bench {' '.join(sorted(saved.unmeasured))} --save`."
+    unmeasured = sorted(benchmark for benchmark in saved.used if not saved.has(benchmark))
+    if unmeasured and name != "performance":  # that table leaves out only their rows
+        return f"Not measured yet. Run `script/bench {' '.join(unmeasured)} --save`."
     if name == "headline":  # it names its machine itself
         return text
-    return f"{text}\n\n{markdown.wrap(saved.caption())}"
+    return f"{text}\n\nMeasured on {saved.machine()}."

@@ -1,7 +1,6 @@
 """The saved results of `script/bench` and `script/drill`, from which the manual's figures are generated.
 
-Each file maps the name of a benchmark or fault to its latest result. Results that were taken over from the manual's
-text have only the values that it stated, and may have a `note` with further facts. Saving a result replaces all that.
+Each file maps the name of a benchmark or fault to its latest result. All results of a file are from one machine.
 """
 
 import json
@@ -28,8 +27,11 @@ def load(path):
 
 
 def save(path, name, result):
-    """Replace the result of one benchmark or fault, and keep the others."""
-    results = load(path)
+    """Replace the result of one benchmark or fault, and keep the others of the same machine.
+
+    Those of another machine are dropped, because a reader would compare the rows of a table.
+    """
+    results = {key: other for key, other in load(path).items() if other["machine"] == result["machine"]}
     results[name] = result
     text = json.dumps(dict(sorted(results.items())), indent=1, ensure_ascii=False)
     path.parent.mkdir(parents=True, exist_ok=True)

@@ -12,20 +12,5 @@ def number(value):
     return f"{round(value, 2):g}"
 
 
-def span(values):
-    """Return the range of some numbers, or one number if they look the same."""
-    least = number(min(values))
-    most = number(max(values))
-    if least == most:
-        return least
-    return f"{least} to {most}"
-
-
 def machine(description):
     return f"{description['cores']} cores ({description['processor']})"
-
-
-def rounds(count):
-    if count == 1:
-        return "single samples"
-    return f"medians of {count} rounds"

@@ -1,0 +1,129 @@
+"""The README's headline, and the table of the page on performance."""
+
+from dataclasses import dataclass
+
+from bench import shapes
+from bench.figures import STOCK
+from manual import markdown
+
+PEER = "pg-boss"
+PEER_NAMES = {PEER: PEER, STOCK: "stock Celery"}
+
+FUNCTIONS = "burst of 10,000: last started"
+
+
+@dataclass(frozen=True)
+class Peer:
+    """The figure of another system that a row is compared with."""
+
+    system: str
+    benchmark: str
+    figure: str
+
+
+@dataclass(frozen=True)
+class Row:
+    title: str
+    benchmark: str
+    figure: str
+    peer: Peer | None = None
+    is_delay: bool = True
+    """Whether the 10 s apply to the figure."""
+
+
+def _burst(title, benchmark, shape, peer_shape):
+    return Row(title, benchmark, shape.arrival_name, Peer(PEER, benchmark, peer_shape.arrival_name))
+
+
+def _cost(title, benchmark, shape, peer_shape):
+    peer = Peer(PEER, benchmark, peer_shape.processor_name)
+    return Row(title, benchmark, shape.processor_name, peer, is_delay=False)
+
+
+SECTIONS = {
+    "Bursts: time until the last start": (
+        _burst("10,000 HTTPS calls to 50 hosts with HTTP/2", "peers-https-50", shapes.HTTP2_50, shapes.HTTPS_50),
+        _burst("10,000 HTTPS calls to 50 hosts with HTTP/1.1", "peers-https-50", shapes.HTTPS_50, shapes.HTTPS_50),
+        _burst("10,000 HTTP calls to one host", "peers-instant", shapes.INSTANT, shapes.INSTANT),
+        _burst("the same under a limit that is never reached", "peers-instant", shapes.LIMITED, shapes.INSTANT),
+        _burst("100,000 HTTP calls to one host", "peers-100k", shapes.HUGE, shapes.HUGE),
+        Row("10,000 empty functions", "burst", FUNCTIONS, Peer(STOCK, "stock-burst", FUNCTIONS)),
+    ),
+    "Work that waits: time until the last start": (
+        Row("500 commands of 40 s", "defaults-commands", "500 commands of 40 s: last start"),
+        Row("100 functions that wait 8 s", "defaults-functions", "100 functions of 8 s: last start"),
+        Row("an unrelated task, due 1 s after these 100", "defaults-functions", "100 functions of 8 s: unrelated task"),
+        Row(
+            "1,000 functions with `threaded=True` that wait 5 s",
+            "defaults-threads",
+            "1,000 threaded of 5 s: last start",
+        ),
+        Row(
+            "20 calls, due 6 s after 4,800 calls that hang on other hosts",
+            "defaults-hanging-20",
+            "4,800 calls hang on 20: 20 healthy, 6 s later",
+        ),
+    ),
+    "Steady load: delay of the start": (
+        Row("200 HTTP calls per second, median", "http-steady", "200 HTTP calls/s for 60 s: lateness p50"),
+        Row("200 HTTP calls per second, 99th percentile", "http-steady", "200 HTTP calls/s for 60 s: lateness p99"),
+    ),
+    "Processor time and memory": (
+        _cost("one HTTPS call of a burst, with HTTP/2", "peers-https-50", shapes.HTTP2_50, shapes.HTTPS_50),
+        _cost("one HTTP call of a burst", "peers-instant", shapes.INSTANT, shapes.INSTANT),
+        Row(
+            "the worker with the 100 functions",
+            "defaults-functions",
+            "100 functions of 8 s: worker's memory",
+            is_delay=False,
+        ),
+        Row(
+            "the worker with the 1,000 threaded functions",
+            "defaults-threads",
+            "1,000 threaded of 5 s: worker's memory",
+            is_delay=False,
+        ),
+        Row("the idle service with its databases, memory", "idle", "idle service: memory of all", is_delay=False),
+        Row("the same, processor time", "idle", "idle service: processor time of all", is_delay=False),
+    ),
+}
+
+
+def headline(saved):
+    with_http2 = saved.text("peers-https-50", shapes.HTTP2_50.arrival_name)
+    peer = saved.text("peers-https-50", shapes.HTTPS_50.arrival_name, PEER)
+    return markdown.wrap(
+        f"On {saved.machine()}, 10,000 HTTPS calls that were due at once reached their 50 hosts within {with_http2},"
+        f" over HTTP/2. The job queue {PEER} needed {peer}."
+    )
+
+
+def table(saved):
+    """Return the rows whose benchmarks have results."""
+    lines = []
+    for heading, rows in SECTIONS.items():
+        measured = []
+        for row in rows:
+            cells = _cells(saved, row)
+            if saved.has(row.benchmark):
+                measured.append(cells)
+        if measured:
+            lines.append([f"**{heading}**", "", "", "", ""])
+            lines += measured
+    return markdown.table(["work", "Punctual", "compared with", "benchmark", "rounds"], lines)
+
+
+def _cells(saved, row):
+    show = saved.delay if row.is_delay else saved.text
+    result = show(row.benchmark, row.figure)
+    return [row.title, result, _comparison(saved, row), f"`{row.benchmark}`", str(saved.rounds(row.benchmark))]
+
+
+def _comparison(saved, row):
+    peer = row.peer
+    if peer is None:
+        return ""
+    result = saved.text(peer.benchmark, peer.figure, peer.system)
+    if not saved.has(peer.benchmark):
+        return ""
+    return f"{PEER_NAMES[peer.system]}: {result}"

@@ -1,0 +1,41 @@
+"""The figures of the pages on scaling and shards."""
+
+from manual import markdown
+
+BUSY_CORES = 8 * 0.6
+"""The cores of a PostgreSQL server for which the capacity is calculated."""
+
+
+def ten_million(saved):
+    name = "10,000,000 tasks"
+    rows = []
+    for title, phase in (
+        ("starts empty", "start"),
+        ("emptied during the rebuild", "first loss"),
+        ("emptied again", "second loss"),
+    ):
+        slots = saved.count("size-10m", f"{name}, {phase}: due")
+        missed = saved.count("size-10m", f"{name}, {phase}: not run within 10 s")
+        delays = [saved.delay("size-10m", f"{name}, {phase}: lateness {each}") for each in ("p50", "p99", "worst")]
+        rows.append([title, slots, missed, *delays])
+    table = markdown.table(["Redis", "slots", "not run within 10 s", "lateness p50", "p99", "worst"], rows)
+    minutes = saved.median("size-10m", f"{name}: rebuild") / 60
+    memory = saved.text("size-10m", f"{name}: memory of Redis")
+    return f"{table}\n\nThe rebuild took {minutes:.0f} minutes and {memory} of Redis, which was then emptied again."
+
+
+def shards(saved):
+    rows = []
+    for count, name in ((1, "1 shard"), (2, "2 shards"), (4, "4 shards")):
+        milliseconds = saved.median("shards", f"{name}, 100/s: busiest server, processor per run")
+        share = 100
+        if count > 1:
+            share = saved.median("shards", f"{name}, 100/s: busiest server, share of one shard")
+        capacity = BUSY_CORES * 1000 / milliseconds // 100 * 100
+        rows.append([str(count), f"{milliseconds:.2f} ms", f"{share:.0f} %", f"{capacity:,.0f} runs per second"])
+    return markdown.table(["shards", "processor time per run", "share of one server", "capacity, calculated"], rows)
+
+
+def split(saved):
+    pause = saved.text("shards-split", "split of 100,000 tasks into two shards: pause")
+    return f"Dividing 100,000 tasks takes {pause}, with an existing copy."
