@@ -10,7 +10,7 @@ from app.models.base import Base
 
 
 class TaskTerms(Base):
-    """The search terms of a task, see `app.queries.search.task_terms`. Triggers on `tasks` write them.
+    """The search terms of a task, see `app.queries.matching.task_terms`. Triggers on `tasks` write them.
 
     They have their own table, because firing a task writes to every index of `tasks`.
     """

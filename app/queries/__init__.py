@@ -20,6 +20,7 @@ from app.queries.incidents import shared_causes as shared_causes
 from app.queries.maintenance import Maintenance as Maintenance
 from app.queries.maintenance import count_active as count_active
 from app.queries.maintenance import maintenances as maintenances
+from app.queries.matching.task_terms import candidates as candidates
 from app.queries.output import Output as Output
 from app.queries.output import Progress as Progress
 from app.queries.output import arguments as arguments
@@ -34,7 +35,6 @@ from app.queries.runs import outcomes as outcomes
 from app.queries.runs import run as run
 from app.queries.runs import runs as runs
 from app.queries.runs import task_runs as task_runs
-from app.queries.search.task_terms import candidates as candidates
 from app.queries.task_counts import AtLeast as AtLeast
 from app.queries.task_counts import bounded_health_counts as bounded_health_counts
 from app.queries.task_counts import health_counts as health_counts

@@ -14,8 +14,8 @@ from app import shards
 from app.enums import Health, IncidentKind, Notified, TaskState
 from app.models import Incident, Task
 from app.queries import pagination
+from app.queries.matching import task_terms
 from app.queries.pagination import Order, Page
-from app.queries.search import task_terms
 
 MAX_INCIDENTS_PER_GROUP = 10
 """Maximum number of incidents that `IncidentGroup` contains."""

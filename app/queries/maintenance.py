@@ -10,7 +10,7 @@ from app import db, models
 from app.enums import TaskState
 from app.models import Task
 from app.queries.health import TaskHealth, health
-from app.queries.search import task_terms
+from app.queries.matching import task_terms
 from app.queries.task_counts import AtLeast
 
 MAX_LISTED = 5

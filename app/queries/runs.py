@@ -16,9 +16,9 @@ from app.db import run_conditions
 from app.enums import RunState
 from app.models import Attempt, Incident, Run, Task
 from app.queries import pagination
+from app.queries.matching import letter_case, task_terms
 from app.queries.output import Output, output
 from app.queries.pagination import Order, Page
-from app.queries.search import letter_case, task_terms
 from app.queries.tasks import find_task
 
 ERROR_SHOWN = 200

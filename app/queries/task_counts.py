@@ -10,7 +10,7 @@ from app import db, models
 from app.access import actors
 from app.enums import Health, IncidentKind, TaskState
 from app.models import Incident, Task
-from app.queries.search import task_terms
+from app.queries.matching import task_terms
 from app.queries.tasks import HAS_INCIDENT, HEALTH, USUAL_STATE, task_filter
 
 MAX_COUNTED = 12_000

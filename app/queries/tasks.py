@@ -30,8 +30,8 @@ from app.models import Incident, Target, Task
 from app.monitoring.nodes import TARGET_TTL
 from app.queries import pagination
 from app.queries.health import HEALTH_TABLE, STATUS, TaskHealth, from_row
+from app.queries.matching import letter_case, task_search, task_terms
 from app.queries.pagination import Order, Page
-from app.queries.search import letter_case, task_search, task_terms
 
 MAX_SORTED = 1_000
 """Maximum number of incidents whose tasks are sorted by urgency."""

@@ -11,7 +11,7 @@ from app.models import Task
 from app.monitoring import incidents, recovery
 from app.monitoring.statistics import durations
 from app.queries import task_counts
-from app.queries.search import task_terms
+from app.queries.matching import task_terms
 from app.tasks import bulk, lifecycle
 from app.tasks.import_export import definitions
 

@@ -9,7 +9,7 @@ from sqlalchemy import literal, select
 
 from app import db, queries
 from app.enums import Trigger
-from app.queries.search import letter_case
+from app.queries.matching import letter_case
 from app.runs import transitions
 from app.tasks import lifecycle
 

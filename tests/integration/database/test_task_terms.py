@@ -16,7 +16,7 @@ from app.db import schema
 from app.enums import Role, Trigger, Via
 from app.models import Task, TaskTerms
 from app.queries import task_counts
-from app.queries.search import task_terms
+from app.queries.matching import task_terms
 from app.runs import transitions
 from app.tasks import lifecycle
 from deploy import restore

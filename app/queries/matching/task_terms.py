@@ -18,7 +18,7 @@ from sqlalchemy.orm import Session
 from app import db
 from app.access import actors
 from app.models import Task, TaskTerms
-from app.queries.search import letter_case, task_search
+from app.queries.matching import letter_case, task_search
 
 MAX_CANDIDATES = 5_000
 """With more candidates, a page fills sooner if tasks are read in the order of the list."""

@@ -4,7 +4,7 @@ import re
 
 from sqlalchemy import ColumnElement, Text, literal_column
 
-from app.queries.search import letter_case
+from app.queries.matching import letter_case
 
 MAX_WORDS = 10
 
