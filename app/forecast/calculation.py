@@ -11,7 +11,7 @@ from app.forecast.queue_model import PER_MINUTE, Load, Loads, Pool, Waits
 from app.monitoring.bottlenecks import Capacity
 
 SINGLE_OVERHEAD = 0.004
-"""Overhead in seconds of a run that is sent by itself. It was measured: see docs/explanation/performance.md."""
+"""Overhead in seconds of a run that is sent by itself. It is a measured value."""
 
 BATCH_OVERHEAD = 0.0002
 """Overhead in seconds of a run that is sent in a batch."""
