@@ -24,7 +24,7 @@ from app.process.routine import Routine
 from app.redis import clients
 from app.runs import limits
 from app.shards import availability
-from app.telemetry import logs, metrics, metrics_server, tracing
+from app.telemetry import metrics, metrics_server, outages, tracing
 from beat import pacing
 from beat.chores.repairs import Repairs
 from beat.chores.rescue import Rescue
@@ -114,7 +114,7 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
         self.admitter = Admitter(publisher.Publisher())
         self.wakeups = client.pubsub(ignore_subscribe_messages=True)
         self.unavailable: set[str] = set()
-        self.outage = logs.Outage(log)
+        self.outage = outages.Outage(log)
         self.batch_sizer = pacing.BatchSizer()
         self.woken = True
         """Whether the next tick syncs entries at once, because a task changed or the last sync was not complete."""

@@ -14,7 +14,7 @@ from typing import Any
 
 from app import messages, settings
 from app.broker import celery_app, queue_names
-from app.telemetry import logs
+from app.telemetry import outages
 
 KEY_PREFIX = "punctual:broker:"
 POLL_INTERVAL = 1.0
@@ -35,7 +35,7 @@ class OldRedisKeys(threading.Thread):
     def run(self) -> None:
         if settings.load().PUNCTUAL_BROKER_KEY_PREFIX:  # earlier releases had no such setting
             return
-        outage = logs.Outage(log)
+        outage = outages.Outage(log)
         while not celery_app.is_amqp() and not self.stopping.wait(POLL_INTERVAL):
             try:
                 self._serve()

@@ -13,7 +13,7 @@ from kombu.transport import TRANSPORT_ALIASES, pyamqp
 from kombu.transport import redis as redis_transport
 from kombu.utils.url import parse_url
 
-from app.telemetry import logs
+from app.telemetry import outages
 
 FILE_OPTIONS = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")
 AMQP_OPTIONS = (*FILE_OPTIONS, "ssl_cert_reqs", "ssl_check_hostname", "ssl_server_hostname", "ssl_ciphers")
@@ -27,7 +27,7 @@ REMEDY = (
 OWN_OPTION = "punctual_tls"
 """The transport option that marks Punctual's connections. Those of a target's own Celery app stay as they are."""
 
-_refusal = logs.Outage(logging.getLogger(__name__))
+_refusal = outages.Outage(logging.getLogger(__name__))
 
 
 class AmqpTransport(pyamqp.Transport):  # type: ignore[misc]

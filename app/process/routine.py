@@ -4,7 +4,7 @@ import logging
 import threading
 from collections.abc import Callable
 
-from app.telemetry import logs
+from app.telemetry import outages
 
 
 class Routine(threading.Thread):
@@ -31,7 +31,7 @@ class Routine(threading.Thread):
         super().__init__(name=name, daemon=True)
         self.interval = interval
         self.work = work
-        self.outage = logs.Outage(log)
+        self.outage = outages.Outage(log)
         self.retry_interval = retry_interval
         self.pauses_first = pauses_first
         self.prepare = prepare

@@ -2,14 +2,13 @@
 
 import logging
 import sys
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from typing import Any
 
 import structlog
 
-from app import errors, secrets, settings
+from app import secrets, settings
 
 QUIET_LOGGERS = (
     "amqp",
@@ -56,42 +55,6 @@ def configure() -> None:
     root.setLevel(config.LOG_LEVEL)
     for name in QUIET_LOGGERS:
         logging.getLogger(name).setLevel(max(logging.WARNING, root.level))
-
-
-class Outage:
-    """A lasting condition, such as an unavailable database. It is logged when it begins, changes and ends."""
-
-    def __init__(self, log: logging.Logger) -> None:
-        self.log = log
-        self.text: str | None = None
-
-    def begin(self, message: str, *args: object, exc_info: bool = False) -> None:
-        """Log a warning, unless the last warning had the same text."""
-        text = message % args
-        if text != self.text:
-            self.log.warning("%s", text, exc_info=exc_info)
-        self.text = text
-
-    def end(self, message: str, *args: object) -> None:
-        """Log that the condition has ended, if it had begun."""
-        if self.text is not None:
-            self.log.info(message, *args)
-        self.text = None
-
-    @contextmanager
-    def log_errors(self, name: str) -> Iterator[None]:
-        """Log an error of the `with` block instead of raising it, because the caller repeats the block. Log when the
-        block succeeds again."""
-        try:
-            yield
-        except errors.WrongClock as exc:
-            self.begin("%s waits: %s", name, exc)
-        except errors.Unavailable:
-            self.begin("%s waits: PostgreSQL unavailable", name)
-        except Exception as exc:  # noqa: BLE001 - the next attempt may succeed
-            self.begin("%s failed with %s; retrying", name, type(exc).__name__, exc_info=True)
-        else:
-            self.end("%s works again", name)
 
 
 def _mask(_logger: Any, _method: str, line: Any) -> str:

@@ -16,7 +16,7 @@ from typing import NamedTuple
 from app import clock
 from app.broker import publisher
 from app.process import liveness
-from app.telemetry import logs, metrics
+from app.telemetry import metrics, outages
 
 FIND_INTERVAL, IDLE_INTERVAL = 0.5, 1.0
 """Seconds until the next search for work: FIND_INTERVAL if the last search found work, IDLE_INTERVAL if it found
@@ -53,7 +53,7 @@ class Chore:
     """A longer interval for the time in which the chore has done nothing for IDLE_AFTER seconds."""
     worked_at: float = field(default_factory=clock.monotonic)
     next_at: float = 0.0
-    outage: logs.Outage = field(default_factory=lambda: logs.Outage(log))
+    outage: outages.Outage = field(default_factory=lambda: outages.Outage(log))
 
 
 class ChoreThread(threading.Thread):

@@ -9,7 +9,7 @@ from app import clock, db
 from app.broker.publisher import Publisher
 from app.dispatch import outbox, publishing
 from app.runs import limits
-from app.telemetry import logs
+from app.telemetry import outages
 
 INTERVAL = 0.04
 """Minimum number of seconds between two checks. Short, so that the next run starts soon after another has ended, and so
@@ -31,7 +31,7 @@ class Admitter(threading.Thread):
         self.publisher = publisher
         self.stopping = threading.Event()
         self.woken = threading.Event()
-        self.outage = logs.Outage(log)
+        self.outage = outages.Outage(log)
         self.next_checks: dict[str, float] = {}
         """When to check each limit that runs wait for, on the monotonic clock."""
 

@@ -20,7 +20,7 @@ from app.messages import Message
 from app.notifications import delivery_runs
 from app.process.routine import Routine
 from app.runs import attempts
-from app.telemetry import logs
+from app.telemetry import outages
 from beat import status
 
 POLL_INTERVAL = 5.0
@@ -65,7 +65,7 @@ class Notifier(Routine):
 
 
 def _claim_and_send(message: Message) -> None:
-    with logs.Outage(log).log_errors("notifier"):
+    with outages.Outage(log).log_errors("notifier"):
         claim = partial(attempts.claim, [message.key], status.NAME, uuid4())
         if db.retry_while_unavailable(claim, message.timeout).runs:
             log.warning("no worker claimed the notification of run %s, this beat sends it", message.reference.run)

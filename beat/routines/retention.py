@@ -22,7 +22,7 @@ from app.runs import archive, retention
 from app.shards import followers
 from app.sources import retention as source_retention
 from app.tasks.history import versions
-from app.telemetry import logs, metrics
+from app.telemetry import metrics, outages
 from beat.routines import calendar_renewal
 
 INTERVAL = 60.0
@@ -49,8 +49,8 @@ class RetentionJob(Routine):
     def __init__(self) -> None:
         super().__init__("retention", INTERVAL, self.delete_expired, log, pauses_first=True)
         self.next_prune_at = 0.0
-        self.renewal = logs.Outage(log)
-        self.postponement = logs.Outage(log)
+        self.renewal = outages.Outage(log)
+        self.postponement = outages.Outage(log)
 
     def turn(self) -> bool:
         """Delete expired rows. The job has more reasons to wait than other routines, so it logs them itself."""

@@ -17,7 +17,7 @@ from app.runs.apps import app_claims, resends
 from app.runs.apps.app_claims import AppClaim
 from app.shards import availability
 from app.tasks import deferred
-from app.telemetry import logs
+from app.telemetry import outages
 from punctual.celery import canvas
 from punctual.celery.calling.sending import Step
 from punctual.celery.claiming import claims
@@ -41,8 +41,8 @@ class AppClaims(threading.Thread):
     def __init__(self) -> None:
         super().__init__(name="app-claims", daemon=True)
         self.stopping = threading.Event()
-        self.outage = logs.Outage(log)
-        self.sweep_outage = logs.Outage(log)
+        self.outage = outages.Outage(log)
+        self.sweep_outage = outages.Outage(log)
         self.in_shards = shard_calls.Claims(answer)
 
     def run(self) -> None:

@@ -17,7 +17,7 @@ from app.broker.apps.deferred_calls import DeferredCall
 from app.broker.celery_app import celery_app
 from app.enums import Role, Via
 from app.tasks import deferred
-from app.telemetry import logs
+from app.telemetry import outages
 
 RETRY_INTERVAL = 2.0
 MAX_WARNINGS = 1_000
@@ -33,7 +33,7 @@ class DeferredCalls(threading.Thread):
     def __init__(self) -> None:
         super().__init__(name="deferred-calls", daemon=True)
         self.stopping = threading.Event()
-        self.outage = logs.Outage(log)
+        self.outage = outages.Outage(log)
         self.warned: set[tuple[str, str]] = set()
 
     def run(self) -> None:

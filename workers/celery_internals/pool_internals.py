@@ -18,7 +18,7 @@ import billiard.pool
 import psutil
 from celery import signals
 
-from app.telemetry import logs
+from app.telemetry import outages
 
 # ruff: noqa: SLF001 - the purpose of this module
 
@@ -138,7 +138,7 @@ def _request_end(pool: Any, process: Any) -> None:
 
 def survive_refused_forks(pool: Any) -> None:
     """Let the pool try again at its next maintenance if the system refuses a process. Celery would end the worker."""
-    outage = logs.Outage(log)
+    outage = outages.Outage(log)
 
     def repopulate(exit_codes: list[int]) -> None:
         if len(pool._pool) >= pool._processes:

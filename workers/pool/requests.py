@@ -15,7 +15,7 @@ from app.broker import notices
 from app.enums import Reason
 from app.messages import RunReference
 from app.runs import attempts
-from app.telemetry import logs
+from app.telemetry import outages
 from workers.attempt import outcomes, output, output_memory, write_queue
 from workers.attempt.outcomes import EndedAttempt, Outcome
 from workers.celery_internals import pool_internals
@@ -33,7 +33,7 @@ started."""
 
 log = logging.getLogger(__name__)
 
-_requeue_outage = logs.Outage(log)
+_requeue_outage = outages.Outage(log)
 
 
 class PoolRequest(RunRequest):

@@ -15,7 +15,7 @@ from app import db, errors, machine, settings
 from app.dispatch import sweep
 from app.messages import LineKey, RunReference
 from app.runs.attempts import Verdict
-from app.telemetry import logs
+from app.telemetry import outages
 from workers.attempt import shortages
 from workers.celery_internals import pool_internals
 from workers.event_loop import places, resources
@@ -53,7 +53,7 @@ class LoopPool:
         """The most processes for `async def` targets, and the most for new threads."""
         self.min_size = 0
         """The processes for `async def` targets that are kept without work."""
-        self.fork_outage = logs.Outage(log)
+        self.fork_outage = outages.Outage(log)
         self.max_commands: int | None = None
         """The operator's maximum of processes, if any."""
         self.offered: set[LineKey] = set()
