@@ -155,9 +155,15 @@ def unconnected_queues(session: Session) -> list[str]:
     return sorted(settings.load().external_queues - connected_apps(session).keys())
 
 
+def served_app_queues(session: Session) -> set[str]:
+    """Return the queues of other apps that have a worker. An app that is not connected is assumed to have one."""
+    apps = connected_apps(session)
+    return {queue for queue in settings.load().external_queues if apps.get(queue, True)}
+
+
 def has_worker(session: Session, queue: str) -> bool:
-    """Return whether a live worker consumes a queue. The workers of other apps do not report this, so it is assumed."""
-    return queue in settings.load().external_queues or bool(processes(session).get(queue))
+    """Return whether a live worker consumes a queue."""
+    return queue in served_app_queues(session) or bool(processes(session).get(queue))
 
 
 def _by_queue(session: Session, aggregate: ColumnElement[Any]) -> dict[str, Any]:

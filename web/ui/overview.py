@@ -11,7 +11,7 @@ from zoneinfo import ZoneInfo
 import flask
 from sqlalchemy.orm import Session
 
-from app import db, forecast, queries
+from app import db, forecast, queries, settings
 from app.enums import Health, RunState, TaskState
 from app.json_values import format_time
 from app.models import Node
@@ -96,11 +96,13 @@ def _system(session: Session, now: datetime) -> dict[str, Any]:
     beats, workers = (
         [node for node in each if nodes.is_present(node, now)] for each in (cluster.beats, cluster.workers)
     )
-    queue_problems = cluster_page.queue_problems(cluster.queues, tests, has_beat=bool(beats))
+    served_by_apps = nodes.served_app_queues(session)
+    queue_problems = cluster_page.queue_problems(cluster.queues, tests, served_by_apps, has_beat=bool(beats))
     return {
         "outage": _outage(beats, workers, queue_problems),
         "queues": cluster.queues,
         "queue_problems": queue_problems,
+        "app_queues": settings.load().external_queues,
         "tested_queues": [test.queue for test in tests],
         "beats": beats,
         "workers": workers,

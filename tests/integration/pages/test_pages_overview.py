@@ -11,8 +11,8 @@ from support.browsing import Tags, add_node, fail_all, record
 
 from app import db, forecast, messages
 from app.enums import IncidentKind, RunState
-from app.models import Duration, Incident, Node, Rollup, Run, Task
-from app.monitoring import incidents
+from app.models import Duration, Incident, Node, Rollup, Run, Target, Task
+from app.monitoring import incidents, nodes
 from app.monitoring.statistics import durations
 from app.tasks.system import system_tasks
 
@@ -132,6 +132,31 @@ def test_a_queue_without_a_worker_is_reported_at_once(browser, client, register)
     assert '<span class="bad">Queue reports has no worker</span>' in overview
     for address in ("/cluster", f"/tasks/{task['id']}", f"/runs/{run['id']}"):
         assert "Queue reports has no worker" in browser.get(address).text, address
+
+
+@pytest.mark.parametrize(
+    ("last_seen", "has_worker"),
+    [(timedelta(0), True), (nodes.TARGET_TTL, False), (None, True)],
+    ids=["alive", "gone", "not connected"],
+)
+def test_the_queue_of_a_connected_app_without_a_worker_is_reported(
+    browser, client, register, configure, last_seen, has_worker
+):
+    configure(PUNCTUAL_EXTERNAL_TARGETS="shop.*@shop")
+    problems = {"undeclared_queues": [], "invalid_entries": []}
+    add_node("beat", role="active", buckets=[0], last_tick_age=0.1, problems=problems)
+    add_node("worker", queues=["default"], processes=2, running=0)
+    task = register(target="shop.sell", queue="shop")
+    run = client.post(f"/api/v1/tasks/{task['id']}/run").json
+    with db.transaction() as session:
+        session.execute(update(Run).values(state=RunState.QUEUED))
+        if last_seen is not None:
+            seen_at = db.now(session) - last_seen
+            session.add(Target(name="shop.sell", queue="shop", signature="()", documentation="", last_seen_at=seen_at))
+    for address in ("/", "/cluster", f"/tasks/{task['id']}", f"/runs/{run['id']}"):
+        text = browser.get(address).text
+        assert ("Queue shop has no worker" not in text) == has_worker, address
+        assert "-Q shop" not in text, "Punctual's worker cannot execute the tasks of an app"
 
 
 def test_the_overview_names_tasks_that_became_slow(browser, visitor, register, monkeypatch):

@@ -29,13 +29,16 @@ class Part(NamedTuple):
     detail: str
 
 
-def queue_problems(queues: Sequence[Queue], tests: Sequence[CanaryStatus], *, has_beat: bool) -> dict[str, str]:
+def queue_problems(
+    queues: Sequence[Queue], tests: Sequence[CanaryStatus], served_by_apps: set[str], *, has_beat: bool
+) -> dict[str, str]:
     """Return the queues whose runs are not executed, with the reason. Without a beat, no test runs were sent."""
-    external_queues = settings.load().external_queues
-    served = {queue.name for queue in queues if queue.processes}
+    served = {queue.name for queue in queues if queue.processes} | served_by_apps
     used = {test.queue for test in tests} | {queue.name for queue in queues if queue.waiting}
     problems = {test.queue: "does not execute runs" for test in tests if test.is_silent and has_beat}
-    return dict(sorted((problems | dict.fromkeys(used - served - external_queues, "has no worker")).items()))
+    for queue in used - served:
+        problems[queue] = "has no worker"
+    return dict(sorted(problems.items()))
 
 
 @blp.get("/cluster")
@@ -47,9 +50,10 @@ def cluster() -> flask.Response:
         draining_runs = queries.draining_runs(session, cluster_.workers)
         targets = queries.targets(session)
         only_sweep_fires = nodes.only_sweep_fires(session, cluster_.now)
+        served_by_apps = nodes.served_app_queues(session)
         outlook = forecast.stored(session)
     has_beat = any(nodes.is_present(node, cluster_.now) for node in cluster_.beats)
-    problems = queue_problems(cluster_.queues, list(canaries.values()), has_beat=has_beat)
+    problems = queue_problems(cluster_.queues, list(canaries.values()), served_by_apps, has_beat=has_beat)
     depths = celery_app.depths(queue.name for queue in cluster_.queues)  # after the transaction: it calls the broker
     return page(
         "cluster",
@@ -65,6 +69,7 @@ def cluster() -> flask.Response:
         draining_runs=draining_runs,
         canaries=canaries,
         queue_problems=problems,
+        app_queues=settings.load().external_queues,
         outlook=outlook,
         targets=targets,
         only_sweep_fires=only_sweep_fires,

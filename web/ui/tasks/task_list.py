@@ -12,7 +12,7 @@ import flask
 from sqlalchemy.orm import Session
 from werkzeug.datastructures import MultiDict
 
-from app import clock, errors, queries, settings
+from app import clock, errors, queries
 from app.enums import Health
 from app.models import Task
 from app.monitoring import nodes
@@ -112,8 +112,7 @@ def _runs_after_skips(session: Session, tasks: Sequence[Task]) -> dict[UUID, dat
 
 def served_queues(session: Session) -> set[str]:
     """Return the queues with a worker. Apps that are not connected are assumed to have one."""
-    apps = nodes.connected_apps(session)
-    return {*nodes.processes(session), *(queue for queue in settings.load().external_queues if apps.get(queue, True))}
+    return {*nodes.processes(session), *nodes.served_app_queues(session)}
 
 
 def _address_of_id(text: str) -> str | None:
