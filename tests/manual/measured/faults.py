@@ -70,7 +70,7 @@ def _delay(result):
     """Return the delays that the bound limits."""
     bound = result["bound"]
     if "worst" not in bound:
-        return f"{_seconds(result.get('after_repair'), bound.get('after_repair'))} after its end"
+        return f"{_seconds(result.get('after_repair'), bound.get('after_repair'))} after the repair"
     text = _seconds(result.get("worst"), bound["worst"])
     if "p99" in bound:
         text += f", p99 {_seconds(result.get('p99'), bound['p99'])}"
@@ -86,6 +86,6 @@ def _seconds(value, limit):
 
 
 def _bound(bound):
-    words = {"worst": "{:g} s", "p99": "p99 {:g} s", "after_repair": "{:g} s after its end"}
+    words = {"worst": "{:g} s", "p99": "p99 {:g} s", "after_repair": "{:g} s after the repair"}
     parts = [text.format(bound[kind]) for kind, text in words.items() if kind in bound]
     return ", ".join(parts) or "none lost"

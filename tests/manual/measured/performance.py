@@ -94,7 +94,7 @@ def headline(saved):
     peer = saved.text("peers-https-50", shapes.HTTPS_50.arrival_name, PEER)
     return markdown.wrap(
         f"On {saved.machine()}, 10,000 HTTPS calls that were due at once reached their 50 hosts within {with_http2},"
-        f" over HTTP/2. The job queue {PEER} needed {peer}."
+        f" over HTTP/2. The job queue {PEER} needed {peer}, over HTTP/1.1."
     )
 
 
