@@ -91,10 +91,11 @@ SECTIONS = {
 
 def headline(saved):
     with_http2 = saved.text("peers-https-50", shapes.HTTP2_50.arrival_name)
+    without = saved.text("peers-https-50", shapes.HTTPS_50.arrival_name)
     peer = saved.text("peers-https-50", shapes.HTTPS_50.arrival_name, PEER)
     return markdown.wrap(
-        f"On {saved.machine()}, 10,000 HTTPS calls that were due at once reached their 50 hosts within {with_http2},"
-        f" over HTTP/2. The job queue {PEER} needed {peer}, over HTTP/1.1."
+        f"On {saved.machine()}, 10,000 HTTPS calls that were due at once reached their 50 hosts within {with_http2}."
+        f" Without HTTP/2, they took {without}, and {peer} with the job queue {PEER}."
     )
 
 
