@@ -1,1 +1,1 @@
-"""Work that has a thread of its own, because it may wait or take long."""
+"""Slow or waiting work of a beat. Each routine has a separate thread."""

@@ -1,1 +1,1 @@
-"""Where the settings of a server's processes come from."""
+"""The sources of the settings of a server's processes."""

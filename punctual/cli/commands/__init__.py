@@ -1,1 +1,1 @@
-"""The commands. `punctual.cli.__main__` imports only the one that is called."""
+"""The commands. `punctual.cli.__main__` imports only the called command."""

@@ -1,1 +1,1 @@
-"""Receive messages, and put aside those that this worker cannot use."""
+"""Receive messages, and put unreadable or foreign messages aside."""
