@@ -1,15 +1,18 @@
 """Stores each kind of data in the database of a new release. Its dates are far away, so that the data stays valid."""
 
 import json
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 
 from celery import Celery
 from support.stores import poll
 
 import punctual.celery
+from releases import shop
 
 YEARLY = {"type": "cron", "expression": "0 9 25 6 *", "timezone": "Europe/Berlin"}
 """Its first slot in 2090 is on a Sunday."""
+
+MANUAL = {"schedule": {"type": "manual"}, "starts_at": None}
 
 
 def store(system, name, recurring_task):
@@ -24,6 +27,12 @@ def store(system, name, recurring_task):
         "task_with_skip": skip_slot(system, name),
         "task_with_timed_pause": pause_with_end(system, name),
         "task_with_versions": edit_task(system, name),
+        "manual_task": run_manual_task(system, name),
+        "source": follow_app(system, name),
+        "working_day": create_task_on_working_day(system, name),
+        "moved_slot": run_moved_slot(system, name),
+        "waiting_outcomes": leave_outcomes_waiting(system, name),
+        "task_with_reminder": fail_with_reminder(system, name),
     }
 
 
@@ -116,4 +125,71 @@ def edit_task(system, name):
     task = create_task(system, name, "edited", kwargs={"path": "/v1"})
     for path in ("/v2", "/v3"):
         system.api.patch(f"/tasks/{task}", json={"kwargs": {"path": path}}).raise_for_status()
+    return task
+
+
+def run_manual_task(system, name):
+    """Create a manual task, and run it with other arguments. Return the ids of both."""
+    task = create_task(system, name, "by-hand", kwargs={"order": 0}, **MANUAL)
+    run = system.post(f"/tasks/{task}/run", kwargs={"order": 42})
+    system.wait_for_new_run(task, ())
+    return {"task": task, "run": run["id"]}
+
+
+def follow_app(system, name):
+    """Copy the schedule of an app, and set `retry` of one entry in Punctual. Return the source and its tasks."""
+    source = f"shop-{name}"
+    with shop.following_beat(system, name, disables=False):
+        poll(lambda: len(system.items("/tasks", label=f"owner:{source}")) == 3, within=60, every=0.3)
+    tasks = system.items("/tasks", label=f"owner:{source}")
+    ids = {task["name"]: id_ for id_, task in tasks.items()}
+    for id_, task in tasks.items():
+        system.api.patch(f"/tasks/{id_}", json={"labels": task["labels"] | {"release": name}}).raise_for_status()
+    system.api.patch(f"/tasks/{ids[f'entry-tuned-{name}']}", json={"retry": {"max_attempts": 3}}).raise_for_status()
+    with shop.following_beat(system, name):
+        poll(lambda: system.items("/tasks", label=f"owner:{source}", state="paused"), within=60, every=0.3)
+    return {"name": source, "tasks": ids}
+
+
+def create_task_on_working_day(system, name):
+    """Create a task for the third working day of the banks. Return its id and its calendar."""
+    calendar = f"banks-{name}"
+    system.api.put(f"/calendars/{calendar}", json={"holidays": "AT", "categories": ["bank"]}).raise_for_status()
+    schedule = YEARLY | {"expression": "0 6 * * *", "calendar": calendar, "working_day": 3}
+    return {"task": create_task(system, name, "closing", schedule=schedule), "calendar": calendar}
+
+
+def run_moved_slot(system, name):
+    """Let a slot run a day early, and then open its day. Return the task, the run and the calendar."""
+    calendar = f"moved-{name}"
+    planned = datetime.now(UTC).replace(microsecond=0) + timedelta(days=1, seconds=10)
+    system.api.put(f"/calendars/{calendar}", json={"weekend": [], "closed": [str(planned.date())]}).raise_for_status()
+    rule = {"type": "rrule", "rule": "FREQ=YEARLY;INTERVAL=64", "starts": planned.isoformat(), "timezone": "UTC"}
+    schedule = rule | {"calendar": calendar, "on_closed": "previous"}
+    task = create_task(system, name, "moved", schedule=schedule, starts_at=None)
+    system.wait_for_new_run(task, ())
+    system.api.put(f"/calendars/{calendar}", json={"weekend": []}).raise_for_status()
+    [run] = system.items(f"/tasks/{task}/runs")
+    return {"task": task, "run": run, "calendar": calendar}
+
+
+def leave_outcomes_waiting(system, name):
+    """Run a task three times while the queue of its follower has no worker. Return both tasks and these runs."""
+    predecessor = create_task(system, name, "producer", **MANUAL)
+    schedule = {"type": "after", "task": predecessor}
+    follower = create_task(system, name, "consumer", schedule=schedule, starts_at=None, queue="nobody")
+    causes = []
+    for _ in range(3):
+        run = system.post(f"/tasks/{predecessor}/run")
+        system.wait_for_new_run(predecessor, causes)
+        causes.append(run["id"])
+    poll(lambda: len(system.items(f"/tasks/{follower}/runs")) == 3, within=60, every=0.3)
+    return {"predecessor": predecessor, "follower": follower, "causes": causes}
+
+
+def fail_with_reminder(system, name):
+    """Let a task with `remind_after` fail, so that its incident stays open. Return its id."""
+    task = create_task(system, name, "reminding", target="debug.fail", notify={"remind_after": 14_400}, **MANUAL)
+    system.post(f"/tasks/{task}/run")
+    poll(lambda: system.items("/incidents", open=1, task_id=task), within=60, every=0.3)
     return task

@@ -8,7 +8,7 @@ from contextlib import closing
 import kombu
 import pytest
 import releases
-from releases import interface
+from releases import interface, shop
 from releases.comparison import known_part
 from releases.system import System
 from support.stores import DATABASE, need, new_database, poll
@@ -18,11 +18,14 @@ from app.redis import clients
 from deploy import backup, restore
 from drill import previous_release
 
+pytestmark = pytest.mark.slow
+
 EXCEPTIONS = (".outcome=given_back", "/schedules/preview header Idempotency-Key")
 """A conflict and a security correction, which docs/upgrading.md lists."""
 
 since_0_3 = pytest.mark.parametrize("release", releases.NAMES[2:], indirect=True)
 since_0_4 = pytest.mark.parametrize("release", releases.NAMES[3:], indirect=True)
+since_0_5 = pytest.mark.parametrize("release", releases.NAMES[4:], indirect=True)
 
 
 @pytest.fixture(scope="module", params=releases.NAMES)
@@ -170,6 +173,64 @@ def test_each_stored_version_of_a_task_can_be_restored(release, system):
     for version in (1, 2):
         system.post(f"{path}/restore", version=version)
         assert system.get(path)["kwargs"] == {"path": f"/v{version}"}
+
+
+@since_0_5
+def test_a_stored_manual_task_runs_with_its_own_arguments(release, system):
+    ids = releases.expected(release)["manual_task"]
+    run = system.post(f"/tasks/{ids['task']}/run")
+    system.wait_for_new_run(ids["task"], [ids["run"]])
+    assert system.get(f"/runs/{ids['run']}")["result"]["kwargs"] == {"order": 42}
+    assert system.get(f"/runs/{run['id']}")["result"]["kwargs"] == {"order": 0}
+
+
+@since_0_5
+def test_the_entries_of_a_stored_source_keep_their_tasks_and_settings(release, system):
+    source = releases.expected(release)["source"]
+    disabled, tuned = (f"/tasks/{source['tasks'][f'entry-{kind}-{release}']}" for kind in ("disabled", "tuned"))
+    assert system.get(disabled)["state"] == "paused"
+    with shop.following_beat(system, release, disables=False):
+        poll(lambda: system.get(disabled)["state"] == "active", within=90, every=0.3)
+    tasks = system.items("/tasks", label=f"owner:{source['name']}")
+    assert {task["name"]: id_ for id_, task in tasks.items()} == source["tasks"]
+    assert system.get(tuned)["retry"]["max_attempts"] == 3
+
+
+@since_0_5
+def test_a_stored_working_day_is_counted_in_its_calendar(release, system):
+    sample = releases.expected(release)["working_day"]
+    path = f"/tasks/{sample['task']}"
+    assert system.get(path)["next_run_at"] == "2090-01-04T05:00:00.000Z"
+    days = {"holidays": "AT", "categories": ["bank"], "closed": ["2090-01-02"]}
+    system.api.put(f"/calendars/{sample['calendar']}", json=days).raise_for_status()
+    poll(lambda: system.get(path)["next_run_at"] == "2090-01-05T05:00:00.000Z", within=30, every=0.2)
+
+
+@since_0_5
+def test_a_slot_that_ran_early_does_not_run_again_on_its_own_day(release, system):
+    sample = releases.expected(release)["moved_slot"]
+    path = f"/tasks/{sample['task']}"
+    task = system.get(path)
+    changed = system.api.patch(path, json={"schedule": task["schedule"] | {"rule": "FREQ=YEARLY"}}).raise_for_status()
+    assert changed.json()["next_run_at"] > system.get(f"/runs/{sample['run']}")["planned_for"]
+    assert list(system.items(f"{path}/runs")) == [sample["run"]]
+
+
+@since_0_5
+def test_stored_outcomes_reach_their_follower_once_it_has_a_worker(release, system):
+    sample = releases.expected(release)["waiting_outcomes"]
+    path = f"/tasks/{sample['follower']}"
+    system.api.patch(path, json={"queue": "default"}).raise_for_status()
+    poll(lambda: len(system.items(f"{path}/runs", state="succeeded")) == 3, within=60, every=0.3)
+    runs = sorted(system.items(f"{path}/runs").values(), key=lambda run: run["started_at"])
+    assert [run["caused_by"] for run in runs] == sample["causes"]
+
+
+@since_0_5
+def test_a_stored_incident_with_a_reminder_stays_open(release, system):
+    id_ = releases.expected(release)["task_with_reminder"]
+    assert system.get(f"/tasks/{id_}")["notify"]["remind_after"] == 14_400
+    assert [each["kind"] for each in system.items("/incidents", open=1, task_id=id_).values()] == ["failed"]
 
 
 def test_the_command_line_of_the_release_works(release, system, tmp_path):
