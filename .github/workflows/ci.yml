@@ -48,7 +48,7 @@ jobs:
   # Runs with the newest and with the oldest supported servers. RabbitMQ is installed from Debian, because the tests
   # call rabbitmqctl, which must run on the same machine.
   tests:
-    name: Levels quick and ci, ${{ matrix.stores }} stores
+    name: Levels quick and ci, ${{ matrix.part }}, ${{ matrix.stores }} stores
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     permissions:
@@ -56,6 +56,8 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
+        part: [stacks, others]
+        stores: [newest, oldest]
         include:
           - {stores: newest, python: 3.13-trixie, postgres: "17", redis: "7"}
           - {stores: oldest, python: 3.11-bookworm, postgres: "14", redis: "6.2"}
@@ -75,6 +77,7 @@ jobs:
     env:
       DATABASE_URL: postgresql+psycopg://postgres@postgres:5432/postgres
       REDIS_URL: redis://redis:6379/0
+      PART: ${{ matrix.part }}
     steps:
       - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8  # v5.0.0
         with:
@@ -86,9 +89,10 @@ jobs:
           apt-get -qq install -y --no-install-recommends nodejs npm postgresql rabbitmq-server redis-server
           rabbitmq-server -detached
           ln -s /usr/share/miniconda/bin/conda /usr/local/bin/conda
-      - run: .ci/run
+      - run: .ci/run --part "$PART"
       - name: Integration tests on the services above
-        run: .ci/run tests/integration -m "quick or rabbitmq"
+        if: matrix.part == 'others'
+        run: .ci/run tests/integration -m "quick or slow or rabbitmq"
 
   # Homebrew provides PostgreSQL and Redis, as on a user's Mac. Most other tests need Linux.
   macos:

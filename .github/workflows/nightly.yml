@@ -23,8 +23,9 @@ jobs:
           - {tests: campaign, celery: pinned}
           - {tests: matrix, celery: pinned}
           - {tests: fuzzing, celery: pinned}
-          - {tests: quick, celery: newest}
-          - {tests: quick, celery: lowest}
+          - {tests: previous_release, celery: pinned}
+          - {tests: quick or slow, celery: newest}
+          - {tests: quick or slow, celery: lowest}
           - {tests: promise, celery: newest}
           - {tests: processes, celery: newest}
     container:
@@ -65,7 +66,7 @@ jobs:
       fail-fast: false
       matrix:
         python: ["3.14", "3.15"]
-        tests: [quick, processes]
+        tests: [quick or slow, processes]
     container:
       image: python:${{ matrix.python }}-trixie
       options: --shm-size=1g --init  # without an init process, killed programs stay as zombies

@@ -131,6 +131,5 @@ jobs:
           persist-credentials: false
       - run: |
           .ci/notes "${TAG#v}" >notes.md
-          sed -i "s/^version = .*/version = \"${TAG#v}\"/" pyproject.toml
-          pip wheel --no-deps --wheel-dir dist .
+          SETUPTOOLS_SCM_PRETEND_VERSION="${TAG#v}" pip wheel --no-deps --wheel-dir dist .
           gh release create "$TAG" dist/*.whl --verify-tag --title "Punctual ${TAG#v}" --notes-file notes.md

@@ -6,7 +6,9 @@ import os
 import shutil
 import subprocess
 import sys
+import tempfile
 import time
+from pathlib import Path
 
 import psutil
 
@@ -14,7 +16,7 @@ from app import machine
 from deploy import embedded_stores
 from deploy.local import supervisor
 from deploy.local.supervisor import data_files, interrupts
-from suite import ROOT, branch_coverage, changes, durations, jobs, plan, summary
+from suite import ROOT, branch_coverage, changes, checkout, durations, jobs, plan, summary, tracing, usage
 
 LOGS = ROOT / ".data/tests"
 
@@ -51,22 +53,36 @@ def parse_arguments():
         action="store_true",
         help="run the levels quick and ci, and record the seconds by which the files are distributed",
     )
+    choice.add_argument(
+        "--save-usage",
+        nargs="*",
+        metavar="FILE",
+        help="record for --changed which code these test files execute (default: all files without stacks)",
+    )
+    choice.add_argument(
+        "--part",
+        choices=["stacks", "others"],
+        help="run the levels quick and ci of the files with stacks, or of all others; without the linters",
+    )
     return parser.parse_args()
 
 
 def choose_changed(revision, seconds):
     try:
-        changed = changes.changed_files(revision)
+        changed = checkout.changed_files(revision)
     except subprocess.CalledProcessError as exc:
         sys.exit(f"script/test: cannot list the changes since {revision}: {exc.stderr.strip()}")
     if not changed:
         print(f"No file has changed since {revision}. To test commits, name an earlier revision: --changed HEAD~1")
-    chosen, left_out = changes.choose(changed, seconds)
+    chosen, left_out = changes.choose(changed, seconds, revision)
     print("Running:", *chosen, sep="\n  ")
     if left_out:
-        print(f"Left out for time: {len(left_out)} files, and these are the closest:")
+        print(f"Beyond the budget: {len(left_out)} files, and these are the closest:")
         for file in left_out[:MAX_NAMED]:
             print(f"  {file} ({seconds[file]:.0f} s)")
+    for file in changed:
+        if file not in seconds and not changes.rank(file, changes.changed_names(file, revision), seconds):
+            print(f"No recorded test uses {file}. It may be new, or only tests with stacks use it: see .ci/run.")
     return {file: seconds[file] for file in chosen}
 
 
@@ -86,6 +102,7 @@ def follow(started, until):
     while True:
         running = [job.name for job in started if job.is_running()]
         for job in started:
+            job.adjust_priority()
             for report in job.read_reports():
                 if report.outcome == "failed":
                     print(report.message)
@@ -149,7 +166,7 @@ def run_levels(levels, seconds, checks, cores):
 def chosen_levels(options):
     if options.level:
         return options.level.split(",")
-    if options.changed or options.save_durations:
+    if options.changed or options.save_durations or options.part:
         return ["quick", "ci"]
     if "DRILL" in os.environ:
         return ["quick", "ci", "release"]
@@ -166,10 +183,30 @@ def run_all(options):
         checks = ["script/lint"] if "quick" in levels else []
         if options.changed:
             seconds = choose_changed(options.changed, seconds)
+        if options.part:
+            seconds = {file: seconds[file] for file in plan.part(options.part)}
+            checks = []
         ended += run_levels(concurrent, seconds, checks, machine.processors())
     if "release" in levels:  # its faults need the machine alone
         os.environ["DRILL"] = "1"
         ended += run_levels(["release"], dict.fromkeys(files, 0), [], cores=1)
+    return ended
+
+
+def save_usage(files):
+    """Run test files under coverage.py, and record the code that they execute. Return the jobs."""
+    measurable = plan.part("others")
+    files = [os.path.relpath(file, ROOT) for file in files] or measurable
+    if unknown := sorted(set(files) - set(measurable)):
+        sys.exit(f"script/test: {unknown[0]} is no test file without stacks. Name files such as {measurable[0]}.")
+    levels = ["quick", "ci"]
+    with tempfile.TemporaryDirectory() as folder:
+        os.environ.update(tracing.environment(folder))
+        ended = run_levels(levels, durations.load(files, levels), [], machine.processors())
+        passed = {report.file for report in summary.reports_of(ended) if report.outcome == "passed"}
+        passed -= {report.file for report in summary.reports_of(ended) if report.outcome == "failed"}
+        usage.save(usage.read_traces(Path(folder), passed))
+    print(f"Recorded {len(passed)} of {len(files)} files in {usage.FILE.relative_to(ROOT)}.")
     return ended
 
 
@@ -178,7 +215,7 @@ def main():
     interrupts.interrupt_on_signal()
     with data_files.lock_folder(LOGS):  # a second run would delete the logs and reports of the first
         embedded_stores.fetch_programs(LOGS, {"database", "redis"}, yes=options.yes)
-        ended = run_all(options)
+        ended = run_all(options) if options.save_usage is None else save_usage(options.save_usage)
     reports = summary.reports_of(ended)
     failures = [line for job in ended for line in job.failures()]
     if options.save_durations and failures:

@@ -13,10 +13,13 @@ import pytest
 from deploy import embedded_stores
 from deploy.local import supervisor
 from deploy.local.supervisor import leftovers
-from suite import ROOT, reports
+from suite import ROOT, reports, urgency
 
 LOW_PRIORITY = 4
-"""The nice value of all jobs without stacks. At 10, a test can starve until PostgreSQL ends its idle transaction."""
+"""The nice value of all jobs without stacks."""
+
+URGENT_PRIORITY = -2
+"""The nice value during a long transaction, see `urgency`."""
 
 LOW_PRIORITY_TIMEOUT = 900
 """Seconds after which a test at the low priority counts as hung. Beside busy stacks, it may take five times as long."""
@@ -34,6 +37,7 @@ class Job:
         self.seconds = 0
         self.reports = []
         self._process = None
+        self._priority = None
         self._began = 0
 
     def start(self, command, env=None, *, is_urgent=False):
@@ -49,9 +53,18 @@ class Job:
                 stderr=log,
                 start_new_session=True,
             )
+        self._set_priority(priority)
+
+    def _set_priority(self, priority):
         # Linux may share the processors among sessions first. A process's nice value then counts only inside its own.
-        with suppress(OSError):
-            Path(f"/proc/{self._process.pid}/autogroup").write_text(str(priority), encoding="ascii")
+        for value in (priority, max(priority, 0)):  # a value below 0 needs privileges
+            with suppress(OSError):
+                Path(f"/proc/{self._process.pid}/autogroup").write_text(str(value), encoding="ascii")
+                self._priority = priority
+                return
+
+    def adjust_priority(self):
+        """Only tests change their priority."""
 
     def is_running(self):
         if self._process.returncode is None:
@@ -89,6 +102,7 @@ class Tests(Job):
         super().__init__(group.name, folder)
         self.group = group
         self._reader = reports.Reader(self.log.with_suffix(".jsonl"))
+        self._urgency_file = self.log.with_suffix(".urgency")
         self._cleanup = ExitStack()
 
     def start_tests(self, options, broker):
@@ -100,12 +114,20 @@ class Tests(Job):
             env["COVERAGE_FILE"] += f".{self.log.stem}"
             options = [*options, "--cov", "--cov-report="]
         if not self.group.has_stacks:
+            env[urgency.VARIABLE] = str(self._urgency_file)
             options = [*options, "-o", f"timeout={LOW_PRIORITY_TIMEOUT}"]
         file_list = self.log.with_suffix(".txt")
         file_list.write_text("\n".join(self.group.files), encoding="utf-8")
         with_servers = [sys.executable, "-m", "deploy.embedded_stores", "--scratch", "--data", data, "--"]
         command = [*with_servers, sys.executable, "-m", "pytest", *options, f"@{file_list}"]
         self.start(command, env, is_urgent=self.group.has_stacks)
+
+    def adjust_priority(self):
+        if self.group.has_stacks or not self.is_running():
+            return
+        priority = URGENT_PRIORITY if urgency.is_urgent(self._urgency_file) else LOW_PRIORITY
+        if priority != self._priority:
+            self._set_priority(priority)
 
     def read_reports(self):
         new = self._reader.read()

@@ -47,6 +47,11 @@ def has_stacks(file):
     return file.startswith(WITH_STACKS)
 
 
+def part(name):
+    """Return the files of the part `stacks`, or of `others`. Two machines can each run one."""
+    return [file for file in all_files() if has_stacks(file) == (name == "stacks")]
+
+
 def divide(seconds, cores):
     """Return groups of about equal duration. `seconds` has the duration of each file."""
     cores = min(cores, MAX_CORES)

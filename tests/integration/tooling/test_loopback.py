@@ -67,6 +67,7 @@ def test_libcurl_is_refused_without_a_callback_of_the_caller(foreign):
     assert set(loopback.take_refusals()) == {f"libcurl '127.0.0.1', port {foreign[1]}"}
 
 
+@pytest.mark.slow
 def test_a_test_fails_if_its_child_process_was_refused_and_nobody_noticed(foreign, tmp_path):
     forbid_all = "from support import loopback; loopback.is_allowed = lambda _: False"
     child = f"{forbid_all}; import socket; socket.socket().connect({foreign})"

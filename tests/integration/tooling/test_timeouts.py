@@ -31,6 +31,7 @@ def run_pytest(folder, code):
     return subprocess.run(command, cwd=folder, env=env, capture_output=True, text=True, check=False, timeout=60)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("code", ["time.sleep(600)", "re.match('(a+)+b', 'a' * 99)"], ids=["waits", "spins"])
 def test_a_test_that_disarms_the_alarm_is_ended_and_its_stack_is_printed(tmp_path, code):
     result = run_pytest(tmp_path, code)
@@ -39,12 +40,14 @@ def test_a_test_that_disarms_the_alarm_is_ended_and_its_stack_is_printed(tmp_pat
     assert 'test_it.py", line 11 in test_stuck' in result.stderr
 
 
+@pytest.mark.slow
 def test_a_test_that_blocks_all_signals_is_killed(tmp_path):
     result = run_pytest(tmp_path, "signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals()); time.sleep(600)")
     assert result.returncode == -9
     assert "test_stuck" in result.stderr
 
 
+@pytest.mark.slow
 def test_the_programs_of_a_test_end_with_it(tmp_path):
     start = "print(subprocess.Popen(['sleep', '600'], start_new_session=True).pid, file=open('pid', 'w'), flush=True)"
     run_pytest(tmp_path, f"{start}; time.sleep(600)")
