@@ -3,6 +3,8 @@
 import logging
 import os
 import time
+from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
@@ -12,7 +14,8 @@ from sqlalchemy.exc import DBAPIError
 
 from alembic import context
 from app import db, models, settings
-from app.db import connections, revision_0014, schema, shards
+from app.db import connections, placeholder_texts, revision_0014, schema, shards
+from app.monitoring import nodes, releases
 
 LOCK_TIMEOUT = "200ms"
 """How long a migration waits to lock a table. Other transactions queue up behind it during that time."""
@@ -36,7 +39,7 @@ def main() -> None:
         run_command(make_url(url))
         return
     urls = [url.get_secret_value() for url in settings.load().database_urls]
-    run_command(make_url(urls[0]))
+    run_command(make_url(urls[0]), further_shards=urls[1:])
     if context.get_context().opts["fn"].__name__ == "upgrade":
         upgrade_shards(urls)
 
@@ -63,12 +66,12 @@ def upgrade_shards(urls: list[str]) -> None:
             raise SystemExit(f"punctual: {exc}") from None
 
 
-def run_command(url: URL) -> None:
+def run_command(url: URL, further_shards: Sequence[str] = ()) -> None:
     end = time.monotonic() + TIMEOUT_SECONDS
     with connect(url) as lock:
         take_turns(lock, end)
         with create_engine(url, poolclass=NullPool, creator=lambda: connect(url)).connect() as connection:
-            while not try_command(connection, is_last=time.monotonic() > end):
+            while not try_command(connection, further_shards, is_last=time.monotonic() > end):
                 log.warning("a table is in use, retrying the migration in %g s", RETRY_DELAY)
                 time.sleep(RETRY_DELAY)
 
@@ -107,12 +110,12 @@ def take_turns(lock: connections.Connection, end: float) -> None:
         time.sleep(RETRY_DELAY)
 
 
-def try_command(connection: Connection, *, is_last: bool) -> bool:
+def try_command(connection: Connection, further_shards: Sequence[str], *, is_last: bool) -> bool:
     """Run Alembic's command. Return False if a table is in use."""
     try:
         configure(connection)
         if context.get_context().opts["fn"].__name__ == "upgrade":
-            upgrade(connection)
+            upgrade(connection, further_shards)
         elif schema.revision(connection.exec_driver_sql) == revision_0014.REVISION:
             raise SystemExit("punctual: this database has revision 0014. Run `alembic upgrade head` first")
         else:
@@ -129,7 +132,7 @@ def try_command(connection: Connection, *, is_last: bool) -> bool:
     return True
 
 
-def upgrade(connection: Connection) -> None:
+def upgrade(connection: Connection, further_shards: Sequence[str]) -> None:
     """Run the remaining migrations. Check the schema before and afterwards."""
     revision = schema.revision(connection.exec_driver_sql)
     if revision is not None and revision > str(context.get_head_revision()):
@@ -138,9 +141,26 @@ def upgrade(connection: Connection) -> None:
     if revision is not None and revision < "0100":
         upgrade_0014(connection, revision)
     check_schema(connection)
+    refuse_old_processes(connection, further_shards)
     schema.adopt_revision(connection.exec_driver_sql)
     run_scripts(connection)
     check_schema(connection)
+
+
+def refuse_old_processes(connection: Connection, further_shards: Sequence[str]) -> None:
+    """End with one line if a beat or worker of any shard is too old to run beside this release."""
+    names = set(nodes.too_old(connection.exec_driver_sql))
+    for url in further_shards:
+        # a shard that is unavailable or damaged is reported by its own migration
+        with suppress(SystemExit, psycopg.Error), connect(make_url(url)) as shard:
+            names.update(nodes.too_old(shard.execute))
+    if names:
+        previous = "{}.{}".format(*releases.PREVIOUS)
+        raise SystemExit(
+            f"punctual: these processes are older than {previous}, and cannot run beside this release:"
+            f" {', '.join(sorted(names))}. Stop all old processes, wait {nodes.MAX_SILENCE.seconds} s, and migrate"
+            f" again. To avoid that pause, upgrade one release at a time"
+        )
 
 
 def upgrade_0014(connection: Connection, revision: str) -> None:
@@ -181,7 +201,15 @@ def configure(connection: Connection) -> None:
         include_name=is_ours,
         compare_type=True,
         transaction_per_migration=True,
+        on_version_apply=keep_texts,
     )
+
+
+def keep_texts(ctx: Any, step: Any, **_: Any) -> None:
+    """Escape the texts that a revision turns into placeholders. Alembic calls this in the revision's transaction."""
+    names = placeholder_texts.NEW_NAMES.get(step.up_revision_id)
+    if names and step.is_upgrade and step.is_migration:
+        placeholder_texts.escape_stored(ctx.connection.connection.driver_connection, names)
 
 
 main()

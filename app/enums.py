@@ -9,11 +9,25 @@ class TaskState(StrEnum):
     ACTIVE = "active"
     """Its slots are fired. A person can pause or delete it. `dispatch` completes it when no slot is left."""
     PAUSED = "paused"
-    """No slot is fired until a person resumes it, or `resume_paused` does at its `resumes_at`."""
+    """No slot is fired until a person resumes it, or `resume_paused` does at its `resumes_at`. A disabled task has
+    this state until it is also enabled."""
     COMPLETED = "completed"
     """No slot is left. A new schedule with future slots makes it active again. `retention` deletes it after a while."""
     DELETED = "deleted"
     """Hidden from clients, but kept until its runs expire."""
+
+
+class DisabledReason(StrEnum):
+    """Why a task is disabled, see `app.tasks.pauses.stops`."""
+
+    APP = "app"
+    """Its entry is disabled, has ended or was deleted."""
+    REJECTED = "rejected"
+    """Its entry is not valid, so the task still has a call that the app has replaced."""
+    RELEASED = "released"
+    """The app's own scheduler sends its calls, until a process copies the entry again."""
+    IMPORT = "import"
+    """Its entry was disabled at the last import."""
 
 
 IN_USE = frozenset({TaskState.ACTIVE, TaskState.PAUSED})
@@ -58,6 +72,21 @@ class Health(StrEnum):
     PAUSED = "paused"
     FINISHED = "finished"
     """It has no slot left, and its last run did not fail within the last day."""
+
+
+class ObstacleKind(StrEnum):
+    """Why the next run of a task cannot succeed: see docs/guides/obstacles.md."""
+
+    NO_WORKER = "no_worker"
+    UNKNOWN_TARGET = "unknown_target"
+    BROKEN_MODULE = "broken_module"
+    ARGUMENTS = "arguments"
+    SECRET = "secret"  # noqa: S105 - the name of a kind
+    COMMANDS_OFF = "commands_off"
+    PRIVATE_ADDRESS = "private_address"
+    PREDECESSOR_FAILING = "predecessor_failing"
+    PREDECESSOR_PAUSED = "predecessor_paused"
+    PREDECESSOR_DELETED = "predecessor_deleted"
 
 
 class Wait(StrEnum):
@@ -211,7 +240,7 @@ class Overlap(StrEnum):
     QUEUE = "queue"
     """The new run is held until the earlier run has ended. Only one run is held; further slots are skipped.
 
-    Missed slots are held too under `Catchup.ALL`, however many there are.
+    Under `Catchup.ALL`, every slot is held until the task has caught up.
     """
     CANCEL = "cancel"
     """The earlier run is cancelled. The new run is held until the earlier run has ended."""

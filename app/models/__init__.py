@@ -19,6 +19,10 @@ from app.models.monitoring import Incident as Incident
 from app.models.monitoring import Node as Node
 from app.models.monitoring import Rollup as Rollup
 from app.models.monitoring import StoredForecast as StoredForecast
+from app.models.obstacles import StoredOffer as StoredOffer
+from app.models.obstacles import Survey as Survey
+from app.models.obstacles import TaskObstacle as TaskObstacle
+from app.models.obstacles import UncheckedTask as UncheckedTask
 from app.models.search import TaskTerms as TaskTerms
 from app.models.shards import FollowedTask as FollowedTask
 from app.models.shards import OutgoingOutcome as OutgoingOutcome
@@ -26,6 +30,7 @@ from app.models.shards import ShardMembership as ShardMembership
 from app.models.sources import AppQueue as AppQueue
 from app.models.sources import Source as Source
 from app.models.sources import SourceEntry as SourceEntry
+from app.models.sources import SourceGate as SourceGate
 from app.models.task_like import TaskLike as TaskLike
 from app.models.task_like import timezone_of as timezone_of
 from app.models.tasks import Attempt as Attempt

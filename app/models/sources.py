@@ -1,9 +1,10 @@
 """The schedules and the queues of other Celery apps."""
 
 from datetime import datetime
+from typing import Any
 from uuid import UUID
 
-from sqlalchemy import BigInteger, UniqueConstraint
+from sqlalchemy import BigInteger, UniqueConstraint, text
 from sqlalchemy.orm import Mapped, mapped_column
 
 from app.models.base import JSON, Base
@@ -17,7 +18,7 @@ class Source(Base):
     name: Mapped[str] = mapped_column(primary_key=True)
     """The label `owner` of its tasks."""
     scope: Mapped[JSON]
-    """The restrictions of the key that first had the lease. Keys with other restrictions cannot use it."""
+    """The restrictions of the key that follows it. A key with other restrictions must see all its tasks."""
     holder: Mapped[str]
     """The process that has, or last had, the lease."""
     lease_until: Mapped[datetime]
@@ -33,6 +34,27 @@ class Source(Base):
     """While the source is released: since when processes have been waiting for the lease."""
     released_at: Mapped[datetime | None]
     """The last request of the app's own scheduler. Null while Punctual keeps the time."""
+    on_broker: Mapped[list[Any]] = mapped_column(server_default=text("'[]'::jsonb"))
+    """The latest processes whose inquiries have arrived over Punctual's broker."""
+
+
+class SourceGate(Base):
+    """Decides whether the beats of this shard fire the tasks of a source, see `app.sources.gates`."""
+
+    __tablename__ = "source_gates"
+
+    source: Mapped[str] = mapped_column(primary_key=True)
+    reported_at: Mapped[datetime]
+    """The last request of the holder."""
+    watched_at: Mapped[datetime]
+    """When a beat was last running."""
+    held_until: Mapped[datetime]
+    open_until: Mapped[datetime | None]
+    """Later slots belong to the app's fallback. Null if it has none."""
+    process: Mapped[str | None]
+    """The process with that fallback."""
+    storage: Mapped[str | None]
+    """Identifies the place in which that process stores its calls."""
 
 
 class SourceEntry(Base):
@@ -57,6 +79,8 @@ class SourceEntry(Base):
     """The app's count of runs minus the `run_count` of the task."""
     written_count: Mapped[int] = mapped_column(BigInteger)
     """The count of runs that was last written back to the app."""
+    defaults: Mapped[JSON | None]
+    """The app's last values for fields that people may change too, see `app.sources.defaults`."""
 
     __table_args__ = (UniqueConstraint("source", "key", name="uq_source_entries_key"),)
 

@@ -97,6 +97,10 @@ class Task(Base):
     """The limit for its runs. It has no effect while no limit has this name, for example after its deletion."""
     state: Mapped[str] = mapped_column(info=audited())
     note: Mapped[str | None] = mapped_column(info=audited())
+    disabled_reason: Mapped[str | None] = mapped_column(info=audited())
+    """Why its app or an import has disabled the task, see `app.tasks.pauses.stops`. Null if it is enabled."""
+    is_also_paused: Mapped[bool] = mapped_column(server_default=false())
+    """Whether a disabled task has a pause too. `note`, `resumes_at` and `maintenance` then describe that pause."""
     auto_pause_reason: Mapped[str | None]
     """Why Punctual paused the task. Any change by a person clears it."""
     resumes_at: Mapped[datetime | None] = mapped_column(info=audited())
@@ -183,6 +187,11 @@ class Task(Base):
         Index("ix_tasks_system", "target", postgresql_where=text(SYSTEM_TARGET)),
     )
 
+    @property
+    def has_pause(self) -> bool:
+        """Whether the task would be paused even if it were enabled."""
+        return self.state == enums.TaskState.PAUSED and (self.disabled_reason is None or self.is_also_paused)
+
 
 class Target(Base):
     """A function that workers offer."""
@@ -207,6 +216,10 @@ class Target(Base):
     """The `max_attempts` that would keep its own retries. Null if it declares none, or if its app retries by itself."""
     duration: Mapped[timedelta | None]
     """The longest mean duration of recent runs. It decreases slowly when later runs are faster. Null if unknown."""
+    processor_seconds: Mapped[float | None] = mapped_column(Double)
+    """The mean processor time of recent runs in pool processes, with their programs. Null if unknown."""
+    load: Mapped[float | None] = mapped_column(Double)
+    """The share of a core that these runs used, if they did not have to wait for one."""
     last_seen_at: Mapped[datetime]
 
 
@@ -298,7 +311,7 @@ class Run(Base):
     """The last sign of life in runs that 0.2.0 has left, before leases. For a queued run, the time until which an app
     holds its message, see `run_conditions.IS_HELD_BY_APP`."""
     overflow: Mapped[str | None]
-    """The host that the run calls, see `messages.resource_of`. Workers of 0.4.0 read the column by this name."""
+    """The host that the run calls, see `messages.resource_of`. Earlier releases read the column by this name."""
     respects_overlap: Mapped[bool | None]
     """Whether a run that a person has retried must not execute beside another run of its task. Null for other runs."""
     resends: Mapped[int | None] = mapped_column(SmallInteger)
@@ -350,6 +363,17 @@ class Run(Base):
             text("coalesce(published_at, fired_at)"),
             "scheduled_for",
             postgresql_where=text("state IN ('pending', 'queued') AND waits_for IS NULL"),
+        ),
+        # the same for each limit in a line
+        Index(
+            "ix_runs_admitted",
+            "queue",
+            "target",
+            text("coalesce(overflow, '')"),
+            text("coalesce(priority, 5)"),
+            "limit",
+            "scheduled_for",
+            postgresql_where=text("""state IN ('pending', 'queued') AND waits_for IS NULL AND "limit" IS NOT NULL"""),
         ),
         Index(
             "ix_runs_expiring",

@@ -202,12 +202,14 @@ BEGIN
             ('punctual_web', 'rollups', 'SELECT, INSERT, UPDATE (open, computed_at)'),
             ('punctual_web', 'incidents', 'SELECT, INSERT, UPDATE (run_id, note, cause, occurrences, reopened,'
                 ' last_seen_at, last_slot, closed_at, resolution, notify_pending, changed_at)'),
+            ('punctual_web', 'obstacles', 'SELECT'),
             ('punctual_web', 'durations', 'SELECT'),
             ('punctual_web', 'forecasts', 'SELECT'),
             ('punctual_web', 'limits', 'SELECT, INSERT, UPDATE, DELETE'),
             ('punctual_web', 'calendars', 'SELECT, INSERT, UPDATE, DELETE'),
             ('punctual_web', 'sources', 'SELECT, INSERT, UPDATE'),
             ('punctual_web', 'source_entries', 'SELECT, INSERT, UPDATE, DELETE'),
+            ('punctual_web', 'source_gates', 'SELECT, INSERT, UPDATE'),
             ('punctual_web', 'app_queues', 'SELECT'),
             ('punctual_web', 'keys', 'SELECT, INSERT, UPDATE'),
             ('punctual_web', 'audit', 'SELECT, INSERT (at, actor, actor_name, via, address, action, subject,'
@@ -215,7 +217,7 @@ BEGIN
 
             ('punctual_beat', 'tasks', 'SELECT, INSERT, UPDATE (state, note, auto_pause_reason, next_run_at,'
                 ' last_run_at, run_count, updated_at, version, synced_version, resumes_at, calendar_version,'
-                ' calendar_fired_until, maintenance, skips, slot_history, resumed_at)'),
+                ' calendar_fired_until, maintenance, skips, slot_history, resumed_at, disabled_reason, is_also_paused)'),
             ('punctual_beat', 'calendars', 'SELECT, UPDATE (public_days, renewed_at, working_days, changed_at,'
                 ' is_retiming)'),
             ('punctual_beat', 'task_versions', 'SELECT (task_id, version, replaced_at), DELETE'),
@@ -237,7 +239,12 @@ BEGIN
             ('punctual_beat', 'incidents', 'SELECT, INSERT, UPDATE, DELETE'),
             ('punctual_beat', 'sources', 'SELECT, DELETE'),
             ('punctual_beat', 'source_entries', 'SELECT, DELETE'),
+            ('punctual_beat', 'source_gates', 'SELECT, UPDATE (watched_at, held_until), DELETE'),
             ('punctual_beat', 'app_queues', 'SELECT, DELETE'),
+            ('punctual_beat', 'offers', 'SELECT, DELETE'),
+            ('punctual_beat', 'obstacles', 'SELECT, INSERT, DELETE'),
+            ('punctual_beat', 'unchecked_tasks', 'SELECT, INSERT, DELETE'),
+            ('punctual_beat', 'survey', 'SELECT, INSERT, UPDATE'),
             ('punctual_beat', 'durations', 'SELECT, INSERT, UPDATE, DELETE'),
             ('punctual_beat', 'forecasts', 'SELECT, INSERT, UPDATE'),
             ('punctual_beat', 'audit', 'SELECT, UPDATE (position, previous, hash)'),
@@ -257,7 +264,12 @@ BEGIN
             ('punctual_worker', 'targets', 'SELECT, INSERT, UPDATE'),
             ('punctual_worker', 'saved_responses', 'SELECT, INSERT, UPDATE'),
             ('punctual_worker', 'calendars', 'SELECT'),
+            ('punctual_worker', 'sources', 'SELECT, UPDATE (on_broker)'),
+            ('punctual_worker', 'source_entries', 'SELECT'),
+            ('punctual_worker', 'source_gates', 'SELECT, UPDATE (held_until)'),
             ('punctual_worker', 'app_queues', 'SELECT, INSERT, UPDATE (seen_at)'),
+            ('punctual_worker', 'offers', 'SELECT, INSERT, UPDATE (seen_at)'),
+            ('punctual_worker', 'obstacles', 'SELECT'),
             ('punctual_worker', 'durations', 'SELECT'),
             ('punctual_worker', 'signing_key', 'SELECT'),
             ('punctual_worker', 'nodes', 'SELECT, INSERT, UPDATE (seen_at, details), DELETE'),

@@ -17,6 +17,7 @@ from support.store_users import NEXT_MONTH, PREFIX, connect, find_refusals, run
 from support.stores import poll
 
 from app.tasks.history import versions
+from beat import pacing
 
 pytestmark = pytest.mark.timeout(900)  # the first test includes the creation of all users
 
@@ -141,6 +142,76 @@ def test_a_beat_reports_a_failure_and_a_worker_sends_the_notification(stack, sto
 
     [run, *_] = poll(told, within=20)
     assert stack.api.get(f"/runs/{run['id']}").json()["attempts"][0]["error"]["type"] == "DeliveryFailed"
+    assert find_refusals(stack, stores) == []
+
+
+def create_many(stack, count, **fields):
+    response = stack.api.post("/tasks/bulk", json={"items": [{"target": "debug.echo"} | fields] * count})
+    return [task["id"] for task in response.raise_for_status().json()["items"]]
+
+
+def wait_for_runs(databases, tasks, state):
+    query = "SELECT count(*) FROM runs WHERE task_id = ANY (%s::uuid[]) AND state = %s"
+    with connect(databases["admin"]) as server:
+        poll(lambda: server.execute(query, [tasks, state]).fetchone() == (len(tasks),), within=120, every=0.2)
+
+
+def test_a_burst_that_fills_a_batch_runs_without_any_refused_access(stack, stores, databases):
+    stack.stop("beat", 2)  # two beats would need twice the tasks
+    tasks = create_many(stack, pacing.INITIAL_SIZE, schedule={"type": "once", "in": 4})
+    wait_for_runs(databases, tasks, "succeeded")
+    poll(stack.start("beat", 2, **stores["beat"]).ready, within=60, every=0.1)
+    assert find_refusals(stack, stores) == []
+
+
+def test_a_backlog_is_pulled_without_any_refused_access(stack, stores, databases, brokers):
+    stack.api.put("/limits/backlog", json={"per_second": 20}).raise_for_status()
+    stack.stop("worker")
+    limited = create_many(stack, 25, schedule={"type": "now"}, limit="backlog")
+    with receivers.sink() as receiver:
+        call = {"target": "http.request", "kwargs": {"method": "POST", "url": receiver.url}}
+        tasks = create_many(stack, 50, schedule={"type": "now"}) + create_many(
+            stack, 5, schedule={"type": "now"}, **call
+        )
+        wait_for_runs(databases, tasks, "queued")
+        with Connection(brokers["admin"]) as connection:  # without messages, even a quick worker must pull the runs
+            for queue in ("default", "default.async"):
+                connection.default_channel.queue_purge(queue)
+        stack.start_worker(**stores["worker"])
+        wait_for_runs(databases, tasks + limited, "succeeded")
+    assert find_refusals(stack, stores) == []
+
+
+def test_a_worker_cancels_a_revoked_run_without_any_refused_access(stack, stores, brokers):
+    retry = {"max_attempts": 2, "backoff": 300, "jitter": False}
+    task = stack.create(target="debug.fail", schedule={"type": "now"}, retry=retry)
+    [run] = poll(lambda: stack.runs(task, state="retrying"), within=60)
+    with Celery(broker=brokers["admin"], set_as_current=False) as app:
+        app.conf.control_exchange = "punctual"
+        app.control.revoke(run["id"])
+    assert stack.ended(task, within=60)[0]["state"] == "cancelled"
+    assert find_refusals(stack, stores) == []
+
+
+def test_the_entries_of_a_source_run_without_any_refused_access(stack, stores):
+    def post(action, **fields):
+        return stack.api.post(f"/sources/shop-beat/{action}", json=fields).raise_for_status().json()
+
+    def entry(name, every):
+        task = {"schedule": {"type": "interval", "every": every}}
+        return {"key": name, "name": name, "target": "debug.echo", "task": task, "digest": str(every)}
+
+    post("lease", process="beat")
+    first = post("sync", process="beat", version=None, entries=[entry("edited", 3600), entry("removed", 3600)])
+    post("lease", process="beat")
+    post("sync", process="beat", version=first["version"], entries=[entry("edited", 1)], removed=["removed"])
+    [task] = stack.api.get("/tasks", params={"label": "owner:shop-beat", "state": "active"}).json()["items"]
+    poll(lambda: stack.runs(task, state="succeeded"), within=60)
+    sent = {"edited": {"last_run_at": task["created_at"], "total_run_count": 1}}
+    assert post("report", process="beat", has_fallback=True, sent=sent)["role"] == "holder"
+    post("lease", process="beat", is_leaving=True)
+    post("release", with_entries=True)
+    assert stack.api.get(f"/tasks/{task['id']}").json()["state"] == "paused"
     assert find_refusals(stack, stores) == []
 
 

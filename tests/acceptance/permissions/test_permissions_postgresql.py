@@ -284,10 +284,11 @@ SOURCE_IMPORTS = """
 from datetime import timedelta
 from app import clock, db
 from app.broker.apps import app_queues
-from app.sources import entries, health, leases, retention, saving
+from app.sources import entries, gates, health, leases, retention, saving
 now = clock.now()
 later = now + timedelta(days=100)
 item = {"key": "1", "name": "e", "target": "t", "task": {"schedule": {"type": "interval", "every": 60}}, "digest": "d"}
+item |= {"counts_from_last_run": False, "is_rescheduled": False}
 batch = saving.Batch("s", {"1": item | {"is_static": False, "last_run_at": None, "total_run_count": 0}})
 """
 
@@ -319,6 +320,45 @@ def test_each_process_can_do_its_work_on_calendars(separate_databases):
     assert execute("beat", "retiming.retime_batch(session, now)") == "1"
 
 
+ANNOUNCING = """
+from datetime import timedelta
+from app import db, schemas
+from app.monitoring import nodes
+from app.obstacles import offers
+from app.tasks import lifecycle
+with db.transaction() as session:
+    offer = offers.store(session, offers.Offer().to_json())
+    nodes.announce(session, "worker", "w", timedelta(0), {"queues": ["default"], "processes": 1, "offer": offer})
+    fields = schemas.TaskSchema().load({"target": "t", "schedule": {"type": "manual"}})
+    lifecycle.create(session, db.now(session), fields)
+"""
+
+CHECKING = """
+from app import db
+from app.notifications import obstacle_notices
+from app.obstacles import offers, survey
+from beat.chores import obstacles
+obstacles.find_obstacles()
+obstacle_notices.create()
+with db.transaction() as session:
+    survey.delete_ended(session, db.now(session))
+    offers.delete_old(session, db.now(session))
+"""
+
+
+def test_each_process_can_do_its_work_on_obstacles(separate_databases):
+    with connect(separate_databases["admin"]) as server:
+        server.execute(
+            "INSERT INTO targets (name, queue, signature, documentation, last_seen_at)"
+            " VALUES ('t', 'default', '', '', now())"
+        )
+        run(sys.executable, "-c", ANNOUNCING, DATABASE_URL=separate_databases["worker"])
+        server.execute("UPDATE nodes SET seen_at = now() + interval '1 hour'")
+    run(sys.executable, "-c", CHECKING, DATABASE_URL=separate_databases["beat"])
+    with connect(separate_databases["web"]) as server:
+        assert server.execute("SELECT kind FROM obstacles").fetchall() == [("unknown_target",)]
+
+
 def test_each_process_can_do_its_work_on_the_schedules_of_apps(separate_databases):
     def execute(user, statements):
         code = f"{SOURCE_IMPORTS}with db.transaction() as session: {statements}"
@@ -332,6 +372,10 @@ def test_each_process_can_do_its_work_on_the_schedules_of_apps(separate_database
     copy = "leases.renew(session, 's', 'p', is_leaving=False); saving.create(session, now, batch)"
     assert execute("web", f"{copy}; print(len(entries.describe(session, 's', only_news=False)))") == "1"
     assert execute("worker", "print(app_queues.store(session, ['mail'], []))") == "{'mail'}"
+    execute("web", "print(gates.note_sync(session, now, 's', 'p'))")
+    inquiry = "leases.note_on_broker(session, 's', 'p'); gates.hold(session, later, 's')"
+    assert execute("worker", f"{inquiry}; print(len(entries.describe(session, 's', only_news=False)))") == "1"
+    assert execute("beat", "print(gates.watch(session, now))") == "1"
     assert (
         execute("beat", "print(health.update_incidents(session, later), retention.delete_old(session, later))") == "1 0"
     )

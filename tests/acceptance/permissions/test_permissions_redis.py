@@ -1,5 +1,8 @@
 """The permissions of each process in Redis."""
 
+import re
+from itertools import product
+
 import limits
 import pytest
 import redis
@@ -7,11 +10,39 @@ from limits.storage import RedisStorage
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 from support.store_users import (
+    FILES,
     PREFIX,
     password,
     redis_url,
     serving,
 )
+from support.stores import ROOT
+
+USERS_OF_FOLDERS = {"app": ("web", "beat", "worker"), "web": ("web",), "beat": ("beat",), "workers": ("worker",)}
+
+BROKER_SCRIPTS = {ROOT / "workers/node/receiving/foreign_messages.py"}
+"""The files whose scripts run in Redis as a broker, which these users are not meant for."""
+
+
+def commands_of_scripts(folder):
+    """Return the commands in all branches of the Lua scripts of a folder."""
+    commands = set()
+    for path in {*folder.rglob("*.py"), *folder.rglob("*.lua")} - BROKER_SCRIPTS:
+        for argument in re.findall(r"redis\.p?call\(\s*([^,)]+)", path.read_text()):
+            assert re.fullmatch(r"""['"]\w+['"]""", argument), f"{path} must name the command {argument} literally"
+            commands.add(argument[1:-1].lower())
+    return commands
+
+
+def test_each_user_of_redis_may_call_all_commands_of_its_scripts():
+    needed = set()
+    for folder, users in USERS_OF_FOLDERS.items():
+        needed.update(product(users, commands_of_scripts(ROOT / folder)))
+    permitted = set()
+    for user, rules in re.findall(r"^user punctual_(\w+) (.*)", (FILES / "users.acl").read_text(), re.MULTILINE):
+        permitted.update(product([user], re.findall(r" \+(\S+)", rules)))
+    assert ("beat", "zadd") in needed
+    assert needed - permitted == set()
 
 
 @pytest.mark.parametrize(
