@@ -1,6 +1,6 @@
 """An HTTP request that is ready to send, its response, and its errors."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import NamedTuple
@@ -26,7 +26,7 @@ class RequestFailed(RuntimeError):
 
 
 class Unanswered(RequestFailed):
-    """The receiver closed a reused connection before it answered. It may have seen the request."""
+    """The receiver closed a reused connection or a stream before it answered. It may have seen the request."""
 
 
 @dataclass(kw_only=True, slots=True)
@@ -36,6 +36,8 @@ class Response:
     status: int
     headers: Mapping[str, str]
     body: bytes
+    is_cut: bool = False
+    """Whether the end of the body is missing."""
 
     @property
     def is_success(self) -> bool:
@@ -57,17 +59,15 @@ class Request(NamedTuple):
     def build(cls, method: str, url: str | httpx.URL, headers: Mapping[str, str], content: bytes) -> "Request":
         """Raise ValueError for a malformed method or header, or `safe_http.UrlRefused`."""
         receiver = route.destination(url)
-        safe_http.check_method(method)
+        removals, ends_connection = _check_shape(method, tuple(headers))
         safe_http.check_headers(headers)
         return cls(
             method,
             receiver,
             route.proxy_for(receiver.host),
-            _header_lines(headers) + _removals(tuple(headers)),
+            _header_lines(headers) + removals,
             content if content or method in METHODS_WITH_BODY else None,
-            # `Connection: close` forbids further requests on the connection (RFC 9112, section 9.6), and `Connection:
-            # Upgrade` may change its protocol, but libcurl would reuse it
-            "connection" in map(str.lower, headers),
+            ends_connection,
             messages.authority(str(url)),
         )
 
@@ -80,11 +80,17 @@ class Request(NamedTuple):
 def _header_lines(headers: Mapping[str, str]) -> list[bytes]:
     # libcurl drops a header whose value is empty, unless a semicolon takes the place of the colon,
     # and HTTP/2 forbids spaces at the end of a value
-    return [(f"{name}: {value}" if value.strip() else f"{name};").encode().rstrip() for name, value in headers.items()]
+    lines: Iterable[str] = map(": ".join, headers.items())
+    if not all(map(str.strip, headers.values())):
+        lines = (f"{name}: {value}" if value.strip() else f"{name};" for name, value in headers.items())
+    return list(map(bytes.rstrip, map(str.encode, lines)))
 
 
 @lru_cache(maxsize=1024)  # most requests have the same headers with other values
-def _removals(names: tuple[str, ...]) -> list[bytes]:
-    """Return lines without a value, such as `Accept:`, which remove libcurl's default headers."""
+def _check_shape(method: str, names: tuple[str, ...]) -> tuple[list[bytes], bool]:
+    """Return lines such as `Accept:`, which remove libcurl's default headers, and whether to end the connection."""
+    safe_http.check_method(method)
     present = {name.lower() for name in names}
-    return [name + b":" for name in DEFAULT_HEADERS if name.decode().lower() not in present]
+    # `Connection: close` forbids further requests on the connection (RFC 9112, section 9.6), and `Connection:
+    # Upgrade` may change its protocol, but libcurl would reuse it
+    return [name + b":" for name in DEFAULT_HEADERS if name.decode().lower() not in present], "connection" in present

@@ -11,6 +11,7 @@ import pycurl
 from app.outgoing import compression, route, safe_http
 from app.outgoing.exchange import Request, RequestFailed, Response, Unanswered
 from app.outgoing.hosts import IDLE_TIMEOUT, Host
+from app.outgoing.streams import Stream
 
 MAX_BODY = 1024 * 1024
 """Maximum number of bytes to read from a response body, unless the caller follows it with `on_body`."""
@@ -23,8 +24,10 @@ UPLOAD_BUFFER = 16 * 1024
 
 DURATION = re.compile(r" after \d+ (ms|milliseconds)")
 
-REFUSAL = re.compile(rb"HTTP/2 stream \d+ refused by server|Downgrades to HTTP/1\.1")
-"""The lines of libcurl's log for a request that the receiver has refused unprocessed. No other interface shows this."""
+KEEPALIVE_INTERVAL = 30
+"""Seconds of silence before each TCP probe. Firewalls forget a silent connection, and then drop a late answer."""
+
+REFUSED = "the receiver refused the request over HTTP/2, but may have processed it. Turn PUNCTUAL_HTTP2 off for it"
 
 
 class _Descriptor:
@@ -53,6 +56,8 @@ class Handle:
         self.addresses: list[str] = []
         self.headers: dict[str, str] = {}
         self.body = bytearray()
+        self.stream: Stream | None = None
+        """The latest sending of the request, if HTTP/2 was offered."""
 
     def begin(
         self,
@@ -75,10 +80,8 @@ class Handle:
             self.addresses, (_, name, port) = addresses, proxy or receiver
             # an IPv6 address as host needs no entry, and its colons would make the entry invalid
             setopt(pycurl.RESOLVE, [] if ":" in name else [f"+{name}:{port}:{','.join(addresses)}"])
-        milliseconds = max(1, int(timeout * 1000))
         setopt(pycurl.URL, receiver.url)
-        setopt(pycurl.TIMEOUT_MS, milliseconds)
-        setopt(pycurl.CONNECTTIMEOUT_MS, milliseconds)
+        setopt(pycurl.TIMEOUT_MS, max(1, int(timeout * 1000)))
         setopt(pycurl.HTTPHEADER, header_lines)
         if content is not None:
             setopt(pycurl.POSTFIELDS, content)
@@ -92,19 +95,25 @@ class Handle:
         """Whether the request was sent with HTTP/2. It is None before that, and if HTTP/2 was not offered."""
         self.refusal: Exception | None = None
         self.sent = self.received = 0
-        self.is_refused = self.has_status = False
+        self.offers_http2, self.stream, self.has_status = offers_http2, None, False
         host.start_timing(self)
 
     def end(self) -> Response:
         """Return the response, and remove it from the handle."""
         body = compression.decompress(self.body, self.headers.get("content-encoding", ""), MAX_STORED_BODY)
-        response = Response(status=self.curl.getinfo(pycurl.RESPONSE_CODE), headers=self.headers, body=body)
-        self.headers, self.body, self.on_body = {}, bytearray(), None
+        response = Response(
+            status=self.curl.getinfo(pycurl.RESPONSE_CODE),
+            headers=self.headers,
+            body=body.content,
+            is_cut=body.is_cut or self.received > len(self.body),
+        )
+        self.headers, self.body, self.on_body, self.stream = {}, bytearray(), None, None
         return response
 
     def close(self) -> None:
         """Free the handle. Its callbacks refer to it, so it would otherwise wait for the garbage collector."""
         self.curl.close()
+        self.stream = None
 
     def _configure(
         self, method: str, proxy: route.Destination | None, *, ends_connection: bool, offers_http2: bool
@@ -115,6 +124,7 @@ class Handle:
         route.configure(curl, proxy)
         curl.setopt(pycurl.PROTOCOLS, pycurl.PROTO_HTTP | pycurl.PROTO_HTTPS)
         curl.setopt(pycurl.NOSIGNAL, 1)
+        curl.setopt(pycurl.CONNECTTIMEOUT, 86_400)  # only the timeout of the whole request applies
         if offers_http2:
             curl.setopt(pycurl.HTTP_VERSION, pycurl.CURL_HTTP_VERSION_2TLS)
             curl.setopt(pycurl.DEBUGFUNCTION, self.read_log)
@@ -122,6 +132,9 @@ class Handle:
         else:
             curl.setopt(pycurl.HTTP_VERSION, pycurl.CURL_HTTP_VERSION_1_1)
         curl.setopt(pycurl.MAXAGE_CONN, IDLE_TIMEOUT)
+        curl.setopt(pycurl.TCP_KEEPALIVE, 1)
+        curl.setopt(pycurl.TCP_KEEPIDLE, KEEPALIVE_INTERVAL)
+        curl.setopt(pycurl.TCP_KEEPINTVL, KEEPALIVE_INTERVAL)
         curl.setopt(pycurl.UPLOAD_BUFFERSIZE, UPLOAD_BUFFER)
         curl.setopt(pycurl.OPENSOCKETFUNCTION, self.open_socket)
         curl.setopt(pycurl.PREREQFUNCTION, self.before_request)
@@ -135,6 +148,11 @@ class Handle:
         """Whether `read_body` has ended the transfer."""
         return self.on_body is None and self.received >= MAX_BODY
 
+    @property
+    def is_excluded(self) -> bool:
+        """Whether a GOAWAY has excluded the request, so that it may be sent again."""
+        return self.stream is not None and self.stream.is_excluded and not self.has_status
+
     def open_socket(self, _purpose: int, peer: Any) -> Any:
         """Open a socket if its address is permitted.
 
@@ -144,19 +162,21 @@ class Handle:
             return pycurl.SOCKET_BAD
         return _Descriptor(socket.socket(peer.family, peer.socktype, peer.protocol).detach())
 
-    def before_request(self, address: str, *_: Any) -> int:
+    def before_request(self, address: str, *other_ends: Any) -> int:
         """Check the address of a reused connection. Abort if libcurl tries to send the same request again."""
         self.host.start_timing(self)  # each round trip of the handshake has included the delay of our loop
-        self.is_refused = False
-        self.sent += 1
-        is_first = self.sent == 1
-        return int(pycurl.PREREQFUNC_OK if is_first and self._is_permitted(address) else pycurl.PREREQFUNC_ABORT)
+        if not self.is_excluded:
+            self.sent += 1
+        if self.sent > 1 or not self._is_permitted(address):
+            return int(pycurl.PREREQFUNC_ABORT)
+        if self.offers_http2:
+            self.stream, self.is_http2 = Stream((address, *other_ends)), None
+        return int(pycurl.PREREQFUNC_OK)
 
     def read_log(self, kind: int, text: bytes) -> None:
-        """Note the version of the request, and permit its repetition after a refusal. The text contains secrets."""
-        if kind == pycurl.INFOTYPE_TEXT:
-            if REFUSAL.match(text) and not self.has_status:
-                self.sent, self.is_http2, self.is_refused = 0, None, True
+        """Note the version of the request, and the state of its stream. The text contains secrets."""
+        if kind == pycurl.INFOTYPE_TEXT and self.stream is not None:
+            self.stream.read_log(text)
         elif kind == pycurl.INFOTYPE_HEADER_OUT and self.is_http2 is None:
             self.is_http2 = text.partition(b"\r\n")[0].endswith(b" HTTP/2")
             self.host.note_version(is_http2=self.is_http2)
@@ -183,12 +203,14 @@ class Handle:
         """Return the exception for libcurl's error."""
         if self.refusal is not None:
             return self.refusal
+        if self.stream is not None and self.stream.is_refused and not self.is_excluded:
+            return Unanswered(REFUSED, pycurl.E_HTTP2)
         if self.sent > 1:
             return Unanswered("the receiver closed the connection before it answered", pycurl.E_GOT_NOTHING)
         if code == pycurl.E_OPERATION_TIMEDOUT:
             # libcurl's duration excludes the name lookup, so it would contradict the timeout of the request
             return TimeoutError(DURATION.sub("", message))
-        return RequestFailed(message, code)
+        return RequestFailed(message or f"libcurl failed with error {code}", code)
 
     def _is_permitted(self, address: str) -> bool:
         if self.allow_private:

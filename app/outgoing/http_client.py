@@ -1,9 +1,10 @@
 """An HTTP client on libcurl. One event loop can run thousands of requests at once. Each address is checked first."""
 
+import _thread
 import asyncio
 import contextlib
+import ipaddress
 import socket
-import threading
 import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
@@ -82,14 +83,19 @@ class Client:
         try:
             deadline = time.monotonic() + timeout
             host.start_timing(handle)
-            addresses = await self._find_peer(request, timeout, allow_private=allow_private)
-            allow_private = allow_private or request.proxy is not None  # the operator chose the proxy
+            if request.proxy is not None and not allow_private:
+                await self._check_proxied(request.receiver, min(timeout / 2, PROXIED_LOOKUP_TIMEOUT))
+                allow_private = True  # the operator chose the proxy
+            peer = request.proxy or request.receiver
+            addresses = await self._find(peer, deadline - time.monotonic(), allow_private=allow_private)
             is_encrypted = request.receiver.url.startswith("https:")
             response = None
             while response is None:
                 if is_encrypted:
                     del host.awaited[handle]
-                    deadline += await self._wait_for_connection(request, host)
+                    time_left = deadline - time.monotonic()
+                    await self._pace.wait(host, offers_http2=_offers_http2(request, host))
+                    deadline = time.monotonic() + time_left
                 handle.begin(
                     request,
                     host,
@@ -111,20 +117,14 @@ class Client:
                 handle.close()
         return response
 
-    async def _wait_for_connection(self, request: Request, host: Host) -> float:
-        """Return the seconds that the call has waited."""
-        started_at = time.monotonic()
-        await self._pace.wait(host, offers_http2=_offers_http2(request, host))
-        return time.monotonic() - started_at
-
     async def _transfer(self, handle: Handle) -> Response | None:
-        """Return the response, or None if the request is unprocessed and must be sent with HTTP/1.1."""
+        """Return the response, or None if a GOAWAY has excluded the request and it must be sent with HTTP/1.1."""
         try:
             await self._transfers.perform(handle.curl)
         except pycurl.error as exc:
             if handle.is_full:
                 return handle.end()
-            if handle.is_refused and exc.args[0] != pycurl.E_OPERATION_TIMEDOUT:  # libcurl repeats only five times
+            if handle.is_excluded and exc.args[0] != pycurl.E_OPERATION_TIMEDOUT:  # libcurl repeats only five times
                 handle.host.avoid_http2()
                 return None
             if handle.is_http2:
@@ -132,15 +132,6 @@ class Client:
                 handle.host.avoid_http2()
             raise handle.reason(*exc.args) from None
         return handle.end()
-
-    async def _find_peer(self, request: Request, timeout: float, *, allow_private: bool) -> list[str]:
-        """Return the addresses of the receiver, or of its proxy."""
-        if request.proxy is None:
-            return await self._find(request.receiver, timeout, allow_private=allow_private)
-        deadline = time.monotonic() + timeout
-        if not allow_private:
-            await self._check_proxied(request.receiver, min(timeout / 2, PROXIED_LOOKUP_TIMEOUT))
-        return await self._find(request.proxy, deadline - time.monotonic(), allow_private=True)
 
     async def _check_proxied(self, url: route.Destination, timeout: float) -> None:
         """Check a host as far as this machine can. The proxy resolves its name again."""
@@ -180,11 +171,15 @@ class Client:
         return found
 
     async def _resolve_async(self, host: str, port: int) -> list[str]:
+        result: Future[list[str]] = Future()
+        result.set_running_or_notify_cancel()  # a thread can then set the result even after a timeout
+        if _is_address(host):  # no name server is asked
+            _resolve(result, host, port)
+            return result.result()
         async with self._lookups:
-            result: Future[list[str]] = Future()
-            result.set_running_or_notify_cancel()  # the thread can then set the result even after a timeout
-            # a daemon thread, because the system's lookup has no time limit and must not delay the process's end
-            threading.Thread(target=_resolve, args=(result, host, port), name="lookup", daemon=True).start()
+            # `Thread.start` would block the loop until the thread gets a processor. An executor would also delay the
+            # process's end, because the system's lookup has no time limit.
+            _thread.start_new_thread(_resolve, (result, host, port))
             return await asyncio.wrap_future(result)
 
 
@@ -223,11 +218,20 @@ def _offers_http2(request: Request, host: Host) -> bool:
     """Return whether an encrypted request may use HTTP/2, which has no header `Connection`."""
     if request.proxy is not None or request.ends_connection:
         return False
-    return settings.load().PUNCTUAL_HTTP2 and time.monotonic() >= host.http1_until
+    _, name, port = request.receiver
+    return settings.load().offers_http2(name, port) and time.monotonic() >= host.http1_until
 
 
 def _leaves_connection(request: Request, response: Response) -> bool:
     return not request.ends_connection and response.headers.get("connection", "").lower() != "close"
+
+
+def _is_address(host: str) -> bool:
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
 
 
 def _resolve(result: "Future[list[str]]", host: str, port: int) -> None:

@@ -12,7 +12,7 @@ MAX_CONNECTIONS = 1_000
 """Number of connections above which libcurl closes idle ones. Its default is four for each request that is running. So
 a burst would close most connections after their first request."""
 
-MAX_UNSTARTED = 25
+MAX_UNSTARTED = 100
 """Number of new transfers that libcurl starts without waiting for the next step of the loop. Otherwise the first
 request of a burst would be sent only when hundreds of others are prepared."""
 

@@ -17,7 +17,7 @@ from app.monitoring import request_causes
 from app.outgoing import exchange, http_client, retry_after, safe_http
 from punctual import CurrentRun, ReceiverBusy
 from punctual.execution import results
-from workers.attempt import run_context
+from workers.attempt import output, run_context
 
 MAX_BODY = 16 * 1024
 """Characters of a response's body that are kept."""
@@ -68,7 +68,7 @@ def _with_cause(error: Exception, cause: str | None) -> Exception:
 class Call:
     """A call of `request` for a run, or for the id of a Celery call. Only `send` has effects."""
 
-    __slots__ = ("expect", "id", "request", "timeout", "url")
+    __slots__ = ("expect", "id", "request", "timeout", "url", "warnings")
 
     def __init__(
         self,
@@ -82,12 +82,13 @@ class Call:
         expect: list[int] | None = None,
         timeout: float = TIMEOUT,
     ) -> None:
-        for _, problem in validation.request_errors(locals()):
+        given = {"url": url, "headers": headers, "json": json, "body": body}
+        for _, problem in validation.request_errors({**given, "method": method, "expect": expect, "timeout": timeout}):
             raise ValueError(problem)
         headers, content = headers or {}, validation.request_content(json, body)
+        self.warnings: list[str] = []
         if isinstance(run, CurrentRun) and (b"{{" in content or "{{" in url or "{{" in "".join(headers.values())):
-            arguments = {"url": url, "headers": headers, "json": json, "body": body}
-            url, headers, json, body = placeholders.fill("http.request", arguments, run).values()
+            url, headers, json, body = placeholders.fill("http.request", given, run, self.warnings.append).values()
             content = validation.request_content(json, body)
         self.id, about = (run.id, _about(run)) if isinstance(run, CurrentRun) else (run, {})
         headers = safe_http.with_defaults(validation.without_length(headers, content), about) if headers else about
@@ -100,6 +101,8 @@ class Call:
 
     async def send(self) -> dict[str, Any]:
         """Sign and send the request, and return the result of the run."""
+        for warning in self.warnings:
+            output.warn(warning)
         config, sent = settings.load(), self.request
         if keys := config.webhook_keys:
             sent = sent.with_headers(safe_http.signature_headers(self.id, sent.content or b"", keys))
@@ -184,7 +187,7 @@ def _result(response: exchange.Response) -> dict[str, Any]:
         body = results.start(masked, MAX_BODY_JSON)
     headers = _limit_headers(response.headers)
     result = {"status": response.status, "headers": headers, "body": body}
-    if len(whole) > MAX_BODY or len(body) < len(masked):
+    if response.is_cut or len(whole) > MAX_BODY or len(body) < len(masked):
         result["body_truncated"] = True
     if len(headers) < len(response.headers):
         result["headers_truncated"] = True

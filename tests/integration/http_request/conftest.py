@@ -65,6 +65,11 @@ def allowed(configure):
 
 
 @pytest.fixture
+def offered_http2(configure):
+    configure(PUNCTUAL_HTTP2="on")
+
+
+@pytest.fixture
 def public(monkeypatch):
     """Let one loopback address count as public, because no test may give a real one to libcurl."""
     is_public = safe_http._is_public

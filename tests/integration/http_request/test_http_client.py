@@ -4,12 +4,14 @@ import asyncio
 import contextlib
 import gc
 import socket
+import sys
 import threading
 import time
 from types import SimpleNamespace
 
 import pycurl
 import pytest
+from support.stores import poll
 
 from app.outgoing import exchange, handle, http_client, safe_http
 
@@ -138,10 +140,25 @@ def test_a_host_with_special_letters_is_looked_up_in_its_ascii_form(monkeypatch)
     assert "xn--bcher-kva.example" in hosts
 
 
+@pytest.mark.parametrize(("host", "needs_thread"), [("name.example", True), ("127.0.0.1", False)])
+def test_a_lookup_does_not_make_the_loop_wait_for_a_thread_to_start(monkeypatch, host, needs_thread):
+    look_up, threads = socket.getaddrinfo, set()
+
+    def answer(_, *args, **kwargs):
+        threads.add(threading.get_ident())
+        return look_up("127.0.0.1", *args, **kwargs)
+
+    monkeypatch.setattr(socket, "getaddrinfo", answer)
+    monkeypatch.setattr(threading.Thread, "start", lambda _: pytest.fail("this waits until the thread runs"))
+    assert len(send_twice({}, host=host)[0]) == 2
+    assert (threads != {threading.get_ident()}) is needs_thread
+
+
 def test_a_lookup_that_fails_after_its_request_timed_out_logs_nothing(monkeypatch):
-    ended, logged = threading.Event(), []
+    ended, logged, threads = threading.Event(), [], []
 
     def fail(*_, **__):
+        threads.append(threading.get_ident())
         ended.wait(5)
         raise socket.gaierror("no such host")
 
@@ -157,9 +174,8 @@ def test_a_lookup_that_fails_after_its_request_timed_out_logs_nothing(monkeypatc
             await asyncio.wait([lookup])
 
     asyncio.run(call())
-    for thread in threading.enumerate():
-        if thread.name == "lookup":
-            thread.join()  # it keeps the exception, which asyncio logs when the exception is deleted
+    # the thread keeps the exception, which asyncio logs when the exception is deleted
+    poll(lambda: threads[0] not in sys._current_frames())
     gc.collect()
     assert logged == []
 

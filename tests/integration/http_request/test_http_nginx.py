@@ -10,7 +10,7 @@ from support.stores import fetched
 from app.outgoing import http_client, route
 from drill import nginx
 
-pytestmark = pytest.mark.service
+pytestmark = [pytest.mark.service, pytest.mark.usefixtures("offered_http2")]
 
 HOSTS = ("127.0.0.1", "127.0.0.2")
 

@@ -27,8 +27,12 @@ def test_a_burst_to_a_quick_host_reuses_its_connections(trusted, one_per_step):
     assert host.connections < 100
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("closes", [False, True])
-def test_no_call_to_a_host_without_http2_waits_for_the_answer_to_another(trusted, closes):
+@pytest.mark.parametrize("http2", ["off", "on"])
+def test_no_call_to_a_host_without_http2_waits_for_the_answer_to_another(trusted, configure, closes, http2):
+    configure(PUNCTUAL_HTTP2=http2)
+
     async def bursts():
         async with serving(trusted, closes=closes) as host, http_client.Client() as client:
             for total in (20, 50):  # first the host is unknown, then it is known
@@ -58,9 +62,7 @@ def test_a_busy_loop_opens_a_connection_only_if_calls_would_wait_for_long(step_t
     assert asyncio.run(step()) == opens
 
 
-def test_a_host_that_hangs_in_its_handshakes_does_not_take_the_turns_of_another(trusted, one_per_step, monkeypatch):
-    monkeypatch.setattr(pace, "FIRST_CONNECTION_TIMEOUT", 0)
-
+def test_a_host_that_hangs_in_its_handshakes_does_not_take_the_turns_of_another(trusted, one_per_step):
     async def calls():
         accepted = []
         silent = await asyncio.start_server(lambda _, writer: accepted.append(writer), "127.0.0.1", 0, backlog=1024)
@@ -82,6 +84,7 @@ def test_a_host_that_hangs_in_its_handshakes_does_not_take_the_turns_of_another(
     assert asyncio.run(calls()) < 300
 
 
+@pytest.mark.slow
 def test_the_wait_for_a_turn_does_not_count_towards_the_timeout_or_the_time_of_the_host(trusted, monkeypatch):
     step = pace.Pace._step
     monkeypatch.setattr(pace.Pace, "_step", lambda self, since: self._loop.call_later(2.5, step, self, since))
@@ -95,7 +98,7 @@ def test_the_wait_for_a_turn_does_not_count_towards_the_timeout_or_the_time_of_t
     assert asyncio.run(call()) == (0, 200)
 
 
-def test_calls_continue_at_once_if_the_first_connection_fails(trusted, monkeypatch):
+def test_calls_continue_at_once_if_the_first_connection_fails(trusted, offered_http2, monkeypatch):
     monkeypatch.setattr(pace, "FIRST_CONNECTION_TIMEOUT", 3600)
 
     async def calls():
@@ -109,7 +112,6 @@ def test_calls_continue_at_once_if_the_first_connection_fails(trusted, monkeypat
 
 def test_a_silent_host_is_slow_before_and_after_its_answer_until_it_is_forgotten(trusted, monkeypatch):
     monkeypatch.setattr(hosts, "IDLE_TIMEOUT", 0.2)
-    monkeypatch.setattr(hosts, "HTTP1_TIME", 0)
 
     async def call():
         async with serving(trusted, answer_after=2) as host:

@@ -133,6 +133,22 @@ def test_a_body_of_several_compressed_parts_is_read_whole(allowed, server, url, 
     assert call(f"{url}/")["body"] == "one, two"
 
 
+@pytest.mark.parametrize("name", PACKERS)
+def test_a_compressed_body_that_ends_early_is_marked(allowed, server, url, name):
+    body = PACKERS[name](str(list(range(2000))).encode())
+    for sent, is_cut in ((body, False), (body + b"\n", False), (body[: len(body) // 2], True)):
+        server.answers["/"] = b"HTTP/1.0 200 OK\r\nContent-Encoding: " + name + b"\r\n\r\n" + sent
+        assert call(f"{url}/").get("body_truncated", False) == is_cut
+
+
+@pytest.mark.parametrize("name", [b"gzip", b"zstd"])
+def test_a_body_whose_later_parts_are_not_read_is_marked(allowed, server, url, name):
+    part = PACKERS[name](b"a")
+    for sent in (part * 16_000, part + part[:-2]):
+        server.answers["/"] = b"HTTP/1.0 200 OK\r\nContent-Encoding: " + name + b"\r\n\r\n" + sent
+        assert call(f"{url}/")["body_truncated"]
+
+
 @pytest.mark.parametrize("codec", ["utf-8-sig", "utf-16"])
 def test_a_byte_order_mark_chooses_the_codec_and_is_removed(allowed, server, url, codec):
     server.answers["/"] = b"HTTP/1.0 200 OK\r\nContent-Type: text/plain; charset=latin-1\r\n\r\n" + "é".encode(codec)

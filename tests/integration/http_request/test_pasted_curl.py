@@ -155,6 +155,7 @@ def compare(command, receiver, paste, browser, tmp_path):
     return saved.location
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("database")
 def test_random_commands_send_the_request_of_curl(receiver, paste, browser, tmp_path):
     need("curl", there=shutil.which("curl") and shutil.which("bash"))

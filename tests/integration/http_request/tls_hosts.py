@@ -5,7 +5,7 @@ import ssl
 import struct
 from contextlib import asynccontextmanager, suppress
 
-HEADERS, RST_STREAM, SETTINGS = 1, 3, 4
+HEADERS, RST_STREAM, SETTINGS, GOAWAY = 1, 3, 4, 7
 INTERNAL_ERROR, REFUSED_STREAM, HTTP_1_1_REQUIRED = 2, 7, 13
 END_STREAM_AND_HEADERS = 5
 STATUS_200 = b"\x88"
@@ -16,6 +16,7 @@ class Host:
     """Counts connections and requests. It answers over HTTP/1.1 once `answer_after` requests have arrived.
 
     Over HTTP/2, each request gets the next entry of `script`: an error code, "close", or "ignore". Then 200 follows.
+    "exclude" sends a GOAWAY that excludes the request. "include" sends one that includes it, and then refuses it.
     """
 
     def __init__(self, *, answer_after=0, closes=False, script=()):
@@ -59,6 +60,11 @@ class Host:
                 return
             if step == "answer":
                 writer.write(_frame(HEADERS, END_STREAM_AND_HEADERS, stream, STATUS_200))
+            elif step == "exclude":
+                writer.write(_frame(GOAWAY, 0, 0, struct.pack("!II", max(0, stream - 2), 0)))
+            elif step == "include":
+                goaway = _frame(GOAWAY, 0, 0, struct.pack("!II", stream, 0))
+                writer.write(goaway + _frame(RST_STREAM, 0, stream, struct.pack("!I", REFUSED_STREAM)))
             elif step != "ignore":
                 writer.write(_frame(RST_STREAM, 0, stream, struct.pack("!I", step)))
 
