@@ -21,7 +21,5 @@ from app.schedules.serialization import with_stored_fields as with_stored_fields
 from app.schedules.timetable import MAX_JITTER as MAX_JITTER
 from app.schedules.timetable import NO_TASK as NO_TASK
 from app.schedules.timetable import Timetable as Timetable
-from app.schedules.wording.caveats import month_warnings as month_warnings
 from app.schedules.wording.caveats import warnings as warnings
-from app.schedules.wording.caveats import zone_warnings as zone_warnings
 from app.schedules.wording.descriptions import describe as describe

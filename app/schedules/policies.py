@@ -9,7 +9,7 @@ from typing import Any, NamedTuple, Protocol
 from app.enums import Catchup, Overlap
 
 START_TOLERANCE = timedelta(seconds=10)
-"""Runs must start within this time after their slot. An older slot counts as missed."""
+"""Runs must start within this time after their slot. An older slot is missed, unless a beat was only busy."""
 
 MAX_CATCHUP = 100
 """The maximum number of missed slots that get their own runs. The oldest of them also represents all earlier slots."""
@@ -123,7 +123,7 @@ def apply_overlap(
     """Decide about each due slot of a task, in their order.
 
     `is_open` means that a run of the task is open. `has_held` means that another run of the task is held. `keeps`
-    means that its open runs only wait for a worker to return, see `app.runs.kept_slots`. With the policy `cancel`,
+    means that it catches up, or waits for a worker to return, see `app.runs.kept_slots`. With the policy `cancel`,
     only the newest of the due slots gets a run, because it would cancel the runs of the others anyway.
     """
     is_cancelling = policy == Overlap.CANCEL
@@ -147,6 +147,12 @@ def apply_overlap(
         else:
             decisions.append(SlotDecision.SKIP)
     return decisions
+
+
+def keep_late(slots: Sequence[datetime], now: datetime, policy: Catchup) -> list[DueSlot]:
+    """Keep all slots that have waited for a busy beat. With `all`, late ones wait for open runs, as missed ones do."""
+    on_time_from = now - START_TOLERANCE
+    return [DueSlot(slot=slot, must_run=policy == Catchup.ALL and slot < on_time_from) for slot in slots]
 
 
 def apply_catchup(slots: Sequence[datetime], now: datetime, policy: Catchup, earlier: int = 0) -> list[DueSlot]:

@@ -27,6 +27,7 @@ def ics(*events):
         *("12/24/2027", "24/12/2027", "24-Dec-27", "24th December 2027", "Friday, December 24, 2027", "24. Dez. 2027"),
         *("2027-12-24 00:00:00", "2027-12-24T00:00:00Z", "2027\u201312\u201324", "\ufeff2027-12-24\xa0"),
         "- 2027-12-24  # instead of 2027-12-23",
+        "Date,Reason\n2027-12-24,Eve # since 1998",
         "Christmas Eve: 2027-12-24",
         "2027-12-24 - 2nd day off",
         "Closed days 2027\n\nDate,Reason\n2027-12-24,Office closed\n,\n",
@@ -85,6 +86,7 @@ def test_the_order_of_day_and_month_is_proven_or_given():
     ("text", "words"),
     [
         ("2027-12-24 (instead of 2027-12-25)", "Only the first date"),
+        ("Mon 24 December 2027 party", "The weekday does not fit"),
         ("2027-12-24\nChristmas Day", "line 2 “Christmas Day”"),
         ("1955/1/1\n2027/12/24", "Days before 2000"),
         ("date,changed\n2027-12-24,2026-01-01", "columns with dates were left out: “changed”"),
@@ -125,3 +127,106 @@ def test_an_error_names_the_place_and_the_fix(text, words):
     with pytest.raises(errors.Invalid) as caught:
         read(text)
     assert words in caught.value.message
+
+
+@pytest.mark.parametrize(
+    ("text", "days", "words"),
+    [
+        ("Holidays 01.01.2027 - 31.12.2027\n24.12.2027 Eve", EVE, "left out with their dates: line 1"),
+        ("26 maart 2027\n24 december 2027", EVE, "line 1 “26 maart 2027”"),
+        ("2027-12-24\nSee rule 2.516", EVE, "line 2"),
+        ("23, 24 December 2027", EVE, "Numbers beside the date"),
+        ("Dec 24, 27", EVE, "Two digits were read as a year"),
+        ("2027-12-24,2027-12-31", [*EVE, "2027-12-31"], "single days"),
+        ("date,is_holiday\n2027-12-23,0\n2027-12-24,1", EVE, "working days were left out: line 2"),
+        ("date,state\n2027-12-24,NSW\n2027-12-24,VIC", EVE, "“state” (“NSW”, “VIC”)"),
+        ("start,end\n2027-12-24T00:00:00,2027-12-25T00:00:00", [*EVE, "2027-12-25"], "last date was included"),
+        ("Results published 2027-12-24\nBreak 2027-12-27 to 2027-12-29", EVE + BREAK, "were read as days"),
+        ("Last updated: 2026-11-30\n2027-12-24", EVE, "left out with their dates"),
+        ("2027-12-24 → 2 people on call", EVE, "Numbers beside the date"),
+        ("date,open\n2027-12-24,yes", EVE, "marks all rows as working days"),
+        ("Date,Start Time,End Time\n2027-12-24,2:00,4:00", EVE, "count as whole days"),
+        ("2027-12-24 13:00 to 2027-12-24 17:00\n2027-12-27 to 2027-12-29", EVE + BREAK, "count as whole days"),
+        ("start,end\n2027-12-27 00:00:00,2027-12-29 00:00:00", BREAK, "last date was included"),
+        ("Date,Start Time,End Time\n2027-12-23,12:00 PM,1:00 PM\n2027-12-24,,", EVE, "few hours were left out"),
+        ("2027-12-24 补班", EVE, "may be working days"),
+        (ics("DTSTART;VALUE=DATE:20271224\nDESCRIPTION:Observance"), EVE, "Observances"),
+        (ics("DTSTART;VALUE=DATE:20271224", "DTSTART:soon"), EVE, "Odd events"),
+        (ics("DTSTART:20271224", "DTSTART:19600615\nRRULE:FREQ=YEARLY;UNTIL=19900615"), EVE, "before 2000"),
+        (ics("DTSTART;VALUE=DATE:20271227\nRRULE:FREQ=DAILY;UNTIL=20271229T120000Z"), BREAK, "lacks 2027-12-30"),
+        (ics("DTSTART:20271224\nRRULE:FREQ=WEEKLY;UNTIL=20271230T230000Z"), [*EVE, "2027-12-31"], "local midnight"),
+        ("August 1-31, 2027", [f"2027-08-{day:02}" for day in range(1, 32)], "weeks in a row"),
+    ],
+)
+def test_a_doubtful_entry_gets_one_warning(text, days, words):
+    [warning] = day_lists.read(text, TODAY).warnings
+    assert (read(text), words in warning) == (days, True)
+
+
+@pytest.mark.parametrize("text", ["Dec 24-31", "December 24, 25, 2027", "February 27-30, 2027"])
+def test_a_second_day_is_not_read_as_a_year(text):
+    with pytest.raises(errors.Invalid, match="Line 1"):
+        read(text)
+
+
+def test_a_long_closure_above_one_of_its_days_is_no_title():
+    found = day_lists.read("2027-01-01 to 2027-12-31 Plant closed\n2027-12-24 Eve", TODAY)
+    assert len(found.days) == 365
+    assert "If one is a title" in found.warnings[0]
+
+
+@pytest.mark.parametrize(
+    ("zone", "excluded"), [("America/New_York", "20271228T000000Z"), ("Europe/Berlin", "20271227T230000Z")]
+)
+def test_an_exception_in_utc_is_converted_only_if_it_is_the_start_of_a_repetition(zone, excluded):
+    event = f"DTSTART;TZID={zone}:20271227T000000\nDURATION:P1D\nRRULE:FREQ=DAILY;COUNT=3\nEXDATE:{excluded}"
+    assert read(ics(event)) == ["2027-12-27", "2027-12-29"]
+
+
+def test_an_event_may_have_two_rules():
+    assert read(ics("DTSTART:20271227\nRRULE:FREQ=DAILY;COUNT=2\nRRULE:FREQ=DAILY;INTERVAL=2;COUNT=2")) == BREAK
+
+
+def test_a_yearly_range_may_cross_new_year():
+    assert read("*-12-31 to *-01-02")[:5] == ["2026-01-01", "2026-01-02", "2026-12-31", "2027-01-01", "2027-01-02"]
+
+
+MANY = [date.fromordinal(date(2001, 1, 1).toordinal() + number) for number in range(10_001)]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "2027-02-30\n" + "\n".join(map(str, MANY)),
+        ics(*(f"DTSTART:{day:%Y%m%d}" for day in MANY))[:-20],
+        ics(*["DTSTART:20260101\nDTEND:20261231\nRRULE:FREQ=DAILY"] * 5),
+    ],
+    ids=["before a wrong line is read", "before an incomplete file is parsed", "repetitions of known days"],
+)
+def test_a_list_past_the_limit_is_refused(text):
+    with pytest.raises(errors.Invalid, match="more than 10,000 days"):
+        read(text)
+
+
+def test_lines_that_repeat_days_do_not_reach_the_limit():
+    assert len(read("2027-01-01 to 2027-12-31\n" * 40)) == 365
+
+
+def test_a_few_days_may_be_repeated_by_many_events():
+    fridays, past = "DTSTART:20260102\nRRULE:FREQ=WEEKLY", "DTSTART:20200102\nRRULE:FREQ=DAILY;COUNT=700"
+    assert read(ics(*[fridays, past] * 20)) == read(ics(fridays))
+
+
+@pytest.mark.parametrize(("header", "joint"), [("", " to "), ("start,end", ",")])
+def test_a_range_that_crosses_the_limit_is_found_before_the_lines_are_read(header, joint):
+    lines = [header, "2027-02-30", *map(str, MANY[:9_990]), f"2040-01-01{joint}2040-01-"]
+    with pytest.raises(errors.Invalid, match="more than 10,000 days"):
+        read("\n".join(lines) + "11")
+    with pytest.raises(errors.Invalid, match="Line 2"):
+        read("\n".join(lines) + "10")
+
+
+def test_a_long_list_reads_a_repeated_line_once_and_keeps_the_numbers_of_others():
+    found = day_lists.read("2027-12-27 to 2027-12-29\nNote\n" * 10_000 + "End", TODAY)
+    assert len(found.days) == 3
+    assert found.warnings[0].endswith("line 2 “Note”, line 20001 “End”.")

@@ -116,6 +116,7 @@ def assert_equal_slots(table, expected, rng, start=START, end=END):
             assert table.next_after(instant) == following
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("on_closed", ["skip", "next", "previous"])
 @pytest.mark.parametrize("code", PLACES)
 def test_five_years_of_slots_equal_those_of_the_reference(code, on_closed):
@@ -146,6 +147,7 @@ def test_five_years_of_slots_equal_those_of_the_reference(code, on_closed):
         assert_equal_slots(rule, reference(patterns[:1], ZoneInfo(zone), is_open, on_closed), rng)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("on_closed", ["skip", "next", "previous"])
 @pytest.mark.parametrize("weekend", [["SAT", "SUN"], ["SAT"], ["FRI", "MON"]])
 @pytest.mark.parametrize("zone", ["Europe/Berlin", "America/Santiago", "Africa/Cairo", "Australia/Lord_Howe"])

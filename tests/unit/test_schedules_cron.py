@@ -107,6 +107,7 @@ def test_the_windows_cover_clock_changes_in_thirty_zones():
     assert len(WINDOWS) >= 55
 
 
+@pytest.mark.slow
 @settings(derandomized, max_examples=200)
 @given(expression=expressions, window=st.sampled_from(WINDOWS), data=st.data())
 def test_slots_around_clock_changes_equal_those_of_the_reference(expression, window, data):
@@ -125,6 +126,7 @@ def test_slots_around_clock_changes_equal_those_of_the_reference(expression, win
     assert slot == later[0] if later else slot is None or slot > window_minutes[-1][0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("window", WINDOWS, ids=str)
 @pytest.mark.parametrize("expression", ["30 2 * * *", "*/15 0-3 * * *", "*/20 * * * *", "0 */2 * * *", "0 0 * * *"])
 def test_common_expressions_equal_the_reference_around_every_clock_change(expression, window):
@@ -134,6 +136,7 @@ def test_common_expressions_equal_the_reference_around_every_clock_change(expres
     assert list(table(expression, zone).between(window_minutes[0][0], window_minutes[-1][0])) == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("zone", "year"),
     [
@@ -223,7 +226,7 @@ def test_an_expression_without_any_slot_is_rejected_with_the_reason(expression):
         ("0 24 * * *", "hour “24”"),
         ("0 0 * FOO *", "month “FOO”"),
         ("0 0 * * FRI-SUN-MON", "day of week “FRI-SUN-MON”"),
-        ("0 0 * DEC-FEB *", "month “DEC-FEB”"),
+        ("0 0 * DEC-FEB *", "“DEC-FEB” in the month ends before it begins: write DEC,JAN-FEB."),
         ("0 0 0 * *", "day of month “0”"),
         ("*/0 * * * *", "minute “*/0”"),
         ("0 0 * * \u0661", "day of week"),

@@ -155,6 +155,7 @@ MINUTES = lists_of(["0", "30", "7", "10-20"]) | st.sampled_from(["*", "*/5", "*/
 HOURS = lists_of(["0", "9", "11-14", "23"]) | st.sampled_from(["*", "*/6", "*/5", "9-17", "0-23"])
 
 
+@pytest.mark.slow
 @settings(derandomized, max_examples=150)
 @given(day=DAYS, month=OF_YEAR, weekday=OF_WEEK, time=st.sampled_from(["0 0", "*/5 9-17", "0 */6", "7 *", "* *"]))
 def test_a_cron_expression_is_due_on_the_days_of_its_description(day, month, weekday, time):
@@ -238,6 +239,7 @@ PARTS = st.fixed_dictionaries(
 )
 
 
+@pytest.mark.slow
 @settings(derandomized, max_examples=150)
 @given(parts=PARTS)
 def test_a_rule_is_due_on_the_days_of_its_description(parts):

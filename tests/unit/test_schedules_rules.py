@@ -81,6 +81,7 @@ def rules(draw):
     return ";".join(parts)
 
 
+@pytest.mark.slow
 @settings(derandomized, max_examples=150)
 @given(text=rules(), back=st.integers(0, 1200), seconds=st.integers(0, 86_399), ahead=st.integers(0, 3000))
 def test_slots_equal_those_of_dateutil_even_long_after_the_start(text, back, seconds, ahead):
@@ -101,6 +102,7 @@ def test_slots_equal_those_of_dateutil_even_long_after_the_start(text, back, sec
     assert slots == expected_in_utc
 
 
+@pytest.mark.slow
 @settings(derandomized, max_examples=150)
 @given(
     freq=st.sampled_from(["DAILY", "WEEKLY;BYDAY=SA,SU,MO", "HOURLY;INTERVAL=2", "MINUTELY;INTERVAL=30"]),

@@ -8,18 +8,12 @@ import marshmallow as ma
 from marshmallow import fields, validate
 
 from app.schedules import day_lists, serialization
-from app.schedules.day_lists.found_days import FIRST_YEAR, LAST_YEAR, quoted
+from app.schedules.day_lists.found_days import FIRST_YEAR, LAST_YEAR, MAX_DAYS, MAX_LIST, quoted
 from app.schemas import Schema
 from app.schemas.fields import Choice, ShortList, Text, Time, VisibleText
 from app.tasks.calendars.calendar_days import WEEKDAYS
 
-MAX_DAYS = 1_000
-"""The maximum number of own closed days, and of own open days."""
-
 MAX_CATEGORIES = 20
-
-MAX_LIST = 1024 * 1024
-"""The characters of a list of days."""
 
 
 class Day(fields.String):
@@ -69,6 +63,7 @@ class CalendarNameSchema(Schema):
 class NewCalendarSchema(Schema):
     """The working days for the schedules that name this calendar."""
 
+    max_body = MAX_LIST
     holidays = Text(
         pattern=r"[A-Za-z][^\x00-\x1f]{0,63}",
         error_messages={"pattern": "Must be a code such as DE, DE-BY or XNYS."},
@@ -182,11 +177,19 @@ class DayListSchema(Schema):
     )
 
 
+class NamedDaySchema(Schema):
+    """A day of a list."""
+
+    date = fields.Date(metadata={"description": "The day."})
+    name = fields.String(allow_none=True, metadata={"description": "Its name in the list."})
+
+
 class FoundDaysSchema(Schema):
     """The days of a list."""
 
     days = fields.List(fields.Date(), metadata={"description": "The days in order, for `closed` or `open`."})
-    warnings = fields.List(fields.String(), metadata={"description": "The parts of the list that were left out."})
+    coming = fields.List(fields.Nested(NamedDaySchema), metadata={"description": "The days from today on, in order."})
+    warnings = fields.List(fields.String(), metadata={"description": "The parts that were left out or are doubtful."})
 
 
 class SpecialDaySchema(Schema):

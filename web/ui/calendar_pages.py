@@ -1,8 +1,9 @@
 """The pages of calendars: their list, the year of one, and its form."""
 
 import calendar as gregorian
+import hashlib
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import date
 from typing import Any, BinaryIO, cast
@@ -28,6 +29,13 @@ MAX_NAMED = 5
 
 MAX_MESSAGE = 800
 """The characters of that message, which must fit into a cookie."""
+
+_TOO_LARGE = "A list of days can have up to 1 MiB. Nothing was saved. Go back, and choose a file with fewer years."
+
+# the form has three lists and some short fields
+rendering.LARGE_FORMS |= dict.fromkeys(
+    ("ui.create_calendar", "ui.change_calendar"), (3 * found_days.MAX_LIST + rendering.MAX_FORM, _TOO_LARGE)
+)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -114,7 +122,7 @@ def _weeks(calendar: Calendar, year: int, month: int) -> list[list[Day | None]]:
 
 
 def _save(existing: str | None) -> flask.Response:
-    """Save the form, or show the affected tasks. If the input is invalid, show the form again with the errors."""
+    """Save the form, or show its days and the affected tasks. If the input is invalid, show the errors."""
     form = flask.request.form
     typed = form.to_dict() | {"weekend": form.getlist("weekend")}
     given = {
@@ -123,48 +131,64 @@ def _save(existing: str | None) -> flask.Response:
         "categories": re.findall(r"[^\s,;]+", form.get("categories", "")) or None,
         "weekend": form.getlist("weekend") if form.get("own_weekend") else None,
     }
+    notes: list[str] = []
     try:
-        days, notes = _read_days(typed)
-        saved = _write(given | days, is_new=existing is None, is_dry="preview" in form)
+        lists, notes = _read_days(typed)
+        days = {field: sorted(map(str, found.days)) for field, found in lists.items()}
+        digest = hashlib.sha256(repr(days).encode()).hexdigest()
+        # a request without this field does not come from the page, so nobody would see the days
+        is_unseen = form.get("seen_days", digest) != digest and not _has_only_plain_dates(typed)
+        is_dry = is_unseen or "preview" in form
+        saved = _write(given | days, is_new=existing is None, is_dry=is_dry)
     except errors.Invalid as exc:
-        return _form(existing, typed, _by_field(exc.errors))
-    if "preview" in form:
-        return _form(existing, typed, preview=saved | {"warnings": notes})
+        return _form(existing, typed, _by_field(exc.errors), notes=notes)
+    if is_dry:
+        notes += saved["warnings"]
+        return _form(existing, typed | {"seen_days": digest}, preview=saved | {"lists": lists}, notes=notes)
     address = flask.url_for("ui.show_calendar", name=saved["name"])
     sentences = [f"Calendar {saved['name']} saved.", *_effect(saved), *notes]
     return redirect(" ".join(sentences)[:MAX_MESSAGE], address, "lasting" if sentences[1:] else "message")
 
 
-def _read_days(typed: dict[str, Any]) -> tuple[dict[str, list[str]], list[str]]:
-    """Return the closed and open days of the form, and what was left out. Raise Invalid.
+def _has_only_plain_dates(typed: Mapping[str, Any]) -> bool:
+    """Return whether the form has no file and one ISO date per line, so that nothing can be misread."""
+    lines = [line.strip() for field in ("closed", "open") for line in typed.get(field, "").splitlines()]
+    is_plain = all(re.fullmatch(r"(20\d\d-\d\d-\d\d)?", line) for line in lines)
+    return is_plain and not flask.request.files.get("closed_file")
+
+
+def _read_days(typed: dict[str, Any]) -> tuple[dict[str, day_lists.FoundDays], list[str]]:
+    """Return the closed and open days of the form, and the warnings about them. Raise Invalid.
 
     The days of a file join the typed ones, because a browser does not send it again after an error or a preview.
     """
     texts = {field: typed.get(field, "") for field in ("closed", "open")}
     if upload := flask.request.files.get("closed_file"):
         try:
-            texts["closed_file"] = text_files.read(cast("BinaryIO", upload.stream), is_lenient=True)
+            file = cast("BinaryIO", upload.stream)
+            texts["closed_file"] = text_files.read(file, max_bytes=found_days.MAX_LIST, is_lenient=True)
         except text_files.Unreadable as exc:
             message = f"This file cannot be read: {exc}. Choose CSV or .ics."
             raise errors.Invalid(errors={"closed_file": [message]}) from exc
     order = typed.get("date_order") if typed.get("date_order") in day_lists.ORDERS else None
-    days, notes, problems = {}, [], {}
+    lists, notes, problems = {}, [], {}
     for field, text in texts.items():
         try:
             found = day_lists.read(text, clock.now().date(), order)
         except errors.Invalid as exc:
             problems[field] = [exc.message]
             continue
-        days[field] = sorted(map(str, found.days))
+        lists[field] = found
         notes += found.warnings
-    if days.get("closed_file") == []:
+    if "closed_file" in lists and not lists["closed_file"].days:
         problems["closed_file"] = ["This file is empty."]
     if problems:
         raise errors.Invalid(errors=problems)
-    if in_file := days.pop("closed_file", None):
-        days["closed"] = sorted({*days["closed"], *in_file})
-        typed["closed"] = "\n".join(days["closed"])
-    return days, notes
+    if in_file := lists.pop("closed_file", None):
+        lists["closed"].days |= in_file.days
+        named = sorted(lists["closed"].days.items())
+        typed["closed"] = "\n".join(f"{day} # {name}" if name else str(day) for day, name in named)
+    return lists, notes
 
 
 def _write(given: dict[str, Any], *, is_new: bool, is_dry: bool) -> dict[str, Any]:
@@ -201,6 +225,7 @@ def _form(
     typed: Mapping[str, Any],
     problems: Mapping[str, list[str]] | None = None,
     preview: Mapping[str, Any] | None = None,
+    notes: Sequence[str] = (),
 ) -> flask.Response:
     return page(
         "calendar_form",
@@ -209,6 +234,7 @@ def _form(
         typed=typed,
         problems=problems or {},
         preview=preview,
+        notes=notes,
         places=calendar_days.places(),
         weekdays=calendar_days.WEEKDAYS,
     )

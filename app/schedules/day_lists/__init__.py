@@ -3,13 +3,15 @@
 from datetime import date
 
 from app import errors
-from app.schedules.day_lists import tables
+from app.schedules.day_lists import found_days, lines
 from app.schedules.day_lists.found_days import FoundDays as FoundDays
 from app.schedules.day_lists.written_dates import ORDERS as ORDERS
 
 
 def read(text: str, today: date, order: str | None = None) -> FoundDays:
     """Return the days in a text. `order` is that of dates such as 01/02/2027. May raise Invalid."""
+    if len(text) > found_days.MAX_LIST:
+        raise errors.Invalid(f"This list has more than {found_days.MAX_LIST:,} characters. Remove some years from it.")
     text = text.replace("\ufeff", "")
     found = FoundDays(today=today)
     if "BEGIN:VCALENDAR" in text.upper() or "BEGIN:VEVENT" in text.upper():
@@ -17,7 +19,8 @@ def read(text: str, today: date, order: str | None = None) -> FoundDays:
 
         events.read(text, found)
     else:
-        tables.read(text, found, order)
+        lines.read(text, found, order)
     if not found.days and found.warnings:
-        raise errors.Invalid(f"No day was found. {found.warnings[0]}")
+        raise errors.Invalid(f"No day was found. {' '.join(found.warnings)}")
+    found.warn_of_long_runs()
     return found

@@ -1,5 +1,8 @@
 """Reads the days of the events in an iCalendar file."""
 
+import contextlib
+import functools
+import itertools
 import re
 from collections.abc import Iterator
 from datetime import UTC, date, datetime, time, timedelta
@@ -8,11 +11,34 @@ from typing import Any
 import icalendar
 
 from app import errors, schedules
-from app.schedules.day_lists.found_days import FIRST_YEAR, FUTURE_YEARS, FoundDays, quoted, sentence
+from app.schedules.day_lists import labels
+from app.schedules.day_lists.found_days import (
+    FEW_DAYS,
+    FIRST_YEAR,
+    FUTURE_YEARS,
+    LAST_YEAR,
+    MAX_DAYS,
+    TOO_EARLY,
+    TOO_MANY,
+    FoundDays,
+    quoted,
+    sentence,
+)
 
 MAX_RULES = 200
 """The number of repeated events in a file, because each takes some milliseconds."""
 
+_FAILED_RULE_WORK = 1_000
+"""The days that an unreadable rule counts as, because the search for its first day may have covered decades."""
+
+_EARLIEST_MIDNIGHT = time(11)
+"""Midnight of the next day in New Zealand, in UTC."""
+
+_MONTHLY = re.compile(r"RRULE:FREQ=MONTHLY(?:;BYDAY=(-?[1-4][A-Z]{2})|;BYMONTHDAY=(\d+))?\r?\n(?![ \t])")
+_FEWEST_MONTHS = 7
+"""The months of a year that have every day up to the 31st."""
+
+_ODD = "Odd events were left out"
 _RULE_TIME = 0.25
 _DAY = timedelta(days=1)
 _HALF_DAY = timedelta(hours=12)
@@ -20,26 +46,61 @@ _SHORTEST_DAY = timedelta(hours=23)
 _ALL_DAY_FLAGS = ("X-MICROSOFT-CDO-ALLDAYEVENT", "X-MICROSOFT-MSNCALENDAR-ALLDAYEVENT")
 
 
+class _OddEventError(Exception):
+    """An event cannot be read. The message continues a sentence that starts with the event."""
+
+
 def read(text: str, found: FoundDays) -> None:
     """Add the days that events cover as a whole. Raise Invalid."""
+    _check_limit(text, found.today)
     events = _parse(text)
-    if sum("RRULE" in event for event in events) > MAX_RULES:
-        raise errors.Invalid(f"This file has more than {MAX_RULES} repeated events. Export only the closed days.")
     if not events:
         raise errors.Invalid("This iCalendar file has no events.")
-    replaced: dict[str, set[date]] = {}
+    replaced: dict[str, list[date]] = {}
     # an event with RECURRENCE-ID replaces one repetition of another, so it is read first
     for event in sorted(events, key=lambda event: "RECURRENCE-ID" not in event):
         uid = str(event.get("UID", ""))
         place = f"event {quoted(str(event.get('SUMMARY') or uid))}"
         try:
             if "RECURRENCE-ID" in event:
-                replaced.setdefault(uid, set()).add(_date_of(event["RECURRENCE-ID"].dt))
-                _add(event, place, set(), found)
+                replaced.setdefault(uid, []).append(event["RECURRENCE-ID"].dt)
+                _add(event, place, [], found)
             else:
-                _add(event, place, replaced.get(uid, set()), found)
-        except (ValueError, TypeError, AttributeError, KeyError, OverflowError) as exc:
-            raise errors.Invalid(f"{sentence(place)} has no valid start, end or repetition.") from exc
+                _add(event, place, replaced.get(uid, []), found)
+        except _OddEventError as exc:
+            found.warn(_ODD, f"{sentence(place)} {exc}")
+        except (ValueError, TypeError, AttributeError, KeyError, OverflowError):
+            found.warn(_ODD, f"{sentence(place)} has no valid start, end or repetition")
+
+
+def _check_limit(text: str, today: date) -> None:
+    """Raise Invalid if the plain events alone exceed the limit, because the library needs seconds for so many."""
+    plain, rules = FoundDays(today=today), 0
+    monthly: list[tuple[str, int]] = []
+    for part in text.upper().split("BEGIN:VEVENT")[1:]:
+        event = part.partition("END:VEVENT")[0]
+        rules += len(re.findall(r"RRULE(?:;.{0,99})?:\w", event))
+        if rules > MAX_RULES:
+            raise errors.Invalid(f"This file has more than {MAX_RULES} repeated events. Export only the closed days.")
+        start = re.search(r"DTSTART[^:]{0,99}:(\d{8}(T\d{6})?)", event)
+        if not start or "STATUS:CANCELLED" in event:
+            continue
+        if not start[2] and "EXDATE" not in event and (rule := _MONTHLY.search(event)):
+            years = today.year + FUTURE_YEARS - max(today.year - 1, int(start[1][:4]))
+            day_of_month = rule[1] or rule[2] or start[1][6:]
+            monthly.append((day_of_month.lstrip("0"), max(0, years) * _FEWEST_MONTHS))
+        if "RRULE" in event or "EXDATE" in event:
+            continue
+        with contextlib.suppress(ValueError, OverflowError):  # the reader reports these events
+            first = datetime.fromisoformat(start[1])
+            days = int(first.time() == time())
+            if end := re.search(r"DTEND[^:]{0,99}:(\d{8}(T\d{6})?)", event):
+                days = (datetime.fromisoformat(end[1]) - first + _DAY - _SHORTEST_DAY).days or int(not start[2])
+            elif duration := re.search(r"DURATION:P(?:(\d+)W)?(?:(\d+)D)?", event):
+                days = 7 * int(duration[1] or 0) + int(duration[2] or 0)
+            plain.add("", first.date(), first.date() + (days - 1) * _DAY)
+    if sum(dict(monthly).values()) > FEW_DAYS:  # of the ordinary rules, these take longest to reach the limit
+        plain.count(sum(repetitions for _, repetitions in monthly))
 
 
 def _parse(text: str) -> list[Any]:
@@ -49,6 +110,7 @@ def _parse(text: str) -> list[Any]:
     indentation = lines[first][: -len(lines[first].lstrip())]
     content = "".join(f"{line.removeprefix(indentation)}\r\n" for line in lines[first:])
     content = re.sub(r"(?<![ \t])[ \t]+(?=\r\n(?![ \t]))", "", content)
+    content = re.sub(r"(?im)^(RRULE|RDATE|EXDATE):\r\n(?![ \t])", "", content)
     if len(re.findall("(?im)^BEGIN:", content)) != len(re.findall("(?im)^END:", content)):
         raise errors.Invalid("This iCalendar file is incomplete: a BEGIN has no END. Export it again.")
     try:
@@ -59,20 +121,46 @@ def _parse(text: str) -> list[Any]:
     return [event for calendar in calendars for event in calendar.walk("VEVENT")]
 
 
-def _add(event: Any, place: str, replaced: set[date], found: FoundDays) -> None:
+def _add(event: Any, place: str, replaced: list[date], found: FoundDays) -> None:
     if str(event.get("STATUS", "")).upper() == "CANCELLED":
-        found.left_out["Cancelled events were left out"].append(place)
+        found.warn("Cancelled events were left out", place)
         return
     start = event["DTSTART"].dt
     covered = _covered_days(event, start)
     if covered is None:
-        found.left_out["Events that are shorter than a day were left out"].append(place)
+        found.warn("Events that are shorter than a day were left out", place)
         return
     first, last = covered
-    excluded = replaced | {*_listed(event, "EXDATE")}
-    for day in {*_repetitions(event, _date_of(start), place, found.today), *_listed(event, "RDATE")} - excluded:
+    name = labels.name(str(event.get("SUMMARY", "")))
+    excluded = {_date_of(value, start) for value in (*replaced, *_listed(event, "EXDATE"))}
+    rules = _values(event, "RRULE")
+    days = [_date_of(value, start) for value in _listed(event, "RDATE")]
+    if not rules or start.year >= found.today.year:  # it counts even if no rule matches it
+        days.append(_date_of(start))
+    for rule in rules:
+        repetitions = _repetitions(rule, start, place, found)
+        found.count(len(repetitions) - len(set(repetitions)), repeated=len(excluded.intersection(repetitions)))
+        days += repetitions
+        if len(days) > MAX_DAYS:
+            raise errors.Invalid(TOO_MANY)
+    for day in sorted(set(days) - excluded):
         shift = day - _date_of(start)
-        found.add(place, first + shift, last + shift)
+        try:
+            added = found.add(place, first + shift, last + shift, name)
+        except ValueError as exc:
+            raise _OddEventError(f"on {day} ({exc})") from exc
+        if rules and not added:  # a few bytes can repeat known days thousands of times
+            found.count(repeated=1)
+    _warn_of_doubts(event, name, place, found)
+
+
+def _warn_of_doubts(event: Any, name: str, place: str, found: FoundDays) -> None:
+    kinds = [categories.to_ical().decode() for categories in _values(event, "CATEGORIES")]
+    kinds += str(event.get("DESCRIPTION", "")).split()[:1]
+    if doubt := labels.doubt(name, " ".join(kinds)):
+        found.warn(doubt, place)
+    if "EXRULE" in event or any("RANGE" in value.params for value in _values(event, "RECURRENCE-ID")):
+        found.warn("Changes to several repetitions at once were not read", place)
 
 
 def _covered_days(event: Any, start: date) -> tuple[date, date] | None:
@@ -92,39 +180,76 @@ def _covered_days(event: Any, start: date) -> tuple[date, date] | None:
     return (start.date(), start.date()) if is_flagged or is_midnight else None
 
 
-def _repetitions(event: Any, start: date, place: str, today: date) -> Iterator[date]:
-    """Yield the start of an event, or those of its repetitions from this year on."""
-    if "RRULE" not in event:
-        yield start
-        return
-    since = datetime(today.year, 1, 1, tzinfo=UTC)
-    rule = event["RRULE"].to_ical().decode()
-    # Yearly events may start before the first year of schedules.
-    first = start.replace(year=FIRST_YEAR) if start.year < FIRST_YEAR and _is_plain_yearly(rule) else start
-    fields = {"type": "rrule", "rule": rule, "starts": f"{first}T00:00:00Z"}
+def _repetitions(rule: Any, start: date, place: str, found: FoundDays) -> list[date]:
+    """Return the days on which a rule repeats an event, from this year on."""
+    year = found.today.year
+    parts: Any = icalendar.vRecur(rule)
+    until = parts.pop("UNTIL", [date(year + FUTURE_YEARS, 12, 31)])[0]
+    last = min(_last_start(until, start), date(year + FUTURE_YEARS, 12, 31))
+    if last.year < FIRST_YEAR:
+        found.warn(TOO_EARLY, place)
+    if last.year < year:
+        return []
+    text, first = parts.to_ical().decode(), _date_of(start)
+    if first.year < FIRST_YEAR and _is_plain_yearly(text):  # schedules cannot start so early
+        first = first.replace(year=FIRST_YEAR)
     try:
-        schedule = schedules.parse(fields, now=since)
-        table = schedules.Timetable(task_id=schedules.NO_TASK, schedule=schedule, limit=_RULE_TIME)
-        slots = list(table.between(since - timedelta(seconds=1), since.replace(year=today.year + FUTURE_YEARS + 1)))
+        days = list(_days_of_rule(text, first, last, year))
     except errors.Invalid as exc:
         reason = next((problems[0] for problems in exc.errors.values()), exc.message)
-        raise errors.Invalid(f"{sentence(place)} has a repetition that cannot be read. {reason}") from exc
-    yield from (slot.date() for slot in slots if slot.year <= today.year + FUTURE_YEARS)
-    if start.year >= today.year:  # it counts even if the rule does not match it
-        yield start
+        found.count(_FAILED_RULE_WORK)
+        raise _OddEventError(f"has a repetition that cannot be read ({reason.rstrip('.')})") from exc
+    if not days:  # the past repetitions were computed to find the end
+        found.count(repeated=parts.get("COUNT", [0])[0])
+    if days and days[-1] > _date_of(until) and not getattr(start, "tzinfo", None):
+        if _date_of(until) in days:  # the end fits a repetition in both meanings
+            found.warn("The end of a repetition in UTC may mean the next local day", f"{place} lacks {days[-1]}")
+            return days[:-1]
+        found.warn("The end of a repetition in UTC was read as local midnight", f"{place} includes {days[-1]}")
+    return days
+
+
+@functools.lru_cache(maxsize=8)  # a shared calendar may have the same event once for each person
+def _days_of_rule(rule: str, first: date, last: date, year: int) -> tuple[date, ...]:
+    since = datetime(year, 1, 1, tzinfo=UTC)
+    schedule = schedules.parse({"type": "rrule", "rule": rule, "starts": f"{first}T00:00:00Z"}, now=since)
+    table = schedules.Timetable(task_id=schedules.NO_TASK, schedule=schedule, limit=_RULE_TIME)
+    slots = table.between(since - timedelta(seconds=1), datetime.combine(last, time.max, UTC))
+    return tuple(slot.date() for slot in itertools.islice(slots, MAX_DAYS + 1))
+
+
+def _last_start(until: date, start: date) -> date:
+    """Return the last local day on which a repetition may start."""
+    if not isinstance(until, datetime) or until.tzinfo is None or until.year > LAST_YEAR:
+        return _date_of(until)
+    if isinstance(start, datetime) and start.tzinfo:
+        local = until.astimezone(start.tzinfo)
+        return local.date() if local.time() >= start.time() else local.date() - _DAY
+    # Exchange writes local midnight in UTC even for an event without a zone
+    is_midnight = until.time() >= _EARLIEST_MIDNIGHT and until.minute % 15 == until.second == 0
+    return until.date() + _DAY if is_midnight else until.date()
 
 
 def _is_plain_yearly(rule: str) -> bool:
     return "FREQ=YEARLY" in rule and not re.search("COUNT|INTERVAL=(?!1(;|$))", rule)
 
 
-def _listed(event: Any, name: str) -> Iterator[date]:
-    lists = event.get(name, [])
-    for each in lists if isinstance(lists, list) else [lists]:
-        yield from (_date_of(value.dt) for value in each.dts)
+def _values(event: Any, name: str) -> list[Any]:
+    values = event.get(name, [])
+    return values if isinstance(values, list) else [values]
 
 
-def _date_of(value: Any) -> date:
+def _listed(event: Any, name: str) -> Iterator[Any]:
+    for each in _values(event, name):
+        yield from (value.dt for value in each.dts)
+
+
+def _date_of(value: Any, start: Any = None) -> date:
+    """Return the date as written, or the local one if the value is the time of day of `start` in another zone."""
     if isinstance(value, tuple):  # a period
         value = value[0]
+    if getattr(start, "tzinfo", None) and getattr(value, "tzinfo", None):
+        local = value.astimezone(start.tzinfo)
+        if local.time() == start.time():
+            value = local
     return date(value.year, value.month, value.day)

@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Iterable
-from datetime import date
+from datetime import date, timedelta
 from typing import NamedTuple
 
 ORDERS = ("day-first", "month-first")
@@ -23,36 +23,57 @@ _MONTH_NAMES = (
     "november novembre noviembre",
     "december dezember décembre diciembre",
 )
-_MONTHS = {
+MONTHS = {
     name[:length]: number
     for number, names in enumerate(_MONTH_NAMES, 1)
     for name in names.split()
     for length in (3, 4, None)
     if name[:length] != "jui"  # juin or juillet
 }
-_MONTH = rf"(?P<month>{'|'.join(sorted(_MONTHS, key=len, reverse=True))})\.?"
+_INITIALS = "".join(f"[{''.join(sorted({name[index] for name in MONTHS}))}]" for index in range(3))
+"""Matches the first three letters of each month, and rules out most words far more quickly than the names do."""
+_MONTH = rf"(?={_INITIALS})(?P<month>{'|'.join(sorted(MONTHS, key=len, reverse=True))})\.?"
 _DAY = r"(?P<day>\d{1,2})(?:st|nd|rd|th|er|\.)?"
 _YEAR = r"(?P<year>\d{4}|\d{2})"
 _TIME = (
-    r"(?:(?:T|,? )(?P<time>\d{1,2}:\d{2}(?::\d{2}(?:\.\d{1,9})?)?)(?: ?[AP]M)?"
+    r"(?:(?:T|,? )(?P<time>\d{1,2}:\d{2}(?::\d{2}(?:\.\d{1,9})?)?)(?: ?(?P<half>[AP])M)?"
     r"(?P<zone> ?(?:Z|UTC|GMT|[+-]00:?00))?(?:[+-]\d{2}:?\d{2})?)?"
 )
-_FORMS = (
-    r"(?P<year>\d{4}|\*)(?P<mark>[-/.]) ?(?P<month>\d{1,2})(?P=mark) ?(?P<day>\d{1,2})",
-    r"(?P<year>\d{4})[年년] ?(?P<month>\d{1,2})[月월] ?(?P<day>\d{1,2})[日일]",
-    r"(?P<year>20\d{2})(?P<month>[01]\d)(?P<day>[0-3]\d)(?:T000000Z?)?",
-    rf"(?P<day>\d{{1,2}})\. ?(?P<month>\d{{1,2}})\. ?{_YEAR}",
-    rf"(?P<first>\d{{1,2}})(?P<mark>[-/])(?P<second>\d{{1,2}})(?P=mark){_YEAR}",
-    rf"(?P<year>\d{{4}})[- ]{_MONTH}[- ]{_DAY}",
-    rf"{_DAY}[-/ ]?(?:of |de )?{_MONTH},?[-/ ]?(?:de )?{_YEAR}",
-    rf"{_MONTH}[- ]{_DAY}(?:, ?|[- ]){_YEAR}",
-)
-_PATTERNS = [re.compile(rf"(?<![^\W_]){form}(?![\d:]){_TIME}(?![^\W_])", re.IGNORECASE) for form in _FORMS]
+_NO_LATER_YEAR = r"(?!(?: ?(?:[-,&/]|and|to) ?\d{1,2}){0,9},? ?20\d\d(?![-/.]?\d))"
+_YEAR_AFTER_NAME = rf"(?P<year>\d{{4}}|(?<! )\d{{2}}|\d{{2}}{_NO_LATER_YEAR})"
+"""Two digits are a day if the year follows them, as in `1. January 18, 2027`."""
+_FORMS_BY_SIGN = {
+    r"[-/.](?:(?<=\d{4}.)|(?<=\*.))": (
+        r"(?P<year>\d{4}|\*)(?P<mark>[-/.]) ?(?P<month>\d{1,2})(?P=mark) ?(?P<day>\d{1,2})",
+    ),
+    "[年년]": (r"(?P<year>\d{4})[年년] ?(?P<month>\d{1,2})[月월] ?(?P<day>\d{1,2})[日일]",),
+    r"20\d{6}": (r"(?P<year>20\d{2})(?P<month>[01]\d)(?P<day>[0-3]\d)(?:T000000Z?)?",),
+    r"\. ?\d": (r"(?P<day>\d{1,2})\. ?(?P<month>\d{1,2})\. ?(?P<year>\d{4}|\d{2}(?!\.\d|\. \d{4}))",),
+    r"[-/](?<!\d{3}.)\d\d?[-/]": (rf"(?P<first>\d{{1,2}})(?P<mark>[-/])(?P<second>\d{{1,2}})(?P=mark){_YEAR}",),
+    rf"[- ]{_INITIALS}": (rf"(?P<year>\d{{4}})[- ]{_MONTH}[- ]{_DAY}",),
+    rf"\d.{{0,6}}{_INITIALS}": (rf"{_DAY}[-/ ]?(?:of |de )?{_MONTH},?[-/ ]?(?:de )?{_YEAR_AFTER_NAME}",),
+    _INITIALS: (rf"{_MONTH}(?! \d\d?\w{{0,2}}-\d\d\b)[- ]{_DAY}(?:, ?|[- ]){_YEAR_AFTER_NAME}",),
+    r"[-\u2013\u2014] ?\d\w{0,3},? \d{4}": (
+        rf"{_MONTH} {_DAY} ?[-\u2013\u2014] ?(?P<last>\d\d?)(?:st|nd|rd|th)?,? (?P<year>\d{{4}})",
+    ),
+}
+"""The ways of writing a date. They are tried only on text that has their sign, which is far quicker to find."""
+_PATTERNS = [
+    (
+        re.compile(sign),
+        [re.compile(rf"(?<![^\W_]){form}(?![\d:]){_TIME}(?![^\W_])", re.IGNORECASE) for form in forms],
+    )
+    for sign, forms in _FORMS_BY_SIGN.items()
+]
+_DOUBTFUL_YEAR = re.compile(r"[^\W\d]+\.? |\d+\. [^\W\d]|\d+\.\d+\. |.{1,20} \d\d ?([ap]m|h|uhr|days)\b", re.IGNORECASE)
+"""Dates whose last two digits may be a day or an hour, such as `Dec 24, 31` or `24.12. 13 Uhr`."""
 
 _ANY_MONTH = _MONTH.replace("?P<month>", "")
 _PART_OF_DATE = re.compile(
     rf"\d[-/.]\d|\b\d{{1,2}}\w{{0,2}}\.?[- ](?:of )?{_ANY_MONTH}(?!\w)|\b{_ANY_MONTH} \d{{1,2}}(?!\d)", re.IGNORECASE
 )
+_OTHER_NUMBER = re.compile(r"\d{1,3}\.\d{3}\b|\d+\.\d+ [^\W\d]+ \w+ \w")
+"""The start of a footnote, such as `2.516` or `2.1 Only for banks`."""
 _MONTHS_OF_YEAR = 12
 _CENTURY, _LAST_SHORT_YEAR = 100, 69
 
@@ -63,6 +84,30 @@ class Written(NamedTuple):
     start: int
     end: int
     parts: dict[str, str | None]
+    has_doubtful_year: bool
+
+    @property
+    def is_yearly(self) -> bool:
+        return self.parts["year"] == EVERY_YEAR
+
+    @property
+    def time(self) -> timedelta | None:
+        """Its time of day."""
+        if not (text := self.parts["time"]):
+            return None
+        hours, minutes = map(int, text.split(":")[:2])
+        if half := self.parts["half"]:
+            hours = hours % 12 + (12 if half in "Pp" else 0)
+        return timedelta(hours=hours, minutes=minutes)
+
+    def last_day(self, first: date) -> date:
+        """Return the end of a range such as `December 24-31, 2027`, or else its only day. Raise ValueError."""
+        if not (last := self.parts.get("last")):
+            return first
+        try:
+            return first.replace(day=int(last))
+        except ValueError:
+            raise ValueError("this date does not exist") from None
 
     def days(self, order: str | None, years: range) -> list[date]:
         """Return the day, or that of each year for a yearly one. Raise ValueError with the fix."""
@@ -70,7 +115,7 @@ class Written(NamedTuple):
         if self.parts["zone"] and (self.parts["time"] or "").strip("0:."):
             raise ValueError("this time in UTC may belong to another local day. Write only the date, as in 2027-12-24")
         try:
-            if self.parts["year"] == EVERY_YEAR:
+            if self.is_yearly:
                 date(2000, month, day)
                 return [date(year, month, day) for year in years if (month, day) != (2, 29) or year % 4 == 0]
             return [date(self._year(), month, day)]
@@ -85,7 +130,7 @@ class Written(NamedTuple):
 
     def _month_and_day(self, order: str | None) -> tuple[int, int]:
         if month := self.parts.get("month"):
-            return int(month) if month.isdigit() else _MONTHS.get(month.lower(), 0), int(self.parts["day"] or 0)
+            return int(month) if month.isdigit() else MONTHS.get(month.lower(), 0), int(self.parts["day"] or 0)
         first, second = int(self.parts["first"] or 0), int(self.parts["second"] or 0)
         if order is None and first != second:
             raise ValueError("day and month could be either way round. Choose their order, or write 2027-12-24")
@@ -94,12 +139,29 @@ class Written(NamedTuple):
 
 def find(line: str) -> list[Written]:
     """Return the dates in a line, from left to right."""
-    matches = [match for pattern in _PATTERNS for match in pattern.finditer(line)]
+    matches: list[re.Match[str]] = []
+    lower = line.lower()
+    for sign, patterns in _PATTERNS:
+        if sign.search(lower):
+            for pattern in patterns:
+                matches += pattern.finditer(line)
+    if matches[1:]:
+        matches.sort(key=lambda match: (match.start(), -match.end()))
     found: list[Written] = []
-    for match in sorted(matches, key=lambda match: (match.start(), -match.end())):
-        if not found or match.start() >= found[-1].end:
-            found.append(Written(match.start(), match.end(), match.groupdict()))
+    for match in matches:
+        start, end = match.span()
+        if not found or start >= found[-1].end:
+            is_doubtful = not match["year"][2:] and _DOUBTFUL_YEAR.match(line, start) is not None
+            found.append(Written(start, end, match.groupdict(), is_doubtful))
     return found
+
+
+def starts_like_date(text: str) -> bool:
+    """Return whether a text starts with a part of a date, unlike a note that only contains one."""
+    part = _PART_OF_DATE.search(text)
+    if part is None or _OTHER_NUMBER.match(text):
+        return False
+    return not any(map(str.isalpha, text[: part.start()]))
 
 
 def resembles_date(text: str) -> bool:

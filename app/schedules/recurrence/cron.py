@@ -35,6 +35,10 @@ FIELDS = {
 
 HOURS = 24
 
+_MONTHS = ("JAN", "FEB", "MAR", "APR", "MAY", "JUN", "JUL", "AUG", "SEP", "OCT", "NOV", "DEC")
+_ZONE = re.compile(r"(UTC|GMT)?[+-][0-9:]{1,5}|[A-Z]{1,2}[SD]T|[A-Z]{4,}/[A-Z_/-]{4,}", re.IGNORECASE)
+"""A word that is meant as a time zone, although it is not the name of one."""
+
 _UNSUPPORTED = (
     (r"\?", "write * instead of ?"),
     (r"H(\(.*\))?(/.*)?", "choose a number instead of H, and spread tasks by “jitter”"),
@@ -52,8 +56,8 @@ def parse(expression: str) -> CronSim:
 
     Copy the result before you iterate over it, because the iteration changes it.
     """
-    fields = normalize(expression).split()
     _reject_zone(expression)
+    fields = normalize(expression).split()
     _check_field_count(fields)
     for position, field in enumerate(fields):
         _check_field(position, field)
@@ -90,9 +94,12 @@ def local_times(expression: str, after: datetime) -> Iterator[datetime]:
 
 
 def _reject_zone(expression: str) -> None:
-    match = re.match(r"\s*(?:CRON_)?TZ=(\S*)", expression, re.IGNORECASE)
-    if match:
-        raise errors.Invalid(f"Remove “{match[0].strip()}”, and give the time zone in the field “timezone”.")
+    words = expression.split()
+    has_extra_word = len(words) > (1 if "@" in expression else len(FIELDS))
+    for word in words[:1] + words[-1:]:
+        name = word.strip("()[]")
+        if "TZ=" in word.upper() or (has_extra_word and (_ZONE.fullmatch(name) or timezones.find(name))):
+            raise errors.Invalid(f"Remove “{word}”, and give the time zone in the field “timezone”.")
 
 
 def _check_field_count(fields: list[str]) -> None:
@@ -122,12 +129,7 @@ def _check_field(position: int, field: str) -> None:
             if match := re.fullmatch(pattern, term):
                 day_from_end = -int(match[1]) - 1 if term.startswith("L-") else ""
                 raise errors.Invalid(f"“{term}” in the {name} is not supported: {advice.format(day_from_end)}.")
-        bounds = re.fullmatch("([0-9]{1,2})-([0-9]{1,2})", term)
-        if bounds and int(bounds[1]) > int(bounds[2]):
-            first, _, last = values.split()[:3]
-            raise errors.Invalid(
-                f"“{term}” in the {name} ends before it begins: write {bounds[1]}-{last},{first}-{bounds[2]}."
-            )
+        _check_direction(name, term)
     message = f"The {name} “{field}” cannot be read. Its values are {values}."
     if not re.fullmatch(r"[A-Z0-9*/,#-]+", field):
         raise errors.Invalid(message)
@@ -137,3 +139,23 @@ def _check_field(position: int, field: str) -> None:
         CronSim(" ".join(fields), _START)
     except CronSimError:
         raise errors.Invalid(message) from None
+
+
+def _check_direction(name: str, term: str) -> None:
+    """Reject a range such as 22-2 or NOV-FEB, and show how to write it."""
+    names = _MONTHS if name == "month" else ()
+    match = re.fullmatch("([0-9]{1,2}|[A-Z]{3})-([0-9]{1,2}|[A-Z]{3})(?:/([1-9][0-9]?))?", term)
+    if match is None or not all(each.isdigit() or each in names for each in match.group(1, 2)):
+        return
+    start, end = (int(each) if each.isdigit() else names.index(each) + 1 for each in match.group(1, 2))
+    first, _, last = FIELDS[name].split()[:3]
+    if start <= end or start > int(last):
+        return
+    if match[3]:
+        values = [*range(start, int(last) + 1), *range(int(first), end + 1)]
+        advice = ",".join(map(str, values[:: int(match[3])]))
+    elif match[1] in names:
+        advice = f"{match[1]}-DEC,JAN-{match[2]}".replace("DEC-DEC", "DEC").replace("JAN-JAN", "JAN")
+    else:
+        advice = f"{match[1]}-{last},{first}-{match[2]}"
+    raise errors.Invalid(f"“{term}” in the {name} ends before it begins: write {advice}.")

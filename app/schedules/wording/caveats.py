@@ -34,19 +34,22 @@ _WITHOUT_SUMMER_TIME = {"EST": "America/New_York", "MST": "America/Denver"}
 MAX_LISTED_TIMES = 3
 COMPARED_MONTHS = 36
 _WEEK = 7
+_WEEKS_OF_MONTH = {"1-7": 1, "8-14": 2, "15-21": 3, "22-28": 4}
 _LAST_DAY = frozenset({-1, CronSim.LAST})
 
 
-def warnings(table: timetable.Timetable, *, now: datetime) -> list[str]:
+def warnings(table: timetable.Timetable, *, now: datetime, uses_planned_for: bool = False) -> list[str]:
     """Return a sentence for each surprise within the next year."""
     found = list(_long_waits(table, now))
     for part in _parts(table.schedule):
-        found += [*_uneven_steps(part), *_short_months(part)]
-    found += [*_clock_changes(table, now), *zone_warnings(getattr(table.schedule, "timezone", "UTC"))]
-    return list(dict.fromkeys([*found, *month_warnings(table, now)]))
+        found += [*_uneven_steps(part), *_short_months(part), *_every_minute(part), *_either_day(part)]
+    found += [*_clock_changes(table, now), *_zone_warnings(getattr(table.schedule, "timezone", "UTC"))]
+    if not uses_planned_for:
+        found += _month_warnings(table, now)
+    return list(dict.fromkeys(found))
 
 
-def month_warnings(table: timetable.Timetable, now: datetime) -> list[str]:
+def _month_warnings(table: timetable.Timetable, now: datetime) -> list[str]:
     """Warn if a calendar moves a slot into another month, because a monthly job may then work on the wrong one."""
     since = max(now, table.starts_at or now)
     days = table.open_slots and table.open_slots.first_across_months(since, COMPARED_MONTHS)
@@ -67,7 +70,7 @@ def _parts(schedule: definitions.Schedule) -> list[definitions.Schedule]:
     return [schedule]
 
 
-def zone_warnings(zone: str) -> Iterator[str]:
+def _zone_warnings(zone: str) -> Iterator[str]:
     """Warn of zones whose names suggest other times than they have."""
     if zone in _WITHOUT_SUMMER_TIME:
         yield f"{zone} has no daylight saving time. For local time all year, use {_WITHOUT_SUMMER_TIME[zone]}."
@@ -83,7 +86,7 @@ def _long_waits(table: timetable.Timetable, now: datetime) -> Iterator[str]:
             yield "This time has passed: it runs at once."
     elif first is None:
         yield "No slot is left from now on."
-    elif first > now + YEAR:
+    elif first > max(now, table.starts_at or now) + YEAR:  # a task with a late start waits on purpose
         yield f"No slot within a year: the first is on {descriptions.format_minute(first)} UTC."
 
 
@@ -92,12 +95,35 @@ def _uneven_steps(schedule: definitions.Schedule) -> Iterator[str]:
     if not isinstance(schedule, definitions.Cron):
         return
     for field, (name, size, restart) in zip(cron.normalize(schedule.expression).split(), _FIELD_RANGES, strict=True):
-        match = re.fullmatch(r"\*/([0-9]+)", field)
-        step = int(match[1]) if match else 1
+        # 0/90 and 0-59/90 are other spellings of */90
+        span, _, digits = field.partition("/")
+        step = int(digits) if digits.isdigit() and span in {"*", "0", f"0-{size - 1}"} else 1
         if step >= size:
             yield f"{field} in {name}: the step is longer than the range, so only its first value is left."
         elif size % step:
             yield f"{field} in {name}: restarts {restart}."
+
+
+def _every_minute(schedule: definitions.Schedule) -> Iterator[str]:
+    """Warn of `* */6` and `* 9`. A range of hours, as in `* 9-17`, is the usual way to poll during the day."""
+    if not isinstance(schedule, definitions.Cron) or cron.matches_every_hour(schedule.expression):
+        return
+    minute, hour, *others = cron.normalize(schedule.expression).split()
+    if minute == "*" and ("/" in hour or "-" not in hour):
+        once = " ".join(["0", hour, *others])
+        yield f"* in minutes: runs every minute of these hours. For one run in each, write {once}."
+
+
+def _either_day(schedule: definitions.Schedule) -> Iterator[str]:
+    if not isinstance(schedule, definitions.Cron):
+        return
+    minute, hour, day, month, weekday = cron.normalize(schedule.expression).split()
+    if day.startswith("*") or weekday.startswith("*"):
+        return
+    advice = "To require both, use a schedule of type rrule with BYMONTHDAY and BYDAY."
+    if day in _WEEKS_OF_MONTH and re.fullmatch("[0-7]|[A-Z]{3}", weekday):
+        advice = f"To require both, write {minute} {hour} * {month} {weekday}#{_WEEKS_OF_MONTH[day]}."
+    yield f"Day {day} and weekday {weekday}: runs on every day that matches either one. {advice}"
 
 
 def _short_months(schedule: definitions.Schedule) -> Iterator[str]:
@@ -134,13 +160,18 @@ def _clock_changes(table: timetable.Timetable, now: datetime) -> Iterator[str]:
     if local_times is None:
         return
     zone = ZoneInfo(getattr(table.schedule, "timezone", "UTC"))
-    for change in timezones.changes(zone, now, now + YEAR):
+    for change in _coming_changes(zone, now):
         gap_start, gap_end = sorted((change.before, change.after))
         times = list(
             itertools.takewhile(functools.partial(operator.gt, gap_end), local_times(gap_start - timezones.SECOND))
         )
         if times and _is_slot(table, timezones.from_local(times[0], zone)):
             yield _clock_change_warning(times, change, zone)
+
+
+@functools.lru_cache(maxsize=64)  # the search takes a millisecond, and an import repeats it for each schedule
+def _coming_changes(zone: ZoneInfo, now: datetime) -> tuple[timezones.Change, ...]:
+    return tuple(timezones.changes(zone, now, now + YEAR))
 
 
 def _is_slot(table: timetable.Timetable, slot: datetime) -> bool:

@@ -1,4 +1,4 @@
-"""Warnings about calendars: holidays that end, that are provisional, or that a region or category would add."""
+"""Warnings about calendars: days that end, and holidays that are provisional or that a region or category would add."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import date, datetime, timedelta
@@ -33,11 +33,23 @@ def urgent(calendar: Calendar, now: datetime) -> list[str]:
         found.append(f"The calendar {calendar.name} has no working day left, so its tasks do not run.")
     elif last_open <= soon:
         found.append(f"The last working day of the calendar {calendar.name} is {last_open}. Add open days after it.")
+    if not calendar.holidays:  # its own days are its only holidays
+        found += _passed(calendar, now)
     return found
+
+
+def _passed(calendar: Calendar, now: datetime) -> Iterator[str]:
+    if calendar.closed and (last := max(calendar.closed)) < now.date().isoformat():
+        yield (
+            f"The own closed days of the calendar {calendar.name} have all passed, the last on {last}."
+            " Add the coming ones, or remove the past ones."
+        )
 
 
 def incomplete(calendar: Calendar, now: datetime) -> Iterator[str]:
     """Yield the warnings about days that the holidays of a calendar may lack."""
+    if calendar.holidays:
+        yield from _passed(calendar, now)
     public = calendar.public_days or {}
     by_region = public.get("regions", {})
     if days := _still_open(calendar, by_region, now):

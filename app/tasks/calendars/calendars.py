@@ -4,7 +4,6 @@ An edit changes one row, however many tasks name the calendar. Each process read
 task, so the edit applies at once. `retiming` corrects the stored next slots afterwards.
 """
 
-import functools
 import re
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
@@ -13,8 +12,9 @@ from typing import Any
 from sqlalchemy import delete, exists, func, select
 from sqlalchemy.orm import Session
 
-from app import clock, db, errors, json_values, models, schedules, shards
+from app import db, errors, json_values, models, shards
 from app.access import actors, audit_log
+from app.dispatch import positions
 from app.enums import Action, OnClosed
 from app.models import JSON, Calendar, Task
 from app.monitoring import nodes, releases
@@ -53,25 +53,6 @@ def summaries(session: Session, now: datetime, name: str | None = None) -> list[
     ]
 
 
-def warnings_of(session: Session, schedule: Fields, *, uses_planned_for: bool) -> list[str]:
-    """Return the warnings about the calendar of a valid schedule."""
-    calendar = session.get(Calendar, schedule["calendar"]) if schedule.get("calendar") else None
-    if calendar is None:
-        return []
-    now = clock.now()
-    found = calendar_warnings.urgent(calendar, now)
-    if not uses_planned_for:
-        hour = now.replace(minute=0, second=0, microsecond=0)
-        found += _month_warnings(schedules.parse(schedule, now=now), calendar.working_days, hour)
-    return found
-
-
-@functools.lru_cache(maxsize=256)  # the tasks of an import often share their schedule
-def _month_warnings(schedule: schedules.Schedule, days: str, now: datetime) -> list[str]:
-    table = schedules.Timetable(task_id=schedules.NO_TASK, schedule=schedule, calendar=working_days.decode(days))
-    return schedules.month_warnings(table, now)
-
-
 def stored_days(session: Session, name: str) -> str | None:
     return session.scalar(select(Calendar.working_days).where(Calendar.name == name))
 
@@ -105,6 +86,7 @@ def ending_warnings(session: Session, now: datetime) -> list[str]:
     is_used = exists().where(Task.calendar_name == Calendar.name, models.is_in_use(Task))
     may_end = Calendar.public_days["last_year"].as_integer() <= (now + calendar_warnings.NOTICE).year
     may_end |= Calendar.weekend.contains(calendar_days.WEEKDAYS) | Calendar.public_days.has_key("error")
+    may_end |= Calendar.holidays.is_(None)
     rows = session.scalars(select(Calendar).where(may_end, is_used).order_by(Calendar.name))
     return [warning for calendar in rows for warning in calendar_warnings.urgent(calendar, now)]
 
@@ -159,6 +141,18 @@ def public_days_for(name: str, fields: Fields, now: datetime) -> JSON | None:
             raise
         [[message]] = exc.errors.values()
         return {"regions": {}, **stored.public_days, "error": message}
+
+
+def kept_categories(session: Session, name: str, holidays: str | None) -> list[str] | None:
+    """Return the stored categories of a calendar, unless `holidays` names another country, which has its own."""
+    stored = session.get(Calendar, name)
+    if stored is None or _country(stored.holidays) != _country(holidays):
+        return None
+    return stored.categories
+
+
+def _country(holidays: str | None) -> str:
+    return (holidays or "").partition("-")[0].upper()
 
 
 def has_holidays(calendar: Calendar, fields: Fields) -> bool:
@@ -225,12 +219,13 @@ def attach(session: Session, task: Task, *, is_unchanged: bool = False) -> None:
     if is_unchanged:
         return
     task.calendar_name = task.schedule.get("calendar")
-    task.calendar_days = task.calendar_version = task.calendar_fired_until = None
+    task.calendar_days = None
+    positions.enter_calendar(task, None)
     if task.calendar_name is not None:
         task.calendar_days = hold(session, task.calendar_name)
-        task.calendar_version = working_days.decode(task.calendar_days).changed_at
+        positions.enter_calendar(task, working_days.decode(task.calendar_days).changed_at)
         created = history.History(position=task.created_at, version=task.calendar_version)
-        task.slot_history = history.encode(created)
+        positions.remember(task, created)
 
 
 def moves_slots(task: Task) -> bool:

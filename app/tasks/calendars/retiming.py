@@ -14,7 +14,7 @@ from sqlalchemy import exists, select, update
 from sqlalchemy.orm import Session
 
 from app import clock, errors, models
-from app.dispatch import firing, planning, recording, wakeup
+from app.dispatch import firing, planning, positions, wakeup
 from app.enums import TaskState
 from app.models import Calendar, Task, TaskLike
 from app.schedules import history, policies, replanning
@@ -59,12 +59,7 @@ def retime_locked(session: Session, now: datetime, task: Task) -> None:
     if task.calendar_name is None:
         return
     task.calendar_days = calendars.hold(session, task.calendar_name)
-    present = planning.current(task, now)
-    values = {name: getattr(present, name) for name in planning.Replanned.COLUMNS}
-    if task.state == TaskState.COMPLETED:
-        del values["next_run_at"]
-    for name, value in values.items():
-        setattr(task, name, value)
+    positions.follow_calendar(task, now)
 
 
 def complete_idle(session: Session, now: datetime, after: UUID | None) -> tuple[int, UUID | None]:
@@ -98,11 +93,12 @@ def enter_schedule(task: Task, now: datetime, left: history.History | None) -> N
     if left is None:  # the schedule has not changed
         return
     if task.schedule["type"] == "after":  # its slots are those of another task
-        task.slot_history = history.encode(replace(left, skips={}, version=None))
+        positions.remember(task, replace(left, skips={}, version=None))
         return
-    task.slot_history = history.encode(replace(left, origins={}))
-    remembered, task.skips = replanning.enter(planning.timetable(task, now))
-    task.slot_history = history.encode(remembered)
+    positions.remember(task, replace(left, origins={}))
+    remembered, skips = replanning.enter(planning.timetable(task, now))
+    positions.set_skips(task, skips)
+    positions.remember(task, remembered)
 
 
 def follow_jitter(task: Task, now: datetime, previous_jitter: timedelta) -> None:
@@ -120,7 +116,7 @@ def follow_jitter(task: Task, now: datetime, previous_jitter: timedelta) -> None
         if task.next_run_at and previous.nominal(task.next_run_at) == nominal:
             slot = task.next_run_at  # if a shorter jitter has passed already, the slot is due now
         skips[policies.skip_key(slot)] = name
-    task.skips = skips or None
+    positions.set_skips(task, skips)
 
 
 def _retime(session: Session, now: datetime, locked: Sequence[Any], end: float) -> int:
@@ -138,7 +134,7 @@ def _retime(session: Session, now: datetime, locked: Sequence[Any], end: float) 
             buckets.add(task.bucket)
         if clock.monotonic() > end:
             break
-    recording.save_replanned(session, replanned)
+    positions.save_replanned(session, replanned)
     _complete(session, ended)
     for bucket in buckets:
         wakeup.send(session, bucket)

@@ -4,7 +4,7 @@ import difflib
 import re
 import sys
 from collections.abc import Sequence
-from datetime import datetime
+from datetime import date, datetime
 from http import HTTPStatus
 from typing import Any
 from zoneinfo import ZoneInfo
@@ -99,15 +99,14 @@ def put(console: Console, /, name: str, **options: Any) -> None:
     if unknown := set(days["reset"]) - {*fields["closed"], *fields["open"]}:
         raise click.UsageError(f"--reset: {min(unknown)} is not among the calendar's own closed or open days.")
     for file in options["closed_file"]:
-        in_file = _file_days(console, file, options["date_order"])
-        days["closed"] += [day for day in in_file if day not in {*days["open"], *days["reset"]}]
+        in_file = _file_days(console, file, options)
+        days["closed"] += set(in_file) - {*days["open"], *days["reset"]}
     named = {day for of_option in days.values() for day in of_option}
     for field in ("closed", "open"):
         fields[field] = sorted({*(day for day in fields[field] if day not in named), *days[field]})
     others = [] if stored else [calendar["name"] for calendar in console.api.calendars()]
     saved = console.api.put_calendar(name, fields, dry_run=options["dry_run"])
-    effects = ("affected_tasks", "unchecked_tasks")
-    console.saved(saved if console.as_json else {key: value for key, value in saved.items() if key not in effects})
+    console.saved(saved if console.as_json else _shown_fields(console, saved))
     if not stored:
         console.say(f"{'Would create' if options['dry_run'] else 'Created'} calendar {name}.{_similar(name, others)}")
     _show_effects(console, saved)
@@ -134,6 +133,14 @@ def _find(console: Console, name: str) -> Json:
     return {}
 
 
+def _shown_fields(console: Console, saved: Json) -> Json:
+    shown = {key: value for key, value in saved.items() if key not in {"affected_tasks", "unchecked_tasks"}}
+    for field in ("closed", "open"):
+        if console.is_for_people and len(saved[field]) > MAX_LISTED:
+            shown[field] = f"{len(saved[field]):,} days from {saved[field][0]} to {saved[field][-1]}"
+    return shown
+
+
 def _similar(name: str, others: Sequence[str]) -> str:
     names = {other.lower(): other for other in others}
     similar = difflib.get_close_matches(name.lower(), names, n=1, cutoff=0.75)
@@ -148,11 +155,11 @@ def _typed_days(console: Console, option: str, options: Json) -> list[str]:
         if re.fullmatch("20[0-9]{2}-(0[1-9]|1[0-2])-(0[1-9]|1[0-9]|2[0-8])", text):  # it needs no request
             days.append(text)
         else:
-            days += _read_days(console, f"--{option}", text, options["date_order"])
+            days += _read_days(console, f"--{option}", text, options)
     return days
 
 
-def _file_days(console: Console, name: str, order: str | None) -> list[str]:
+def _file_days(console: Console, name: str, options: Json) -> list[str]:
     file = sys.stdin.buffer if name == "-" else name
     try:
         text = text_files.read(file, max_bytes=text_files.MIB, is_lenient=True)
@@ -160,12 +167,12 @@ def _file_days(console: Console, name: str, order: str | None) -> list[str]:
         raise click.UsageError(f"{name}: {exc}. It must be a list of dates, CSV or .ics.") from exc
     if not text.strip():
         raise click.UsageError(f"{name}: this file is empty.")
-    return _read_days(console, name, text, order)
+    return _read_days(console, name, text, options)
 
 
-def _read_days(console: Console, source: str, text: str, order: str | None) -> list[str]:
+def _read_days(console: Console, source: str, text: str, options: Json) -> list[str]:
     try:
-        found = console.api.read_days(text, date_order=order)
+        found = console.api.read_days(text, date_order=options["date_order"])
     except Rejected as exc:
         if "text" not in exc.errors:
             raise
@@ -175,9 +182,22 @@ def _read_days(console: Console, source: str, text: str, order: str | None) -> l
         raise click.UsageError(f"{source}: {message}") from exc
     if not found["days"]:
         raise click.UsageError(f"{source}: no day was found. Write dates such as 2027-12-24.")
+    is_shown = console.is_for_people or (options["dry_run"] and not console.as_json)
+    if is_shown and "coming" in found:  # a server of 0.5.0 returns no names
+        _show_days(console, source, found, limit=None if options["dry_run"] else MAX_LISTED)
     for warning in found["warnings"]:
         console.say(f"warning: {source}: {warning}")
     return list(found["days"])
+
+
+def _show_days(console: Console, source: str, found: Json, limit: int | None) -> None:
+    coming, count = found["coming"], len(found["days"])
+    console.say(f"{source}: {count:,} day{'' if count == 1 else 's'} read, {len(coming) or 'none'} still to come")
+    for day in coming[:limit]:
+        name = output.cell(day["name"]) if day["name"] else ""
+        click.echo(f"  {date.fromisoformat(day['date']):%a %Y-%m-%d}  {name}".rstrip(), err=True)
+    if limit and coming[limit:]:
+        console.say(f"  … and {len(coming) - limit:,} more, which --dry-run lists")
 
 
 def _show_effects(console: Console, saved: Json) -> None:

@@ -9,6 +9,7 @@ from support.api_calls import BASE, assert_error
 from support.browsing import add_node, form_values_of
 
 from app import db
+from app.monitoring import releases
 from beat.routines import calendar_renewal
 
 OFFICE = f"{BASE}/calendars/office"
@@ -90,14 +91,24 @@ def test_a_wrong_working_day_is_refused(client, fields):
     assert "working_day" in assert_error(client.post(f"{BASE}/tasks", json=body), 422, "invalid")["schedule"]
 
 
+@pytest.fixture
+def new_fields(monkeypatch):
+    """Treat two fields as if this release had added them."""
+    categories = releases.Feature(releases.CURRENT, "calendar", ("categories",))
+    working_day = releases.Feature(releases.CURRENT, "task", ("schedule", "working_day"))
+    monkeypatch.setattr(releases, "FEATURES", [categories, working_day])
+
+
+@pytest.mark.usefixtures("new_fields")
 def test_the_new_fields_are_refused_while_the_previous_release_runs(client):
     warnings(client)
-    add_node("beat", "beat@old", message_options=True)
+    add_node("beat", "beat@old", release=releases.PREVIOUS)
     task = client.post(f"{BASE}/tasks", json={"target": "debug.echo", "schedule": MONTHLY | {"working_day": 3}})
     for answer in (task, client.put(OFFICE, json={"holidays": "SE", "categories": ["de_facto"]})):
         assert "beat@old runs an earlier release" in answer.text
 
 
+@pytest.mark.usefixtures("new_fields")
 def test_no_other_request_stores_a_working_day_while_the_previous_release_runs(client, browser, send, register):
     warnings(client)
     schedule = MONTHLY | {"working_day": 3}
@@ -105,7 +116,7 @@ def test_no_other_request_stores_a_working_day_while_the_previous_release_runs(c
     address = f"/tasks/{task['id']}"
     client.patch(BASE + address, json={"schedule": {"type": "cron", "working_day": None}})
     client.delete(f"{BASE}/tasks/{deleted['id']}")
-    add_node("beat", "beat@old", message_options=True)
+    add_node("beat", "beat@old", release=releases.PREVIOUS)
     new = {"name": "new", "target": "debug.echo", "schedule": schedule}
     changed = new | {"name": "existing"}
     form = form_values_of(browser.get(f"{address}/edit").text) | {"working_day": "3"}
@@ -189,3 +200,32 @@ def test_the_form_reads_pasted_days_and_a_file(client, send):
     pasted = "Date,Reason\r\n2027/12/24,Office closed\r\n27.12.2027,Stocktaking"
     send("/new-calendar", name="office", closed=pasted, closed_file=(io.BytesIO(event), "days.ics"))
     assert client.get(OFFICE).json["closed"] == ["2027-12-24", "2027-12-27", "2027-12-31"]
+
+
+def test_a_dry_run_lists_the_coming_days_with_their_names(punctual, tmp_path):
+    file = tmp_path / "days.csv"
+    file.write_text("Date,Reason\n2026-05-15,Bridge day\n2027-12-24,Eve\x1b[J\n")
+    words = ("calendars", "set", "office", "--closed-file", str(file))
+    shown = punctual(*words, "--dry-run")
+    assert "2 days read, 1 still to come\n  Fri 2027-12-24  Eve" in shown.stderr
+    assert ("Eve" in shown.stdout, "\x1b" in shown.stderr) == (False, False)
+    assert punctual(*words).stderr == "Created calendar office.\n"
+
+
+def test_a_calendar_warns_once_its_own_days_have_passed(client, browser, register):
+    assert warnings(client, closed=["2026-05-15", "2026-12-20"]) == ""
+    assert "have all passed, the last on 2026-05-15" in warnings(client, closed=["2026-05-15"])
+    register(schedule=MONTHLY)
+    assert "have all passed" in browser.get("/").text
+
+
+@pytest.mark.slow
+def test_a_calendar_and_its_form_accept_the_longest_list(client, send):
+    listed = "\n".join(f"{year}-01-01 to {year}-12-31" for year in range(2027, 2054)) + "\n2054-01-01 to 2054-05-18"
+    closed = client.post(f"{BASE}/schedules/days", json={"text": listed}).json["days"]
+    assert len(client.put(OFFICE, json={"closed": closed}).json["closed"]) == 10_000
+    assert_error(client.put(OFFICE, json={"closed": [*closed, "2060-01-01"]}), 422, "invalid")
+    pasted = "\n".join(f"{day} {'x' * 64}" for day in closed)
+    assert send("/calendars/office/edit", closed=pasted).status_code == 303
+    assert "more than 10,000 days" in send("/calendars/office/edit", closed=f"{pasted}\n2060-01-01").text
+    assert "up to 1 MiB. Nothing was saved" in send("/calendars/office/edit", closed=pasted * 5).text

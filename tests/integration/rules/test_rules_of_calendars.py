@@ -39,6 +39,7 @@ def test_a_moved_run_and_its_follower_know_the_original_time(system, tomorrow, p
     assert [(run["scheduled_for"][:16], run["planned_for"][:16]) for run in runs] == [times] * 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_moved_first", [False, True])
 def test_the_skip_of_a_follower_moves_with_the_slot(system, tomorrow, payroll, is_moved_first):
     follower = system.create(schedule=after("payroll"))
@@ -84,6 +85,7 @@ def test_the_skip_of_a_slot_that_is_months_ahead_outlasts_edits(system, tomorrow
         assert skips_next_run(system, task), closed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_moved_first", [False, True])
 def test_the_skip_of_a_follower_moves_with_a_slot_that_has_jitter(system, tomorrow, payroll, is_moved_first):
     system.patch(f"/tasks/{payroll['id']}", jitter=600)

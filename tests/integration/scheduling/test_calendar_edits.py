@@ -107,6 +107,7 @@ def test_a_paused_task_that_an_edit_leaves_without_slots_keeps_the_end_of_its_pa
     assert (reread(task).state, bool(reread(task).resumes_at), reread(task).next_run_at) == ("paused", True, None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_random_edits_fire_exactly_the_open_slots(travel, fields, postbox, seed):
     rng = random.Random(seed)
@@ -129,6 +130,7 @@ def test_random_edits_fire_exactly_the_open_slots(travel, fields, postbox, seed)
     ] * 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("on_closed", ["next", "previous"])
 @pytest.mark.parametrize("seed", range(3))
 def test_random_edits_never_double_a_moved_slot_or_lose_a_postponed_one(travel, fields, postbox, on_closed, seed):
@@ -236,6 +238,7 @@ def test_the_holidays_are_extended_as_the_years_pass(travel):
     assert (calendar_renewal.renew_holidays(), known_until()) == (1, 2032)
 
 
+@pytest.mark.slow
 def test_no_server_process_imports_the_package_holidays():
     code = """if True:
         import datetime, sys, beat.main, web.main
