@@ -3,6 +3,7 @@
 import difflib
 import json
 import re
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
@@ -13,6 +14,12 @@ PATTERN = r"caused_by\.(?:run|task|state|error|result(?:\.[^{}]+)?)"
 
 PREFIX = "caused_by."
 
+WHOLE = ":whole"
+"""The suffix with which a placeholder fails instead of inserting the excerpt of an output."""
+
+OUTPUTS = (["stdout"], ["stderr"])
+"""The paths of a command's outputs."""
+
 NAMES = {"run": "run", "id": "run", "task": "task", "task_name": "task", "name": "task"}
 NAMES |= {"state": "state", "status": "state", "error": "error", "result": "result"}
 """The words that people write after the prefix, and the placeholder that each means."""
@@ -22,6 +29,8 @@ REPLACED = re.compile("[\N{SYMBOL FOR NULL}\N{REPLACEMENT CHARACTER}]")
 
 NEARLY = re.compile(r"caused[-_ ]?by(?:\s*\.\s*(?P<name>\w*)(?P<path>.*))?", re.IGNORECASE)
 
+Warn = Callable[[str], object]
+
 
 class _Number(str):
     """A number of a JSON text as it was written. A float would lose digits."""
@@ -29,8 +38,11 @@ class _Number(str):
     __slots__ = ()
 
 
-def value(placeholder: str, cause: Cause | None) -> str:
-    """Return the text for a placeholder such as `caused_by.result.rows`. Raise ValueError if it has no value."""
+def value(placeholder: str, cause: Cause | None, warn: Warn | None = None) -> str:
+    """Return the text for a placeholder such as `caused_by.result.rows`. Raise ValueError if it has no value.
+
+    `warn` gets a sentence if the text is not exactly what a command has printed.
+    """
     if cause is None:
         raise ValueError(
             f"{{{{{placeholder}}}}} has no value, because no run of a predecessor caused this run."
@@ -41,15 +53,11 @@ def value(placeholder: str, cause: Cause | None) -> str:
         error = f"{cause.error['type']}: {cause.error['message']}" if cause.error else ""
         return {"run": cause.id, "task": cause.task_name, "state": cause.state, "error": error}[name]
     try:
-        found = _find(cause, path)
+        text, loss = _read(excerpts.plain(cause.result), path, cause.task_name)
     except ValueError as exc:
         raise ValueError(f"{{{{{placeholder}}}}} has no value. {exc}") from None
-    text = str(found) if isinstance(found, str) else _to_json(found)
-    if REPLACED.search(text) and _has_replaced_bytes(cause.result):
-        raise ValueError(
-            f"{{{{{placeholder}}}}} has no value. The result of {cause.task_name} had bytes that are no text."
-            " Send UTF-8 without null bytes, or use base64."
-        )
+    if loss and warn:
+        warn(f"{{{{{placeholder}}}}} is not the exact output. {loss}")
     return text
 
 
@@ -70,28 +78,54 @@ def corrected(text: str) -> str | None:
     return f"{PREFIX}result{path}" if name == "result" and path.startswith(".") else PREFIX + name
 
 
-def _find(cause: Cause, path: list[str]) -> Any:
-    """Return a part of the result. Raise ValueError if it is missing or incomplete."""
-    found = cause.result
-    if isinstance(found, excerpts.Excerpt) and (found.is_note or not path):
-        raise found.error()
-    if excerpts.is_response(found) and path[:1] == ["headers"] and len(path) > 1:
-        headers = dict.get(found, "headers")
-        # a header that was kept is whole, even if others are missing
-        if isinstance(headers, dict) and path[1].lower() in headers:
-            found, path = headers, [path[1].lower(), *path[2:]]
+def _read(result: Any, path: list[str], task_name: str) -> tuple[str, str | None]:
+    """Return a part of a result, and what it has lost. Raise ValueError if it is missing, or must lose nothing."""
+    is_of_command = excerpts.is_of_command(result)
+    accepts_loss = is_of_command and (not path or path in OUTPUTS)
+    path = _without_suffix(result, path, task_name)
+    loss = excerpts.describe_cut(result, task_name, path[0] if path else None)
+    if _is_kept_header(result, path):  # it is whole, even if other headers are missing
+        path, loss = ["headers", path[1].lower(), *path[2:]], None
+    if loss and not accepts_loss:
+        raise ValueError(loss)
+    found = _find(result, path, task_name)
+    text = str(found) if isinstance(found, str) else _to_json(found)
+    if not loss and REPLACED.search(text) and _has_replaced_bytes(result):
+        loss = f"The result of {task_name} had bytes that are no text. Send UTF-8 without null bytes, or use base64."
+        if not accepts_loss:
+            raise ValueError(loss)
+    if is_of_command and path in OUTPUTS:
+        text = text.rstrip("\r\n")  # as in a shell's $(…)
+    return text, loss
+
+
+def _without_suffix(result: Any, path: list[str], task_name: str) -> list[str]:
+    """Remove WHOLE from a path, unless the result has a key that ends with it."""
+    if path and path[-1].endswith(WHOLE):
+        try:
+            _find(result, path, task_name)
+        except ValueError:
+            return [*path[:-1], path[-1].removesuffix(WHOLE)]
+    return path
+
+
+def _is_kept_header(result: Any, path: list[str]) -> bool:
+    if not (excerpts.is_response(result) and len(path) > 1 and path[0] == "headers"):
+        return False
+    return isinstance(result["headers"], dict) and path[1].lower() in result["headers"]
+
+
+def _find(result: Any, path: list[str], task_name: str) -> Any:
     for key in path:
-        found = _part(found, key, cause.task_name)
-    if excerpts.is_of_command(cause.result) and path in (["stdout"], ["stderr"]) and isinstance(found, str):
-        return found.rstrip("\r\n")  # as in a shell's $(…)
-    return found
+        result = _part(result, key, task_name)
+    return result
 
 
 def _has_replaced_bytes(result: Any) -> bool:
     """Return whether a response or an output was not all text. An escape in a JSON text does not count."""
     if not (excerpts.is_response(result) or excerpts.is_of_command(result)):
         return False
-    return any(REPLACED.search(str(dict.get(result, key))) for key in ("body", "stdout", "stderr"))
+    return any(REPLACED.search(str(result.get(key))) for key in ("body", "stdout", "stderr"))
 
 
 def _part(whole: Any, key: str, task_name: str) -> Any:

@@ -3,12 +3,14 @@
 import json
 import re
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
+from functools import lru_cache
 from typing import Any
 from urllib.parse import quote
 
 from app import redaction, secrets
-from app.arguments import causes, shell_scripts
+from app.arguments import causes, shell_scripts, shifts
 from app.outgoing import safe_http
 from punctual import CurrentRun
 
@@ -23,7 +25,12 @@ ESCAPE = "literal:"
 
 PLACEHOLDER = re.compile(
     r"\{\{((?:literal:)*(?:url:|json:)?"
-    rf"(?:task|run|attempt|(?:scheduled|planned)_for(?::[^{{}}]+)?|secret\.[^{{}}]+|{causes.PATTERN}))\}}\}}"
+    rf"(?:task|run|attempt|(?:scheduled|planned)_for(?:{shifts.PATTERN})?(?::[^{{}}]+)?"
+    rf"|secret\.[^{{}}]+|{causes.PATTERN}))\}}\}}"
+)
+
+_WITH_SHIFT = re.compile(
+    rf"\{{\{{(?:literal:)*(?:url:|json:)?(?:scheduled|planned)_for{shifts.PATTERN}(?::[^{{}}]+)?\}}\}}"
 )
 
 ENCODINGS: Mapping[str, Callable[[str], str]] = {
@@ -40,17 +47,21 @@ SAMPLE_RUN = CurrentRun(id="", task_id="", task_name="", scheduled_for=datetime(
 
 def run_values(run: CurrentRun) -> dict[str, str]:
     """Return the description of a run that each target gets, by the names of the placeholders."""
-    slot = _format_time(run.scheduled_for)
     return {
         "task": run.task_name,
         "run": run.id,
-        "scheduled_for": slot,
-        "planned_for": slot if run.planned_for is run.scheduled_for else _format_time(run.planned_for),
+        "scheduled_for": _format_time(run.scheduled_for),
+        "planned_for": _format_time(run.planned_for),
         "attempt": str(run.attempt),
     }
 
 
 def _format_time(time: datetime) -> str:
+    return _format_with_offset(time, time.utcoffset())
+
+
+@lru_cache(maxsize=64)  # with the offset, because times in different zones can be equal
+def _format_with_offset(time: datetime, _offset: object) -> str:
     return time.isoformat(timespec="milliseconds" if time.microsecond else "seconds")
 
 
@@ -58,6 +69,11 @@ def by_name(target: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict
     """Return the arguments that may contain placeholders."""
     names = ARGUMENTS.get(target, ())
     return dict(zip(names, args, strict=False)) | {name: kwargs[name] for name in names if name in kwargs}
+
+
+def has_shift(call: Mapping[str, Any], field: str) -> bool:
+    """Return whether the `args` or `kwargs` of a call have a placeholder with a shift, even an escaped one."""
+    return call.get("target") in ARGUMENTS and _WITH_SHIFT.search(str(call.get(field))) is not None
 
 
 def check_name(name: str, target: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
@@ -84,9 +100,24 @@ def find_errors(target: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> 
     return problems
 
 
-def fill(target: str, arguments: Mapping[str, Any], run: CurrentRun) -> dict[str, Any]:
+def used_secrets(target: str, arguments: Mapping[str, Any]) -> list[tuple[str, str]]:
+    """Return the name and the receiver of each secret that a run would insert."""
+    used = []
+
+    def note(name: str, receiver: str) -> str:
+        used.append((name, receiver))
+        return ""
+
+    for name, value in arguments.items():
+        if "secret." in str(value):
+            with suppress(ValueError):  # `find_errors` reports these
+                _fill(target, arguments, name, SAMPLE_RUN, note)
+    return used
+
+
+def fill(target: str, arguments: Mapping[str, Any], run: CurrentRun, warn: causes.Warn | None = None) -> dict[str, Any]:
     """Return a call's arguments with the values of this run. Raise ValueError, for example if a secret is missing."""
-    return {name: _fill(target, arguments, name, run, secrets.reveal) for name in arguments}
+    return {name: _fill(target, arguments, name, run, secrets.reveal, warn) for name in arguments}
 
 
 def fill_hidden(target: str, arguments: Mapping[str, Any], run: CurrentRun) -> dict[str, Any]:
@@ -106,7 +137,12 @@ def fill_masked(url: str, run: CurrentRun) -> str:
 
 
 def _fill(
-    target: str, arguments: Mapping[str, Any], name: str, run: CurrentRun, reveal: Callable[[str, str], str]
+    target: str,
+    arguments: Mapping[str, Any],
+    name: str,
+    run: CurrentRun,
+    reveal: Callable[[str, str], str],
+    warn: causes.Warn | None = None,
 ) -> Any:
     def replace(match: re.Match[str]) -> str:
         if match[1].startswith(ESCAPE):
@@ -118,17 +154,16 @@ def _fill(
             value = reveal(placeholder.removeprefix("secret."), _receiver(target, arguments, name))
         elif key.startswith(causes.PREFIX):
             # before a run exists, the placeholder stands for itself
-            value = causes.value(placeholder, run.caused_by) if run.task_id else placeholder
-        elif format_text:
-            value = _format_slot(getattr(run, key), format_text)
+            value = causes.value(placeholder, run.caused_by, warn) if run.task_id else placeholder
         else:
-            value = run_values(run)[key]
+            value = _value_of_run(run, key, format_text)
         if encoding:
             value = ENCODINGS[encoding](value)
         if name != "url" or encoding == "url:":
             return value
         # keep the slashes of a date format, because the author of the URL wrote them to separate parts of its path
-        return quote(value, safe="/*" if format_text else "*")
+        is_date = format_text and not key.startswith(causes.PREFIX)
+        return quote(value, safe="/*" if is_date else "*")
 
     if name == "argv":
         shell_scripts.check_name(arguments[name], run.task_name)
@@ -136,6 +171,13 @@ def _fill(
     if name == "url" and "{{" in str(arguments[name]):
         safe_http.parse(arguments[name])  # placeholders cannot stand in the host
     return arguments[name] and _replace_all(arguments[name], replace)
+
+
+def _value_of_run(run: CurrentRun, key: str, format_text: str) -> str:
+    if shift := shifts.SHIFTED.fullmatch(key):
+        time = shifts.apply(getattr(run, shift["name"]), int(shift["count"]), shift["unit"])
+        return _format_slot(time, format_text) if format_text else _format_time(time)
+    return _format_slot(getattr(run, key), format_text) if format_text else run_values(run)[key]
 
 
 def _replace_all(value: Any, replace: Callable[[re.Match[str]], str]) -> Any:

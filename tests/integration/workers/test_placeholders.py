@@ -69,6 +69,13 @@ def run_now(register, client, execute):
     return call
 
 
+@pytest.fixture
+def in_may_2026(set_clock):
+    """Keep the slots of that spring within the retention."""
+    set_clock(f"timestamptz '2026-05-01Z' + ({{now}} - timestamptz '{datetime.now(UTC)}')")
+
+
+@pytest.mark.usefixtures("in_may_2026")
 def test_backfill_of_thirty_days_requests_thirty_urls_across_a_clock_change(echo, register, client, execute):
     midnight = {"type": "cron", "expression": "0 0 * * *", "timezone": "Europe/Paris"}
     url = f"{echo.url}/{{{{scheduled_for:%Y/%m/%d}}}}?day={{{{scheduled_for:%Y-%m-%d}}}}&at={{{{scheduled_for}}}}"
@@ -87,6 +94,17 @@ def test_backfill_of_thirty_days_requests_thirty_urls_across_a_clock_change(echo
     assert echo.seen[0][0].startswith("/2026/03/10?")
 
 
+@pytest.mark.usefixtures("in_may_2026")
+def test_a_nightly_export_requests_each_previous_day_once_across_a_clock_change(echo, register, client, execute):
+    schedule = {"type": "cron", "expression": "30 0 * * *", "timezone": "Europe/Paris"}
+    task = register(target="http.request", args=[echo.url + "/{{scheduled_for-1d:%m/%d}}"], schedule=schedule)
+    span = {"since": "2026-03-28T12:00:00Z", "until": "2026-04-01T12:00:00Z"}
+    client.post(f"/api/v1/tasks/{task['id']}/backfill", json=span)
+    execute(task)
+    assert [path for path, *_ in echo.seen] == ["/03/28", "/03/29", "/03/30", "/03/31"]
+
+
+@pytest.mark.usefixtures("in_may_2026")
 def test_a_moved_month_end_job_requests_each_month_once(echo, register, client, execute):
     client.put("/api/v1/calendars/office", json={})
     schedule = {"type": "cron", "expression": "0 0 L * *", "timezone": "Asia/Tokyo", "calendar": "office"}
