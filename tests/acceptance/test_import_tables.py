@@ -32,7 +32,8 @@ import datetime, json, shop
 from django.core import management, serializers
 from django_celery_beat import models, schedulers
 from punctual.cli.errors import CliError
-from punctual.cli.importers.from_beat import celery_app, django_celery_beat
+from punctual.cli.importers.from_beat import celery_app
+from punctual.cli.importers.from_beat import django_celery_beat
 
 def read():
     try:

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from app import errors
 from app import schedules as own_schedules
 from punctual.cli.importers import upload
-from punctual.cli.importers.from_beat import celery_beat
+from punctual.converters import celery_beat
 
 NOW = datetime(2026, 11, 21, 8, tzinfo=UTC)
 ORIGIN = "2000-01-01T00:00:00Z"

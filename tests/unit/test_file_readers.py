@@ -146,6 +146,7 @@ def test_incomplete_dumps_are_explained():
     assert "queue" not in fields(from_dump({"queue": ""}))[0]
 
 
+@pytest.mark.slow
 @derandomized
 @given(
     st.dictionaries(
@@ -185,6 +186,7 @@ PIECES = [
 ]
 
 
+@pytest.mark.slow
 @settings(derandomized, max_examples=400)
 @given(st.lists(st.sampled_from(PIECES), max_size=8).map("".join))
 def test_any_text_gives_tasks_or_a_message_with_its_place(text):

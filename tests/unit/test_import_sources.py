@@ -17,15 +17,15 @@ from dateutil import rrule
 
 from punctual.cli.errors import CliError
 from punctual.cli.importers import crontab, yaml_tasks
-from punctual.cli.importers.conversion import Conversion, Unconvertible
 from punctual.cli.importers.from_beat import (
     celery_app,
     celery_beat,
     django_celery_beat,
     django_fixtures,
     fixed_offsets,
-    redbeat_entries,
 )
+from punctual.converters import redbeat_rules
+from punctual.converters.drafts import Conversion, Unconvertible
 
 NOW = datetime(2026, 11, 21, tzinfo=UTC)
 CRONTAB = {
@@ -171,7 +171,7 @@ def test_a_link_to_another_folder_of_yaml_files_is_noted(tmp_path):
 
 def test_a_daily_rule_of_redbeat_in_newfoundland_moves_to_utc():
     starts = datetime(2026, 1, 1, 12, 30, tzinfo=UTC)
-    schedule = redbeat_entries._rule({"freq": rrule.DAILY, "dtstart": starts.timestamp(), "dtstart_tz": -210.0}, starts)
+    schedule = redbeat_rules.convert({"freq": rrule.DAILY, "dtstart": starts.timestamp(), "dtstart_tz": -210.0}, starts)
     assert schedule == {"type": "rrule", "rule": "FREQ=DAILY", "starts": starts.isoformat(), "timezone": "UTC"}
 
 

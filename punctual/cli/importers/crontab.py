@@ -13,7 +13,7 @@ from datetime import datetime
 
 from cronsim import CronSim, CronSimError
 
-from punctual.cli.importers.conversion import LENIENT_SETTINGS, Conversion, Unconvertible, zones
+from punctual.converters.drafts import LENIENT_SETTINGS, Conversion, Unconvertible, zones
 from punctual.text import weekdays
 from punctual.types import Json
 

@@ -1,4 +1,4 @@
-"""The tasks of entries that an import leaves out: a disabled entry pauses its task, and `--prune` deletes none."""
+"""Entries that an import leaves out: a disabled entry disables its task, and `--prune` deletes none."""
 
 import json
 from collections.abc import Collection
@@ -9,7 +9,7 @@ from punctual.client import Client
 from punctual.types import Json
 
 NOTE = "disabled in the imported schedule"
-"""The note of these pauses. An import ends no other pause."""
+"""A pause with this note disables a task, and leaves an operator's pause as it is."""
 
 
 def spared(api: Client, entries: Collection[str], *, prefix: str, owner: str) -> list[Draft]:
@@ -22,21 +22,35 @@ def spared(api: Client, entries: Collection[str], *, prefix: str, owner: str) ->
 
 
 def follow(console: Console, conversion: Conversion, *, prefix: str, owner: str | None, dry_run: bool) -> None:
-    """Pause the tasks of disabled entries, and resume those whose entries are enabled again."""
+    """Disable the tasks of disabled entries, and enable those whose entries are enabled again."""
     enabled = {draft.fields["name"] for draft in conversion.drafts}
     disabled = {(task_name(prefix, entry), target) for entry, target in conversion.disabled.items()}
     for target in sorted({target for _, target in disabled}):
-        for task in _own_tasks(console.api, owner, {"state": "active", "target": target}):
-            if (task["name"], target) in disabled and task["name"] not in enabled:
+        for task in _own_tasks(console.api, owner, {"target": target}):
+            if (task["name"], target) in disabled and task["name"] not in enabled and _can_disable(task):
                 if not dry_run:
                     console.api.pause_task(task["id"], note=NOTE)
                 console.say(f"{task['name']!r} {'would be ' if dry_run else ''}paused, because its entry is disabled")
-    for task in _own_tasks(console.api, owner, {"state": "paused", "note": NOTE}):
-        if task["name"] in enabled:
-            if not dry_run:
-                console.api.resume_task(task["id"])
-            console.say(f"{task['name']!r} {'would be ' if dry_run else ''}resumed, because its entry is enabled")
+    for task in _own_tasks(console.api, owner, {"state": "paused"}):
+        if task["name"] in enabled and (task["note"] == NOTE or task.get("disabled_reason") == "import"):
+            _enable(console, task, dry_run=dry_run)
+
+
+def _can_disable(task: Json) -> bool:
+    if "disabled_reason" not in task:  # a server of 0.5.0 would replace the operator's pause
+        return bool(task["state"] == "active")
+    return task["state"] != "completed" and task["disabled_reason"] is None
+
+
+def _enable(console: Console, task: Json, *, dry_run: bool) -> None:
+    if not dry_run:
+        body = {"keep_pause": True} if task.get("disabled_reason") else {}
+        console.api.post(f"/tasks/{task['id']}/resume", body)
+    change = "resumed, because its entry is enabled" if task["note"] == NOTE else "enabled, but keeps its pause"
+    console.say(f"{task['name']!r} {'would be ' if dry_run else ''}{change}")
 
 
 def _own_tasks(api: Client, owner: str | None, filters: Json) -> list[Json]:
+    if owner:
+        filters = filters | {"label": f"owner:{owner}"}
     return [task for task in api.items("/tasks", filters) if task["labels"].get("owner") == owner]

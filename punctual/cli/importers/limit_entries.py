@@ -7,7 +7,7 @@ from punctual._http import segment
 from punctual.cli.commands.files import field_types
 from punctual.cli.console import Console
 from punctual.cli.errors import CliError
-from punctual.cli.importers.conversion import Draft
+from punctual.converters.drafts import Draft
 from punctual.errors import Rejected
 from punctual.types import Json
 

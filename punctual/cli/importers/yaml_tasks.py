@@ -18,7 +18,7 @@ from punctual.cli import param_types
 from punctual.cli.commands.files import field_types
 from punctual.cli.errors import CliError
 from punctual.cli.importers import slips, yaml_limits
-from punctual.cli.importers.conversion import Conversion
+from punctual.converters.drafts import Conversion
 from punctual.types import Json
 
 Keys = tuple[str, ...]
@@ -27,9 +27,12 @@ SUFFIXES = {".yaml", ".yml"}
 
 ARGUMENT_FIELDS = {"args", "kwargs"}
 
+UNTYPED_FIELDS = {*ARGUMENT_FIELDS, "message_headers"}
+"""The fields whose values may have any type, so that the server cannot notice a wrong one."""
+
 _TAG = "tag:yaml.org,2002:"
-_AMBIGUOUS = re.compile(r"yes|no|on|off|-?0[\d_]+|\+\d+", re.IGNORECASE)
-"""Values that are often meant as text, such as the country NO, a postcode or a phone number."""
+_AMBIGUOUS = re.compile(r"yes|no|on|off|-?0[\d_]+|\+\d+|-?\d+\.\d+0|-?0\d+\.\d*|0[xb]\w+|.*:.*", re.IGNORECASE)
+"""Values that are often meant as text, such as the country NO, a postcode, a phone number or the version 3.10."""
 _ODD_SPACE = re.compile(r"""(?:[ -]*|[^#'"]*?[\w"']:)([\xa0\u2000-\u200b\u202f\u3000])""")
 """A space of a word processor or web page, at a place where YAML needs an ordinary one."""
 
@@ -196,7 +199,7 @@ class _Loader(yaml.SafeLoader):
             as_json = json.dumps(value, allow_nan=False)
         except (ValueError, LookupError):
             raise self._error(node, "JSON has no such value. Put quotes around text") from None
-        if _is_argument(keys) and _AMBIGUOUS.fullmatch(node.value) and node not in self.warned:
+        if keys and keys[0] in UNTYPED_FIELDS and _AMBIGUOUS.fullmatch(node.value) and node not in self.warned:
             self.warned.add(node)
             self.conversion.note(
                 self._place(node), f'{node.value} is read as {as_json}. If it is text, use quotes: "{node.value}"'

@@ -93,15 +93,15 @@ def test_an_owner_takes_over_an_earlier_import_only_after_its_label_is_added(imp
 
 
 @pytest.mark.parametrize("entries", [{}, {"celery.backend_cleanup": {"task": "celery.backend_cleanup"}}], ids=str)
-def test_a_dump_without_entries_fails(import_dump, states, entries):
+def test_a_dump_without_entries_warns_and_prunes_nothing(import_dump, states, entries):
     import_dump(*PRUNE, a={})
-    assert "Found no entries" in import_dump(*PRUNE, code=1, **entries)
-    assert states() == {"a": "active"}
+    assert "warning: Found no entries" in import_dump(*PRUNE, **entries)
+    assert states()["a"] == "active"
 
 
-def test_an_empty_beat_schedule_fails(punctual, tmp_path):
+def test_an_empty_beat_schedule_warns(punctual, tmp_path):
     (tmp_path / "no_entries.py").write_text("beat_schedule = {}")
-    assert "Found no entries" in punctual("import", f"{tmp_path}/no_entries.py", "--from", "celery", code=1).stderr
+    assert "Found no entries" in punctual("import", f"{tmp_path}/no_entries.py", "--from", "celery").stderr
 
 
 def test_prune_deletes_nothing_if_all_entries_are_skipped(import_dump, states):

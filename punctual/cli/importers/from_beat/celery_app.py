@@ -11,11 +11,11 @@ from typing import Any
 
 from celery import Celery
 
-from punctual.celery import routes
 from punctual.cli.errors import CliError
 from punctual.cli.importers import python_code
-from punctual.cli.importers.conversion import EPOCH, Conversion
-from punctual.cli.importers.from_beat import app_code, celery_beat, django_tables
+from punctual.cli.importers.from_beat import django_tables
+from punctual.converters import app_code, celery_beat, routes
+from punctual.converters.drafts import EPOCH, Conversion
 
 APPS = ("app", "celery", "celery_app")
 FACTORIES = ("create_app", "make_app")

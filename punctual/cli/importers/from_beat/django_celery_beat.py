@@ -6,9 +6,10 @@ from zoneinfo import ZoneInfo
 
 from celery.schedules import ParseException, crontab
 
-from punctual.cli.importers.conversion import EPOCH, IS_DISABLED, LENIENT_SETTINGS, Conversion, Unconvertible, interval
-from punctual.cli.importers.from_beat import celery_beat, django_rows
+from punctual.cli.importers.from_beat import django_rows
 from punctual.cli.importers.from_beat.django_rows import APP, DUMP_ADVICE, TASK, Rows
+from punctual.converters import celery_beat
+from punctual.converters.drafts import EPOCH, IS_DISABLED, LENIENT_SETTINGS, Conversion, Unconvertible, interval
 from punctual.types import Json
 
 SCHEDULES = ("interval", "crontab", "clocked", "solar")

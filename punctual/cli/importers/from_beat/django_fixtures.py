@@ -14,7 +14,7 @@ from xml.etree import ElementTree as ET
 from punctual.cli import param_types
 from punctual.cli.errors import CliError
 from punctual.cli.importers import yaml_tasks
-from punctual.cli.importers.conversion import Conversion
+from punctual.converters.drafts import Conversion
 from punctual.text import text_files
 from punctual.types import Json
 

@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import Any
 
 from punctual.cli import param_types
-from punctual.cli.importers.conversion import Conversion, Problem, Unconvertible
+from punctual.converters.drafts import Conversion, Problem, Unconvertible
 from punctual.types import Json
 
 APP = "django_celery_beat."

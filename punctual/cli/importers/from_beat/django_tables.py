@@ -14,9 +14,10 @@ from celery import Celery, schedules
 from celery.utils.imports import symbol_by_name
 
 from punctual.cli.errors import CliError
-from punctual.cli.importers.conversion import CLEANUP, Conversion, Unconvertible, to_json
-from punctual.cli.importers.from_beat import app_code, celery_beat, django_celery_beat
+from punctual.cli.importers.from_beat import django_celery_beat
 from punctual.cli.importers.from_beat.django_rows import APP, TASK
+from punctual.converters import app_code, celery_beat
+from punctual.converters.drafts import CLEANUP, Conversion, Unconvertible, to_json
 from punctual.types import Json
 
 DEFAULT_SCHEDULER = "celery.beat:PersistentScheduler"

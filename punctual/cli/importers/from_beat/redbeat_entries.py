@@ -1,33 +1,26 @@
 """Read the entries of a RedBeat installation from its Redis, and convert them into tasks. Redis is not changed."""
 
 import json
-from datetime import UTC, datetime, timedelta, timezone
+from datetime import UTC, datetime
 from typing import Any
-from zoneinfo import ZoneInfo
 
 import redis
 from celery import Celery, schedules
-from dateutil import rrule
 
 from punctual.cli.errors import CliError
 from punctual.cli.importers import python_code
-from punctual.cli.importers.conversion import IS_DISABLED, Conversion, Unconvertible
-from punctual.cli.importers.from_beat import app_code, celery_app, celery_beat, fixed_offsets
+from punctual.cli.importers.from_beat import celery_app
+from punctual.converters import app_code, celery_beat, redbeat_rules
+from punctual.converters.drafts import IS_DISABLED, Conversion, Unconvertible
+from punctual.converters.redbeat_rules import FREQUENCIES, WEEKDAYS, LeftOut, rule_of
 from punctual.types import Json
+
+# with the names that earlier releases defined here
+__all__ = ["DEFAULT_PREFIX", "FREQUENCIES", "INVALID", "TIMEOUT", "WEEKDAYS", "LeftOut", "read", "rule_of"]
 
 DEFAULT_PREFIX = "redbeat:"
 TIMEOUT = 10
-FREQUENCIES = ("YEARLY", "MONTHLY", "WEEKLY", "DAILY", "HOURLY", "MINUTELY", "SECONDLY")
-WEEKDAYS = ("MO", "TU", "WE", "TH", "FR", "SA", "SU")
 INVALID = (LookupError, TypeError, ValueError, AttributeError, OverflowError, RecursionError, schedules.ParseException)
-
-
-class LeftOut(Exception):
-    """Raised with the reason why an entry needs no task."""
-
-    def __init__(self, reason: str, target: Any = None) -> None:
-        super().__init__(reason)
-        self.target = target
 
 
 def read(source: str, *, zone: str | None, prefix: str | None, sent_by: str | None = None) -> Conversion:
@@ -99,10 +92,10 @@ def _convert(entries: list[tuple[str, list[Any]]], zone: str) -> Conversion:
 def _task(definition: Any, meta: Any, zone: str) -> tuple[Json, list[str]]:
     if not definition:
         raise LeftOut("was deleted")
-    entry = json.loads(definition, object_hook=_decode)
+    entry = json.loads(definition, object_hook=redbeat_rules.decode)
     if not entry.get("enabled", True):
         raise LeftOut(IS_DISABLED, entry.get("task"))
-    last_run_at = json.loads(meta or "{}", object_hook=_decode).get("last_run_at")
+    last_run_at = json.loads(meta or "{}", object_hook=redbeat_rules.decode).get("last_run_at")
     parts = entry["schedule"]
     match kind := parts.pop("__type__"):
         case "interval":
@@ -111,64 +104,10 @@ def _task(definition: Any, meta: Any, zone: str) -> tuple[Json, list[str]]:
         case "crontab":
             schedule = celery_beat.schedule(schedules.crontab(**parts), zone)
         case "rrule":
-            schedule = _rule(parts, datetime.now(UTC))
+            schedule = redbeat_rules.convert(parts, datetime.now(UTC))
         case _:
             raise Unconvertible(f"schedules of the type {kind} are not supported")
     fields, notes = celery_beat.task(entry, schedule)
     if kind == "rrule" and parts.get("dtstart_tz"):
         notes.append(f"its zone is {schedule['timezone']}, because RedBeat ignores daylight saving time in rules")
     return fields, notes
-
-
-def rule_of(schedule: Any, after: datetime) -> Json:
-    """Convert an object of RedBeat's class `rrule`. Raise Unconvertible, or LeftOut if no slot follows `after`."""
-    from redbeat.decoder import RedBeatJSONEncoder  # noqa: PLC0415 - only an app has such an object
-
-    parts = json.loads(json.dumps(schedule, cls=RedBeatJSONEncoder), object_hook=_decode)
-    del parts["__type__"]
-    return _rule(parts, after)
-
-
-def _decode(value: Json) -> Any:
-    if value.get("__type__") == "weekday":
-        return value["wkday"]
-    if value.get("__type__") != "datetime":
-        return value
-    zone = value.get("timezone", "UTC")
-    parts = {name: part for name, part in value.items() if name not in {"__type__", "timezone"}}
-    return datetime(**parts, tzinfo=ZoneInfo(zone) if isinstance(zone, str) else timezone(timedelta(seconds=zone)))
-
-
-def _rule(stored: Json, after: datetime) -> Json:
-    """Convert a recurrence rule, which RedBeat stores as the arguments of dateutil's `rrule`."""
-    parts = {name: value for name, value in stored.items() if value not in (None, []) and name != "until_tz"}
-    if "byeaster" in parts:
-        raise Unconvertible("rules that depend on Easter are not supported")
-    offset = timedelta(minutes=parts.pop("dtstart_tz", 0))
-    starts = datetime.fromtimestamp(parts.pop("dtstart"), timezone(offset))
-    if "until" in parts:
-        parts["until"] = datetime.fromtimestamp(parts["until"], UTC)
-    if "count" in parts:  # becomes UNTIL, because the standard forbids both, and Punctual limits COUNT
-        slots = rrule.rrule(dtstart=starts, **parts | {"until": None})
-        last = max(slots, default=starts).astimezone(UTC)
-        parts["until"] = min(last, parts.get("until", last))
-        del parts["count"]
-    if "until" in parts and parts["until"] <= after:
-        raise LeftOut("has ended")
-    parts, starts, zone = fixed_offsets.in_zone(parts, starts)
-    rule = ";".join(_rule_part(name, value) for name, value in parts.items())
-    return {"type": "rrule", "rule": rule, "starts": starts.isoformat(), "timezone": zone}
-
-
-def _rule_part(name: str, value: Any) -> str:
-    values = value if isinstance(value, list) else [value]
-    match name:
-        case "freq":
-            return f"FREQ={FREQUENCIES[value]}"
-        case "until":
-            return f"UNTIL={value:%Y%m%dT%H%M%SZ}"
-        case "wkst":
-            return f"WKST={WEEKDAYS[value]}"
-        case "byweekday":
-            return f"BYDAY={','.join(WEEKDAYS[day] for day in values)}"
-    return f"{name.upper()}={','.join(map(str, values))}"

@@ -7,7 +7,7 @@ from zoneinfo import ZoneInfo
 
 from dateutil import rrule
 
-from punctual.cli.importers.conversion import Unconvertible, zones
+from punctual.converters.drafts import Unconvertible, zones
 from punctual.types import Json
 
 MINUTES_PER_DAY = 24 * 60

@@ -9,7 +9,7 @@ from zoneinfo import ZoneInfo
 from celery import schedules
 from celery.beat import ScheduleEntry
 
-from punctual.cli.importers.conversion import (
+from punctual.converters.drafts import (
     DAY,
     EPOCH,
     LENIENT_SETTINGS,

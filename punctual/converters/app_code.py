@@ -10,9 +10,8 @@ from celery.schedules import crontab
 from celery.utils.dispatch import Signal
 from celery.utils.imports import load_extension_class_names, symbol_by_name
 
-from punctual.celery import routes
-from punctual.cli.importers.conversion import CLEANUP, Conversion, Draft, Unconvertible, to_json
-from punctual.cli.importers.from_beat import celery_beat
+from punctual.converters import celery_beat, routes
+from punctual.converters.drafts import CLEANUP, Conversion, Draft, Unconvertible, to_json
 from punctual.types import Json
 
 PUBLISH_SIGNALS = (signals.before_task_publish, signals.after_task_publish, signals.task_sent)
@@ -65,6 +64,11 @@ def complete(conversion: Conversion, app: Celery, source: str, entries: Mapping[
 def has_beat_init() -> bool:
     """Return whether the app has its own receivers of `beat_init`."""
     return bool(_foreign_receivers(signals.beat_init))
+
+
+def has_monitors() -> bool:
+    """Return whether Sentry monitors the app's beat."""
+    return any(name.startswith("sentry_sdk.") and "crons" in name for name in _receivers(signals.task_success))
 
 
 def scheduler_class(app: Celery) -> Any:
@@ -134,7 +138,7 @@ def _sending_code(app: Celery, fields: Json) -> Iterator[str]:
             yield f"{defining.__name__}.{method}"
     for signal in PUBLISH_SIGNALS:
         yield from (f"the receiver {name} of {signal.name}" for name in _foreign_receivers(signal, fields["target"]))
-    if any(name.startswith("sentry_sdk.") and "crons" in name for name in _receivers(signals.task_success)):
+    if has_monitors():
         yield MONITORS
     if (serializer := _serializer(app, task)) != "json":
         yield f"the serializer {serializer}"
