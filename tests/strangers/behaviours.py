@@ -16,7 +16,7 @@ from decimal import Decimal
 from pathlib import Path
 from uuid import UUID
 
-from celery import Celery, Task, shared_task
+from celery import Celery, Task, current_task, shared_task
 
 import punctual
 import punctual.celery
@@ -119,6 +119,8 @@ def behave(behaviour, value=None, *, is_wrapped=False):
         subprocess.run(["sh", JOB, value], check=True)
     if behaviour in LONGER:
         return LONGER[behaviour](value)
+    if behaviour == "header":
+        return [current_task.request.headers[value], current_task.request.get(value)]
     if behaviour == "types":
         return {"values": [date(2026, 1, 2), datetime(2026, 1, 2, 3, tzinfo=UTC), Decimal("1.50"), UUID(int=1)]}
     return {"wrapped": is_wrapped, "long": "x" * 40_000}.get(behaviour)

@@ -12,6 +12,7 @@ from app.db import run_conditions
 from app.dispatch import outbox
 from app.messages import RunReference
 from app.models import Run, Task
+from app.runs import run_messages
 
 
 def read(reference: RunReference, received: dict[str, Any]) -> str | None:
@@ -24,7 +25,7 @@ def read(reference: RunReference, received: dict[str, Any]) -> str | None:
         row = session.execute(query).one_or_none()
         if row is None or outbox.has_moved(row.Run, row.Task):
             return None
-        message = outbox.message(row.Task, row.Run)
+        message = run_messages.build(row.Task, row.Run)
     if message.queue not in settings.load().external_queues:
         return None
     if message.is_sent_by_app or envelopes.headers_digest(message) != reference.headers_digest:

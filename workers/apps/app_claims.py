@@ -22,7 +22,7 @@ from punctual.celery import canvas
 from punctual.celery.calling.sending import Step
 from punctual.celery.claiming import claims
 from punctual.celery.claiming.claims import Answer
-from workers.apps import app_changes, app_sending, shard_calls
+from workers.apps import app_changes, app_inquiries, app_sending, shard_calls
 
 Fields = dict[str, Any]
 
@@ -75,11 +75,14 @@ class AppClaims(threading.Thread):
             content = json.loads(message.body)
             # Keep the order during an outage: a start without an answer must be recorded before a copy is claimed.
             answers = db.retry_while_unavailable(partial(self.in_shards.answer, content["entries"], content["worker"]))
+            reply: Fields = {"answers": answers}
+            if inquiry := content.get("inquiry"):
+                reply["inquiry"] = db.retry_while_unavailable(partial(app_inquiries.answer, inquiry, content["worker"]))
             reply_to, queues = message.properties["reply_to"], content["sweep"]
         except Exception:
             log.exception("dropping a message with claims, so its app gets no answer")
         else:
-            producer.publish({"answers": answers}, routing_key=reply_to, delivery_mode=1)
+            producer.publish(reply, routing_key=reply_to, delivery_mode=1)
             with self.sweep_outage.log_errors("the sweep for an app"):
                 availability.attempt_each(lambda _shard: sweep(queues))
         if celery_app.is_amqp():

@@ -108,8 +108,8 @@ def _send_marker(queue: str, now: float) -> None:
     app = celery_app.celery_app
     message = app.amqp.as_task_v2(str(uuid4()), "celery.accumulate", ignore_result=True)
     headers = message.headers | {MARKER_HEADER: {queue: now}}
-    with celery_app.open_connection() as connection:
-        producer = connection.Producer(serializer="json")
+    with celery_app.open_connection() as connection, celery_app.channel_of(connection) as channel:
+        producer = connection.Producer(channel, serializer="json")
         producer.publish(message.body, routing_key=queue_names.on_broker(queue), headers=headers, **message.properties)
 
 

@@ -23,8 +23,9 @@ from app.broker.apps import run_signatures
 from app.broker.celery_app import celery_app
 from app.enums import Reason
 from app.messages import RunReference
+from app.obstacles import offers
 from app.runs import attempts, expiry, output
-from app.runs.apps import app_claims, external
+from app.runs.apps import app_claims, external, resends
 from app.runs.attempts import Verdict
 from app.shards import sessions
 from app.tasks import queues
@@ -320,6 +321,9 @@ def _store_targets(session: Session, targets: list[Fields], consumed: list[str])
         )
     queues.follow_routes(session, db.now(session), routes)
     announcements.store_targets(session, rows)
+    _store_offer(session, rows, consumed)
+    if announced:  # each time, because a beat may be firing a run while its task moves
+        resends.replace_misrouted(session, announced)
     if refused:
         return f"Punctual uses other queues than this app. Add {','.join(refused)} to PUNCTUAL_EXTERNAL_TARGETS."
     if rows or not targets:
@@ -328,6 +332,13 @@ def _store_targets(session: Session, targets: list[Fields], consumed: list[str])
     assignment = f"PUNCTUAL_EXTERNAL_TARGETS={pattern}"
     hint = settings.config_hint(shlex.quote(assignment))
     return f"Punctual does not know the tasks of this app. Set {assignment} for its processes. {hint}"
+
+
+def _store_offer(session: Session, rows: list[Fields], consumed: list[str]) -> None:
+    served = settings.load().external_queues.intersection(map(settings.app_queue, consumed))
+    if served:
+        offer = offers.Offer(targets=offers.describe_targets(rows), is_complete=False)
+        offers.store(session, outcomes.clean_value(offer.to_json()), sorted(served))
 
 
 def _log_ignored(reference: RunReference) -> None:

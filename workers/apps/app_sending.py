@@ -14,6 +14,7 @@ from app.broker.apps import run_signatures
 from app.broker.apps.sent_calls import SentCall
 from app.dispatch import outbox
 from app.messages import RunReference
+from app.runs import run_messages
 from app.runs.apps import app_sending, external
 from punctual.celery.calling import sending
 from punctual.celery.calling.sending import Step
@@ -52,7 +53,7 @@ def _claim(session: Session, reference: RunReference, claim_id: UUID) -> Fields 
     if outbox.has_moved(granted.run, granted.task):
         app_sending.return_claim(session, reference)
         return None
-    message = outbox.message(granted.task, granted.run)
+    message = run_messages.build(granted.task, granted.run)
     options = {"task_id": str(reference.run), "headers": message.headers, **envelopes.time_limits(message)}
     if (priority := envelopes.app_priority(message)) is not None:
         options["priority"] = priority

@@ -26,6 +26,7 @@ from app.broker.celery_app import celery_app
 from app.enums import Role, Via
 from app.models import Run
 from app.schemas.fields import Text, VisibleText
+from app.schemas.task_actions import ResumeFromSchema
 from app.shards import availability, sessions
 from app.tasks import extra_runs, lifecycle
 from punctual.errors import by_field
@@ -196,7 +197,7 @@ def pause_task(session: Session, now: datetime, fields: Fields) -> Fields:
 def resume_task(session: Session, now: datetime, fields: Fields) -> Fields:
     """Resume a paused task, from `now` or from the `last` slot that was fired."""
     task_id = _pop_task_id(session, fields)
-    return _dump_task(lifecycle.resume(session, now, task_id, schemas.load(schemas.ResumeSchema(), fields)["since"]))
+    return _dump_task(lifecycle.resume(session, now, task_id, schemas.load(ResumeFromSchema(), fields)["since"]))
 
 
 @write_call

@@ -5,7 +5,9 @@ the message of a `self.retry` takes the attempt over from earlier messages, and 
 """
 
 import json
+import time
 from collections.abc import Mapping, Sequence
+from datetime import datetime
 from typing import Any, NamedTuple
 from uuid import UUID
 
@@ -17,7 +19,7 @@ from app.db import run_conditions
 from app.enums import CLAIMABLE, Reason, RunState, TaskState
 from app.messages import MAX_TIMEOUT, RunReference
 from app.models import Run, Task
-from app.runs import attempts, expiry, limits
+from app.runs import attempts, expiry, limits, slow_claims
 from app.runs.apps import external, resends
 from punctual.celery.claiming import claims
 from punctual.celery.claiming.claims import Answer
@@ -55,6 +57,9 @@ class AppClaim(NamedTuple):
 class _Grant(NamedTuple):
     must_stop: bool
     is_current: bool
+    limit: str | None
+    """The limit of the run, if the claim has started its attempt."""
+    at: datetime
 
 
 def decide(wanted: Sequence[AppClaim], worker: str) -> dict[UUID, Answer]:
@@ -95,8 +100,12 @@ def _grant(statement: db.DriverStatement, wanted: Sequence[AppClaim], worker: st
         # other members may still wait in a queue when this one has ended
         lease=(external.MAX_BACKLOG if claim.is_member else external.lease() for claim in wanted),
     )
+    started = time.monotonic()
     rows = statement(values | {"worker": worker, "external_queues": list(settings.load().external_queues)})
-    return {claim_id: _Grant(*flags) for claim_id, *flags in rows}
+    granted = {claim_id: _Grant(*columns) for claim_id, *columns in rows}
+    if grants := list(granted.values()):
+        slow_claims.count_starts((grant.limit for grant in grants), grants[0].at, time.monotonic() - started)
+    return granted
 
 
 def _refusal(claim: AppClaim) -> Answer | None:
@@ -242,7 +251,7 @@ _CLAIM_TEXT = f"""
         RETURNING claim, cancel_reason IS NOT NULL OR is_deleted AS must_stop, is_current,
             CASE WHEN attempt_started_at = statement_timestamp() THEN "limit" END AS "limit", published_at
     ), counted AS ({limits.COUNT_LATE_STARTS})
-    SELECT claim, must_stop, is_current FROM claimed
+    SELECT claim, must_stop, is_current, "limit", statement_timestamp() FROM claimed
 """  # noqa: S608 - constants
 _CLAIM = db.DriverStatement(text(_CLAIM_TEXT.format(skip="")))
 _CLAIM_UNLOCKED = db.DriverStatement(text(_CLAIM_TEXT.format(skip="SKIP LOCKED")))

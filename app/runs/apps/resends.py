@@ -18,7 +18,7 @@ from app import db, settings
 from app.db import run_conditions
 from app.enums import NodeKind, Reason, RunState, Trigger
 from app.messages import EXTERNAL_GRACE, MAX_APP_ABSENCE, Message, RunReference
-from app.models import Node, Run, Target, Task
+from app.models import AppQueue, Node, Run, Target, Task
 from app.runs import attempts, expiry
 from app.runs.apps import external
 
@@ -81,6 +81,27 @@ def replace_outdated(session: Session, *conditions: Any) -> None:
     is_queued = run_conditions.in_state(RunState.QUEUED), expiry.IS_EXPIRED.is_not(True)
     statement = update(Run).where(*is_queued, *conditions).values(**_UNSENT, resends=func.coalesce(Run.resends, 0))
     session.execute(statement.execution_options(synchronize_session=False))
+
+
+def replace_misrouted(session: Session, routes: Collection[str]) -> None:
+    """Send the runs again that went to Celery's default queue while these announced queues were settling.
+
+    Runs from before the announcement stay, because a worker that is not connected yet may be executing them.
+    """
+    has_moved = (
+        select(Task.id)
+        .join(AppQueue, AppQueue.name == Task.queue)
+        .where(Task.id == Run.task_id, Task.queue.in_(routes), Task.queue != Run.queue, Task.target == Run.target)
+        .where(Run.fired_at >= AppQueue.created_at)
+        .correlate(Run)
+        .exists()
+    )
+    if ids := resend(session, Run.queue == "celery", has_moved, ~_workers().exists()):
+        # a run with its own arguments would not follow its task
+        statement = update(Run).where(
+            run_conditions.in_state(RunState.PENDING), Run.id.in_(ids), Run.task_id == Task.id
+        )
+        session.execute(statement.values(queue=Task.queue).execution_options(synchronize_session=False))
 
 
 def mark_never_sent(session: Session, keys: Sequence[tuple[UUID, datetime]]) -> None:

@@ -17,11 +17,11 @@ from celery import Celery, beat, schedules, signals
 from kombu.serialization import dumps
 from kombu.utils import json
 
-from punctual.celery import routes
 from punctual.celery.calling import sending
 from punctual.celery.calling.sending import Step
 from punctual.celery.reporting import reports
 from punctual.celery.reporting.reports import HEADER
+from punctual.converters import routes
 from punctual.types import Json
 
 LOCK_ERRORS = frozenset({"AlreadyQueued", "DuplicateTaskError"})
@@ -93,7 +93,7 @@ def _apply(app: Celery, fields: Json) -> BaseException | None:
     entry = beat.ScheduleEntry(
         name=fields["run"]["task_name"],
         task=fields["target"],
-        schedule=_schedule(app, fields["schedule"]),
+        schedule=celery_schedule(app, fields["schedule"]) or schedules.BaseSchedule(app=app),  # monitors ignore that
         args=fields["args"],
         kwargs=fields["kwargs"],
         options=options,
@@ -104,8 +104,8 @@ def _apply(app: Celery, fields: Json) -> BaseException | None:
     return scheduler.error
 
 
-def _schedule(app: Celery, schedule: Json) -> schedules.BaseSchedule:
-    """Return a schedule as Celery has it, for monitors. If Celery has no equivalent, they ignore the entry."""
+def celery_schedule(app: Celery, schedule: Json) -> schedules.BaseSchedule | None:
+    """Return a schedule as Celery has it, for monitors, or None if Celery has no equivalent."""
     if schedule["type"] == "interval":
         return schedules.schedule(schedule["every"], app=app)
     if schedule["type"] == "cron" and not schedule.keys() & {"also", "calendar"}:
@@ -114,7 +114,7 @@ def _schedule(app: Celery, schedule: Json) -> schedules.BaseSchedule:
             crontab = schedules.crontab(minute, hour, weekday, day, month, app=app)
             crontab.tz = ZoneInfo(schedule.get("timezone", "UTC"))
             return crontab
-    return schedules.BaseSchedule(app=app)
+    return None
 
 
 def _is_lock(error: BaseException) -> bool:

@@ -16,6 +16,7 @@ from uuid import uuid4
 from celery import Celery
 from kombu import Connection, Consumer, Producer, Queue
 
+from punctual.celery import silence
 from punctual.celery.calling import beat_calls, sending
 from punctual.celery.calling.sending import Step
 from punctual.celery.claiming import claims
@@ -116,10 +117,12 @@ class Caller(threading.Thread):
         exchange = "punctual" if connection.transport.driver_type == "amqp" else ""
         content = {"entries": [entry], "worker": self.worker, "sweep": []}
         self.answer, interval = None, POLL_INTERVAL
+        began = time.monotonic()
         while True:
             producer.publish(content, exchange=exchange, reply_to=self.replies.name, delivery_mode=1)
-            repeat_at = time.monotonic() + interval
-            while self.answer is None and time.monotonic() < repeat_at:
+            repeat_at = time.monotonic() + silence.stretch(interval, time.monotonic() - began, connection)
+            stop_at = time.monotonic() + interval
+            while self.answer is None and time.monotonic() < (stop_at if self.stopping.is_set() else repeat_at):
                 with contextlib.suppress(TimeoutError):
                     connection.drain_events(timeout=POLL_INTERVAL)
             if self.answer is not None or self.stopping.is_set():

@@ -19,6 +19,7 @@ from uuid import uuid4
 from celery import Celery
 from kombu import Connection, Consumer, Producer, Queue
 
+from punctual.celery import silence
 from punctual.celery.claiming import claims
 from punctual.celery.spawning import Channels
 from punctual.types import Json
@@ -191,7 +192,8 @@ class Claimer(Claimant):
     def _publish(self, producer: Producer, entries: list[Json]) -> None:
         queues = []
         if self._is_silent():
-            self.sweep_at = time.monotonic() + SILENT_INTERVAL
+            waited = time.monotonic() - self.unanswered_since[0]
+            self.sweep_at = time.monotonic() + silence.stretch(SILENT_INTERVAL, waited, producer.connection)
         elif self.sweep_at <= time.monotonic():
             self.sweep_at = time.monotonic() + SWEEP_INTERVAL
             queues = self.queues_with_room()

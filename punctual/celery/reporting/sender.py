@@ -2,6 +2,7 @@
 
 import contextlib
 import logging
+import math
 import threading
 import time
 from collections import deque
@@ -13,10 +14,11 @@ from uuid import uuid4
 from celery import Celery
 from kombu import Connection, Consumer, Producer, Queue
 
-from punctual.celery import routes
+from punctual.celery import silence
 from punctual.celery.reporting.reports import REPORT
 from punctual.celery.reporting.unanswered import Unanswered
 from punctual.celery.reporting.worker_state import WorkerState
+from punctual.converters import routes
 from punctual.execution.output import Parts, ProcessMemory, clean
 from punctual.execution.signatures import describe_task, time_limit
 from punctual.types import Json
@@ -66,6 +68,9 @@ class Sender:
         self.replies = Queue(str(uuid4()), exclusive=True, auto_delete=True, durable=False)
         self.heartbeat_at = 0.0
         self.announce_at = 0.0
+        self.unanswered_since = math.inf
+        self.is_announcement_open = False
+        """Whether Punctual has answered nothing since the last announcement. Further ones would pile up in Redis."""
         self.is_failing = False
         self.held_references: dict[str, Json] = {}
         """The references of the last heartbeat, by message id."""
@@ -115,15 +120,17 @@ class Sender:
         messages = [report | {"age": now - report["at"]} for report in reports]
         if is_due := is_due and len(reports) == len(self.waiting):
             messages.append(self._heartbeat(references))
-            self.heartbeat_at = now + HEARTBEAT_INTERVAL
-        if must_announce := self.announce_at <= now:
+            self.heartbeat_at = now + silence.stretch(HEARTBEAT_INTERVAL, now - self.unanswered_since, connection)
+        if must_announce := self.announce_at <= now and not self.is_announcement_open:
             targets = list(_targets(self.app))
             messages.append({"kind": "targets", "targets": targets, "consumes": self.state.latest["lasting_queues"]})
         if messages:
             message_id = self._publish(messages, expiration=None if reports else HEARTBEAT_EXPIRATION)
             self.unanswered.add(message_id, reports, now)
+            self.unanswered_since = min(self.unanswered_since, now)
         if must_announce:  # only now, so that a failed announcement is repeated at once
             self.announce_at = now + ANNOUNCE_INTERVAL
+            self.is_announcement_open = True
         if is_due:
             self.held_references = references
         for _ in reports:
@@ -197,6 +204,8 @@ class Sender:
 
     def _handle_answer(self, body: Any, _message: Any) -> None:
         """Note the time of an answer, cancel the runs that it names, and log its warning."""
+        self.unanswered_since, self.is_announcement_open = math.inf, False
+        self.heartbeat_at = min(self.heartbeat_at, time.monotonic() + HEARTBEAT_INTERVAL)
         self.unanswered.note_answer(body.get("task_id"), time.monotonic())
         if isinstance(answer := body.get("result"), Mapping) and "at" in answer:
             self.answer = datetime.fromisoformat(answer["at"]), time.monotonic()

@@ -30,6 +30,8 @@ class Asker:
         self.due: dict[str, Due] = {}
         """The answers that Punctual has not confirmed. They are kept, because an `is_due` may agree only once."""
         self.problems: dict[str, str] = {}
+        self.is_suspended = False
+        """Whether a fallback asks the entries instead."""
 
     def watch(self, key: str, *, is_asked: bool) -> None:
         self.problems.pop(key, None)
@@ -47,6 +49,8 @@ class Asker:
                 del self.due[key]
 
     def ask(self, states: Mapping[str, Json], limit: int) -> None:
+        if self.is_suspended:
+            return
         now = time.monotonic()
         keys = [key for key, at in self.ask_at.items() if at <= now and key in states and key not in self.due]
         for found in self.reader.load(keys[:limit]) if keys else ():
@@ -67,7 +71,7 @@ class Asker:
             entry.last_run_at = previous.astimezone(self.reader.app.timezone)
         is_due, wait = self.reader.scheduler.is_due(entry)
         if is_due:
-            now = datetime.now(UTC)
+            now = self.reader.app.now().astimezone(UTC)
             self.due[found.key] = Due(now.replace(microsecond=now.microsecond // 1000 * 1000), previous)  # as the API
         if isinstance(wait, int | float):
             self.ask_at[found.key] = time.monotonic() + wait

@@ -7,12 +7,13 @@ from datetime import datetime
 from itertools import islice
 from typing import Any
 
-from punctual.celery.scheduler import removals
+from punctual import _http
+from punctual.celery.scheduler import connections, removals
 from punctual.celery.scheduler.asking import Asker
 from punctual.celery.scheduler.changes import Changes
 from punctual.celery.scheduler.lease import Lease, post
 from punctual.celery.scheduler.problems import Problems
-from punctual.celery.scheduler.reading.items import Converter, Item, without_name
+from punctual.celery.scheduler.reading.items import Converter, Item, for_outdated_server, without_name
 from punctual.celery.scheduler.reading.readers import LastRun, Reader
 from punctual.client import Client
 from punctual.errors import PunctualError
@@ -63,12 +64,27 @@ class Copier:
         self.sync_at = 0.0
         self.failing_since: float | None = None
         self.last_error = ""
+        self.timeout = _http.TIMEOUT
+        self.cleanup_at = 0.0
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether Punctual has received a whole reading since the last interruption."""
+        return self.version is not None and not self.is_first and self.removals == removals.Removals()
+
+    def keep_house(self) -> None:
+        """Show the lease that this thread is alive, and drop its broken connections to the app's databases."""
+        now = self.lease.stepped_at = time.monotonic()
+        if self.cleanup_at <= now:
+            self.cleanup_at = now + connections.INTERVAL
+            connections.close_old()
 
     def step(self) -> float:
         """Do some work, and return the seconds until the next step."""
-        self.lease.stepped_at = time.monotonic()
+        self.keep_house()
         if not self.lease.is_held:
             self.version = None
+            self.reader.last_seen.entries.clear()  # only the holder sees their edits
             return STEP_INTERVAL
         try:
             if self.version is None:
@@ -111,6 +127,8 @@ class Copier:
             "missing": _take(self.removals.kept),
             "due": {key: due.at for key, due in islice(self.asker.due.items(), BATCH)},
         }
+        if self.lease.is_server_outdated:
+            request["entries"] = [for_outdated_server(fields) for fields in request["entries"]]
         if not any(request.values()) and not self.written and time.monotonic() < self.sync_at:
             return
         missing = [state["name"] for state in self.states.values() if state["is_missing"]]
@@ -178,7 +196,7 @@ class Copier:
         for item in items:
             key, name = item.fields["key"], item.fields["name"]
             problem = item.problem or problems.get(key)
-            self.problems.note(key, problem, name)
+            self.problems.note(key, problem, name, item.trace)
             if problem:
                 self.saved.pop(key, None)
                 continue
@@ -231,9 +249,8 @@ class Copier:
         return {"key": key, "name": self.states[key]["name"], "target": "", "task": None, "digest": "deleted"}
 
     def _post(self, body: Json) -> Any:
-        response = post(
-            self.client, self.lease.owner, "sync", body | {"process": self.lease.process, "version": self.version}
-        )
+        body = body | {"process": self.lease.process, "version": self.version}
+        response = post(self.client, self.lease.owner, "sync", body, self.timeout)
         self.version = response["version"]
         return response
 

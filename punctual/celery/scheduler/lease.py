@@ -2,22 +2,30 @@
 
 import contextlib
 import logging
+import math
 import os
 import secrets
 import socket
 import threading
 import time
 from datetime import datetime
+from http import HTTPStatus
 from typing import Any
 
 from punctual import _http
 from punctual.client import Client
-from punctual.errors import PunctualError
+from punctual.errors import PunctualError, Rejected
 
 RENEW_INTERVAL = 1.0
 
 MAX_STEP_DURATION = 120.0
 """Seconds after which a process that hangs in the app's database leaves the lease to another one."""
+
+TIMEOUT = 10.0
+"""Seconds for a request. A longer wait for a lost one would hide that Punctual has returned."""
+
+INQUIRY_TIMEOUT = 10.0
+"""Seconds after which a process warns that its inquiries do not reach Punctual."""
 
 log = logging.getLogger(__name__)
 
@@ -40,6 +48,12 @@ class Lease(threading.Thread):
         """Until when the app's own scheduler has sent the calls."""
         self.stopping = threading.Event()
         self.status = ""
+        self.answered_at = -math.inf
+        self.is_server_outdated = False
+        self.checks_broker = False
+        """Whether to accept the lease only after an inquiry has reached Punctual over the app's broker."""
+        self.needs_inquiry = False
+        self.inquiring_since = math.inf
 
     def run(self) -> None:
         while not self.stopping.is_set():
@@ -60,25 +74,57 @@ class Lease(threading.Thread):
         try:
             lease = self._ask()
         except PunctualError as exc:
-            self._log(logging.WARNING, f"cannot reach the schedule {self.owner} in Punctual, retrying: {exc}")
+            self._log(logging.WARNING, f"cannot reach the schedule {self.owner} in Punctual, retrying: {_explain(exc)}")
             return
+        self.is_server_outdated = "needs_inquiry" not in lease
+        self.needs_inquiry = lease.get("needs_inquiry", False)
+        self.answered_at = time.monotonic()
+        self.inquiring_since = min(self.inquiring_since, self.answered_at) if self.needs_inquiry else math.inf
         if lease["released_at"]:
             self.released_at = datetime.fromisoformat(lease["released_at"])
         self.is_held = lease["holder"] == self.process
-        if lease["holder"] is None:
+        if self.needs_inquiry:
+            self._warn_about_broker()
+        elif lease["holder"] is None:
             self._log(logging.WARNING, f"standing by until the app's own scheduler of {self.owner} has stopped")
         elif self.is_held:
             self._log(logging.INFO, f"copying the schedule {self.owner} to Punctual")
         else:
             self._log(logging.INFO, f"standing by, because {lease['holder']} copies the schedule {self.owner}")
 
+    def _warn_about_broker(self) -> None:
+        if time.monotonic() - self.inquiring_since >= INQUIRY_TIMEOUT:
+            self._log(
+                logging.WARNING,
+                f"not copying the schedule {self.owner}, because no worker of {self.client.server} answers over this"
+                " app's broker. If that server belongs to another environment, correct PUNCTUAL_URL. Otherwise start"
+                " its workers with this app's broker as BROKER_URL, and its key prefix as PUNCTUAL_BROKER_KEY_PREFIX",
+            )
+
     def _ask(self, *, is_leaving: bool = False) -> Any:
-        return post(self.client, self.owner, "lease", {"process": self.process, "is_leaving": is_leaving})
+        request = {"process": self.process, "is_leaving": is_leaving}
+        if self.checks_broker:
+            try:
+                return post(self.client, self.owner, "lease", request | {"checks_broker": True}, TIMEOUT)
+            except Rejected as exc:
+                if "checks_broker" not in str(exc.errors):  # a server of 0.5.0 rejects that field
+                    raise
+        return post(self.client, self.owner, "lease", request, TIMEOUT)
 
     def _log(self, level: int, status: str) -> None:
         if status != self.status:
             log.log(level, "%s", status)
         self.status = status
+
+
+def _explain(error: PunctualError) -> str:
+    """Return the text of an error with its remedy."""
+    text = str(error).rstrip(".")
+    if not isinstance(error, Rejected) or error.status == HTTPStatus.NOT_FOUND:
+        return f"{text}. Start Punctual's server, or set PUNCTUAL_URL to its address"
+    if error.status in {HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN}:
+        return f"{text}. PUNCTUAL_KEY must be a key with the role editor"
+    return text
 
 
 def post(client: Client, owner: str, action: str, body: Any, timeout: float = _http.TIMEOUT) -> Any:

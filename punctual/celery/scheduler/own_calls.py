@@ -11,6 +11,7 @@ from celery import Celery
 from punctual.celery.calling import beat_calls, sending
 from punctual.celery.calling.caller import Caller
 from punctual.celery.claiming.claims import Answer
+from punctual.celery.scheduler import connections
 from punctual.celery.scheduler.reading.readers import Reader
 from punctual.types import Json
 
@@ -32,8 +33,8 @@ class OwnCaller(Caller):
 
     def _apply(self, _app: Celery, fields: Json) -> BaseException | None:
         key = fields["options"]["headers"][sending.ENTRY_HEADER]
-        # a person may run the task of a disabled entry by hand
-        found = next(self.reader.load([key], also_disabled=True), None)
+        connections.close_old()
+        found = self.reader.load_for_run(key)
         if found is None:
             return LookupError("The app no longer has this entry.")
         if found.error:

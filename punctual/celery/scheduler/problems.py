@@ -21,11 +21,11 @@ class Problems:
         self.interval = MIN_RETRY_INTERVAL
         self.retry_at = 0.0
 
-    def note(self, key: str, problem: str | None, name: str = "") -> None:
+    def note(self, key: str, problem: str | None, name: str = "", trace: str = "") -> None:
         if problem is None:
             self.reasons.pop(key, None)
         elif self.reasons.get(key) != (reason := f"{name}: {problem}"):
-            log.error("cannot follow the entry %s", reason)
+            log.error("cannot follow the entry %s%s", reason, trace)
             self.reasons[key] = reason
             self.interval = MIN_RETRY_INTERVAL
             self.retry_at = time.monotonic() + self.interval

@@ -1,19 +1,27 @@
 """The scheduler that `celery beat` runs: the app's own class, without its clock."""
 
+import logging
 import threading
+from pathlib import Path
 from typing import Any
 
 from celery import Celery, beat
+from celery.utils.serialization import strtobool
 
 from punctual.celery.scheduler import own_calls
 from punctual.celery.scheduler.copier import Copier
+from punctual.celery.scheduler.handover import Handover
+from punctual.celery.scheduler.instructions import Instructions
 from punctual.celery.scheduler.lease import Lease, hide_requests
 from punctual.celery.scheduler.reading import choice
 from punctual.client import Client
+from punctual.converters import app_code
 from punctual.errors import Misconfigured
 
 STOP_TIMEOUT = 3.0
 """Seconds that a stopping process has to finish a call, and to return its lease."""
+
+log = logging.getLogger(__name__)
 
 
 class Scheduler(beat.Scheduler):  # type: ignore[misc]
@@ -36,10 +44,10 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
 
 
 class _Clock:
-    copier: Copier
+    handover: Handover
 
     def tick(self, *_: Any, **__: Any) -> float:
-        return self.copier.step()
+        return self.handover.step()
 
 
 class _Following(beat.Scheduler):  # type: ignore[misc]
@@ -51,7 +59,9 @@ class _Following(beat.Scheduler):  # type: ignore[misc]
         self.lease: Lease | None = None
         self.caller: own_calls.OwnCaller | None = None
         self.sending_error: BaseException | None = None
+        self.is_in_fallback = False
         if not lazy:
+            _warn_unless_connected(app)
             choice.refuse_unnamed(app)
             self.lease = Lease(_connect(), self.owner)
             hide_requests()
@@ -59,6 +69,9 @@ class _Following(beat.Scheduler):  # type: ignore[misc]
         self.lock_key = None  # RedBeat would let only one process start
         if self.lease:
             self.copier = Copier(_connect(), self.lease, choice.reader(self, self.followed))
+            schedule_file = options.get("schedule_filename") or app.conf.beat_schedule_filename
+            instructions = Instructions(Path(f"{schedule_file}.{self.owner}.json"))
+            self.handover = Handover(self.copier, instructions, has_fallback=_has_fallback(app))
 
     @property
     def info(self) -> str:
@@ -81,9 +94,18 @@ class _Following(beat.Scheduler):  # type: ignore[misc]
 
         return Q(pk__in=[])
 
+    def send_in_fallback(self, entry: Any) -> None:
+        self.is_in_fallback = True
+        try:
+            self.apply_entry(entry)
+        finally:
+            self.is_in_fallback = False
+
     def apply_async(self, *args: Any, **options: Any) -> Any:
         """Keep the exception of a call, which Celery would only log."""
         if threading.current_thread() is not self.caller:
+            if self.is_in_fallback:
+                return super().apply_async(*args, **options)
             raise SystemExit(
                 f"punctual: {self.followed.__name__} sends calls by itself, so they would arrive twice."
                 " Its `tick` must leave the sending to `super().tick()`"
@@ -104,7 +126,25 @@ class _Following(beat.Scheduler):  # type: ignore[misc]
                 thread.stopping.set()
             for thread in (self.lease, self.caller):
                 thread.join(STOP_TIMEOUT)
+        if self.lease:
+            self.handover.inquirer.close()
         super().close()
+
+
+def _has_fallback(app: Celery) -> bool:
+    value = app.conf.get("punctual_fallback") or False
+    try:
+        return bool(strtobool(value))  # settings from the environment are texts
+    except TypeError:
+        raise SystemExit(f"punctual: the setting `punctual_fallback` must be True or False, not {value!r}") from None
+
+
+def _warn_unless_connected(app: Celery) -> None:
+    if app.conf.task_protocol != 1 and not app_code.can_send(app):
+        log.warning(
+            "this app is not connected, so runs have no output, and moving back does not pause its tasks."
+            " Call punctual.celery.connect(app) after creating the app, and restart its workers"
+        )
 
 
 def _connect() -> Client:

@@ -4,10 +4,12 @@ import atexit
 import contextlib
 import logging
 import threading
+import time
 from http import HTTPStatus
 from typing import Any
 
 from punctual.celery.scheduler.copier import BATCH, last_runs
+from punctual.celery.scheduler.inquiries import Inquirer
 from punctual.celery.scheduler.lease import hide_requests, post
 from punctual.celery.scheduler.reading import choice
 from punctual.client import Client
@@ -17,11 +19,15 @@ from punctual.types import Json
 RENEW_INTERVAL = 2.0
 
 REFUSED_INTERVAL = 60.0
-"""Seconds between two requests if the key lacks the right, or if the server is too old for them."""
+"""Seconds between two requests if the key lacks the right."""
 
-REFUSALS = frozenset({HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND})
+REFUSALS = frozenset({HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN})
+"""Not 404, because a proxy may answer so during an outage."""
 
 EXIT_TIMEOUT = 2.0
+
+INQUIRY_TIMEOUT = 3.0
+"""Seconds for which a starting beat waits for Punctual's workers if the API does not answer."""
 
 log = logging.getLogger(__name__)
 
@@ -29,14 +35,15 @@ log = logging.getLogger(__name__)
 def release(scheduler: Any) -> None:
     """Pause the tasks of the app, and store their last runs, before its own scheduler sends a call."""
     hide_requests()
-    thread = Release(Client(), choice.owner(scheduler.app))
+    owner = choice.owner(scheduler.app)
+    thread = Release(Client(), owner, Inquirer(scheduler.app, owner, "celery beat", is_ordinary=True))
     states = thread.pause(with_entries=True)
     thread.start()
     atexit.register(thread.note_end)
     if states:
         log.warning("paused the tasks of %s in Punctual, because this beat sends their calls again", thread.owner)
         try:
-            _write_back(scheduler, thread.client, thread.owner, states)
+            _write_back(scheduler, thread, states)
         finally:
             _reload(scheduler)
 
@@ -44,10 +51,11 @@ def release(scheduler: Any) -> None:
 class Release(threading.Thread):
     """Repeats the request, so that Punctual takes over only after this beat has ended, and then does so by itself."""
 
-    def __init__(self, client: Client, owner: str) -> None:
+    def __init__(self, client: Client, owner: str, inquirer: Inquirer | None = None) -> None:
         super().__init__(name="punctual-release", daemon=True)
         self.client = client
         self.owner = owner
+        self.inquirer = inquirer
         self.error: PunctualError | None = None
         self.stopping = threading.Event()
 
@@ -63,11 +71,23 @@ class Release(threading.Thread):
                 response = post(self.client, self.owner, "release", {"with_entries": with_entries})
         except PunctualError as exc:
             self._note_error(exc)
-            return []
+            return self._hold_over_broker(with_runs=with_entries)
+        if self.inquirer:
+            self.inquirer.close()
         if self.error:
             log.warning("Punctual answers again, and runs no task of %s", self.owner)
         self.error = None
         return list(response["entries"])
+
+    def _hold_over_broker(self, *, with_runs: bool) -> list[Json]:
+        """Stop Punctual's beats, which keep firing if only the API is down. Return the last runs if asked for."""
+        if self.inquirer is None or self._is_refused():
+            return []
+        end = time.monotonic() + INQUIRY_TIMEOUT
+        while not (answers := self.inquirer.poll(with_runs=with_runs)):
+            if not with_runs or self.inquirer.connection is None or time.monotonic() > end:
+                return []
+        return list(answers[-1].get("runs", ()))
 
     def note_end(self) -> None:
         """Send a last request, because its time shows which slots this beat has sent."""
@@ -79,23 +99,26 @@ class Release(threading.Thread):
     def _note_error(self, error: PunctualError) -> None:
         is_old_server = isinstance(error, Rejected) and error.status == HTTPStatus.NOT_FOUND
         if self.error is None and not is_old_server:
-            message = "cannot pause the tasks of %s; if Punctual has any, they run twice. Retrying: %s"
+            message = "cannot pause the tasks of %s; Punctual may run them too. Retrying: %s"
             log.warning(message, self.owner, error)
         self.error = error
 
     def _interval(self) -> float:
-        if isinstance(self.error, Rejected) and self.error.status in REFUSALS:
-            return REFUSED_INTERVAL
-        return RENEW_INTERVAL
+        return REFUSED_INTERVAL if self._is_refused() else RENEW_INTERVAL
+
+    def _is_refused(self) -> bool:
+        return isinstance(self.error, Rejected) and self.error.status in REFUSALS
 
 
-def _write_back(scheduler: Any, client: Client, owner: str, states: list[Json]) -> None:
+def _write_back(scheduler: Any, thread: Release, states: list[Json]) -> None:
     reader = choice.reader(scheduler, type(scheduler))
     states = [state for state in states if not state["is_written"] or not reader.is_shared]
     for start in range(0, len(states), BATCH):
         batch = states[start : start + BATCH]
         reader.write(last_runs(batch))
-        post(client, owner, "release", {"written": {state["key"]: state["total_run_count"] for state in batch}})
+        if thread.error is None:
+            written = {state["key"]: state["total_run_count"] for state in batch}
+            post(thread.client, thread.owner, "release", {"written": written})
 
 
 def _reload(scheduler: Any) -> None:

@@ -280,6 +280,7 @@ def printed(claim):
     return success(claim) | {"kind": "output", "parts": [[0, 0, "\x1e0.1 stdout\x1fhello\n"]]}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("has_output", "age"), [(False, 0), (True, 0), (False, 600)], ids=["plain", "output", "late"])
 def test_more_successes_in_a_message_need_no_more_statements(send, statements, has_output, age):
     counts = []

@@ -30,7 +30,7 @@ from app.tasks import lifecycle
 from beat.chores.rescue import Rescue
 from punctual.celery.reporting.sender import BATCH, POLL_INTERVAL, Sender
 from punctual.celery.reporting.worker_state import WorkerState
-from workers.apps import app_reports
+from workers.apps import app_queues, app_reports
 
 NO_DELAY = timedelta(0)
 
@@ -180,6 +180,13 @@ def test_a_run_is_sent_again_if_its_queue_is_empty_and_no_worker_holds_it(send, 
     assert [state(run) for run in (lost, still_held, young)] == [RunState.PENDING, RunState.QUEUED, RunState.QUEUED]
     with db.transaction() as session:
         assert [message.reference for message in outbox.reserve_run(session, lost.run)] == [lost]  # the same attempt
+
+
+@pytest.mark.slow
+def test_no_marker_is_lost_although_its_connection_ends_at_once(shop_queue, eventually):
+    for _ in range(100):
+        app_queues._send_marker("shop", 0.0)
+    eventually(lambda: shop_queue.qsize() == 100)
 
 
 def test_behind_a_backlog_a_run_is_sent_again_only_after_a_later_marker_has_arrived(send, shop_queue, eventually):

@@ -1,10 +1,12 @@
 """The client's side of `punctual.celery:Scheduler` with the real API, moved step by step."""
 
+import json
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 from uuid import uuid4
 
 import pytest
-from celery import Celery, beat
+from celery import Celery, beat, schedules
 from redbeat import RedBeatScheduler, RedBeatSchedulerEntry, schedulers
 from redbeat.schedules import rrule
 from sqlalchemy import text
@@ -16,7 +18,7 @@ from punctual import Client
 from punctual.celery.scheduler import way_back
 from punctual.celery.scheduler.copier import Copier
 from punctual.celery.scheduler.lease import Lease
-from punctual.celery.scheduler.reading import choice
+from punctual.celery.scheduler.reading import choice, items
 
 HOUR = timedelta(hours=1)
 
@@ -130,9 +132,9 @@ def test_a_rule_that_ended_before_it_was_read_gets_a_task_if_it_is_still_due(
 
 
 def test_tasks_resume_after_the_slots_that_a_beat_with_another_file_has_sent(api, follower, tasks):
-    follower.add("report", last_run_at=datetime.now(UTC) - 1.5 * HOUR)
+    overdue = datetime.now(UTC).replace(microsecond=0) - HOUR / 2
+    follower.add("report", last_run_at=overdue - HOUR)
     follower.step(2)
-    overdue = datetime.fromisoformat(tasks()["report"]["next_run_at"])
 
     way_back.Release(api, follower.lease.owner).pause()
     assert states(tasks) == {"report": "paused"}
@@ -141,3 +143,92 @@ def test_tasks_resume_after_the_slots_that_a_beat_with_another_file_has_sent(api
 
     assert states(tasks) == {"report": "active"}
     assert datetime.fromisoformat(tasks()["report"]["next_run_at"]) == overdue + HOUR
+
+
+def test_an_unexpected_error_is_logged_once_with_its_traceback_and_without_its_text(follower, caplog):
+    secret = "hunter2-token"
+
+    class Queue:
+        @property
+        def name(self):
+            raise KeyError(secret)
+
+    follower.add("odd", options={"queue": Queue()})
+    follower.step(3)
+
+    assert caplog.text.count("Traceback") == 1
+    assert "in convert_options" in caplog.text
+    assert "a bug in Punctual" in caplog.text
+    assert secret not in caplog.text
+
+
+def policies(task):
+    return task["retry"]["max_lost"], task["catchup"]["window"]
+
+
+def test_crashes_and_missed_slots_follow_the_app_until_a_person_decides(api, follower, tasks, caplog):
+    for name in ("followed", "chosen"):
+        follower.add(name, schedule=schedules.crontab(0, 4))
+    follower.step(2)
+    assert policies(tasks()["followed"]) == (0, 366 * 86_400)
+    execute("UPDATE tasks SET max_lost = 5, catchup_window = '1 minute', version = version + 1 WHERE name = 'chosen'")
+
+    follower.scheduler.app.conf.update(task_acks_late=True, beat_cron_starting_deadline=300)
+    follower.copier = Copier(api, follower.lease, follower.copier.reader)
+    follower.step(3)
+
+    assert {name: policies(task) for name, task in tasks().items()} == {"followed": (None, 300), "chosen": (5, 60)}
+    assert caplog.text.count("the entry chosen differs from celery beat: a call whose process dies") == 1
+
+
+def test_a_task_from_the_previous_release_becomes_at_most_once_and_keeps_its_slot(follower, tasks):
+    follower.add("report")
+    follower.step(2)
+    execute("UPDATE tasks SET max_lost = NULL, catchup_window = '1 day', version = version + 1")
+    execute("UPDATE source_entries SET defaults = NULL, digest = 'earlier'")
+    slot = tasks()["report"]["next_run_at"]
+
+    follower.step(3)
+
+    assert (policies(tasks()["report"]), tasks()["report"]["next_run_at"]) == ((0, 366 * 86_400), slot)
+
+
+def test_an_entry_keeps_its_task_while_one_with_a_similar_name_comes_and_goes(follower, tasks):
+    follower.add("daily  report")
+    follower.step(2)
+    first = tasks()["daily report"]["id"]
+
+    follower.add("daily report")
+    follower.step(2)
+    assert states(tasks) == {"daily report": "active", "daily report 2": "active"}
+    assert tasks()["daily report 2"]["id"] == first
+
+    del follower.scheduler.schedule["daily report"]
+    follower.step(3)
+    assert [(task["id"], task["state"]) for task in tasks().values()] == [(first, "active")]
+
+
+def test_an_entry_that_gets_its_own_is_due_has_no_slots_even_with_a_jitter(follower, tasks):
+    class Never(schedules.schedule):
+        def is_due(self, _last_run_at):
+            return False, 60
+
+    follower.add("report")
+    follower.step(2)
+    execute("UPDATE tasks SET jitter = '1 minute'")
+
+    follower.add("report", schedule=Never(60))
+    follower.step(2)
+
+    task = tasks()["report"]
+    assert (task["schedule"], task["next_run_at"], task["state"]) == ({"type": "manual"}, None, "active")
+
+
+def test_a_server_of_the_previous_release_gets_only_fields_that_it_knows(follower):
+    document = json.loads((Path(__file__).parents[2] / "releases/5a832f5/openapi.json").read_text())
+    follower.add("report")
+    [found] = follower.copier.reader.load(["report"])
+
+    fields = items.for_outdated_server(follower.copier.converter.convert(found).fields)
+
+    assert fields.keys() <= document["components"]["schemas"]["SourceEntry"]["properties"].keys()

@@ -149,6 +149,7 @@ def test_nothing_is_sent_in_eager_mode(remind):
     assert not remind.app.send_task.outbox.idle
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "options",
     [{"kwargs": {"password": "***"}}, {"args": [float("nan")]}, {"args": ["\udcff"]}, {"countdown": 2e11}],
@@ -243,6 +244,7 @@ def test_hidden_arguments_stay_hidden_in_the_task_of_a_retry(remind, store, clie
     assert "4111-1111" not in client.get("/api/v1/audit").text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("max_lost", "is_stopped"), [(0, False), (1, True)])
 def test_a_call_that_seemed_lost_is_stopped_only_for_another_attempt(remind, store, client, take, max_lost, is_stopped):
     """Its worker was cut off for a while. In Celery the call would continue."""

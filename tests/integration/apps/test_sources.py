@@ -136,6 +136,16 @@ def test_tasks_of_an_earlier_import_are_taken_over_and_other_tasks_are_left_alon
     assert response["problems"] == {"backup": "Another task has this name. Rename or delete one of the two."}
 
 
+@pytest.mark.parametrize("call", [{"args": [2]}, {"args": [1], "kwargs": {"to": "all"}}])
+def test_a_task_whose_name_ends_alike_is_left_alone_if_its_arguments_differ(process, register, tasks, call):
+    other = register(name="shop: mail", **call)
+
+    process.sync(entry("mail", args=[1]))
+
+    assert tasks().keys() == {"mail", "shop: mail"}
+    assert tasks()["shop: mail"]["version"] == other["version"]
+
+
 def test_a_rejected_entry_pauses_its_task_and_holds_up_no_other(process, tasks):
     process.sync(entry("report"))
 
@@ -317,6 +327,18 @@ def test_silence_and_rejected_entries_open_incidents_that_end_with_their_cause(c
     assert reasons() == ["1 entry cannot be followed."]
     process.sync(reading={"age": 0, "problem": None})
     assert reasons() == []
+
+
+def test_the_pages_pause_and_resume_a_disabled_task_without_enabling_it(browser, send, process, tasks):
+    process.sync(entry("report"))
+    process.sync(entry("report", is_enabled=False))
+    page = f"/tasks/{tasks()['report']['id']}"
+
+    send(f"{page}/pause", note="by hand")
+    assert "<q>by hand</q> · also disabled by its app" in browser.get(page).text
+    send(f"{page}/resume")
+
+    assert "report stays paused until its app enables it" in browser.get(page).text
 
 
 def test_an_old_source_is_deleted_once_it_has_no_tasks(process):

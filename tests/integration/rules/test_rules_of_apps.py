@@ -22,6 +22,7 @@ def outcomes(runs):
     return [(run["state"], run["attempt"]) for run in runs]
 
 
+@pytest.mark.slow
 def test_runs_before_and_during_an_outage_of_the_broker_succeed_once(system, shop):
     tasks = [send(system, "long", 20), send(system, "longer", 30)]
     system.settle()
@@ -40,6 +41,7 @@ def test_runs_before_and_during_an_outage_of_the_broker_succeed_once(system, sho
     assert sorted(shop.notes) == ["due", "long", "longer", "queued0", "queued1", "queued2"]
 
 
+@pytest.mark.slow
 def test_no_run_is_lost_or_repeated_while_the_app_has_no_broker_for_30_seconds(system, shop):
     texts = [f"run{number}" for number in range(6)]
     tasks = [send(system, text, 1) for text in texts]
@@ -53,6 +55,7 @@ def test_no_run_is_lost_or_repeated_while_the_app_has_no_broker_for_30_seconds(s
     assert sorted(shop.notes) == texts
 
 
+@pytest.mark.slow
 def test_a_run_whose_message_expired_starts_within_10_seconds_of_the_brokers_return(system, shop):
     shop.disconnect()
     task = send(system, "tea")
@@ -64,6 +67,7 @@ def test_a_run_whose_message_expired_starts_within_10_seconds_of_the_brokers_ret
     assert shop.notes == ["tea"]
 
 
+@pytest.mark.slow
 def test_runs_that_wait_behind_a_long_one_start_once(system):
     shop = system.add_app(processes=1)
     tasks = [send(system, "long", 45)]
@@ -74,6 +78,7 @@ def test_runs_that_wait_behind_a_long_one_start_once(system):
     assert sorted(shop.notes) == ["long", *texts]
 
 
+@pytest.mark.slow
 def test_a_run_is_not_repeated_while_all_processes_of_punctual_are_busy(system, shop):
     task = send(system, "long", 80, timeout=120)
     system.settle()
@@ -81,11 +86,12 @@ def test_a_run_is_not_repeated_while_all_processes_of_punctual_are_busy(system, 
     system.worker.durations["debug.echo"] = 70
     system.create(timeout=120)
     system.run_for(67.5, LONG_STEP)
-    assert len(system.broker.queues["punctual"]) > 20, "the heartbeats wait"
+    assert len(system.broker.queues["punctual"]) > 15, "the heartbeats wait, and become rarer without an answer"
     assert outcomes(system.ended(task, within=20, step=LONG_STEP)) == [("succeeded", 1)]
     assert shop.notes == ["long"]
 
 
+@pytest.mark.slow
 def test_the_run_of_a_silent_app_is_lost_after_a_minute(system, shop):
     task = send(system, "long", 600, retry={"max_lost": 0})
     system.settle()

@@ -9,9 +9,9 @@ from typing import Any
 from celery import Celery, beat
 
 from punctual.celery.scheduler.reading import django_rows, readers
-from punctual.cli.importers.conversion import CLEANUP
-from punctual.cli.importers.from_beat import app_code
-from punctual.cli.importers.from_beat.celery_beat import is_known
+from punctual.converters import app_code
+from punctual.converters.celery_beat import is_known
+from punctual.converters.drafts import CLEANUP
 
 UNNAMED = ("celery.beat:PersistentScheduler", "punctual.celery:Scheduler", "punctual.celery.Scheduler")
 """The values of `beat_scheduler` that do not show which scheduler the app has used with `-S`."""
@@ -53,13 +53,14 @@ def reader(scheduler: Any, kind: type) -> readers.Reader:
     chosen: type[readers.Reader] = readers.Reader
     if package == "django_celery_beat" and not is_own(kind, "all_as_schedule"):
         chosen = django_rows.DjangoReader
+        if is_own(kind, "enabled_models", "enabled_models_qs"):
+            chosen = django_rows.SelectionReader
     elif package == "redbeat":
         chosen = readers.RedBeatReader
     return chosen(
         scheduler,
         has_own_sending=is_own(kind, "apply_entry", "apply_async", "send_task"),
         has_own_timing=is_own(kind, "is_due") or is_own(scheduler.Entry, "is_due"),
-        has_own_selection=is_own(kind, "enabled_models", "enabled_models_qs"),
     )
 
 
@@ -79,7 +80,8 @@ def refuse_unnamed(app: Celery) -> None:
         if is_used:
             raise SystemExit(
                 f"punctual: {scheduler} has entries, but the setting `beat_scheduler` does not name it. Set it to"
-                f" {scheduler!r}, or to 'celery.beat.PersistentScheduler' to ignore these entries"
+                f" the class that you passed to `-S` until now: {scheduler!r}, or your app's subclass of it."
+                " Set it to 'celery.beat.PersistentScheduler' to ignore these entries"
             )
 
 

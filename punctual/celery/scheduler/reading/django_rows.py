@@ -1,15 +1,20 @@
 """Reads the table of django-celery-beat, or that of an app's subclass."""
 
+import time
 from collections.abc import Collection, Iterator, Mapping
+from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any
 
-from punctual.celery.scheduler.reading.readers import Found, LastRun, Reader, has_run
+from punctual.celery.scheduler.reading.readers import Found, LastRun, Reader, copy_entry, has_run
 
 RUN_COLUMNS = frozenset({"last_run_at", "total_run_count", "date_changed", "last_updated"})
 """The columns that change without an edit of the definition."""
 
 SCHEDULE_TABLES = frozenset({"interval", "crontab", "solar", "clocked"})
+
+MAX_SELECTION_AGE = 1.0
+"""Seconds for which calls share one reading of all selected rows."""
 
 
 class DjangoReader(Reader):
@@ -23,8 +28,6 @@ class DjangoReader(Reader):
         super().__init__(scheduler, **traits)
         self.db, self.uses_zones = db, conf.settings.USE_TZ
         self.model = scheduler.Model
-        self.selected: set[Any] | None = None
-        """The rows that the app's own code has chosen, if it has such code."""
         self.columns = ["pk"]
         self.relations = []
         for field in self.model._meta.concrete_fields:  # noqa: SLF001 - Django's public name
@@ -42,23 +45,23 @@ class DjangoReader(Reader):
             self.db.connections.close_all()  # the next query connects again
             raise
 
-    def scan(self) -> Mapping[str, object]:
+    def _fingerprints(self) -> dict[str, Any]:
         query = self.model.objects.order_by().values_list(*self.columns)
         # without Django's conversion of each value, which would take most of the time
         with self.db.connections[query.db].cursor() as cursor:
             cursor.execute(*query.query.get_compiler(query.db).as_sql())
             rows = cursor.fetchall()
         to_key = self.model._meta.pk.to_python  # noqa: SLF001 - as above
-        if not self.has_own_selection:
-            return {str(row[0] if isinstance(row[0], int) else to_key(row[0])): row for row in rows}
-        selected = self.selected = {row.pk for row in self.scheduler.enabled_models()}
-        return {str(to_key(row[0])): (row, to_key(row[0]) in selected) for row in rows}
+        return {str(row[0] if isinstance(row[0], int) else to_key(row[0])): row for row in rows}
+
+    def _names(self, fingerprints: Mapping[str, Any]) -> Mapping[str, str]:
+        column = self.columns.index("name")
+        return {key: row[column] for key, row in fingerprints.items()}
 
     def load(self, keys: Collection[str], *, also_disabled: bool = False) -> Iterator[Found]:
         for row in self.model.objects.filter(pk__in=list(keys)).select_related(*self.relations):
-            is_enabled = row.enabled and (self.selected is None or row.pk in self.selected)
             names = {"key": str(row.pk), "name": row.name, "target": row.task}
-            if not is_enabled and not also_disabled:
+            if not row.enabled and not also_disabled:
                 yield Found(**names, is_enabled=False)
                 continue
             try:
@@ -91,5 +94,70 @@ class DjangoReader(Reader):
             row.last_run_at, row.total_run_count = self._stored(run.at), max(run.total, 1)
             entry.is_due()
 
-    def _stored(self, time: datetime) -> datetime:
-        return time if self.uses_zones else time.astimezone(UTC).replace(tzinfo=None)
+    def _stored(self, at: datetime) -> datetime:
+        return at if self.uses_zones else at.astimezone(UTC).replace(tzinfo=None)
+
+
+class SelectionReader(Reader):
+    """Reads the rows that the app's own `enabled_models` returns. It may change them, or find them in other tables.
+
+    The other rows of the usual table count as disabled.
+    """
+
+    is_shared = True
+
+    def __init__(self, scheduler: Any, **traits: bool) -> None:
+        super().__init__(scheduler, **traits)
+        self.table = DjangoReader(scheduler, **traits)
+        self.row_names: dict[str, str] = {}
+        self.read_at = 0.0
+
+    def marker(self) -> object:
+        return self.table.marker()
+
+    def scan(self) -> Mapping[str, object]:
+        with self.lock:  # the names must be of the same reading as the entries
+            return super().scan()
+
+    def _fingerprints(self) -> dict[str, Any]:
+        selected = super()._fingerprints()
+        return self.row_names | selected
+
+    def _names(self, _fingerprints: Mapping[str, Any]) -> Mapping[str, str]:
+        return self.row_names | {key: entry.name for key, entry in (self.entries or {}).items()}
+
+    def load(self, keys: Collection[str], *, also_disabled: bool = False) -> Iterator[Found]:
+        entries = self.entries
+        # a process without the lease sends calls too, but does not scan
+        is_outdated = time.monotonic() - self.read_at > MAX_SELECTION_AGE or any(
+            key not in (entries or ()) for key in keys
+        )
+        if entries is None or (also_disabled and is_outdated):
+            entries = self._read_all()
+        unselected = []
+        for key in keys:
+            if entry := entries.get(key):
+                yield Found(
+                    key=key, name=entry.name, target=entry.task, entry=copy_entry(entry), is_enabled=entry.model.enabled
+                )
+            elif key in self.row_names:
+                unselected.append(key)
+        for found in self.table.load(unselected, also_disabled=also_disabled):
+            yield replace(found, is_enabled=False)
+
+    def _read_all(self) -> dict[str, Any]:
+        with self.lock:
+            selected = self.scheduler.all_as_schedule()
+            self.row_names = {str(pk): name for pk, name in self.table.model.objects.values_list("pk", "name")}
+            entries = {}
+            for name, entry in selected.items():
+                key = str(entry.model.pk)
+                if self.row_names.get(key) != name:  # the tables of tenants repeat primary keys
+                    key = f"name:{name}"
+                elif entry.options.get("headers", {}).get("_all_tenants_only"):
+                    # tenant-schemas-celery starts such an entry without this header, and adds it when it reads the row
+                    # again. The calls for all tenants would then run in the public schema.
+                    entry.options["headers"].pop("_schema_name", None)
+                entries[key] = entry
+            self.entries, self.read_at = entries, time.monotonic()
+            return entries

@@ -1,13 +1,16 @@
-"""Read the entries of an app's scheduler, and write their runs back. `django_rows` has a further reader."""
+"""Read the entries of an app's scheduler, and write their runs back. `django_rows` has further readers."""
 
 import copy
 import threading
 from collections.abc import Collection, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
 from celery.utils.time import maybe_make_aware
+
+from punctual.celery.scheduler.reading import names
+from punctual.celery.scheduler.reading.last_seen import LastSeen
 
 PRECISION = timedelta(milliseconds=1)
 """The precision of the times in Punctual's responses."""
@@ -23,6 +26,8 @@ class Found:
     entry: Any = None
     """Celery's object. None if the entry is disabled or invalid."""
     is_enabled: bool = True
+    is_rescheduled: bool = False
+    """Whether its `last_run_at` was set by the app, and not by a run."""
     error: Exception | None = None
 
 
@@ -38,13 +43,15 @@ class Reader:
     is_shared = False
     """Whether all processes see the runs that one of them has written back."""
 
-    def __init__(self, scheduler: Any, *, has_own_sending: bool, has_own_timing: bool, has_own_selection: bool) -> None:
+    def __init__(self, scheduler: Any, *, has_own_sending: bool, has_own_timing: bool) -> None:
         self.scheduler = scheduler
         self.app = scheduler.app
         self.has_own_sending = has_own_sending
         self.has_own_timing = has_own_timing
-        self.has_own_selection = has_own_selection
+        self.task_names: dict[str, str] = {}
+        """The names of the tasks that cannot have those of their entries, by key."""
         self.entries: dict[str, Any] | None = None
+        self.last_seen = LastSeen()
         self.lock = threading.RLock()
         """The thread that sends calls loads entries too."""
 
@@ -54,6 +61,17 @@ class Reader:
 
     def scan(self) -> Mapping[str, object]:
         """Return a value for each entry, by key, that changes with its definition."""
+        fingerprints = self._fingerprints()
+        self.last_seen.note_scan(fingerprints)
+        self.task_names = names.changed(self._names(fingerprints), self.task_names)
+        for key, name in self.task_names.items():  # its number depends on other entries
+            fingerprints[key] = fingerprints[key], name
+        return fingerprints
+
+    def _names(self, fingerprints: Mapping[str, Any]) -> Mapping[str, str]:
+        return {key: key for key in fingerprints}
+
+    def _fingerprints(self) -> dict[str, Any]:
         fingerprints = {}
         for name, entry in self._read_all().items():
             row = getattr(entry, "model", None)
@@ -69,6 +87,14 @@ class Reader:
         for key in keys:
             if entry := entries.get(key):
                 yield Found(key=key, name=key, target=str(entry.task), entry=copy_entry(entry))
+
+    def load_for_run(self, key: str) -> Found | None:
+        """Return an entry even if it is disabled or was just deleted, because its run exists already."""
+        if found := next(self.load([key], also_disabled=True), None):
+            return found
+        if deleted := self.last_seen.entries.get(key):
+            return replace(deleted, entry=copy_entry(deleted.entry))
+        return None
 
     def write(self, runs: Collection[LastRun]) -> None:
         """Store runs, so that the app shows them, and its own scheduler continues after them."""
@@ -102,13 +128,19 @@ class RedBeatReader(Reader):
         self.redis = schedulers.get_redis(self.app)
         self.prefix = self.app.redbeat_conf.key_prefix
 
-    def scan(self) -> Mapping[str, object]:
+    def _fingerprints(self) -> dict[str, Any]:
         keys = self.redis.zrange(self.app.redbeat_conf.schedule_key, 0, -1)
         with self.redis.pipeline(transaction=False) as pipeline:
             for key in keys:
-                pipeline.hget(key, "definition")
-            definitions = zip(keys, pipeline.execute(), strict=True)
-        return {key.removeprefix(self.prefix): definition for key, definition in definitions if definition}
+                pipeline.hmget(key, "definition", "meta")
+            stored = zip(keys, pipeline.execute(), strict=True)
+        fingerprints = {}
+        for key, (definition, meta) in stored:
+            if definition:
+                # only a run stores the count: `reschedule` and the first `save` do not
+                is_rescheduled = '"every"' in definition and "total_run_count" not in (meta or "")
+                fingerprints[key.removeprefix(self.prefix)] = definition, meta if is_rescheduled else None
+        return fingerprints
 
     def load(self, keys: Collection[str], *, also_disabled: bool = False) -> Iterator[Found]:  # noqa: ARG002
         from redis import RedisError  # noqa: PLC0415 - as above
@@ -122,7 +154,14 @@ class RedBeatReader(Reader):
                 if self.redis.hexists(self.prefix + key, "definition"):
                     yield Found(key=key, name=key, target="", error=exc)
             else:
-                yield Found(key=key, name=key, target=str(entry.task), entry=entry, is_enabled=bool(entry.enabled))
+                yield Found(
+                    key=key,
+                    name=key,
+                    target=str(entry.task),
+                    entry=entry,
+                    is_enabled=bool(entry.enabled),
+                    is_rescheduled=not entry.total_run_count,
+                )
 
     def write(self, runs: Collection[LastRun]) -> None:
         by_key = {run.key: run for run in runs}

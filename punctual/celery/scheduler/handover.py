@@ -1,0 +1,236 @@
+"""Decides whether Punctual or this process keeps the time, and reports the calls that the app has sent itself.
+
+With `punctual_fallback`, a report confirms the time of the previous response. Punctual fires until FIRING_TIME after
+that time, and this process sends only later slots. So a lost or late request or response cannot double a slot. One
+thread sends and reports, so that no freeze lets a confirmation overtake a call.
+"""
+
+import logging
+import math
+import time
+from datetime import UTC, datetime, timedelta
+from itertools import islice
+from typing import NamedTuple
+
+from celery.utils.time import maybe_make_aware
+
+from punctual.celery.scheduler.copier import BATCH, RETRY_INTERVAL, STEP_INTERVAL, Copier
+from punctual.celery.scheduler.fallback import Fallback
+from punctual.celery.scheduler.inquiries import Inquirer
+from punctual.celery.scheduler.instructions import Instructions
+from punctual.celery.scheduler.lease import post
+from punctual.celery.scheduler.protocol import FIRING_TIME, GAP, Beats, Role
+from punctual.celery.scheduler.reading.readers import LastRun
+from punctual.celery.scheduler.turn import Turn
+from punctual.errors import PunctualError
+from punctual.types import Json
+
+REPORT_INTERVAL = 2.0
+
+REPORT_TIMEOUT = 10.0
+
+SYNC_TIMEOUT = 20.0
+"""Seconds for a request of the copier, which must not delay the start of a fallback."""
+
+MAX_CLOCK_ERROR = timedelta(minutes=1)
+"""A stored last run that is further in the future is no call, but an edit."""
+
+OUTDATED = "a process of Punctual runs an earlier release. Finish the upgrade"
+STANDING_BY = "this process stands by. If the other beat ends during an outage, restart this one"
+UNCHECKED = (
+    "cannot check that Punctual uses this app's broker, because the broker refuses the inquiry. Copying anyway. Give"
+    " the app's user the permissions of a connected app"
+)
+
+log = logging.getLogger(__name__)
+
+
+class Response(NamedTuple):
+    at: datetime
+    received_at: float
+
+
+class Handover:
+    def __init__(self, copier: Copier, instructions: Instructions, *, has_fallback: bool) -> None:
+        self.copier, self.lease, self.reader = copier, copier.lease, copier.reader
+        self.instructions = instructions
+        self.has_fallback = has_fallback
+        self.inquirer = Inquirer(self.reader.app, self.lease.owner, self.lease.process)
+        self.turn = Turn(self.reader.app.now().astimezone(UTC))
+        self.fallback: Fallback | None = None
+        self.sent: dict[str, LastRun] = {}
+        """The calls that Punctual has not accepted yet, by key."""
+        self.confirmable: Response | None = None
+        self.role = Role.CANDIDATE
+        self.is_held = False
+        """Whether the gate in Punctual was closed at the last report."""
+        self.must_collect = False
+        self.report_at = 0.0
+        self.failed_at: float | None = None
+        self.warning: str | None = None
+        self.lease.checks_broker = True
+        if has_fallback:
+            copier.timeout = SYNC_TIMEOUT
+
+    def step(self) -> float:
+        """Do some work, and return the seconds until the next step."""
+        self.turn.note_step()
+        self.copier.keep_house()
+        self._inquire()
+        if self.lease.is_server_outdated:
+            self._forbid(OUTDATED)
+            return self.copier.step()
+        if self._is_report_due():
+            self._report()
+        try:
+            self._collect()
+            wait = self._send()
+        except Exception as exc:  # noqa: BLE001 - the app's own code and database
+            self._warn(f"cannot read the schedule, retrying: {type(exc).__name__}")
+            return self.copier.step() if self._may_copy() else RETRY_INTERVAL
+        if self.sent and self._is_report_due():
+            return 0
+        if self._may_copy():
+            wait = min(wait, self.copier.step())
+        if not self.has_fallback:
+            self.is_held = False  # its next report follows another interruption
+        return STEP_INTERVAL if wait == math.inf else wait
+
+    def _may_copy(self) -> bool:
+        """Return False until Punctual knows of the fallback, because it would otherwise open the gate."""
+        return not self.has_fallback or (self.role == Role.HOLDER and self.failed_at is None)
+
+    def _inquire(self) -> None:
+        if not self.lease.needs_inquiry and not (self.has_fallback and self.turn.is_near()):
+            self.inquirer.close()
+            return
+        for answer in self.inquirer.poll():
+            if answer:
+                self._leave_slots(answer)
+            else:  # a worker of 0.5.0 cannot record that the inquiry has arrived
+                self.lease.checks_broker = False
+        if self.inquirer.is_refused and self.lease.checks_broker:  # 0.5.0 needed no such permission
+            log.warning("%s", UNCHECKED)
+            self.lease.checks_broker = False
+
+    def _leave_slots(self, answer: Json) -> None:
+        if answer["fires_until"]:
+            at, until = datetime.fromisoformat(answer["at"]), datetime.fromisoformat(answer["fires_until"])
+            self.turn.leave(until, time.monotonic() + (until - at).total_seconds())
+
+    def _is_report_due(self) -> bool:
+        # The lease's thread waits for a silent server instead of this one, which may have calls to send.
+        if self.lease.answered_at <= (self.failed_at or -math.inf):
+            return False
+        if self.failed_at is None and (self.sent or (self.lease.is_held and self.role != Role.HOLDER)):
+            return True
+        if self.has_fallback or self.failed_at is not None:
+            return self.report_at <= time.monotonic()
+        return self.lease.is_held and self.copier.version is None
+
+    def _report(self) -> None:
+        runs = list(islice(self.sent.values(), BATCH))
+        report = {
+            "process": self.lease.process,
+            "storage": "shared" if self.reader.is_shared else self.instructions.storage,
+            "has_fallback": self.has_fallback,
+            "sent": {run.key: {"last_run_at": run.at, "total_run_count": run.total} for run in runs},
+            "confirms": self._confirm(),
+            "digest": self.instructions.digest,
+        }
+        self.report_at = time.monotonic() + REPORT_INTERVAL
+        try:
+            response = post(self.copier.client, self.lease.owner, "report", report, timeout=REPORT_TIMEOUT)
+        except PunctualError as exc:
+            self.failed_at, self.confirmable, self.is_held = time.monotonic(), None, False
+            self._warn(f"cannot report to Punctual, retrying: {exc}")
+            return
+        self.failed_at = None
+        for run in runs:
+            del self.sent[run.key]
+        self._note_response(response)
+
+    def _confirm(self) -> datetime | None:
+        """Leave the coming slots to Punctual, if it has all calls and edits. Return the time to confirm."""
+        response = self.confirmable
+        if response is None or self.must_collect or len(self.sent) > BATCH:
+            return None
+        if self.is_held and not self.copier.is_complete:
+            return None
+        # before the request, because it may arrive although it fails
+        self.turn.leave(response.at + FIRING_TIME, response.received_at + FIRING_TIME.total_seconds())
+        return response.at
+
+    def _note_response(self, response: Json) -> None:
+        previous_role, self.role = self.role, Role(response["role"])
+        is_holder = self.role == Role.HOLDER
+        is_held = is_holder and response["is_held"]
+        if is_held and not self.is_held:
+            self.must_collect = True
+            self.copier.version = None
+        self.is_held = is_held
+        self._leave_slots(response)
+        if response["instructions"]:
+            self.instructions.update(response["instructions"])
+            if self.fallback:
+                self.fallback.check_all()
+        self.confirmable = None
+        if is_holder and response["beats"] != Beats.MISSING:
+            self.confirmable = Response(datetime.fromisoformat(response["at"]), time.monotonic())
+            if previous_role != Role.HOLDER:
+                self.report_at = 0.0
+        if response["beats"] == Beats.OUTDATED:
+            self._forbid(OUTDATED)
+        elif self.role == Role.STANDBY:
+            self._forbid(STANDING_BY)
+        elif is_holder:
+            self.turn.allow(datetime.fromisoformat(response["at"]))
+            is_missing = response["beats"] == Beats.MISSING
+            self._warn("no beat of Punctual is running, so it fires no task. Start one" if is_missing else None)
+
+    def _collect(self) -> None:
+        """Find the calls that an earlier process or an ordinary beat has sent."""
+        if not self.must_collect:
+            return
+        keys = list(self.reader.scan())
+        latest = self.reader.app.now() + MAX_CLOCK_ERROR
+        for start in range(0, len(keys), BATCH):
+            for found in self.reader.load(keys[start : start + BATCH]):
+                entry = found.entry
+                # without a run, the time is that of the entry's creation
+                if entry is None or not entry.total_run_count or not entry.last_run_at:
+                    continue
+                run = LastRun(found.key, maybe_make_aware(entry.last_run_at), entry.total_run_count)
+                if run.at <= latest:
+                    self.sent.setdefault(found.key, run)
+        self.must_collect = False
+
+    def _send(self) -> float:
+        """Begin, continue or end the fallback. Return the seconds until its next call."""
+        owner = self.lease.owner
+        if not self.has_fallback or not self.turn.is_ours():
+            if self.fallback:
+                log.warning("no longer sending the calls of %s from this process", owner)
+            self.fallback = None
+            self.copier.asker.is_suspended = False
+            return math.inf
+        if self.fallback is None:
+            seconds = (FIRING_TIME + GAP).total_seconds()
+            log.warning("Punctual has been unavailable for %d s, sending the calls of %s from here", seconds, owner)
+            if self.instructions.digest is None:
+                log.warning("the pauses of %s are unknown, because %s is missing", owner, self.instructions.path)
+            self.fallback = Fallback(self.copier, self.instructions, self.turn, self.sent)
+            self.copier.asker.is_suspended = True
+        if not self.inquirer.has_broker:  # the entries stay due
+            return math.inf
+        return min(self.fallback.step(), STEP_INTERVAL)
+
+    def _forbid(self, reason: str) -> None:
+        self.turn.is_forbidden = True
+        if self.has_fallback:
+            self._warn(f"punctual_fallback has no effect while {reason}")
+
+    def _warn(self, warning: str | None) -> None:
+        if warning and warning != self.warning:
+            log.warning("%s", warning)
+        self.warning = warning

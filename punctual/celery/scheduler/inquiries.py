@@ -1,0 +1,104 @@
+"""Asks Punctual's workers about a source over the app's broker.
+
+An inquiry that arrives proves that both use the same broker. It also works while only the API is down.
+"""
+
+import contextlib
+import logging
+import math
+import time
+from typing import Any
+from uuid import uuid4
+
+from celery import Celery
+from kombu import Connection, Consumer, Producer, Queue
+
+from punctual.celery import silence
+from punctual.celery.claiming import claims
+from punctual.types import Json
+
+INTERVAL = 2.0
+
+TIMEOUT = 3.0
+"""Seconds for one operation of the broker."""
+
+EXPIRATION = 10.0
+
+POLL_INTERVAL = 0.05
+
+REFUSALS = frozenset({"AccessRefused", "NoPermissionError"})
+"""The errors of RabbitMQ and Redis for a missing permission."""
+
+log = logging.getLogger(__name__)
+
+
+class Inquirer:
+    """Is connected from the first `poll` until `close`. Only one thread at a time may use it."""
+
+    def __init__(self, app: Celery, owner: str, process: str, *, is_ordinary: bool = False) -> None:
+        self.app = app
+        self.process = process
+        self.inquiry = {"source": owner, "is_ordinary": is_ordinary}
+        self.connection: Connection | None = None
+        self.answers: list[Json] = []
+        self.ask_at = 0.0
+        self.unanswered_since = math.inf
+        self.has_broker = False
+        """Whether the last attempt to connect has succeeded."""
+        self.is_refused = False
+        """Whether the broker accepts the app's user, but does not permit it an inquiry."""
+
+    def poll(self, *, with_runs: bool = False) -> list[Json]:
+        """Ask if it is time, and return the new answers. The answer of a worker of 0.5.0 is empty."""
+        try:
+            if self.ask_at <= time.monotonic():
+                self._ask(self.inquiry | {"with_runs": with_runs})
+            with contextlib.suppress(TimeoutError):
+                while self.connection:
+                    self.connection.drain_events(timeout=POLL_INTERVAL)
+        except Exception as exc:  # noqa: BLE001 - each transport raises other errors
+            log.debug("cannot ask Punctual over the broker, retrying: %s", type(exc).__name__)
+            self.is_refused = self.has_broker and type(exc).__name__ in REFUSALS
+            self.close()
+            self.ask_at = time.monotonic() + INTERVAL
+        answers, self.answers = self.answers, []
+        return answers
+
+    def close(self) -> None:
+        connection, self.connection = self.connection, None
+        self.ask_at, self.unanswered_since = 0.0, math.inf
+        if connection is not None:
+            with contextlib.suppress(Exception):
+                connection.collect()
+
+    def _ask(self, inquiry: Json) -> None:
+        connection = self.connection or self._connect()
+        now = time.monotonic()
+        self.unanswered_since = min(self.unanswered_since, now)
+        self.ask_at = now + silence.stretch(INTERVAL, now - self.unanswered_since, connection)
+        self.producer.publish(
+            {"entries": [], "sweep": [], "worker": self.process, "inquiry": inquiry},
+            exchange="punctual" if connection.transport.driver_type == "amqp" else "",
+            reply_to=self.replies.name,
+            delivery_mode=1,
+            expiration=EXPIRATION,
+        )
+
+    def _connect(self) -> Connection:
+        options: Json = {"socket_timeout": TIMEOUT, "socket_connect_timeout": TIMEOUT}
+        if self.app.connection_for_write().transport.driver_type == "amqp":
+            options = {"confirm_publish": False, "read_timeout": TIMEOUT, "write_timeout": TIMEOUT}
+        self.has_broker = False
+        connection = self.connection = self.app.connection_for_write(connect_timeout=TIMEOUT, transport_options=options)
+        connection.ensure_connection(max_retries=max(1, len(connection.alt)) - 1, interval_start=0)
+        channel = connection.channel()
+        self.has_broker = True
+        self.replies = Queue(str(uuid4()), exclusive=True, auto_delete=True, durable=False)
+        Consumer(channel, [self.replies], callbacks=[self._handle_answer], no_ack=True, accept=["json"]).consume()
+        self.producer = Producer(channel, serializer="json", routing_key=claims.QUEUE)
+        return connection
+
+    def _handle_answer(self, body: Any, _message: Any) -> None:
+        self.unanswered_since = math.inf
+        self.ask_at = min(self.ask_at, time.monotonic() + INTERVAL)
+        self.answers.append(body.get("inquiry", {}))

@@ -1,0 +1,29 @@
+"""The terms on which Punctual and a process with `punctual_fallback` take turns. Both sides import this module."""
+
+from datetime import timedelta
+from enum import StrEnum
+
+FIRING_TIME = timedelta(seconds=30)
+"""Time after a confirmed response for which Punctual fires the tasks of the source."""
+
+GAP = timedelta(seconds=15)
+"""Time from then until the process begins to send."""
+
+
+class Beats(StrEnum):
+    """The state of Punctual's beats, worst first."""
+
+    OUTDATED = "outdated"
+    """One of them runs a release that would keep firing beside a fallback."""
+    MISSING = "missing"
+    RUNNING = "running"
+
+
+class Role(StrEnum):
+    """The relation of a process to the lease."""
+
+    HOLDER = "holder"
+    STANDBY = "standby"
+    """Another process has the lease, or an ordinary beat runs."""
+    CANDIDATE = "candidate"
+    """No process has the lease."""

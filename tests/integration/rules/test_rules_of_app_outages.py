@@ -1,0 +1,431 @@
+"""The schedule of an app while Punctual is down: `punctual_fallback`, and moving back. The clock starts at 12:00."""
+
+import copy
+import itertools
+from datetime import timedelta
+from urllib.parse import urlsplit
+from uuid import uuid4
+
+import pytest
+from celery import signals
+from celery.schedules import crontab, schedule
+from redis import Redis
+from support.stores import GIVEN
+from support.system.app_beat import STEP, Follower, OrdinaryBeat, Shop
+
+from app.dispatch import firing
+from app.enums import NodeKind
+from app.monitoring import nodes
+from punctual.celery.scheduler import way_back
+
+pytestmark = pytest.mark.slow
+
+ALL = ("web", "beats", "workers")
+
+EVERY = 20
+
+
+class OwnTiming(schedule):
+    def is_due(self, last_run_at):
+        return super().is_due(last_run_at)[0], 1
+
+
+class Always(schedule):
+    def is_due(self, _last_run_at):
+        return True, self.seconds
+
+
+@pytest.fixture
+def shop(system, monkeypatch, tmp_path):
+    """An app with the interval `often`, and daily entries at 60 and 120 s."""
+    shop = Shop(system, monkeypatch, tmp_path)
+    shop.add("often", EVERY)
+    shop.add("at60", crontab(minute=1, hour=12))
+    shop.add("at120", crontab(minute=2, hour=12))
+    yield shop
+    for process in list(shop.processes):
+        process.end()
+
+
+@pytest.fixture
+def process(shop):
+    """A process with the fallback, at 45 s. If an outage begins now, Punctual owns the slots up to about 75 s."""
+    process = Follower(shop, punctual_fallback=True)
+    shop.run_to(45)
+    assert shop.times("often", "punctual") == [20, 40]
+    return process
+
+
+def check_return(shop, daily=("at60", "at120")):
+    """Check that Punctual keeps the time again, and that no slot has arrived twice."""
+    shop.run_to((shop.now + 40) // EVERY * EVERY)
+    slots = [call.slot // EVERY for call in shop.calls if call.name == "often"]
+    assert len(slots) == len(set(slots)), shop.calls
+    assert shop.times("often", "punctual")[-1] == shop.now
+    assert [len(shop.times(name)) for name in daily] == [1] * len(daily), shop.calls
+
+
+def test_calls_resume_within_a_minute_of_a_long_outage_and_keep_their_rhythm(shop, process):
+    shop.stop(*ALL)
+    shop.run_to(345)
+    shop.start(*ALL)
+    check_return(shop)
+
+    first, *later = shop.times("often", "app")
+    assert first == pytest.approx(45 + 45, abs=STEP)
+    assert later == list(range(100, 345, EVERY))
+    assert shop.times("at120", "app") == [120]
+    assert shop.times("at60", "punctual")[0] > 345
+    shop.run_to(shop.now + 5)
+    assert process.scheduler.schedule["often"].total_run_count == len(shop.times("often"))
+
+
+@pytest.mark.parametrize("order", list(itertools.permutations(["web", "beats", "app"])), ids="-".join)
+def test_no_slot_runs_twice_in_any_order_of_return(shop, process, order):
+    shop.stop(*ALL)
+    shop.run_to(125)
+    process.is_frozen = True
+    for part in order:
+        shop.run_to(shop.now + 15)
+        if part == "app":
+            process.is_frozen = False
+        else:
+            shop.start(part, "workers")
+    check_return(shop)
+
+
+@pytest.mark.parametrize("parts", [["web"], ["web", "workers"], ["beats"]], ids="-".join)
+def test_the_process_sends_if_a_part_of_punctual_is_down(shop, process, parts):
+    shop.stop(*parts)
+    shop.run_to(145)
+    shop.start(*parts)
+    check_return(shop)
+
+    assert shop.times("often", "app")[1:] == [100, 120, 140]
+
+
+def test_requests_whose_responses_are_lost_do_not_keep_punctual_firing(shop, process):
+    shop.stop("workers")
+    process.loses_responses = True
+    shop.run_to(145)
+    process.loses_responses = False
+    check_return(shop)
+
+    assert shop.times("at120", "app") == [120]
+
+
+def test_the_tasks_of_a_frozen_process_wait_without_work_for_a_beat(shop, process, system):
+    other = system.create(schedule={"type": "once", "in": 60})
+    process.is_frozen = True
+    shop.run_to(145)
+
+    assert shop.times("often") == [20, 40, 60]
+    assert len(system.runs(other)) == 1
+    for beat in system.beats:
+        assert not beat.scheduler.entries.due(beat.scheduler.leases.held_buckets(), system.clock.now(), 10).tasks
+    assert not firing.fire_overdue(system.beat.scheduler.publisher.publish, timedelta(0)).next_run_at
+    process.is_frozen = False
+    check_return(shop)
+    assert not shop.times("often", "app")
+
+
+@pytest.mark.parametrize("has_standby", [False, True])
+def test_a_freeze_just_before_a_call_leaves_does_not_double_it(shop, process, has_standby):
+    def freeze(body, **_):
+        if body[0] == ["at120"] and shop.down:
+            process.is_frozen = True
+            shop.start(*ALL)
+            shop.run_to(165)
+            process.is_frozen = False
+
+    if has_standby:
+        Follower(shop, "other", punctual_fallback=True)
+    shop.run_to(55)
+    shop.stop(*ALL)
+    signals.before_task_publish.connect(freeze)
+    try:
+        shop.run_to(125)
+    finally:
+        signals.before_task_publish.disconnect(freeze)
+    check_return(shop)
+
+    assert shop.times("at120", "app") == [165]
+
+
+@pytest.mark.parametrize("shard_count", [1, 2])
+def test_a_restart_during_an_outage_keeps_pauses_and_sent_calls(shop, system):
+    shop.add("paused", EVERY)
+    process = Follower(shop, punctual_fallback=True)
+    shop.run_to(15)
+    system.post(f"/tasks/{shop.task('paused')['id']}/pause")
+    shop.run_to(45)
+    shop.stop(*ALL)
+    shop.run_to(125)
+    process.end()
+    Follower(shop, punctual_fallback=True)
+    shop.run_to(185)
+    shop.start(*ALL)
+    check_return(shop)
+
+    assert shop.times("often", "app")[1:] == [100, 120, 180]
+    assert not shop.times("paused")
+
+
+@pytest.mark.parametrize("has_fallback", [True, False])
+def test_a_successor_with_another_file_repeats_no_call(shop, process, has_fallback):
+    shop.stop(*ALL)
+    shop.run_to(125)
+    process.end()
+    Follower(shop, "other", punctual_fallback=has_fallback)
+    shop.start(*ALL)
+    check_return(shop)
+
+
+def test_a_slot_during_a_long_restart_of_the_process_runs_afterwards(shop, process):
+    process.end()
+    shop.run_to(125)
+    Follower(shop, punctual_fallback=True)
+    check_return(shop)
+
+
+def test_only_the_holder_sends_even_if_the_other_process_gets_the_next_lease(shop, process):
+    Follower(shop, "other", punctual_fallback=True)
+    shop.run_to(55)
+    shop.stop(*ALL)
+    shop.run_to(137.5)
+    shop.processes.reverse()
+    shop.start(*ALL)
+    check_return(shop)
+
+    assert shop.times("at120", "app") == [120]
+
+
+def test_a_holder_that_has_lost_the_api_sends_nothing_beside_its_successor(shop, process):
+    Follower(shop, "other", punctual_fallback=True)
+    process.is_cut_off = True
+    shop.run_to(105)
+    check_return(shop)
+
+    assert not shop.times("often", "app")
+
+
+def test_a_fallback_that_punctual_has_not_heard_of_waits_while_punctual_fires(shop):
+    process = Follower(shop)
+    shop.run_to(15)
+    shop.stop("web")
+    process.end()
+    Follower(shop, punctual_fallback=True)
+    shop.run_to(105)
+    check_return(shop)
+
+
+def test_the_process_does_not_send_beside_a_beat_of_an_earlier_release(shop, process, caplog):
+    details = '{"release": [0, 5]}'
+    nodes._announce({"name": "old", "kind": str(NodeKind.BEAT), "uptime": timedelta(0), "details": details}, None)
+    shop.run_to(50)
+    shop.stop(*ALL)
+    shop.run_to(125)
+
+    assert not shop.times("often", "app")
+    assert "Finish the upgrade" in caplog.text
+
+
+def test_a_run_that_was_fired_but_not_sent_is_left_to_punctual(shop, process, system):
+    system.broker.disconnected.add("punctual")
+    shop.run_to(60)
+    assert [run["state"] for run in system.runs(shop.task("at60"))] == ["pending"]
+    shop.stop(*ALL)
+    shop.run_to(125)
+    system.broker.disconnected.clear()
+    shop.start(*ALL)
+    shop.run_to(150)
+
+    assert [call.sender for call in shop.calls if call.name == "at60"] == ["punctual"]
+
+
+def test_a_call_waits_while_the_broker_is_down_too(shop, process, system):
+    shop.stop(*ALL)
+    shop.run_to(105)
+    with system.broker.outage():
+        shop.run_to(130)
+    shop.run_to(135)
+
+    assert shop.times("at120") == [132.5]
+
+
+def test_the_fallback_follows_edits_and_an_own_is_due(shop, process):
+    shop.stop(*ALL)
+    shop.run_to(105)
+    del process.scheduler.schedule["often"]
+    process.scheduler.add(name="own", task="shop.note", args=["own"], schedule=OwnTiming(10))
+    shop.run_to(130)
+
+    assert shop.times("often")[-1] == 100
+    assert shop.times("own") == [115, 125]
+
+
+def test_the_fallback_leaves_a_rejected_entry_to_its_imported_task(shop, system):
+    weekly = {"type": "cron", "expression": f"1 12 * * {system.clock.now():%w}"}
+    system.create(name="shop: at60", target="shop.note", args=["at60"], schedule=weekly)
+    Follower(shop, punctual_fallback=True)
+    shop.run_to(10)
+    shop.stop("web")
+    shop.run_to(65)
+
+    assert shop.times("often", "app") == [60]
+    assert shop.times("at60") == shop.times("at60", "punctual") == [60]
+
+
+def test_only_the_fallback_asks_an_own_is_due_while_only_the_beats_are_down(shop, system):
+    shop.add("own", Always(7.5))
+    Follower(shop, punctual_fallback=True)
+    shop.run_to(5)
+    shop.stop("beats")
+    shop.run_to(80)
+    count = len(system.runs(shop.task("own")))
+    shop.run_to(100)
+
+    assert shop.times("own", "app")[0] < 80
+    assert len(system.runs(shop.task("own"))) == count
+    shop.start("beats")
+    shop.run_to(115)
+    assert len(system.runs(shop.task("own"))) > count
+
+
+def test_jitter_does_not_repeat_a_slot_that_the_app_has_sent(shop, process, system):
+    system.patch(f"/tasks/{shop.task('at120')['id']}", jitter=3600)
+    shop.stop(*ALL)
+    shop.run_to(120)
+    shop.start(*ALL)
+    check_return(shop)
+
+    assert shop.task("at120")["next_run_at"] > system.clock.at(7200)
+
+
+@pytest.mark.parametrize(("first", "delay"), [(["beats"], 30), (["beats", "workers"], 90), (["web"], 10)])
+def test_moving_back_during_an_outage_repeats_no_slot(shop, first, delay):
+    process = Follower(shop)
+    shop.run_to(45)
+    shop.stop(*ALL)
+    process.end()
+    OrdinaryBeat(shop)
+    shop.run_to(70)
+    shop.start(*first)
+    shop.run_to(70 + delay)
+    shop.start(*ALL)
+    shop.run_to(shop.now + 10)
+
+    assert shop.times("at60") == [60]
+    assert shop.times("often", "punctual") == [20, 40]
+    assert shop.task("often")["state"] == "paused"
+
+
+def test_moving_back_and_forth_within_one_outage_repeats_no_slot(shop):
+    process = Follower(shop)
+    shop.run_to(45)
+    shop.stop(*ALL)
+    process.end()
+    ordinary = OrdinaryBeat(shop)
+    shop.run_to(65)
+    ordinary.end()
+    Follower(shop)
+    shop.start(*ALL)
+    check_return(shop, ["at60"])
+
+
+@pytest.mark.parametrize("shard_count", [1, 2])
+def test_an_ordinary_beat_stops_punctual_and_gets_its_runs_while_only_web_is_down(shop):
+    process = Follower(shop)
+    shop.run_to(45)
+    shop.stop("web")
+    process.end()
+    shop.run_to(65)
+    ordinary = OrdinaryBeat(shop)
+    ordinary.is_frozen = True  # it waits for the answer
+    ordinary.release.inquirer.poll(with_runs=True)
+    shop.step()
+    way_back._write_back(ordinary.scheduler, ordinary.release, ordinary.release.pause(with_entries=True))
+    ordinary.is_frozen = False
+    shop.run_to(145)
+
+    assert shop.times("often") == list(range(20, 145, EVERY))
+    assert (shop.times("at60"), shop.times("at120")) == ([60], [120])
+
+
+@pytest.mark.parametrize(("is_running", "wait"), [(True, 5), (False, 60)])
+def test_without_the_fallback_tasks_catch_up_after_a_report_or_a_minute(shop, is_running, wait):
+    process = Follower(shop)
+    shop.run_to(15)
+    shop.stop(*ALL)
+    shop.run_to(80)
+    process.is_frozen = not is_running
+    shop.start(*ALL)
+    shop.run_to(90 + wait)
+
+    assert shop.times("at60") == [80 + STEP + wait]
+    assert not shop.times("often", "app")
+
+
+def test_tasks_need_no_process_once_the_fallback_is_turned_off(shop, process):
+    process.end()
+    process = Follower(shop, punctual_fallback="false")
+    shop.run_to(60)
+    process.end()
+    shop.run_to(120)
+
+    assert shop.times("often", "punctual") == list(range(20, 121, EVERY))
+
+
+def test_a_process_with_another_broker_never_gets_the_lease(shop, system, caplog):
+    production = Follower(shop)
+    shop.run_to(10)
+    shop.schedule.clear()
+    shop.add("reset-demo-data", 5)
+    Follower(shop, "staging", broker="memory://")
+    production.end()
+    shop.run_to(40)
+
+    assert {call.name for call in shop.calls} == {"often"}
+    assert "correct PUNCTUAL_URL" in caplog.text
+
+
+def test_a_process_whose_broker_permits_no_inquiry_copies_with_a_warning(shop, caplog):
+    url, user = urlsplit(GIVEN["REDIS_URL"]), uuid4().hex
+    with Redis.from_url(url.geturl()) as redis:
+        redis.execute_command("ACL", "SETUSER", user, "on", ">secret", "~shop*", "+@all")
+        try:
+            Follower(shop, broker=url._replace(netloc=f"{user}:secret@{url.hostname}:{url.port or 6379}").geturl())
+            shop.run_to(20)
+        finally:
+            redis.acl_deluser(user)
+
+    assert shop.times("often") == [20]
+    assert caplog.text.count("refuses the inquiry") == 1
+
+
+@pytest.mark.parametrize(
+    ("part", "remedy"), [("web", "set PUNCTUAL_URL"), ("beats", "Start one"), ("workers", "BROKER_URL")]
+)
+def test_the_process_names_the_remedy_for_a_missing_part(shop, caplog, part, remedy):
+    shop.stop(part)
+    Follower(shop)
+    shop.run_to(20)
+
+    assert caplog.text.count(remedy) == 1
+
+
+def test_an_idle_worker_does_not_fill_the_broker_while_punctual_is_gone(system):
+    app = system.add_app()
+    for _ in range(360):
+        system.advance(10)
+        app.sender.step()
+
+    waiting = [
+        system.broker.channel.message_to_python(each) for each in copy.deepcopy(system.broker.queues["punctual"])
+    ]
+    kinds = [report["kind"] for message in waiting for report in message.decode()[1]["reports"]]
+    assert kinds.count("targets") == 1
+    assert kinds.count("held") < 60
+    system.run_for(3)
+    assert "shop.note" in [target["name"] for target in system.get("/targets")["items"]]
+    assert app.sender.heartbeat_at <= system.clock.monotonic() + 2
