@@ -11,7 +11,8 @@ from app.json_values import format_time
 from app.messages import SYSTEM_PREFIX
 from app.models import Source, SourceEntry, Task
 from app.shards import sessions
-from app.sources import leases
+from app.sources import gates, leases
+from app.tasks import manual
 from app.tasks.import_export import definitions
 from app.tasks.system import problem_tasks
 from punctual.celery.calling import sending
@@ -47,7 +48,7 @@ def of_task(session: Session, now: datetime, task: Task) -> Management | None:
         source = first.get(Source, name)
         if source is None:
             return None
-        is_asked = task.schedule == sending.NO_SLOTS
+        is_asked = manual.is_manual(task.schedule) or task.schedule == sending.NO_SLOTS
         return Management(name, source.compared_at, source.released_at, is_silent(source, now), is_asked)
 
 
@@ -77,7 +78,7 @@ def _find_reasons(session: Session, now: datetime) -> dict[str, str]:
                 reasons[f"{SYSTEM_PREFIX}scheduler.{source.name}"] = _describe_both_beats(source)
         elif is_silent(source, now):
             if has_tasks(session, source.name):
-                reasons[f"{SYSTEM_PREFIX}scheduler.{source.name}"] = _describe_silence(source)
+                reasons[f"{SYSTEM_PREFIX}scheduler.{source.name}"] = _describe_silence(session, source)
         elif source.problem and source.problem_since and source.problem_since < now - PROBLEM_GRACE:
             reasons[f"{SYSTEM_PREFIX}entries.{source.name}"] = source.problem
     return reasons
@@ -97,9 +98,11 @@ def _describe_both_beats(source: Source) -> str:
     )
 
 
-def _describe_silence(source: Source) -> str:
+def _describe_silence(session: Session, source: Source) -> str:
     since = format_time(source.compared_at.replace(microsecond=0))
     fact = f"The schedule of {source.name} was last compared at {since}, so changes in the app have no effect."
+    if gates.has_fallback(session, source.name):
+        fact += " The app has `punctual_fallback`, so Punctual fires its tasks only while its process reports."
     if source.error:
         return f"{fact} Reading it fails with {source.error}; see the log of {source.holder}."
     return f"{fact} Start `celery beat -S punctual.celery:Scheduler`."

@@ -7,9 +7,11 @@ from sqlalchemy import select
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.orm import Session
 
-from app import db, errors
+from app import db, errors, settings
 from app.access import actors
 from app.models import Source
+from app.sources import entries
+from punctual.celery.scheduler.protocol import Role
 
 LEASE_DURATION = timedelta(seconds=4)
 
@@ -19,18 +21,25 @@ RELEASE_DURATION = timedelta(seconds=8)
 MAX_WAITING_GAP = timedelta(seconds=30)
 """Time without a request for the lease after which no process counts as waiting for the app's own scheduler."""
 
+MAX_ON_BROKER = 50
+"""Number of processes to remember in `Source.on_broker`. A forgotten one repeats its inquiry."""
+
 
 class Lease(NamedTuple):
     holder: str | None
     """None while the app's own scheduler runs."""
     released_at: datetime | None
+    needs_inquiry: bool = False
 
 
-def renew(session: Session, name: str, process: str, *, is_leaving: bool) -> Lease:
+def renew(session: Session, name: str, process: str, *, is_leaving: bool, checks_broker: bool = False) -> Lease:
     """Give the lease to a process, unless another one has it or the app's own scheduler runs. May raise Forbidden."""
     source = _lock_or_create(session, name)
     now = db.now(session)  # after the wait for the lock
     released_at = source.released_at
+    # without other apps' targets, no worker answers inquiries, and no call goes to an app's broker
+    if checks_broker and settings.load().external_queues and process not in {source.holder, *source.on_broker}:
+        return Lease(None, released_at, needs_inquiry=True)
     if released_at is not None and now < released_at + RELEASE_DURATION:
         _note_waiting(source, now)
         return Lease(None, released_at)
@@ -44,6 +53,21 @@ def renew(session: Session, name: str, process: str, *, is_leaving: bool) -> Lea
     if source.holder == process:
         source.lease_until = now if is_leaving else now + LEASE_DURATION
     return Lease(source.holder, released_at)
+
+
+def note_on_broker(session: Session, name: str, process: str) -> None:
+    """Record that a process uses Punctual's broker. It asks again if the source is locked, so claims need not wait."""
+    source = session.scalar(select(Source).where(Source.name == name).with_for_update(skip_locked=True))
+    if source is not None and process not in source.on_broker:
+        source.on_broker = [*source.on_broker, str(process)[:255]][-MAX_ON_BROKER:]
+
+
+def role_of(source: Source, now: datetime, process: str) -> Role:
+    if source.released_at is not None:
+        return Role.STANDBY if now < source.released_at + RELEASE_DURATION else Role.CANDIDATE
+    if source.holder == process:
+        return Role.HOLDER
+    return Role.STANDBY if now < source.lease_until else Role.CANDIDATE
 
 
 def _note_waiting(source: Source, now: datetime) -> None:
@@ -96,9 +120,12 @@ def lock(session: Session, name: str) -> Source:
         raise errors.NotFound("There is no such source.")
     scope = _scope(session)
     if scope and source.version and scope != source.scope:
-        raise errors.Forbidden(
-            f"A key with other restrictions follows {name}. Use that key, or another `punctual_owner` in the app."
-        )
+        if not entries.are_all_visible(session, name):
+            raise errors.Forbidden(
+                f"A key with other restrictions follows {name}. Use that key, one that sees all its tasks, or another"
+                " `punctual_owner` in the app."
+            )
+        source.scope = scope
     return source
 
 

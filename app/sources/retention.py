@@ -6,7 +6,7 @@ from sqlalchemy import delete, exists, select
 from sqlalchemy.orm import Session
 
 from app import models, shards
-from app.models import AppQueue, Source, SourceEntry, Task
+from app.models import AppQueue, Source, SourceEntry, SourceGate, Task
 from app.sources import health
 
 RETENTION = timedelta(days=90)
@@ -20,6 +20,8 @@ def delete_old(session: Session, now: datetime) -> int:
     for name in session.scalars(select(Source.name).where(Source.lease_until < now - RETENTION)).all():
         if shards.current() != shards.FIRST or not health.has_tasks(session, name):
             session.execute(delete(Source).where(Source.name == name, Source.lease_until < now - RETENTION))
+    has_entries = exists().where(SourceEntry.source == SourceGate.source)
+    session.execute(delete(SourceGate).where(SourceGate.reported_at < now - RETENTION, ~has_entries))
     is_used = exists().where(Task.queue == AppQueue.name, models.is_in_use(Task))
     session.execute(delete(AppQueue).where(AppQueue.seen_at < now - RETENTION, ~is_used))
     orphans = select(SourceEntry.task_id).where(~exists().where(Task.id == SourceEntry.task_id)).limit(BATCH)

@@ -6,7 +6,7 @@ import pytest
 from celery import Celery, beat, schedules
 
 from punctual.celery.scheduler import own_calls, removals
-from punctual.celery.scheduler.reading import choice, items
+from punctual.celery.scheduler.reading import choice, items, readers
 from punctual.celery.scheduler.removals import Removals
 
 
@@ -99,9 +99,10 @@ def test_the_scheduler_sends_no_entry_for_a_run_of_another_target():
     assert (sent, str(error)) == ([], "The entry in the app now has another target.")
 
 
-def test_the_problem_of_an_entry_names_what_to_check_and_quotes_no_argument(convert, monkeypatch):
-    monkeypatch.setattr(items.Converter, "_definition", lambda *_: int("hunter2-token"))
-    problem = convert().problem
+def test_the_problem_of_an_unreadable_entry_names_what_to_check_and_quotes_no_argument():
+    reader = choice.reader(beat.Scheduler(Celery(broker="memory://", set_as_current=False)), beat.Scheduler)
+    found = readers.Found(key="1", name="entry", target="", error=ValueError("hunter2-token"))
+    item = items.Converter(reader, "shop-beat").convert(found)
 
-    assert "kwargs is an object" in problem
-    assert "hunter2" not in problem
+    assert "kwargs is an object" in item.problem
+    assert "hunter2" not in item.problem + item.trace

@@ -6,12 +6,12 @@ from contextlib import suppress
 from datetime import datetime
 from typing import Any, NamedTuple
 
-from sqlalchemy import select, update
+from sqlalchemy import text, update
 from sqlalchemy.orm import Session
 
 from app import db, errors
-from app.dispatch import followers, planning, wakeup
-from app.enums import Catchup, Reason, RunState, Trigger
+from app.dispatch import followers, planning, positions, wakeup
+from app.enums import Catchup, Reason, Trigger
 from app.models import Run, Task
 from app.runs import expiry, kept_slots, transitions
 from app.runs.apps import resends
@@ -63,7 +63,7 @@ def settle(session: Session, now: datetime, locked: Sequence[Task], *, catches_u
     ]
     transitions.record(session, now, runs)
     for task, skipped in advanced:
-        task.next_run_at = skipped.next_slot
+        positions.move_to(task, skipped.next_slot)
 
 
 def has_future(task: Task, now: datetime) -> bool:
@@ -79,6 +79,7 @@ def _run_missed_slot(session: Session, now: datetime, task: Task, slot: datetime
     """Run the only slot of a paused task."""
     run = transitions.NewRun(id=transitions.make_run_id(task.id, slot), task=task, slot=slot, trigger=Trigger.SCHEDULE)
     run = run._replace(planned_for=planning.timetable(task, now).planned_for(slot))
+    runs = 0
     if name := (task.skips or {}).get(policies.skip_key(slot)):
         transitions.record(session, now, [run._replace(skipped=Reason.BY_USER, skipped_by=name)])
     elif policies.has_expired(slot, task.expires, now):
@@ -86,8 +87,9 @@ def _run_missed_slot(session: Session, now: datetime, task: Task, slot: datetime
     elif transitions.record(session, now, [run]):
         _set_due_at(session, now, [run])
         _send(session, [run])
-        task.run_count += 1
-    task.last_run_at, task.next_run_at = slot, None
+        runs = 1
+    positions.note_fired(task, slot, runs=runs)
+    positions.move_to(task, None)
 
 
 def _skip(task: Task, first: datetime, now: datetime) -> _Skipped:
@@ -103,7 +105,7 @@ def _skip(task: Task, first: datetime, now: datetime) -> _Skipped:
 def _settle_followers(session: Session, now: datetime, tasks: Sequence[Task], *, catches_up: bool) -> None:
     """Plan the slots that followers have skipped in this pause again, if they catch up or their chains run once."""
     followers.record_paused(session, now, tasks)
-    paused = {task: _find_paused_outcomes(session, task) for task in tasks}
+    paused = {task: session.execute(_FIND_PAUSED_OUTCOMES, {"task": task.id}).all() for task in tasks}
     one_time_ids = chains.find_one_time(session, [task for task in tasks if len(paused[task]) == 1])
     due: dict[Task, list[followers.Outcome]] = defaultdict(list)
     for task, outcomes in paused.items():
@@ -123,24 +125,6 @@ def _settle_followers(session: Session, now: datetime, tasks: Sequence[Task], *,
     followers.report_left_out(session, runs)
     _set_due_at(session, now, [run for run in runs if run.task.id in one_time_ids])
     _send(session, runs)
-
-
-def _find_paused_outcomes(session: Session, task: Task) -> Sequence[Any]:
-    """Return the runs of a follower that its present pause or a person has skipped, newest first."""
-    query = select(Run.scheduled_for, Run.due_at, Run.planned_for, Run.reason).where(
-        Run.task_id == task.id,
-        Run.state == RunState.SKIPPED,
-        Run.reason.in_([Reason.PAUSED, Reason.BY_USER]),
-        Run.handover.is_not(None),  # otherwise it belongs to an earlier predecessor
-    )
-    if task.resumed_at:
-        query = query.where(Run.due_at > task.resumed_at)
-    elif task.run_count:  # 0.4.0 did not store the end of a pause, but this one began after the last scheduled run
-        scheduled = (Run.task_id == task.id) & (Run.trigger == Trigger.SCHEDULE) & (Run.state != RunState.SKIPPED)
-        last_due_at = session.scalar(select(Run.due_at).where(scheduled).order_by(Run.scheduled_for.desc()).limit(1))
-        if last_due_at:
-            query = query.where(Run.due_at >= last_due_at)
-    return session.execute(query.order_by(Run.scheduled_for.desc()).limit(kept_slots.MAX_OUTCOMES)).all()
 
 
 def _keep(task: Task, outcomes: Sequence[Any], now: datetime) -> Sequence[Any]:
@@ -166,3 +150,30 @@ def _send(session: Session, runs: Sequence[transitions.NewRun]) -> None:
     resends.mark_never_sent(session, [(run.id, run.slot) for run in ready])
     for run in ready:
         wakeup.send(session, run.task.bucket, run.id)
+
+
+# A run without a handover belongs to an earlier predecessor. 0.4.0 did not store the end of a pause, but the present
+# one began after the last scheduled run.
+PAUSED_OUTCOMES = """
+    SELECT scheduled_for, due_at, planned_for, reason, skipped_by, caused_by, handover
+    FROM runs
+    WHERE task_id = tasks.id AND state = 'skipped' AND reason IN ('paused', 'by_user') AND handover IS NOT NULL
+        AND coalesce(
+            due_at > tasks.resumed_at,
+            due_at >= (
+                SELECT due_at FROM runs
+                WHERE task_id = tasks.id AND tasks.run_count > 0 AND trigger = 'schedule' AND state <> 'skipped'
+                ORDER BY scheduled_for DESC LIMIT 1
+            ),
+            true
+        )
+    ORDER BY scheduled_for DESC
+"""
+"""A subquery for a row of `tasks`: the runs of that follower that its present pause or a person has skipped."""
+
+_FIND_PAUSED_OUTCOMES = text(f"""
+    SELECT scheduled_for, due_at, planned_for, reason
+    FROM tasks, LATERAL ({PAUSED_OUTCOMES} LIMIT {kept_slots.MAX_OUTCOMES}) AS outcome
+    WHERE tasks.id = :task
+    ORDER BY scheduled_for DESC
+""")  # noqa: S608 - constants

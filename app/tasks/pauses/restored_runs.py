@@ -4,12 +4,13 @@ from sqlalchemy import case, null, select, tuple_, update
 from sqlalchemy.orm import Session
 
 from app.db import run_conditions
-from app.enums import OPEN, Overlap, RunState, TaskState, Wait
+from app.enums import OPEN, Overlap, RunState, Wait
 from app.models import Run, Task
+from app.tasks.pauses import stops
 
 BATCH = 500
 
-_IS_RESUMED = select(Task.state).where(Task.id == Run.task_id).scalar_subquery() != TaskState.PAUSED.value
+_IS_RESUMED = select(~stops.IS_PAUSED).where(Task.id == Run.task_id).scalar_subquery()
 
 IS_DUE = run_conditions.in_state(*OPEN) & run_conditions.waits_for(Wait.RESUME) & _IS_RESUMED
 """Selects the held runs whose tasks are no longer paused."""

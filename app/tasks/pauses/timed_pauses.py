@@ -13,6 +13,7 @@ from app.dispatch import planning
 from app.enums import TaskState
 from app.models import Task
 from app.tasks import lifecycle
+from app.tasks.pauses import stops
 
 BATCH = 500
 
@@ -53,7 +54,6 @@ def _resume(session: Session, tasks: Sequence[Task], until: datetime) -> int:
             return sum(_resume(session, [task], until) for task in tasks)
         [task] = tasks
         log.exception("resuming task %s with the slots of its pause, because they cannot be computed", task.id)
-        task.state = TaskState.ACTIVE
-        task.note = task.resumes_at = task.maintenance = None
+        stops.end_pause(task)
         task.version += 1
     return len(tasks)

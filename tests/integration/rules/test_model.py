@@ -5,9 +5,11 @@
 
 import os
 import time
+from random import Random
 
 import pytest
-from support.model import plays
+from support.model import app_plays, plays
+from support.model.app_game import AppGame
 from support.model.game import Game
 
 MINUTES = float(os.environ.get("MODEL_MINUTES") or 0)
@@ -15,11 +17,17 @@ MINUTES = float(os.environ.get("MODEL_MINUTES") or 0)
 GAMES = {1: 12, 2: 5}
 """By the number of shards."""
 
+APP_GAMES = [*((1, [kind]) for kind in app_plays.OF_OPERATOR), (2, list(app_plays.OF_OPERATOR))]
 
+SEED = 1302
+"""Its games begin with rare orders: a resume after the time of a cancelled call, and a removal while a run waits."""
+
+
+@pytest.mark.slow
 @pytest.mark.timeout(900 + 60 * MINUTES)
 @pytest.mark.parametrize("shard_count", GAMES)
 def test_punctual_runs_the_same_slots_as_the_reference(make_system, shard_count):
-    end = time.monotonic() + 60 * MINUTES / len(GAMES)
+    end = time.monotonic() + 30 * MINUTES / len(GAMES)
     played = 0
     while not played or time.monotonic() < end:
         for tasks, steps in plays.choose(GAMES[shard_count], is_seeded=not MINUTES):
@@ -29,4 +37,20 @@ def test_punctual_runs_the_same_slots_as_the_reference(make_system, shard_count)
                     game.play(*step)  # fails with a list of the steps so far
                 game.finish()
             played += 1
+    print(f"played {played} games")
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900 + 60 * MINUTES)
+@pytest.mark.parametrize(("shard_count", "kinds"), APP_GAMES, ids=str)
+def test_an_app_and_an_operator_never_undo_each_others_decisions(make_system, shard_count, kinds):
+    end = time.monotonic() + 30 * MINUTES / len(APP_GAMES)
+    random = Random(None if MINUTES else f"{SEED} {kinds}")
+    played = 0
+    while not played or time.monotonic() < end:
+        with make_system() as system:
+            game = AppGame(system)
+            for step in app_plays.choose(random, kinds):
+                game.play(*step)
+        played += 1
     print(f"played {played} games")

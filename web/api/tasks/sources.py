@@ -1,5 +1,7 @@
 """`/sources`: the routes with which `punctual.celery.Scheduler` copies the schedule of an app."""
 
+import hashlib
+import json
 from datetime import datetime
 from functools import partial
 from itertools import chain
@@ -9,7 +11,8 @@ from sqlalchemy.orm import Session
 
 from app import db, schemas
 from app.across_shards import routing
-from app.sources import entries, leases, saving
+from app.sources import entries, gates, handovers, leases, saving
+from punctual.celery.scheduler.protocol import Beats, Role
 from web.access import auth
 from web.blueprint import Blueprint
 from web.schemas.tasks import sources as source_schemas
@@ -48,9 +51,10 @@ def sync(fields: Fields, name: str) -> Fields:
     # the source stays locked until all shards have committed, so that the next holder finds these changes
     with auth.bulk_transaction() as session:
         source = leases.advance(session, name, fields["process"], fields["version"])
+        for step in saving.STEPS:
+            if batch.unsaved:
+                shard_bulk.in_each(partial(step, batch=batch))
         if batch.unsaved:
-            shard_bulk.in_each(partial(saving.update_known, batch=batch))
-            shard_bulk.in_each(partial(saving.adopt, batch=batch))
             shard_bulk.in_one(routing.of_new_tasks(None), partial(saving.create, batch=batch))
         states = shard_bulk.in_each(partial(_exchange, fields, batch))
         now = db.now(session)
@@ -65,9 +69,50 @@ def _exchange(fields: Fields, batch: saving.Batch, session: Session, now: dateti
     entries.note_missing(session, batch.source, fields["missing"])
     entries.note_written(session, batch.source, fields["written"])
     entries.start_due(session, now, batch.source, fields["due"])
+    gates.note_sync(session, now, batch.source, fields["process"])
     if fields["version"] is None:
         return entries.describe(session, batch.source, only_news=False)
     return entries.describe(session, batch.source, only_news=True, limit=source_schemas.MAX_ENTRIES)
+
+
+@blp.view("POST", "/sources/<string:name>/report")
+@blp.arguments(source_schemas.SourceReportSchema)
+@blp.response(200, source_schemas.SourceReportedSchema)
+@blp.error_responses(403, 404)
+def report(fields: Fields, name: str) -> Fields:
+    """Report the calls that the app has sent itself, so that their tasks continue after them.
+
+    If the holder has a fallback, its tasks fire only until 30 s after the last response that it has confirmed.
+    """
+    schemas.load(source_schemas.SourceNameSchema(), {"name": name})
+    with auth.bulk_transaction() as session:
+        source = leases.lock(session, name)
+        now = db.now(session)
+        role = leases.role_of(source, now, fields["process"])
+        # the calls of a process on another broker have reached other workers
+        if role != Role.HOLDER and fields["process"] not in source.on_broker:
+            fields["sent"] = {}
+        accept = partial(handovers.accept, source=name, report=fields, is_holder=role == Role.HOLDER)
+        states = shard_bulk.in_each(accept)
+    return {
+        "at": now,
+        "role": role,
+        "beats": min((state.beats for state in states), key=list(Beats).index),
+        "is_held": any(state.is_held for state in states),
+        "fires_until": max((state.fires_until for state in states if state.fires_until), default=None),
+        "instructions": _new_instructions(name, fields["digest"]) if fields["has_fallback"] else None,
+    }
+
+
+def _new_instructions(name: str, known_digest: str | None) -> Fields | None:
+    withheld: list[str] = []
+    anchors: dict[str, str] = {}
+    for keys, times in shard_bulk.in_each(lambda each, _now: handovers.read_instructions(each, name)):
+        withheld += keys
+        anchors |= times
+    instructions: Fields = {"withheld": sorted(withheld), "anchors": anchors}
+    digest = hashlib.sha256(json.dumps(instructions, sort_keys=True).encode()).hexdigest()
+    return None if digest == known_digest else instructions | {"digest": digest}
 
 
 @blp.view("POST", "/sources/<string:name>/release")

@@ -40,6 +40,7 @@ class LeaseRequestSchema(Schema):
 
     process = VisibleText(255, required=True, **_about("Its name, which differs after each start."))
     is_leaving = Boolean(load_default=False, **_about("End its lease now."))
+    checks_broker = Boolean(load_default=False, **_about("Grant it only after its inquiry over Punctual's broker."))
 
 
 class LeaseSchema(Schema):
@@ -47,6 +48,7 @@ class LeaseSchema(Schema):
 
     holder = fields.String(allow_none=True, **_about("The process that may copy. null: the app's own scheduler runs."))
     released_at = Time(allow_none=True, **_about("When the app's own scheduler was last seen, until one copies again."))
+    needs_inquiry = fields.Boolean(**_about("Whether that inquiry has not arrived yet. The holder is then null."))
 
 
 class SourceEntrySchema(Schema):
@@ -61,6 +63,10 @@ class SourceEntrySchema(Schema):
     is_static = Boolean(load_default=False, **_about("Whether the app's code writes it at each start."))
     last_run_at = Time(allow_none=True, load_default=None, **_about("A new task continues after this time."))
     total_run_count = Integer(0, MAX_COUNT, load_default=0, **_about("The app's count of its runs."))
+    counts_from_last_run = Boolean(
+        load_default=False, **_about("Its interval starts again if it is overdue, changed or enabled, as in Celery.")
+    )
+    is_rescheduled = Boolean(load_default=False, **_about("The app has set `last_run_at` to move its next call."))
 
 
 class ReadingSchema(Schema):
@@ -125,6 +131,43 @@ class SyncedSchema(Schema):
     version = fields.Integer(**_about("The next request must name it."))
     problems = fields.Dict(keys=fields.String(), values=fields.String(), **_about("Why entries were rejected, by key."))
     entries = fields.List(fields.Nested(EntryStateSchema), **_about("All entries, or some with new runs or edits."))
+
+
+class SentCallSchema(Schema):
+    """The last call of an entry that the app has sent itself."""
+
+    last_run_at = Time(required=True, **_about("When it was sent."))
+    total_run_count = Integer(0, MAX_COUNT, required=True, **_about("The app's count of runs, including this call."))
+
+
+class SourceReportSchema(Schema):
+    """A report of a process that follows a schedule."""
+
+    process = VisibleText(255, required=True, **_about("Its name, as in its requests for the lease."))
+    storage = VisibleText(64, load_default="shared", **_about("Equal for processes that share their stored calls."))
+    has_fallback = Boolean(load_default=False, **_about("Whether it sends the calls during an outage."))
+    sent = _by_key(fields.Nested(SentCallSchema), "The last calls that the app has sent itself, by key.")
+    confirms = Time(allow_none=True, load_default=None, **_about("The `at` of the last response. null: not ready."))
+    digest = VisibleText(64, allow_none=True, load_default=None, **_about("That of the instructions that it has."))
+
+
+class FallbackInstructionsSchema(Schema):
+    """The facts that a process needs to send the calls itself."""
+
+    digest = fields.String(**_about("A text that changes with these instructions."))
+    withheld = fields.List(fields.String(), **_about("The keys of the entries whose tasks are paused or completed."))
+    anchors = fields.Dict(keys=fields.String(), values=fields.String(), **_about("The anchors of intervals, by key."))
+
+
+class SourceReportedSchema(Schema):
+    """The response to a report."""
+
+    at = Time(**_about("The present time."))
+    role = fields.String(**_about("`holder`, `standby`, or `candidate` while no process has the lease."))
+    beats = fields.String(**_about("Whether Punctual's beats are `running`, `missing` or `outdated`."))
+    is_held = fields.Boolean(**_about("Whether the tasks were waiting for a report."))
+    fires_until = Time(allow_none=True, **_about("The process must not send the slots up to this time."))
+    instructions = fields.Nested(FallbackInstructionsSchema, allow_none=True, **_about("null: they are unchanged."))
 
 
 class ReleasedSchema(Schema):
