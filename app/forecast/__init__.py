@@ -1,17 +1,18 @@
 """The forecast: the load in each minute of the next day, the runs that would start late, and why.
 
 One short transaction reads `groups` of similar tasks, and the workers. Everything else is pure and runs after it:
-`queue_model` simulates how long runs wait, `calculation` makes an `outlook` of it, and `explanation` finds the causes
-of late periods. A beat stores the outlook every minute.
+`queue_model` runs a `simulation` for each of the `stages` at which runs wait, `calculation` makes an `outlook` of it,
+and `explanation` finds the causes of late periods. A beat stores the outlook every minute.
 """
 
 import json
 import zlib
-from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
+from typing import Any
 
 from pydantic import TypeAdapter
 from sqlalchemy import ColumnElement, select
@@ -21,7 +22,7 @@ from sqlalchemy.orm import Session
 from app import db, settings, shards
 from app.access import actors
 from app.enums import NodeKind
-from app.forecast import agenda, calculation, groups, limits
+from app.forecast import agenda, calculation, groups, limits, resources
 from app.forecast.groups import Group
 from app.forecast.outlook import Outlook
 from app.forecast.queue_model import Pool
@@ -42,6 +43,9 @@ MAX_AGE = 10 * MINUTE
 MAX_LIVE_AGENDA = 1_000
 """Tasks up to which the agenda is computed for each request, so that it shows a new task at once."""
 
+ANNOUNCED = (*Capacity, "event_loops", "host_places", "cores", "short_load", "max_load", "least", "growth")
+"""The numbers that each worker announces about its places, see `workers.node.announcements`."""
+
 _STORED = TypeAdapter(Outlook)
 
 
@@ -58,9 +62,10 @@ class ForecastInput:
     def compute(self) -> Outlook:
         """Compute the outlook. This takes a few seconds for 100,000 tasks, so call it outside of transactions."""
         external = settings.load().external_queues
-        spread_groups = limits.spread_runs(self.groups, self.limits)
+        merged = resources.merge_small(self.groups)
+        spread_groups = limits.spread_runs(merged, self.limits)
         computed = calculation.compute(spread_groups, self.pools, self.start, self.minutes, external)
-        return replace(computed, bursts=limits.bursts(self.groups, self.limits, self.start, self.minutes))
+        return replace(computed, bursts=limits.bursts(merged, self.limits, self.start, self.minutes))
 
 
 @shards.reads_everywhere
@@ -134,14 +139,21 @@ def save(forecast: Outlook) -> None:
 def _pools(session: Session) -> list[Pool]:
     """Return the processes of the live workers, including those that autoscaling may add, grouped by their queues."""
     now = db.now(session)
-    places: dict[frozenset[str], Counter[Capacity]] = defaultdict(Counter)
-    bounds = {}
+    workers = defaultdict(list)
     for node in session.scalars(select(Node).where(Node.kind == NodeKind.WORKER)):
         if nodes.is_present(node, now):
-            queues = frozenset(node.details["queues"])
-            places[queues].update({capacity: int(node.details.get(capacity, 0)) for capacity in Capacity})
-            bounds[queues] = node.details.get("bounds", {})
-    return [
-        Pool(queues=queues, processes=counts[Capacity.POOL], places=counts, bounds=bounds[queues])
-        for queues, counts in places.items()
-    ]
+            workers[frozenset(node.details["queues"])].append(node.details)
+    return [_pool(queues, details) for queues, details in workers.items()]
+
+
+def _pool(queues: frozenset[str], workers: Sequence[Mapping[str, Any]]) -> Pool:
+    # workers of 0.5.0 announce fewer numbers, and are assumed to have those of the others
+    usual = {name: value for each in workers for name, value in each.items()}
+    places = {name: sum(int(each.get(name, usual.get(name, 0))) for each in workers) for name in ANNOUNCED}
+    return Pool(
+        queues=queues,
+        processes=places[Capacity.POOL],
+        places=places,
+        bounds=usual.get("bounds", {}),
+        cooldown=usual.get("cooldown", 0.0),
+    )

@@ -14,6 +14,7 @@ from app.forecast.groups import Group
 from app.forecast.outlook import Outlook
 from app.models import Task
 from app.tasks import lifecycle
+from app.tasks.checks import losses, near_misses
 
 Fields = Mapping[str, Any]
 
@@ -57,6 +58,7 @@ class DryRun:
 
     task: dict[str, Any]
     """The task as the API would have returned it."""
+    warnings: list[str]
     queue: str
     others: ForecastInput
     """All other tasks."""
@@ -101,12 +103,22 @@ def change(session: Session, now: datetime, task_id: UUID, fields: Fields, *, ve
     forecast_input = forecast.read(session, now, condition=Task.id != task_id)
     before = groups.read(session, forecast_input.start, forecast_input.minutes, Task.id == task_id)
     with db.rolled_back(session):
-        return _read_task(
-            session, forecast_input, lifecycle.change(session, now, task_id, fields, version=version), before
-        )
+        earlier = losses.remember(lifecycle.lock(session, task_id))
+        task = lifecycle.change(session, now, task_id, fields, version=version)
+        result = _read_task(session, forecast_input, task, before)
+        result.warnings.extend(losses.warnings(earlier, task, now, fields))
+        return result
 
 
 def _read_task(session: Session, forecast_input: ForecastInput, task: Task, before: Sequence[Group]) -> DryRun:
     session.flush()
     after = groups.read(session, forecast_input.start, forecast_input.minutes, Task.id == task.id)
-    return DryRun(task=dict(SCHEMA.dump(task)), queue=task.queue, others=forecast_input, before=before, after=after)
+    [saved] = near_misses.of_tasks(session, [task])
+    return DryRun(
+        task=dict(SCHEMA.dump(task)),
+        warnings=saved.warnings,
+        queue=task.queue,
+        others=forecast_input,
+        before=before,
+        after=after,
+    )

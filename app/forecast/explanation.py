@@ -6,7 +6,7 @@ from datetime import datetime, timedelta
 from heapq import nlargest
 from typing import NamedTuple
 
-from app.forecast import groups, queue_model, supervised
+from app.forecast import groups, queue_model, stages
 from app.forecast.groups import Group
 from app.forecast.outlook import MINUTE, Cause, LatePeriod, Queue
 from app.forecast.queue_model import PER_MINUTE, Loads, Pool
@@ -65,10 +65,11 @@ def explain(
         main_cause = ""
         if causes[period.key]:
             main_cause = causes[period.key][0].schedule
-        if (name, main_cause) not in process_counts:
-            process_counts[name, main_cause] = _count_processes(period, loads, pools)
+        bottleneck = period.queue.bottlenecks.get(minutes.start)
         processes_needed = None
-        if period.capacity == Capacity.POOL:
+        if period.capacity == Capacity.POOL and bottleneck is None:
+            if (name, main_cause) not in process_counts:
+                process_counts[name, main_cause] = _count_processes(period, loads, pools)
             processes_needed = process_counts[name, main_cause]
         explained.append(
             LatePeriod(
@@ -79,7 +80,7 @@ def explain(
                 late_runs=period.late_runs,
                 causes=causes[period.key],
                 processes_needed=processes_needed,
-                advice=supervised.advice(name, period.capacity, pools),
+                advice=bottleneck or stages.advice(name, period.capacity, pools),
             )
         )
     return sorted(explained, key=lambda period: (period.since, period.queue))

@@ -2,7 +2,7 @@
 
 import json
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -27,7 +27,8 @@ from sqlalchemy import (
 from sqlalchemy.dialects.postgresql import ARRAY, JSONB, aggregate_order_by
 from sqlalchemy.orm import Session, aliased
 
-from app import errors, models, schedules, shards
+from app import errors, messages, models, schedules, shards
+from app.dispatch import places
 from app.enums import Overlap, TaskState
 from app.forecast import followers
 from app.models import Calendar, Duration, Target, Task
@@ -83,6 +84,18 @@ class Group(NamedTuple):
     """For followers, the usual time from a slot to the end of their predecessor."""
     names: Sequence[str] | None = None
     """The first names of the tasks, if `read` was asked for them."""
+    resource: str = ""
+    """The host of HTTP calls, or else the target. It is empty if the tasks may have several."""
+    priority: int = messages.DEFAULT_PRIORITY
+    processor_seconds: float = 0.0
+    """The mean processor time of a run in the pool; 0 if it is unknown."""
+    load: float = 0.0
+    """See `Target.load`."""
+
+    @property
+    def computes_long(self) -> bool:
+        """Whether further runs start beside one of these, although it needs most of a core."""
+        return self.load >= places.MIN_COMPUTING_LOAD and self.processor_seconds > places.LONG_RUN * self.load
 
     @property
     def description(self) -> str:
@@ -98,7 +111,8 @@ def read(
 ) -> list[Group]:
     """Read the tasks that are due within some minutes. System tasks are left out: they hardly cause load.
 
-    A follower counts with the schedule of the first task of its chain. Each group has up to `names` names.
+    A follower counts with the schedule of the first task of its chain. With `names`, each group has up to so many
+    names, and may have several resources and priorities.
     """
     end = start + timedelta(minutes=minutes)
     wanted = true() if condition is None else condition
@@ -123,13 +137,23 @@ def _select(
     """Return a query for the fields of each task's group. `timed` is the task whose schedule gives the slots."""
     mean = durations.TARGET_MEANS
     own_seconds = case(((Duration.target == Task.target) & (Duration.runs >= durations.MIN_SAMPLES), Duration.seconds))
-    seconds = func.coalesce(own_seconds, mean.c.seconds)
+    # as in `messages.resource_of`
+    url = func.coalesce(Task.kwargs["url"].astext, Task.args[0].astext)
+    authority = func.split_part(func.translate(url, "?#", "//"), "/", 3)
+    host = case((Task.target == messages.HTTP_REQUEST, func.concat(messages.HOST_PREFIX, func.lower(authority))))
+    is_call = (Task.target == messages.HTTP_REQUEST) & (Duration.target == Task.target)
+    host_seconds = func.avg(Duration.seconds).filter(is_call).over(partition_by=host.collate("C"))
+    seconds = func.coalesce(own_seconds, host_seconds, mean.c.seconds)
+    # workers measure the processor time of a target, and its longer tasks have more of it
+    scaled = Target.processor_seconds * func.coalesce(seconds / func.nullif(mean.c.seconds, 0), 1)
+    # the last measured runs may have been those of a much longer task
+    processor_seconds = case((scaled > seconds, seconds), else_=scaled)
     is_cron = timed.schedule["type"].as_string() == "cron"
     # a calendar may have moved the next slot of a rule, which then cannot replace its start
     without_start = timed.schedule.op("-", return_type=JSONB)(cast(list(schedules.START_FIELDS), ARRAY(Text)))
     schedule = case((timed.calendar_name.is_(None), without_start), else_=timed.schedule)
     starts_later = func.coalesce(timed.starts_at > start, False)
-    is_resuming = (timed.state == TaskState.PAUSED) & (timed.resumes_at < end)
+    is_resuming = (timed.state == TaskState.PAUSED) & (timed.resumes_at < end) & timed.disabled_reason.is_(None)
     return (
         select(
             Task.queue,
@@ -148,6 +172,10 @@ def _select(
             _seconds(not_before, start).label("not_before"),
             cast(skips, Text).label("skips"),
             cast(delay, Integer).label("delay"),
+            func.coalesce(host, Task.target).label("resource"),
+            Task.priority,
+            processor_seconds.label("processor_seconds"),
+            Target.load,
         )
         .select_from(Task)
         .outerjoin(Duration, Duration.task_id == Task.id)
@@ -168,7 +196,12 @@ def _group(session: Session, columns: Any, names: int) -> list[Group]:
     )
     first_names = func.array_agg(aggregate_order_by(columns.name, columns.name))[1:names] if names else null()
     query = select(*key, *values, *exceptions, first_names).group_by(*key, columns.calendar_name, *exceptions)
-    return [Group._make(row) for row in session.execute(query.order_by(columns.schedule))]
+    if not names:
+        line = columns.resource, columns.priority
+        means = (func.coalesce(func.avg(column), 0.0) for column in (columns.processor_seconds, columns.load))
+        query = query.add_columns(*line, *means).group_by(*line)
+    rows: Iterable[Any] = session.execute(query.order_by(columns.schedule))
+    return [Group(*row) for row in rows]
 
 
 def due(group: Group, start: datetime, length: int) -> Sequence[int]:

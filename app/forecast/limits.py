@@ -8,7 +8,8 @@ from datetime import datetime, timedelta
 from app.forecast import calculation
 from app.forecast.groups import Group
 from app.forecast.outlook import Burst
-from app.forecast.queue_model import BIN, START_TOLERANCE, Load
+from app.forecast.queue_model import Load
+from app.forecast.simulation import BIN, START_TOLERANCE
 from app.runs.limits import Usage
 
 

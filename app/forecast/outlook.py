@@ -5,7 +5,7 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 
 from app.forecast.agenda import Agenda
-from app.forecast.queue_model import START_TOLERANCE
+from app.forecast.simulation import START_TOLERANCE
 from app.monitoring.bottlenecks import Capacity
 
 MINUTE = 60
@@ -35,6 +35,8 @@ class Queue:
     """The number of runs that start late."""
     full: dict[int, Capacity] = field(default_factory=dict)
     """See `Waits.full`."""
+    bottlenecks: dict[int, str] = field(default_factory=dict)
+    """See `Waits.bottlenecks`."""
 
     @property
     def runs(self) -> float:

@@ -1,50 +1,62 @@
-"""Simulates how long runs wait for a process. Pure.
+"""The loads of the queues, the places of their workers, and the waits that result. Pure."""
 
-Runs that are due within BIN seconds count as due together. Each starts on the process that is free first, long ones
-before short ones, which is the worst case for the others.
-"""
-
+import itertools
 import math
 from array import array
 from bisect import bisect_left
-from collections.abc import Collection, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from heapq import heappop, heappush
+from typing import NamedTuple
 
+from app.dispatch import places
+from app.forecast.simulation import BIN, NEGLIGIBLE, Due, Line, Simulation, Supply
+from app.messages import DEFAULT_PRIORITY
+from app.monitoring import bottlenecks
 from app.monitoring.bottlenecks import Capacity
-from app.schedules import policies
-
-START_TOLERANCE = policies.START_TOLERANCE.total_seconds()
-"""Seconds, because this module computes with numbers."""
-
-BIN = 5
-"""Seconds in which runs count as due together. Shorter waits are not reported."""
 
 PER_MINUTE = 60 // BIN
 
-MAX_GROUP_SECONDS = 1.0
-"""Runs that take fewer seconds are simulated in groups of about this length."""
-
-MAX_SIMULATED_WAIT = 3600.0
-"""If a run waits for more seconds, the work of all further runs is spread evenly over the processes."""
+BATCH_OVERHEAD = 0.0002
+"""Overhead in seconds of a run that is sent in a batch."""
 
 MAX_ADDED_PROCESSES = 4096
 """The largest number of additional processes to suggest."""
 
 
+class Kind(NamedTuple):
+    """The values that similar runs share: see `Group`."""
+
+    queue: str
+    log2_seconds: int
+    capacity: str = Capacity.POOL
+    resource: str = ""
+    priority: int = DEFAULT_PRIORITY
+    computes_long: bool = False
+
+
 class Load:
-    """The runs of similar duration that are due in a queue: their number, and the seconds that they take, by bin."""
+    """The runs of one kind: their number, and the seconds that they take, by bin."""
 
     def __init__(self, bins: int) -> None:
         self.runs = array("d", bytes(8 * bins))
         self.work = array("d", bytes(8 * bins))
+        self.seconds = self.processor_seconds = self.weighted_load = 0.0
+        """Sums over all runs. The load of each has the weight of its processor time."""
+
+    def used_bins(self, bins: range) -> Iterator[int]:
+        return itertools.compress(bins, self.runs[bins.start : bins.stop])
+
+    @property
+    def processor_share(self) -> float:
+        return self.processor_seconds / self.seconds if self.seconds else 0.0
+
+    @property
+    def mean_load(self) -> float:
+        return self.weighted_load / self.processor_seconds if self.processor_seconds else 0.0
 
 
-Loads = Mapping[tuple[str, int], Load]
-"""The load of each queue, by the binary logarithm of the run duration."""
-
-ProcessHeap = list[tuple[float, float]]
-"""A heap of processes that serve the same queues: when they become free, and their number."""
+Loads = Mapping[Kind, Load]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -53,10 +65,31 @@ class Pool:
 
     queues: frozenset[str]
     processes: int
-    places: Mapping[Capacity, int] = field(default_factory=dict)
-    """The places of the same workers, by kind."""
+    places: Mapping[str, int] = field(default_factory=dict)
+    """The sums of the numbers that these workers announce, see `forecast.ANNOUNCED`."""
     bounds: Mapping[str, str] = field(default_factory=dict)
     """The bottleneck that sets the number of each kind of places."""
+    cooldown: float = 0.0
+
+
+class Need(NamedTuple):
+    """The demand of one kind of runs in a stage."""
+
+    load: Load
+    seconds: Callable[[float], float] = float
+    """Returns for how long a run of this duration holds a place."""
+    room: float = math.inf
+    """The most places for their resource."""
+
+
+class Stage(NamedTuple):
+    """One kind of places, and the runs that need them."""
+
+    capacity: Capacity
+    needs: Mapping[Kind, Need]
+    supplies: Sequence[Supply]
+    bottleneck: str | None = None
+    """The advice, if it differs from the workers' advice for the capacity."""
 
 
 @dataclass(kw_only=True)
@@ -68,33 +101,89 @@ class Waits:
     late: list[float] = field(default_factory=list)
     """The number of runs that start late."""
     full: dict[int, Capacity] = field(default_factory=dict)
-    """The minutes in which the longest wait is not for the pool."""
+    """The kind of places of the runs with the longest wait."""
+    bottlenecks: dict[int, str] = field(default_factory=dict)
+    """The advice for the minutes in which these runs wait for processors or for their host."""
 
 
-def simulate(loads: Loads, pools: Sequence[Pool], external: Collection[str], bins: range) -> dict[str, Waits]:
-    """Simulate the runs of some bins. All processes are free at the start.
+def pool_stage(loads: Loads, pools: Sequence[Pool]) -> Stage:
+    """Return the stage of the pool processes. Runs for event loops only count with an overhead here."""
+    needs = {}
+    for kind, load in loads.items():
+        needs[kind] = Need(load) if kind.capacity == Capacity.POOL else Need(load, lambda _: BATCH_OVERHEAD)
+    return Stage(Capacity.POOL, needs, [_supply(pool) for pool in pools if pool.processes])
 
-    `external` are the queues of other apps. Their workers are unknown, so their runs never wait.
-    """
+
+def _supply(pool: Pool) -> Supply:
+    supply = Supply(queues=pool.queues, minimum=pool.processes, maximum=pool.processes, cooldown=pool.cooldown)
+    if growth := pool.places.get("growth"):
+        supply.growth = growth
+        supply.minimum = min(pool.places["least"], pool.processes)
+    bound = pool.bounds.get(Capacity.POOL)
+    if bound == bottlenecks.POOL:
+        supply.reserve = places.reserve_for_one(pool.processes)
+    elif bound == bottlenecks.MEMORY and pool.processes >= places.MIN_POOL_WITH_SPARE:
+        supply.reserve = 1
+    return supply
+
+
+def simulate(stages: Iterable[Stage], bins: range) -> dict[str, Waits]:
+    """Return the waits of each queue in some bins. A queue without runs has none."""
     minutes = math.ceil(bins.stop / PER_MINUTE)
-    waits = {queue: Waits(longest=[0.0] * minutes, late=[0.0] * minutes) for queue, _ in loads}
-    heaps: list[tuple[Pool, ProcessHeap]] = [(pool, [(0.0, pool.processes)]) for pool in pools if pool.processes]
-    heaps_by_queue = {queue: [heap for pool, heap in heaps if queue in pool.queues] for queue in waits}
-    due_loads = [
-        (index, -log2_seconds, queue)
-        for (queue, log2_seconds), load in loads.items()
-        for index in bins
-        if load.runs[index]
-    ]
-    for index, log2_seconds, queue in sorted(due_loads):
-        load, minute, queue_waits = loads[queue, -log2_seconds], index // PER_MINUTE, waits[queue]
-        runs = load.runs[index]
-        if queue in external:
-            continue
-        wait, late = _start(heaps_by_queue[queue], index * BIN, runs, load.work[index] / runs)
-        queue_waits.longest[minute] = max(queue_waits.longest[minute], wait if wait >= BIN else 0.0)
-        queue_waits.late[minute] += late
+    waits: dict[str, Waits] = defaultdict(lambda: Waits(longest=[0.0] * minutes, late=[0.0] * minutes))
+    late: dict[tuple[Kind, int], float] = defaultdict(float)
+    for stage in stages:
+        lines: dict[Kind, Line] = {}
+        Simulation(stage.supplies).play(_due(stage, lines, bins))
+        for kind, line in lines.items():
+            _note_longest(waits[kind.queue], stage, kind, line)
+            for minute, runs in line.late.items():
+                late[kind, minute] = max(late[kind, minute], runs)
+    for (kind, minute), runs in late.items():
+        waits[kind.queue].late[minute] += runs
     return waits
+
+
+def _due(stage: Stage, lines: dict[Kind, Line], bins: range) -> Iterator[Due]:
+    """Yield the runs in the order of their slots, and add their lines.
+
+    The few quick runs that most kinds have in a bin go together, because they are the bulk of an ordinary day.
+    """
+    by_bin = defaultdict(list)
+    small: dict[Kind, Load] = defaultdict(lambda: Load(bins.stop))
+    for kind, (load, seconds, room) in stage.needs.items():
+        line = lines[kind] = _line(kind, room)
+        together = small[Kind(kind.queue, -1, kind.capacity, priority=kind.priority)]
+        for index in load.used_bins(bins):
+            runs = load.runs[index]
+            each = seconds(load.work[index] / runs)
+            if runs * each > NEGLIGIBLE:
+                by_bin[index].append(Due(index * BIN, line, runs, each))
+            elif each:  # the runs of other apps need no place
+                together.runs[index] += runs
+                together.work[index] += runs * each
+    for kind, load in small.items():
+        line = lines[kind] = _line(kind, math.inf)
+        for index in load.used_bins(bins):
+            by_bin[index].append(Due(index * BIN, line, load.runs[index], load.work[index] / load.runs[index]))
+    for index in sorted(by_bin):
+        yield from by_bin.pop(index)
+
+
+def _line(kind: Kind, room: float) -> Line:
+    # small resources have no name, and count as one for each kind
+    return Line(queue=kind.queue, resource=kind.resource or kind, priority=kind.priority, room=room)
+
+
+def _note_longest(waits: Waits, stage: Stage, kind: Kind, line: Line) -> None:
+    bottleneck = stage.bottleneck or (bottlenecks.HOST if line.was_full else None)
+    for minute, wait in line.longest.items():
+        if wait > waits.longest[minute]:
+            waits.longest[minute] = wait
+            waits.full[minute] = Capacity(kind.capacity) if stage.bottleneck else stage.capacity
+            waits.bottlenecks.pop(minute, None)
+            if bottleneck:
+                waits.bottlenecks[minute] = bottleneck
 
 
 def processes_needed(loads: Loads, pools: Sequence[Pool], queue: str, bins: range) -> int | None:
@@ -102,7 +191,8 @@ def processes_needed(loads: Loads, pools: Sequence[Pool], queue: str, bins: rang
 
     def is_enough(count: int) -> bool:
         added = Pool(queues=frozenset({queue}), processes=count)
-        return max(simulate(loads, [*pools, added], (), bins)[queue].longest, default=0.0) <= START_TOLERANCE
+        stage = pool_stage(loads, [*pools, added])
+        return Simulation(stage.supplies).is_timely(_due(stage, {}, bins), queue)
 
     upper_bound = 1
     while not is_enough(upper_bound):
@@ -111,28 +201,3 @@ def processes_needed(loads: Loads, pools: Sequence[Pool], queue: str, bins: rang
             return None
     count = bisect_left(range(upper_bound), True, lo=upper_bound // 2, key=is_enough)  # noqa: FBT003 - the value to find
     return count + sum(pool.processes for pool in pools if queue in pool.queues)
-
-
-def _start(heaps: Sequence[ProcessHeap], slot: float, runs: float, run_seconds: float) -> tuple[float, float]:
-    """Start runs that are due together, short ones in groups. Return the longest wait, and the number of late runs."""
-    if not heaps:
-        return math.inf, runs
-    groups = runs if run_seconds >= MAX_GROUP_SECONDS else min(runs, math.ceil(runs * run_seconds / MAX_GROUP_SECONDS))
-    group_seconds, remaining_groups, late_groups, wait = runs * run_seconds / groups, groups, 0.0, 0.0
-    while remaining_groups > 0:
-        heap = min(heaps)
-        free_at, count = heap[0]
-        wait = max(0.0, free_at - slot)
-        if wait > MAX_SIMULATED_WAIT:
-            delay = remaining_groups * group_seconds / sum(count for heap in heaps for _, count in heap)
-            for heap in heaps:
-                heap[:] = [(free_at + delay, count) for free_at, count in heap]
-            return wait + delay, runs
-        heappop(heap)
-        started = min(remaining_groups, count)
-        heappush(heap, (max(free_at, slot) + group_seconds, started))
-        if started < count:
-            heappush(heap, (free_at, count - started))
-        remaining_groups -= started
-        late_groups += started if wait > START_TOLERANCE else 0
-    return wait + group_seconds - run_seconds, late_groups * runs / groups

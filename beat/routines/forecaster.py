@@ -4,7 +4,8 @@ import logging
 from collections.abc import Callable, Collection
 from datetime import timedelta
 
-from app import clock, forecast
+from app import clock, db, forecast
+from app.monitoring import bursts
 from app.process.routine import Routine
 from app.telemetry import metrics
 
@@ -18,6 +19,9 @@ forecast slows the scheduler down."""
 REST_FACTOR = 20
 """After computing the forecast, this thread rests for at least this many times as long, for the same reason."""
 
+MAX_SKIPPED = 3
+"""Forecasts in a row that are left out during a burst. Pages compute their own once the stored one is too old."""
+
 log = logging.getLogger(__name__)
 
 
@@ -25,10 +29,11 @@ class Forecaster(Routine):
     """Works in its own thread, because computing the forecast of 100,000 tasks takes seconds."""
 
     def __init__(self, held_buckets: Callable[[], Collection[int]]) -> None:
-        super().__init__("forecaster", INTERVAL, _store, log, pauses_first=True)
+        super().__init__("forecaster", INTERVAL, self._store, log, pauses_first=True)
         self.held_buckets = held_buckets
         """Returns the buckets whose tasks this beat fires. Only the beat with the first bucket stores the forecast."""
         self.rest = 0.0
+        self.skipped = 0
 
     def turn(self) -> bool:
         self.rest = 0.0
@@ -45,7 +50,12 @@ class Forecaster(Routine):
         until_start = (START_SECOND - rested_at.second) % INTERVAL
         return self.rest + (until_start or INTERVAL)
 
-
-def _store() -> None:
-    with metrics.measure_turn("forecast"):
-        forecast.store()
+    def _store(self) -> None:
+        with db.transaction() as session:
+            is_in_burst = bursts.is_under_way(session, db.now(session))
+        if is_in_burst and self.skipped < MAX_SKIPPED:
+            self.skipped += 1
+            return
+        self.skipped = 0
+        with metrics.measure_turn("forecast"):
+            forecast.store()

@@ -6,8 +6,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from app.forecast import queue_model
-from app.forecast.queue_model import BIN, PER_MINUTE, START_TOLERANCE, Load, Pool
+from app.forecast import queue_model, simulation, stages
+from app.forecast.queue_model import BIN, PER_MINUTE, Kind, Load, Pool
+from app.forecast.simulation import START_TOLERANCE
 
 MINUTES = 10
 ALL = range(MINUTES * PER_MINUTE)
@@ -18,7 +19,7 @@ def loads(*due, queue="default"):
     loads_by_key = {}
     for second, runs, seconds in due:
         log2_seconds = round(math.log2(max(seconds, 1)))
-        load = loads_by_key.setdefault((queue, log2_seconds), Load(len(ALL)))
+        load = loads_by_key.setdefault(Kind(queue, log2_seconds), Load(len(ALL)))
         load.runs[second // BIN] += runs
         load.work[second // BIN] += runs * seconds
     return loads_by_key
@@ -28,8 +29,12 @@ def pool(processes, *queues):
     return Pool(queues=frozenset(queues or {"default"}), processes=processes)
 
 
+def simulate(loads, pools, external=()):
+    return queue_model.simulate(stages.of(loads, pools, external), ALL)
+
+
 def waits(processes, *due):
-    return queue_model.simulate(loads(*due), [pool(processes)], (), ALL)["default"]
+    return simulate(loads(*due), [pool(processes)])["default"]
 
 
 def test_the_last_run_of_a_burst_waits_for_all_others():
@@ -64,28 +69,40 @@ def test_many_short_runs_share_the_processes():
     assert waits(2, (0, 30_000, 0.001)).longest[0] == pytest.approx(15, abs=1)
 
 
-def test_a_very_long_backlog_is_computed_quickly_and_grows():
+def test_a_very_long_backlog_is_computed_quickly_and_its_middle_waits_longest():
     result = waits(2, *((minute * 60, 100_000, 30.0) for minute in range(MINUTES)))
-    assert result.longest == sorted(result.longest)
-    assert result.longest[-1] == pytest.approx(MINUTES * 100_000 * 30 / 2, rel=0.01)
+    assert result.longest.index(max(result.longest)) in {4, 5}
+    assert max(result.longest) == pytest.approx(MINUTES * 100_000 * 30 / 2, rel=0.01)
+
+
+@pytest.mark.parametrize("seconds", [1.0, 0.01])
+def test_a_run_that_is_due_during_a_flood_is_not_late(seconds):
+    result = waits(4, (0, 1000, 1.0), (60, 1, seconds))
+    assert (result.longest[:2], result.late[1]) == ([pytest.approx(250, abs=2), 0], 0)
+
+
+def test_a_permanent_overload_is_estimated_after_a_bounded_number_of_steps(monkeypatch):
+    monkeypatch.setattr(simulation, "MAX_STEPS", 20)
+    result = waits(2, *((minute * 60, 240, 1.0) for minute in range(MINUTES)))
+    assert (result.longest[-1], result.late[-1]) == (pytest.approx(660, rel=0.03), 240)
 
 
 def test_runs_without_a_worker_wait_forever_and_external_runs_never_wait():
     due = loads((60, 5, 1.0))
-    assert queue_model.simulate(due, [pool(4, "other")], (), ALL)["default"].longest[1] == math.inf
-    assert queue_model.simulate(due, [], {"default"}, ALL)["default"].longest[1] == 0
+    assert simulate(due, [pool(4, "other")])["default"].longest[1] == math.inf
+    assert simulate(due, [], {"default"})["default"].longest[1] == 0
 
 
 def test_queues_delay_each_other_only_if_they_share_processes():
-    queue_loads = loads((0, 40, 5.0), queue="a") | loads((10, 1, 0.1), queue="b") | loads((10, 1, 0.1), queue="c")
-    result = queue_model.simulate(queue_loads, [pool(2, "a", "b"), pool(1, "c")], (), ALL)
+    queue_loads = loads((0, 40, 30.0), queue="a") | loads((10, 1, 0.1), queue="b") | loads((10, 1, 0.1), queue="c")
+    result = simulate(queue_loads, [pool(2, "a", "b"), pool(1, "c")])
     assert result["b"].longest[0] > START_TOLERANCE
     assert result["c"].longest[0] == 0
 
 
 def test_a_queue_with_its_own_worker_does_not_wait_for_others():
     queue_loads = loads((0, 40, 5.0), queue="a") | loads((10, 1, 0.1), queue="b")
-    result = queue_model.simulate(queue_loads, [pool(2, "a", "b"), pool(1, "b")], (), ALL)
+    result = simulate(queue_loads, [pool(2, "a", "b"), pool(1, "b")])
     assert result["a"].longest[0] > START_TOLERANCE
     assert result["b"].longest[0] == 0
 
@@ -102,12 +119,18 @@ DUE = st.tuples(
 )
 
 
-@given(due=st.lists(DUE, min_size=1, max_size=12), processes=st.integers(1, 40), more=st.integers(1, 40))
+@given(due=DUE, processes=st.integers(1, 40), more=st.integers(1, 40))
 @settings(max_examples=60, deadline=None)
-def test_more_processes_never_increase_the_waits(due, processes, more):
-    before, after = waits(processes, *due).longest, waits(processes + more, *due).longest
-    # the waits of short runs are exact to a second, and waits below BIN count as 0
-    assert all(new <= max(old, BIN) + 1 for old, new in zip(before, after, strict=True))
+def test_more_processes_never_increase_the_waits_of_a_burst(due, processes, more):
+    """With several bursts they may, because a run can then be in the middle of a backlog instead of at its end."""
+    assert max(waits(processes + more, due).longest) <= max(waits(processes, due).longest)
+
+
+@given(due=st.lists(DUE, min_size=1, max_size=12), processes=st.integers(1, 40))
+@settings(max_examples=60, deadline=None, derandomize=True)
+def test_no_process_is_idle_while_a_run_waits(due, processes):
+    work = sum(runs * seconds for _, runs, seconds in due)
+    assert max(waits(processes, *due).longest) <= work / processes + 1
 
 
 @given(due=st.lists(DUE, min_size=1, max_size=12), processes=st.integers(1, 20))
@@ -119,3 +142,24 @@ def test_a_minute_has_late_runs_exactly_if_its_longest_wait_is_too_long(due, pro
         assert result.late[minute] <= run_count * 1.001 + 0.01
         if result.late[minute]:
             assert result.longest[minute] > START_TOLERANCE - 1
+
+
+@pytest.mark.parametrize("steps", range(6))
+@pytest.mark.parametrize("long_runs", [[], [(300, 3, 3000.0)]])
+def test_the_estimate_after_many_steps_makes_no_timely_run_late(monkeypatch, steps, long_runs):
+    due = [*((minute * 60, 60, 1.0) for minute in range(MINUTES)), *long_runs]
+    assert not any(waits(16, *due).late)
+    monkeypatch.setattr(simulation, "MAX_STEPS", steps)
+    assert not any(waits(16, *due).late)
+
+
+def test_runs_of_another_app_need_no_process_although_a_worker_names_their_queue():
+    due = loads((0, 4, 30.0)) | loads((10, 5, 0.0), queue="app")
+    assert queue_model.processes_needed(due, [pool(2, "default", "app")], "default", ALL) == 4
+
+
+def test_the_search_for_enough_processes_leaves_an_overload_at_its_first_late_run():
+    played = simulation.Simulation([simulation.Supply(queues=frozenset({"default"}), minimum=2, maximum=2)])
+    line = simulation.Line(queue="default", resource="", priority=5)
+    assert not played.is_timely([simulation.Due(slot, line, 1000, 1.0) for slot in range(0, 900, 60)], "default")
+    assert played.steps < 10

@@ -86,6 +86,7 @@ def test_slots_that_are_computed_in_bulk_equal_those_of_the_timetable(rule, zone
     assert list(schedules.offsets(schedule, start, end)) == [(slot - start) // SECOND for slot in expected]
 
 
+@pytest.mark.slow
 @given(seconds=st.sampled_from([1, 7, 60, 61.5, 300, 3599, 90_000]), ago=st.integers(0, 90_000))
 @settings(max_examples=60, deadline=None)
 def test_an_interval_continues_from_its_next_slot(seconds, ago):

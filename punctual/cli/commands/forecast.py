@@ -41,7 +41,7 @@ def forecast(console: Console, /, **options: Any) -> None:
         return
     late_table = [(response["late_periods"], LATE)] if response["late_periods"] else []
     console.tables((response["queues"], QUEUES), *late_table)
-    for advice in sorted({late["advice"] for late in response["late_periods"] if late.get("advice")}):
+    for advice in dict.fromkeys(late["advice"] for late in response["late_periods"] if late.get("advice")):
         console.say(advice)
     if response["more"]:
         console.say(f"{response['more']} more late periods are not listed")
@@ -55,6 +55,8 @@ def forecast(console: Console, /, **options: Any) -> None:
 
 def effect(console: Console, response: Json) -> None:
     """Print the result of a dry run."""
+    for warning in response.get("warnings", ()):
+        console.say(f"warning: {warning}")
     if console.as_json:
         console.json(response)
         return

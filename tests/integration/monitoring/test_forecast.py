@@ -9,10 +9,10 @@ from support.forecasting import NOON, add_worker_for_a_day, get_forecast, set_du
 
 from app import db, forecast
 from app.forecast import calculation
-from app.messages import CANARY
 from app.models import Target, Task
 from app.tasks.system import canary
 from workers.node import announcements
+from workers.node.autoscaler import ScalingPolicy
 
 TASKS = "/api/v1/tasks"
 MINUTELY = {"type": "cron", "expression": "* * * * *"}
@@ -187,7 +187,8 @@ def test_a_worker_announces_its_maximum_number_of_processes():
         num_processes = 2
 
     class Scaler:
-        capacity = 8
+        capacity = max_load = 8
+        policy = ScalingPolicy(min_processes=2, max_processes=8, cooldown=30)
 
     class Controller:
         autoscaler = Scaler()
@@ -212,7 +213,7 @@ def test_the_stored_forecast_covers_a_thousand_mixed_tasks(client, monkeypatch):
 
 
 def test_the_forecast_does_not_count_canaries(client, database, register):
-    add_worker_for_a_day(2, "default", "punctual", system=[CANARY])
+    add_worker_for_a_day(2, "default", "punctual")
     with db.transaction() as session:
         canary.sync(session, db.now(session))
     assert get_forecast(client)["runs"] == 0

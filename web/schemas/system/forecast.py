@@ -168,6 +168,7 @@ class DryRunResultSchema(Schema):
 
     task = fields.Nested(TaskSchema, metadata={"description": "The task as it would be saved."})
     forecast = fields.Nested(EffectSchema, metadata={"description": "Its effect on the next day."})
+    warnings = fields.List(fields.String(), metadata={"description": "Probable mistakes. Absent if there are none."})
 
 
 def by_minute(outlook: Outlook) -> dict[str, Any]:

@@ -1,0 +1,44 @@
+"""Keeps only the largest hosts and targets apart, so that thousands of small ones cost the forecast nothing. Pure."""
+
+from collections import defaultdict
+from collections.abc import Sequence
+from heapq import nlargest
+
+from app.forecast.groups import Group
+
+MAX_RESOURCES = 12
+
+MIN_SECONDS = 0.01
+"""The least that a task counts toward the size of its resource."""
+
+
+def merge_small(groups: Sequence[Group]) -> list[Group]:
+    """Remove the resource from the groups of small resources, and merge those that are then equal."""
+    sizes: dict[str, float] = defaultdict(float)
+    for group in groups:
+        sizes[group.resource] += group.tasks * max(group.seconds, MIN_SECONDS)
+    if len(sizes) <= MAX_RESOURCES:
+        return list(groups)
+    largest = set(nlargest(MAX_RESOURCES, sizes, key=sizes.__getitem__))
+    equals = defaultdict(list)
+    for group in groups:
+        resource = group.resource if group.resource in largest else ""
+        key = group._replace(
+            resource=resource, tasks=0, known_durations=0, seconds=0, processor_seconds=0, load=0, example=""
+        )
+        equals[key, group.computes_long].append(group)
+    return [_merge(key, parts) for (key, _), parts in equals.items()]
+
+
+def _merge(key: Group, parts: Sequence[Group]) -> Group:
+    if len(parts) == 1:
+        return parts[0]._replace(resource=key.resource)
+    tasks = sum(part.tasks for part in parts)
+    return key._replace(
+        tasks=tasks,
+        known_durations=sum(part.known_durations for part in parts),
+        seconds=sum(part.tasks * part.seconds for part in parts) / tasks,
+        processor_seconds=sum(part.tasks * part.processor_seconds for part in parts) / tasks,
+        load=max(parts, key=lambda part: part.tasks * part.processor_seconds).load,
+        example=min(part.example for part in parts),
+    )
