@@ -19,7 +19,7 @@ from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
 
-from sqlalchemy import bindparam, delete, func, select, text, update
+from sqlalchemy import delete, func, select, text, update
 from sqlalchemy.dialects.postgresql import insert as upsert
 from sqlalchemy.orm import Session
 
@@ -138,6 +138,11 @@ def read_delays(session: Session, names: Collection[str]) -> dict[str, float]:
     return dict.fromkeys(names, min(MAX_END_INTERVAL, END_INTERVAL_PER_LIMIT * len(names))) | delays
 
 
+def try_lock(session: Session) -> bool:
+    """Return whether this transaction may choose runs."""
+    return db.try_lock(shards.coordinator(session), db.Lock.LIMITS)
+
+
 def choose_runs(session: Session, names: Collection[str]) -> tuple[Sequence[Any], dict[str, float]]:
     """Lock the waiting runs of some limits that may start now: by priority, then by slot.
 
@@ -145,7 +150,7 @@ def choose_runs(session: Session, names: Collection[str]) -> tuple[Sequence[Any]
 
     Only one transaction at a time does this, because it must see all places that the previous one has occupied.
     """
-    if not db.try_lock(shards.coordinator(session), db.Lock.LIMITS):
+    if not try_lock(session):
         return [], dict.fromkeys(names, 0.0)
     share = math.ceil(BATCH / max(1, len(names)))
     with shards.everywhere(session):
@@ -179,18 +184,11 @@ def _delay_if_full(limit: Any) -> float:
     return opens_in or SHARED_END_INTERVAL
 
 
-def served_queues(session: Session) -> list[str]:
-    """Return the queues whose runs can start. If there are none, no run can block another, and all are sent."""
-    own_queues = nodes.processes(session)
-    apps = nodes.connected_apps(session)
-    external_queues = [queue for queue in settings.load().external_queues if apps.get(queue, True)]
-    return [*own_queues, *external_queues] if own_queues else []
-
-
 def _served(session: Session) -> dict[str, list[str]]:
     """Return the parameters that select runs which can start: their queues, and the targets that no worker has."""
-    queues = served_queues(session)
-    return {"served": queues, "missing": nodes.missing_targets(session) if queues else []}
+    if not nodes.processes(session):  # then no run can block another, and all are sent
+        return {"served": [], "missing": []}
+    return {"served": sorted(nodes.served_queues(session)), "missing": nodes.missing_targets(session)}
 
 
 def find_stranded(session: Session) -> list[RunReference]:
@@ -265,9 +263,14 @@ _FIND_WAITING = text("""
     SELECT name FROM waiting WHERE name IS NOT NULL
 """)
 
+# If the next start is further away than the rate requires, the rate has changed or the clock was ahead. START_DELAY is
+# a margin for the clocks of other shards.
+_IS_TOO_FAR = f"""(
+    limits.next_at > clock_timestamp() + interval '1 s' * ceil(per_second) / per_second + {db.interval(START_DELAY)}
+)"""
+
 # A run occupies a place if it no longer waits, until its attempt has ended. Apps that are not connected report no
-# starts. If the next start is further away than the rate requires, the rate has changed or the clock was ahead.
-# START_DELAY is a margin for a claim that began after this statement and committed before its snapshot.
+# starts.
 _READ_LIMITS = text(f"""
     SELECT
         waiting.name, concurrency, per_second, start.next_at, paused_until, statement_timestamp() AS now, running,
@@ -278,12 +281,7 @@ _READ_LIMITS = text(f"""
     FROM unnest(CAST(:names AS text[])) AS waiting (name)
     LEFT JOIN limits ON limits.name = waiting.name
     CROSS JOIN LATERAL (
-        SELECT CASE
-            WHEN limits.next_at > statement_timestamp() + interval '1 s' * ceil(per_second) / per_second
-                    + {db.interval(START_DELAY)}
-                THEN statement_timestamp()
-            ELSE limits.next_at
-        END AS next_at
+        SELECT CASE WHEN {_IS_TOO_FAR} THEN statement_timestamp() ELSE limits.next_at END AS next_at
     ) AS start
     CROSS JOIN LATERAL (
         SELECT count(*) AS running,
@@ -296,9 +294,10 @@ _READ_LIMITS = text(f"""
 """)  # noqa: S608 - constants
 
 # All runs that were sent start now. A locked limit is skipped, because another claim or a beat is setting its time.
+# The pause counts from `clock_timestamp`, because a slow statement would otherwise use it up.
 _COUNT_STARTS = """
     UPDATE limits
-    SET next_at = greatest(next_at, statement_timestamp() + interval '1 s' / per_second * (
+    SET next_at = greatest(next_at, clock_timestamp() + interval '1 s' / per_second * (
         SELECT greatest(1, least(count(*), ceil(per_second))) FROM runs
         WHERE "limit" = limits.name AND waits_for IS NULL AND finished_at IS NULL AND attempt_started_at IS NULL
     ))
@@ -310,7 +309,7 @@ _COUNT_RESENT = text(_COUNT_STARTS.format(names="CAST(:names AS text[])"))
 COUNT_LATE_STARTS = _COUNT_STARTS.format(
     names=f"""array(
         SELECT "limit" FROM claimed
-        WHERE "limit" IS NOT NULL AND published_at < statement_timestamp() - {db.interval(START_DELAY)}
+        WHERE "limit" IS NOT NULL AND published_at < clock_timestamp() - {db.interval(START_DELAY)}
     )"""  # noqa: S608 - constants
 )
 
@@ -345,9 +344,11 @@ _LOCK_WAITING = text("""
     ) AS run
 """)
 
-# executed for one limit after the other, in the order of names, so that this cannot deadlock with failing runs that
-# pause several limits
-_SET_NEXT_START = update(Limit).where(Limit.name == bindparam("limit")).values(next_at=bindparam("time"))
+# Executed for one limit after the other, in the order of names, so that this cannot deadlock with failing runs that
+# pause several limits. A claim may have set a later time since the limit was read.
+_SET_NEXT_START = text(f"""
+    UPDATE limits SET next_at = greatest(:time, CASE WHEN NOT {_IS_TOO_FAR} THEN next_at END) WHERE name = :limit
+""")  # noqa: S608 - constants
 
 _READ_USAGE = text("""
     SELECT name, concurrency, per_second, nullif(greatest(paused_until, now()), now()) AS paused_until,

@@ -34,6 +34,8 @@ class Admitter(threading.Thread):
         self.outage = outages.Outage(log)
         self.next_checks: dict[str, float] = {}
         """When to check each limit that runs wait for, on the monotonic clock."""
+        self.expects_room: set[str] = set()
+        """The limits whose runs the next step need not count twice. In a burst, that count is a large part of it."""
 
     def check(self, names: Collection[str]) -> None:
         """Check these limits now. Thread-safe."""
@@ -65,12 +67,28 @@ class Admitter(threading.Thread):
         if not names or (self.publisher.connection is None and not self.publisher.is_connected()):
             return
         with self.outage.log_errors("admitter"):  # after an error, the chore `admit_limited` calls `check` again
-            with db.statement() as session:
-                delays = limits.read_delays(session, names)
-            now = clock.monotonic()
-            self.next_checks.update({name: now + delay for name, delay in delays.items() if delay})
-            if ready := [name for name, delay in delays.items() if not delay]:
-                with db.transaction() as session:
-                    messages, waiting = outbox.reserve_limited(session, ready)
-                self.next_checks.update({name: now + delay for name, delay in waiting.items()})
-                publishing.send_queued(self.publisher.publish, messages)
+            ready = names if self.expects_room.issuperset(names) else self._find_ready(names)
+            self.expects_room = set()
+            if ready:
+                self._admit(ready)
+
+    def _find_ready(self, names: Collection[str]) -> list[str]:
+        """Return the limits that have room, and plan the next checks of the others."""
+        with db.statement() as session:
+            delays = limits.read_delays(session, names)
+        now = clock.monotonic()
+        self.next_checks.update({name: now + delay for name, delay in delays.items() if delay})
+        return [name for name, delay in delays.items() if not delay]
+
+    def _admit(self, names: Collection[str]) -> None:
+        now = clock.monotonic()
+        with db.transaction() as session:
+            if not limits.try_lock(session):  # another beat is admitting runs
+                self.next_checks.update(dict.fromkeys(names, now))
+                self.expects_room = set(names)
+                return
+            messages, waiting = outbox.reserve_limited(session, names)
+        self.next_checks.update({name: now + delay for name, delay in waiting.items()})
+        if len(messages) >= limits.BATCH:
+            self.expects_room = set(names)
+        publishing.send_queued(self.publisher.publish, messages)

@@ -111,7 +111,7 @@ def start(loops, fields, postbox):
         order = {task.id: number for number, task in enumerate(tasks)}
         sent = [message for message in postbox.sent if message.reference.task in order]
         messages = sorted(sent, key=lambda message: order[message.reference.task])
-        call.batch = Batch.of(messages, is_async=True, is_short=True)
+        call.batch = Batch.of(messages, is_async=True)
         deliver(loops, call.batch)
         return [each.id for each in messages]
 

@@ -91,31 +91,34 @@ def received(outgoing):
     return notices.read(headers, outgoing.queue, args, kwargs)
 
 
-@pytest.mark.parametrize(("count", "is_short"), [(1, False), (3, False), (3, True)])
-def test_a_worker_reads_the_runs_their_host_and_their_priority_in_each_kind_of_message(count, is_short):
+@pytest.mark.parametrize("count", [1, 3])
+def test_a_worker_reads_the_runs_their_host_and_their_priority_in_each_kind_of_message(count):
     sent = batch(count, target="http.request", kwargs={"url": "https://API.example:8443/a"}, priority=2)
     line = LineKey("default", "http.request", "host api.example:8443", 2)
-    assert received(Batch.of(sent, is_short=is_short)) == [RunKey(each.id, NOW, 1, NOW, line) for each in sent]
+    assert received(Batch.of(sent)) == [RunKey(each.id, NOW, 1, NOW, line) for each in sent]
 
 
 @pytest.mark.parametrize("target", ["quick", "http.request"])
-@pytest.mark.parametrize("is_short", [True, False])
-def test_a_batch_has_arguments_only_if_a_worker_of_its_queue_needs_them(target, is_short):
+def test_a_batch_has_no_arguments(target):
     throughput = batching.Throughput(
         durations={"quick": 0.0001},
         processes={"default": 1},
         asynchronous=frozenset({"http.request"}),
-        short_queues=frozenset({"default"} if is_short else ()),
     )
     [sent, *_] = batching.combine(batch(20, target=target, args=["https://example.com/needle"]), throughput)
-    assert ("needle" not in json.dumps(notices.encode(sent))) is is_short
+    assert "needle" not in json.dumps(notices.encode(sent))
+
+
+def test_a_worker_reads_a_batch_with_arguments_from_the_previous_release():
+    sent = batch(3, target="http.request", kwargs={"url": "https://api.example/a"}, priority=2)
+    content = {"priority": 2, "runs": [[each.reference.encode(), each.args, each.kwargs, 300] for each in sent]}
+    headers = {"task": "http.request", messages.HEADER: 3}
+    assert notices.read(headers, "default", [content], {}) == [each.key for each in sent]
 
 
 @pytest.mark.parametrize(("count", "expected"), [(60, [50, 10]), (800, [100] * 8), (5_000, [500] * 10)])
 def test_a_burst_of_calls_is_divided_for_several_event_loops(count, expected):
-    throughput = batching.Throughput(
-        durations={}, processes={}, asynchronous=frozenset({"quick"}), short_queues=frozenset({"default"})
-    )
+    throughput = batching.Throughput(durations={}, processes={}, asynchronous=frozenset({"quick"}))
     assert [len(each.messages) for each in batching.combine(batch(count), throughput)] == expected
 
 

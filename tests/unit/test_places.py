@@ -1,16 +1,17 @@
 """Which runs of an event loop get a place, and whether they are claimed by key or pulled."""
 
 from collections import Counter
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from uuid import uuid4
 
 import pytest
 
-from app.dispatch.sweep import MAX_COUNT, Share
+from app.dispatch.places import LoopPlaces
+from app.dispatch.sweep import MAX_COUNT, Line, Share
 from app.messages import ASYNC_CANARY, LineKey, RunKey
 from workers.event_loop import demand as demands
 from workers.event_loop.demand import Demand
-from workers.event_loop.places import Places
+from workers.event_loop.parent.offers import Division, Rank
 
 NOW = datetime(2026, 11, 24, tzinfo=UTC)
 
@@ -22,7 +23,7 @@ def answer_times():
 
 @pytest.fixture
 def places(answer_times):
-    return Places(1250, lambda _, starts: 500 - len(starts), answer_times.get)
+    return LoopPlaces(1250, lambda _, starts: 500 - len(starts), answer_times.get)
 
 
 @pytest.fixture
@@ -78,7 +79,7 @@ def serve(demand, turns):
 
 
 def test_of_more_hosts_than_places_the_oldest_and_the_newest_go_first_and_all_get_turns():
-    demand = Demand(Places(4, lambda *_: 1, lambda _: None))
+    demand = Demand(LoopPlaces(4, lambda *_: 1, lambda _: None))
     for number in range(100):
         demand.offer(line(str(number)), MAX_COUNT)
     started = [key.resource for key in serve(demand, 25)]
@@ -86,7 +87,7 @@ def test_of_more_hosts_than_places_the_oldest_and_the_newest_go_first_and_all_ge
 
 
 def test_two_queues_take_turns_at_the_only_place_of_their_host():
-    demand = Demand(Places(1250, lambda _, starts: 1 - len(starts), lambda _: None))
+    demand = Demand(LoopPlaces(1250, lambda _, starts: 1 - len(starts), lambda _: None))
     for queue in ("default", "reports"):
         demand.offer(line("host")._replace(queue=queue), MAX_COUNT)
     assert Counter(key.queue for key in serve(demand, 10)) == {"default": 5, "reports": 5}
@@ -100,7 +101,7 @@ def test_a_pull_has_a_bounded_number_of_lines_and_the_others_keep_no_place(deman
 
 
 def test_a_canary_without_a_place_keeps_its_message():
-    demand = Demand(Places(1, lambda *_: 1, lambda _: None))
+    demand = Demand(LoopPlaces(1, lambda *_: 1, lambda _: None))
     [place] = arrive(demand.places, "host", 1)
     canary = RunKey(uuid4(), NOW, 1, NOW, LineKey("default", ASYNC_CANARY, "", 5))
     demand.add([canary])
@@ -133,7 +134,7 @@ def test_unused_hosts_are_forgotten(places):
     arrive(places, "hanging", 1)
     places.release(place, 1.0)
     places.forget_unused(60.0)
-    assert list(places.resources) == ["hanging"]
+    assert (list(places.starts), places.last_runs) == (["hanging"], {})
 
 
 def test_runs_without_a_place_are_pulled_from_both_ends_as_places_become_free(demand, places):
@@ -186,3 +187,36 @@ def test_the_memory_is_bounded_while_a_claim_hangs(demand, monkeypatch):
     assert (sum(map(len, demand.named.values())), len(demand.lines)) == (10, 20)
     demand.add(keys("urgent", 1, priority=9))
     assert next(iter(demand.next_turn(0.0).places)) == line("urgent", 9)
+
+
+def offer_to_all(loops, lines):
+    """Offer lines to six loops in three workers. Return how many of the loops then know each line."""
+    for number, demand in enumerate(loops):
+        division = Division()
+        division.ranks = {"default": Rank(number // 2, 3)}
+        for *key, runs, has_turn in division.for_loop(lines, Rank(number % 2, 2)):
+            demand.offer(LineKey(*key), runs, has_turn=has_turn)
+    return Counter(key for demand in loops for key in demand.lines)
+
+
+def test_each_of_many_short_lines_is_left_to_one_loop_at_a_time_and_reaches_all(places):
+    loops, seen = [Demand(places) for _ in range(6)], set()
+    for second in range(60):
+        found = [Line(*line(str(host)), NOW, NOW + timedelta(seconds=second), 1, None) for host in range(200)]
+        assert offer_to_all(loops, found) == {each.key: 1 for each in found}
+        seen |= loops[0].lines.keys()
+    assert len(seen) == 200
+
+
+@pytest.mark.parametrize(("hosts", "runs"), [(3, 1), (200, MAX_COUNT)])
+def test_all_loops_pull_from_few_lines_and_from_long_ones(places, hosts, runs):
+    found = [Line(*line(str(host)), NOW, NOW, runs, None) for host in range(hosts)]
+    assert offer_to_all([Demand(places) for _ in range(6)], found) == {each.key: 6 for each in found}
+
+
+def test_a_full_loop_pulls_out_of_turn_for_a_host_that_it_knows_to_answer(demand, places):
+    places.release(*arrive(places, "healthy", 1), 0.1)
+    places.assign({line(str(host)): 1 for host in range(2000)}, 1.0)
+    for host in ("healthy", "unknown"):
+        demand.offer(line(host), 1, has_turn=False)
+    assert list(demand.next_turn(60.0).shares) == [line("healthy")]

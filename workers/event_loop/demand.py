@@ -10,9 +10,9 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from app.dispatch.places import LoopPlaces, Place
 from app.dispatch.sweep import MAX_COUNT, Share
 from app.messages import ASYNC_CANARY, LineKey, RunKey
-from workers.event_loop.places import Place, Places
 
 MANY = 10**9
 """The number of runs that is expected in a line of unknown length."""
@@ -43,10 +43,12 @@ class _Line:
     """One more than its known runs, so that a pull which leaves a place unused proves that the line is empty."""
     given: int = 0
     """The places that it has had. Every second one is for its newest run."""
+    slot: int | None = None
+    """The second in which the run of its last message was due."""
 
 
 class Demand:
-    def __init__(self, places: Places) -> None:
+    def __init__(self, places: LoopPlaces) -> None:
         self.places = places
         self.named: dict[LineKey, list[RunKey]] = {}
         """The runs of the messages since the last turn, unless their line is remembered."""
@@ -71,14 +73,18 @@ class Demand:
             assert key.line is not None
             is_pulled = key.line in self.lines or self.named_count >= MAX_KEYS
             if is_pulled and key.line.target != ASYNC_CANARY:
-                self._remember(key.line, 1)
+                self._remember(key.line, 1, _second(key))
             else:
                 self.named.setdefault(key.line, []).append(key)
                 self.named_count += 1
 
-    def offer(self, line: LineKey, runs: int) -> None:
-        """Add a line that the sweep has found, with the runs that it has counted."""
+    def offer(self, line: LineKey, runs: int, *, has_turn: bool = True) -> None:
+        """Add a line that the sweep has found, with the runs that it has counted, or leave it to another loop."""
         if line in self.named:  # its message has just arrived
+            return
+        if not has_turn and not self.places.keeps_place_for(line):
+            if line in self.lines and self.lines[line].slot is None:  # only an earlier sweep has named it
+                self._forget(line)
             return
         known = self.lines[line].expected - 1 if line in self.lines else 0
         found = MANY if runs >= MAX_COUNT else runs
@@ -87,7 +93,11 @@ class Demand:
     def next_turn(self, now: float) -> Turn | None:
         """Choose runs for the free places. Call `end_turn` before the next choice."""
         named, self.named, self.named_count = self.named, {}, 0
-        turn = Turn([], {}, self.places.assign(self._wanted(named), now), {})
+
+        def slot_of(key: LineKey) -> int | None:
+            return _second(named[key][-1]) if key in named else self.lines[key].slot
+
+        turn = Turn([], {}, self.places.assign(self._wanted(named), now, slot_of), {})
         for key, places in tuple(turn.places.items()):
             if key in named:
                 turn.keys.extend(named[key][: len(places)])
@@ -101,7 +111,7 @@ class Demand:
             if rest and key.target == ASYNC_CANARY:  # a pull would leave it to the beats
                 self.named[key] = rest
             elif rest:
-                self._remember(key, len(rest))
+                self._remember(key, len(rest), _second(rest[-1]))
         if not turn.places:
             return None
         self.turns += 1
@@ -121,27 +131,36 @@ class Demand:
     def _add_share(self, turn: Turn, key: LineKey) -> None:
         line = self.lines[key] = self.lines.pop(key)
         places = len(turn.places[key])
-        turn.shares[key] = Share(places, newest=(line.given + places) // 2 - line.given // 2)
+        turn.shares[key] = Share.alternating(places, line.given)
         turn.expected[key] = line.expected
         line.given += places
 
     def end_turn(self, turn: Turn, pulled: Mapping[LineKey, int]) -> None:
         """Note how many runs each line had. A message may have named further runs while they were pulled."""
         for key, share in turn.shares.items():
-            if (line := self.lines.get(key)) is None:  # the process stops
+            if (line := self.lines.get(key)) is None:  # the process stops, or it is the turn of another loop
                 continue
             if pulled.get(key, 0) == share.places:
-                line.expected = line.expected - share.places or MANY
+                line.expected = max(0, line.expected - share.places) or MANY
             elif line.expected > turn.expected[key]:
                 line.expected = 1 + line.expected - turn.expected[key]
             else:
-                del self.lines[key]
-                self.hosts[key.priority] -= bool(key.resource)
+                self._forget(key)
 
-    def _remember(self, key: LineKey, runs: int) -> None:
+    def _forget(self, key: LineKey) -> None:
+        del self.lines[key]
+        self.hosts[key.priority] -= bool(key.resource)
+
+    def _remember(self, key: LineKey, runs: int, slot: int | None = None) -> None:
         if key not in self.lines:
             if key.resource and self.hosts[key.priority] >= MAX_LINES:
                 return
             self.lines[key] = _Line()
             self.hosts[key.priority] += bool(key.resource)
         self.lines[key].expected += runs + len(self.named.pop(key, ()))
+        if slot is not None:
+            self.lines[key].slot = slot
+
+
+def _second(key: RunKey) -> int:
+    return int(key.slot.timestamp())

@@ -47,6 +47,11 @@ class Group:
         """Whether Celery has reported the end."""
         self._decoded: dict[int, RunReference] = {}
 
+    @property
+    def first_attempt(self) -> int:
+        """The number of the first run's attempt."""
+        return int(self.keys[0].rpartition(" ")[2])
+
     def references(self) -> dict[int, RunReference]:
         """Return the runs that have not ended, by position."""
         positions = tuple(self.unfinished)  # another thread removes them

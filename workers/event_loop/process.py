@@ -25,6 +25,7 @@ from app import db, machine
 from app.broker import notices
 from app.broker.celery_app import celery_app
 from app.db import relay
+from app.dispatch.places import LoopPlaces
 from app.enums import Reason
 from app.messages import LineKey
 from app.telemetry import metrics, tracing
@@ -35,7 +36,6 @@ from workers.celery_internals import task_stack
 from workers.event_loop import own_logs, resources, threads, wire
 from workers.event_loop.claimer import Claimed, Claimer
 from workers.event_loop.demand import Demand, Turn
-from workers.event_loop.places import Places
 from workers.event_loop.runs import QUICK_RUN, Execution, task_factory
 
 HEARTBEAT_INTERVAL = 0.25
@@ -44,6 +44,13 @@ HEARTBEAT_INTERVAL = 0.25
 RECORD_INTERVAL = 0.05
 """Seconds between two statements that record outcomes. If the process is killed, the runs that ended meanwhile are
 executed again, which is a recorded attempt."""
+
+PAUSE_PER_RUN = 0.000_05
+"""Seconds that the next claim waits after a pull, for each running run. Records wait twice as long. A statement costs
+as much as 30 rows, and a loop with many runs would otherwise make one for every few that end."""
+
+MAX_PAUSE = 0.1
+"""Seconds that the next claim waits at most."""
 
 GC_THRESHOLD = 50_000
 """Python's garbage collector runs after this many new objects. With the default of 700, it would scan the objects of
@@ -72,7 +79,7 @@ class EventLoop:
         # asyncio's own executor has few threads, so runs that use `asyncio.to_thread` would wait for each other
         self.loop.set_default_executor(threads.Executor(limit))
         self.max_commands: int | None = None
-        self.places = Places(
+        self.places = LoopPlaces(
             limit, lambda name, starts: resources.room(name, starts, self.max_commands), resources.answer_time
         )
         self.demand = Demand(self.places)
@@ -128,8 +135,8 @@ class EventLoop:
         self.is_stopping |= "stop" in command
         if "message" in command:
             self._receive(*command["message"])
-        for *line, runs in command.get("lines", ()):
-            self.demand.offer(LineKey(*line), runs)
+        for *line, runs, has_turn in command.get("lines", ()):
+            self.demand.offer(LineKey(*line), runs, has_turn=has_turn)
         for number, position, reason in command.get("interrupt", ()):
             if each := self.running.get((number, position)):
                 each.interrupt(Reason(reason))
@@ -195,6 +202,14 @@ class EventLoop:
             for place in places:
                 self.places.withdraw(place)
         self.demand.end_turn(turn, Counter(each.line for each in claimed))
+        pause = min(PAUSE_PER_RUN * len(self.running), MAX_PAUSE) if turn.shares else 0.0
+        self.records.interval = RECORD_INTERVAL + 2 * pause
+        if pause:
+            self.loop.call_later(pause, self._end_claim)
+        else:
+            self._end_claim()
+
+    def _end_claim(self) -> None:
         self.is_claiming = False
         self._schedule_claim()
 
@@ -206,7 +221,7 @@ class EventLoop:
     def _finish(self, each: Execution) -> None:
         self.page.beat()
         del self.running[each.key]
-        self.places.release(each.place, time.monotonic())
+        self.places.release(each.place, time.monotonic(), has_timed_out=each.outcome.has_timed_out)
         if each.outcome.had_no_room:
             resources.note_shortage(each.place.resource, self.places.count(each.place.resource))
         self.records.put([each])

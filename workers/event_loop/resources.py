@@ -64,7 +64,7 @@ def answer_time(resource: str) -> float | None:
 def room(resource: str, starts: Collection[float], max_commands: int | None) -> int:
     """Return how many more runs of a resource may start, beside those that started at these times."""
     config = settings.load()
-    if resource.startswith(HOST_PREFIX) or resource == HTTP_REQUEST:  # the beats of 0.4.0 record no hosts
+    if resource.startswith(HOST_PREFIX) or resource == HTTP_REQUEST:  # runs that 0.4.0 has stored have no host
         return config.PUNCTUAL_ASYNC_RUNS_PER_HOST - len(starts)
     if resource == COMMAND:
         most = max_commands or config.PUNCTUAL_ASYNC_RUNS

@@ -9,20 +9,20 @@ from collections.abc import Callable, Coroutine, Generator
 from concurrent.futures import Future
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from functools import partial
+from functools import cache, partial
 from typing import Any
 from uuid import UUID
 
 from celery.exceptions import SoftTimeLimitExceeded
 
 from app.broker.celery_app import celery_app
+from app.dispatch.places import Place
 from app.enums import Reason
 from app.messages import COMMAND, Message
 from workers.attempt import coroutines, outcomes, output, run_context, task_class
 from workers.attempt.outcomes import Outcome
 from workers.cancellation import STOP_TIMEOUT, Cancelled
 from workers.event_loop import threads, wire
-from workers.event_loop.places import Place
 from workers.event_loop.threads import RunThread
 from workers.programs import process_reaper, tracking
 
@@ -34,6 +34,7 @@ MAX_TIMER_DELAY = 0.5
 
 _UNKNOWN = datetime.min.replace(tzinfo=UTC)
 _NO_OUTCOME = Outcome()
+_tasks = cache(lambda: celery_app.tasks)  # each reading of this property takes a lock
 
 log = logging.getLogger(__name__)
 
@@ -160,7 +161,7 @@ class Execution:
 
     async def _execute(self, worker: str) -> Any:
         message = self.message
-        task = celery_app.tasks[message.target]
+        task = _tasks()[message.target]
         if prepared := run_context.prepare(task, message):
             with output.Output(message.reference):
                 return await prepared()

@@ -43,6 +43,8 @@ class MessageResult(NamedTuple):
     """The type of the last exception, or None if all runs succeeded."""
     is_spent: bool = False
     """Whether the process must be replaced, because a target was interrupted: see `workers.cancellation`."""
+    processor_seconds: float | None = None
+    """The processor time of all calls, with their threads and programs."""
 
 
 def execute(job: Job, worker: str, record: Callable[..., None] = recorder.record) -> MessageResult:
@@ -59,7 +61,7 @@ def execute(job: Job, worker: str, record: Callable[..., None] = recorder.record
     failpoints.check("recorded")
     # not in a `finally`, because the worker's main process must read the page if this process is killed
     execution.page.close()
-    return MessageResult(started, seconds, execution.error, execution.is_spent)
+    return MessageResult(started, seconds, execution.error, execution.is_spent, execution.processor_seconds)
 
 
 class Execution:
@@ -76,6 +78,7 @@ class Execution:
         self.began, self.earlier_wait = time.monotonic(), machine.processor_wait()
         self.seconds = 0.0
         """The duration of the calls."""
+        self.processor_seconds = 0.0
         self.error: str | None = None
         self.is_spent = False
 
@@ -145,11 +148,12 @@ class Execution:
         function = task_class.function(task)
 
         def target() -> Any:
-            process, started = os.getpid(), time.monotonic()
+            process, earlier_use, started = os.getpid(), machine.processor_time(), time.monotonic()
             try:
                 return coroutines.finish(function(*message.args, **message.kwargs))
             finally:  # measure only the call, because entering `run_context` takes long in a new process
                 self.seconds += time.monotonic() - started
+                self.processor_seconds += machine.processor_time() - earlier_use
                 if os.getpid() != process:  # the target has forked, and only its parent may record the run
                     os._exit(0)
 

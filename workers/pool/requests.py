@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from datetime import datetime, timedelta
 from functools import partial
 from typing import Any
+from uuid import UUID
 
 from celery.exceptions import WorkerLostError
 from celery.worker import state
@@ -51,6 +52,11 @@ class PoolRequest(RunRequest):
         queue = self.delivery_info["routing_key"].removesuffix(messages.ASYNC_SUFFIX)
         self.keys = notices.read(self.request_dict, queue, self.args, self.kwargs)
         self.runs = len(self.keys)
+        if self.runs == 1:
+            self.retries = self.keys[0].attempt - 1
+
+    def run_ids(self) -> list[UUID]:
+        return [key.run for key in self.keys]
 
     def drop(self) -> None:
         """Forget a message whose runs are pulled, or belong to another worker."""
@@ -86,7 +92,7 @@ class PoolRequest(RunRequest):
             pool_internals.replace(self.pool, self.worker_pid)
         self.ended(report.error, report.seconds)
         if report.runs:
-            durations.add(self.name, report.runs, report.seconds)
+            durations.add(self.name, report.runs, report.seconds, report.processor_seconds)
 
     def on_timeout(self, soft: bool, timeout: float) -> None:  # noqa: FBT001 - Celery's own
         if not soft:  # otherwise, from `celery worker --soft-time-limit`, the target may continue
@@ -95,12 +101,15 @@ class PoolRequest(RunRequest):
             self._record(Reason.TIMEOUT, {"type": "TimeLimitExceeded", "message": message, "traceback": None})
         super().on_timeout(soft, timeout)  # last, because it calls the target's hooks, which may fail
 
-    def on_failure(self, exc_info: Any, send_failed_event: bool = True, return_ok: bool = False) -> None:  # noqa: FBT001, FBT002
-        if isinstance(getattr(exc_info.exception, "exc", exc_info.exception), WorkerLostError):
+    def on_failure(self, exc_info: Any, send_failed_event: bool = True, return_ok: bool = False) -> None:  # noqa: ARG002, FBT001, FBT002
+        error = getattr(exc_info.exception, "exc", exc_info.exception)
+        if isinstance(error, WorkerLostError):
             if self.worker_pid:
                 tracking.kill_programs(self.worker_pid, current_runs([self]))
             self._record(Reason.LOST, attempts.LOST_ERROR)
-        super().on_failure(exc_info, send_failed_event, return_ok)
+        # Celery sends no event for a dead process, because it expects the message to return
+        super().on_failure(exc_info, send_failed_event=False, return_ok=return_ok)
+        self.ended(type(error).__name__, 0.0)
 
     def current(self) -> tuple[RunReference, datetime] | None:
         """Return the run whose target the process executes, and its start by PostgreSQL's clock."""
@@ -173,15 +182,11 @@ def active() -> list[PoolRequest]:
     return [request for request in in_processes() if isinstance(request, PoolRequest)]
 
 
-def times_in_targets() -> list[tuple[str, float]]:
-    """Return the target of each pool process that is in a function of the user, and for how many seconds."""
-    times = []
-    for request in in_processes():
-        if isinstance(request, PoolRequest):
-            times.append((request.name, request.running_for()))
-        elif not request.name.startswith(messages.SYSTEM_PREFIX):
-            times.append((request.name, time.time() - request.time_start))
-    return [(target, seconds) for target, seconds in times if seconds is not None]
+def is_in_target(request: Any) -> bool:
+    """Return whether the process of a message is in a function of the user."""
+    if isinstance(request, PoolRequest):
+        return request.running_for() is not None
+    return not request.name.startswith(messages.SYSTEM_PREFIX)
 
 
 def current_runs(requests: Iterable[Any]) -> dict[RunReference, datetime]:

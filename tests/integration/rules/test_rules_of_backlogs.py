@@ -6,7 +6,7 @@ import pytest
 from sqlalchemy import text
 from support.stack import parse
 
-from app import db
+from app import db, queries
 from app.dispatch import sweep
 from app.runs import attempts
 
@@ -47,6 +47,7 @@ def test_a_run_that_is_due_during_a_flood_starts_within_2_seconds(system, fields
     assert len(started(system)) < 30
 
 
+@pytest.mark.slow
 def test_the_oldest_runs_of_a_flood_keep_half_of_the_places_while_newer_ones_arrive(system):
     system.worker.durations["debug.echo"] = 1
     old = {task["id"] for task in flood(system, 40)}
@@ -110,3 +111,22 @@ def test_a_worker_takes_no_more_runs_than_it_has_processes(system):
     assert Counter(run["state"] for run in system.runs_of_target("debug.echo")) == {"running": 2, "queued": 22}
     [queue] = [each for each in system.get("/cluster")["queues"] if each["name"] == "default"]
     assert queue["waiting"] >= 22
+
+
+def test_the_backlog_for_autoscalers_has_only_runs_that_a_further_worker_could_start(system):
+    def count():
+        with db.transaction() as session:
+            [queue] = [each for each in queries.cluster(session, db.now(session)).queues if each.name == "default"]
+        return queue.backlog, queue.async_backlog
+
+    flood(system, 1)
+    flood(system, 2, target="http.request", kwargs={"url": "https://example.com/"})
+    flood(system, 4, target="debug.fail")
+    system.tick()
+    backlog, async_backlog = count()
+    assert (backlog >= 7, async_backlog) == (True, 2)
+    with db.transaction() as session:
+        session.execute(text("UPDATE targets SET last_seen_at = '2020-01-01' WHERE name = 'debug.fail'"))
+    assert count() == (backlog - 4, 2)
+    system.worker.stop()
+    assert count() == (backlog, 2), "a queue that has scaled to zero needs its first worker"

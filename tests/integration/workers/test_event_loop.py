@@ -94,6 +94,7 @@ def states(run_ids):
     return Counter(read(run_id).state for run_id in run_ids)
 
 
+@pytest.mark.slow
 def test_no_more_runs_than_allowed_occupy_one_host_and_each_arrives_once(start, host):
     ids = call(start, host, 20)
     poll(lambda: len(host.paths) == 5)
@@ -148,6 +149,7 @@ def test_the_error_of_a_target_that_exits_names_the_call(start):
     assert "sys.exit(3)" in run.error["traceback"]
 
 
+@pytest.mark.slow
 def test_a_run_that_ignores_its_cancellation_is_abandoned(start):
     [run] = ended(start({"behaviour": "ignore cancellation", "seconds": 30}, timeout=timedelta(seconds=1)))
     assert (run.state, run.reason) == ("failed", "timeout")
@@ -162,6 +164,7 @@ def test_a_cancelled_run_is_interrupted(start):
     assert run.state == "cancelled"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("behaviour", ["block", "block in a subtask"])
 def test_a_run_that_blocks_the_event_loop_fails_and_its_neighbour_is_requeued(start, monkeypatch, behaviour):
     monkeypatch.setattr(handle, "KILL_AFTER", 2.0)
@@ -173,6 +176,7 @@ def test_a_run_that_blocks_the_event_loop_fails_and_its_neighbour_is_requeued(st
         assert session.scalars(select(Attempt.outcome).where(Attempt.run_id == neighbour)).all() == ["requeued"]
 
 
+@pytest.mark.slow
 def test_an_event_loop_that_is_blocked_after_the_end_of_its_runs_is_replaced_when_the_next_one_arrives(
     start, loops, monkeypatch
 ):
@@ -325,6 +329,7 @@ def test_one_outcome_that_cannot_be_recorded_does_not_cost_its_neighbours():
     assert given_up == [broken]
 
 
+@pytest.mark.slow
 def test_a_machine_that_was_paused_does_not_cost_the_event_loop_its_life(start, loops, monkeypatch):
     [run_id] = start({"seconds": 3})
     poll(lambda: read(run_id).state == "running")
@@ -359,6 +364,7 @@ def test_a_crash_in_a_thread_does_not_affect_asynchronous_runs(start):
     assert (read(call).state, read(crash).reason) == ("running", "lost")
 
 
+@pytest.mark.slow
 def test_a_loop_above_the_minimum_starts_beside_a_busy_one_and_ends_when_idle(loops, start, configure, eventually):
     configure(PUNCTUAL_AUTOSCALE_COOLDOWN="2")
     loops.size = 2

@@ -36,6 +36,7 @@ def test_a_killed_event_loop_process_is_replaced_and_its_runs_are_requeued(start
     assert run.state == "succeeded"
 
 
+@pytest.mark.slow
 def test_a_stopping_worker_requeues_what_does_not_end_within_the_grace_period(start, loops, configure):
     short, long = start({"seconds": 0.2}, {"seconds": 30})
     poll(lambda: read(long).state == "running")
@@ -53,6 +54,7 @@ async def leave_behind(kind):
     await (await asyncio.create_subprocess_exec("sleep", "300")).wait()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["thread", "program"])
 def test_a_process_is_replaced_if_a_timeout_has_left_a_thread_or_has_ended_a_program(start, loops, kind):
     [before] = loops.processes
@@ -61,6 +63,7 @@ def test_a_process_is_replaced_if_a_timeout_has_left_a_thread_or_has_ended_a_pro
     assert ended(start({}))[0].state == "succeeded"
 
 
+@pytest.mark.slow
 def test_spent_processes_that_wait_for_long_runs_do_not_pile_up(start, loops, monkeypatch):
     monkeypatch.setitem(pool.MAX_SPENT, Kind.ASYNC, 1)
     for _ in range(3):

@@ -69,6 +69,7 @@ def test_idle_processes_exit_on_request_and_others_can_start_in_their_place(harn
     assert len(harness.inner._queues) == 3  # the pipes of processes that exited are used again
 
 
+@pytest.mark.slow
 def test_a_process_is_replaced_later_if_the_system_refuses_the_fork(harness, monkeypatch):
     def refuse():
         refusals.append(1)
@@ -88,6 +89,7 @@ def test_a_process_is_replaced_later_if_the_system_refuses_the_fork(harness, mon
     assert first not in pool_internals.pids(harness.inner)
 
 
+@pytest.mark.slow
 def test_the_pool_grows_without_a_garbage_collection_for_each_fork(harness, monkeypatch):
     collections = []
     pool_internals.fork_without_collecting(harness.inner)
@@ -98,6 +100,7 @@ def test_the_pool_grows_without_a_garbage_collection_for_each_fork(harness, monk
     assert collections == []
 
 
+@pytest.mark.slow
 def test_a_process_with_an_unacknowledged_job_is_not_asked_to_exit(harness):
     for n in range(3):
         harness.apply(time.sleep, 0.3 + n / 10)
@@ -107,6 +110,7 @@ def test_a_process_with_an_unacknowledged_job_is_not_asked_to_exit(harness):
     assert harness.failed == []
 
 
+@pytest.mark.slow
 def test_a_job_that_arrives_while_a_process_exits_goes_to_another_process(harness):
     pool_internals.end_idle(harness.inner, 2)
     for _ in range(20):
@@ -116,6 +120,7 @@ def test_a_job_that_arrives_while_a_process_exits_goes_to_another_process(harnes
     assert harness.failed == []
 
 
+@pytest.mark.slow
 def test_the_request_to_exit_follows_a_job_that_was_written_before(harness):
     harness.apply(time.sleep, 0.5)
     harness.turn(lambda: harness.inner._busy_workers)
@@ -125,6 +130,7 @@ def test_the_request_to_exit_follows_a_job_that_was_written_before(harness):
     assert harness.failed == []
 
 
+@pytest.mark.slow
 def test_waiting_for_acknowledgements_includes_all_sent_jobs(harness):
     harness.apply(time.sleep, 0.5)
     harness.turn(lambda: harness.inner._busy_workers)

@@ -8,6 +8,7 @@ import logging
 import os
 from functools import partial
 from typing import Any
+from uuid import UUID
 
 import kombu
 from celery import bootsteps
@@ -19,6 +20,7 @@ from app import messages
 from app.broker import celery_app
 from app.messages import CALLS_QUEUE, RunReference, async_queue
 from app.runs.attempts import Verdict
+from workers.attempt import revoked_runs
 from workers.celery_internals.requests import RunRequest
 from workers.event_loop.groups import Group
 from workers.event_loop.parent.pool import loops
@@ -47,13 +49,16 @@ class AsyncRequest(RunRequest):
         )
         self.group = group
         self.runs = len(group.keys)
+        if self.runs == 1:
+            self.retries = group.first_attempt - 1
         self.acknowledged = True  # otherwise Celery cancels the runs at a cold shutdown, before they are requeued
 
-    def terminate(self, pool: Any, signal: Any = None) -> None:  # noqa: ARG002 - Celery's own signature
-        """Cancel the runs, for `celery control revoke --terminate`."""
-        loops.interrupt(dict.fromkeys(self.group.references().values(), Verdict.CANCEL))
+    def run_ids(self) -> list[UUID]:
+        return [reference.run for reference in self.group.references().values()]
 
-    cancel = terminate
+    def cancel(self, pool: Any, signal: Any = None) -> None:  # noqa: ARG002 - Celery's own signature
+        """Interrupt the runs. Celery would send a signal to the worker's main process."""
+        loops.interrupt(dict.fromkeys(self.group.references().values(), Verdict.CANCEL))
 
 
 def _show(consumer: Any, group: Group) -> None:
@@ -62,10 +67,10 @@ def _show(consumer: Any, group: Group) -> None:
         return
     if group.request is None:
         group.request = AsyncRequest(group, consumer)
-        group.request.received()
+        state.task_reserved(group.request)
         group.request.on_accepted(os.getpid(), group.claimed_at)
-        if group.id in state.revoked:  # it was pulled, so its message could not be refused
-            group.request.terminate(None)
+        if state.revoked:  # only then, because decoding the runs takes time
+            revoked_runs.cancel_remembered(group.request.run_ids(), is_claimed=True)
     if group.seconds is not None:
         group.request.ended(group.error, group.seconds)
         group.request, group.is_shown = None, True

@@ -12,15 +12,16 @@ from functools import partial
 from typing import Any
 
 from app import db, errors, machine, settings
-from app.dispatch import sweep
+from app.dispatch import places, sweep
 from app.messages import LineKey, RunReference
 from app.runs.attempts import Verdict
 from app.telemetry import outages
 from workers.attempt import shortages
 from workers.celery_internals import pool_internals
-from workers.event_loop import places, resources
+from workers.event_loop import resources
 from workers.event_loop.groups import Group
 from workers.event_loop.parent.handle import LoopProcess, Main
+from workers.event_loop.parent.offers import Division, Rank
 from workers.event_loop.wire import Kind
 from workers.pool import sizing
 
@@ -58,6 +59,8 @@ class LoopPool:
         """The operator's maximum of processes, if any."""
         self.offered: set[LineKey] = set()
         """The overdue lines of the last search."""
+        self.division = Division()
+        self.worker = ""
         self.is_draining = False
         """Whether it takes no new runs. Unlike during a stop, the runs of a process that dies are still settled."""
         self.is_stopping = False
@@ -169,10 +172,11 @@ class LoopPool:
 
     def offer(self, lines: Sequence[sweep.Line]) -> None:
         """Let the processes pull from these overdue lines."""
+        self.division.update(self.worker, lines)
         by_kind = defaultdict(list)
         for line in lines:
             kind = resources.kind(line.target)
-            by_kind[kind].append([*line.key, line.runs])
+            by_kind[kind].append(line)
             if line.key in self.offered:  # otherwise only its message may have been lost
                 self._note_shortage(line)
         self.offered = {line.key for line in lines}
@@ -188,11 +192,12 @@ class LoopPool:
         bottleneck = resources.bottleneck(resource, has_maximum=has_maximum)
         shortages.note(*bottleneck)
 
-    def _offer(self, kind: Kind, offers: Sequence[Any]) -> None:
+    def _offer(self, kind: Kind, offers: Sequence[sweep.Line]) -> None:
         if self.is_stopping:
             return
-        for each in self._provide(kind):
-            each.submit(lines=offers)
+        processes = self._provide(kind)
+        for position, each in enumerate(processes):
+            each.submit(lines=self.division.for_loop(offers, Rank(position, len(processes))))
 
     def _spend(self, process: LoopProcess) -> None:
         """Give a damaged process no new runs, unless too many spent ones still wait for their last runs."""
