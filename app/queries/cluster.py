@@ -1,6 +1,6 @@
 """Queries for the operation of the cluster: processes, queues, API keys and the audit log."""
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -14,8 +14,9 @@ from app.access.api_keys import count_in_use
 from app.db import run_conditions
 from app.enums import NodeKind, RunState, Wait
 from app.messages import CALLS_QUEUE, DEAD_LETTERS, DEFAULT_QUEUE
-from app.models import ApiKey, AuditEntry, Node, Run, Task
-from app.monitoring import nodes
+from app.models import ApiKey, AuditEntry, Node, Run, Target, Task
+from app.monitoring import capacities, nodes
+from app.monitoring.bottlenecks import Capacity
 from app.queries import pagination
 from app.queries.pagination import Order, Page
 
@@ -42,10 +43,14 @@ class Queue:
     """Number of fired runs that no worker has claimed, except runs that wait for a limit."""
     backlog: int
     """Number of waiting runs that need only a worker with room."""
+    async_backlog: int
+    """Number of these that need a place on an event loop, and no process."""
     running: int
     """Number of running runs, including runs that occupy no process."""
     oldest: timedelta | None
     """How long the oldest waiting run has waited. None if no run is waiting."""
+    delay: timedelta
+    """The longest time for which a run of the backlog has waited since it was sent."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -74,7 +79,7 @@ def cluster(session: Session, now: datetime) -> Cluster:
         beats=[node for node in live_nodes if node.kind == NodeKind.BEAT],
         workers=workers,
         app_workers=[node for node in live_nodes if node.kind == NodeKind.APP],
-        queues=_queues(session, now, [worker for worker in workers if nodes.is_present(worker, now)]),
+        queues=count_queues(session, now, [worker for worker in workers if nodes.is_present(worker, now)]),
         paused_tasks=list(session.scalars(paused_tasks)),
     )
 
@@ -88,41 +93,57 @@ def draining_runs(session: Session, workers: Sequence[Node]) -> list[Run]:
     return list(session.scalars(query.order_by(Run.attempt_started_at, Run.id).limit(MAX_DRAINING_RUNS)))
 
 
-def _queues(session: Session, now: datetime, workers: Sequence[Node]) -> list[Queue]:
+def count_queues(session: Session, now: datetime, workers: Sequence[Node]) -> list[Queue]:
+    """Return each queue with its open runs, and with the processes of these workers."""
     processes = Counter[str]()
     for worker in workers:
         processes.update(dict.fromkeys(worker.details["queues"], worker.details["processes"]))
-    by_queue = {row.queue: row for row in session.execute(_count_runs())}
+    by_queue = defaultdict(list)
+    for row in session.execute(_count_runs()):
+        by_queue[row.queue].append(row)
+    missing: set[str] = set()
+    on_loops: set[str] = set()
+    if any(row.backlog for rows in by_queue.values() for row in rows):
+        missing.update(nodes.missing_targets(session))
+        on_loops.update(session.scalars(select(Target.name).where(capacities.OF_TARGET == Capacity.LOOPS)))
     queues = []
     for name in sorted({*OWN_QUEUES, *processes, *by_queue}):
-        row = by_queue.get(name)
-        oldest = max(now - row.since, timedelta(0)) if row and row.since else None
+        rows = by_queue[name]
+        since = min((row.since for row in rows if row.since), default=None)
+        oldest = max(now - since, timedelta(0)) if since else None
+        # a further worker would lack the same targets, but the first one of a queue may have all
+        startable = [row for row in rows if row.target not in missing or not processes[name]]
+        sent_at = min((row.sent_at for row in startable if row.sent_at), default=now)
         queues.append(
             Queue(
                 name=name,
                 processes=processes[name],
-                waiting=row.waiting if row else 0,
-                backlog=row.backlog if row else 0,
-                running=row.running if row else 0,
+                waiting=sum(row.waiting for row in rows),
+                backlog=sum(row.backlog for row in startable),
+                async_backlog=sum(row.backlog for row in startable if row.target in on_loops),
+                running=sum(row.running for row in rows),
                 oldest=oldest,
+                delay=now - sent_at,
             )
         )
     return queues
 
 
 @cache
-def _count_runs() -> Select[str, int, int, datetime, int]:
+def _count_runs() -> Select[str, str, int, int, datetime, datetime | None, int]:
     is_waiting = Run.state != RunState.RUNNING
     # an index finds the runs that do not wait for a limit, however many others do
     is_unlimited = Run.waits_for.is_(None) | run_conditions.waits_for(Wait.RUN)
     query = select(
         Run.queue,
+        Run.target,
         func.count().filter(is_waiting).label("waiting"),
         func.count().filter(is_waiting, Run.waits_for.is_(None)).label("backlog"),
         func.min(Run.fired_at).filter(is_waiting).label("since"),
+        func.min(Run.published_at).filter(is_waiting, Run.waits_for.is_(None)).label("sent_at"),
         func.count().filter(Run.state == RunState.RUNNING).label("running"),
     ).where(run_conditions.in_state(RunState.PENDING, RunState.QUEUED, RunState.RUNNING), is_unlimited)
-    return query.group_by(Run.queue)
+    return query.group_by(Run.queue, Run.target)
 
 
 def api_keys(session: Session, *, limit: int, after: str | None) -> Page[ApiKey]:

@@ -10,7 +10,9 @@ from sqlalchemy import Row, column, text
 from sqlalchemy.orm import Session
 
 from app import db, shards
+from app.access import actors
 from app.enums import Health
+from app.monitoring.obstacle import Obstacle
 
 STATUS = """
     CASE
@@ -30,6 +32,8 @@ class TaskHealth:
     """Whether a task works. `run_id` and `error` are None, and `failures` is 0, unless its last runs failed."""
 
     status: Health
+    obstacles: list[Obstacle]
+    """The known reasons why its next run cannot succeed. They do not affect `status`."""
     state: str
     """The state of the task."""
     labels: dict[str, str]
@@ -59,12 +63,19 @@ def health(session: Session, task_ids: Collection[UUID]) -> dict[UUID, TaskHealt
 
 
 def _read(session: Session, task_ids: list[UUID]) -> dict[UUID, TaskHealth]:
-    return {row.id: from_row(row) for row in db.execute(session, _HEALTH, {"task_ids": task_ids})}
+    return {row.id: from_row(session, row) for row in db.execute(session, _HEALTH, {"task_ids": task_ids})}
 
 
-def from_row(row: Row[*tuple[Any, ...]]) -> TaskHealth:
+def from_row(session: Session, row: Row[*tuple[Any, ...]]) -> TaskHealth:
     """Return the health in a row with the columns of HEALTH_TABLE."""
-    return TaskHealth(**{name: getattr(row, name) for name in _FIELDS})
+    actor = actors.current(session)
+    obstacles = []
+    for kind, message, remedy, predecessor_queue, predecessor_labels in row.obstacles or ():
+        if actor is None or predecessor_queue is None or actor.can_see(predecessor_queue, predecessor_labels):
+            obstacles.append(Obstacle(kind=kind, message=message, remedy=remedy))
+    values = {name: getattr(row, name) for name in _FIELDS}
+    values["obstacles"] = obstacles
+    return TaskHealth(**values)
 
 
 _FIELDS = [field.name for field in fields(TaskHealth)]
@@ -75,6 +86,13 @@ _HEALTH = text(f"""
     SELECT
         tasks.id,
         {STATUS} AS status,
+        (
+            SELECT json_agg(
+                json_build_array(kind, message, remedy, predecessor_queue, predecessor_labels) ORDER BY kind
+            )
+            FROM obstacles
+            WHERE task_id = tasks.id AND tasks.state IN ('active', 'paused')
+        ) AS obstacles,
         tasks.state,
         tasks.labels,
         tasks.note,

@@ -18,7 +18,7 @@ from app.settings import Settings
 from deploy import embedded_stores, locations
 from deploy.doctor import machine
 from deploy.doctor.findings import Finding, Level, ok, problem, skipped, warning
-from deploy.local import data_folder, forks, module_check, supervisor
+from deploy.local import data_folder, forks, module_check, running_code, supervisor
 from deploy.local.databases import embedded_postgres
 from deploy.local.settings import settings_file
 from deploy.local.supervisor import StartError, data_files
@@ -119,9 +119,11 @@ def _running_server(data: Path, logs: str) -> Iterator[Finding]:
     with chdir(_working_folder(data)):
         modules = module_check.run(given | others)
     yield from _modules(modules, "run `punctual reload`")
-    if not modules.problems and (changed := modules.changed_since(loaded_at)):
+    if not modules.problems and (changed := running_code.find_changes(data, modules.digests)):
         more = f" and {len(changed) - 1} more" if changed[1:] else ""
-        yield warning("targets", f"the code on disk is newer than the running one: {changed[0]}{more}", remedy)
+        # not st_mtime, because rsync and tar restore an old one
+        relation = "is newer than" if changed[0].stat().st_ctime > loaded_at else "differs from"
+        yield warning("targets", f"the code on disk {relation} the running one: {changed[0]}{more}", remedy)
     yield from machine.web(found["host"], int(found["port"]), logs)
 
 

@@ -7,26 +7,43 @@ from datetime import datetime, timedelta
 from typing import cast
 
 import redis
-from sqlalchemy import func, select, text
+from sqlalchemy import text
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
 
-from app import db, errors, messages, models, queries, settings
+from app import db, errors, queries, settings
 from app.broker import celery_app
 from app.db import engine, schema, shards
-from app.enums import TaskState
-from app.models import Task
+from app.enums import ObstacleKind
 from app.monitoring import clocks, nodes
 from app.notifications import contacts, deliveries
 from app.notifications.transports import channel_urls
 from app.redis import clients
-from app.settings import formats
-from app.tasks.system import canary
+from app.shards import sessions
+from app.tasks.system import diagnosis
+from app.tasks.system.problems import Kind, Problem
 from deploy.doctor.findings import Finding, Level, ok, problem, warning
 from deploy.local.databases import embedded_postgres
 from deploy.shards import references, replication
+from punctual.text import wording
 
 OLDEST_REDIS = (6, 2)
+
+FAILING_KINDS: dict[str, str] = {
+    Kind.NO_BEAT: "beats",
+    Kind.NO_BUCKET: "beats",
+    Kind.WRONG_CLOCK: "clock",
+    Kind.BROKER_UNAVAILABLE: "broker",
+    Kind.WORKER_STALLED: "workers",
+    Kind.WORKERS_DOWN: "queues",
+    ObstacleKind.NO_WORKER: "queues",
+    Kind.QUEUE_STUCK: "queues",
+    Kind.QUEUE_UNDECLARED: "queues",
+    ObstacleKind.BROKEN_MODULE: "targets",
+    ObstacleKind.UNKNOWN_TARGET: "targets",
+    ObstacleKind.COMMANDS_OFF: "targets",
+}
+"""The kinds that cause the exit code 1, with their subjects. Monitors rely on both, so further kinds are warnings."""
 
 
 def channels() -> Iterator[Finding]:
@@ -118,7 +135,11 @@ def database(remedy: str, logs: str) -> Iterator[Finding]:
                 yield ok("PostgreSQL", f"version {major}, and the schema fits this release")
                 now = db.now(session)
                 # all at once, because a transaction must not wait for the reader of the output
-                yield from [*_clock(session, now), *_processes(session, now, logs), *_deliveries(session, now)]
+                yield from [
+                    *_clock(session, now),
+                    *diagnose(session, now, logs),
+                    *_deliveries(session, now),
+                ]
     except errors.Unavailable:
         if contradiction := _find_contradiction():
             yield problem("PostgreSQL", "does not fit the settings, so no process uses it", f"{contradiction}.")
@@ -143,62 +164,31 @@ def _clock(session: Session, now: datetime) -> Iterator[Finding]:
         yield warning("clock", what, "If the time is right, wait, or confirm it with POST /cluster/confirm-clock.")
 
 
-def _processes(session: Session, now: datetime, logs: str) -> Iterator[Finding]:
-    cluster = queries.cluster(session, now)
-    beats = [beat for beat in cluster.beats if nodes.is_present(beat, now)]
-    if not beats:
-        yield problem("beats", "none is running, so no task fires", f"Start one, or check {logs}.")
-    elif nodes.only_sweep_fires(session, now):
-        yield problem("beats", "none holds a bucket, so runs start 3 s late", f"Check Redis, and {logs}.")
-    else:
-        yield ok("beats", f"{len(beats)} running")
-    if count := nodes.count_stalled(session, now):
-        yield problem("workers", f"{count} cannot record the outcomes of runs", f"Check the disk, and {logs}.")
-    found = list(_queues(session, cluster, logs))
-    served = [queue.name for queue in cluster.queues if queue.processes]
-    if not served and not found:
-        yield problem("queues", "no worker is running", f"Start one, or check {logs}.")
-    elif not found:
-        yield ok("queues", f"workers consume {', '.join(served)}")
-    yield from found
-    yield from _targets(session, now)
+def diagnose(session: Session, now: datetime, logs: str) -> Iterator[Finding]:
+    """Yield the problems of one shard, and the obstacles of its tasks."""
+    with sessions.alone():  # each shard is checked by itself, also while another one is down
+        cluster = queries.cluster(session, now)
+        found = diagnosis.find(session, cluster)
+    findings = [_finding(each, logs) for each in found]
+    subjects = {finding.subject for finding in findings}
+    if "beats" not in subjects:
+        yield ok("beats", f"{sum(nodes.is_present(beat, now) for beat in cluster.beats)} running")
+    if "queues" not in subjects:
+        yield ok("queues", f"workers consume {', '.join(queue.name for queue in cluster.queues if queue.processes)}")
+    yield from findings
 
 
-def _queues(session: Session, cluster: queries.Cluster, logs: str) -> Iterator[Finding]:
-    active = select(Task.queue).where(Task.state == TaskState.ACTIVE, ~models.is_system(Task)).distinct()
-    used = {*session.scalars(active), *(queue.name for queue in cluster.queues if queue.waiting)}
-    served = {queue.name for queue in cluster.queues if queue.processes}
-    for name in sorted(used - served - settings.load().external_queues):
-        remedy = f"Start `punctual worker -Q {name}`, or move its tasks to another queue."
-        yield problem("queues", f"{name} has tasks or waiting runs, but no worker", remedy)
-    for name, is_alive in sorted(nodes.connected_apps(session).items()):
-        if not is_alive:
-            yield problem("queues", f"{name} has lost the workers of its app", "Start the app's Celery worker.")
-    for status in canary.statuses(session, cluster.now):
-        if status.is_silent and status.queue in served:
-            yield problem("queues", f"{status.queue} has workers, but executes no runs", f"Check {logs}.")
-
-
-def _targets(session: Session, now: datetime) -> Iterator[Finding]:
-    workers = nodes.accepting_workers(session, now)
-    if not workers:  # then all targets are missing, and the finding about the queues names the cause
-        return
-    broken = sorted({name for worker in workers for name in worker.details.get("broken_modules", {})})
-    correct = "Correct the module, and run `punctual reload`."
-    for name in broken:
-        yield problem("targets", f"a worker runs without {name}, because it could not import it", correct)
-    is_stranded = (Task.state == TaskState.ACTIVE, Task.target.in_(nodes.missing_targets(session)))
-    query = select(Task.target, func.count()).where(*is_stranded, ~models.is_system(Task)).group_by(Task.target)
-    for target, count in session.execute(query.order_by(Task.target)):
-        if target == messages.COMMAND:
-            remedy = "Run `punctual config set PUNCTUAL_SHELL=on` and `punctual reload`, or pause the tasks."
-        elif formats.BUILT_IN_TARGET_PATTERN.fullmatch(target):
-            remedy = "Each worker offers it within seconds of its start. If this lasts, check the worker's log."
-        elif broken:
-            remedy = f"It may belong to {' or '.join(broken)}. {correct}"
-        else:
-            remedy = "Add its module to PUNCTUAL_TASK_MODULES and run `punctual reload`, or pause the tasks."
-        yield problem("targets", f"no worker offers {target}, the target of {count} of the tasks", remedy)
+def _finding(found: Problem, logs: str) -> Finding:
+    message = found.message
+    if found.tasks:
+        names = ", ".join(repr(task.name) for task in found.tasks.examples)
+        more = ", …" if found.tasks.count > len(found.tasks.examples) else ""
+        message += f" {wording.count(found.tasks.count, 'task')} cannot run: {names}{more}"
+    remedy = found.remedy.replace("the logs.", f"{logs}.")
+    if found.kind in FAILING_KINDS:
+        return problem(FAILING_KINDS[found.kind], message, remedy)
+    subject = "snapshot" if found.kind == Kind.OLD_SNAPSHOT else found.part.lower()
+    return warning(subject, message, remedy)
 
 
 def _deliveries(session: Session, now: datetime) -> Iterator[Finding]:

@@ -219,6 +219,7 @@ def test_metrics_do_not_report_an_old_run_as_unsent_while_it_is_being_sent(clien
         assert value == pytest.approx(age_, abs=60)
 
 
+@pytest.mark.slow
 def test_metrics_do_not_report_that_the_queue_of_another_app_has_no_workers(client, run, configure):
     with db.transaction() as session:
         session.execute(update(Run).values(state="queued", queue="billing"))

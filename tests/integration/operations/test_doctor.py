@@ -12,9 +12,12 @@ from types import SimpleNamespace
 import pytest
 from sqlalchemy import func, select, text
 from support.browsing import add_node
+from support.system_problems import change_nodes
 
 from app import clock, db
-from app.models import ClockReading, Run
+from app.models import ClockReading, Node, Run
+from app.obstacles import offers
+from beat.chores.obstacles import find_obstacles
 from deploy import embedded_stores, launcher
 from deploy.doctor import machine, servers
 from deploy.local.settings import settings_file
@@ -43,10 +46,11 @@ def troubles(findings):
 
 @pytest.fixture
 def processes(database):
-    add_node("beat", buckets=1)
+    add_node("beat", buckets=[1])
     add_node("worker", queues=["default"], processes=2)
 
 
+@pytest.mark.slow
 def test_a_stopped_server_is_examined_without_a_change(tmp_path):
     (tmp_path / "postgresql").mkdir()
     (tmp_path / "postgresql/PG_VERSION").write_text("99")
@@ -64,11 +68,13 @@ def test_a_stopped_server_is_examined_without_a_change(tmp_path):
     assert sorted(tmp_path.rglob("*")) == before
 
 
+@pytest.mark.slow
 def test_a_missing_data_folder_is_named_and_not_created(tmp_path):
     assert doctor(tmp_path / "data") == f"server: there is no data folder {tmp_path / 'data'}"
     assert not (tmp_path / "data").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("line", "named"), [("PORT=many", "PORT"), (f"{SECRET} and more", "line 1")])
 def test_an_invalid_setting_is_named(tmp_path, line, named):
     settings_file.path(tmp_path).write_text(f"{line}\n")
@@ -95,14 +101,16 @@ def test_a_working_system_has_no_problem_and_gets_no_notification(processes, tas
 
 def test_missing_processes_are_problems(database):
     assert troubles(servers.database("", "")) == [
-        "problem beats: none is running, so no task fires",
-        "problem queues: no worker is running",
+        "problem beats: No beat is running, so no task starts.",
+        "problem queues: No worker is running, so runs wait.",
     ]
 
 
 def test_a_queue_without_a_worker_is_a_problem_while_it_has_an_active_task(processes, register, client):
     task = register(queue="reports")
-    assert troubles(servers.database("", "")) == ["problem queues: reports has tasks or waiting runs, but no worker"]
+    find_obstacles()
+    [trouble] = troubles(servers.database("", ""))
+    assert trouble == f"problem queues: Queue reports has no worker. 1 task cannot run: {task['name']!r}"
     client.post(f"/api/v1/tasks/{task['id']}/pause")
     assert troubles(servers.database("", "")) == []
 
@@ -153,8 +161,8 @@ def test_a_clock_without_a_time_server_causes_a_warning(tmp_path, monkeypatch, a
 def test_a_missing_built_in_target_is_not_blamed_on_the_task_modules(processes, task, target, advice):
     with db.transaction() as session:
         session.execute(text("UPDATE tasks SET target = :target"), {"target": target})
-        session.execute(text("DELETE FROM targets WHERE name = :target"), {"target": target})
-        stale = "UPDATE targets SET name = :target, last_seen_at = now() - interval '1 hour' WHERE name = 'debug.echo'"
-        session.execute(text(stale), {"target": target})
+        digest = offers.store(session, offers.Offer().to_json())
+    change_nodes("worker", details=Node.details.concat({"offer": digest}))
+    find_obstacles()
     [finding] = [each for each in servers.database("", "") if each.subject == "targets"]
     assert advice in finding.remedy

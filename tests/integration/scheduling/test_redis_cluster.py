@@ -46,6 +46,7 @@ def connect(cluster, configure, monkeypatch):
         yield as_user
 
 
+@pytest.mark.slow
 def test_beats_share_the_buckets_and_take_over_those_of_a_beat_that_stops(connect):
     one, other = (Leases(connect("beat"), len(BUCKETS)) for _ in range(2))
     for beat in (one, other) * 2:

@@ -10,7 +10,7 @@ from deploy.doctor import servers
 @pytest.fixture
 def served(two):
     """Two shards, of which only the first has a beat."""
-    add_node("beat", buckets=1)
+    add_node("beat", buckets=[1])
     for shard in (0, 1):
         with shards.on(shard):
             add_node("worker", queues=["default"], processes=2)
@@ -23,7 +23,7 @@ def troubles():
 
 
 def test_a_beat_of_one_shard_does_not_count_for_another(served):
-    assert [text for text, _ in troubles()] == ["shard 1: none is running, so no task fires"]
+    assert [text for text, _ in troubles()] == ["shard 1: No beat is running, so no task starts."]
 
 
 def test_a_shard_that_is_down_is_named_with_its_setting(served):

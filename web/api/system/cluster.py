@@ -8,7 +8,7 @@ from app import db, models, queries
 from app.broker import celery_app
 from app.monitoring import clocks, nodes
 from app.shards import availability
-from app.tasks.system import canary
+from app.tasks.system import canary, diagnosis
 from web.access import auth
 from web.blueprint import Blueprint
 from web.schemas.system import cluster
@@ -23,6 +23,7 @@ def show() -> dict[str, Any]:
     """Show beats, workers, queues and problems."""
     with auth.transaction() as session:
         cluster_ = queries.cluster(session, db.now(session))
+        found = diagnosis.find(session, cluster_)
         held_for = clocks.remaining_pause(session)
         canaries = {status.queue: status for status in canary.statuses(session, cluster_.now)}
     # after the transaction, because it calls the broker
@@ -34,6 +35,7 @@ def show() -> dict[str, Any]:
         "queues": [_queue(queue, depths[queue.name], canaries.get(queue.name)) for queue in cluster_.queues],
         "shards": [summary._asdict() for summary in availability.summaries()],
         "deletions_held_for": round(held_for.total_seconds()),
+        "obstacles": diagnosis.with_broker(found, depths),
         "problems": {
             "paused_tasks": [_task(task) for task in cluster_.paused_tasks],
             "undeclared_queues": _problems(cluster_.beats, "undeclared_queues"),

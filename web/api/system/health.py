@@ -10,6 +10,8 @@ from sqlalchemy.orm import Session
 from app import db, errors, shards
 from app.broker import celery_app
 from app.db import schema
+from app.enums import NodeKind
+from app.models import Node
 from app.monitoring import nodes
 from app.redis import clients
 from app.shards import availability, sessions
@@ -149,11 +151,15 @@ def _find_canaries() -> list[list[canary.CanaryStatus]]:
 
 
 def _find_only_sweep_fires() -> bool:
-    return any(_in_each(lambda session: nodes.only_sweep_fires(session, db.now(session))))
+    return any(nodes.only_sweep_fires(beats) for beats in _present(NodeKind.BEAT))
 
 
 def _count_stalled_workers() -> int:
-    return sum(_in_each(lambda session: nodes.count_stalled(session, db.now(session))))
+    return sum(nodes.count_stalled(workers) for workers in _present(NodeKind.WORKER))
+
+
+def _present(kind: NodeKind) -> list[list[Node]]:
+    return _in_each(lambda session: nodes.present(session, kind, db.now(session)))
 
 
 def _in_each(check: Callable[[Session], Result], left_out: Collection[int] = ()) -> list[Result]:

@@ -5,6 +5,7 @@ from marshmallow import fields, validate
 from app.monitoring.statistics import lateness, rollups
 from app.schemas import Schema
 from app.schemas.fields import Choice, Time
+from app.schemas.obstacles import ObstacleSchema
 from web.schemas.old_fields import WithOldFields
 
 
@@ -119,6 +120,16 @@ class ShardSchema(Schema):
     workers = fields.Integer(metadata={"description": "Its workers that were seen in the last 5 s."})
 
 
+class ClusterObstacleSchema(ObstacleSchema):
+    """A problem of the system, or an obstacle that tasks share."""
+
+    tasks = fields.Integer(
+        attribute="tasks.count",
+        dump_default=0,
+        metadata={"description": "Number of active tasks that list it in `health.obstacles`."},
+    )
+
+
 class ClusterSchema(WithOldFields):
     """Beats, workers, queues and problems."""
 
@@ -130,6 +141,10 @@ class ClusterSchema(WithOldFields):
     queues = fields.List(fields.Nested(QueueSchema), metadata={"description": "The queues with their backlog."})
     shards = fields.List(
         fields.Nested(ShardSchema), metadata={"description": "The shards. Empty if there is only one database."}
+    )
+    obstacles = fields.List(
+        fields.Nested(ClusterObstacleSchema),
+        metadata={"description": "Known reasons why runs fail, wait or start late, worst first. Empty if all is well."},
     )
     problems = fields.Nested(
         ProblemsSchema, metadata={"description": "Tasks, queues and entries that Punctual cannot process."}

@@ -6,20 +6,18 @@ from urllib.parse import urlsplit
 
 import flask
 
-from app import db, errors, forecast, queries, settings
+from app import db, forecast, messages, queries, settings, shards
 from app.broker import celery_app
 from app.monitoring import nodes
-from app.queries import Cluster, Queue
-from app.schedules import policies
-from app.shards import availability
-from app.tasks.system import canary
-from app.tasks.system.canary import CanaryStatus
+from app.queries import Cluster
+from app.tasks.system import canary, diagnosis
+from app.tasks.system.problems import Part, Problem
 from web.access import auth
 from web.ui.filters import count
 from web.ui.rendering import blp, page
 
 
-class Part(NamedTuple):
+class Tile(NamedTuple):
     """A part of the system in the summary of the page."""
 
     name: str
@@ -27,18 +25,6 @@ class Part(NamedTuple):
     """`ok`, `warn` or `bad`, or `quiet` if its state is unknown."""
     status: str
     detail: str
-
-
-def queue_problems(
-    queues: Sequence[Queue], tests: Sequence[CanaryStatus], served_by_apps: set[str], *, has_beat: bool
-) -> dict[str, str]:
-    """Return the queues whose runs are not executed, with the reason. Without a beat, no test runs were sent."""
-    served = {queue.name for queue in queues if queue.processes} | served_by_apps
-    used = {test.queue for test in tests} | {queue.name for queue in queues if queue.waiting}
-    problems = {test.queue: "does not execute runs" for test in tests if test.is_silent and has_beat}
-    for queue in used - served:
-        problems[queue] = "has no worker"
-    return dict(sorted(problems.items()))
 
 
 @blp.get("/cluster")
@@ -49,30 +35,20 @@ def cluster() -> flask.Response:
         canaries = {status.queue: status for status in canary.statuses(session, cluster_.now)}
         draining_runs = queries.draining_runs(session, cluster_.workers)
         targets = queries.targets(session)
-        only_sweep_fires = nodes.only_sweep_fires(session, cluster_.now)
-        served_by_apps = nodes.served_app_queues(session)
+        found = diagnosis.find(session, cluster_)
         outlook = forecast.stored(session)
-    has_beat = any(nodes.is_present(node, cluster_.now) for node in cluster_.beats)
-    problems = queue_problems(cluster_.queues, list(canaries.values()), served_by_apps, has_beat=has_beat)
     depths = celery_app.depths(queue.name for queue in cluster_.queues)  # after the transaction: it calls the broker
+    found = diagnosis.with_broker(found, depths)
     return page(
         "cluster",
-        parts=[
-            _beats(cluster_),
-            _workers(cluster_),
-            _queues(cluster_, problems),
-            _broker(depths),
-            _redis(has_beat=has_beat, only_sweep_fires=only_sweep_fires),
-            *_shards(),
-        ],
+        found=found,
+        tiles=_tiles(cluster_, depths, found),
+        paused_tasks=[task for task in cluster_.paused_tasks if task.target != messages.BROKEN_MODULE],
         cluster=cluster_,
         draining_runs=draining_runs,
         canaries=canaries,
-        queue_problems=problems,
-        app_queues=settings.load().external_queues,
         outlook=outlook,
         targets=targets,
-        only_sweep_fires=only_sweep_fires,
         depths=depths,
         buckets=settings.load().PUNCTUAL_BUCKETS,
         has_flower=settings.load().PUNCTUAL_SERVER_FLOWER,
@@ -80,61 +56,43 @@ def cluster() -> flask.Response:
     )
 
 
-def _shards() -> list[Part]:
-    summaries = availability.summaries()
-    if problems := [summary.problem for summary in summaries if summary.problem]:
-        return [Part("Shards", "bad", f"{len(problems)} of {len(summaries)} stuck", problems[0])]
-    return [Part("Shards", "ok", f"{len(summaries)} working", "Each has a beat and a worker")] if summaries else []
+def _tiles(cluster_: Cluster, depths: Mapping[str, int | None], found: Sequence[Problem]) -> list[Tile]:
+    """Return a tile for each part, with its worst problem. The database and the tasks have one only with a problem."""
+    beats = sum(nodes.is_present(node, cluster_.now) for node in cluster_.beats)
+    waiting = sum(queue.waiting for queue in cluster_.queues)
+    working = [
+        Tile(Part.BEATS, "ok", f"{beats} running", "Tasks are scheduled"),
+        _workers(cluster_),
+        Tile(Part.QUEUES, "ok", "Keeping up", f"{count(waiting, 'run')} waiting"),
+        Tile(Part.BROKER, "ok", "Connected", count(sum(depth or 0 for depth in depths.values()), "message")),
+        Tile(Part.REDIS, "ok", "In use", "Holds the schedule"),
+    ]
+    tiles = {tile.name: tile for tile in working}
+    if not beats:
+        tiles[Part.REDIS] = Tile(Part.REDIS, "quiet", "Unknown", "Only beats report it")
+    if any(problem.is_outage for problem in found):
+        tiles[Part.QUEUES] = tiles[Part.QUEUES]._replace(tone="quiet", status="Waiting")
+    for part in Part:
+        if own := [problem for problem in found if problem.part == part]:
+            tone = "warn" if own[0].is_warning else "bad"
+            tiles[part] = Tile(part, tone, own[0].label, count(len(own), "problem"))
+    return [*tiles.values(), *_shards(found)]
 
 
-def _beats(cluster_: Cluster) -> Part:
-    present = [node for node in cluster_.beats if nodes.is_present(node, cluster_.now)]
-    if not present:
-        return Part("Beats", "bad", "None running", "No task starts")
-    if lost := len(cluster_.beats) - len(present):
-        return Part("Beats", "warn", f"{lost} without contact", f"{len(present)} running")
-    return Part("Beats", "ok", f"{len(present)} running", "Tasks are scheduled")
-
-
-def _workers(cluster_: Cluster) -> Part:
+def _workers(cluster_: Cluster) -> Tile:
     present = [node.details for node in cluster_.workers if nodes.is_present(node, cluster_.now)]
-    if not present:
-        return Part("Workers", "bad", "None running", "Runs wait")
-    if stalled := sum(bool(each.get("is_stalled")) for each in present):
-        return Part("Workers", "bad", f"{stalled} stalled", "Outcomes cannot be recorded")
-    if lost := len(cluster_.workers) - len(present):
-        return Part("Workers", "warn", f"{lost} without contact", f"{len(present)} running")
-    progress = f"{count(sum(each['running'] for each in present), 'run')} in progress"
-    draining = sum(bool(each.get("draining")) for each in present)
-    if draining == len(present):
-        return Part("Workers", "bad", f"{draining} draining", "New runs wait")
-    if draining:
-        return Part("Workers", "ok", f"{len(present) - draining} running", f"{draining} draining, {progress}")
-    return Part("Workers", "ok", f"{len(present)} running", progress)
+    detail = f"{count(sum(each['running'] for each in present), 'run')} in progress"
+    if draining := sum(bool(each.get("draining")) for each in present):
+        detail = f"{draining} draining, {detail}"
+    return Tile(Part.WORKERS, "ok", f"{len(present) - draining} running", detail)
 
 
-def _queues(cluster_: Cluster, problems: Mapping[str, str]) -> Part:
-    waiting = f"{count(sum(queue.waiting for queue in cluster_.queues), 'run')} waiting"
-    if problems:
-        return Part("Queues", "bad", f"{len(problems)} stuck", waiting)
-    if behind := sum(queue.oldest > policies.START_TOLERANCE for queue in cluster_.queues if queue.oldest):
-        return Part("Queues", "warn", f"{behind} behind", waiting)
-    return Part("Queues", "ok", "Keeping up", waiting)
-
-
-def _broker(depths: Mapping[str, int | None]) -> Part:
-    known = [depth for depth in depths.values() if depth is not None]
-    try:
-        if not known:  # a queue that does not exist has no depth either
-            celery_app.ping()
-    except errors.Unavailable:
-        return Part("Broker", "bad", "Unavailable", "Check BROKER_URL")
-    return Part("Broker", "ok", "Connected", count(sum(known), "message"))
-
-
-def _redis(*, has_beat: bool, only_sweep_fires: bool) -> Part:
-    if not has_beat:
-        return Part("Redis", "quiet", "Unknown", "Only beats report it")
-    if only_sweep_fires:
-        return Part("Redis", "warn", "Not in use", "Runs start 3 s late")
-    return Part("Redis", "ok", "In use", "Holds the schedule")
+def _shards(found: Sequence[Problem]) -> list[Tile]:
+    total = shards.count()
+    if total == 1:
+        return []
+    stopped = {problem.shard for problem in found if problem.is_outage and problem.queue is None}
+    if not stopped:
+        return [Tile("Shards", "ok", f"{total} working", "Each has a beat and a worker")]
+    number = total if None in stopped else len(stopped)
+    return [Tile("Shards", "bad", f"{number} of {total} stuck", "Their runs wait")]

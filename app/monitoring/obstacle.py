@@ -1,0 +1,31 @@
+"""A known reason why a task, or the whole system, cannot work. The two that concern both are worded here."""
+
+from dataclasses import dataclass
+
+from app import settings
+from app.enums import ObstacleKind
+
+
+@dataclass(frozen=True, kw_only=True)
+class Obstacle:
+    """Its texts are whole sentences, without secrets."""
+
+    kind: str
+    message: str
+    remedy: str
+
+
+def no_worker(queue: str) -> Obstacle:
+    remedy = f"Start `punctual worker -Q {queue}`, or move its tasks to another queue."
+    if queue in settings.load().external_queues:
+        remedy = "Start the app's Celery worker."
+    return Obstacle(kind=ObstacleKind.NO_WORKER, message=f"Queue {queue} has no worker.", remedy=remedy)
+
+
+def broken_module(problem: str) -> Obstacle:
+    """Return the obstacle for a sentence in a worker's `broken_modules`."""
+    return Obstacle(
+        kind=ObstacleKind.BROKEN_MODULE,
+        message=problem,
+        remedy="Correct the module, and run `punctual reload`. Runs wait until then.",
+    )

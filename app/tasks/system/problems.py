@@ -1,0 +1,199 @@
+"""The kinds of the system's problems, and their texts. `diagnosis` decides which are present."""
+
+from dataclasses import dataclass
+from enum import StrEnum
+
+from app import shards
+from app.enums import TaskState
+from app.models import Task
+from app.monitoring import obstacle
+from app.monitoring.obstacle import Obstacle
+from app.monitoring.snapshots import OldSnapshot
+from app.queries.obstacles import Cause
+from punctual.text import wording
+
+
+class Part(StrEnum):
+    BEATS = "Beats"
+    WORKERS = "Workers"
+    QUEUES = "Queues"
+    BROKER = "Broker"
+    REDIS = "Redis"
+    DATABASE = "Database"
+    TASKS = "Tasks"
+
+
+class Kind(StrEnum):
+    """The kinds that only the system has. It shares those of `ObstacleKind` with its tasks."""
+
+    NO_BEAT = "no_beat"
+    WRONG_CLOCK = "wrong_clock"
+    BROKER_UNAVAILABLE = "broker_unavailable"
+    WORKERS_DOWN = "workers_down"
+    WORKER_STALLED = "worker_stalled"
+    QUEUE_UNDECLARED = "queue_undeclared"
+    QUEUE_STUCK = "queue_stuck"
+    QUEUE_BEHIND = "queue_behind"
+    NO_BUCKET = "no_bucket"
+    NO_CONTACT = "no_contact"
+    OLD_SNAPSHOT = "old_snapshot"
+    AUTO_PAUSED = "auto_paused"
+
+
+@dataclass(frozen=True, kw_only=True)
+class Problem(Obstacle):
+    """An obstacle of the system, or one that tasks share."""
+
+    part: Part
+    label: str
+    """The state of that part, in a few words."""
+    is_warning: bool = False
+    """Whether runs still succeed, at worst late."""
+    is_outage: bool = False
+    """Whether it stops all tasks of its queue and its shard."""
+    queue: str | None = None
+    """None if it is not limited to one queue."""
+    shard: int | None = None
+    """None if all shards have it."""
+    tasks: Cause | None = None
+    """The tasks that have it as their own obstacle."""
+
+    def stops(self, task: Task) -> bool:
+        if not self.is_outage or task.state != TaskState.ACTIVE:
+            return False
+        return self.queue in {None, task.queue} and self.shard in {None, shards.of_task(task.id)}
+
+
+NO_BEAT = Problem(
+    kind=Kind.NO_BEAT,
+    message="No beat is running, so no task starts.",
+    remedy="Start one with `punctual beat`, or check the logs.",
+    part=Part.BEATS,
+    label="None running",
+    is_outage=True,
+)
+WRONG_CLOCK = Problem(
+    kind=Kind.WRONG_CLOCK,
+    message="PostgreSQL's clock differs from that of every beat, so no task starts.",
+    remedy="Synchronise these machines with a time server.",
+    part=Part.BEATS,
+    label="Wrong clock",
+    is_outage=True,
+)
+BROKER_UNAVAILABLE = Problem(
+    kind=Kind.BROKER_UNAVAILABLE,
+    message="The broker does not answer, so runs wait.",
+    remedy="Start it, or correct BROKER_URL.",
+    part=Part.BROKER,
+    label="Unavailable",
+    is_outage=True,
+)
+WORKERS_DOWN = Problem(
+    kind=Kind.WORKERS_DOWN,
+    message="No worker is running, so runs wait.",
+    remedy="Start one with `punctual worker`, or check the logs.",
+    part=Part.WORKERS,
+    label="None running",
+    is_outage=True,
+)
+WORKERS_DRAINING = Problem(
+    kind=Kind.WORKERS_DOWN,
+    message="All workers are draining, so new runs wait.",
+    remedy="Start a new one with `punctual worker`.",
+    part=Part.WORKERS,
+    label="All draining",
+    is_outage=True,
+)
+NO_BUCKET = Problem(
+    kind=Kind.NO_BUCKET,
+    message="No beat holds a bucket, so runs start 3 s late.",
+    remedy="Check Redis, REDIS_URL and the logs.",
+    part=Part.REDIS,
+    label="Not in use",
+    is_warning=True,
+)
+
+
+def stalled(count: int, *, are_all: bool) -> Problem:
+    return Problem(
+        kind=Kind.WORKER_STALLED,
+        message=f"{wording.count(count, 'worker')} cannot record the outcomes of runs.",
+        remedy="Check PostgreSQL's disk, and the logs.",
+        part=Part.WORKERS,
+        label=f"{count} stalled",
+        is_outage=are_all,
+    )
+
+
+def no_contact(part: Part, names: list[str]) -> Problem:
+    others = f" and {len(names) - 1} more" if names[1:] else ""
+    return Problem(
+        kind=Kind.NO_CONTACT,
+        message=f"There is no contact with {names[0]}{others}.",
+        remedy="Check the machine and the logs.",
+        part=part,
+        label=f"{len(names)} without contact",
+        is_warning=True,
+    )
+
+
+def broken_module(error: str) -> Problem:
+    return Problem(**vars(obstacle.broken_module(error)), part=Part.WORKERS, label="Broken module")
+
+
+def no_worker(queue: str) -> Problem:
+    return _of_queue(queue=queue, **vars(obstacle.no_worker(queue)))
+
+
+def undeclared(queue: str, reason: str) -> Problem:
+    return _of_queue(Kind.QUEUE_UNDECLARED, queue, f"Queue {queue} cannot be declared.", reason)
+
+
+def stuck(queue: str) -> Problem:
+    remedy = "It has workers. Add one if long runs occupy all their processes. Otherwise check the logs."
+    return _of_queue(Kind.QUEUE_STUCK, queue, f"Queue {queue} does not execute runs.", remedy)
+
+
+def _of_queue(kind: str, queue: str, message: str, remedy: str) -> Problem:
+    return Problem(
+        kind=kind, message=message, remedy=remedy, part=Part.QUEUES, label="Stuck", is_outage=True, queue=queue
+    )
+
+
+def behind(queue: str) -> Problem:
+    return Problem(
+        kind=Kind.QUEUE_BEHIND,
+        message=f"Queue {queue} is behind.",
+        remedy="Add a worker, or give slow tasks their own queue. `punctual forecast` names the bottleneck.",
+        part=Part.QUEUES,
+        label="Behind",
+        is_warning=True,
+        queue=queue,
+    )
+
+
+def old_snapshot(snapshot: OldSnapshot) -> Problem:
+    return Problem(
+        kind=Kind.OLD_SNAPSHOT,
+        message=f"In PostgreSQL, {snapshot.text}.",
+        remedy=snapshot.remedy,
+        part=Part.DATABASE,
+        label="Old snapshot",
+        is_warning=True,
+    )
+
+
+def auto_paused(names: list[str]) -> Problem:
+    others = " and others" if names[1:] else ""
+    return Problem(
+        kind=Kind.AUTO_PAUSED,
+        message=f"Punctual has paused the task {names[0]}{others}.",
+        remedy="Correct the cause that the page System and `punctual system` list for each.",
+        part=Part.TASKS,
+        label="Auto-paused",
+        is_warning=True,
+    )
+
+
+def of_tasks(cause: Cause) -> Problem:
+    return Problem(**vars(cause.obstacle), part=Part.TASKS, label="Cannot run", tasks=cause)

@@ -1,0 +1,65 @@
+"""The chores that find and notify obstacles. They have a thread, because they may read all tasks or other shards."""
+
+from app import clock, db, shards
+from app.broker import publisher
+from app.dispatch import publishing
+from app.monitoring import bursts
+from app.notifications import obstacle_notices
+from app.obstacles import predecessors, survey
+from beat.chores.turns import Chore, ChoreThread, TurnResult
+
+START_DELAY = 15.0
+"""Seconds before the first check, in which the workers that start together with this beat announce themselves."""
+
+MAX_SLOW_TURNS = 24
+"""Turns that check only one batch because of a burst. Under a lasting load, the unchecked tasks would pile up."""
+
+
+class ObstacleChores(ChoreThread):
+    def __init__(self, publisher: publisher.Publisher) -> None:
+        start = clock.monotonic() + START_DELAY
+        chores = [
+            Chore(name="find_obstacles", interval=5, step=self.find_obstacles, max_share=0.5, next_at=start),
+            Chore(name="check_predecessors", interval=10, step=check_predecessors, next_at=start),
+            Chore(name="notify_obstacles", interval=30, step=self.notify_obstacles, next_at=start),
+        ]
+        super().__init__("obstacles", publisher, set, chores)
+        self.slow_turns = 0
+
+    def find_obstacles(self) -> TurnResult:
+        """Check a batch. During a burst the next one waits, because this thread slows the one that fires."""
+        done = find_obstacles()
+        if not done.more:
+            self.slow_turns = 0
+        elif self.slow_turns < MAX_SLOW_TURNS and _is_in_burst():
+            self.slow_turns += 1
+            return TurnResult(done.work)
+        return done
+
+    def notify_obstacles(self) -> TurnResult:
+        notices = obstacle_notices.create()
+        publishing.send(self.publisher.publish, notices)
+        return TurnResult(len(notices), more=len(notices) >= obstacle_notices.MAX_CONTACTS)
+
+
+def find_obstacles() -> TurnResult:
+    """Check the tasks that have changed, or whose workers or predecessors have."""
+    with db.transaction() as session:
+        state = survey.lock(session)
+        if state is None:
+            return TurnResult()
+        now = db.now(session)
+        checked, has_more = survey.advance(session, now, state)
+        if not has_more:
+            checked += predecessors.update_local(session, now, state)
+    return TurnResult(checked, more=has_more)
+
+
+def check_predecessors() -> TurnResult:
+    """Check the followers of tasks in other shards."""
+    return TurnResult(sum(map(predecessors.update_remote, shards.others())))
+
+
+def _is_in_burst() -> bool:
+    with db.transaction() as session:
+        return bursts.is_under_way(session, db.now(session))

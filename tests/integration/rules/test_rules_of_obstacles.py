@@ -1,0 +1,187 @@
+"""A task that cannot run says so long before its slot, and a task that can run never does."""
+
+from dataclasses import replace
+
+import pytest
+from sqlalchemy import text, true
+from support.obstacles import CASES, MONTHLY, PAY, PAY_RENAMED, UNFIT, deploy, obstacles_of, payroll, wait_for
+from support.system import connected_app
+from support.system.worker import TARGETS
+
+from app import db, settings, shards
+from app.access.actors import Actor
+from app.enums import ObstacleKind, Role, Via
+from app.obstacles import offers, survey
+from app.queries import obstacles
+from beat.chores.obstacles import START_DELAY, check_predecessors, find_obstacles
+from deploy.local.databases import database
+from workers.node import announcements
+
+
+def blocked(system, **options):
+    return sorted(task["name"] for task in system.call("GET", "/tasks?cannot_run=1", **options)["items"])
+
+
+def check(system, after=0):
+    """Let the workers announce themselves, and then a beat check the tasks. Return the number of checks."""
+    system.advance(after)
+    system.work()
+    work, has_more = find_obstacles()
+    return work + check(system) if has_more else work
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("kind", "shard_count"), [*((str(kind), 1) for kind in ObstacleKind), ("predecessor_paused", 2)]
+)
+def test_an_obstacle_appears_and_disappears_within_a_minute(system, configure, kind, shard_count):
+    system.advance(START_DELAY)
+    case = CASES[kind](system, configure)
+    [task] = system.get("/tasks", cannot_run=1)["items"]
+    [obstacle] = task["health"]["obstacles"]
+    assert (task["name"], task["health"]["status"], obstacle["message"]) == ("payroll", "healthy", case.message)
+    assert "payroll" not in [each["name"] for each in system.get("/tasks", cannot_run=0)["items"]]
+    with db.transaction() as session:
+        [cause] = obstacles.causes(session)
+        assert obstacles.count_blocked(session) == cause.count == 1
+    assert (vars(cause.obstacle), cause.examples[0].name) == (obstacle, "payroll")
+    case.repair()
+    assert blocked(system) == []
+
+
+def test_one_fitting_worker_is_enough_but_only_in_the_queue_of_the_task(system):
+    deploy(system, PAY)
+    task = payroll(system)
+    system.add_worker(targets=(*TARGETS, PAY), queues=("reports",))
+    system.add_worker(targets=(*TARGETS, PAY_RENAMED))
+    check(system)
+    check(system, after=60)
+    assert blocked(system) == []
+    system.worker.stop()
+    wait_for(system, task, "arguments")
+    system.patch(f"/tasks/{task['id']}", kwargs={"period": 1})
+    check(system)
+    assert blocked(system) == []
+
+
+def test_neither_firing_nor_restarts_of_equal_workers_cause_a_check(system):
+    task = system.create(schedule={"type": "interval", "every": 1})
+    system.run_for(6, step=3)  # the canaries are created
+    assert check(system) > 0
+    system.run_for(3)
+    assert len(system.runs(task)) >= 3
+    for _ in range(10):
+        system.workers[-1].stop()
+        assert check(system) == check(system, after=5) == 0
+        system.add_worker()
+        assert check(system) == 0
+    assert blocked(system) == []
+
+
+@pytest.mark.parametrize("seconds", [survey.MAX_BATCH_SECONDS, 0])
+def test_a_deploy_reaches_the_tasks_of_all_batches(system, monkeypatch, seconds):
+    monkeypatch.setattr(survey, "BATCH", 2)
+    monkeypatch.setattr(survey, "MAX_BATCH_SECONDS", seconds)
+    deploy(system, PAY)
+    names = [payroll(system, name=f"payroll-{number}")["name"] for number in range(5)]
+    check(system)
+    deploy(system)
+    check(system)
+    check(system, after=10)
+    assert blocked(system) == names
+
+
+def test_the_summaries_of_too_many_blocked_tasks_are_lower_bounds(system, monkeypatch):
+    monkeypatch.setattr(obstacles, "MAX_READ", 2)
+    for _ in range(3):
+        system.create(queue="reports", schedule=MONTHLY)
+    check(system)
+    with db.transaction() as session:
+        [cause] = obstacles.causes(session)
+        assert f"{cause.count:,}" == f"{obstacles.count_blocked(session):,}" == "2+"
+
+
+def test_a_paused_task_keeps_its_obstacle_but_a_completed_one_has_none(system):
+    paused = system.create(queue="reports", schedule=MONTHLY)
+    once = system.create(queue="reports")
+    system.post(f"/tasks/{paused['id']}/pause")
+    check(system)
+    assert obstacles_of(system, once)
+    system.tick()
+    assert obstacles_of(system, paused)
+    assert obstacles_of(system, once) == blocked(system) == []
+
+
+def test_a_worker_of_the_previous_release_fits_every_task(system):
+    deploy(system, PAY)
+    payroll(system)
+    deploy(system)
+    with db.transaction() as session:
+        session.execute(text("UPDATE nodes SET details = details - 'offer'"))
+    assert check(system) > 0
+    assert blocked(system) == []
+
+
+@pytest.mark.parametrize("system_settings", [connected_app.SETTINGS])
+def test_only_the_announcements_of_an_app_give_its_tasks_obstacles(system, system_settings):
+    wrong = payroll(system, name="wrong", target="shop.note")
+    payroll(system, name="right", target="shop.note", kwargs={"text": "hello"})
+    payroll(system, name="of an unconnected app", target="shop.other")
+    check(system)
+    assert blocked(system) == []
+    app = system.add_app()
+    wait_for(system, wrong, "arguments")
+    assert blocked(system) == ["wrong"]
+    app.celery.tasks.unregister("shop.note")
+    wait_for(system, wrong, "unknown_target")
+    assert blocked(system) == ["right", "wrong"]
+
+
+def test_a_follower_that_waits_for_failures_is_not_blocked_by_them(system, configure):
+    CASES["predecessor_failing"](system, configure)
+    for outcome in ("failed", "ended"):
+        system.create(schedule={"type": "after", "task": "timesheets", "on": outcome})
+    check(system)
+    assert blocked(system) == ["payroll"]
+
+
+@pytest.mark.parametrize("shard_count", [1, pytest.param(2, marks=pytest.mark.slow)])
+def test_a_predecessor_that_a_restore_has_lost_counts_as_deleted(system, shard_count):
+    first = system.create(name="timesheets", schedule=MONTHLY, shard=1)
+    follower = system.create(schedule={"type": "after", "task": "timesheets"}, shard=0)
+    with shards.on(shard_count - 1), db.transaction() as session:
+        session.execute(text("DELETE FROM tasks WHERE id = :id"), first)
+    check(system)
+    check_predecessors()
+    assert [each["message"] for each in obstacles_of(system, follower)] == ["The predecessor timesheets is deleted."]
+
+
+def test_a_restricted_key_learns_nothing_about_a_hidden_predecessor(system, configure):
+    follower = CASES["predecessor_paused"](system, configure).task
+    labels = {"team": "staff"}
+    system.patch(f"/tasks/{follower['id']}", labels=labels)
+    system.create(name="hidden", queue="reports", schedule=MONTHLY)
+    key = system.post("/keys", name="staff", role="viewer", labels=labels)
+    headers = {"Authorization": f"Bearer {key['key']}"}
+    check(system)
+    assert blocked(system, headers=headers) == []
+    assert system.call("GET", f"/tasks/{follower['id']}", headers=headers)["health"]["obstacles"] == []
+    actor = Actor(id="staff", name="staff", role=Role.VIEWER, via=Via.API, labels=labels)
+    with db.transaction(actor) as session:
+        assert obstacles.causes(session) == obstacles.first_blocked(session, true(), 10) == []
+        assert obstacles.count_blocked(session) == 0
+    [first] = system.get("/tasks", q="timesheets")["items"]
+    system.patch(f"/tasks/{first['id']}", labels=labels)
+    check(system)
+    assert blocked(system, headers=headers) == ["payroll"]
+
+
+def test_stored_tasks_can_be_judged_against_code_that_does_not_run_yet(system):
+    deploy(system, PAY)
+    payroll(system)
+    coming = offers.Offer.from_json(announcements.describe_offer([PAY_RENAMED], {}).to_json())
+    with database.reading(settings.load().DATABASE_URL) as session:
+        [cause] = survey.judge_stored(session, [coming])
+        assert survey.judge_stored(session, [coming, *offers.of_workers(session).values()]) == []
+        assert survey.judge_stored(session, [replace(coming, queues=["reports"])]) == []
+    assert (cause.obstacle.message, cause.count, blocked(system)) == (UNFIT, 1, [])

@@ -1,0 +1,120 @@
+"""Puts the fixture `system` into each state with a problem. The end of a `with` block repairs it."""
+
+from contextlib import contextmanager
+from datetime import timedelta
+from unittest import mock
+
+from sqlalchemy import text, update
+
+from app import db
+from app.models import Node, Task
+from app.monitoring import snapshots
+
+
+def change_nodes(kind, **values):
+    with db.transaction() as session:
+        session.execute(update(Node).where(Node.kind == kind).values(**values))
+
+
+def age_processes():
+    """End the time that new processes get."""
+    for kind in ("beat", "worker", "app"):
+        change_nodes(kind, started_at=Node.started_at - timedelta(hours=1))
+
+
+def reported(kind, **details):
+    """Return the state in which the beats or workers have reported this. Their next report repairs it."""
+
+    @contextmanager
+    def state(_system, _task):
+        change_nodes(kind, details=Node.details.concat(details))
+        yield
+
+    return state
+
+
+def pass_time(system, seconds):
+    system.advance(seconds)
+    system.work()
+    system.settle()
+
+
+@contextmanager
+def no_beat(system, _task):
+    system.beat.stop()
+    pass_time(system, 60)  # the canaries fall silent too
+    yield
+    system.beat.start()
+
+
+@contextmanager
+def no_workers(system, _task):
+    system.worker.stop()
+    yield
+    system.add_worker()
+
+
+@contextmanager
+def lost_worker(system, _task):
+    worker = system.add_worker()
+    worker.is_silent = True
+    pass_time(system, 6)
+    yield
+    worker.is_silent = False
+
+
+@contextmanager
+def no_broker(system, task):
+    with system.broker.outage():
+        system.post(f"/tasks/{task['id']}/run")
+        system.run_for(21, step=3)
+        yield
+
+
+def busy_for(*seconds):
+    @contextmanager
+    def state(system, task):
+        system.worker.processes = 0
+        system.post(f"/tasks/{task['id']}/run")
+        for step in (0, *seconds):
+            pass_time(system, step)
+        yield
+        system.worker.processes = 4
+
+    return state
+
+
+@contextmanager
+def undeclared_queue(system, task):
+    with system.broker.outage():
+        system.post(f"/tasks/{task['id']}/run")
+    entries = [{"name": name, "reason": "It has other arguments."} for name in ("default", "no-longer-used")]
+    with reported("beat", problems={"undeclared_queues": entries, "invalid_entries": []})(system, task):
+        yield
+
+
+@contextmanager
+def unused_broken_module(system, _task):
+    system.worker.broken_modules = {"jobs": "SyntaxError in line 3."}
+    system.run_until(lambda: system.get("/cluster")["problems"]["paused_tasks"], within=60, step=3)
+    yield
+    system.worker.broken_modules = {}
+
+
+@contextmanager
+def old_snapshot(system, task):
+    with mock.patch.multiple(snapshots, MIN_RUNS=1, MIN_AGE=timedelta(0)), db.transaction() as dump:
+        dump.execute(text("SET LOCAL idle_in_transaction_session_timeout = 0; SELECT pg_current_xact_id()"))
+        system.advance(1)
+        system.post(f"/tasks/{task['id']}/run")
+        yield
+
+
+@contextmanager
+def unreadable_task(system, _task):
+    task = system.create(name="unreadable", schedule={"type": "interval", "every": 2})
+    with db.transaction() as session:
+        session.execute(update(Task).where(Task.name == "unreadable").values(schedule={"type": "lunar"}))
+    system.run_until(lambda: system.get("/cluster")["problems"]["paused_tasks"])
+    yield
+    system.call("DELETE", f"/tasks/{task['id']}")
