@@ -189,21 +189,6 @@ services:
       REDIS_URL: redis://punctual_worker:${WORKER_PASSWORD:?set it in .env}@redis:6379/0
       BROKER_URL: amqp://${WORKER_USER:-punctual_worker}:${WORKER_PASSWORD:?set it in .env}@rabbitmq:5672/
       PUNCTUAL_METRICS_PORT: 9540
-    healthcheck:
-      test:
-        - CMD
-        - python
-        - -c
-        - |
-          import socket, sys
-          from app.broker.celery_app import celery_app
-          names = "celery-*@" + socket.gethostname()
-          answers = celery_app.control.inspect(timeout=5, limit=1, pattern=names, matcher="glob").ping() or {}
-          sys.exit(not any("ok" in answer for answer in answers.values()))
-      interval: 30s
-      timeout: 20s
-      retries: 3
-      start_period: 30s
 
   flower:
     <<: *punctual

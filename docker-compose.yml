@@ -48,6 +48,21 @@ services:
     env_file:
       - {path: secrets.env, required: false}  # PUNCTUAL_SECRET_NAME, see docs/guides/operating/security.md
       - {path: channels.env, required: false}
+    healthcheck:  # a deploy waits for it before it drains the old worker
+      test:
+        - CMD
+        - python
+        - -c
+        - |
+          import socket, sys
+          from app.broker.celery_app import celery_app
+          names = "celery-*@" + socket.gethostname()
+          answers = celery_app.control.inspect(timeout=5, limit=1, pattern=names, matcher="glob").ping() or {}
+          sys.exit(not any("ok" in answer for answer in answers.values()))
+      interval: 30s
+      timeout: 60s  # its imports are slow on a busy machine
+      retries: 3
+      start_period: 30s
 
   flower:
     <<: *punctual

@@ -70,6 +70,8 @@ def main(command: str, *arguments: str) -> Any:
     if command in MODULES:
         sys.argv = [command, *arguments]
         return importlib.import_module(MODULES[command]).main()
+    if command == "worker":
+        importlib.import_module("workers.early_drain")  # even before Celery
     sys.argv = [*_process_words("release" if command == "migrate" else command), *arguments]
     return metadata.entry_points(group="console_scripts")[sys.argv[0]].load()()
 

@@ -26,9 +26,9 @@ from deploy.local import (
     control,
     data_folder,
     forks,
-    missing_targets,
     module_check,
     orphans,
+    running_code,
     start_report,
     stopping,
     supervisor,
@@ -40,6 +40,7 @@ from deploy.local.settings import configuration, settings_file
 from deploy.local.settings.configuration import Configuration
 from deploy.local.supervisor import StartError, SupervisedProcess, interrupts
 from deploy.locations import ROOT
+from deploy.reload import probes
 from deploy.reload.takeover import READY_TIMEOUT, Reloader
 from deploy.reload.watching import Watcher
 from deploy.service import accounts, notifications
@@ -93,6 +94,7 @@ def serve(
         start_report.foreign_files(data)
         # from the previous start; a running server holds the lock
         (data / data_folder.CLIENT_SETTINGS).unlink(missing_ok=True)
+        stack.callback((data / data_folder.RUNNING_CODE).unlink, missing_ok=True)
         env = configuration.environment(data.resolve(), store_urls)
         urls = store_urls | local_shards.setting(store_urls, env, mode.shards)
         sources = configuration.Sources(
@@ -141,14 +143,13 @@ def _start(reloader: Reloader, urls: Mapping[str, str], mode: Mode, *, has_own_c
     start_report.processes([program.name for program in programs], processes.logs)
     if mode.may_fork:
         processes.code = forks.load_code(without_task_secrets(config.env))
-    targets = None
-    if has_own_commands:
-        targets = missing_targets.Check.begin(
-            config.settings, is_shared=sources.is_shared, has_broken_modules=bool(modules.problems)
-        )
+    earlier_workers = set() if sources.is_shared else probes.ready_workers(config.settings.database_urls)
     for program in programs:
         processes.start(program)
-    _wait_until_ready(config.address, processes.all, targets)
+    _wait_until_ready(config.address, processes.all)
+    if has_own_commands:
+        _check_tasks(reloader, earlier_workers)
+    running_code.record(sources.data, modules.digests)
     config.write_client_settings(sources.data)
 
 
@@ -165,29 +166,45 @@ def _supervise(reloader: Reloader, requests: control.Requests, watcher: Watcher 
     """Reload on request and rotate the logs, until a signal raises."""
     rotate_at = time.monotonic() + LOG_CHECK_INTERVAL
     while True:
-        is_requested = requests.wait(BUSY_INTERVAL if watcher or reloader.has_old_processes else LOG_CHECK_INTERVAL)
-        if (watcher and watcher.take_change()) or is_requested:
-            reloader.reload(requests)
+        request = requests.wait(BUSY_INTERVAL if watcher or reloader.has_old_processes else LOG_CHECK_INTERVAL)
+        if request in {None, control.Request.RELOAD} and watcher and watcher.take_change():
+            request = control.Request.RELOAD
+        if request:
+            reloader.reload(requests, request)
         reloader.clean_up()
         if time.monotonic() >= rotate_at:
             rotate_at = time.monotonic() + LOG_CHECK_INTERVAL
             data_folder.rotate_logs(reloader.sources.data)
 
 
-def _wait_until_ready(
-    address: ServerAddress, processes: Collection[SupervisedProcess], targets: missing_targets.Check | None
-) -> None:
+def _wait_until_ready(address: ServerAddress, processes: Collection[SupervisedProcess]) -> None:
     def has_started() -> bool:
         if not is_ready(address, start_report.unavailable):
             return False
-        return (targets is None or targets.has_worker()) and (not has_shards or local_shards.have_processes(address))
+        return not has_shards or local_shards.have_processes(address)
 
     has_shards = any("PUNCTUAL_SHARD" in process.program.env for process in processes)
 
     supervisor.wait_until(has_started, processes, timeout=READY_TIMEOUT, name="the page or the worker")
-    if targets is not None:
-        for warning in targets.warnings():
-            supervisor.print_event("warning:", warning)
+
+
+def _check_tasks(reloader: Reloader, earlier_workers: set[str]) -> None:
+    """Warn about the tasks that cannot run. Workers of the previous start may still look alive."""
+    from deploy.reload import task_check  # noqa: PLC0415 - its imports read the settings
+
+    def has_new_worker() -> bool:
+        return all(probes.ready_workers([url]) - earlier_workers for url in settings.database_urls)
+
+    settings = reloader.config.settings
+    supervisor.wait_until(
+        has_new_worker, reloader.processes.all, timeout=READY_TIMEOUT, name="the worker", interval=BUSY_INTERVAL
+    )
+    try:
+        warnings = task_check.check_present(settings, earlier_workers)
+    except Exception as exc:  # noqa: BLE001 - no stored task may keep the server from starting
+        warnings = [task_check.describe_failure(exc)]
+    for warning in warnings:
+        supervisor.print_event("warning:", warning)
 
 
 def _commands(procfile: Path | None) -> dict[str, str]:
@@ -201,7 +218,8 @@ def _check_task_modules(config: Configuration) -> module_check.Result:
     """Show problems of the user's modules here, because the worker would write them only to its log."""
     modules = module_check.run(config.env)
     if modules.problems and not config.settings.PUNCTUAL_SKIP_BROKEN_MODULES:
-        is_silent = modules.worker_env or not modules.output.strip()  # a crash leaves no traceback
+        # a crash leaves no traceback
+        is_silent = module_check.FATAL_VARIABLE in modules.worker_env or not modules.output.strip()
         sys.exit(f"{modules.output}punctual: {' '.join(modules.problems)}" if is_silent else modules.output.rstrip())
     for problem in modules.problems:
         supervisor.print_event("warning:", f"{problem} Its tasks wait. Correct it, and run `punctual reload`.")

@@ -10,8 +10,10 @@ import traceback
 from pathlib import Path
 from types import ModuleType
 
-import workers.main  # noqa: F401 - task modules must find Celery configured as in a worker
-from workers import task_modules
+import workers.main  # task modules must find Celery configured as in a worker
+from app.broker.celery_app import celery_app
+from workers import import_path, task_modules
+from workers.node import announcements
 
 
 def main() -> None:
@@ -35,10 +37,18 @@ def _write_report(path: Path) -> None:
         if isinstance(exc, SyntaxError) and exc.filename:
             files.add(exc.filename)
 
+    workers.main.load_built_in_targets()
+    links = import_path.resolve_links()
     own_modules = set(sys.modules)
     problems = task_modules.load(
         skips_broken=True, on_import=lambda name: write(importing=name), on_error=add_failed_files
     )
     modules = [module for name, module in tuple(sys.modules.items()) if name not in own_modules]
     files.update(vars(module).get("__file__") or "" for module in modules if type(module) is ModuleType)
-    write(problems=problems, warnings=task_modules.warnings(), files=sorted(filter(task_modules.is_users_file, files)))
+    write(
+        problems=problems,
+        warnings=task_modules.warnings(),
+        files=sorted(filter(task_modules.is_users_file, files)),
+        links=links,
+        offer=announcements.describe_offer(tuple(celery_app.tasks.values()), problems).to_json(),
+    )

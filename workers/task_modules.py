@@ -15,9 +15,8 @@ from celery.local import Proxy
 
 from app import messages, redaction, secrets, settings
 from app.broker.celery_app import celery_app
-
-ROOT = Path(__file__).resolve().parent.parent
-OUR_PACKAGES = ("app", "beat", "deploy", "web", "workers")
+from workers import import_path
+from workers.import_path import OUR_PACKAGES
 
 MAX_ERROR_LENGTH = 300
 
@@ -36,6 +35,7 @@ def load(
     on_error: Callable[[BaseException], object] = lambda _: None,
 ) -> dict[str, str]:
     """Import the modules. With `skips_broken`, return the problem of each broken one instead of ending the process."""
+    import_path.resolve_links()
     problems = {}
     fatal = json.loads(os.environ.get(FATAL_VARIABLE, "{}"))
     for name in settings.load().PUNCTUAL_TASK_MODULES:
@@ -51,9 +51,12 @@ def load(
                 sys.exit(f"punctual: PUNCTUAL_TASK_MODULES: {exc}")
             print(f"punctual: PUNCTUAL_TASK_MODULES: {exc}", file=sys.stderr)  # noqa: T201 - the log is not set up yet
         except (Exception, SystemExit) as exc:
+            problems[name] = f"{name} cannot be imported: {_describe(exc)}."
+            if collision := _find_collision(exc):
+                problems[name] += f" {collision}"
+                exc.add_note(collision)
             if not skips_broken:
                 raise
-            problems[name] = f"{name} cannot be imported: {_describe(exc)}."
             sys.stderr.write(secrets.mask(traceback.format_exc()))
             on_error(exc)
     if problems:
@@ -64,13 +67,22 @@ def load(
 def _load(name: str) -> None:
     package = name.partition(".")[0]
     # a module with targets that the user has added to a folder of the checkout is not hidden
-    if package in OUR_PACKAGES and (_exists_elsewhere(name) or not _imports(name) or not _adds_target(name)):
+    if package in OUR_PACKAGES and (import_path.find_elsewhere(name) or not _imports(name) or not _adds_target(name)):
         raise _Unusable(
             f"{name} is hidden by Punctual's own package {package}. Rename yours,"
-            " or run its tasks in your app's own worker with punctual.celery.connect (docs/guides/celery.md)."
+            " or run its tasks in your app's own worker with punctual.celery.connect (docs/guides/app-package.md)."
         )
     if not _imports(name):
         raise _Unusable(f"{name} was not found. Put it in {Path.cwd()}, or install it.")
+
+
+def _find_collision(exc: BaseException) -> str | None:
+    """Return the warning about a hidden package of the user, if this error names that package."""
+    if isinstance(exc, ImportError | AttributeError):
+        for package, collision in import_path.collisions().items():
+            if f"'{package}'" in str(exc) or f"'{package}." in str(exc):
+                return collision
+    return None
 
 
 def _clean(text: str) -> str:
@@ -106,13 +118,16 @@ def is_users_file(file: str) -> bool:
 
 
 def warnings() -> list[str]:
-    """Return a warning for each loaded module that adds no target."""
-    return [
+    """Return a warning for each loaded module that adds no target, and for each package that modules cannot import."""
+    if not settings.load().PUNCTUAL_TASK_MODULES:
+        return []
+    without_targets = [
         f"PUNCTUAL_TASK_MODULES: {name} ({getattr(sys.modules[name], '__file__', None) or 'no file'}) adds no target."
         " Decorate its functions with celery.shared_task."
         for name in settings.load().PUNCTUAL_TASK_MODULES
         if name in sys.modules and not _adds_target(name)
     ]
+    return [*without_targets, *import_path.collisions().values()]
 
 
 def _imports(name: str) -> bool:
@@ -123,11 +138,6 @@ def _imports(name: str) -> bool:
             raise
         return False
     return True
-
-
-def _exists_elsewhere(name: str) -> bool:
-    paths = [Path(folder, *name.split(".")) for folder in sys.path if Path(folder).resolve() != ROOT]
-    return any(path.with_suffix(".py").exists() or (path / "__init__.py").exists() for path in paths)
 
 
 def _adds_target(name: str) -> bool:

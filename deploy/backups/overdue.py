@@ -115,6 +115,7 @@ def _pause(connection: Connection, condition: str, note: str, maintenance: str |
 
 
 _IS_OF_USER = "NOT starts_with(target, 'punctual.')"
+_IS_ONLY_DISABLED = "state = 'paused' AND disabled_reason IS NOT NULL AND NOT is_also_paused"
 _IS_FIRING = "(state = 'active' OR state = 'paused' AND coalesce(resumes_at <= now(), false))"
 _IS_UNFINISHED = "state = 'completed' AND id IN (SELECT task_id FROM runs WHERE finished_at IS NULL)"
 
@@ -124,7 +125,7 @@ _FIND_OVERDUE = f"""
         calendar_fired_until, slot_history, skips, {_IS_FIRING} AS is_firing,
         (SELECT working_days FROM calendars WHERE calendars.name = calendar_name) AS calendar_days
     FROM tasks
-    WHERE next_run_at <= now() AND {_IS_OF_USER}
+    WHERE next_run_at <= now() AND {_IS_OF_USER} AND disabled_reason IS NULL
         AND (state = 'active' OR state = 'paused' AND (resumes_at IS NOT NULL OR maintenance IS NOT NULL))
     ORDER BY next_run_at, name
 """  # noqa: S608 - constants
@@ -149,11 +150,13 @@ _FREE_NAMES = f"""
     )
 """  # noqa: S608 - constants
 
-_JOINS_MAINTENANCE = f"{_IS_OF_USER} AND ({_IS_FIRING} OR {_IS_UNFINISHED})"
+# An app may have enabled its entry after the backup.
+_JOINS_MAINTENANCE = f"{_IS_OF_USER} AND ({_IS_FIRING} OR {_IS_ONLY_DISABLED} OR {_IS_UNFINISHED})"
 
 _PAUSE = """
     UPDATE tasks
-    SET state = 'paused', note = %(note)s, maintenance = %(maintenance)s, resumes_at = NULL, updated_at = now()
+    SET state = 'paused', note = %(note)s, maintenance = %(maintenance)s, resumes_at = NULL, updated_at = now(),
+        is_also_paused = disabled_reason IS NOT NULL
     WHERE {condition}
 """
 

@@ -1,16 +1,20 @@
 """The socket in a data folder through which commands ask its server to reload, with both of its sides.
 
-A connection is the request. The server answers with lines of JSON, and the last one has the key `succeeded`.
+A command sends one `Request`. The server answers with lines of JSON, and the last one has the key `succeeded`.
 A signal would give no answer, and would end a backup or a server of an earlier release that holds the folder's lock.
+
+In 0.5.0, the connection itself was the request. That socket keeps its name and meaning, so that a server of 0.5.0 never
+takes a check for a reload.
 """
 
 import json
+import os
 import select
 import socket
 import sys
 from collections.abc import Iterator
-from contextlib import chdir, contextmanager, suppress
-from enum import Enum, auto
+from contextlib import ExitStack, chdir, contextmanager, suppress
+from enum import Enum, StrEnum, auto
 from pathlib import Path
 
 from deploy.local import data_folder, supervisor
@@ -28,21 +32,60 @@ RESTART_SETTINGS = (
 """The settings in which old and new processes must agree, so that only a restart can change them."""
 
 
+MAX_REQUEST_BYTES = 100
+
+
+class Request(StrEnum):
+    RELOAD = auto()
+    RELOAD_UNLESS_TASKS_BREAK = auto()
+    CHECK = auto()
+
+
 class Outcome(Enum):
     RELOADED = auto()
+    CHECKED = auto()
+    BREAKS_TASKS = auto()
     NOT_RUNNING = auto()
     FAILED = auto()
 
 
-def reload(data: Path) -> Outcome:
-    """Reload the server of a data folder, and print its answer. Print nothing if no server runs."""
+def reload(data: Path, *, yes: bool = False) -> Outcome:
+    """Reload the server of a data folder, and print its answer. Print nothing if no server runs.
+
+    On a terminal, ask before tasks break. The server does not wait meanwhile, so an open question delays no deploy.
+    """
+    printed: set[str] = set()
+    if not yes and os.isatty(0) and sys.stdout.isatty():
+        outcome = _request(data, Request.RELOAD_UNLESS_TASKS_BREAK, printed)
+        if outcome is not Outcome.BREAKS_TASKS:
+            return outcome
+        if not _confirm():
+            print("punctual: not reloaded. The server runs as before.", file=sys.stderr)
+            return Outcome.FAILED
+    return _request(data, Request.RELOAD, printed)
+
+
+def check(data: Path) -> Outcome:
+    """Print the problems that a reload would have or cause. Print nothing if no server runs."""
+    return _request(data, Request.CHECK, set())
+
+
+def _confirm() -> bool:
+    try:
+        return input("Reload anyway? [y/N] ").strip().lower() in {"y", "yes"}
+    except (EOFError, KeyboardInterrupt):
+        print()
+        return False
+
+
+def _request(data: Path, request: Request, printed: set[str]) -> Outcome:
     try:
         if not data_folder.is_in_use(data):
             return Outcome.NOT_RUNNING
         with socket.socket(socket.AF_UNIX) as connection:
             with chdir(data):  # the path of a socket may have only about 100 bytes
-                connection.connect(data_folder.CONTROL)
-            return _print_answer(connection)
+                _connect(connection, request)
+            return _print_answer(connection, request, printed)
     except (FileNotFoundError, ConnectionRefusedError):
         problem = (
             f"no server accepts a reload on {data}. It is starting or stopping, belongs to an earlier release, or a"
@@ -54,43 +97,85 @@ def reload(data: Path) -> Outcome:
     return Outcome.FAILED
 
 
-def _print_answer(connection: socket.socket) -> Outcome:
+def _connect(connection: socket.socket, request: Request) -> None:
+    try:
+        connection.connect(data_folder.CONTROL)
+    except (FileNotFoundError, ConnectionRefusedError):
+        if request is Request.CHECK:
+            raise
+        connection.connect(data_folder.OLD_CONTROL)
+    else:
+        connection.sendall(request.encode())
+
+
+def _print_answer(connection: socket.socket, request: Request, printed: set[str]) -> Outcome:
+    """Print the lines that are not in `printed`, and add them to it."""
     with suppress(ConnectionResetError), connection.makefile("rb") as lines:
         for line in lines:
             answer = json.loads(line)
+            if answer.get("breaks_tasks") and request is Request.RELOAD_UNLESS_TASKS_BREAK:
+                return Outcome.BREAKS_TASKS
             if answer.get("succeeded") is False:
                 print(f"punctual: {answer['text']}", file=sys.stderr)
                 return Outcome.FAILED
-            with suppress(OSError):  # the reader of the output may be gone, but the outcome still counts
-                encoding = sys.stdout.encoding or "utf-8"
-                print(answer["text"].encode(encoding, "backslashreplace").decode(encoding), flush=True)
+            if answer["text"] not in printed:
+                printed.add(answer["text"])
+                with suppress(OSError):  # the reader of the output may be gone, but the outcome still counts
+                    encoding = sys.stdout.encoding or "utf-8"
+                    print(answer["text"].encode(encoding, "backslashreplace").decode(encoding), flush=True)
             if answer.get("succeeded"):
-                return Outcome.RELOADED
+                return Outcome.CHECKED if request is Request.CHECK else Outcome.RELOADED
     print("punctual: the server has stopped before the reload was complete", file=sys.stderr)
     return Outcome.FAILED
 
 
 class Requests:
-    """The server's side. Commands that connect during a reload wait, and then share the next one."""
+    """The server's side. Commands that connect during a reload wait, and those with equal requests share an answer."""
 
     def __init__(self) -> None:
-        self.listeners: list[socket.socket] = []
+        self.listeners: dict[socket.socket, str] = {}
+        self.unread: list[socket.socket] = []
+        self.waiting: dict[Request, list[socket.socket]] = {}
         self.clients: list[socket.socket] = []
+        """The commands whose request is being answered."""
 
-    def wait(self, timeout: float) -> bool:
-        """Accept all waiting commands. Return whether there is any."""
-        for listener in select.select(self.listeners, [], [], timeout)[0]:
+    def wait(self, timeout: float) -> Request | None:
+        """Return the oldest request, if there is any. The caller must answer it with `finish`."""
+        if not self.waiting:
+            select.select([*self.listeners, *self.unread], [], [], timeout)
+        self._accept()
+        for client in select.select(self.unread, [], [], 0)[0]:
+            self._read(client)
+        request = next(iter(self.waiting), None)
+        if request:
+            self.clients = self.waiting.pop(request)
+        return request
+
+    def _accept(self) -> None:
+        for listener, name in self.listeners.items():
             with suppress(BlockingIOError, ConnectionAbortedError):
                 while True:
-                    self.clients.append(listener.accept()[0])
-        return bool(self.clients)
+                    client = listener.accept()[0]
+                    if name == data_folder.OLD_CONTROL:
+                        self.waiting.setdefault(Request.RELOAD, []).append(client)
+                    else:
+                        self.unread.append(client)
+
+    def _read(self, client: socket.socket) -> None:
+        self.unread.remove(client)
+        try:
+            request = Request(client.recv(MAX_REQUEST_BYTES).decode())
+        except (OSError, ValueError):  # the command was interrupted, or belongs to a later release
+            client.close()
+        else:
+            self.waiting.setdefault(request, []).append(client)
 
     def report(self, text: str) -> None:
         """Print a line of progress, here and in the commands."""
         self._send({"text": text})
 
-    def finish(self, text: str, *, succeeded: bool) -> None:
-        self._send({"text": text, "succeeded": succeeded})
+    def finish(self, text: str, *, succeeded: bool, breaks_tasks: bool = False) -> None:
+        self._send({"text": text, "succeeded": succeeded, "breaks_tasks": breaks_tasks})
         self._disconnect()
 
     def _send(self, answer: dict[str, str | bool]) -> None:
@@ -106,22 +191,33 @@ class Requests:
     @contextmanager
     def listen(self, data: Path) -> Iterator[None]:
         """Accept requests. The caller must hold the lock on the folder."""
-        path = data / data_folder.CONTROL
-        with socket.socket(socket.AF_UNIX) as listener:
-            try:
-                if path.is_socket():  # of a server that was killed
-                    path.unlink()
-                with chdir(data):
-                    listener.bind(data_folder.CONTROL)
-                path.chmod(0o600)  # before `listen`, so that no other account can connect in between
-                listener.listen()
-                listener.setblocking(False)  # noqa: FBT003 - has no keywords
-                self.listeners = [listener]
-            except OSError as exc:  # some shared folders of virtual machines have no sockets
-                supervisor.print_event("warning:", f"`punctual reload` will not work: cannot create {path}: {exc}")
+        with ExitStack() as stack:
+            for name in (data_folder.CONTROL, data_folder.OLD_CONTROL):
+                try:
+                    self.listeners[stack.enter_context(_listening(data / name))] = name
+                except OSError as exc:  # some shared folders of virtual machines have no sockets
+                    problem = f"cannot create {data / name}: {exc}"
+                    supervisor.print_event("warning:", f"`punctual reload` will not work: {problem}")
+                    break
             try:
                 yield
             finally:
+                for clients in (self.unread, *self.waiting.values()):
+                    self.clients += clients
                 self._disconnect()
-                if path.is_socket():
-                    path.unlink()
+
+
+@contextmanager
+def _listening(path: Path) -> Iterator[socket.socket]:
+    if path.is_socket():  # of a server that was killed
+        path.unlink()
+    with socket.socket(socket.AF_UNIX) as listener:
+        with chdir(path.parent):
+            listener.bind(path.name)
+        try:
+            path.chmod(0o600)  # before `listen`, so that no other account can connect in between
+            listener.listen()
+            listener.setblocking(False)  # noqa: FBT003 - has no keywords
+            yield listener
+        finally:
+            path.unlink(missing_ok=True)

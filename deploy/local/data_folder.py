@@ -21,7 +21,10 @@ LOGS = "logs"
 BACKUPS = "backups"
 CLIENT_SETTINGS = "client.env"
 SETTINGS = "settings.env"
-CONTROL = "punctual.sock"
+CONTROL = "punctual-control.sock"
+OLD_CONTROL = "punctual.sock"
+RUNNING_CODE = f"{data_files.TEMPORARY_PREFIX}code.json"
+"""Exists while a server runs. With this prefix, the `.gitignore` of earlier releases covers it."""
 
 PROCESS_LOGS = tuple(f"{LOGS}/{name}.log" for name in ("release", "web.1", "beat.1", "beat.2", "worker.1", "flower.1"))
 SECRETS = ("secret_key", "admin_key", "flower_password")
@@ -29,7 +32,7 @@ COMMON_FILES = (data_files.LOCK, CLIENT_SETTINGS, SETTINGS, *SECRETS, *PROCESS_L
 SERVER_FILES = {"database": (POSTGRESQL, "postgresql.log"), "redis": (REDIS, "redis.log", "redis_password")}
 """The files and folders of each embedded server."""
 
-OPTIONAL_FILES = (".DS_Store", ".gitignore", BACKUPS, CONTROL, "lost+found", "setup.lock")
+OPTIONAL_FILES = (".DS_Store", ".gitignore", BACKUPS, CONTROL, OLD_CONTROL, "lost+found", "setup.lock")
 """Names that cause no warning."""
 
 MAX_LOG_BYTES = 10_000_000

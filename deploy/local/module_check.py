@@ -4,14 +4,13 @@ import json
 import subprocess
 import tempfile
 from collections.abc import Mapping
-from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 from app.settings import read_setting
 from deploy import launcher
-from deploy.local import supervisor
+from deploy.local import running_code, supervisor
 
 TIMEOUT = 300.0
 """Seconds for the imports. The first start on a small, busy machine also compiles all modules."""
@@ -22,6 +21,9 @@ MAX_LINE_LENGTH = 10_000
 FATAL_VARIABLE = "_PUNCTUAL_FATAL_MODULES"
 """See `workers.task_modules`."""
 
+LINKS_VARIABLE = "_PUNCTUAL_LINKS"
+"""See `workers.import_path`."""
+
 
 @dataclass(frozen=True, kw_only=True)
 class Result:
@@ -30,28 +32,24 @@ class Result:
     warnings: list[str] = field(default_factory=list)
     files: list[Path] = field(default_factory=list)
     """The modules' source files, with the user's other files that they import."""
+    digests: dict[str, str] = field(default_factory=dict)
+    """The state of `files` at the check."""
+    offer: dict[str, Any] = field(default_factory=dict)
+    """The JSON of the `Offer` that a new worker would announce."""
     output: str = ""
     """Tracebacks, and everything that the modules have printed."""
     worker_env: dict[str, str] = field(default_factory=dict)
-    """Variables with which a worker leaves out the modules whose import would end or block it."""
-
-    def changed_since(self, moment: float) -> list[Path]:
-        changed = []
-        for file in self.files:
-            with suppress(OSError):
-                if file.stat().st_ctime > moment:  # not st_mtime, because rsync and tar restore an old one
-                    changed.append(file)
-        return changed
+    """Variables with which a worker loads the same release, without the modules whose import would end or block it."""
 
 
-def run(env: Mapping[str, str]) -> Result:
+def run(env: Mapping[str, str], *, needs_offer: bool = False) -> Result:
     """May raise OSError."""
-    if not read_setting("PUNCTUAL_TASK_MODULES", env):
+    if not needs_offer and not read_setting("PUNCTUAL_TASK_MODULES", env):
         return Result()
     fatal: dict[str, str] = {}
     output = ""
     while True:
-        found, printed, ending = _check({**env, FATAL_VARIABLE: json.dumps(fatal)})
+        found, printed, ending = _check({**env, FATAL_VARIABLE: json.dumps(fatal), LINKS_VARIABLE: "{}"})
         output += printed
         if "problems" in found:
             break
@@ -61,13 +59,19 @@ def run(env: Mapping[str, str]) -> Result:
             return Result(problems=[f"importing the task modules {cause}."], output=output)
         # the next check leaves this module out, and so reaches the others
         fatal[found["importing"]] = f"{found['importing']} cannot be imported: the process {cause}."
-    without_secrets = {name: found["problems"][name] for name in fatal}
+    worker_env = {LINKS_VARIABLE: json.dumps(found["links"])}
+    if fatal:
+        without_secrets = {name: found["problems"][name] for name in fatal}
+        worker_env[FATAL_VARIABLE] = json.dumps(without_secrets)
+    files = [Path(file) for file in found["files"]]
     return Result(
         problems=list(found["problems"].values()),
         warnings=found["warnings"],
-        files=[Path(file) for file in found["files"]],
+        files=files,
+        digests=running_code.read_digests(files),
+        offer=found["offer"],
         output=output,
-        worker_env={FATAL_VARIABLE: json.dumps(without_secrets)} if fatal else {},
+        worker_env=worker_env,
     )
 
 

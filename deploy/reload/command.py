@@ -26,13 +26,21 @@ def main() -> int:
         description="Apply new code and settings. Runs in progress finish with the old ones.",
     )
     parser.add_argument("--data", type=locations.path, help="data folder (default: .data, or that of the service)")
-    data = (parser.parse_args().data or default_data()).resolve()
+    parser.add_argument(
+        "--check",
+        action="store_true",
+        help="only check code, settings and stored tasks; exit with 1 if something would break",
+    )
+    parser.add_argument("--yes", action="store_true", help="do not ask on a terminal if tasks would break")
+    options = parser.parse_args()
+    data = (options.data or default_data()).resolve()
     accounts.leave_root(data)
     try:
-        outcome = control.reload(data)
+        outcome = control.check(data) if options.check else control.reload(data, yes=options.yes)
     except KeyboardInterrupt:
-        print("punctual: the server continues the reload", file=sys.stderr)
+        if not options.check:
+            print("punctual: the server continues the reload", file=sys.stderr)
         return 130
     if outcome == control.Outcome.NOT_RUNNING:
         print(f"punctual: no server runs on {data}. Start it, or name its data folder with --data", file=sys.stderr)
-    return int(outcome != control.Outcome.RELOADED)
+    return int(outcome not in {control.Outcome.RELOADED, control.Outcome.CHECKED})

@@ -6,6 +6,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 import psutil
+from pydantic import SecretStr
 
 from app import messages
 from app.monitoring import nodes
@@ -17,6 +18,7 @@ WEB_PROCESS_TITLE = "gunicorn: worker"
 """Replaces the arguments of gunicorn's forks if the library setproctitle is installed."""
 
 _NODES = "SELECT name, details FROM nodes WHERE seen_at > now() - %s AND split_part(name, '@', 2) = %s"
+_READY_WORKERS = "SELECT name FROM nodes WHERE kind = 'worker' AND details ->> 'is_starting' = 'false'"
 _RUNNING = "SELECT task_name FROM runs WHERE state = 'running' AND worker = ANY(%s) AND NOT starts_with(target, %s)"
 
 
@@ -42,6 +44,14 @@ def find_nodes(processes: Collection[SupervisedProcess], settings: Settings) -> 
         for name, details in database.query(url, _NODES, nodes.MAX_SILENCE, socket.gethostname()) or ():
             by_pid[details.get("pid")] = Node(name, details)
     return {process: by_pid[process.pid] for process in processes if process.pid in by_pid}
+
+
+def ready_workers(database_urls: Collection[SecretStr]) -> set[str]:
+    """Return the workers that have announced their targets. Killed ones stay for a while."""
+    names: set[str] = set()
+    for url in database_urls:
+        names.update(name for (name,) in database.query(url, _READY_WORKERS) or ())
+    return names
 
 
 def have_drained(workers: Collection[SupervisedProcess], settings: Settings) -> bool:

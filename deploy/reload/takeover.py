@@ -7,11 +7,12 @@ import signal
 import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 
 from app import redaction
 from app.notifications.transports import channel_urls
-from deploy.local import control, missing_targets, module_check, stopping, supervisor
+from deploy.local import control, module_check, running_code, stopping, supervisor
 from deploy.local.processes import Processes, of_command
 from deploy.local.settings.configuration import Configuration, Sources
 from deploy.local.supervisor import Program, StartError, SupervisedProcess
@@ -43,12 +44,19 @@ class Reloader:
         self.kill_at: dict[SupervisedProcess, float] = {}
         """The deadlines of replaced processes. Workers have none."""
 
-    def reload(self, requests: control.Requests) -> None:
+    def reload(self, requests: control.Requests, request: control.Request) -> None:
         old = [process for process in self.processes.all if not process.is_leaving]
         try:
-            config = self._check(requests.report)
-            targets = missing_targets.Check.begin(config.settings, is_shared=self.sources.is_shared)
-            programs = self.processes.programs(config)
+            config, modules = self._check(requests.report)
+            breaks_tasks = self._check_tasks(modules, request, requests.report)
+            if breaks_tasks and request is not control.Request.RELOAD:
+                text = "a reload would break tasks. The server runs as before."
+                requests.finish(text, succeeded=False, breaks_tasks=True)
+                return
+            if request is control.Request.CHECK:
+                requests.finish("A reload would break no task. Nothing was changed.", succeeded=True)
+                return
+            programs = self.processes.programs(replace(config, env={**config.env, **modules.worker_env}))
             self._start(programs, config, requests.report)
         except Exception as exc:  # noqa: BLE001 - any other error would stop the server, and with it all runs
             self._retire([each for each in self.processes.all if each not in old and not each.is_leaving])
@@ -57,15 +65,14 @@ class Reloader:
         self._retire(old)
         self.config = config
         try:
+            running_code.record(self.sources.data, modules.digests)
             config.write_client_settings(self.sources.data)
             self._replace_flower(old, programs)
         except (StartError, OSError) as exc:
             requests.report(f"warning: {exc}")
-        for warning in targets.warnings() if targets else ():
-            requests.report(f"warning: {warning}")
         requests.finish(self._wait_for_old_workers(), succeeded=True)
 
-    def _check(self, report: Callable[[str], None]) -> Configuration:
+    def _check(self, report: Callable[[str], None]) -> tuple[Configuration, module_check.Result]:
         report("  checking the settings and the task modules")
         if self.processes.web_socket is None:
             raise StartError("the commands of another Procfile cannot be reloaded, so restart the server")
@@ -75,7 +82,7 @@ class Reloader:
         before, after = vars(self.config.settings), vars(config.settings)
         if changed := [name for name in control.RESTART_SETTINGS if before[name] != after[name]]:
             raise StartError(f"{', '.join(changed)}: only a restart can change this. Restart, or undo the change")
-        modules = module_check.run(config.env)
+        modules = module_check.run(config.env, needs_offer=True)
         self.on_check(modules)
         if modules.problems:
             raise StartError(" ".join(modules.problems))
@@ -83,7 +90,26 @@ class Reloader:
             report(f"note: {note}")
         for warning in [*modules.warnings, *channel_urls.warnings(config.settings.PUNCTUAL_CHANNEL_NAME)]:
             report(f"warning: {warning}")
-        return config
+        return config, modules
+
+    def _check_tasks(
+        self, modules: module_check.Result, request: control.Request, report: Callable[[str], None]
+    ) -> bool:
+        """Report the tasks that could not run after the reload. Return whether any of them can run now."""
+        from deploy.reload import task_check  # noqa: PLC0415 - its imports read the settings
+
+        pids = [worker.pid for worker in of_command(self.processes.all, "worker")]
+        try:
+            found = task_check.compare(self.config.settings, modules.offer, pids)
+        except Exception as exc:  # no stored task may keep a correction from being deployed
+            problem = task_check.describe_failure(exc)
+            if request is control.Request.CHECK:
+                raise StartError(problem) from exc
+            report(f"warning: {problem}")
+            return False
+        for line in (*found.remaining, *found.new):
+            report(f"warning: {line}")
+        return bool(found.new)
 
     def _start(self, programs: Collection[Program], config: Configuration, report: Callable[[str], None]) -> None:
         report("  starting new processes")

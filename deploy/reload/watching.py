@@ -2,10 +2,13 @@
 
 import threading
 from collections.abc import Collection
+from contextlib import suppress
 from pathlib import Path
 
 from deploy.local import module_check, supervisor
 from deploy.local.settings import settings_file
+
+FOLDER_CHECK_INTERVAL_MS = 500
 
 
 class Watcher:
@@ -44,14 +47,45 @@ class Watcher:
             thread.join()
 
     def _watch(self, folders: Collection[Path]) -> None:
-        import watchfiles  # noqa: PLC0415 - other servers do not need its memory
-
+        is_renewed = False
         try:
-            for _ in watchfiles.watch(*folders, watch_filter=self._matters, recursive=False, stop_event=self.stopping):
-                self.has_changed.set()
+            while not self.stopping.is_set():
+                with suppress(FileNotFoundError):  # a folder was deleted between its listing and the start of the watch
+                    self._watch_until_replaced(folders, is_renewed=is_renewed)
+                is_renewed = True
+                self.stopping.wait(supervisor.POLL_INTERVAL)
         except (OSError, RuntimeError) as exc:
             supervisor.print_event("warning:", f"cannot watch the files: {exc}. Run `punctual reload` after a change")
 
-    def _matters(self, _change: object, name: str) -> bool:
-        path = Path(name)
+    def _watch_until_replaced(self, folders: Collection[Path], *, is_renewed: bool) -> None:
+        """Return when a folder is deleted, renamed or created, because the system watches a folder and not its name."""
+        import watchfiles  # noqa: PLC0415 - other servers do not need its memory
+
+        present = _find_inodes(folders)
+        deletions = {(watchfiles.Change.deleted, str(folder)) for folder in present}
+        for changes in watchfiles.watch(
+            *present,
+            watch_filter=None,
+            recursive=False,
+            stop_event=self.stopping,
+            rust_timeout=FOLDER_CHECK_INTERVAL_MS,
+            yield_on_timeout=True,
+        ):
+            # a new folder may get the inode of the deleted one
+            if changes & deletions or _find_inodes(folders) != present:
+                return
+            # A replacement counts only once the new watch works, so that the reload sees the saves in between.
+            if is_renewed or any(self._matters(Path(name)) for _, name in changes):
+                self.has_changed.set()
+            is_renewed = False
+
+    def _matters(self, path: Path) -> bool:
         return path == self.settings or (path.suffix == ".py" and not path.name.startswith("."))
+
+
+def _find_inodes(folders: Collection[Path]) -> dict[Path, int]:
+    inodes = {}
+    for folder in folders:
+        with suppress(OSError):
+            inodes[folder] = folder.stat().st_ino
+    return inodes

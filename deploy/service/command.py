@@ -50,7 +50,8 @@ For TLS, install Caddy and put this into /etc/caddy/Caddyfile, with your own hos
 Then run:
 
   punctual config set PUNCTUAL_PUBLIC_URL=https://punctual.example.com PUNCTUAL_TRUSTED_PROXIES=1{data_option}
-  systemctl reload punctual caddy
+  punctual reload{data_option}
+  systemctl reload caddy
 """
 
 

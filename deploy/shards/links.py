@@ -29,7 +29,7 @@ SCHEMAS = ("punctual_everywhere", "punctual_links", "punctual_own")
 
 TABLES = (
     *("tasks", "task_terms", "runs", "incidents", "durations", "rollups", "audit", "saved_responses"),
-    *("nodes", "targets", "limits", "clock"),
+    *("nodes", "targets", "limits", "clock", "obstacles"),
 )
 """Other tables are read only in the shard of a task, or are equal in all shards."""
 
@@ -179,6 +179,8 @@ def _views(connection: Connection, place: Membership, others: list[int]) -> Iter
     yield from (f"CREATE SCHEMA {name}" for name in SCHEMAS)
     for table in TABLES:
         columns = connection.execute(_LIST_COLUMNS, [f"public.{table}"]).fetchall()
+        if not columns:  # a later migration creates this table
+            continue
         names = ", ".join(name for name, _ in columns)
         definitions = ", ".join(f"{name} {kind}" for name, kind in columns)
         own_rows = f"SELECT {names}, {place.number} AS shard FROM public.{table} WHERE {conditions.get(table, 'true')}"  # noqa: S608
@@ -237,7 +239,7 @@ _LIST_LINK_USERS = r"""
 
 _LIST_COLUMNS = """
     SELECT quote_ident(attname), format_type(atttypid, atttypmod) FROM pg_attribute
-    WHERE attrelid = CAST(%s AS regclass) AND attnum > 0 AND NOT attisdropped ORDER BY attname
+    WHERE attrelid = to_regclass(%s) AND attnum > 0 AND NOT attisdropped ORDER BY attname
 """
 
 _LIST_READERS = """

@@ -28,7 +28,10 @@ BATCH = 2_000
 
 REPORT_INTERVAL = 10.0
 
-TABLES_OF_TASKS = ("incidents", "durations", "task_versions", "due_followers", "followed_tasks", "source_entries")
+TABLES_OF_TASKS = (
+    *("incidents", "durations", "task_versions", "due_followers", "followed_tasks", "source_entries"),
+    *("obstacles", "unchecked_tasks"),
+)
 
 
 def divide(plan: Plan, report: Report) -> None:

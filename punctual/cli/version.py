@@ -11,7 +11,7 @@ NAME = "punctual-client"
 def read() -> str:
     """Return the version of the checkout or image that contains this file, or else of the installed package."""
     with suppress(FileNotFoundError, KeyError):
-        project = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text(encoding="utf-8"))["project"]
-        if project["name"] == NAME:
-            return str(project["version"])
+        tables = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text(encoding="utf-8"))
+        if tables["project"]["name"] == NAME:
+            return str(tables["tool"]["hatch"]["version"]["fallback-version"])
     return metadata.version(NAME)

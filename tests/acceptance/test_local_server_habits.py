@@ -143,7 +143,7 @@ def test_forks_are_replaced_and_a_start_after_sigkill_ends_them_and_names_missin
     settings_file.update(data, {"PUNCTUAL_SHELL": None})
     with server() as process:
         assert not any(map(leftovers.is_alive, web))
-        assert '1 active task calls shell.run, such as "tidy", but no worker offers' in process.says()
+        assert 'warning: 1 task cannot run: "tidy". The workers do not allow commands.' in process.says()
         assert "`punctual config set PUNCTUAL_SHELL=on`" in process.says()
 
 

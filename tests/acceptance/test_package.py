@@ -8,16 +8,18 @@ import os
 import re
 import shutil
 import subprocess
-import tomllib
 import zipfile
 from contextlib import contextmanager
 
 import httpx
 import pytest
+from packaging.utils import parse_wheel_filename
+from packaging.version import Version
 from support import installations
 from support.ports import free_port
-from support.stores import ROOT, need, poll
+from support.stores import need, poll
 
+from app.monitoring import releases
 from deploy import embedded_stores
 from deploy.local.supervisor import leftovers
 
@@ -133,8 +135,8 @@ def test_the_wheel_adds_only_the_package_punctual(built):
         assert {name.partition("/")[0] for name in wheel.namelist() if ".dist-info/" not in name} == {"punctual"}
 
 
-def test_without_the_extra_the_commands_of_the_server_name_it(client_venv):
-    version = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
+def test_without_the_extra_the_commands_of_the_server_name_it(client_venv, built):
+    version = parse_wheel_filename(built[1].name)[1]
     with new_project(client_venv) as project:
         assert project.punctual("--version") == f"punctual {version}\n"
         for command in ("server", "worker"):
@@ -166,15 +168,50 @@ def test_a_task_module_that_punctual_hides_stops_the_start_with_one_line(project
     assert re.search(r"app\.tasks is hidden .* punctual\.celery\.connect", line)
 
 
-def test_an_installation_from_a_git_url_runs_tasks(project, venv, built, tmp_path):
-    need("git", there=shutil.which("git"))
-    # a repository with the files of the sdist, because the checkout may have changes that are not committed
+@pytest.fixture
+def source(built, tmp_path):
+    """A folder with the files of the sdist, because the checkout may have changes that are not committed."""
     subprocess.run(["tar", "-xof", built[0], "--strip-components=1", "--exclude=PKG-INFO"], cwd=tmp_path, check=True)
-    git = ["git", "-c", "user.name=test", "-c", "user.email=test@example.com", "-c", "commit.gpgsign=false"]
-    for words in (["init", "-q"], ["add", "."], ["commit", "-qm", "Add all"]):
-        subprocess.run([*git, *words], cwd=tmp_path, check=True)
+    return tmp_path
+
+
+def git(folder, *words):
+    need("git", there=shutil.which("git"))
+    options = ["-c", "user.name=test", "-c", "user.email=test@example.com", "-c", "commit.gpgsign=false"]
+    subprocess.run(["git", *options, *words], cwd=folder, check=True)
+
+
+def commit_all(folder):
+    git(folder, "init", "-q")
+    git(folder, "add", ".")
+    git(folder, "commit", "-qm", "Add all")
+
+
+def test_a_copy_without_git_installs_and_an_upgrade_installs_each_later_commit(source, tmp_path_factory):
+    folder = tmp_path_factory.mktemp("upgraded")
+    installations.create(folder)
+
+    def upgrade(url):
+        installations.pip_install(folder, "--upgrade", "--no-deps", f"punctual-client @ {url}")
+        [record] = folder.glob("lib/*/site-packages/punctual_client-*.dist-info")
+        return Version(record.stem.partition("-")[2])
+
+    of_copy = upgrade(source.as_uri())
+    commit_all(source)
+    first = upgrade(f"git+{source.as_uri()}")
+    (source / "punctual/later_fix.py").touch()
+    commit_all(source)
+    git(source, "tag", "deployed-on-server-2")
+    second = upgrade(f"git+{source.as_uri()}")
+    assert of_copy < first < second
+    assert of_copy.release[:2] == second.release[:2] == releases.CURRENT
+    assert list(folder.glob("lib/*/site-packages/punctual/later_fix.py"))
+
+
+def test_an_installation_from_a_git_url_runs_tasks(project, venv, source):
+    commit_all(source)
     for path in venv.glob("lib/*/site-packages/punctual*"):  # the requirements stay, which saves half a minute
         shutil.rmtree(path)
-    installations.pip_install(venv, f"punctual-client[server] @ git+{tmp_path.as_uri()}")
+    installations.pip_install(venv, f"punctual-client[server] @ git+{source.as_uri()}")
     with project.server(PUNCTUAL_TASK_MODULES="my_tasks") as output:
         assert_serves(project, output)

@@ -1,16 +1,23 @@
 """`punctual reload` on a real server: runs and requests go on, and a failed reload changes nothing."""
 
+import json
 import os
+import pty
+import re
+import shutil
 import signal
 import subprocess
+import sys
 import threading
-from contextlib import contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
 
 import httpx
 import psutil
 import pytest
+from support import terminals
 from support.ports import free_port
-from support.stores import poll
+from support.stores import ROOT, poll
 
 from deploy import embedded_stores, launcher
 from deploy.local.settings import settings_file
@@ -21,6 +28,7 @@ pytestmark = pytest.mark.timeout(900)
 
 KEY = "an-administrators-key-for-this-test"
 WITHIN = 90
+YEARLY = {"type": "cron", "expression": "0 0 29 2 *"}
 
 JOBS = """
 import os, pathlib, time
@@ -77,14 +85,25 @@ class Server:
     def output(self):
         return (self.folder / "output").read_text()
 
-    def spawn(self, command, *options, to=subprocess.PIPE):
+    def spawn(self, command, *options, to=subprocess.PIPE, stdin=subprocess.DEVNULL):
         argv = [*launcher.argv(command), "--data", self.data, *options]
-        return subprocess.Popen(argv, cwd=self.folder, env=self.env, stdout=to, stderr=subprocess.STDOUT, text=True)
+        return subprocess.Popen(
+            argv, cwd=self.folder, env=self.env, stdin=stdin, stdout=to, stderr=subprocess.STDOUT, text=True
+        )
 
-    def call(self, command):
-        with self.spawn(command) as process:
+    def call(self, command, *options):
+        with self.spawn(command, *options) as process:
             output = process.communicate()[0]
         return process.returncode, output
+
+    def reload_on_terminal(self, answer):
+        keyboard, stdin = pty.openpty()
+        os.write(keyboard, answer)
+        with terminals.opened(80) as (terminal, text), self.spawn("reload", to=terminal, stdin=stdin) as process:
+            process.wait()
+        os.close(keyboard)
+        os.close(stdin)
+        return process.returncode, text.result()
 
     def reload(self):
         code, output = self.call("reload")
@@ -132,8 +151,10 @@ def new_server(folder):
 
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory):
-    with new_server(tmp_path_factory.mktemp("project")) as server, server.started():
-        yield server
+    with new_server(tmp_path_factory.mktemp("project")) as server:
+        server.set(PYTHONPATH=str(server.folder / "current"))
+        with server.started():
+            yield server
 
 
 @pytest.fixture
@@ -166,11 +187,32 @@ def requests_all_the_time(url):
             thread.join()
 
 
+@contextmanager
+def obstacles_all_the_time(server):
+    """Yield the messages of all obstacles that the system or a task shows meanwhile."""
+    messages, stopping = set(), threading.Event()
+
+    def ask():
+        while not stopping.wait(0.5):
+            parts = [server.api.get("/cluster"), *(task["health"] for task in server.api.get("/tasks")["items"])]
+            messages.update(each["message"] for part in parts for each in part["obstacles"])
+
+    poll(lambda: not server.api.get("/cluster")["obstacles"], within=WITHIN)
+    with ThreadPoolExecutor(1) as threads:
+        asking = threads.submit(ask)
+        try:
+            yield messages
+        finally:
+            stopping.set()
+        asking.result()
+
+
 def test_a_run_finishes_once_with_its_code_while_reloads_fail_no_request_and_leave_no_process(shared):
     count = len(shared.children())
     payroll = shared.hold("payroll")
     [old] = shared.workers()
-    with requests_all_the_time(shared.url) as outcomes:
+    yearly = shared.create("version", schedule=YEARLY)
+    with requests_all_the_time(shared.url) as outcomes, obstacles_all_the_time(shared) as obstacles:
         shared.write("second")
         assert "the code on disk is newer than the running one" in shared.call("doctor")[1]
         assert 'still finishes 1 run: "payroll"' in shared.reload()
@@ -182,6 +224,8 @@ def test_a_run_finishes_once_with_its_code_while_reloads_fail_no_request_and_lea
         assert shared.version() == "the third"
         poll(lambda: len(shared.children()) == count + 1, within=WITHIN)
     assert set(outcomes) == {httpx.codes.OK}
+    assert not obstacles
+    shared.api.delete(f"/tasks/{yearly['id']}")
     assert [name for name, is_draining in shared.workers().items() if is_draining] == [old]
     assert "newer" not in shared.call("doctor")[1]
     shared.release("payroll")
@@ -195,15 +239,86 @@ def test_a_reload_applies_settings_and_their_removal(shared):
     shared.set(PUNCTUAL_SHELL="on", PUNCTUAL_SECRETS="TOKEN@shell", PUNCTUAL_SECRET_TOKEN="a-secret-value")
     shared.set(PUNCTUAL_CHANNEL_OPS="json://127.0.0.1:1/", PUNCTUAL_TASK_MODULES=None)
     assert "settings have changed" in shared.call("doctor")[1]
-    shared.reload()
+    yearly = shared.create("version", name="yearly", schedule=YEARLY)
+    assert 'warning: 1 task would break: "yearly". No worker offers version in queue default.' in shared.reload()
     script = {"argv": ["sh", "-c", 'test "${#TOKEN}" = 14'], "env": {"TOKEN": "{{secret.TOKEN}}"}}
     assert shared.ended(shared.create("shell.run", kwargs=script))["state"] == "succeeded"
-    yearly = {"type": "cron", "expression": "0 0 29 2 *"}
     poll(lambda: len(shared.api.get("/cluster")["beats"]) == 1, within=WITHIN)
-    shared.create("version", schedule=yearly, notify={"channels": ["ops"]})
-    assert "warning: 1 active task calls version" in shared.reload()
+    command = shared.create("shell.run", name="sync", kwargs=script, schedule=YEARLY, notify={"channels": ["ops"]})
+    shared.set(PUNCTUAL_SECRETS=None, PUNCTUAL_SECRET_TOKEN=None)
+    code, output = shared.call("reload", "--check")
+    assert code == 1
+    assert re.search(r'1 task would break: "sync". .*TOKEN', output)
+    for task in (yearly, command):
+        shared.api.delete(f"/tasks/{task['id']}")
     shared.set(PUNCTUAL_TASK_MODULES="jobs")
     shared.reload()
+
+
+def test_a_check_changes_nothing_and_a_terminal_asks_before_tasks_break(shared):
+    task = shared.create("hold", name="wages", kwargs={"name": "a-private-value"}, schedule=YEARLY)
+    before = shared.version()
+    shared.write("harmless")
+    code, output = shared.call("reload", "--check")
+    assert (code, output.splitlines()[1:]) == (0, ["A reload would break no task. Nothing was changed."])
+
+    (shared.folder / "jobs.py").write_text(JOBS.format(version="renamed").replace("hold(name)", "hold(title)"))
+    warning = 'warning: 1 task would break: "wages". The arguments do not fit: hold has no argument name'
+    code, output = shared.reload_on_terminal(b"\n")
+    assert code == 1
+    assert output.index(warning) < output.index("Reload anyway? [y/N]")
+    assert shared.version() == before
+
+    code, output = shared.reload_on_terminal(b"y\n")
+    assert (code, output.count(warning)) == (0, 1)
+    assert shared.version() == "renamed"
+    assert "a-private-value" not in shared.output()
+    shared.api.delete(f"/tasks/{task['id']}")
+    shared.write("restored")
+
+
+PAYROLL = """
+import jobs
+from celery import shared_task
+
+@shared_task(name="pay")
+def pay():
+    jobs.hold("pay")
+    import mailer
+    return mailer.RELEASE
+"""
+
+
+def test_a_switched_link_reaches_neither_a_running_job_nor_a_restarted_worker_and_doctor_notices_a_rollback(shared):
+    def switch(release):
+        (shared.folder / "current").unlink(missing_ok=True)
+        (shared.folder / "current").symlink_to(release)
+
+    for release in ("first", "second"):
+        (shared.folder / release).mkdir()
+        (shared.folder / release / "payroll.py").write_text(PAYROLL)
+        (shared.folder / release / "mailer.py").write_text(f"RELEASE = {release!r}")
+    switch("first")
+    shared.set(PUNCTUAL_TASK_MODULES="jobs,payroll")
+    shared.reload()
+    running = shared.create("pay")
+    poll((shared.folder / "pay").exists, within=WITHIN)
+    switch("second")
+    shared.reload()
+    shared.release("pay")
+    assert shared.ended(running)["result"] == "first"
+
+    switch("first")
+    assert f"differs from the running one: {shared.folder}/first/payroll.py" in shared.call("doctor")[1]
+    poll(lambda: len(shared.workers()) == 1, within=WITHIN)
+    [old] = shared.workers()
+    for child in psutil.Process(shared.process.pid).children():
+        with suppress(psutil.NoSuchProcess):  # a replaced process is ending
+            if any(file.path.endswith("worker.1.log") for file in child.open_files()):
+                child.terminate()
+    poll(lambda: old not in shared.workers(), within=WITHIN)
+    assert shared.ended(shared.create("pay"))["result"] == "second"
+    shared.set(PUNCTUAL_TASK_MODULES="jobs")
 
 
 FAILS_IN_WORKER = 'import sys\nif "worker" in sys.argv:\n    os._exit(3)\n'
@@ -248,6 +363,35 @@ def test_an_unexpected_error_in_a_reload_does_not_stop_the_server(shared):
         file.write_bytes(before)
     assert (code, output.endswith("The server runs as before.\n")) == (1, True)
     assert shared.version()
+
+
+def test_both_ways_of_the_guide_run_a_project_with_a_package_app(shared):
+    shared.write("beside an app")
+    guide = (ROOT / "docs/guides/app-package.md").read_text()
+    guide = guide.replace("/srv/shop/venv/bin/python", sys.executable).replace("/srv/shop", str(shared.folder))
+    blocks = dict(re.findall(r"<!-- (\S+) -->\n```\w+\n(.*?)```", guide, re.DOTALL))
+    (shared.folder / "app").mkdir()
+    (shared.folder / "app/__init__.py").write_text("import flask\napp = flask.Flask(__name__)")
+    (shared.folder / "app/models.py").write_text("class Task:\n    count_open = lambda: 7")
+    for name in ("reports", "worker"):
+        (shared.folder / f"app/{name}.py").write_text(blocks[f"{name}-module"])
+    shared.set(**dict(re.findall(r"config set '?(\w+)=([^'\n]+)", guide)))
+    assert f"warning: {shared.folder}/app is hidden by Punctual's own package app" in shared.reload()
+
+    kwargs = json.loads(re.search(r"--kwargs '(.*)'", blocks["command"])[1])
+    assert shared.ended(shared.create("shell.run", kwargs=kwargs))["result"]["stdout"].strip() == "7"
+
+    script = f". {shared.data}/client.env; exec {sys.executable} -m {blocks['worker'].splitlines()[-1]} -c 1"
+    with subprocess.Popen(
+        ["sh", "-c", script], cwd=shared.folder, env=shared.env | {"PYTHONPATH": str(ROOT)}
+    ) as worker:
+        try:
+            poll(lambda: "shop.count_open" in str(shared.api.get("/targets")), within=WITHIN)
+            assert shared.ended(shared.create("shop.count_open"))["result"] == 7
+        finally:
+            worker.terminate()
+    shutil.rmtree(shared.folder / "app")
+    shared.set(PUNCTUAL_EXTERNAL_TARGETS=None)
 
 
 def test_a_kill_during_a_reload_leaves_no_process_and_a_stop_requeues_the_runs_of_an_old_worker(stopped):

@@ -164,8 +164,15 @@ spec:
       metricType: AverageValue
       metadata:
         serverAddress: http://prometheus-operated.monitoring.svc:9090
-        query: max(punctual_queue_backlog{queue="default"})
+        query: max(punctual_queue_backlog{queue="default"} - punctual_queue_async_backlog)
         threshold: "48"
+        ignoreNullValues: "true"
+    - type: prometheus
+      metricType: AverageValue
+      metadata:
+        serverAddress: http://prometheus-operated.monitoring.svc:9090
+        query: max(punctual_queue_async_backlog{queue="default"})
+        threshold: "2000"  # as many as a worker executes at once
         ignoreNullValues: "true"
 ---
 apiVersion: keda.sh/v1alpha1

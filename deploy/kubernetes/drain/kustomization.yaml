@@ -10,6 +10,10 @@ patches:
       metadata: {name: all}
       spec:
         template:
+          metadata:
+            annotations:
+              # the cluster autoscaler would wait only 10 minutes before it removes the machine
+              cluster-autoscaler.kubernetes.io/safe-to-evict: "false"
           spec:
             terminationGracePeriodSeconds: 90000  # an hour more than the longest timeout of a task
             containers:

@@ -30,6 +30,7 @@ def test_prometheus_accepts_its_configuration_and_the_rules():
     assert f"{len(RULES)} rules found" in output
 
 
+@pytest.mark.slow
 def test_each_alert_fires_only_when_it_should():
     code, output = run_promtool("test", "rules", str(MONITORING / "rules_test.yml"))
     assert code == 0, output

@@ -299,9 +299,10 @@ def test_the_backup_image_contains_everything_that_a_backup_needs():
 def test_the_packages_that_backup_and_restore_import_are_pinned():
     lines = (
         "import sys, importlib.metadata as found; before = set(sys.modules)",
-        "import deploy.backup, deploy.restore; names = found.packages_distributions()",
-        "tops = {name.partition('.')[0] for name in set(sys.modules) - before}",
-        "print(*{each for top in tops for each in names.get(top, ())})",
+        "import deploy.backup, deploy.restore",
+        # by files, because several packages share the name `opentelemetry`
+        "files = {getattr(sys.modules[name], '__file__', None) for name in set(sys.modules) - before}",
+        "print(*{each.name for each in found.distributions() if files & {str(file.locate()) for file in each.files}})",
     )
     result = subprocess.run(
         [sys.executable, "-c", "; ".join(lines)], cwd=ROOT, capture_output=True, text=True, check=True

@@ -4,10 +4,12 @@ import contextlib
 import fcntl
 import io
 import os
+import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from support.stores import ROOT
 
 from app.settings import Settings
 from deploy import config
@@ -198,3 +200,11 @@ def test_root_does_not_follow_the_link_of_an_account_to_a_file_of_another(run, d
     code, output = run("set", "PORT=8123")
     assert (code, target.read_text()) == (1, "LANG=C\n")
     assert "belongs to another account" in output
+
+
+@pytest.mark.slow
+def test_the_script_of_a_clone_does_not_override_a_stored_python_path(data):
+    command = [ROOT / "script/punctual", "config", "set", f"PYTHONPATH={data}", "--data", data]
+    output = subprocess.check_output(command, env={"PATH": os.environ["PATH"]}, stderr=subprocess.STDOUT, text=True)
+    assert "also set" not in output
+    assert f"PYTHONPATH={data}" in (data / "settings.env").read_text()

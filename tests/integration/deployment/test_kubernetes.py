@@ -54,6 +54,8 @@ def test_the_component_drain_signals_the_worker_and_waits_for_its_end(tmp_path):
     pod = pods["punctual-worker"]["spec"]["template"]["spec"]
     [worker] = pod["containers"]
     assert pod["terminationGracePeriodSeconds"] > 24 * 3600
+    annotations = pods["punctual-worker"]["spec"]["template"]["metadata"]["annotations"]
+    assert annotations["cluster-autoscaler.kubernetes.io/safe-to-evict"] == "false"
     pid_file, done = tmp_path / "pid", tmp_path / "done"
     *shell, hook = worker["lifecycle"]["preStop"]["exec"]["command"]
     hook = hook.replace(worker["args"][0].removeprefix("--pidfile="), str(pid_file))

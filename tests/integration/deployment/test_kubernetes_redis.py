@@ -109,6 +109,7 @@ def pods(tmp_path):
         yield pods
 
 
+@pytest.mark.slow
 def test_after_the_loss_of_the_master_a_replica_takes_over_in_time_and_the_old_master_follows_it(pods, connect):
     first, *others = pods.ports[:3]
     for port in (first, *others):
@@ -134,6 +135,7 @@ def test_after_the_loss_of_the_master_a_replica_takes_over_in_time_and_the_old_m
     poll(lambda: pods.role(second) == ("master", 2), within=60)
 
 
+@pytest.mark.slow
 def test_replicas_copy_more_data_than_their_volumes_can_hold(pods):
     first, *others = pods.ports[:3]
     pods.start("redis-start.sh", first)

@@ -1,16 +1,19 @@
 """The assumptions of a reload that need no server."""
 
+import json
 import os
+import socket
 import subprocess
 import sys
-from contextlib import redirect_stdout
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, redirect_stdout
 from types import SimpleNamespace
 
 import pytest
 from support import terminals
 from support.stores import ROOT
 
-from deploy.local import control, forks, orphans, start_report, supervisor
+from deploy.local import control, data_folder, forks, orphans, start_report, supervisor
 from deploy.local.address import ServerAddress
 from deploy.local.supervisor import data_files
 from deploy.reload import probes
@@ -34,6 +37,7 @@ print(*names & Settings.model_fields.keys())
 """
 
 
+@pytest.mark.slow
 def test_the_shared_code_reads_only_settings_that_a_reload_cannot_change(database):
     names = subprocess.check_output([sys.executable, "-c", READ_AT_IMPORT], cwd=ROOT, text=True).split()
     assert "BROKER_URL" in names
@@ -62,8 +66,43 @@ def test_the_socket_is_private_and_works_in_a_folder_with_a_long_path(tmp_path):
     data = tmp_path / ("x" * 200)
     data.mkdir()
     with control.Requests().listen(data):
-        assert [path.stat().st_mode & 0o777 for path in data.iterdir()] == [0o600]
+        assert [path.stat().st_mode & 0o777 for path in data.iterdir()] == [0o600, 0o600]
     assert not list(data.iterdir())
+
+
+def test_only_equal_requests_share_an_answer_and_a_command_of_0_5_still_reloads(tmp_path, monkeypatch):
+    def connect(name, request=b""):
+        connection = stack.enter_context(socket.socket(socket.AF_UNIX))
+        connection.connect(name)
+        connection.sendall(request)
+        return connection
+
+    monkeypatch.chdir(tmp_path)
+    requests = control.Requests()
+    with requests.listen(tmp_path), ExitStack() as stack:
+        connect(data_folder.CONTROL)  # a silent command delays no other
+        old = connect("punctual.sock")
+        check, reload, unknown = (connect(data_folder.CONTROL, each) for each in (b"check", b"reload", b"\xff"))
+        answered = []
+        while request := requests.wait(0):
+            answered.append(request)
+            requests.finish(request, succeeded=True)
+        assert answered == ["reload", "check"]
+        assert [json.loads(each.recv(1000))["text"] for each in (old, check, reload)] == ["reload", "check", "reload"]
+        assert unknown.recv(1000) == b""
+
+
+def test_a_server_of_0_5_gets_a_reload_but_no_check(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    with data_files.lock_folder(tmp_path), ThreadPoolExecutor(1) as threads, socket.socket(socket.AF_UNIX) as server:
+        server.bind("punctual.sock")
+        server.listen()
+        assert control.check(tmp_path) == control.Outcome.FAILED
+        assert "belongs to an earlier release" in capsys.readouterr().err
+        outcome = threads.submit(control.reload, tmp_path)
+        with server.accept()[0] as connection:
+            connection.sendall(b'{"text": "Reloaded.", "succeeded": true}\n')
+        assert outcome.result() == control.Outcome.RELOADED
 
 
 @pytest.mark.parametrize(

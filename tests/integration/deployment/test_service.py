@@ -123,6 +123,7 @@ def test_a_unit_starts_its_command_unless_python_has_changed(tmp_path, monkeypat
     assert (result.returncode, result.stderr) == (1, f"{sys.executable}: No module named missing\n")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("automatic", "has_cluster", "is_marked"), [(1, False, True), (0, False, False), (1, True, False)]
 )

@@ -37,7 +37,8 @@ def test_workflows_run_only_existing_executable_scripts():
 
 def test_the_nightly_workflow_runs_all_tests_that_ci_leaves_out():
     left_out = {purpose for purpose, (level, _) in levels.PURPOSES.items() if level == "release"}
-    selected = {each["tests"] for each in JOBS["nightly.tests"]["strategy"]["matrix"]["include"]}
+    rows = JOBS["nightly.tests"]["strategy"]["matrix"]["include"]
+    selected = {marker for row in rows for marker in row["tests"].split(" or ")}
     assert selected <= levels.PURPOSES.keys() | levels.LEVELS.keys()
     assert left_out - selected == {"compose"}
 

@@ -126,6 +126,7 @@ def test_a_database_with_content_is_only_replaced_with_force(backup_file, workin
     assert ask(working, "SELECT name FROM tasks UNION ALL SELECT name FROM limits") == [("kept",)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("release", releases.NAMES)
 def test_the_backup_of_a_release_is_restored_from_a_folder(release, empty, working, tmp_path):
     releases.load(release, empty)
@@ -145,6 +146,7 @@ def test_the_backup_of_a_release_is_restored_from_a_folder(release, empty, worki
     assert ask(working, "SELECT name FROM tasks WHERE state = 'active' AND target NOT LIKE 'punctual.%'") == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("statement", "message"),
     [
@@ -171,6 +173,7 @@ def test_a_backup_with_a_changed_schema_can_be_repaired_in_an_empty_database(wor
     assert is_untouched(empty)
 
 
+@pytest.mark.slow
 def test_an_ordinary_user_restores_beside_extensions_and_other_apps(empty, tmp_path):
     user = f"{DATABASE}_owner"
     url = make_url(empty).set(username=user, password="throwaway").render_as_string(hide_password=False)
@@ -230,6 +233,7 @@ def test_a_failed_restore_changes_nothing(backup_file, working, tmp_path, monkey
     assert is_untouched(working)
 
 
+@pytest.mark.slow
 def test_a_restore_that_is_stopped_changes_nothing(backup_file, working, tmp_path, monkeypatch):
     use_program("pg_restore", tmp_path, monkeypatch, f"{WHILE_LOADING} touch loading; sleep 100")
     argv = [sys.executable, "-m", "deploy.restore", "--force", backup_file]
@@ -303,6 +307,7 @@ def test_a_backup_from_the_future_does_not_prevent_new_ones(database, folder):
     assert backup.is_due(folder, timedelta(days=1), datetime.now(UTC))
 
 
+@pytest.mark.slow
 def test_with_every_a_backup_is_made_immediately_and_the_command_waits_until_it_is_stopped(database, folder):
     argv = [sys.executable, "-m", "deploy.backup", folder, "--every", "24"]
     env = os.environ | {"DATABASE_URL": database}

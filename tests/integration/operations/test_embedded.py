@@ -99,6 +99,7 @@ def test_a_second_start_finds_the_data_of_the_first(data):
         assert is_kept(urls)
 
 
+@pytest.mark.slow
 def test_a_start_after_sigkill_ends_the_remaining_processes_and_finds_the_data(data, eventually):
     with command(data, "exec sleep 600") as process:
         processes = eventually(lambda: running(data))
@@ -119,6 +120,7 @@ def processes_of(name, data):
     return min((each for each in running(data) if each.name() == name), key=psutil.Process.create_time)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["postgres", REDIS])
 def test_a_server_that_dies_is_restarted_on_the_same_port_with_its_data(data, eventually, name, capfd):
     with embedded_stores.stores(data) as urls:
@@ -143,6 +145,7 @@ def test_a_second_start_in_the_same_folder_is_rejected_with_the_process_id_of_th
         embedded_stores.stores(data).__enter__()
 
 
+@pytest.mark.slow
 def test_servers_of_two_folders_are_independent(data):
     with embedded_stores.stores(data / "one") as one, embedded_stores.stores(data / "two") as two:
         write(one)
@@ -151,6 +154,7 @@ def test_servers_of_two_folders_are_independent(data):
             assert client.get("kept") is None
 
 
+@pytest.mark.slow
 def test_a_path_that_is_too_long_for_a_socket_is_supported(data):
     deep_folder = data / ("d" * 80) / ("e" * 80)
     for _ in range(2):
@@ -211,6 +215,7 @@ def test_redis_keeps_its_port_unless_another_program_has_taken_it(data, capfd):
         assert f"moves to port {port()}, because {first} is in use" in capfd.readouterr().err
 
 
+@pytest.mark.slow
 def test_incomplete_data_is_created_again(data):
     (data / ".punctual-new-postgresql").mkdir()
     (data / ".punctual-new-postgresql/PG_VERSION").write_text("18\n")
@@ -218,6 +223,7 @@ def test_incomplete_data_is_created_again(data):
         assert ask(urls, "SELECT 1") == [(1,)]
 
 
+@pytest.mark.slow
 def test_postgresql_syncs_each_commit_to_the_disk_and_opens_no_port(data):
     with embedded_stores.stores(data, servers=["database"]) as urls:
         assert ask(urls, "SHOW fsync") == [("on",)]
@@ -260,6 +266,7 @@ def test_redis_keeps_its_messages_if_a_loss_of_power_left_zeros(data, redis_file
     assert capfd.readouterr().err == f"punctual: Redis {embedded_stores.REDIS_REPAIRED}\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("pattern", "content"),
     [("*.base.rdb", b"REDIS0099"), ("*.incr.aof", b"\0garbage\r\n"), ("*.manifest", bytes(88))],
@@ -308,6 +315,7 @@ def test_only_missing_servers_are_started(data, monkeypatch, tmp_path):
         assert {process.name() for process in running(data)} == {REDIS}
 
 
+@pytest.mark.slow
 def test_the_exit_code_of_the_command_is_returned_and_sigterm_is_forwarded(data, tmp_path, eventually):
     ready = tmp_path / "ready"
     with command(data, f'trap "exit 7" TERM; touch {ready}; while :; do sleep 0.05; done') as process:
@@ -333,12 +341,14 @@ sys.exit(embedded_stores.main())
 """
 
 
+@pytest.mark.slow
 def test_a_signal_that_arrives_while_the_command_starts_is_forwarded(data):
     shell = ["sh", "-c", 'trap "exit 7" TERM; while :; do sleep 0.05; done']
     arguments = [sys.executable, "-c", SIGNAL_AT_START, "--data", data, "--", *shell]
     assert subprocess.run(arguments, cwd=ROOT, timeout=60, check=False).returncode == 7
 
 
+@pytest.mark.slow
 def test_a_temporary_folder_of_a_killed_process_is_deleted_by_a_later_start(tmp_path, monkeypatch, eventually):
     tmp_path.chmod(0o755)
     monkeypatch.setenv("TMPDIR", str(tmp_path))

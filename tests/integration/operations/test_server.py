@@ -129,6 +129,7 @@ def test_the_start_names_the_database_and_the_broker_without_their_passwords(ser
         assert "s3cr3t" not in process.says()
 
 
+@pytest.mark.slow
 def test_an_unavailable_broker_is_reported_while_the_start_waits(server, tmp_path, eventually):
     answer = '{"errors": {"broker": ["Does not answer."]}}'
     waiting = WEB.replace("200 if known else 401", "503").replace(
@@ -149,6 +150,7 @@ def test_only_workers_get_the_secrets_for_tasks(server, data, eventually):
         assert secret == {"601"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM], ids=lambda number: number.name)
 def test_a_signal_stops_all_processes(server, data, eventually, number):
     with server() as process:
@@ -159,6 +161,7 @@ def test_a_signal_stops_all_processes(server, data, eventually, number):
     assert running(data) == []
 
 
+@pytest.mark.slow
 def test_settings_choose_the_beats_and_flower(server, data, eventually):
     with server(PUNCTUAL_SERVER_BEATS="1", PUNCTUAL_SERVER_FLOWER="off") as process:
         wait_ready(process, eventually)
@@ -166,6 +169,7 @@ def test_settings_choose_the_beats_and_flower(server, data, eventually):
         assert "Flower" not in process.says()
 
 
+@pytest.mark.slow
 def test_a_process_that_ignores_the_signal_is_killed_with_its_children(server, data, eventually):
     worker = "sh -c 'trap : TERM; sleep 601 & while :; do sleep 1; done'"
     with server({"worker": worker}, PUNCTUAL_SHUTDOWN_GRACE="1") as process:
@@ -175,6 +179,7 @@ def test_a_process_that_ignores_the_signal_is_killed_with_its_children(server, d
     assert running(data) == []
 
 
+@pytest.mark.slow
 def test_a_process_that_dies_is_restarted_after_its_children_were_killed(server, data, eventually):
     with server({"beat": "sh -c 'sleep 600 & sleep 600 & wait'"}) as process:
         wait_ready(process, eventually)
@@ -187,6 +192,7 @@ def test_a_process_that_dies_is_restarted_after_its_children_were_killed(server,
         eventually(lambda: sum(each.name() == "sh" and "wait" in each.cmdline()[-1] for each in running(data)) == 2)
 
 
+@pytest.mark.slow
 def test_a_start_after_sigkill_ends_the_remaining_processes(server, data, eventually):
     with server() as process:
         wait_ready(process, eventually)
@@ -197,6 +203,7 @@ def test_a_start_after_sigkill_ends_the_remaining_processes(server, data, eventu
         assert [each for each in processes if leftovers.is_alive(each)] == []
 
 
+@pytest.mark.slow
 def test_a_second_start_reports_that_the_server_is_running(server, data, eventually):
     with server() as first:
         wait_ready(first, eventually)
@@ -211,6 +218,7 @@ def test_a_second_start_reports_that_the_server_is_running(server, data, eventua
         assert f"already running on {data}, as process {first.pid}" in second.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("lines", "settings", "sentence"),
     [
@@ -228,6 +236,7 @@ def test_a_failed_start_names_the_reason_and_leaves_no_process(server, data, lin
     assert running(data) == []
 
 
+@pytest.mark.slow
 def test_a_configured_port_that_is_in_use_is_an_error(server, data):
     with supervisor.socket.create_server(("127.0.0.1", 0)) as blocker:
         port = blocker.getsockname()[1]

@@ -22,6 +22,7 @@ def home(monkeypatch):
         yield folder / "home"
 
 
+@pytest.mark.slow
 def test_the_database_runs_below_a_private_home_and_changes_nothing_of_the_user(home):
     mine = [home / name for name in ("postgresql.new/notes", "redis_password.new", "logs/app.log", ".gitignore")]
     for path in mine:

@@ -2,9 +2,12 @@
 
 import os
 import re
+import signal
 import subprocess
+import sys
 
 import pytest
+from support.stores import ROOT
 
 from deploy import launcher
 from deploy.local import module_check
@@ -40,6 +43,7 @@ def test_only_a_module_without_targets_causes_a_warning(check):
     assert (code, re.findall(r"MODULES: (\S+)", output)) == (0, ["forgot"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("module", "problem"),
     [
@@ -55,6 +59,7 @@ def test_a_module_that_cannot_be_loaded_stops_the_start(check, module, problem):
     assert problem in output.splitlines()[-1]
 
 
+@pytest.mark.slow
 def test_the_check_names_a_module_that_ends_the_process_and_the_files_of_broken_ones(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "library").mkdir()
@@ -71,3 +76,39 @@ def test_the_check_names_a_module_that_ends_the_process_and_the_files_of_broken_
     assert "ended with code 3: refused" in result.problems[0]
     assert "a-secret-value" not in f"{result.problems} {result.worker_env}"
     assert result.files == [tmp_path / "library/raises.py", tmp_path / "library/typo.py"]
+
+
+@pytest.mark.slow
+def test_a_package_that_punctual_hides_is_named_and_stops_no_module_that_can_be_imported(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    files = {
+        "app/models.py": "class Task: ...\nclass Customer: ...",
+        "web.py": "",
+        "deploy/nginx.conf": "",
+        "gets_ours.py": f"from app.models import Task\n{FILES['shop/tasks.py']}",
+        "fails.py": "from app.models import Customer",
+        "broken.py": FILES["broken.py"],
+    }
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(text)
+    result = module_check.run(os.environ | {"PUNCTUAL_TASK_MODULES": "gets_ours,fails,broken"})
+    collision = f"{tmp_path}/app is hidden by Punctual's own package app"
+    assert [warning.split()[0] for warning in result.warnings] == [f"{tmp_path}/app", f"{tmp_path}/web.py"]
+    assert collision in result.warnings[0]
+    assert {problem.split()[0]: collision in problem for problem in result.problems} == {"fails": True, "broken": False}
+    assert collision in result.output
+
+
+@pytest.mark.slow
+def test_a_worker_that_is_drained_while_it_imports_exits_with_0(tmp_path):
+    (tmp_path / "endless.py").write_text("import time\nprint('importing', flush=True)\nwhile True: time.sleep(0.1)")
+    argv = [sys.executable, "-m", "celery", "-A", "workers.main:celery_app", "worker"]
+    env = os.environ | {"PUNCTUAL_TASK_MODULES": "endless", "PYTHONPATH": str(tmp_path)}
+    with subprocess.Popen(argv, cwd=ROOT, env=env, stdout=subprocess.PIPE) as worker:
+        try:
+            assert worker.stdout.readline() == b"importing\n"
+            worker.send_signal(signal.SIGUSR2)
+            assert worker.wait(60) == 0
+        finally:
+            worker.kill()

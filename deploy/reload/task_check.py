@@ -1,0 +1,108 @@
+"""Names the stored tasks that cannot run with a server's code and settings. `app.obstacles` has the rules.
+
+Import this module only after `forks.load_code`, because its imports read the settings.
+"""
+
+import json
+import socket
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import replace
+from fnmatch import fnmatchcase
+from typing import Any, NamedTuple
+
+from sqlalchemy import select
+from sqlalchemy.orm import Session
+
+from app import errors
+from app.messages import DEFAULT_QUEUE
+from app.models import Node, Task
+from app.monitoring.obstacle import Obstacle
+from app.obstacles import offers, survey
+from app.obstacles.offers import Offer
+from app.queries import obstacles
+from app.queries.obstacles import Cause
+from app.settings import Settings
+from deploy.local.databases import database
+from punctual.execution import output
+
+MAX_CAUSES = 20
+
+
+class Comparison(NamedTuple):
+    """A line for each cause that would keep tasks from running after a reload."""
+
+    new: list[str]
+    remaining: list[str]
+
+
+def check_present(settings: Settings, ignored_workers: Collection[str]) -> list[str]:
+    """Return a line for each cause that keeps tasks from running on the live workers. May raise Unavailable."""
+    causes = []
+    for url in settings.database_urls:
+        with database.reading(url) as session:
+            present = [offer for name, offer in offers.of_workers(session).items() if name not in ignored_workers]
+            causes += survey.judge_stored(session, present)
+    return _describe(causes, "cannot run")
+
+
+def compare(settings: Settings, offer: Mapping[str, Any], replaced_pids: Collection[int | None]) -> Comparison:
+    """Judge the tasks as if a worker with this offer had replaced some of this machine. May raise Unavailable."""
+    new, remaining = [], []
+    for url in settings.database_urls:
+        with database.reading(url) as session:
+            present = offers.of_workers(session)
+            causes = survey.judge_stored(session, _replace(session, present, Offer.from_json(offer), replaced_pids))
+            # not the stored obstacles, because they may still describe the code before the previous reload
+            before = survey.judge_stored(session, list(present.values())) if causes else []
+        counts = {cause.obstacle: cause.count for cause in before}
+        for cause in causes:
+            if cause.count > counts.get(cause.obstacle, 0):
+                new.append(cause)
+            else:
+                remaining.append(cause)
+    return Comparison(_describe(new, "would break"), _describe(remaining, "still cannot run"))
+
+
+def describe_failure(exc: Exception) -> str:
+    """Return a warning without the text of an unexpected error, because that may contain an argument."""
+    cause = exc if isinstance(exc, errors.Unavailable) else f"unexpected {type(exc).__name__}"
+    return f"the stored tasks were not checked: {cause}"
+
+
+def _replace(session: Session, present: Mapping[str, Offer], new: Offer, pids: Collection[int | None]) -> list[Offer]:
+    """Return the offers after a reload. Workers of other machines stay."""
+    others = dict(present)
+    queues: set[str] = set()
+    for node in session.scalars(select(Node).where(Node.name.in_(present))).all():
+        if node.name.partition("@")[2] == socket.gethostname() and node.details.get("pid") in pids:
+            old = others.pop(node.name)
+            queues.update(old.queues or ())
+            queues.update(_queues_of_targets(session, set(old.external_targets) - set(new.external_targets)))
+    return [replace(new, queues=sorted(queues or [DEFAULT_QUEUE])), *others.values()]
+
+
+def _queues_of_targets(session: Session, patterns: Collection[str]) -> set[str]:
+    """Return the queues whose tasks must be judged too, because these patterns no longer leave them to an app."""
+    queues = set()
+    if patterns:
+        for queue, target in session.execute(select(Task.queue, Task.target).distinct()):
+            if any(fnmatchcase(target, pattern) for pattern in patterns):
+                queues.add(queue)
+    return queues
+
+
+def _describe(causes: Iterable[Cause], consequence: str) -> list[str]:
+    merged: dict[Obstacle, Cause] = {}
+    for cause in causes:
+        obstacles.merge(merged, cause)
+    lines = []
+    for cause in sorted(merged.values(), key=lambda each: -each.count)[:MAX_CAUSES]:
+        tasks = "1 task" if cause.count == 1 else f"{cause.count:,} tasks"
+        names = ", ".join(json.dumps(example.name, ensure_ascii=False) for example in cause.examples)
+        if rest := cause.count - len(cause.examples):
+            names += f" and {rest:,} more"
+        line = f"{tasks} {consequence}: {names}. {cause.obstacle.message} {cause.obstacle.remedy}"
+        lines.append(output.clean(" ".join(line.splitlines())))  # the name of an argument must not control the terminal
+    if len(merged) > MAX_CAUSES:
+        lines.append(f"further tasks {consequence}. These are the first {MAX_CAUSES} of {len(merged):,} causes.")
+    return lines
