@@ -5,6 +5,7 @@ import math
 import os
 import resource
 import sys
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
@@ -53,16 +54,10 @@ def processors() -> int:
     return min(counts)
 
 
-def processor_times() -> tuple[float, float]:
-    """Return the seconds for which this process's processors were spare since the boot, and all their seconds.
-
-    The time of programs with a lower priority is spare, because these yield.
-    """
-    times = psutil.cpu_times(percpu=True)
-    if hasattr(os, "sched_getaffinity"):
-        times = [each for number, each in enumerate(times) if number in os.sched_getaffinity(0)] or times
-    spare = sum(each.idle + each.nice + getattr(each, "iowait", 0) for each in times)
-    return spare, spare + sum(each.user + each.system for each in times)
+def processor_time() -> float:
+    """Return the seconds for which this process, and its programs that have ended, have used a processor."""
+    programs = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return time.process_time() + programs.ru_utime + programs.ru_stime
 
 
 def processor_wait() -> float:

@@ -6,6 +6,7 @@ from datetime import datetime
 from enum import Enum
 
 from app.dispatch import batching
+from app.schedules import policies
 
 INITIAL_SIZE = 1000
 """Tasks in the first batch of a burst."""
@@ -57,6 +58,28 @@ class BatchSizer:
 
 def _time_limit(size: int) -> float:
     return TIME_LIMIT if size <= INITIAL_SIZE else TIME_LIMIT_ABOVE_INITIAL
+
+
+class BusyPeriod:
+    """The time in which a beat fires one batch after the other, without catching up."""
+
+    def __init__(self) -> None:
+        self._period: tuple[datetime, datetime] | None = None
+        """Its start, and the end of the last batch. One value, because another thread reads it."""
+
+    def record(self, started_at: datetime, ended_at: datetime, *, has_more: bool) -> None:
+        """Note a batch that has succeeded."""
+        if has_more and ended_at - started_at <= policies.START_TOLERANCE:
+            self._period = (self.since(ended_at) or started_at, ended_at)
+        else:
+            self._period = None
+
+    def since(self, now: datetime) -> datetime | None:
+        """Return its start, or None if the beat has caught up. A long gap between batches is an outage, and ends it."""
+        period = self._period
+        if period is None or now - period[1] > policies.START_TOLERANCE:
+            return None
+        return period[0]
 
 
 class Action(Enum):

@@ -7,12 +7,13 @@ Keys, entries and locks have RedBeat's format, with one prefix per bucket, so th
 compares the holder's token in Redis, so a beat that lost its lease while it was paused writes nothing.
 """
 
-import json
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import Any
+from typing import Any, NamedTuple
 from uuid import UUID
+
+from pydantic_core import to_json
 
 from app.redis import cluster
 from app.redis.cluster import ScriptCall
@@ -98,8 +99,7 @@ def synced_key(bucket: int) -> str:
     return f"{prefix(bucket)}:synced"
 
 
-@dataclass(frozen=True, kw_only=True)
-class Entry:
+class Entry(NamedTuple):
     """The entry of a task, which is due once, at `slot`. Writing an entry without a slot deletes it from Redis."""
 
     task_id: UUID
@@ -108,12 +108,13 @@ class Entry:
 
     def arguments(self) -> tuple[str, str, str]:
         """Return name, score and definition as RedBeat stores them. The schedule is a rule with one occurrence."""
+        name = str(self.task_id)
         if self.slot is None:
-            return str(self.task_id), "", ""
+            return name, "", ""
         score = self.slot.timestamp()
         schedule = {"__type__": "rrule", "freq": "SECONDLY", "count": 1, "dtstart": score}
         definition = {
-            "name": str(self.task_id),
+            "name": name,
             "task": self.target,
             "args": None,
             "kwargs": None,
@@ -121,7 +122,7 @@ class Entry:
             "schedule": schedule,
             "enabled": True,
         }
-        return str(self.task_id), repr(score), json.dumps(definition, separators=(",", ":"))
+        return name, repr(score), to_json(definition).decode()
 
 
 @dataclass(frozen=True, kw_only=True)

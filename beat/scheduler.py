@@ -8,7 +8,7 @@ next slot. A tick never blocks for long, and never raises if a database or the b
 import contextlib
 import logging
 import threading
-from collections import defaultdict
+from collections import Counter, defaultdict
 from typing import Any
 from uuid import UUID
 
@@ -26,6 +26,7 @@ from app.runs import limits
 from app.shards import availability
 from app.telemetry import metrics, metrics_server, outages, tracing
 from beat import pacing
+from beat.chores.obstacles import ObstacleChores
 from beat.chores.repairs import Repairs
 from beat.chores.rescue import Rescue
 from beat.chores.shard_chores import ShardChores
@@ -87,7 +88,8 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
         ]
         self.node.publishers = [self.publisher, self.admitter.publisher]
         self.node.publishers += [thread.publisher for thread in own_chores]
-        self.chore_threads = [*own_chores, *(ShardChores(other) for other in shards.others())]
+        self.chore_threads = [*own_chores, ObstacleChores(publisher.Publisher())]
+        self.chore_threads += [ShardChores(other) for other in shards.others()]
         self.threads: list[ChoreThread | Routine | Admitter] = [
             *self.chore_threads,
             rescue.contact.routine(),
@@ -203,16 +205,22 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
     def _fire_batch(self) -> pacing.Decision:
         """Fire the due tasks of the held buckets, at most one batch of them."""
         buckets = self.leases.held_buckets()
-        due = self.entries.due(buckets, self.node.now(), max(1, self.batch_sizer.next() // max(1, len(buckets))))
+        per_bucket = max(1, self.batch_sizer.next() // max(1, len(buckets)))
+        now = self.node.now()
+        due = self.entries.due(buckets, now, per_bucket)
         self._quarantine(due.unreadable)
         if not due.tasks:
             self.batch_sizer.record(0, 0.0)
+            self.node.busy.record(now, now, has_more=False)
             return pacing.when_idle(due.next_at, self.node.now())
         started = clock.monotonic()
         fired = firing.fire(self.publisher.publish, due.tasks)
         self.batch_sizer.record(len(due.tasks), clock.monotonic() - started)
         self.admitter.check(fired.limits)
         self._update_entries(due.tasks, fired)
+        has_full_bucket = max(Counter(due.tasks.values()).values()) >= per_bucket
+        has_more = has_full_bucket or any(slot and slot <= now for slot in fired.next_run_at.values())
+        self.node.busy.record(now, self.node.now(), has_more=has_more)
         return pacing.after_batch(
             len(due.tasks), fired.next_run_at.values(), clock.monotonic() - started, self.node.now()
         )

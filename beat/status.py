@@ -7,7 +7,7 @@ import os
 import socket
 import time
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -18,9 +18,10 @@ from prometheus_client import Metric
 from app import clock, db
 from app.broker import publisher
 from app.enums import NodeKind
-from app.monitoring import nodes
+from app.monitoring import bursts, nodes
 from app.notifications import contacts
 from app.telemetry import metrics_server
+from beat import pacing
 from beat.chores.turns import TurnResult
 from beat.leases import Leases
 
@@ -29,6 +30,9 @@ NAME = f"celerybeat-{uuid4().hex[:6]}@{socket.gethostname()}"
 
 MAX_QUARANTINED = 20
 """The number of quarantined entries that are shown. Older ones are dropped."""
+
+BROKER_FAILURE_TTL = 20.0
+"""Seconds for which a failed check of the broker counts. A beat checks again only while there are unsent runs."""
 
 log = logging.getLogger(__name__)
 
@@ -47,6 +51,7 @@ class BeatStatus:
         self.started_at = self.ticked_at = time.monotonic()
         self.clock_ahead = timedelta(0)
         """By how much PostgreSQL's clock is ahead of this machine's, at least. Negative if it is behind."""
+        self.busy = pacing.BusyPeriod()
         self.has_write_error = False
 
     def now(self) -> datetime:
@@ -87,6 +92,9 @@ class BeatStatus:
         self.clock_ahead = time_ - min(max(time_, asked_at), clock.now())
         clock_ahead = round(self.clock_ahead.total_seconds(), 3)
         details = self.health() | {"problems": problems, "clock_ahead": clock_ahead, **contacts.announcement()}
+        details["lacks_broker"] = _lacks_broker(self.publishers)
+        if busy_since := self.busy.since(time_):
+            details[bursts.BUSY_SINCE] = busy_since.timestamp()
         nodes.announce(None, NodeKind.BEAT, NAME, uptime, details)
         return TurnResult(1)
 
@@ -126,6 +134,12 @@ def _is_foreign(path: Path) -> bool:
     except OSError:  # writing reports the cause
         return False
     return bool(head) and not (head.startswith(b'{"name": ') and b'"role": ' in head)
+
+
+def _lacks_broker(publishers: Sequence[publisher.Publisher]) -> bool:
+    """Return whether the last check of the broker has failed, whichever thread made it."""
+    since = max([time.monotonic() - BROKER_FAILURE_TTL, *(each.answered_at for each in publishers)])
+    return any(each.failed_at > since for each in publishers)
 
 
 def _undeclared(publishers: Iterable[publisher.Publisher]) -> list[dict[str, str]]:

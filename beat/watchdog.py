@@ -34,7 +34,7 @@ log = logging.getLogger(__name__)
 class WatchedThread:
     """A thread, its latest mark, and the seconds that have counted without a mark since then."""
 
-    name: str
+    thread: threading.Thread
     mark: liveness.Mark | None = None
     idle: float = 0.0
 
@@ -51,12 +51,11 @@ class Watchdog(threading.Thread):
         self.node = node
         self.end = end
         self.stopping = threading.Event()
-        self.watched: dict[int, WatchedThread] = {}
+        self.watched: list[WatchedThread] = []
 
     def watch(self, thread: threading.Thread) -> None:
         """Watch a thread from its first mark on. A watched thread that dies counts as hanging."""
-        assert thread.ident is not None
-        self.watched[thread.ident] = WatchedThread(name=thread.name)
+        self.watched.append(WatchedThread(thread=thread))
 
     def run(self) -> None:
         checked_at = time.monotonic()
@@ -72,20 +71,23 @@ class Watchdog(threading.Thread):
     def check(self, elapsed: float) -> None:
         """End the process if a thread has set no mark for too long. `elapsed` is the number of seconds since the
         last check."""
-        for ident, thread in tuple(self.watched.items()):
-            mark = liveness.latest(ident)
-            if mark is not thread.mark:
-                thread.mark, thread.idle = mark, 0.0
+        for watched in self.watched:
+            mark = liveness.latest(watched.thread)
+            if mark is not watched.mark:
+                watched.mark, watched.idle = mark, 0.0
             elif mark is not None:
-                thread.idle += elapsed
-                if thread.idle > mark.timeout:
-                    self._end(ident, thread, mark)
+                watched.idle += elapsed
+                if watched.idle > mark.timeout:
+                    self._end(watched, mark)
 
-    def _end(self, ident: int, thread: WatchedThread, mark: liveness.Mark) -> None:
-        frame = sys._current_frames().get(ident)  # noqa: SLF001 - the one way to another thread's stack
-        stack = "".join(traceback.format_stack(frame)) if frame else "the thread has ended"
+    def _end(self, watched: WatchedThread, mark: liveness.Mark) -> None:
+        thread = watched.thread
+        stack = "the thread has ended"
+        frame = sys._current_frames().get(thread.ident or 0)  # noqa: SLF001 - the one way to another thread's stack
+        if frame and thread.is_alive():
+            stack = "".join(traceback.format_stack(frame))
         text = "thread %s hangs in %r since %.1f s: ending this process, its supervisor starts it again\n%s"
-        writer = threading.Thread(target=log.critical, args=(text, thread.name, mark.step, thread.idle, stack))
+        writer = threading.Thread(target=log.critical, args=(text, thread.name, mark.step, watched.idle, stack))
         writer.daemon = True
         writer.start()
         writer.join(LOG_TIMEOUT)

@@ -296,7 +296,11 @@ def depths(names: Iterable[str]) -> dict[str, int | None]:
 
 @contextlib.contextmanager
 def open_connection() -> Iterator[Connection]:
-    """Open a connection with short timeouts."""
+    """Open a connection with short timeouts.
+
+    It ends without a handshake, and RabbitMQ may then drop its last messages. So publish within `channel_of`, whose
+    end waits until the broker has read them.
+    """
     connection = celery_app.connection_for_read(connect_timeout=CONNECT_TIMEOUT, transport_options=SHORT_TIMEOUTS)
     try:
         connect(connection)

@@ -17,19 +17,19 @@ log = logging.getLogger(__name__)
 def notify(by_worker: Mapping[str, Sequence[RunReference]]) -> None:
     """Send each worker its lost attempts. Never raise: its next renewal has the same effect."""
     try:
-        with celery_app.open_connection() as connection:
+        with celery_app.open_connection() as connection, celery_app.channel_of(connection) as channel:
             for worker, references in by_worker.items():
                 celery_app.mark_wait("notifying a worker", 2)
-                _send(connection, worker, [reference.encode() for reference in references])
+                _send(channel, worker, [reference.encode() for reference in references])
     except Exception as exc:  # noqa: BLE001 - each transport raises other errors
         log.warning("cannot notify workers of their lost attempts: %r", exc)
 
 
-def _send(connection: Any, worker: str, references: list[dict[str, Any]]) -> None:
-    mailbox, channel = celery_app.celery_app.control.mailbox, connection.default_channel
+def _send(channel: Any, worker: str, references: list[dict[str, Any]]) -> None:
+    mailbox = celery_app.celery_app.control.mailbox
     command = {"method": COMMAND, "arguments": {"references": references}, "destination": [worker]}
     message = channel.prepare_message(json.dumps(command), 0, "application/json", "utf-8", {}, {})
-    if connection.transport.driver_type == "amqp":  # a beat has no permission for the exchange of commands
+    if celery_app.is_amqp():  # a beat has no permission for the exchange of commands
         channel.basic_publish(message, exchange="", routing_key=mailbox.get_queue(worker).name)
     else:
         mailbox.exchange(channel).declare()

@@ -54,6 +54,8 @@ class Publisher:
         """When to check again whether the broker answers, on the monotonic clock. 0 if it answered last time."""
         self.failed_at = -math.inf
         """When the broker last failed to answer, on the monotonic clock."""
+        self.answered_at = -math.inf
+        """When the broker last answered a check, on the monotonic clock."""
         self.next_warning: dict[str, float] = {}
         self.undeclared: dict[str, str] = {}
         """Queues that cannot be declared, with the error message. The runs of these queues stay pending."""
@@ -87,6 +89,8 @@ class Publisher:
         if was_unavailable:
             log.info("broker available again")
         self.next_check_at = 0.0
+        if was_unavailable or self.is_amqp:  # Redis was asked only if the connection is new
+            self.answered_at = time.monotonic()
         return True
 
     def is_stable(self, within: timedelta) -> bool:

@@ -17,6 +17,7 @@ from psycopg.conninfo import timeout_from_conninfo
 from psycopg.pq import TransactionStatus
 
 from app.db import guard
+from app.db.plans import Plans
 from app.process import liveness
 
 Settings = Mapping[str, str]
@@ -36,8 +37,8 @@ _refusals: dict[str, set[str]] = {}
 class Connection(psycopg.Connection[Any]):
     """A connection whose settings also hold behind a pooler."""
 
-    plans_expire_at = 0.0
-    """When a large batch needs new plans, on the monotonic clock."""
+    plans: Plans | None = None
+    """None if each statement with parameters gets a new plan."""
     local_settings = ""
     """The statements with which each transaction begins behind a pooler."""
     wraps_statements = True
@@ -66,6 +67,8 @@ class Connection(psycopg.Connection[Any]):
             self.prepare_threshold, self.cursor_factory = None, _PooledCursor
         else:
             self.execute(_set(settings))
+            if settings.get("plan_cache_mode") != "force_custom_plan":
+                self.plans = Plans()
         self.autocommit = was_autocommit
 
     def require(self, find_problem: Callable[["Connection"], str | None]) -> None:

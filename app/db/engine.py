@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 import psycopg
 from psycopg.types.array import ListBinaryDumper
 from pydantic import SecretStr
+from pydantic_core import from_json
 from sqlalchemy import Engine, ExceptionContext, create_engine, event, make_url
 from sqlalchemy.exc import DisconnectionError, InterfaceError, OperationalError
 from sqlalchemy.exc import TimeoutError as PoolTimeout
@@ -84,8 +85,6 @@ PRIMARY = "read-write"
 """Value of `target_session_attrs` that selects the primary among several hosts."""
 
 READ_ONLY: Mapping[str, Any] = {"postgresql_readonly": True}
-
-_JSON = json.JSONDecoder()
 
 
 class Engines(NamedTuple):
@@ -262,11 +261,11 @@ def _leave_read_only_server(context: ExceptionContext) -> None:
 
 
 def _read_json(raw: bytes) -> Any:
-    """Decode JSON from PostgreSQL.
-
-    This skips the slow checks of `json.loads`, because PostgreSQL sends UTF-8 without surrounding whitespace.
-    """
-    return _JSON.raw_decode(raw.decode())[0]
+    """Decode JSON from PostgreSQL with pydantic's parser, which is faster than `json`."""
+    try:
+        return from_json(raw, cache_strings="keys")
+    except ValueError:  # nested more than 200 levels deep
+        return json.loads(raw)
 
 
 def _send_binary_lists(connection: Any, _record: Any) -> None:

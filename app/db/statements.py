@@ -20,9 +20,6 @@ from app.db import engine
 LARGE_BATCH = 40
 """Rows from which a bad plan costs more than planning."""
 
-MAX_PLAN_AGE = 1.0
-"""Seconds for which large batches reuse a plan."""
-
 
 def parameter_table(name: str, **columns: TypeEngine[Any]) -> TableValuedAlias:
     """Return a table to join with, such as `parameter_table("wanted", id=Uuid())`.
@@ -64,7 +61,7 @@ def poll(query: str) -> dict[str, Any]:
     """
     pool = engine.thread_engines().default
     with engine.driver_connection(pool) as connection, connection.cursor(row_factory=dict_row) as cursor:
-        [row] = cursor.execute(query, {})
+        [row] = cursor.execute(query, {}, prepare=True)
     return row
 
 
@@ -75,10 +72,10 @@ def _needs_new_plans(connection: Any, parameters: Mapping[str, Any], rows: int =
     ANALYZE, which comes too late for a burst.
     """
     lengths = [len(value) for value in parameters.values() if isinstance(value, list)]
-    if max([rows, *lengths]) < LARGE_BATCH or time.monotonic() < connection.plans_expire_at:
+    rows = max([rows, *lengths])
+    if rows < LARGE_BATCH or getattr(connection, "plans", None) is None:  # tools also use plain connections
         return False
-    connection.plans_expire_at = time.monotonic() + MAX_PLAN_AGE
-    return True
+    return bool(connection.plans.renew(rows, time.monotonic()))
 
 
 def join_by_key(session: Session, *, reuses_plans: bool = False) -> None:
@@ -148,4 +145,4 @@ class DriverStatement:
         with engine.driver_connection(engine.thread_engines().lookups) as connection:
             if _needs_new_plans(connection, parameters, rows):
                 connection.execute("DISCARD PLANS")
-            return connection.execute(text, {**constants, **parameters}, prepare=True).fetchall()
+            return connection.execute(text, {**constants, **parameters}, prepare=True, binary=True).fetchall()

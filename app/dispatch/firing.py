@@ -35,13 +35,13 @@ from sqlalchemy import (
 from sqlalchemy.orm import Session
 
 from app import clock, db, errors
-from app.dispatch import outbox, planning, publishing, recording
+from app.dispatch import held_tasks, planning, positions, publishing, recording
 from app.enums import IncidentKind, TaskState
 from app.messages import Message
 from app.models import Run, Task, TaskLike
-from app.monitoring import clocks, incidents
+from app.monitoring import bursts, clocks, incidents
 from app.process import liveness
-from app.runs import transitions
+from app.runs import run_messages, transitions
 from app.schedules import policies
 
 BATCH = 500
@@ -58,7 +58,7 @@ log = logging.getLogger(__name__)
 COLUMNS = [getattr(Task, name).label(name) for name in TaskLike.__annotations__]
 
 # Reading an attribute of SQLAlchemy's rows takes six times as long.
-_TaskRow = namedtuple("_TaskRow", [*TaskLike.__annotations__, "now"])  # type: ignore[misc]  # noqa: PYI024
+_TaskRow = namedtuple("_TaskRow", [*TaskLike.__annotations__, "now", "is_held"])  # type: ignore[misc]  # noqa: PYI024
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -75,7 +75,7 @@ class FiringResult:
     """Due tasks that take too long to plan while rows are locked, by id. `fire_overdue` fires them."""
 
     def messages(self, sent_at: datetime | None = None) -> list[Message]:
-        return [outbox.message(run.task, run, sent_at) for run in self.runs]
+        return [run_messages.build(run.task, run, sent_at) for run in self.runs]
 
 
 def fire(publish: publishing.Publish, task_ids: Collection[UUID]) -> FiringResult:
@@ -118,14 +118,22 @@ def fire_overdue(publish: publishing.Publish, overdue: timedelta, limit: int = B
 
 
 def _lock_overdue(session: Session, now: datetime, overdue: timedelta, limit: int) -> Sequence[UUID]:
-    """Lock overdue tasks, beginning with the tasks that can still start on time."""
-    values = {"until": now - overdue, "on_time_from": now - policies.START_TOLERANCE, "limit": limit}
+    """Lock overdue tasks, beginning with the tasks that can still start on time.
+
+    While a beat is busy, the others are left to it, because it would try to fire them again in vain.
+    """
+    values = {
+        "until": now - overdue,
+        "on_time_from": now - policies.START_TOLERANCE,
+        "limit": limit,
+        "late_limit": 0 if bursts.busy_since(session, now) else limit,
+    }
     return db.execute(session, _LOCK_OVERDUE, values).scalars().all()
 
 
 def is_due(until: ColumnElement[datetime]) -> ColumnElement[bool]:
     """Return the condition that a task has a slot to fire by this time."""
-    return (Task.state == TaskState.ACTIVE) & (Task.next_run_at <= until)
+    return (Task.state == TaskState.ACTIVE) & (Task.next_run_at <= until) & ~held_tasks.IS_HELD
 
 
 def _fire_slow(publish: publishing.Publish, task: TaskLike, now: datetime) -> None:
@@ -141,6 +149,8 @@ def _fire_slow(publish: publishing.Publish, task: TaskLike, now: datetime) -> No
         rows = _lock(session, [task.id])
         if not rows or any(getattr(rows[0], column.key) != getattr(task, column.key) for column in COLUMNS):
             return  # changed or fired in the meantime
+        if rows[0].is_held:
+            return
         if plan is None:
             log.error("pausing task %s: %s", task.id, planning.TOO_SLOW_REASON)
             _auto_pause(session, now, {task.id: planning.TOO_SLOW_REASON})
@@ -162,10 +172,7 @@ def restore_slots(session: Session, now: datetime) -> int:
     is_early = (Task.state == TaskState.ACTIVE) & (Task.last_run_at > future) & (Task.id == any_(early_tasks))
     tasks = session.scalars(select(Task).where(is_early).limit(BATCH).with_for_update(skip_locked=True)).all()
     for task in tasks:
-        if planning.history_of(task).position > now:
-            task.slot_history = task.calendar_fired_until = None
-        task.next_run_at = planning.timetable(task, now).next_after(now) or task.next_run_at
-        task.last_run_at = now
+        positions.set_back(task, now)
         task.version += 1
     return len(tasks)
 
@@ -186,14 +193,21 @@ def _lock(session: Session, task_ids: Collection[UUID]) -> Sequence[Any]:
 
 
 def _record_due(
-    session: Session, now: datetime, task_ids: Collection[UUID], locked: Sequence[TaskLike], *, queues_own: bool = False
+    session: Session, now: datetime, task_ids: Collection[UUID], locked: Sequence[Any], *, queues_own: bool = False
 ) -> FiringResult:
     due = [task for task in locked if task.state == TaskState.ACTIVE and task.next_run_at and task.next_run_at <= now]
-    plans = planning.plan_all(due, now)
+    held = [task.id for task in due if task.is_held]
+    if held:
+        due = [task for task in due if not task.is_held]
+    on_time_from = now - policies.START_TOLERANCE
+    is_behind = any(task.next_run_at < on_time_from for task in due)
+    plans = planning.plan_all(due, now, bursts.busy_since(session, now) if is_behind else None)
     _auto_pause(session, now, plans.invalid)
     new_runs, run_counts = recording.record(session, now, plans.ready, queues_own=queues_own)
     unlocked = {*task_ids}.difference(task.id for task in locked)
     next_run_at = _read_next_slots(session, now, unlocked) | planning.next_slots(locked, plans, run_counts)
+    # Held tasks leave Redis, so that no beat spins on them. The overdue sweep fires them once their gate is open.
+    next_run_at |= dict.fromkeys(held)
     return FiringResult(
         runs=[run for run in new_runs if not run.must_wait],
         next_run_at=next_run_at,
@@ -243,7 +257,11 @@ def find_deleted(session: Session, unlocked: Collection[UUID]) -> set[UUID]:
 
 # SQL statements, built once at import.
 _HAS_ID = Task.id == any_(bindparam("task_ids", type_=ARRAY(Uuid())))
-_LOCK = select(*COLUMNS, func.clock_timestamp().label("now")).where(_HAS_ID).with_for_update(skip_locked=True)
+_LOCK = (
+    select(*COLUMNS, func.clock_timestamp().label("now"), held_tasks.IS_HELD.label("is_held"))
+    .where(_HAS_ID)
+    .with_for_update(skip_locked=True)
+)
 _NEXT_SLOTS = select(Task.id, Task.state, Task.next_run_at).where(_HAS_ID)
 _LIMIT = bindparam("limit", type_=Integer())
 _IS_ON_TIME = Task.next_run_at >= bindparam("on_time_from", type_=DateTime(timezone=True))
@@ -256,7 +274,8 @@ _overdue = (
 )
 # PostgreSQL reads and locks the second part only as far as the limit requires.
 _LOCK_OVERDUE = union_all(
-    select(_overdue.where(_IS_ON_TIME).cte("on_time")), select(_overdue.where(~_IS_ON_TIME).cte("missed"))
+    select(_overdue.where(_IS_ON_TIME).cte("on_time")),
+    select(_overdue.where(~_IS_ON_TIME).limit(bindparam("late_limit", type_=Integer())).cte("missed")),
 ).limit(_LIMIT)
 # No index has both `id` and `version`. With `id` alone, PostgreSQL might read a whole index.
 _EXISTING = select(Task.id, Task.version).where(_HAS_ID)

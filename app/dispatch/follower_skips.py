@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from datetime import datetime
 
-from app.dispatch import planning
+from app.dispatch import planning, positions
 from app.models import TaskLike
 from app.schedules import Timetable, history, policies
 
@@ -34,9 +34,9 @@ def move(task: TaskLike, now: datetime, coming: Mapping[datetime, datetime | Non
         slot = slots.get(original) or slots.get(unmoved, slot)
         skips[policies.skip_key(slot)] = name
         origins |= dict.fromkeys({slot, unmoved} - {original}, original)
-    task.skips = skips or None
+    positions.set_skips(task, skips)
     if origins != remembered.origins:
-        task.slot_history = history.encode(replace(remembered, position=now, origins=origins))
+        positions.remember(task, replace(remembered, position=now, origins=origins))
 
 
 def _with_jitter(table: Timetable, original: datetime) -> datetime:

@@ -5,7 +5,7 @@ replaces the row with a run in one transaction. That run has the predecessor's s
 """
 
 import json
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
 from typing import Any, NamedTuple
@@ -16,7 +16,7 @@ from sqlalchemy.orm import Session
 
 from app import db, shards
 from app.db import run_conditions
-from app.dispatch import firing, follower_skips, outbox, planning, recording
+from app.dispatch import firing, follower_skips, outbox, planning, positions, recording
 from app.enums import IN_USE, Catchup, IncidentKind, Overlap, Reason, TaskState, Trigger
 from app.messages import Message
 from app.models import DueFollower, Run, Task, TaskLike
@@ -87,7 +87,7 @@ def _record(session: Session, now: datetime, tasks: Mapping[UUID, Task], wanted:
     planned = _plan_due(session, now, tasks, due)
     recorded = transitions.record(session, now, planned)
     new_runs = [run for run in planned if run.id in recorded]
-    _save_causes(session, new_runs, due)
+    save_causes(session, new_runs, due)
     count_runs(tasks, new_runs)
     _complete(tasks, due)
     report_left_out(session, new_runs)
@@ -191,7 +191,7 @@ def _was_paused(task: Task, due_at: datetime) -> bool:
     return task.state == TaskState.PAUSED and (task.resumes_at is None or due_at < task.resumes_at)
 
 
-def _save_causes(session: Session, new_runs: Sequence[NewRun], due: Sequence[Any]) -> None:
+def save_causes(session: Session, new_runs: Sequence[NewRun], due: Sequence[Any]) -> None:
     """Add the causes to new runs. This is a separate statement, so that other runs are inserted with fewer values."""
     by_slot = {(row.task_id, row.slot): row for row in due}
     causes = [by_slot[run.task.id, run.slot] for run in new_runs]
@@ -209,10 +209,10 @@ def _save_causes(session: Session, new_runs: Sequence[NewRun], due: Sequence[Any
 def count_runs(tasks: Mapping[UUID, Task], new_runs: Sequence[NewRun]) -> None:
     """Update `run_count` and `last_run_at` of locked followers."""
     scheduled = [run for run in new_runs if run.trigger == Trigger.SCHEDULE and run.skipped != Reason.PAUSED]
-    for task_id, count in Counter(run.task.id for run in scheduled if not run.skipped).items():
-        tasks[task_id].run_count += count
     for run in scheduled:
-        tasks[run.task.id].last_run_at = max(run.slot, run.task.last_run_at or run.slot)
+        task = tasks[run.task.id]
+        latest = max(run.slot, task.last_run_at or run.slot)
+        positions.note_fired(task, latest, runs=0 if run.skipped else 1)
 
 
 def _complete(tasks: Mapping[UUID, Task], due: Sequence[Any]) -> None:
@@ -235,6 +235,11 @@ _READABLE_RESULT = f"""
     ) ELSE cause.result END
 """
 
+HANDOVER = f"""
+    jsonb_build_object('task_name', run_name, 'state', run_state, 'result', {_READABLE_RESULT}, 'error', error)
+"""
+"""The `handover` of the run for a row of `due_followers`, which must have the alias `cause`."""
+
 # A slot is due a second time if its run fails, and succeeds after a retry. With `overlap: cancel`, planning it again
 # would cancel its own run.
 _TAKE = text(f"""
@@ -242,9 +247,7 @@ _TAKE = text(f"""
     USING unnest(CAST(:wanted_task_id AS uuid[]), CAST(:wanted_slot AS timestamptz[])) AS wanted (task_id, slot)
     WHERE (cause.task_id, cause.slot) = (wanted.task_id, wanted.slot)
     RETURNING cause.task_id, cause.slot, run_id, run_trigger, cause.due_at, cause.planned_for,
-        jsonb_build_object(
-            'task_name', run_name, 'state', run_state, 'result', {_READABLE_RESULT}, 'error', error
-        ) AS handover,
+        {HANDOVER} AS handover,
         (SELECT true FROM runs WHERE runs.task_id = cause.task_id AND scheduled_for = cause.slot) AS has_run
 """)  # noqa: S608 - only constants are inserted
 

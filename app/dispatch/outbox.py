@@ -14,14 +14,13 @@ from uuid import UUID
 from sqlalchemy import ColumnElement, DateTime, Select, Text, Uuid, case, func, select, tuple_, update
 from sqlalchemy.orm import Session, aliased
 
-from app import db, models, settings
+from app import db, settings
 from app.db import run_conditions
-from app.enums import WAITING, Reason, RunState, SentBy, TaskState, Trigger, Wait
-from app.messages import Message, RunReference, encode_cause
-from app.models import Limit, Run, Task, TaskLike
-from app.runs import limits
+from app.enums import WAITING, Reason, RunState, TaskState, Wait
+from app.messages import Message
+from app.models import Limit, Run, Task
+from app.runs import limits, run_messages
 from app.runs.apps import resends
-from app.runs.transitions import NewRun
 from app.telemetry import metrics
 
 SEND_TIMEOUT = timedelta(seconds=3)
@@ -54,16 +53,10 @@ _LIMIT_VALUES = {
 retried together wait for their own limit."""
 
 # The columns that a reservation reads. Objects of the ORM would cost more than executing the runs.
-_RunRow = namedtuple(  # noqa: PYI024 - the models have the types
-    "_RunRow",
-    "id scheduled_for attempt target queue overflow args kwargs limit trigger claim_id published_at expires_at"
-    " caused_by handover due_at planned_for waits_for",
-)
-_TaskRow = namedtuple(  # noqa: PYI024
-    "_TaskRow",
-    "id name state version target queue schedule inherited_timezone priority args kwargs timeout max_lost"
-    " message_headers message_priority sent_by",
-)
+_RUN_COLUMNS = (*run_messages.RunRow._fields, "overflow", "waits_for")
+_TASK_COLUMNS = (*run_messages.TaskRow._fields, "state", "target", "queue")
+_RunRow = namedtuple("_RunRow", _RUN_COLUMNS)  # type: ignore[misc]  # noqa: PYI024
+_TaskRow = namedtuple("_TaskRow", _TASK_COLUMNS)  # type: ignore[misc]  # noqa: PYI024
 
 _TAKES_TURNS = Run.respects_overlap.is_(True)
 
@@ -159,45 +152,6 @@ def send_again(session: Session, task: Task) -> None:
     session.execute(update(Run).where(Run.task_id == task.id, is_queued, is_own).values(state=RunState.PENDING))
 
 
-def message(task: TaskLike, run: Run | NewRun, sent_at: datetime | None = None) -> Message:
-    """Create the message for a run, with its own target and arguments or those of its task."""
-    source: TaskLike | Run
-    if isinstance(run, NewRun):
-        source, slot, attempt, limit = task, run.slot, 1, task.limit
-    else:
-        source, slot, attempt, limit = run, run.scheduled_for, run.attempt, run.limit
-        sent_at = run.published_at
-    may_be_late = run.trigger == Trigger.BACKFILL or limit is not None
-    is_first = isinstance(run, NewRun) or run.claim_id is None  # otherwise it was stuck behind a slow run
-    return Message(
-        reference=RunReference(
-            task=task.id,
-            run=run.id,
-            slot=slot,
-            attempt=attempt,
-            sent_at=sent_at,
-            may_be_late=may_be_late,
-            expires_at=run.expires_at,
-            task_name=task.name,
-            version=task.version,
-            timezone=models.timezone_of(task),
-            caused_by="" if isinstance(run, NewRun) else encode_cause(run.caused_by, run.handover),
-            due_at=None if isinstance(run, NewRun) else run.due_at,
-            planned_for=run.planned_for,
-        ),
-        target=source.target,
-        queue=source.queue,
-        priority=task.priority,
-        args=task.args if run.args is None else run.args,
-        kwargs=task.kwargs if run.kwargs is None else run.kwargs,
-        timeout=task.timeout,
-        is_batchable=is_first and task.max_lost != 0 and not task.message_headers,
-        headers=task.message_headers,
-        message_priority=task.message_priority,
-        is_sent_by_app=task.sent_by == SentBy.APP,
-    )
-
-
 def _reserve(session: Session, chosen: Select[UUID, datetime], **values: Any) -> list[Message]:
     """Lock the chosen runs, make them pending and reserve them. Return their messages."""
     return reserve_locked(session, session.execute(chosen.with_for_update(skip_locked=True)), **values)
@@ -218,8 +172,8 @@ def reserve_locked(session: Session, locked: Iterable[Any], **values: Any) -> li
     )
     messages, moved, deleted = [], [], []
     for row in db.execute(session, _READ_LOCKED, _key_values(keys)).all():
-        run: Any = _RunRow._make(row[: len(_RunRow._fields)])
-        task: Any = _TaskRow._make(row[len(_RunRow._fields) :])
+        run: Any = _RunRow._make(row[: len(_RUN_COLUMNS)])
+        task: Any = _TaskRow._make(row[len(_RUN_COLUMNS) :])
         # A deletion cancels waiting runs, but a worker may requeue or fail a running one at the same moment or later.
         if task.state == TaskState.DELETED:
             deleted.append((run.id, run.scheduled_for))
@@ -227,7 +181,7 @@ def reserve_locked(session: Session, locked: Iterable[Any], **values: Any) -> li
         old_line = run.target, run.queue, run.overflow or ""
         if has_moved(run, task):
             run = run._replace(target=task.target, queue=task.queue)
-        outgoing = message(task, run)
+        outgoing = run_messages.build(task, run)
         if (outgoing.target, outgoing.queue, outgoing.resource) != old_line:
             moved.append(outgoing)
         if run.waits_for is None:
@@ -290,7 +244,7 @@ _LOCK_PENDING = (
     .with_for_update(skip_locked=True)
 )
 _READ_LOCKED = (
-    select(*(getattr(Run, name) for name in _RunRow._fields), *(getattr(Task, name) for name in _TaskRow._fields))
+    select(*(getattr(Run, name) for name in _RUN_COLUMNS), *(getattr(Task, name) for name in _TASK_COLUMNS))
     .join_from(Run, Task, Task.id == Run.task_id)
     .where(_IS_AMONG_KEYS)
 )

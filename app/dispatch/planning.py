@@ -163,8 +163,8 @@ def _has_outdated_calendar(task: TaskLike) -> bool:
     return calendar is not None and task.calendar_version is not None and calendar.changed_at < task.calendar_version
 
 
-def plan_all(due: Sequence[TaskLike], now: datetime) -> Plans:
-    """Plan due tasks until the batch is full."""
+def plan_all(due: Sequence[TaskLike], now: datetime, busy_since: datetime | None = None) -> Plans:
+    """Plan due tasks until the batch is full. For `busy_since`, see `app.monitoring.bursts`."""
     plans = Plans(ready=[], invalid={}, slow={})
     shared: dict[Hashable, Plan] = {}
     runs = 0
@@ -178,8 +178,11 @@ def plan_all(due: Sequence[TaskLike], now: datetime) -> Plans:
             continue
         try:
             present = current(task, now)
-            key = timing(present)
-            _, slots, next_slot, waits = shared.get(key) or shared.setdefault(key, plan(present, now, QUICK_TIME))
+            has_waited = busy_since is not None and _has_only_waited(present, busy_since)
+            key = timing(present), has_waited
+            if key not in shared:
+                shared[key] = plan(present, now, QUICK_TIME, has_only_waited=has_waited)
+            _, slots, next_slot, waits = shared[key]
             plans.ready.append(Plan(present, slots, next_slot, waits))
             runs += len(slots)
         except errors.TooSlow:
@@ -188,6 +191,12 @@ def plan_all(due: Sequence[TaskLike], now: datetime) -> Plans:
             log.exception("pausing task %s: its slots cannot be computed", task.id)
             plans.invalid[task.id] = f"its slots cannot be computed: {exc}"
     return plans
+
+
+def _has_only_waited(task: TaskLike, busy_since: datetime) -> bool:
+    """Return whether only a busy beat has delayed a task. Before its last change, it may have been paused."""
+    waits_since = max(busy_since, task.updated_at)
+    return task.next_run_at is not None and task.next_run_at >= waits_since - policies.START_TOLERANCE
 
 
 def timing(task: TaskLike) -> Hashable:
@@ -213,8 +222,11 @@ def _coming_history(task: TaskLike) -> Hashable:
     return over, past.waiting and (past.waiting, past.position)
 
 
-def plan(task: TaskLike, now: datetime, limit: float) -> Plan:
-    """Plan one due task. Raise TooSlow after `limit` seconds of processor time."""
+def plan(task: TaskLike, now: datetime, limit: float, *, has_only_waited: bool = False) -> Plan:
+    """Plan one due task. Raise TooSlow after `limit` seconds of processor time.
+
+    If it `has_only_waited` for a busy beat, none of its slots is missed.
+    """
     task = current(task, now)
     slots, first = _stored_timetable(task, now, limit), task.next_run_at
     if first is None or first > now:  # an edit of the calendar has taken its due slot
@@ -223,7 +235,11 @@ def plan(task: TaskLike, now: datetime, limit: float) -> Plan:
     if isinstance(slots.schedule, schedules.Once) and first < task.updated_at:
         # the time had passed when the task was created, so this slot was not missed
         window, policy = None, Catchup.LATEST
-    due, next_slot = due_slots(slots, first, window, policy, now)
+    if has_only_waited:
+        later, next_slot = _until_now(slots, first, now)
+        due = policies.keep_late([first, *later], now, policy)
+    else:
+        due, next_slot = due_slots(slots, first, window, policy, now)
     if slots.calendar is not None:
         due = [each._replace(planned_for=slots.planned_for(each.slot)) for each in due]
     due = policies.apply_expires(policies.apply_skips(due, task.skips), task.expires, now)

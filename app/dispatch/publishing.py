@@ -14,9 +14,12 @@ Publish = Callable[[Sequence[BrokerMessage]], list[BrokerMessage]]
 
 def send_queued(publish: Publish, messages: Sequence[Message]) -> None:
     """Like `send`, if the runs for Punctual's workers are queued already. The unconfirmed ones become pending."""
-    confirmed = {message.id for message in publish_all(publish, messages)}
+    sent = publish_all(publish, messages)
     external_queues = settings.load().external_queues
-    mark_queued([each for each in messages if each.id in confirmed and each.queue in external_queues])
+    mark_queued([each for each in sent if each.queue in external_queues])
+    if len(sent) == len(messages):
+        return
+    confirmed = {message.id for message in sent}
     if unsent := [
         each.reference for each in messages if each.id not in confirmed and each.queue not in external_queues
     ]:

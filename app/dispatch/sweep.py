@@ -9,6 +9,7 @@ import time
 from collections import defaultdict
 from collections.abc import Collection, Mapping
 from datetime import datetime, timedelta
+from functools import lru_cache
 from typing import Any, NamedTuple
 from uuid import UUID
 
@@ -17,7 +18,12 @@ from sqlalchemy import text
 from app import db
 from app.dispatch import batching
 from app.messages import ASYNC_CANARY, CANARY, HTTP_REQUEST, LineKey, Message
+from app.runs import recent_months
 from app.runs.attempts import claims
+
+OVERDUE_AFTER = timedelta(seconds=1)
+"""Time after its sending from which an unclaimed run shows that the workers are behind. It is shorter than
+`outbox.SEND_TIMEOUT`, so that a run which the broker refuses again and again becomes overdue between two tries."""
 
 RETURN_TIME = timedelta(seconds=2)
 """Time for which workers ignore a run that a pull has left to the beats."""
@@ -71,6 +77,11 @@ class Share(NamedTuple):
     """How many of the places are for the newest runs. The oldest runs get all that these leave."""
     size: int = 1
 
+    @classmethod
+    def alternating(cls, places: int, earlier: int, size: int = 1) -> "Share":
+        """Return a share in which every second place of the line is for its newest runs, counting `earlier` ones."""
+        return cls(places, (earlier + places) // 2 - earlier // 2, size)
+
 
 class Search:
     """Finds the lines of a worker. Each search continues with the last host that the previous one has found."""
@@ -111,7 +122,8 @@ def claim(
         size=(share.size for share in shares.values()),
     )
     most = sum(share.places * share.size for share in shares.values())
-    claimed, positions = claims.execute(_CLAIM, values | {"worker": worker, "claim_id": claim_id}, most)
+    statement = _claim_statement(recent_months.condition(most))
+    claimed, positions = claims.execute(statement, values | {"worker": worker, "claim_id": claim_id}, most)
     taken = defaultdict(list)
     for position, message in zip(positions, claimed.runs.values(), strict=True):
         taken[lines[position - 1]].append(message)
@@ -137,7 +149,8 @@ _FROM_TARGET = f"FROM runs WHERE (queue, target) = (line_queue, line_target) AND
 _FROM_LINE = f"{_FROM_TARGET} AND ({_IN_TARGET}) = (resource, line_priority)"
 
 # The recursions jump from one target or line to the next in the index, because GROUP BY would read all waiting runs.
-# The first row of each is only a starting point.
+# The first row of each is only a starting point. The limit of the count is a subquery, because PostgreSQL may sort the
+# whole line if it expects fewer runs than a limit that it knows.
 _FIND_LINES = db.DriverStatement(
     text(f"""
         WITH RECURSIVE waiting (line_queue, after, line_target) AS (
@@ -159,31 +172,45 @@ _FIND_LINES = db.DriverStatement(
             WHERE number < {MAX_HOSTS}
         )
         SELECT *, statement_timestamp(),
-            (SELECT count(*) FROM (SELECT {_FROM_LINE} ORDER BY {_SENT_AT} LIMIT {MAX_COUNT}) AS counted),
+            (SELECT count(*) FROM (SELECT {_FROM_LINE} ORDER BY {_SENT_AT} LIMIT (SELECT {MAX_COUNT})) AS counted),
             (SELECT duration FROM targets WHERE name = line_target AND is_batchable)
         FROM lines WHERE number > 0 ORDER BY line_priority DESC, first_sent_at
     """)  # noqa: S608 - constants
 )
 
+_IN_MONTHS = "<in months>"
+"""Stands for a result of `recent_months.condition`."""
+
 # Locked runs are skipped, because another worker is taking or claiming them.
 _CANDIDATES = f"""
     SELECT id, scheduled_for AS slot, task_id, target, queue, args, kwargs, handover, attempt, claim_id, "limit"
-    {_FROM_LINE}
+    {_FROM_LINE} AND {_IN_MONTHS}
 """
 
-# A run must not overtake an older run of its task, or of its limit. For the range, see `run_conditions.open_runs`.
-# With NOT EXISTS, PostgreSQL may first read all open runs of the task.
+# A run must not overtake an older run of its task. For the range, see `run_conditions.open_runs`. With NOT EXISTS,
+# PostgreSQL may first read all open runs of the task. A run under a limit passes its turn to the oldest run of that
+# limit in its line. For that one, the range and the order leave PostgreSQL only the index `ix_runs_admitted`.
 _NEWEST = f"""
-    SELECT * FROM (
-        {_CANDIDATES} ORDER BY {_SENT_AT} DESC, scheduled_for DESC
-        LIMIT newest * size + {MAX_SKIPPED} FOR UPDATE SKIP LOCKED
-    ) AS candidate
-    WHERE "limit" IS NULL AND (
-        SELECT id FROM runs WHERE task_id BETWEEN candidate.task_id AND candidate.task_id AND finished_at IS NULL
-            AND CASE WHEN scheduled_for < slot THEN state IN ('pending', 'queued') AND waits_for IS NULL END
-        ORDER BY task_id LIMIT 1
-    ) IS NULL
-    LIMIT newest * size
+    WITH turns AS MATERIALIZED (
+        SELECT * FROM (
+            {_CANDIDATES} ORDER BY {_SENT_AT} DESC, scheduled_for DESC
+            LIMIT newest * size + {MAX_SKIPPED} FOR UPDATE SKIP LOCKED
+        ) AS candidate
+        WHERE "limit" IS NOT NULL OR (
+            SELECT id FROM runs WHERE task_id BETWEEN candidate.task_id AND candidate.task_id AND finished_at IS NULL
+                AND {_IN_MONTHS}
+                AND CASE WHEN scheduled_for < slot THEN state IN ('pending', 'queued') AND waits_for IS NULL END
+            ORDER BY task_id LIMIT 1
+        ) IS NULL
+        LIMIT newest * size
+    )
+    SELECT * FROM turns WHERE "limit" IS NULL
+    UNION ALL
+    SELECT oldest.*
+    FROM (SELECT "limit", count(*) FROM turns WHERE "limit" IS NOT NULL GROUP BY 1) AS limited (name, turns), LATERAL (
+        {_CANDIDATES} AND "limit" BETWEEN limited.name AND limited.name ORDER BY "limit", scheduled_for
+        LIMIT limited.turns FOR UPDATE SKIP LOCKED
+    ) AS oldest
 """  # noqa: S608 - constants
 _ROOM_FOR_OLDEST = "places * size - (SELECT coalesce(max(used), 0) FROM from_newest)"
 _OLDEST = f"""
@@ -192,7 +219,7 @@ _OLDEST = f"""
 """  # noqa: S608 - constants
 
 # `used` is the total weight up to a run, and one place holds the weight `size`. `may_share` is the rule of
-# `outbox.message`. A canary is left to the beats, because it must prove that the broker delivers.
+# `run_messages.build`. A canary is left to the beats, because it must prove that the broker delivers.
 # OFFSET keeps the order of the runs.
 _MEASURED = f"""
     SELECT id, slot, may_share, is_for_beats, sum(CASE
@@ -228,7 +255,12 @@ _CHOOSE = f"""
         ) AS picked
     ), returned AS (
         UPDATE runs SET state = 'pending', lease_until = statement_timestamp() + {db.interval(RETURN_TIME)}
-        FROM chosen WHERE runs.id = chosen.id AND scheduled_for = slot AND is_for_beats
+        FROM chosen WHERE runs.id = chosen.id AND scheduled_for = slot AND is_for_beats AND {_IN_MONTHS}
     )
 """  # noqa: S608 - constants
-_CLAIM = claims.build(_CHOOSE, starts="size = 1 OR NOT may_share", is_claimable="NOT is_for_beats")
+
+
+@lru_cache(maxsize=2)
+def _claim_statement(in_months: str) -> db.DriverStatement:
+    choice = _CHOOSE.replace(_IN_MONTHS, in_months)
+    return claims.build(choice, starts="size = 1 OR NOT may_share", is_claimable=f"NOT is_for_beats AND {in_months}")

@@ -1,7 +1,7 @@
 """The common causes of incidents. Incidents of one cause are shown and notified together. Pure."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any
 
 from app import redaction
@@ -49,15 +49,15 @@ def failure_cause(error: Mapping[str, Any]) -> str | None:
     return None
 
 
-def late_run_cause(
-    stage: str, queue: str, processes: Mapping[str, int], missing_target: str | None = None
-) -> str | None:
-    """Return why a run started late. `stage` is the first step that was late, `processes` has the workers by queue."""
+def late_run_cause(stage: str, queue: str, served: Collection[str], missing_target: str | None = None) -> str | None:
+    """Return why a run started late. `stage` is the first step that was late, `served` has the queues with workers."""
+    if stage == "stopped":
+        return MISSED_CAUSE
     if stage == "fired":
-        return "Schedulers were late"
+        return LATE_BEATS
     if stage == "published":
-        return "The broker did not accept messages in time"
-    if not processes.get(queue):
+        return LATE_BROKER
+    if queue not in served:
         return f"Queue {queue} has no worker"
     if missing_target:
         return f"No worker has the target {missing_target}"
@@ -68,4 +68,10 @@ HELD_NOTE = "Its previous run had not ended."
 """Why a run started late that waited for another run of its task. Other tasks do not share this cause."""
 
 MISSED_CAUSE = "No scheduler was running"
-"""The cause of missed slots. People read it as in `punctual.text.wording`."""
+"""The cause of missed slots, and of runs that caught up after a stop. People read it as in `punctual.text.wording`."""
+
+LATE_BEATS = "Schedulers were late"
+LATE_BROKER = "The broker did not accept messages in time"
+
+OF_PUNCTUAL = frozenset({MISSED_CAUSE, LATE_BEATS, LATE_BROKER})
+"""The causes that a pause of their tasks does not relieve."""

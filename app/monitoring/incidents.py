@@ -15,9 +15,9 @@ from sqlalchemy import DateTime, Text, bindparam, delete, func, or_, select, tex
 from sqlalchemy.orm import Session
 
 from app import db
-from app.enums import IncidentKind
-from app.models import Incident, Rollup
-from app.monitoring import capacities, causes, nodes
+from app.enums import IncidentKind, NodeKind
+from app.models import Incident, Node, Rollup
+from app.monitoring import bursts, capacities, causes, nodes, snapshots
 from app.monitoring.statistics import rollups
 from app.schedules import policies
 
@@ -114,6 +114,8 @@ def find_late(session: Session, now: datetime) -> tuple[int, bool]:
         return 0, False
     end = time.monotonic() + MAX_SECONDS
     minutes = session.execute(_LATE_MINUTES).all()
+    if minutes and (backlog_since := bursts.backlog_since(session, now)):  # the search would delay these runs further
+        minutes = [minute for minute in minutes if minute.start < backlog_since]
     searched, total = [], 0
     # oldest first, because runs before an incident's `last_slot` are ignored
     for minute in sorted(minutes, key=lambda each: each.start):
@@ -134,9 +136,11 @@ def _report_late(session: Session, now: datetime, minute: datetime) -> int:
     number."""
     parameters = rollups.parameters(session, now) | {"minute": minute, "limit": MAX_LATE_TASKS}
     rows = db.execute(session, _FIND_LATE_TASKS, parameters).all()
-    processes = nodes.processes(session) | nodes.connected_apps(session) if rows else {}
+    served = nodes.served_queues(session) if rows else set()
     shortages = capacities.shortages(session, now) if rows else {}
     missing = {name: name for name in nodes.missing_targets(session)} if rows else {}
+    beats = nodes.present(session, NodeKind.BEAT, now) if rows else []
+    snapshot = snapshots.find_old(session) if rows else None
     problems = [
         Problem(
             task_id=row.task_id,
@@ -144,13 +148,31 @@ def _report_late(session: Session, now: datetime, minute: datetime) -> int:
             slot=row.slot,
             last_slot=row.last_slot,
             count=row.number,
-            note={"held": causes.HELD_NOTE, "started": shortages.get((row.queue, row.target))}.get(row.stage),
-            cause=causes.late_run_cause(row.stage, row.queue, processes, missing.get(row.target)),
+            note=_explain_delay(row.stage, shortages.get((row.queue, row.target)), snapshot),
+            cause=causes.late_run_cause(_stage(row, beats), row.queue, served, missing.get(row.target)),
         )
         for row in rows
     ]
     report(session, IncidentKind.LATE, problems)
     return len(problems)
+
+
+def _stage(late: Any, beats: Sequence[Node]) -> str:
+    """Return the first step that was late, or `stopped` if the run had to wait for the start of the oldest beat."""
+    if late.stage == "fired" and beats and late.slot < beats[0].started_at <= late.fired_at:
+        return "stopped"
+    return str(late.stage)
+
+
+def _explain_delay(stage: str, shortage: str | None, snapshot: snapshots.OldSnapshot | None) -> str | None:
+    if stage == "held":
+        return causes.HELD_NOTE
+    sentences = []
+    if snapshot:
+        sentences.append(f"In PostgreSQL, {snapshot.text}. {snapshot.remedy}")
+    if shortage and stage == "started":
+        sentences.append(shortage)
+    return " ".join(sentences) or None
 
 
 def open_counts(session: Session) -> dict[IncidentKind, int]:
@@ -254,7 +276,7 @@ _MARK_SEARCHED = (
 _FIND_LATE_TASKS = text(f"""
     WITH late AS MATERIALIZED (
         SELECT
-            task_id, id, scheduled_for, queue, target,
+            task_id, id, scheduled_for, fired_at, queue, target,
             CASE
                 WHEN fired_at > {rollups.DUE_AT} + CAST(:tolerance AS interval) THEN 'fired'
                 WHEN state <> 'pending'
@@ -280,6 +302,7 @@ _FIND_LATE_TASKS = text(f"""
         (array_agg(queue ORDER BY scheduled_for))[1] AS queue,
         (array_agg(target ORDER BY scheduled_for))[1] AS target,
         (array_agg(stage ORDER BY scheduled_for))[1] AS stage,
+        min(fired_at) AS fired_at,
         min(scheduled_for) AS slot,
         max(scheduled_for) AS last_slot,
         count(*) AS number

@@ -17,7 +17,7 @@ from app.schedules import policies
 
 EXPIRY = timedelta(days=1)
 """If a task is completed, its incident expires this long after the last problem, because no further slot can show a
-recovery."""
+recovery. It does not expire while its late run waits."""
 
 PUNCTUAL_FOR = timedelta(minutes=5)
 """Time without a late run in a queue after which a single delay is over, even if its task has not run again."""
@@ -35,6 +35,17 @@ HAS_SUCCEEDED = """
     )
 """
 """The SQL condition that a run has succeeded since the last failure of an incident."""
+
+HAS_UNSTARTED_RUN = """
+    (incidents.kind = 'late' AND EXISTS (
+        SELECT FROM runs
+        WHERE task_id = incidents.task_id
+            AND scheduled_for BETWEEN incidents.scheduled_for AND incidents.last_slot
+            AND started_at IS NULL
+            AND finished_at IS NULL
+    ))
+"""
+"""The SQL condition that a late run of an incident still waits for its start."""
 
 
 def close(session: Session, after: UUID | None = None) -> tuple[UUID | None, int]:
@@ -151,6 +162,7 @@ _FIND_RESOLUTIONS = text(f"""
             WHEN incidents.kind <> 'paused'
                 AND tasks.state = 'completed'
                 AND incidents.last_seen_at < statement_timestamp() - CAST(:expiry AS interval)
+                AND NOT {HAS_UNSTARTED_RUN}
                 THEN 'expired'
         END AS resolution
     FROM incidents

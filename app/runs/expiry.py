@@ -119,8 +119,7 @@ def report_skipped(session: Session, runs: Sequence[Any], reason: Reason, note: 
     if not runs:
         return
     events.report_after(session, [run_conditions.reference(run) for run in runs], RunState.SKIPPED, reason)
-    workers = nodes.processes(session) | nodes.connected_apps(session)
-    workers |= dict.fromkeys(nodes.unconnected_queues(session), True)
+    served = nodes.served_queues(session)
     by_task: dict[UUID, list[Any]] = defaultdict(list)
     for run in sorted(runs, key=lambda run: run.scheduled_for):
         by_task[run.task_id].append(run)
@@ -132,7 +131,7 @@ def report_skipped(session: Session, runs: Sequence[Any], reason: Reason, note: 
             last_slot=max(run.scheduled_for for run in (first, *later)),
             count=1 + len(later),
             note=note,
-            cause=causes.late_run_cause("held" if first.waits_for else "started", first.queue, workers),
+            cause=causes.late_run_cause("held" if first.waits_for else "started", first.queue, served),
         )
         for task_id, (first, *later) in by_task.items()
     ]

@@ -1,14 +1,14 @@
-"""Slots that `catchup: all` keeps while the workers are down. They are held, and start one after the other.
+"""Slots that `catchup: all` keeps while the workers are down, and until the task has caught up.
 
-A slot is kept only if no run of its task makes progress or waits its turn at a busy worker. So a task that is slower
-than its schedule follows its overlap policy, and kept slots are executed faster than new ones are kept.
+They are held, and start one after the other. A task with nothing to catch up follows its overlap policy, so a slow run
+or a busy worker begins no backlog.
 """
 
 from collections.abc import Sequence
 from datetime import datetime, timedelta
 from uuid import UUID
 
-from sqlalchemy import Uuid, select, text
+from sqlalchemy import Uuid, or_, select, text
 from sqlalchemy.orm import Session
 
 from app import db
@@ -21,6 +21,9 @@ from app.schedules import policies
 
 CLAIM_TIME = timedelta(seconds=0.25)
 """Time in which a worker with room claims a run. If it takes longer, that worker is busy with other runs."""
+
+MIN_WAIT = timedelta(seconds=0.25)
+"""A run has waited for an earlier one if that ended more than this after the firing. Firing takes some time itself."""
 
 MAX_OUTCOMES = 1_000
 """Held runs of a follower. One backfill of its predecessor or one outage may bring that many outcomes at once."""
@@ -44,6 +47,11 @@ def skip_oldest(session: Session, now: datetime, tasks: Sequence[TaskLike]) -> N
     expiry.report_skipped(session, skipped, Reason.MISSED, "A run waited for longer than its catch-up policy allows.")
 
 
+def keeps_together(task: TaskLike, due: Sequence[policies.DueSlot]) -> bool:
+    """Return whether these slots form a line, because a beat has fallen behind and fires them at once."""
+    return len(due) > 1 and task.id in _may_keep([task])
+
+
 def _may_keep(tasks: Sequence[TaskLike]) -> set[UUID]:
     """Return the tasks whose policies keep slots. With `cancel`, each slot replaces the waiting run."""
     return {
@@ -56,7 +64,7 @@ def _may_keep(tasks: Sequence[TaskLike]) -> set[UUID]:
 # SQL statements, built once at import. Only a worker that executes something sends heartbeats. A worker that started
 # after the run was sent has just ended the outage. The run of an app that is not connected may have started.
 _IS_RECENT = f"> statement_timestamp() - {db.interval(nodes.MAX_SILENCE)}"
-_SERVES_QUEUE = f"kind <> 'beat' AND details -> 'queues' ? runs.queue AND nodes.seen_at {_IS_RECENT}"
+_SERVES_QUEUE = nodes.serves("runs.queue")
 _IS_UNDER_WAY = text(f"""
     CASE
         WHEN runs.waits_for = 'run' THEN false
@@ -78,8 +86,30 @@ _IS_UNDER_WAY = text(f"""
         )
     END
 """)  # noqa: S608 - constants
+_IS_IN_LINE = f"trigger = 'schedule' AND priority IS DISTINCT FROM {run_conditions.LOWEST_PRIORITY}"  # no bulk retry
+
+# A task catches up if an open run was missed, or the newest has joined a longer line than its overlap policy permits.
+# `ahead` is the nearest earlier run that must have ended by then: with `queue`, one run may wait for another.
+_IS_CATCHING_UP = text(f"""
+    EXISTS (
+        SELECT FROM (
+            SELECT scheduled_for, fired_at, max(fired_at - scheduled_for) OVER () AS longest_delay FROM runs
+            WHERE task_id BETWEEN wanted.id AND wanted.id AND finished_at IS NULL AND {_IS_IN_LINE}
+            ORDER BY fired_at DESC, scheduled_for DESC LIMIT 1
+        ) AS newest
+        WHERE longest_delay > {db.interval(policies.START_TOLERANCE)} OR (
+            SELECT coalesce(ahead.finished_at > newest.fired_at + {db.interval(MIN_WAIT)}, true)
+            FROM runs AS ahead
+            WHERE ahead.task_id = wanted.id AND ahead.scheduled_for < newest.scheduled_for
+                AND {_IS_IN_LINE} AND state NOT IN ('skipped', 'cancelled')
+            ORDER BY ahead.scheduled_for DESC
+            LIMIT 1 OFFSET (SELECT count(*) FROM tasks WHERE tasks.id = wanted.id AND overlap = 'queue')
+        )
+    )
+""")  # noqa: S608 - constants
 _wanted = db.parameter_table("wanted", id=Uuid())
-_FIND_KEEPING = select(_wanted.c.id).where(~run_conditions.open_runs(Run, _wanted.c.id).where(_IS_UNDER_WAY).exists())
+_HAS_NO_WORKER = ~run_conditions.open_runs(Run, _wanted.c.id).where(_IS_UNDER_WAY).exists()
+_FIND_KEEPING = select(_wanted.c.id).where(or_(_HAS_NO_WORKER, _IS_CATCHING_UP))
 
 # This races with `publish_held`. The UPDATE checks the locked row again, so a run that was sent meanwhile stays.
 _SKIP_OLDEST = text(f"""

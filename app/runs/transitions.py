@@ -17,6 +17,7 @@ from sqlalchemy import (
     Boolean,
     DateTime,
     Integer,
+    Select,
     Text,
     Uuid,
     bindparam,
@@ -25,6 +26,7 @@ from sqlalchemy import (
     func,
     literal_column,
     select,
+    text,
     true,
     update,
 )
@@ -33,11 +35,12 @@ from sqlalchemy.orm import Session
 
 from app import db, errors, settings
 from app.access import audit_log
-from app.db import run_conditions
+from app.db import run_conditions, statements
 from app.enums import OPEN, WAITING, Action, Reason, RunState, Trigger, Wait
 from app.messages import RunReference, resource_of
 from app.models import Run, Task, TaskLike
 from app.monitoring.statistics import rollups
+from app.runs import recent_months
 from app.telemetry import metrics, tracing
 from punctual.celery.claiming import claims
 
@@ -214,13 +217,18 @@ def cancel(session: Session, now: datetime, run_id: UUID, *, tag: str | None = N
     return run
 
 
+def is_waiting(run: Run) -> bool:
+    """Return whether no worker executes an open run that this transaction has locked."""
+    # an app's next message must claim the run, and the lock makes that claim wait
+    is_between_executions = run.claim_id is not None and run.claim_id == claims.ended_id(run.claim_id)
+    return run.state in WAITING or is_between_executions
+
+
 def cancel_locked(session: Session, now: datetime, runs: Sequence[Run]) -> None:
     """Cancel open runs that this transaction has locked."""
     with audit_log.log_changes(session, now, Action.CANCEL, runs):
         for run in runs:
-            # an app's next message must claim the run, and the lock makes that claim wait
-            is_between_executions = run.claim_id is not None and run.claim_id == claims.ended_id(run.claim_id)
-            if run.state in WAITING or is_between_executions:
+            if is_waiting(run):
                 run.state, run.reason, run.finished_at, run.waits_for = RunState.CANCELLED, Reason.BY_USER, now, None
                 db.after_commit(session, partial(metrics.count_runs, RunState.CANCELLED, Reason.BY_USER))
             else:
@@ -269,7 +277,11 @@ def open_tasks(session: Session, task_ids: Collection[UUID]) -> set[UUID]:
     """Return the tasks that have an open run which their overlap policy considers."""
     if not task_ids:
         return set()
-    return set(db.execute(session, _OPEN_TASKS, db.table_values("wanted", id=task_ids)).scalars().all())
+    in_months = recent_months.ALL
+    if len(task_ids) >= statements.LARGE_BATCH:  # otherwise the check would cost more than it saves
+        in_months = recent_months.condition(len(task_ids), session)
+    statement = _open_tasks_statement(in_months)
+    return set(db.execute(session, statement, db.table_values("wanted", id=task_ids)).scalars().all())
 
 
 def held_tasks(session: Session, task_ids: Collection[UUID]) -> set[UUID]:
@@ -368,6 +380,9 @@ _MARK_QUEUED = (
     .values(state=RunState.QUEUED, published_at=func.coalesce(_sent.c.sent_at, func.statement_timestamp()))
 )
 
-_wanted = db.parameter_table("wanted", id=Uuid())
-_one_open = run_conditions.open_runs(Run, _wanted.c.id).limit(literal_column("1")).lateral("one_open")
-_OPEN_TASKS = select(_wanted.c.id).join_from(_wanted, _one_open, true())
+
+@lru_cache(maxsize=2)
+def _open_tasks_statement(in_months: str) -> Select[UUID]:
+    wanted = db.parameter_table("wanted", id=Uuid())
+    open_runs = run_conditions.open_runs(Run, wanted.c.id).where(text(in_months))
+    return select(wanted.c.id).join_from(wanted, open_runs.limit(literal_column("1")).lateral("one_open"), true())

@@ -9,6 +9,7 @@ from app.dispatch import outbox
 from app.runs import attempts
 from app.runs.apps import external
 from app.runs.attempts import backstop
+from app.sources import gates
 from beat.chores import work
 from beat.chores.contact import DatabaseContact
 from beat.chores.run_chores import RunChores
@@ -28,6 +29,7 @@ class Rescue(RunChores):
             Chore(name="rescue_lost", interval=0.5, step=self.rescue_lost, required_work="lost_runs"),
             Chore(name="end_overrun", interval=1, step=self.end_overrun, required_work="overrun_runs"),
             Chore(name="publish_retries", interval=0.5, step=self.publish_retries, required_work="retries"),
+            Chore(name="watch_gates", interval=2, step=self.watch_gates, required_work="gates"),
         ]
         super().__init__("rescue", publisher, work.find_rescues, chores)
         self.contact = DatabaseContact()
@@ -57,6 +59,11 @@ class Rescue(RunChores):
         if ended:
             log.warning("%d attempts outlived their timeout, and were ended without their workers", ended)
         return batch_result(ended, attempts.BATCH)
+
+    def watch_gates(self) -> TurnResult:
+        """Runs in this thread, because a long delay would count as an outage, and hold the tasks of apps."""
+        with db.transaction() as session:
+            return TurnResult(gates.watch(session, db.now(session)))
 
     def publish_retries(self) -> TurnResult:
         return self._publish(outbox.reserve_retries)

@@ -9,7 +9,7 @@ from sqlalchemy import ColumnElement, SQLColumnExpression, exists, func, literal
 from app import db
 from app.access import audit_log
 from app.db import run_conditions
-from app.dispatch import firing, outbox
+from app.dispatch import firing, held_tasks, outbox
 from app.enums import Wait
 from app.models import Calendar, DueFollower, Incident, Run, Source, Task
 from app.notifications import module_incidents
@@ -46,6 +46,7 @@ def _rescues_query(expired_runs: str) -> str:
     return _combine(
         retries=exists().where(outbox.is_retry_due(func.statement_timestamp() + LOOK_AHEAD)),
         lost_runs=literal_column(f"EXISTS (SELECT {expired_runs})"),
+        gates=exists().where(held_tasks.NEEDS_WATCH),
         overrun_runs=exists().where(backstop.IS_OVERRUN),
     )
 

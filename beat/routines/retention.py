@@ -17,6 +17,7 @@ from app import db, errors, shards
 from app.access import idempotency
 from app.monitoring import clocks, incidents
 from app.monitoring.statistics import rollups
+from app.obstacles import offers, survey
 from app.process.routine import Routine
 from app.runs import archive, retention
 from app.shards import followers
@@ -99,6 +100,8 @@ class RetentionJob(Routine):
             retention.delete_completed_tasks,
             retention.delete_task_rows,
             retention.delete_targets,
+            offers.delete_old,
+            survey.delete_ended,
             retention.delete_keys,
             retention.delete_audit_entries,
             versions.delete_old,

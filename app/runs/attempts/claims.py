@@ -1,7 +1,6 @@
 """The beginning of an attempt: a worker claims it, and starts or returns it."""
 
 import time
-from collections import namedtuple
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
@@ -13,9 +12,9 @@ from sqlalchemy.orm import Session
 from app import clock, db, settings
 from app.db import run_conditions
 from app.enums import CLAIMABLE, RunState
-from app.messages import Message, RunKey, RunReference, encode_cause
+from app.messages import Message, RunKey, RunReference
 from app.models import Run
-from app.runs import limits
+from app.runs import limits, run_messages, slow_claims
 from app.runs.attempts import leases
 from punctual.celery.claiming.claims import id_range
 
@@ -67,27 +66,20 @@ def _claim_named(parameters: Mapping[str, Any]) -> Claim:
 def execute(statement: db.DriverStatement, parameters: Mapping[str, Any], rows: int = 0) -> tuple[Claim, list[int]]:
     """Execute a result of `build`. Also return the `position` that it has chosen for each run."""
     monotonic = time.monotonic()
-    claimed = [_Claimed._make(row) for row in statement(parameters, rows=rows)]
-    at = claimed[0].now if claimed else clock.now()
-    return Claim({row.id: _message(row) for row in claimed}, at, monotonic), [row.position for row in claimed]
-
-
-def _message(row: Any) -> Message:
-    reference = RunReference(
-        task=row.task_id,
-        run=row.id,
-        slot=row.scheduled_for,
-        attempt=row.attempt,
-        sent_at=row.published_at,
-        may_be_late=row.may_be_late,
-        expires_at=row.expires_at,
-        task_name=row.name,
-        timezone=row.timezone,
-        caused_by=encode_cause(row.caused_by, row.handover),
-        due_at=row.due_at,
-        planned_for=row.planned_for,
-    )
-    return Message(reference, row.target, row.queue, row.priority, row.args, row.kwargs, row.timeout, row.may_share)
+    claimed = statement(parameters, rows=rows)
+    width = len(run_messages.RunRow._fields)
+    at = clock.now()
+    messages, positions, limit_names = {}, [], []
+    for position, may_share, claimed_at, *columns in claimed:
+        run: Any = run_messages.RunRow._make(columns[:width])
+        task: Any = run_messages.TaskRow._make(columns[width:])
+        # the claim has replaced the `claim_id` on which `is_batchable` depends
+        messages[run.id] = run_messages.build(task, run)._replace(is_batchable=may_share)
+        positions.append(position)
+        limit_names.append(run.limit)
+        at = claimed_at
+    slow_claims.count_starts(limit_names, at, time.monotonic() - monotonic)
+    return Claim(messages, at, monotonic), positions
 
 
 def is_outdated(claimed: Claim) -> bool:
@@ -180,27 +172,23 @@ def build(choice: str, *, starts: str, is_claimable: str) -> db.DriverStatement:
                 attempt_started_at = CASE WHEN {starts} THEN statement_timestamp() END
             FROM chosen
             WHERE run.id = chosen.id AND scheduled_for = slot AND {is_claimable}
-            RETURNING position, may_share, run.id, scheduled_for, attempt, task_id, target, queue, published_at,
-                expires_at, caused_by, handover, due_at, planned_for, "limit", trigger, args, kwargs
+            RETURNING position, may_share, task_id, {_RUN_COLUMNS}
         ), counted AS ({limits.COUNT_LATE_STARTS})
-        SELECT position, may_share, id, scheduled_for, attempt, task_id, target, queue, published_at, expires_at,
-            caused_by, handover, due_at, planned_for, trigger = 'backfill' OR "limit" IS NOT NULL,
-            statement_timestamp(), task.*
-        FROM claimed, LATERAL (
-            SELECT name, coalesce(inherited_timezone, schedule ->> 'timezone', 'UTC'), priority, timeout,
-                coalesce(claimed.args, args), coalesce(claimed.kwargs, kwargs)
-            FROM tasks WHERE id = task_id OFFSET 0
-        ) AS task
+        SELECT position, may_share, statement_timestamp(), {_RUN_COLUMNS}, task.*
+        FROM claimed AS run, LATERAL (SELECT {_TASK_COLUMNS} FROM tasks WHERE id = task_id OFFSET 0) AS task
         ORDER BY scheduled_for, position
     """  # noqa: S608 - constants
     return db.DriverStatement(text(statement))
 
 
-_Claimed = namedtuple(  # noqa: PYI024 - the statement has the types
-    "_Claimed",
-    "position may_share id scheduled_for attempt task_id target queue published_at expires_at caused_by handover due_at"
-    " planned_for may_be_late now name timezone priority timeout args kwargs",
-)
+_RUN_COLUMNS = ", ".join(f'run."{name}"' for name in run_messages.RunRow._fields)
+
+# The zone is read in SQL, so that no schedule must be sent and decoded for each run.
+_TASK_VALUES = {
+    "schedule": "NULL",
+    "inherited_timezone": "coalesce(inherited_timezone, schedule ->> 'timezone', 'UTC')",
+}
+_TASK_COLUMNS = ", ".join(_TASK_VALUES.get(name, name) for name in run_messages.TaskRow._fields)
 
 IS_LEFT_BEHIND = """
     (state = 'deleted' OR (target, queue) <> (run.target, run.queue) AND coalesce(run.args, run.kwargs) IS NULL)

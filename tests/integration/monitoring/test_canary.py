@@ -6,7 +6,7 @@ from datetime import timedelta
 from uuid import uuid4
 
 import pytest
-from sqlalchemy import func, select, update
+from sqlalchemy import delete, func, select, update
 from support.firing import compute_rollups
 
 from app import db
@@ -25,9 +25,9 @@ pytestmark = pytest.mark.usefixtures("database")
 TASKS = "/api/v1/tasks"
 
 
-def announce_worker(*queues, name="celery@a", can=(CANARY,)):
+def announce_worker(*queues, name="celery@a"):
     with db.statement() as session:
-        details = {"queues": list(queues), "processes": 2, "running": 0, "versions": {}, "system": list(can)}
+        details = {"queues": list(queues), "processes": 2, "running": 0, "versions": {}}
         nodes.announce(session, NodeKind.WORKER, name, timedelta(seconds=1), details)
 
 
@@ -64,9 +64,11 @@ def record_success(task, ago=timedelta(0)):
 
 @pytest.fixture
 def canary_task():
-    """The canary of the default queue."""
+    """The canary of the default queue, without the one for asynchronous runs."""
     announce_worker("default")
     update_canaries()
+    with db.transaction() as session:
+        session.execute(delete(Task).where(Task.target == ASYNC_CANARY))
     [task] = canaries()
     health.canaries.clear()
     return task
@@ -83,16 +85,9 @@ def test_each_queue_with_workers_has_one_canary_with_any_number_of_beats():
     ]
 
 
-def test_a_queue_with_a_worker_of_an_earlier_release_has_no_canary():
-    announce_worker("default", "reports")
-    announce_worker("reports", name="celery@old", can=())
-    update_canaries()
-    assert [task.queue for task in canaries()] == ["default"]
-
-
 def test_a_queue_counts_as_silent_if_only_its_asynchronous_runs_are_stuck():
     """Both canaries of a queue must succeed, because only one of its two queues on the broker may be broken."""
-    announce_worker("default", "punctual", can=(CANARY, ASYNC_CANARY))
+    announce_worker("default", "punctual")
     update_canaries()
     normal = next(task for task in canaries() if task.queue == "default")
     names = {"punctual.async_canary.default", "punctual.canary.default", "punctual.canary.punctual"}

@@ -1,13 +1,18 @@
 """Forecast and incidents name the part of the workers that is full. A key's limit keeps a client from filling it."""
 
+from datetime import timedelta
+
+import psycopg
 import pytest
-from sqlalchemy import update
+from sqlalchemy import make_url, text, update
+from support.firing import copy_runs
 from support.forecasting import NOON, add_worker_for_a_day, get_forecast, set_duration
 from support.incident_rows import LATE, MINUTE, add_run, find_late_runs
 
 from app import db
 from app.models import Run, Target
-from app.monitoring import bottlenecks
+from app.monitoring import bottlenecks, snapshots
+from deploy.doctor import servers
 
 
 @pytest.mark.parametrize(
@@ -43,6 +48,27 @@ def test_an_incident_names_the_shortage_that_concerns_its_target(client, browser
     assert "give them more processors" in browser.get("/incidents").text
 
 
+@pytest.mark.parametrize(("copies", "seconds", "is_named"), [(30, 0, True), (5, 0, False), (30, 3600, False)])
+def test_the_doctor_and_a_late_incident_name_an_old_snapshot_after_many_runs(
+    client, create, database, monkeypatch, copies, seconds, is_named
+):
+    monkeypatch.setattr(snapshots, "MIN_RUNS", 20)
+    monkeypatch.setattr(snapshots, "MIN_AGE", timedelta(seconds=seconds))
+    url = make_url(database).set(drivername="postgresql").render_as_string(hide_password=False)
+    with psycopg.connect(url, application_name="nightly dump") as dump:
+        dump.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ
+        dump.execute("SELECT 1")
+        add_run(create(), 2 * MINUTE, LATE)
+        with db.transaction() as session:
+            copy_runs(session, copies)
+        find_late_runs()
+        findings = [each for each in servers.database("", "") if each.subject == "snapshot"]
+        remedy = f"pg_terminate_backend({dump.info.backend_pid})"
+    [incident] = client.get("/api/v1/incidents").json["items"]
+    assert ("nightly dump) holds an old snapshot" in str(incident["note"])) is is_named
+    assert [remedy in each.remedy for each in findings] == [True] * is_named
+
+
 def test_a_key_imposes_its_limit_on_every_task_that_it_saves(client, make_caller):
     assert client.post("/api/v1/keys", json={"name": "a", "role": "editor", "limit": "tenant"}).status_code == 422
     for name in ("tenant", "other"):
@@ -55,3 +81,20 @@ def test_a_key_imposes_its_limit_on_every_task_that_it_saves(client, make_caller
     assert caller.call("PATCH", address, json={"limit": "other"}).status_code == 403
     assert caller.post("/tasks", body | {"limit": "other"}).status_code == 403
     assert [task["limit"] for task in caller.get("/tasks").json["items"]] == ["tenant"] * 2
+
+
+def test_a_restricted_role_blames_the_open_transaction_and_no_statement_beside_it(create, database, monkeypatch):
+    monkeypatch.setattr(snapshots, "MIN_RUNS", 1)
+    monkeypatch.setattr(snapshots, "MIN_TRANSACTIONS", 1)
+    url = make_url(database).set(drivername="postgresql").render_as_string(hide_password=False)
+    with psycopg.connect(url) as one, psycopg.connect(url) as two:
+        one.isolation_level = two.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ
+        for writer, reader in ((one, two), (two, one)):
+            writer.execute("SELECT pg_current_xact_id()")
+            add_run(create(), 2 * MINUTE, LATE)
+            reader.execute("SELECT 1")
+            with db.transaction() as session:
+                session.execute(text("SET LOCAL ROLE pg_read_all_data"))
+                assert f"({writer.info.backend_pid})" in snapshots.find_old(session).remedy
+            writer.rollback()
+            reader.rollback()

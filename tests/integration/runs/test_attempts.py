@@ -137,6 +137,7 @@ def test_lost_attempts_leave_the_task_all_its_attempts(claimed):
     assert [do(executor.fail, next_attempt(), Reason.ERROR, ERROR) for _ in range(2)] == ["retrying", "failed"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("target", "max_lost", "state"),
     [
@@ -300,7 +301,7 @@ def test_a_run_that_was_sent_to_an_absent_app_keeps_its_place_in_a_limit(create,
     add_worker(2)
     absent = {"name": "billing.charge", "queue": "billing", "last_seen_at": func.now() - nodes.TARGET_TTL}
     execute(update(Target).where(Target.name == "debug.fail").values(absent))
-    assert do(limits.served_queues) == ["default"]
+    assert do(nodes.served_queues) == {"default"}
     assert do(limits.find_stranded) == []
 
 

@@ -153,6 +153,7 @@ def test_an_archive_is_not_replaced_after_another_beat_has_deleted_the_month(
     assert len(read(tmp_path, name)) == 1_500
 
 
+@pytest.mark.slow
 def test_a_month_that_a_backup_reads_is_deleted_afterwards_and_not_archived_again(
     old, register, database, change_settings, tmp_path, monkeypatch
 ):

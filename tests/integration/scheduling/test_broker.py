@@ -96,7 +96,7 @@ def marks_before_waits(monkeypatch):
     marks = []
 
     def wait(channel, *args, **options):
-        marks.append(liveness.latest(threading.get_ident()))
+        marks.append(liveness.latest(threading.current_thread()))
         return usual(channel, *args, **options)
 
     usual = AbstractChannel.wait

@@ -124,11 +124,11 @@ def test_a_task_that_changes_while_its_slots_are_computed_is_not_fired(postbox, 
     monkeypatch.setattr(planning, "QUICK_TIME", 0.003)
     plan = planning.plan
 
-    def slowly(task, at, limit):
+    def slowly(task, at, limit, **options):
         if limit == planning.MAX_TIME:
             with db.transaction() as session:  # this would wait if the row were locked
                 lifecycle.pause(session, now(), task.id, "by a person")
-        return plan(task, at, limit)
+        return plan(task, at, limit, **options)
 
     monkeypatch.setattr(planning, "plan", slowly)
     firing.fire_overdue(postbox.publish, firing.OVERDUE_AFTER)

@@ -32,6 +32,7 @@ SIGNS = {
     "edited_calendars": "INSERT INTO calendars VALUES ('c', NULL, NULL, '[]', '[]', NULL, now(), '', now(), true)",
     "idle_tasks": "UPDATE tasks SET state = 'active', calendar_name = 'c', next_run_at = NULL",
     "sources": "INSERT INTO sources VALUES ('shop-beat', '{}', 'beat', now(), 0, now())",
+    "gates": "INSERT INTO source_gates VALUES ('shop-beat', '2000-01-01', '2000-01-01', '2000-01-01')",
     "broken_modules": (
         "INSERT INTO nodes (name, kind, started_at, seen_at, details)"
         """ VALUES ('w', 'worker', now(), now(), '{"broken_modules": {}}')"""
@@ -65,6 +66,7 @@ def test_without_work_no_chore_runs(idle_system):
     assert chores_with_work() == set()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", SIGNS)
 def test_each_kind_of_work_is_found_for_its_chore(idle_system, kind):
     with db.transaction() as session:

@@ -1,4 +1,4 @@
-"""Slots that come while the workers are away. PostgreSQL is real, its clock is moved, and workers are simulated."""
+"""Slots that wait with `catchup: all`. PostgreSQL is real, its clock is moved, and workers are simulated."""
 
 from datetime import timedelta
 
@@ -99,14 +99,47 @@ def test_with_other_policies_the_first_run_waits_and_later_slots_are_overlaps(ma
     assert states(task) == [SENT, SKIPPED, SKIPPED]
 
 
-def test_slots_follow_the_overlap_policy_while_a_kept_run_executes(make, fire_slots, postbox):
+def test_slots_are_kept_while_a_kept_run_executes(make, fire_slots, postbox):
     task = make()
     fire_slots(task, range(2))
     assert executor.claim(postbox.sent[0].reference, WORKER)
     fire_slots(task, range(2, 4), before=work)
     assert executor.succeed(postbox.sent[0].reference, None)
     fire_slots(task, [4], before=work)  # between two kept runs
-    assert states(task) == [("succeeded", None), HELD, SKIPPED, SKIPPED, HELD]
+    assert states(task) == [("succeeded", None), HELD, HELD, HELD, HELD]
+
+
+@pytest.mark.parametrize("overlap", ["skip", "queue"])
+def test_slots_are_kept_while_a_single_missed_slot_executes(make, fire_slots, postbox, slot, overlap):
+    task = make(overlap=overlap, schedule={"type": "interval", "every": 3 * EVERY, "anchor": slot.isoformat()})
+    fire_slots(task, [2], before=work)
+    assert executor.claim(postbox.sent[0].reference, WORKER)
+    fire_slots(task, [3, 6], before=work)
+    assert states(task) == [("running", None), HELD, HELD]
+
+
+@pytest.mark.parametrize(("overlap", "later"), [("skip", [SKIPPED, SKIPPED]), ("queue", [HELD, SKIPPED])])
+def test_the_overlap_policy_applies_again_only_after_the_line(*, make, fire_slots, move_to, postbox, overlap, later):
+    def start_next(at):
+        move_to(at)
+        assert executor.succeed(postbox.sent[-1].reference, None)
+        Repairs(postbox).publish_held()
+        assert executor.claim(postbox.sent[-1].reference, WORKER)
+
+    task = make(overlap=overlap)
+    fire_slots(task, range(3))
+    assert executor.claim(postbox.sent[0].reference, WORKER)
+    start_next(2.4)
+    start_next(2.8)
+    fire_slots(task, [3], before=work)
+    assert states(task)[2:] == [("running", None), HELD]
+
+    start_next(3.2)
+    assert executor.succeed(postbox.sent[-1].reference, None)
+    fire_slots(task, [4], before=work)
+    assert executor.claim(postbox.sent[-1].reference, WORKER)
+    fire_slots(task, [5, 6], before=work)
+    assert states(task)[4:] == [("running", None), *later]
 
 
 def test_slots_are_kept_after_the_worker_of_a_running_attempt_fell_silent(make, fire_slots, postbox):
@@ -141,6 +174,7 @@ def test_no_slot_is_kept_for_an_app_whose_run_may_be_executing(make, fire_slots,
     assert states(task) == [SENT, SKIPPED]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("window", "kept"), [(25, 3), (3600, policies.MAX_CATCHUP)])
 def test_the_oldest_kept_slots_are_missed_beyond_the_window_and_the_maximum(make, fire_slots, window, kept):
     task = make(window=window)

@@ -189,6 +189,7 @@ def test_a_beat_can_acquire_its_own_lease_again_if_the_answer_was_lost(beats, re
     assert beat.held_buckets() == set(range(BUCKETS))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_the_redis_model_of_the_simulation_gives_the_same_answers_as_redis(redis_client, seed):
     """Send the same random calls to both, with keys that expire.

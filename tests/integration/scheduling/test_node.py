@@ -38,6 +38,7 @@ def told(paths):
     return [json.loads(path.read_text()) for path in paths if path.exists()]
 
 
+@pytest.mark.slow
 def test_each_beat_reports_its_role_until_it_stops(beats, eventually):
     def roles():
         return sorted(details["role"] for details in nodes().values()) == ["leader", "standby"]

@@ -1,6 +1,9 @@
 """Runs, skips and the end of a task follow the original times of its schedule."""
 
+from unittest import mock
+
 import pytest
+from cronsim import CronSim
 from sqlalchemy import update
 from support.calendar_edits import HOUR, at, edit, on_calendar, retime, save, slots, travel
 from support.firing import fire, now, recorded, reread
@@ -94,6 +97,7 @@ def test_a_skip_moves_with_its_slot(travel, edit, fields, postbox, on_closed, da
     assert [(run.scheduled_for, run.planned_for, run.reason) for run in recorded(task)] == [(slot, at(4), "by_user")]
 
 
+@pytest.mark.slow
 def test_a_skip_returns_with_its_slot_and_can_be_taken_back(travel, edit, fields):
     task = on_calendar(fields)
     skip(task, at(2))
@@ -106,6 +110,7 @@ def test_a_skip_returns_with_its_slot_and_can_be_taken_back(travel, edit, fields
     assert coming(task, 3) == [(at(1), False), (at(2), False), (at(3), True)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("other", [{"expression": "0 7 * * *"}, {"calendar": None}, {"on_closed": "next"}], ids=str)
 def test_a_change_and_its_undo_bring_back_no_fired_or_skipped_slot(travel, edit, fields, postbox, other):
     task = on_calendar(fields, "0 9 7,14 * *", "previous")
@@ -136,6 +141,7 @@ def test_a_slot_from_before_the_creation_can_still_move_into_the_future(travel, 
     assert reread(task).next_run_at == at(8)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("on_closed", "day"), [("skip", 3), ("next", 3), ("previous", 2)])
 def test_closing_the_last_day_ends_a_task_only_after_its_time(travel, edit, fields, postbox, on_closed, day):
     travel(1, 12)
@@ -172,3 +178,11 @@ def test_a_task_of_an_earlier_release_remembers_the_slot_that_it_fired_early(tra
     save(opened=[7], closed=[10])
     retime()
     assert reread(task).next_run_at.month == 4
+
+
+def test_a_skip_of_a_near_slot_computes_few_slots(travel, fields):
+    task = on_calendar(fields, "0 9 7,14 * *", "previous")
+    with mock.patch.object(CronSim, "__next__", autospec=True, side_effect=CronSim.__next__) as step:
+        skip(task, at(12))
+    assert coming(task, 2) == [(at(5), False), (at(12), True)]
+    assert step.call_count < 200

@@ -27,6 +27,16 @@ def test_a_slot_that_overlap_skipped_does_not_count_toward_max_runs(fields, post
     assert reread(task).state == TaskState.ACTIVE
 
 
+def test_earlier_runs_count_toward_max_runs_when_several_slots_are_due(fields, postbox):
+    task = make(fields, schedule=every(60, ago=3630), overlap="allow", catchup={"policy": "all"}, max_runs=3)
+    make_due(task)
+    fire(postbox.publish, [task.id])
+    make_due(task, ago=timedelta(minutes=5))
+    fire(postbox.publish, [task.id])
+    assert [run.state for run in recorded(task)] == ["queued"] * 3
+    assert reread(task).state == TaskState.COMPLETED
+
+
 def test_each_of_several_due_slots_is_recorded_until_max_runs_is_reached(fields, postbox):
     task = make(fields, schedule=every(60, ago=30), overlap="skip", max_runs=2)
     make_due(task)

@@ -31,15 +31,15 @@ def test_the_duration_of_a_target_grows_immediately_and_shrinks_slowly():
         return batching.throughput().durations["debug.echo"]
 
     for seconds, expected in [(0.001, 0.001), (0.1, 0.1), (0.001, 0.0901), (0.5, 0.5)]:
-        durations.store({"debug.echo": seconds})
+        durations.store({"debug.echo": durations.Mean(seconds)})
         assert known() == pytest.approx(expected)
 
 
 def test_durations_of_calls_are_averaged_until_the_next_heartbeat():
     durations.collect()
     for target, runs, seconds in [("debug.echo", 3, 0.2), ("debug.echo", 1, 0.2), ("test.each", 1, 0.3)]:
-        durations.add(target, runs, seconds)
-    assert durations.collect() == {"debug.echo": pytest.approx(0.1), "test.each": 0.3}
+        durations.add(target, runs, seconds, 0.1 if target == "debug.echo" else None)
+    assert durations.collect() == {"debug.echo": pytest.approx((0.1, 0.05, 0.5)), "test.each": (0.3, None, None)}
     assert durations.collect() == {}
 
 

@@ -285,6 +285,7 @@ def test_without_redis_a_tick_raises_no_error_and_suspends_the_leases(beat, monk
     away.close()
 
 
+@pytest.mark.slow
 def test_a_beat_that_cannot_reach_postgresql_loses_its_buckets_to_another_one(start, eventually, monkeypatch):
     cut_off, other = start(), start()
     cut_off.tick()
@@ -351,6 +352,7 @@ def test_a_lost_connection_while_waiting_for_a_wake_up_raises_no_error(redis_cli
     beat.entries.client.close()
 
 
+@pytest.mark.slow
 def test_the_number_of_buckets_can_be_changed(start, fields, postbox, redis_client, configure):
     configure(PUNCTUAL_BUCKETS="4")
     tasks = [create(fields, schedule={"type": "interval", "every": 3600}) for _ in range(40)]

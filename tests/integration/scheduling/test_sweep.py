@@ -2,7 +2,6 @@
 
 from collections import Counter
 from datetime import timedelta
-from functools import partial
 from uuid import uuid4
 
 import pytest
@@ -162,6 +161,15 @@ def test_runs_under_a_limit_keep_their_order(send):
     assert [job[0].run for _ in range(3) for job in pull(1, newest=1)] == [each.run for each in references]
 
 
+def test_a_run_under_a_limit_waits_only_for_the_older_runs_of_that_limit(send):
+    flood, first, plain, second = [send() for _ in range(3)], send(), send(), send()
+    with db.transaction() as session:
+        session.execute(update(Run).where(Run.id.in_([first.run, second.run])).values(limit="crm"))
+        session.execute(update(Run).where(Run.id.in_([each.run for each in flood])).values(limit="other"))
+    taken = [job[0].run for _ in range(4) for job in pull(1, newest=1)]
+    assert taken == [first.run, second.run, plain.run, flood[0].run]
+
+
 def test_a_pull_skips_a_run_that_another_transaction_has_locked(send):
     locked, free = send(), send()
     with db.transaction() as session:
@@ -268,9 +276,13 @@ def test_the_sweep_leaves_some_runs_to_the_beats(send, statement, state):
     assert reread(reference).state == state
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("analyzed", ["never", "during the burst", "after the burst"])
-def test_the_sweep_reads_few_rows_of_a_long_backlog(send, analyze, analyzed, monkeypatch):
+@pytest.mark.parametrize("limited", ["no run", "all runs", "the newest run"])
+def test_the_sweep_reads_few_rows_of_a_long_backlog(send, analyze, analyzed, limited, monkeypatch):
     send()
+    if limited == "all runs":
+        change_runs(limit="crm")
     with db.transaction() as session:
         db.set_time_limit(session, db.TimeLimit(seconds=300, advice=""))
         copy_runs(session, 5_000)
@@ -280,15 +292,51 @@ def test_the_sweep_reads_few_rows_of_a_long_backlog(send, analyze, analyzed, mon
         poll(lambda: upkeep.recount_tables().work)
     elif analyzed == "after the burst":
         analyze("runs")
+    if limited == "the newest run":
+        newest = send()
+        do(lambda session: session.execute(update(Run).where(Run.id == newest.run).values(limit="crm")))
     with db.lookups() as session:
         before, searched = rows_read(session), {"searched_queue": ["default"], "searched_after": [""]}
         [line] = [sweep.Line(*row[1:]) for row in sweep._FIND_LINES(searched, session)]
-        monkeypatch.setattr(sweep, "_CLAIM", partial(sweep._CLAIM, session=session))
-        assert len(sweep.claim({line.key: sweep.Share(10, newest=5)}, "one@host", uuid4())[1].runs) == 10
-        read = rows_read(session) - before
+        execute_in(session, monkeypatch)
+        with db.rolled_back(session):
+            assert len(sweep.claim({line.key: sweep.Share(10, newest=5)}, "one@host", uuid4())[1].runs) == 10
+        read, before = rows_read(session) - before, rows_read(session)
+        assert len(sweep.claim({line.key: sweep.Share(50, newest=25)}, "one@host", uuid4())[1].runs) == 50
+        read_for_large_batch = rows_read(session) - before
     assert read.total() < 200, read
+    assert read_for_large_batch.total() < 1000, read_for_large_batch
+
+
+@pytest.mark.parametrize("has_old_run", [False, True])
+def test_large_batches_search_past_months_only_if_they_have_open_runs(send, monkeypatch, has_old_run):
+    recent, old = send(), send()
+    with db.lookups() as session, db.rolled_back(session):
+        db.set_time_limit(session, db.TimeLimit(seconds=300, advice=""))
+        session.execute(
+            text("CREATE TABLE runs_2001_01 PARTITION OF runs FOR VALUES FROM ('2001-1-1') TO ('2001-2-1')")
+        )
+        if has_old_run:
+            session.execute(update(Run).where(Run.id == old.run).values(scheduled_for=func.make_date(2001, 1, 9)))
+        execute_in(session, monkeypatch)
+        [line] = find_lines()
+        scans = text("SELECT sum(pg_stat_get_xact_numscans(oid)) FROM pg_class WHERE starts_with(relname, 'runs_2001')")
+        before = session.scalar(scans)
+        task_ids = [recent.task, old.task, *(uuid4() for _ in range(100))]
+        assert transitions.open_tasks(session, task_ids) == {recent.task, old.task}
+        assert sweep.claim({line.key: sweep.Share(100, newest=50)}, "one@host", uuid4())[1].runs.keys() == {
+            recent.run,
+            old.run,
+        }
+        assert has_old_run or session.scalar(scans) - before == 2
 
 
 def rows_read(session):
     query = "SELECT relname, pg_stat_get_xact_tuples_returned(oid) FROM pg_class WHERE starts_with(relname, 'runs_')"
     return Counter(dict(session.execute(text(query)).all()))
+
+
+def execute_in(session, monkeypatch):
+    """Let the statements of workers join a transaction, whose statistics a test can read."""
+    call = db.DriverStatement.__call__
+    monkeypatch.setattr(db.DriverStatement, "__call__", lambda self, values, **_: call(self, values, session))

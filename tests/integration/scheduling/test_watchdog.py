@@ -81,13 +81,29 @@ def test_a_thread_is_watched_from_its_first_progress_mark_on(redis_client):
     waiting = threading.Event()
     thread = threading.Thread(target=waiting.wait)
     thread.start()
-    liveness._marks.pop(thread.ident, None)  # an earlier thread may have had the same number
     watchdog = Watchdog(BeatStatus(Leases(redis_client, 4), None), lambda _: pytest.fail("nothing hangs"))
     watchdog.watch(thread)
     for _ in range(100):
         watchdog.check(CHECK_INTERVAL)
     waiting.set()
     thread.join()
+
+
+def test_a_later_thread_with_the_same_number_does_not_hide_a_dead_one(redis_client):
+    def mark_in_a_thread(step):
+        thread = threading.Thread(target=liveness.mark, args=[step])
+        thread.start()
+        thread.join()
+        time.sleep(0.005)  # the system frees the thread's number a little later
+        return thread
+
+    ends = []
+    watchdog = Watchdog(BeatStatus(Leases(redis_client, 4), None), ends.append)
+    watchdog.watch(mark_in_a_thread("its last step"))
+    for _ in range(round(liveness.HANG_TIMEOUT / CHECK_INTERVAL) + 2):
+        mark_in_a_thread("a step of another thread")
+        watchdog.check(CHECK_INTERVAL)
+    assert ends == [EXIT_CODE]
 
 
 def test_the_health_file_contains_the_role_the_buckets_and_the_age_of_the_last_tick(watchdog, redis_client):
