@@ -1,17 +1,14 @@
 """The run that a target executes: its task, slot and attempt."""
 
 import json
-import threading
-from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Iterator
 from contextlib import contextmanager
-from contextvars import ContextVar, copy_context
+from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import datetime
-from functools import cache, partial
 from typing import Any
 
-from punctual.execution import excerpts
+from punctual.execution import excerpts, threads
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -23,7 +20,7 @@ class Cause:
     state: str
     """`succeeded` or `failed`."""
     result: Any = None
-    """The return value of its target, as JSON keeps it. Reading a part that was cut raises ValueError."""
+    """The return value of its target, as JSON keeps it. Flags such as `stdout_truncated` show what was cut."""
     error: dict[str, str] | None = None
     """The `type` and `message` of its error."""
 
@@ -33,7 +30,7 @@ def decode_cause(text: str | None) -> Cause | None:
     if not text:
         return None
     fields = {name: value for name, value in json.loads(text).items() if name in Cause.__annotations__}
-    fields["result"] = excerpts.guard(fields.get("result"), fields["task_name"])
+    fields["result"] = excerpts.mark(fields.get("result"), fields["task_name"])
     return Cause(**fields)
 
 
@@ -91,25 +88,9 @@ def running(run: CurrentRun) -> Iterator[None]:
 
     Workers call it; your tests can call it too.
     """
-    _let_threads_inherit_context()
+    threads.inherit_context(_current)
     token = _current.set(run)
     try:
         yield
     finally:
         _current.reset(token)
-
-
-@cache
-def _let_threads_inherit_context() -> None:
-    """Let threads inherit the context variables of the code that starts them, as tasks of asyncio do."""
-    start, submit = threading.Thread.start, ThreadPoolExecutor.submit
-
-    def start_in_context(self: threading.Thread) -> None:
-        self.run = partial(copy_context().run, self.run)  # type: ignore[method-assign]
-        start(self)
-
-    def submit_in_context(self: ThreadPoolExecutor, call: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-        return submit(self, copy_context().run, call, *args, **kwargs)
-
-    threading.Thread.start = start_in_context  # type: ignore[method-assign]
-    ThreadPoolExecutor.submit = submit_in_context  # type: ignore[method-assign,assignment]

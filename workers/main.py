@@ -1,5 +1,9 @@
 """The worker process: `celery -A workers.main:celery_app worker`. Flower also loads this module to watch workers."""
 
+from workers import early_drain  # noqa: F401 - first, because the other imports take seconds
+
+# isort: split
+
 import contextlib
 import gc
 import importlib
@@ -94,10 +98,15 @@ def _configure_logging(**_: Any) -> None:
     logs.configure()
 
 
+def load_built_in_targets() -> None:
+    """Call this before the task modules are imported, because the first task of a name keeps it."""
+    for name in (*BUILT_IN, *OPTIONAL):
+        importlib.import_module(name)
+
+
 @signals.import_modules.connect  # type: ignore[untyped-decorator]
 def _load_task_modules(**_: Any) -> None:
-    for name in (*BUILT_IN, *OPTIONAL):  # first, because the first task of a name keeps it
-        importlib.import_module(name)
+    load_built_in_targets()
     announcements.broken_modules |= task_modules.load(skips_broken=settings.load().PUNCTUAL_SKIP_BROKEN_MODULES)
 
 

@@ -1,7 +1,8 @@
-"""Results of which Punctual has kept only a part. A follower must not take that part for the whole."""
+"""Results of which Punctual has kept only a part."""
 
+import logging
 from collections.abc import Iterator
-from typing import Any, NoReturn
+from typing import Any
 
 from punctual.execution import results
 
@@ -18,79 +19,76 @@ LIMITS = {
 
 WHOLE_LIMIT = f"{results.MAX_RESULT // 1024} KiB and 200 levels of a result"
 
+log = logging.getLogger(__name__)
+
 
 class Excerpt(dict[str, Any]):
-    """A result that was cut. Reading a part that is incomplete raises ValueError."""
+    """A result that was cut. The first reading of an incomplete part adds a warning to the output of the run."""
 
-    def __init__(self, result: dict[str, Any], task_name: str) -> None:
-        super().__init__(result)
-        self.task_name = task_name
-        self.is_note = _is_note(result)
-        self.cut_keys = _cut_keys(result)
+    task_name = "the predecessor"
+    has_warned = False
 
     def excerpt(self, key: str) -> Any:
-        """Return a part as it was kept, even if it is incomplete."""
+        """Return a part as it was kept, without a warning."""
         return super().__getitem__(key)
 
-    def error(self, key: str | None = None) -> ValueError:
-        """Return the error for reading a part, or the whole."""
-        limit = WHOLE_LIMIT if self.is_note else LIMITS[key or self.cut_keys[0]]
-        return ValueError(
-            f"The result of {self.task_name} is incomplete, because Punctual keeps at most {limit}."
-            " Store large data elsewhere, and pass on its address."
-        )
-
     def __getitem__(self, key: str) -> Any:
-        self._check(key)
+        self._warn(key)
         return super().__getitem__(key)
 
     def get(self, key: str, default: Any = None, /) -> Any:
-        self._check(key)
+        self._warn(key)
         return super().get(key, default)
 
     def __iter__(self) -> Iterator[str]:
-        if self.is_note:  # the result may have been a list
-            raise self.error()
+        self._warn()
         return super().__iter__()
 
-    def __len__(self) -> int:
-        if self.is_note:
-            raise self.error()
-        return super().__len__()
+    def items(self) -> Any:  # `json.dumps` calls this too
+        self._warn()
+        return super().items()
 
-    def __contains__(self, key: object) -> bool:
-        if self.is_note and key not in NOTE_KEYS:
-            raise self.error()
-        return super().__contains__(key)
+    def values(self) -> Any:
+        self._warn()
+        return super().values()
 
-    def pop(self, key: str, /, *default: Any) -> Any:
-        self._check(key)
-        return super().pop(key, *default)
-
-    def keys(self) -> Any:
-        if self.is_note:
-            raise self.error()
-        return super().keys()
-
-    def items(self) -> NoReturn:  # `json.dumps` calls this too
-        raise self.error()
-
-    def values(self) -> NoReturn:
-        raise self.error()
-
-    def __bool__(self) -> bool:
-        return True
-
-    def _check(self, key: str) -> None:
-        if key in self.cut_keys or (self.is_note and key not in NOTE_KEYS):
-            raise self.error(key)
+    def _warn(self, key: str | None = None) -> None:
+        if not self.has_warned and (loss := describe_cut(plain(self), self.task_name, key)):
+            self.has_warned = True
+            log.warning("%s", loss)
 
 
-def guard(result: Any, task_name: str) -> Any:
+def mark(result: Any, task_name: str) -> Any:
     """Return a complete result unchanged, and another one as an Excerpt."""
-    if type(result) is dict and (_is_note(result) or _cut_keys(result)):
-        return Excerpt(result, task_name)
-    return result
+    if not describe_cut(result, task_name):
+        return result
+    excerpt = Excerpt(result)
+    excerpt.task_name = task_name
+    return excerpt
+
+
+def plain(result: Any) -> Any:
+    """Return a result that logs no warning."""
+    return dict(dict.items(result)) if isinstance(result, Excerpt) else result
+
+
+def describe_cut(result: Any, task_name: str, key: str | None = None) -> str | None:
+    """Return why a plain result, or its part `key`, is incomplete. Return None if it is whole."""
+    if not isinstance(result, dict):
+        return None
+    limits = [LIMITS[each] for each in _cut_keys(result) if key in {None, each}]
+    if _is_note(result):
+        limits = [WHOLE_LIMIT]
+    if not limits:
+        return None
+    reason = f"Punctual keeps at most {limits[0]}"
+    headers = result.get("headers")
+    if limits[0] == LIMITS["body"] and isinstance(headers, dict) and "content-encoding" in headers:
+        reason += ", or because the compressed body ended early"
+    return (
+        f"The result of {task_name} is incomplete, because {reason}."
+        " Store large data elsewhere, and pass on its address."
+    )
 
 
 def is_response(result: Any) -> bool:

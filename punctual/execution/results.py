@@ -2,7 +2,6 @@
 
 import json
 from collections.abc import Callable
-from contextlib import suppress
 from datetime import date, time
 from decimal import Decimal
 from typing import Any
@@ -15,10 +14,11 @@ MAX_RESULT = 64 * 1024
 def encode(value: Any) -> str:
     """Return any value as JSON in ASCII. A value without a form in JSON becomes its `repr`."""
     try:
-        with suppress(ValueError):
+        try:
             return _ENCODER.encode(value)
-        # JSON has no NaN and no infinity, so only these numbers become text
-        return json.dumps(json.loads(json.dumps(value, default=_convert), parse_constant=lambda name: str(float(name))))
+        except ValueError:  # JSON has no NaN and no infinity, so only these numbers become text
+            text = json.dumps(value, default=_convert)
+            return json.dumps(json.loads(text, parse_constant=lambda name: str(float(name))))
     except Exception:  # noqa: BLE001 - targets may return anything, such as a dict whose keys are tuples
         return json.dumps(to_text(value, repr))
 

@@ -7,7 +7,7 @@ import time
 
 import pytest
 from support import receivers
-from support.stack_runs import active, running
+from support.stack_runs import active, running, states
 from support.stores import BROKER, ROOT, poll
 
 SOURCE = """
@@ -120,8 +120,19 @@ def test_celery_shows_an_asynchronous_run_and_can_terminate_it(stack):
     assert [(each["id"], each["name"]) for each in poll(lambda: active(stack))] == [(run["id"], "nap")]
     stack.control("revoke", task_id=run["id"], terminate=True)
     [run] = stack.ended(task)
-    assert run["state"] == "failed"
+    assert run["state"] == "cancelled"
     poll(lambda: stack.control("active") == [])
+
+
+def test_terminating_an_entry_that_runs_share_cancels_all_of_them(stack):
+    items = [{"target": "nap", "args": [600], "schedule": {"type": "now"}}] * 40
+    tasks = {task["id"] for task in stack.api.post("/tasks/bulk", json={"items": items}).json()["items"]}
+
+    def has_cancelled_all():
+        stack.control("revoke", task_id=[each["id"] for each in active(stack)], terminate=True)
+        return states(stack, tasks) == [("cancelled", 1)] * 40
+
+    poll(has_cancelled_all, within=30, every=0.3)
 
 
 def test_a_worker_that_stops_requeues_two_thousand_runs_in_time(stack):

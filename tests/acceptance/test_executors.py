@@ -71,6 +71,12 @@ def test_a_result_is_the_same_everywhere(stack, executor, args, result):
 
 
 @EVERYWHERE
+def test_a_target_gets_the_headers_of_its_task(stack, executor):
+    task = create(stack, executor, "header", "tenant", message_headers={"tenant": "acme"})
+    assert ended(stack, task)["result"] == ["acme", "acme"]
+
+
+@EVERYWHERE
 def test_a_long_line_is_kept_whole(stack, executor):
     line = " ".join(map(str, range(3000)))
     run = ended(stack, create(stack, executor, "print", line))

@@ -5,6 +5,7 @@ import signal
 import sys
 import time
 from contextlib import contextmanager
+from datetime import UTC, datetime, timedelta
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from itertools import pairwise
 from statistics import median
@@ -14,8 +15,8 @@ import pytest
 from support.stack import KEY, parse
 from support.stores import ROOT, poll
 
-SLOT = "2026-03-29"
-"""The day on which daylight saving time begins in Paris."""
+SLOT = f"{datetime.now(UTC) - timedelta(days=30):%Y-%m-%d}"
+"""A day in the past, but within the retention."""
 
 SOURCE = """
 import asyncio

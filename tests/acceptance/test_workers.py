@@ -5,7 +5,6 @@ import os
 import re
 import signal
 import time
-import uuid
 from contextlib import suppress
 from itertools import pairwise
 from statistics import median
@@ -18,7 +17,6 @@ from support.stack import at, parse
 from support.stack_runs import active, children, running, with_modules
 from support.stores import ON_ONE_BROKER, ROOT, SLOWDOWN, poll
 
-from app.runs.transitions import make_run_id
 from workers.node.receiving.dead_letters import MAX_DEAD_LETTERS
 
 
@@ -82,17 +80,6 @@ def test_a_worker_without_processes_does_not_start(stack):
     stack.start("worker", number=2, options="--pool=threads")
     assert stack.nodes["worker", 2].container.wait(30 * SLOWDOWN) == 1
     assert "punctual: --pool: must be prefork" in stack.tail("worker", 2)
-
-
-@ON_ONE_BROKER
-def test_a_run_that_celery_revokes_fails(stack, task_of):
-    task = task_of(schedule={"type": "once", "in": 3600})
-    slot = parse(at(2)).replace(microsecond=0)
-    stack.control("revoke", task_id=str(make_run_id(uuid.UUID(task["id"]), slot)))
-    schedule = {"type": "once", "at": slot.isoformat()}  # only now, because the worker has confirmed the revocation
-    stack.api.patch(f"/tasks/{task['id']}", json={"schedule": schedule}).raise_for_status()
-    [run] = stack.ended(task)
-    assert (run["state"], run["error"]["type"]) == ("failed", "TaskRevokedError")
 
 
 @ON_ONE_BROKER

@@ -1,10 +1,12 @@
 """The values that a follower reads of its predecessor's result."""
 
+import copy
 import json
+from dataclasses import replace
 
 import pytest
 
-from app.arguments import causes
+from app.arguments import causes, placeholders
 from app.tasks.checks import near_misses
 from punctual import context
 from punctual.execution import results
@@ -31,6 +33,9 @@ def cause(result):
         (RESPONSE | {"headers_truncated": True}, ".headers.Content-Type", "text/csv"),
         (CUT_RESPONSE, ".status", "200"),
         (CUT_COMMAND, ".code", "0"),
+        (CUT_COMMAND | {"stderr": "slow\n"}, ".stderr:whole", "slow"),
+        (CUT_COMMAND | {"stderr": "slow\n"}, ".stderr", "slow"),
+        ({"stdout:whole": "a", "stdout": "b"}, ".stdout:whole", "a"),
         (COMMAND | {"stdout": "a\nb\r\n\n"}, ".stdout", "a\nb"),
         (COMMAND | {"stdout": '\ufeff{"id": 42}\n'}, ".stdout.id", "42"),
         ({"stdout": "a\n", "body": "b", "body_truncated": True}, ".body", "b"),
@@ -40,7 +45,7 @@ def cause(result):
     ],
 )
 def test_a_placeholder_gets_the_whole_value(result, path, text):
-    assert causes.value(f"caused_by.result{path}", cause(result)) == text
+    assert causes.value(f"caused_by.result{path}", cause(result), pytest.fail) == text
 
 
 @pytest.mark.parametrize(
@@ -49,14 +54,16 @@ def test_a_placeholder_gets_the_whole_value(result, path, text):
         (CUT_RESPONSE, ".body", "16,384 characters of a response's body"),
         (CUT_RESPONSE, ".body.id", "16,384 characters of a response's body"),
         (CUT_RESPONSE, "", "16,384 characters of a response's body"),
-        (CUT_COMMAND, ".stdout", "16,384 characters of a command's stdout"),
+        (CUT_COMMAND, ".stdout:whole", "16,384 characters of a command's stdout"),
+        (CUT_COMMAND, ".stdout.id", "16,384 characters of a command's stdout"),
+        (COMMAND | {"stderr_truncated": True}, ".stderr:whole", "16,384 characters of a command's stderr"),
         (CUT_RESULT, "", "64 KiB"),
         (CUT_RESULT, ".0", "64 KiB"),
         (CUT_RESULT, ".size", "64 KiB"),
         (RESPONSE | {"headers_truncated": True}, ".headers", "8 KiB"),
         (RESPONSE | {"headers_truncated": True}, ".headers.etag", "8 KiB"),
         (RESPONSE | {"body": '{"name": "M\ufffdller"}'}, ".body.name", "bytes that are no text"),
-        (COMMAND | {"stdout": "a.csv\u2400b.csv\u2400"}, ".stdout", "bytes that are no text"),
+        (COMMAND | {"stdout": "a.csv\u2400b.csv\u2400"}, ".stdout:whole", "bytes that are no text"),
         (RESPONSE | {"body": "<html>"}, ".body.id", "is not JSON"),
         (RESPONSE | {"body": '{"id": 4}'}, ".body.id.0", "lacks '0'"),
     ],
@@ -66,38 +73,71 @@ def test_a_placeholder_without_a_whole_value_names_the_cause(result, path, messa
         causes.value(f"caused_by.result{path}", cause(result))
 
 
-@pytest.mark.parametrize("read", [len, list, lambda result: result[0], lambda result: result.get("rows")])
-def test_a_function_cannot_take_the_note_about_a_large_result_for_its_data(read):
-    result = cause(CUT_RESULT).result
-    assert result.get("truncated")
-    with pytest.raises(ValueError, match=r"result of extract is incomplete.*64 KiB"):
-        read(result)
+@pytest.mark.parametrize(
+    ("result", "path", "text", "reason"),
+    [
+        (CUT_COMMAND, ".stdout", "1\n… 9 bytes left out …\n9", "16,384 characters"),
+        (CUT_COMMAND, "", json.dumps(CUT_COMMAND, ensure_ascii=False), "16,384 characters"),
+        (COMMAND | {"stderr": "M\ufffdller\n"}, ".stderr", "M\ufffdller", "bytes that are no text"),
+    ],
+)
+def test_a_placeholder_gets_the_excerpt_of_an_output_with_a_warning(result, path, text, reason, caplog):
+    warnings = []
+    assert causes.value(f"caused_by.result{path}", cause(result), warnings.append) == text
+    [warning] = warnings
+    assert reason in warning
+    assert not caplog.records
 
 
-@pytest.mark.parametrize("result", [CUT_RESULT, CUT_RESPONSE])
+def test_a_whole_output_cannot_add_parts_to_the_path_of_a_url():
+    run = replace(placeholders.SAMPLE_RUN, task_id="1", caused_by=cause(COMMAND | {"stdout": "../a"}))
+    filled = placeholders.fill("http.request", {"url": "https://example.com/{{caused_by.result.stdout:whole}}"}, run)
+    assert filled == {"url": "https://example.com/..%2Fa"}
+
+
+@pytest.mark.parametrize("result", [CUT_RESULT, CUT_RESPONSE, CUT_COMMAND])
 @pytest.mark.parametrize(
     "read",
     [
         json.dumps,
         dict,
-        lambda result: {**result},
-        lambda result: result.copy(),
-        lambda result: result.items(),
-        lambda result: result.values(),
-        lambda result: result.pop("body", None),
-        lambda result: "body" in result and result["body"],
+        copy.deepcopy,
+        lambda result: [result.get(key) for key in result],
+        lambda each: [*each.values()],
     ],
 )
-def test_a_function_cannot_pass_a_cut_result_on_as_a_whole(result, read):
-    with pytest.raises(ValueError, match="result of extract is incomplete"):
-        read(cause(result).result)
+def test_a_function_gets_a_cut_result_with_its_flags_and_one_warning(result, read, caplog):
+    given = cause(result).result
+    assert read(given) == read(given) == read(result)
+    [message] = caplog.messages
+    assert "result of extract is incomplete" in message
 
 
-def test_a_function_reads_a_cut_output_only_on_purpose():
+def test_a_function_that_reads_whole_parts_or_asks_for_the_excerpt_gets_no_warning(caplog):
     result = cause(CUT_COMMAND).result
     assert (result["code"], result.excerpt("stdout")) == (0, CUT_COMMAND["stdout"])
-    with pytest.raises(ValueError, match="16,384"):
-        result["stdout"]
+    assert not caplog.records
+
+
+@pytest.mark.parametrize(
+    ("written", "warns"),
+    [
+        ("caused_by.result.stdout", True),
+        ("json:caused_by.result.stderr", True),
+        ("caused_by.result.stdout:whole", False),
+        ("caused_by.result.stdout.id", False),
+        ("literal:caused_by.result.stdout", False),
+    ],
+)
+def test_saving_a_placeholder_that_may_be_an_excerpt_warns(written, warns):
+    warnings = near_misses.warnings("shell.run", [], {"argv": ["echo", f"{{{{{written}}}}}"]}, {"type": "after"})
+    assert [f"{{{{{written}:whole}}}}" in each for each in warnings] == [True] * warns
+
+
+def test_saving_a_misspelt_suffix_warns():
+    kwargs = {"argv": ["echo", "{{caused_by.result.stdout:hole}}"]}
+    [warning] = near_misses.warnings("shell.run", [], kwargs, {"type": "after"})
+    assert "{{caused_by.result.stdout:whole}}" in warning
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any, NamedTuple
-from uuid import UUID, uuid4
+from uuid import uuid4
 
 from celery.exceptions import Retry, SoftTimeLimitExceeded
 
@@ -48,6 +48,11 @@ class Outcome(NamedTuple):
     error: dict[str, Any] | None = None
     retry_after: float | None = None
     """Seconds until the next attempt, if the exception sets them: see `punctual.exceptions.after`."""
+
+    @property
+    def has_timed_out(self) -> bool:
+        """Whether the attempt has reached its timeout, or an HTTP call its own."""
+        return self.reason == Reason.TIMEOUT or (self.error is not None and self.error["type"] == TimeoutError.__name__)
 
     @property
     def had_no_room(self) -> bool:
@@ -140,10 +145,10 @@ def _log_failures(ended: Sequence[EndedAttempt], states: Mapping[RunReference, R
         log.warning("%s %s: attempt %d: %s", subject, *failure)
 
 
-def reject(keys: Sequence[RunKey], worker: str, exc: BaseException, claim_id: UUID | None = None) -> None:
+def reject(keys: Sequence[RunKey], worker: str, exc: BaseException) -> None:
     """Fail runs that this worker cannot execute, unless another worker has claimed them."""
     error = {"type": type(exc).__name__, "message": str(exc), "traceback": None}
-    claimed = attempts.claim(keys, worker, claim_id or uuid4()).runs.values()
+    claimed = attempts.claim(keys, worker, uuid4()).runs.values()
     attempts.finish([Failure(reference=each.reference, reason=Reason.REJECTED, error=error) for each in claimed])
 
 

@@ -140,6 +140,12 @@ def skip(stream: str, size: int) -> None:
         current.skip(stream, size)
 
 
+def warn(message: str) -> None:
+    """Add a warning to the current run's output."""
+    if current := _current.get():
+        current.write("warning", f"{message}\n")
+
+
 def save() -> None:
     """Store all parts in `_unsaved`. May raise Unavailable.
 

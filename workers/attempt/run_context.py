@@ -48,7 +48,10 @@ def enter(task: Any, message: Message, worker: str) -> Iterator[Callable[[Any], 
     """
     reference = message.reference
     run = _to_current_run(reference)
+    # as in Celery, headers are attributes too, but none may replace one of the request's own
+    attributes = {name: value for name, value in message.headers.items() if not hasattr(Context, name)}
     request = Context(
+        attributes,
         id=run.id,
         task=task.name,
         args=message.args,
@@ -57,7 +60,7 @@ def enter(task: Any, message: Message, worker: str) -> Iterator[Callable[[Any], 
         hostname=worker,
         called_directly=False,
         delivery_info={"routing_key": message.queue},
-        headers={},  # otherwise Celery would search the other fields for headers
+        headers=dict(message.headers),
     )
     results: list[Any] = []
     fields = logs.context.set(reference.log_fields)

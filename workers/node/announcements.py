@@ -4,7 +4,7 @@ import contextlib
 import inspect
 import platform
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from datetime import timedelta
 from typing import Any
 
@@ -12,17 +12,18 @@ import celery
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.orm import Session
 
-from app import db, errors, machine, messages, settings
+from app import db, errors, machine, messages, secrets, settings
 from app.broker.celery_app import celery_app
+from app.dispatch import places
 from app.enums import NodeKind
 from app.messages import DEFAULT_QUEUE
 from app.models import Target
 from app.monitoring import bottlenecks, nodes
 from app.monitoring.bottlenecks import Capacity
+from app.obstacles import offers
 from punctual.execution import signatures
 from workers.attempt import outcomes, shortages, task_class
 from workers.attempt.task_class import TargetTask
-from workers.event_loop import places
 from workers.event_loop.parent.pool import loops
 from workers.node import declared_options, readiness
 from workers.node.drain import drain
@@ -70,12 +71,15 @@ class Targets:
 
     def __init__(self) -> None:
         self.are_announced = False
+        self.offer: str | None = None
+        """The digest of the announced offer."""
 
     def announce(self, worker: str) -> None:
         if drain.has_begun:
             return
         # During a deploy, the description from the new code must not be overwritten by that from the old code.
-        announce_targets(tuple(celery_app.tasks.values()), describes=not self.are_announced or _is_youngest(worker))
+        describes = not self.are_announced or _is_youngest(worker)
+        self.offer = announce_targets(tuple(celery_app.tasks.values()), describes=describes)
         self.are_announced = True
 
 
@@ -88,11 +92,35 @@ def _is_youngest(worker: str) -> bool:
     return worker not in names[:-1]
 
 
-def announce_targets(targets: Iterable[Any], *, describes: bool = True) -> None:
-    """Announce this worker's targets. Celery's own tasks and Punctual's internal ones are not offered to clients."""
-    rows = [_target_row(task) for task in targets if not task.name.startswith(("celery.", messages.SYSTEM_PREFIX))]
+def announce_targets(targets: Iterable[Any], *, describes: bool = True) -> str:
+    """Announce this worker's targets and its offer. Return the digest of the offer."""
+    rows = _target_rows(targets)
+    offer = _offer(rows, broken_modules).to_json()
     with db.lookups() as session:
         store_targets(session, rows, describes=describes)
+        return offers.store(session, offer)
+
+
+def describe_offer(targets: Iterable[Any], module_problems: Mapping[str, str]) -> offers.Offer:
+    """Return the offer of a worker with these Celery tasks and the settings of this process."""
+    return _offer(_target_rows(targets), module_problems)
+
+
+def _offer(rows: Iterable[Mapping[str, Any]], module_problems: Mapping[str, str]) -> offers.Offer:
+    config = settings.load()
+    return offers.Offer(
+        targets=outcomes.clean_value(offers.describe_targets(rows)),
+        broken_modules=dict(module_problems),
+        secrets=secrets.receivers(),
+        secrets_with_values=sorted(config.PUNCTUAL_SECRET_NAME),
+        allows_private=config.PUNCTUAL_HTTP_ALLOW_PRIVATE,
+        external_targets=[pattern for pattern, _ in config.PUNCTUAL_EXTERNAL_TARGETS],
+    )
+
+
+def _target_rows(targets: Iterable[Any]) -> list[dict[str, Any]]:
+    """Describe the targets for clients, which are neither Celery's own tasks nor Punctual's internal ones."""
+    return [_target_row(task) for task in targets if not task.name.startswith(("celery.", messages.SYSTEM_PREFIX))]
 
 
 def store_targets(session: Session, rows: Iterable[dict[str, Any]], *, describes: bool = True) -> None:
@@ -135,16 +163,19 @@ def _details(consumer: Any) -> dict[str, Any]:
     return {
         **({"broken_modules": broken_modules} if broken_modules else {}),
         "is_starting": not own_targets.are_announced,
+        "offer": own_targets.offer,
         "draining": drain.starts_no_runs,
         "queues": queues(),
         "processes": processes,
         "event_loops": loops.size,
         "blocked_loops": sum(each.blocked_for > 0 for each in loops.processes),
         **_capacities(max(processes, autoscaler.capacity) if autoscaler else processes),
+        **_growth(autoscaler, processes),
         "is_stalled": readiness.is_stalled(),
         "shortages": shortages.recent(),
         "running": len(requests.in_processes()),
         "async_runs": loops.count,
+        # beats of 0.5.0 send no canaries and notifications to a worker without this list
         "system": sorted(task.name for task in celery_app.tasks.values() if _is_system(task)),
         "versions": {"python": platform.python_version(), "celery": celery.__version__},
     }
@@ -152,10 +183,10 @@ def _details(consumer: Any) -> dict[str, Any]:
 
 def _capacities(processes: int) -> dict[str, Any]:
     """Return the number of each kind of places, and the bottleneck that sets it."""
-    per_loop = max(1, int(settings.load().PUNCTUAL_ASYNC_RUNS * (1 - places.RESERVE)))
+    per_loop = places.ordinary(settings.load().PUNCTUAL_ASYNC_RUNS)
     affordable = max(1, loops.running_commands + machine.spare_memory() // sizing.MIN_PROGRAM_MEMORY)
     options = [(per_loop, bottlenecks.PLACES), (affordable, bottlenecks.MEMORY)]
-    pool_bound = bottlenecks.POOL if processes >= sizing.MAX_PROCESSES else bottlenecks.MEMORY
+    pool_bound = bottlenecks.POOL if processes >= places.ordinary(sizing.MAX_PROCESSES) else bottlenecks.MEMORY
     if loops.max_commands:
         pool_bound = bottlenecks.MAXIMUM
         options.append((loops.max_commands, bottlenecks.MAXIMUM))
@@ -164,7 +195,22 @@ def _capacities(processes: int) -> dict[str, Any]:
         Capacity.POOL: processes,
         Capacity.COMMANDS: commands if loops.size else 0,
         Capacity.LOOPS: per_loop * loops.size,
+        "host_places": min(per_loop, settings.load().PUNCTUAL_ASYNC_RUNS_PER_HOST) * loops.size,
         "bounds": {Capacity.POOL: pool_bound, Capacity.COMMANDS: commands_bound, Capacity.LOOPS: bottlenecks.PLACES},
+    }
+
+
+def _growth(autoscaler: Any, processes: int) -> dict[str, float]:
+    """Return how many short and long runs may compute at once, and how quickly the pool grows for the others."""
+    cores = machine.processors()
+    least = autoscaler.policy.min_processes if autoscaler else processes
+    return {
+        "cores": cores,
+        "short_load": max(least, places.permitted_load(cores, 1)),
+        "max_load": autoscaler.max_load if autoscaler else max(processes, cores),
+        "least": least,
+        "growth": sizing.USUAL_GROWTH if autoscaler else 0,
+        "cooldown": settings.load().PUNCTUAL_AUTOSCALE_COOLDOWN,
     }
 
 

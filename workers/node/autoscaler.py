@@ -1,26 +1,26 @@
 """Adapts the number of a worker's processes: `celery worker --autoscale=MAX,MIN`.
 
-The autoscaler adds processes if runs wait and `sizing` permits it, and removes idle ones after a cooldown. It never
+The autoscaler forks for the work that has got a place, and removes idle processes after a cooldown. It never
 kills a process, but asks it to end: see `pool_internals.end_idle` and docs/explanation/decisions/workers.md.
 """
 
+import itertools
 import logging
-import math
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
 from celery.worker import autoscale
 
 from app import machine, settings
-from app.monitoring import bottlenecks
+from app.dispatch.places import PoolBounds
 from app.monitoring.bottlenecks import Capacity
 from workers.attempt import shortages
 from workers.celery_internals import pool_internals
 from workers.event_loop.parent.pool import loops
-from workers.pool import durations, requests, sizing
+from workers.pool import loads, requests, sizing
 from workers.pool.intake import intake
 
 TIMEOUT_SECONDS = 0.2
@@ -32,9 +32,6 @@ MAX_STEP = 8
 
 PAUSE_SHARE = 0.25
 """The pause after forks, as a share of their duration."""
-
-LONG_RUN = 5.0
-"""Seconds after which a run is replaced by a new process, although the processors are full."""
 
 log = logging.getLogger(__name__)
 
@@ -71,7 +68,7 @@ class ScalingPolicy:
         return self.peaks[0][1]
 
     def decide(self, now: float, processes: int, needed: int, room: Callable[[], int]) -> ScalingDecision | None:
-        """Decide on a change. `needed` is the number of processes that executing and waiting work could use.
+        """Decide on a change. `needed` is the number of processes for all work that has a place.
 
         `room` returns how many more processes the machine permits.
         """
@@ -109,12 +106,21 @@ class Autoscaler(autoscale.Autoscaler):  # type: ignore[misc]
             max_processes=max_concurrency if self.is_bounded else sizing.MAX_PROCESSES,
             cooldown=settings.load().PUNCTUAL_AUTOSCALE_COOLDOWN,
         )
-        self.load = sizing.Load()
+        self.loads = loads.Loads()
+        self.cores = machine.processors()
+        self.memory = sizing.SpareMemory()
         self.forked_at: dict[int, float] = {}
+        """The processes whose memory cannot be seen yet."""
 
     @property
     def qty(self) -> int:
-        return intake.needed()
+        needed, _ = intake.needed()
+        return needed
+
+    @property
+    def max_load(self) -> int:
+        """The size to which the pool can grow for long runs that compute."""
+        return max(self.base, self.cores)
 
     @property
     def capacity(self) -> int:
@@ -125,13 +131,12 @@ class Autoscaler(autoscale.Autoscaler):  # type: ignore[misc]
         """Check once. A message needs no check, because the next one follows within a tenth of a second."""
         if req is not None:
             return
-        now, needed = time.monotonic(), self.qty
-        self.load.update(now)
-        if needed > self.processes >= sizing.MAX_PROCESSES:
-            shortages.note(Capacity.POOL, bottlenecks.POOL)
-        if self.load.is_full and needed > (most := self._size_for_full_processors()):
-            shortages.note(Capacity.POOL, bottlenecks.PROCESSORS)
-            needed = most
+        now = time.monotonic()
+        if intake.has_waiting_runs or intake.calls:
+            self._measure(now)
+        needed, bottleneck = intake.needed()
+        if bottleneck and (intake.backlog or intake.calls):  # a message may have arrived just now
+            shortages.note(Capacity.POOL, bottleneck)
         if decision := self.policy.decide(now, self.processes, needed, self._room):
             self._apply(decision)
         pool_internals.close_spare_pipes(self.pool._pool)  # noqa: SLF001 - see `_apply`
@@ -153,34 +158,41 @@ class Autoscaler(autoscale.Autoscaler):  # type: ignore[misc]
         self.min_concurrency = self.policy.min_processes = 1
         self.policy.cooldown = TIMEOUT_SECONDS
 
-    @staticmethod
-    def _size_for_full_processors(*, is_computing: bool = False) -> int:
-        """Return one process for each processor, and one for each long run.
+    def _measure(self, now: float) -> None:
+        """Renew the facts by which `places` judges the waiting work."""
+        newest = {pid for pid, at in self.forked_at.items() if now - at < sizing.START_TIME}
+        busy = [each for each in requests.in_processes() if each.worker_pid not in newest]
+        self.loads.sample(busy, now)
+        self._forget_settled(busy, now)
+        settled = [each.worker_pid for each in busy if each.worker_pid not in self.forked_at]
+        usage = sizing.measure(settled, len(self.forked_at), self.memory.read(now))
+        intake.bounds = PoolBounds(
+            minimum=max(1, self.policy.min_processes),
+            maximum=self.policy.max_processes,
+            is_configured=self.is_bounded,
+            affordable=self.processes + usage.affordable,
+            bottleneck=usage.bottleneck,
+            cores=self.cores,
+            max_load=self.max_load,
+            loads=self.loads.by_target,
+        )
 
-        If a target has a long run and none has ended for as long, its younger runs count too. Otherwise a burst of
-        long runs that sleep would start only two at a time. A further process is for waiting targets that have none,
-        because a few runs that sleep would otherwise stop their backlog for LONG_RUN.
-        """
-        times = requests.times_in_targets()
-        long_targets = {target for target, seconds in times if seconds > LONG_RUN and not is_computing}
-        quiet_since = time.monotonic() - LONG_RUN
-        slow = {target for target in long_targets if durations.ended_at.get(target, -math.inf) < quiet_since}
-        long_runs = sum(seconds > LONG_RUN or target in slow for target, seconds in times)
-        return machine.processors() + long_runs + min(1, intake.count_unserved())
+    def _forget_settled(self, busy: Iterable[Any], now: float) -> None:
+        """Note the new processes whose memory can be seen. While one computes, it may still be taking its memory."""
+        self.forked_at = {pid: at for pid, at in self.forked_at.items() if now - at < sizing.MAX_START_TIME}
+        for request in busy:
+            if request.worker_pid in self.forked_at and not loads.load_of(request):
+                del self.forked_at[request.worker_pid]
 
     def _room(self) -> int:
-        """Return how many processes to add at most: one for each that waits in a target, and not for PostgreSQL."""
-        now = time.monotonic()
-        self.forked_at = {pid: at for pid, at in self.forked_at.items() if now - at < sizing.START_TIME}
-        busy = {each.worker_pid for each in requests.in_processes()} - self.forked_at.keys()
-        usage = sizing.measure(list(busy), len(self.forked_at))
-        if usage.is_computing or not usage.affordable:
-            shortages.note(Capacity.POOL, bottlenecks.PROCESSORS if usage.is_computing else usage.bottleneck)
-        if usage.is_computing:
-            useful = min(self._size_for_full_processors(is_computing=True), self.base) - int(self.processes)
-        else:
-            useful = len(requests.times_in_targets()) if self.processes else 1
-        return min(usage.affordable, useful)
+        """Return how many processes to add at once: one for each that is in a target, and waits for no PostgreSQL."""
+        if not self.processes:
+            return 1
+        in_targets = (each for each in requests.in_processes() if requests.is_in_target(each))
+        count = len(list(itertools.islice(in_targets, MAX_STEP)))
+        if intake.bounds is None:
+            return count
+        return int(min(count, intake.bounds.affordable - self.processes))  # calls for Punctual itself need no place
 
     def _apply(self, decision: ScalingDecision) -> None:
         previous, pool = self.processes, self.pool._pool  # noqa: SLF001 - Celery's own wraps billiard's

@@ -47,7 +47,7 @@ class Drain:
         for request in intake.take_waiting():
             request.reject(requeue=True)
         # In this order, because another thread turns a claim into a run.
-        is_claiming = intake.reserved > 0 or loops.has_demand
+        is_claiming = bool(intake.reserved) or loops.has_demand
         busy = intake.busy()
         if not is_claiming and not any(each.has_unstarted_runs for each in busy if isinstance(each, PoolRequest)):
             self.starts_no_runs = True

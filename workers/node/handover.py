@@ -5,6 +5,7 @@ import socket
 import threading
 from collections import deque
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -13,9 +14,9 @@ from celery.worker import state
 from kombu.serialization import dumps
 
 from app.broker import envelopes
-from app.messages import BrokerMessage
+from app.messages import BrokerMessage, LineKey
 from app.runs import attempts
-from workers.attempt import write_queue
+from workers.attempt import revoked_runs, write_queue
 from workers.celery_internals import pool_internals
 from workers.pool.intake import intake
 from workers.pool.jobs import Job
@@ -52,7 +53,7 @@ class Handover:
         for request in requests:
             self.call(request.drop)
 
-    def start_in_pool(self, jobs: Sequence[tuple[Job, PoolRequest | None]], places: int) -> None:
+    def start_in_pool(self, jobs: Sequence[tuple[Job, PoolRequest | None]], places: Sequence[LineKey]) -> None:
         """Start jobs in reserved processes, each with its message if it has one."""
         start = partial(self._start_in_pool, jobs, places)
         if places and not self.call(start):
@@ -99,13 +100,14 @@ class Handover:
         while call := intake.next_call():
             self.execute(call)
             self.call(lambda: None)  # the pool may have had its part of this turn already
-        if intake.waiting_runs and intake.free():
+        if intake.has_waiting_runs and intake.free():
             intake.wakes_sweep.set()
 
-    def _start_in_pool(self, jobs: Sequence[tuple[Job, PoolRequest | None]], places: int) -> None:
+    def _start_in_pool(self, jobs: Sequence[tuple[Job, PoolRequest | None]], places: Sequence[LineKey]) -> None:
         requests = []
         try:
-            for job, received in jobs:
+            for claimed, received in jobs:
+                job = _without_revoked(claimed)
                 if not self.is_open:
                     _requeue(job)
                 elif job.batch.messages:
@@ -116,16 +118,26 @@ class Handover:
             intake.place(requests, places)
         for request in requests:
             request.acknowledge()  # from the claim on, the lease protects the runs
-            if not self.consumer.reject_if_revoked(request, request.job.claim_id):
-                self.execute(request)
+            self.execute(request)
 
     def _attach(self, job: Job, request: PoolRequest | None) -> PoolRequest:
         if request is None:
             request = self.consumer.make_request(self._as_received(job.batch), _ignore, _ignore)
-            self.consumer.note_received(request)
+            self.consumer.process_checks.note_message()
         state.task_reserved(request)  # again, because Celery forgets its messages when it reconnects
         request.job = job
         return request
+
+
+def _without_revoked(job: Job) -> Job:
+    """Cancel the revoked runs of a job before their start, and return the rest."""
+    revoked = revoked_runs.cancel_remembered((message.id for message in job.batch.messages), is_claimed=True)
+    if not revoked:
+        return job
+    references = [reference for reference in job.references if reference.run in revoked]
+    write_queue.put(partial(attempts.requeue_unstarted, job.claim_id, references))  # this ends a cancelled run
+    others = tuple(message for message in job.batch.messages if message.id not in revoked)
+    return job._replace(batch=replace(job.batch, messages=others))
 
 
 def _requeue(job: Job) -> None:

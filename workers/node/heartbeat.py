@@ -31,7 +31,7 @@ def beat(worker: str) -> None:
     """
     active = requests.active()
     references = [*requests.current_runs(active), *loops.in_hand()]
-    is_claiming = intake.reserved or loops.is_claiming
+    is_claiming = bool(intake.reserved) or loops.is_claiming
     if references or is_claiming or any(isinstance(each, requests.PoolRequest) for each in intake.busy()):
         interrupt(attempts.renew(worker, references))
         attempts.record_starts(requests.current_runs(request for request in active if not request.job.is_single))
@@ -63,7 +63,7 @@ class ForgottenAttempts:
     def check(self) -> None:
         jobs = [request.job for request in intake.busy() if isinstance(request, requests.PoolRequest)]
         known = {*(each for job in jobs for each in job.references), *loops.references()}
-        is_claiming = intake.reserved or loops.is_claiming
+        is_claiming = bool(intake.reserved) or loops.is_claiming
         if not (known or is_claiming):  # then there are no heartbeats, and the leases expire
             return
         with db.lookups() as session:

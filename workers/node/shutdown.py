@@ -50,6 +50,7 @@ class GracePeriod(threading.Thread):
     def run(self) -> None:
         while (is_alive := pool_internals.is_alive(self.processes) or loops.count > 0) and time.monotonic() < self.end:
             self._wait(POLL_INTERVAL)
+        ended_at = time.monotonic()
         if not is_alive:
             self._wait(CLEANUP_TIMEOUT)  # the main thread may still read the results of the last runs
         # only runs in pool processes, because `loops.stop` requeues the asynchronous runs
@@ -66,7 +67,9 @@ class GracePeriod(threading.Thread):
             for request, references in running.items():
                 if self._prepare_end(request):
                     tracking.kill_process(request.worker_pid, references)
-        deadline.enforce(deadline.FORCE_AFTER - CLEANUP_TIMEOUT)
+        # without a cleanup the whole time remains, and an orderly end of the pool alone takes over a second
+        cleanup_time = min(time.monotonic() - ended_at, CLEANUP_TIMEOUT)
+        deadline.enforce(deadline.FORCE_AFTER - cleanup_time)
 
     def _wait(self, seconds: float) -> None:
         """Sleep, and unblock the pool again and again, because the main thread may fill a pipe after it was emptied."""

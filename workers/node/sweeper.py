@@ -5,27 +5,22 @@ One thread makes the statements. Celery's main thread starts the runs, because o
 
 import math
 import time
+from collections import defaultdict
 from collections.abc import Sequence
-from datetime import UTC, datetime, timedelta
 from typing import Any
 from uuid import UUID
 
 from app import errors, messages, settings
 from app.broker.celery_app import celery_app
-from app.dispatch import batching, sweep
-from app.dispatch.shares import Shares
-from app.dispatch.sweep import Line
-from app.messages import LineKey, RunKey
+from app.dispatch import sweep
+from app.dispatch.sweep import OVERDUE_AFTER, Line
 from workers.attempt import task_class
 from workers.event_loop.parent.pool import loops
 from workers.node import announcements
 from workers.node.handover import Handover
-from workers.pool.intake import Intake
+from workers.pool.backlog import Backlog
+from workers.pool.intake import Intake, line_of
 from workers.pool.jobs import Claimer, Job
-
-OVERDUE_AFTER = timedelta(seconds=1)
-"""Time after its sending from which an unclaimed run shows that the workers are behind. It is shorter than
-`outbox.SEND_TIMEOUT`, so that a run which the broker refuses again and again becomes overdue between two tries."""
 
 MIN_INTERVAL = 0.05
 """Seconds between two searches for lines at least."""
@@ -37,33 +32,6 @@ IDLE_INTERVAL = 1.0
 """Seconds between two searches while no run waits."""
 
 
-class Backlog:
-    """The unclaimed runs for the pool."""
-
-    def __init__(self) -> None:
-        self.shares = Shares()
-        self.lines: list[Line] = []
-        """All lines if a run is overdue, so that fresh runs compete too. Otherwise none."""
-        self.pulled_until = datetime.fromtimestamp(0, UTC)
-        """Runs that were sent by then are pulled, and their messages are dropped."""
-
-    def update(self, lines: Sequence[Line]) -> None:
-        is_behind = any(line.first_sent_at <= max(self.pulled_until, line.now - OVERDUE_AFTER) for line in lines)
-        self.lines = list(lines) if is_behind else []
-
-    def begin_to_pull(self) -> None:
-        """Call this only with room, because a full worker must leave the messages to the others."""
-        self.pulled_until = self.lines[0].now
-
-    def covers(self, target: str, key: RunKey) -> bool:
-        """Return whether the message of a run is no longer needed."""
-        if target in {messages.CANARY, messages.ASYNC_CANARY}:
-            return False
-        if key.sent_at is None:
-            return bool(self.lines) and key.slot <= self.pulled_until
-        return key.sent_at <= self.pulled_until
-
-
 class Sweeper:
     """The claims for the pool of one worker, and its search for runs that no message has started."""
 
@@ -73,8 +41,6 @@ class Sweeper:
         self.handover = handover
         self.backlog = Backlog()
         self.searches = sweep.Search()
-        self.singles: set[LineKey] = set()
-        """The lines whose last runs could not share a process. A large batch would lock many of them in vain."""
         self.searched_at = -math.inf
         self.interval = IDLE_INTERVAL
         self.search_time = 0.0
@@ -95,8 +61,7 @@ class Sweeper:
             self.intake.can_claim, self.interval = False, 0.0
             raise
         self.intake.can_claim = True
-        self.intake.backlog = sum(math.ceil(line.runs / self._size(line)) for line in self.backlog.lines)
-        self.intake.backlog_targets = {line.target for line in self.backlog.lines}
+        self.intake.backlog = self.backlog.count_jobs()
 
     def _search_at(self) -> float:
         return self.searched_at + max(self.search_time, self.interval)
@@ -133,14 +98,15 @@ class Sweeper:
 
     def _claim_messages(self, waiting: Sequence[Any]) -> None:
         # a message may arrive twice, and one claim would grant its runs to both
-        distinct = []
+        distinct = defaultdict(list)
         runs: set[UUID] = set()
         for request in waiting:
             if runs.isdisjoint(ids := {key.run for key in request.keys}):
-                distinct.append(request)
+                distinct[line_of(request)].append(request)
             runs |= ids
-        places = self.intake.reserve(len(distinct))
-        requests = self.intake.take(distinct[:places].__contains__)
+        places = self.intake.reserve({line: len(requests) for line, requests in distinct.items()})
+        chosen = [distinct[line].pop(0) for line in places]
+        requests = self.intake.take(chosen.__contains__)
         jobs: list[Job] = []
         try:
             jobs = self.claimer.claim([request.keys for request in requests])
@@ -149,30 +115,24 @@ class Sweeper:
             self.handover.start_in_pool(list(zip(jobs, requests, strict=False)), places)
 
     def _pull(self) -> None:
-        backlog, places = self.backlog, self.intake.reserve(self.intake.count_processes())
+        backlog = self.backlog
+        places = self.intake.reserve(backlog.wanted())
         if not places:
             return
         jobs: dict[Line, list[Job]] = {}
         try:
-            shares = backlog.shares.choose(
-                backlog.lines, places, self._size, [each.name for each in self.intake.busy()]
-            )
+            shares = backlog.share(places)
             jobs = self.claimer.pull(shares)
         finally:
             self.handover.start_in_pool([(job, None) for of_line in jobs.values() for job in of_line], places)
         for line, share in shares.items():
             taken = [message for job in jobs.get(line, ()) for message in job.batch.messages]
-            self.singles.discard(line.key)
+            backlog.singles.discard(line.key)
             if taken and not any(message.is_batchable for message in taken):
-                self.singles.add(line.key)
+                backlog.singles.add(line.key)
             if len(jobs.get(line, ())) < share.places or line.runs <= min(len(taken), sweep.MAX_COUNT - 1):
                 backlog.lines.remove(line)  # it is empty, until the next search finds newer runs
         self.interval = MIN_INTERVAL
-
-    def _size(self, line: Line) -> int:
-        if line.duration is None or line.key in self.singles:
-            return 1
-        return max(1, batching.max_size(line.duration.total_seconds()))
 
 
 def _needs_loop(line: Line) -> bool:

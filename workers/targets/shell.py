@@ -92,7 +92,8 @@ def run(argv: list[str], env: dict[str, str] | None = None, cwd: str | None = No
         raise ValueError(problem)
     env = env or {}
     if run := run_context.current():
-        argv, env, cwd = placeholders.fill("shell.run", {"argv": argv, "env": env, "cwd": cwd}, run).values()
+        arguments = {"argv": argv, "env": env, "cwd": cwd}
+        argv, env, cwd = placeholders.fill("shell.run", arguments, run, run_output.warn).values()
         env = {f"PUNCTUAL_{name.upper()}": value for name, value in placeholders.run_values(run).items()} | env
         env.setdefault("RUN_ID", run.id)  # the old name of PUNCTUAL_RUN
     # not `async def`, because beats would then send commands to the event loops of releases that block on them

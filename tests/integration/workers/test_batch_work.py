@@ -121,7 +121,10 @@ def work(batch, worker=WORKER):
 
 @contextmanager
 def in_pool(*busy):
-    with mock.patch.object(state, "reserved_requests", {*busy}), mock.patch.object(intake, "placed", {*busy}):
+    with (
+        mock.patch.object(state, "reserved_requests", {*busy}),
+        mock.patch.object(intake, "placed", dict.fromkeys(busy, 0.0)),
+    ):
         yield
 
 
@@ -271,29 +274,20 @@ def test_the_pool_grows_only_for_a_process_that_waits_in_its_target(batched, sca
         assert scaler._room() == room
 
 
-@pytest.mark.parametrize(("age", "size"), [(-60, 8), (autoscaler.LONG_RUN + 1, 9)])
-def test_full_processors_permit_one_process_each_and_one_for_each_long_run(batched, scaler, age, size):
+@pytest.mark.parametrize(("age", "affordable"), [(2, 100), (sizing.MAX_START_TIME + 1, 101)])
+def test_memory_is_kept_for_a_new_process_while_it_computes(batched, scaler, monkeypatch, age, affordable):
+    monkeypatch.setattr(intake, "bounds", None)
+    monkeypatch.setattr(sizing.machine, "usable_descriptors", lambda: 60_000)
+    monkeypatch.setattr(sizing.machine, "spare_processes", lambda: 60_000)
     batch = batched({})
-    with partly_executed(batch, 0) as started_execution, in_pool(request(batch)):
-        started_execution.page.begin(0, started_execution.job.claim.at - timedelta(seconds=age))
-        assert scaler._size_for_full_processors() == size
+    with partly_executed(batch, 0), in_pool(request(batch)):
+        scaler.forked_at = {os.getpid(): 0}
+        scaler._measure(age)
+    assert intake.bounds.affordable == affordable
 
 
-@pytest.mark.parametrize(("ended_ago", "is_computing", "size"), [(60, False, 11), (-60, False, 9), (60, True, 9)])
-def test_young_runs_count_as_long_if_their_target_sleeps_and_none_of_its_runs_ends(
-    scaler, monkeypatch, ended_ago, is_computing, size
-):
-    times = [("export", autoscaler.LONG_RUN + 1), ("export", 0.1), ("export", 0.1), ("other", 0.1)]
-    monkeypatch.setattr(requests, "times_in_targets", lambda: times)
-    monkeypatch.setattr(autoscaler.durations, "ended_at", {"export": time.monotonic() - ended_ago})
-    assert scaler._size_for_full_processors(is_computing=is_computing) == size
-
-
-@pytest.mark.parametrize(("waiting", "size"), [({"test.each"}, 8), ({"test.each", "mail", "report"}, 9)])
-def test_full_processors_permit_one_more_process_for_waiting_targets_without_one(batched, scaler, waiting, size):
-    batch = batched({})
-    with partly_executed(batch, -1), in_pool(request(batch)), mock.patch.object(intake, "backlog_targets", waiting):
-        assert scaler._size_for_full_processors() == size
+def test_the_processor_time_of_a_batch_leaves_out_its_sleep(batched):
+    assert 0 < work(batched({"seconds": 0.5})).processor_seconds < 0.5
 
 
 def test_the_duration_of_a_batch_leaves_out_the_wait_for_a_processor(batched, monkeypatch):
@@ -301,12 +295,14 @@ def test_the_duration_of_a_batch_leaves_out_the_wait_for_a_processor(batched, mo
     assert work(batched({"seconds": 0.2})).seconds < 0.1
 
 
+@pytest.mark.slow
 def test_a_starved_process_starts_all_runs_of_its_batch_although_they_take_longer_together(batched, monkeypatch):
     monkeypatch.setattr(execution.machine, "processor_wait", time.monotonic)
     monkeypatch.setattr(messages, "HARD_LIMIT_GRACE", timedelta(minutes=1))
     assert work(batched(*[{"seconds": 0.3}] * 9)).runs == 9
 
 
+@pytest.mark.slow
 def test_runs_behind_others_that_sleep_for_over_two_seconds_together_are_requeued(batched):
     batch = batched(*[{"seconds": 0.8}] * 9)
     assert work(batch).runs < 9

@@ -10,6 +10,7 @@ import pytest
 from support.stores import ROOT
 
 from app.process import deadline
+from deploy.local import supervisor
 
 START = """
 import ctypes, os, signal, sys, threading, time
@@ -67,6 +68,7 @@ def start():
         process.stdout.close()
 
 
+@pytest.mark.slow
 def test_a_process_ends_in_time_whatever_it_waits_for(start):
     codes = (A_LOCK, A_LOCK_IN_C, A_THREAD_AT_THE_END, A_LOG_THAT_NOBODY_READS)
     processes = [start(code) for code in codes]
@@ -78,6 +80,7 @@ def test_a_process_ends_in_time_whatever_it_waits_for(start):
     assert b"ended by force" in processes[0].stdout.read()
 
 
+@pytest.mark.slow
 def test_a_signal_to_a_child_process_does_not_end_its_parent(start):
     code = """
 child = os.fork()
@@ -92,3 +95,26 @@ os.kill(child, signal.SIGKILL)
 """
     process = start(code)
     assert process.stdout.readline() == b"alive\n"
+
+
+IDLE_AT_THE_END_OF_GRACE = """
+import time
+import billiard
+from workers.node import shutdown
+
+grace = shutdown.GracePeriod(billiard.Pool(1), seconds=0)
+print(time.monotonic(), flush=True)
+grace.start()
+time.sleep(60)
+"""
+
+
+@pytest.mark.slow
+def test_a_worker_without_runs_gets_the_whole_time_for_its_orderly_end():
+    argv = [sys.executable, "-c", IDLE_AT_THE_END_OF_GRACE]
+    with subprocess.Popen(argv, cwd=ROOT, stdout=subprocess.PIPE, start_new_session=True) as process:
+        grace_ended_at = float(process.stdout.readline())
+        code = process.wait()
+        supervisor.kill_group(process.pid)  # its pool process
+    assert code == 1
+    assert time.monotonic() - grace_ended_at >= deadline.FORCE_AFTER

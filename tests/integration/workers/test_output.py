@@ -66,6 +66,7 @@ def expected(name):
     return [f"{name} {word}" for word in words]
 
 
+@pytest.mark.slow
 def test_lines_of_five_hundred_concurrent_runs_do_not_mix_and_stay_in_order(start):
     names = [f"run-{number}" for number in range(500)]
     ids = start(*[{"name": name} for name in names], target="test.chatty")
@@ -177,6 +178,7 @@ def test_of_a_long_output_the_first_16_and_the_last_48_kib_are_kept(in_pool_proc
     assert output.text(end) == ("", end)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("printed", "text"),
     [

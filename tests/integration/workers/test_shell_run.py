@@ -252,6 +252,7 @@ while :; do echo noise; echo noise >&2; done
 """
 
 
+@pytest.mark.slow
 def test_a_program_that_ignores_signals_is_killed_with_its_children_before_the_hard_limit(marker, interrupt_after):
     interrupt_after(1)
     started_at = time.monotonic()
@@ -261,6 +262,7 @@ def test_a_program_that_ignores_signals_is_killed_with_its_children_before_the_h
     assert time.monotonic() - started_at < 1 + 5
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("victim", ["worker", "reaper"])
 def test_no_process_remains_if_the_reaper_or_the_worker_process_is_killed(marker, eventually, victim):
     """The pool process is killed at the hard time limit or if memory runs out, and cannot clean up."""

@@ -49,6 +49,7 @@ def refuse_threads(monkeypatch):
     monkeypatch.setattr(threading.Thread, "start", refuse)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("refuse", "target", "kwargs"),
     [(refuse_pipes, shell.run.name, {"argv": ["true"]}), (refuse_threads, in_thread.name, {})],

@@ -10,10 +10,8 @@ import time
 from collections.abc import Callable
 from functools import partial
 from typing import Any, ClassVar
-from uuid import UUID
 
 from celery.app.task import Context
-from celery.exceptions import TaskRevokedError
 from celery.worker import state
 from celery.worker.consumer import Consumer
 from celery.worker.state import maybe_shutdown
@@ -23,10 +21,10 @@ from app import messages
 from app.broker import celery_app, notices, queue_names
 from app.messages import CALLS_QUEUE
 from punctual.celery.reporting.reports import REPORT
-from workers.attempt import outcomes, write_queue
-from workers.celery_internals import pool_internals
+from workers.attempt import outcomes, revoked_runs, write_queue
+from workers.celery_internals import pool_internals, redis_reads
 from workers.event_loop.parent.pool import loops
-from workers.node import shutdown
+from workers.node import revocations, shutdown  # noqa: F401 - registers its commands
 from workers.node.handover import Handover
 from workers.node.process_checks import ProcessChecks
 from workers.node.receiving import dead_letters, foreign_messages
@@ -263,7 +261,10 @@ class RunConsumer(Consumer):  # type: ignore[misc]
         loops.begin_to_stop()
         pool_internals.wait_for_acknowledgements(self.pool._pool)  # noqa: SLF001
         self.handover.close()
-        for request in shutdown.begin(self.pool._pool):  # noqa: SLF001
+        unstarted = shutdown.begin(self.pool._pool)  # noqa: SLF001
+        if self.task_consumer is not None:
+            ignore_errors(self, redis_reads.finish, self.task_consumer.channel)
+        for request in unstarted:
             request.reject(requeue=True)
 
     def update_strategies(self) -> None:
@@ -302,24 +303,13 @@ class RunConsumer(Consumer):  # type: ignore[misc]
 
     def start_in_pool(self, request: PoolRequest) -> None:
         """Claim the runs of a message as soon as a process is free, unless they are pulled or revoked."""
-        if self.reject_if_revoked(request):
-            return
-        if self.sweeper.backlog.covers(request.name, request.keys[0]):
-            request.acknowledge()
+        revoked = revoked_runs.cancel_remembered(request.run_ids(), is_claimed=False)
+        if request.id in state.revoked or revoked or self.sweeper.backlog.covers(request.name, request.keys[0]):
+            request.acknowledge()  # the other runs of a batch are pulled
         else:
-            self.note_received(request)
+            self.process_checks.note_message()
+            state.task_reserved(request)
             intake.messages.append(request)
-
-    def reject_if_revoked(self, request: PoolRequest, claim_id: UUID | None = None) -> bool:
-        """Fail the runs after `celery control revoke`, because the sweep would take them. Return whether it did."""
-        if is_revoked := bool(request.revoked()):
-            error = TaskRevokedError("Celery revoked this run.")
-            write_queue.put(partial(outcomes.reject, request.keys, self.hostname, error, claim_id))
-        return is_revoked
-
-    def note_received(self, request: PoolRequest) -> None:
-        self.process_checks.note_message()
-        request.received()
 
     def create_task_handler(self, **kwargs: Any) -> Callable[[Any], None]:
         handle = super().create_task_handler(**kwargs)

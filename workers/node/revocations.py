@@ -1,0 +1,80 @@
+"""Celery's commands `revoke` and `terminate`, which Flower sends too. They cancel runs in PostgreSQL.
+
+Celery itself only remembers the id of a message. But a run may start from another message or without any, and on a
+worker that has started since.
+"""
+
+import contextlib
+from collections.abc import Collection, Mapping
+from functools import partial
+from typing import Any
+from uuid import UUID
+
+from celery.utils.functional import maybe_list
+from celery.worker import control, state
+
+from app.enums import RunState
+from workers.attempt import revoked_runs, write_queue
+from workers.celery_internals.requests import RunRequest
+
+CHECK_INTERVAL = 1.0
+"""Seconds between two checks whether the attempt of a revoked run has ended."""
+
+
+@control.control_command(variadic="task_id", signature="[id1 [id2 [... [idN]]]]")  # type: ignore[untyped-decorator]
+def revoke(panel: Any, task_id: Any, **options: Any) -> Any:
+    """Cancel runs, and revoke ordinary calls, by their ids. Only `terminate` interrupts an attempt."""
+    ids = {str(each) for each in maybe_list(task_id) or ()}
+    runs = _runs_of(ids)
+    interrupts = bool(options.get("terminate"))
+    state.revoked.update([*ids, *map(str, runs)])  # a claim may come before the write
+    write_queue.put(partial(_cancel, panel.consumer, runs, interrupts=interrupts))
+    reply = control.revoke(panel, [each for each in ids if _needs_celery(each)], **options)
+    return reply if interrupts else control.ok(f"tasks {ids} flagged as revoked")
+
+
+@control.control_command(  # type: ignore[untyped-decorator]
+    variadic="task_id", args=[("signal", str)], signature="<signal> [id1 [id2 [... [idN]]]]"
+)
+def terminate(panel: Any, signal: str, task_id: Any, **_: Any) -> Any:
+    """Cancel runs, and terminate ordinary calls, by their ids."""
+    return revoke(panel, task_id, terminate=True, signal=signal)
+
+
+def _needs_celery(celery_id: str) -> bool:
+    """Return whether this worker has an ordinary call or running runs with this id.
+
+    For any other id, Celery would only declare a queue of results, which `deploy/permissions` forbids.
+    """
+    request = state.requests.get(celery_id)
+    return request is not None and (request in state.active_requests or not isinstance(request, RunRequest))
+
+
+def _runs_of(celery_ids: set[str]) -> set[UUID]:
+    """Return the runs that these ids may stand for: the runs with these ids, and those of batches in this worker."""
+    runs = set()
+    for each in celery_ids:
+        with contextlib.suppress(ValueError):  # an ordinary call may have any id
+            runs.add(UUID(each))
+    for request in tuple(state.reserved_requests):
+        if isinstance(request, RunRequest) and request.id in celery_ids:
+            runs.update(request.run_ids())
+    return runs
+
+
+def _cancel(consumer: Any, runs: Collection[UUID], *, interrupts: bool) -> None:
+    spared = revoked_runs.cancel(runs, interrupts=interrupts)
+    consumer.handover.call(partial(_follow, consumer, spared))
+
+
+def _follow(consumer: Any, spared: Mapping[UUID, RunState]) -> None:
+    """Check running runs again, to cancel their retries. Forget ended ones, because somebody may retry them by hand."""
+    running = []
+    for run, run_state in spared.items():
+        if run_state == RunState.RUNNING:
+            running.append(run)
+        elif run_state != RunState.CANCELLED:
+            state.revoked.discard(str(run))
+    if running:
+        check = partial(_cancel, consumer, running, interrupts=False)
+        consumer.timer.call_after(CHECK_INTERVAL, write_queue.put, (check,))
