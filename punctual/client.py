@@ -73,7 +73,8 @@ class Client(CalendarMethods):
     def tasks(self, /, **filters: Any) -> Iterator[Task]:
         """Yield tasks, newest first. Filters are `q`, `search`, `state`, `health`, `note`, `target` and `label`.
 
-        `label` is `key:value`, or a list of such labels that must all match.
+        `label` is `key:value`, or a list of such labels that must all match. `cannot_run=True` selects the active
+        tasks with an obstacle.
         """
         return self.items("/tasks", filters)
 

@@ -9,6 +9,26 @@ TaskState = Literal["active", "paused", "completed", "deleted"]
 RunState = Literal["pending", "queued", "running", "retrying", "succeeded", "failed", "cancelled", "skipped"]
 
 
+class Obstacle(TypedDict):
+    """A known reason why runs cannot succeed."""
+
+    kind: str
+    message: str
+    remedy: str
+
+
+class TaskHealth(TypedDict):
+    """Whether a task works."""
+
+    status: Literal["failing", "late", "healthy", "paused", "finished"]
+    obstacles: list[Obstacle]
+    since: str | None
+    failures: int
+    last_success_at: str | None
+    run_id: str | None
+    error: dict[str, Any] | None
+
+
 class Task(TypedDict):
     """A task."""
 
@@ -39,6 +59,7 @@ class Task(TypedDict):
     limit: str | None
     state: TaskState
     note: str | None
+    disabled_reason: NotRequired[str | None]
     resumes_at: str | None
     skips: list[dict[str, str]]
     next_run_at: str | None
@@ -46,6 +67,8 @@ class Task(TypedDict):
     created_at: str
     updated_at: str
     version: int
+    health: NotRequired[TaskHealth | None]
+    """Only `get_task` and `tasks` return it."""
 
 
 class Run(TypedDict):

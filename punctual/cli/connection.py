@@ -14,7 +14,7 @@ from punctual._http import PAGE, Request, is_id
 from punctual.cli import local_server
 from punctual.cli.errors import CliError
 from punctual.client import Client
-from punctual.errors import Rejected
+from punctual.errors import PunctualError, Rejected
 from punctual.types import Json, Task
 
 SHORT_ID = re.compile(r"[0-9a-f]{8}(-[0-9a-f-]{0,26})?", re.IGNORECASE)
@@ -118,6 +118,14 @@ class Api(Client):
             with suppress(Rejected):  # the task may have been deleted meanwhile
                 slot = next(iter(self.get(f"/tasks/{task['id']}/upcoming", {"count": 1})["slots"]), None)
         return task | {"next_slot": slot}
+
+    def with_schedule_in_words(self, task: Json) -> Json:
+        """Add `in_words` for an expression or a rule. Other schedules are shown in words anyway."""
+        if task["schedule"]["type"] in {"cron", "rrule"}:
+            with suppress(PunctualError):  # the task is saved, so the command must not fail
+                preview = self.post("/schedules/preview", {"schedule": task["schedule"], "count": 1})
+                return task | {"in_words": preview["description"]}
+        return task
 
     def get_once(self, path: str, query: Json, timeout: float) -> Json:
         """Send a GET request without repeating it if the server is busy."""

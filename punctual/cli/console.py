@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 import click
 
-from punctual.cli import output, param_types, repetitions, times
+from punctual.cli import meanings, output, param_types, repetitions, times
 from punctual.cli.commands import completion
 from punctual.cli.connection import Api
 from punctual.cli.errors import clean_json, for_command_line
@@ -98,7 +98,13 @@ class Console:
 
     def changed_task(self, verb: str, fields: Collection[str] = ()) -> View:
         """Return the view that confirms a change, such as "Paused task", and shows when the task runs next."""
-        return lambda task: task_views.changed(verb, self.api.with_next_slot(task), fields)
+
+        def show(task: Json) -> None:
+            if "schedule" in fields:
+                task = self.api.with_schedule_in_words(task)
+            task_views.changed(verb, self.api.with_next_slot(task), fields)
+
+        return show
 
     def saved(self, task: Mapping[str, Any], for_people: View = screen.item) -> None:
         """Print a task that was saved, and the server's warnings about it."""
@@ -148,14 +154,25 @@ class Command(repetitions.Checked):
         self.sections = sections or {}
         for param in self.params:
             param.type = completion.TYPES.get(param.name or "", param.type)
-        has_times = shows_times or any(isinstance(param.type, param_types.Time) for param in self.params)
-        if has_times and not any(param.name == "timezone" for param in self.params):
+        reads_times = any(isinstance(param.type, param_types.Time) for param in self.params)
+        may_ask = any(isinstance(param.type, param_types.RelativeTime) for param in self.params)
+        names = {param.name for param in self.params}
+        # a change that accepts --yes must also offer a dry run
+        if may_ask and "yes" not in names and (only_reads or "dry_run" in names):
+            self.params.append(meanings.option())
+        if (shows_times or reads_times) and "timezone" not in names:
             self.params.append(times.option())
         self.params.append(json_option())
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        typed, _, _ = self.make_parser(ctx).parse_args(list(args))
         if not self.only_reads and not ctx.resilient_parsing:
-            self._reject_blanks(ctx, args)
+            self._reject_blanks(ctx, typed)
+        # click converts the options in their typed order, so a time may come before these flags
+        console = ctx.find_object(Console)
+        has_flag = typed.get("yes") is True or typed.get("json") is True
+        lacks_yes = all(param.name != "yes" for param in self.params)  # a script could not turn the question off
+        ctx.meta[meanings.NEVER_ASKS] = has_flag or lacks_yes or (console is not None and console.as_json)
         ctx.meta[AFTER_DASHES] = args[args.index("--") + 1 :] if "--" in args else []
         return super().parse_args(ctx, args)
 
@@ -169,12 +186,11 @@ class Command(repetitions.Checked):
             with formatter.section(heading):
                 formatter.write_dl(section)
 
-    def _reject_blanks(self, ctx: click.Context, args: list[str]) -> None:
+    def _reject_blanks(self, ctx: click.Context, typed: Mapping[str, Any]) -> None:
         """Check the values as they were typed, so that neither defaults nor conversions hide a blank one."""
         message = f"{blanks.RULE} Is a variable not set? Nothing was changed."
         if ctx.find_root().params.get("url") == "":  # the client would fall back to another server
             raise click.BadParameter(message, ctx, param_hint="'--url'")
-        typed, _, _ = self.make_parser(ctx).parse_args(list(args))
         for param in self.params:
             if param.name not in self.may_be_empty and _has_blank(param, typed.get(param.name or "")):
                 raise click.BadParameter(message, ctx, param)

@@ -5,18 +5,26 @@ import math
 import re
 import sys
 from collections.abc import Mapping
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import click
 
-from punctual.cli import times, typed_times
+from punctual.cli import bare_numbers, meanings, times, typed_times
 from punctual.cli.errors import CliError
+from punctual.cli.meanings import Meaning
 from punctual.text import durations, text_files
 from punctual.types import Json
 
 ISO_START = re.compile(r"\s*[0-9]{4}")
 """The start of a time that the server reads, such as 2027-01-04T09:00:00+01:00."""
+
+CLOCK_TOLERANCE = timedelta(minutes=1)
+"""A date that has passed by less than this means now."""
+
+POLICIES = ("notify", "retry", "catchup")
+"""The fields of a task whose parts --set can name."""
 
 
 def is_duration(text: str) -> bool:
@@ -52,7 +60,7 @@ class Time(ParamType):
         self.is_future, self.default_zone = is_future, default_zone
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        text = str(value)
+        text = bare_numbers.with_hyphens(str(value), datetime.now(UTC))
         if ctx is None or ctx.resilient_parsing or not text.strip():
             return text
         try:
@@ -60,7 +68,7 @@ class Time(ParamType):
             time_ = typed_times.parse(text, datetime.now(UTC), zone, is_future=self.is_future)
         except ValueError as exc:
             self.fail(str(exc), param, ctx)
-        flag = param.opts[0] if param else "time"
+        flag = _flag(param)
         is_iso = ISO_START.match(text)
         if time_ is None and is_iso:
             return text  # the server validates it
@@ -69,23 +77,54 @@ class Time(ParamType):
         if time_ is None:
             day = "tomorrow" if self.is_future else "yesterday"
             raise CliError(f'{flag}: {text!r} is not a time. Write monday, "{day} 07:00" or "2027-01-04 07:00".')
-        if not (is_iso and ctx.meta.get(times.ZONE)):
-            click.echo(f"note: {flag} is {times.exact(time_.isoformat(), self.default_zone)}", err=True)
-        return times.FromLocal(time_.isoformat())
+        chosen = self._choose(ctx, flag, text, time_)
+        click.echo(f"note: {flag} is {times.exact(chosen, self.default_zone)}", err=True)
+        return times.FromLocal(chosen)
+
+    def _choose(self, _ctx: click.Context, _flag: str, _text: str, time_: datetime, /) -> str:
+        """Return the meaning of a local time, for types in which it may have several."""
+        return time_.isoformat()
+
+    def _explicit(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        """Replace a number without a unit by a duration or a time. Other texts stay as they are."""
+        now = datetime.now(UTC)
+        text = bare_numbers.with_hyphens(str(value), now)
+        if ctx is None or ctx.resilient_parsing or not (bare_numbers.is_number(text) and is_duration(text)):
+            return text
+        flag, number = _flag(param), text.strip()
+        found = bare_numbers.meanings(flag, number, now)
+        if len(found) > 1:
+            return meanings.choose(ctx, f"{flag} {number}", found)
+        click.echo(f"note: {flag} is {number} seconds {'from now' if self.is_future else 'ago'}", err=True)
+        return text
+
+
+def _flag(param: click.Parameter | None) -> str:
+    return param.opts[0] if param else "time"
 
 
 class RunTime(Time):
     """The time of a one-time task. A duration stays as it is, because this machine's clock may be wrong."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        text = _without_direction(str(value), is_future=True)
+        value = self._explicit(value, param, ctx)
+        text = _without_direction(value, is_future=True)
         if is_duration(text):
             return text
         time_ = super().convert(value, param, ctx)
         is_in_words = isinstance(time_, times.FromLocal) and not ISO_START.match(text)
         if is_in_words and datetime.fromisoformat(time_) < datetime.now(UTC):
             self.fail(f"{text!r} has passed. Choose a later time, or use --now.", param, ctx)
+        if ctx and not ctx.resilient_parsing and _has_passed(time_):
+            later = Meaning("a later run", f"{_flag(param)} and a date in the future", is_mistake=True)
+            meanings.choose(ctx, f"{_flag(param)} {text} has passed, and", [Meaning("a run at once", "--now"), later])
         return time_
+
+
+def _has_passed(text: str) -> bool:
+    with suppress(ValueError, TypeError):  # the server rejects a time that is invalid or has no offset
+        return datetime.fromisoformat(text) < datetime.now(UTC) - CLOCK_TOLERANCE
+    return False
 
 
 def _without_direction(text: str, *, is_future: bool) -> str:
@@ -101,7 +140,8 @@ class RelativeTime(Time):
     """A time, or a duration relative to now, in the future or in the past."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        duration = _without_direction(str(value), is_future=self.is_future)
+        value = self._explicit(value, param, ctx)
+        duration = _without_direction(value, is_future=self.is_future)
         if not is_duration(duration):
             return super().convert(value, param, ctx)
         seconds = DURATION.convert(duration, param, ctx)
@@ -110,6 +150,20 @@ class RelativeTime(Time):
         except OverflowError:
             self.fail(f"{value!r} is too far away.", param, ctx)
         return f"{time_:%Y-%m-%dT%H:%M:%S}.{time_.microsecond // 1000:03}Z"
+
+
+class EndTime(RelativeTime):
+    """The last time of a period. A day may mean its start or its end."""
+
+    def _choose(self, ctx: click.Context, flag: str, text: str, time_: datetime, /) -> str:
+        if not typed_times.is_day(text):
+            return time_.isoformat()
+        end = typed_times.end_of_day(time_, times.zone(ctx))
+        found = [
+            Meaning("the start of that day", f'{flag} "{time_:%Y-%m-%d %H:%M}"', time_.isoformat()),
+            Meaning("the end of that day", f'{flag} "{end:%Y-%m-%d %H:%M:%S}"', end.isoformat()),
+        ]
+        return meanings.choose(ctx, f"{flag} {text}", found)
 
 
 class JsonText(ParamType):
@@ -149,22 +203,26 @@ TIME = Time()
 RUN_TIME = RunTime()
 FUTURE_TIME = RelativeTime(is_future=True)
 PAST_TIME = RelativeTime(is_future=False)
+FUTURE_END = EndTime(is_future=True)
+PAST_END = EndTime(is_future=False)
 OBJECT = JsonText(dict, "a JSON object")
 ARRAY = JsonText(list, "a JSON array")
 LABEL = Pair(":", "key:value")
 
 
 class Field(Pair):
-    """A field of a task and its value as JSON."""
+    """A field of a task and its value as JSON, or a part of a policy, whose text needs no quotes."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> tuple[str, Any]:
         name, text = super().convert(value, param, ctx)
-        if "." in name:
-            whole = name.partition(".")[0]
+        whole, dot, _ = name.partition(".")
+        if dot and whole not in POLICIES:
             self.fail(f"{name} is a part of {whole}. Set the whole field: '{whole}={{…}}'", param, ctx)
         try:
             return name, loads(text)
         except (ValueError, RecursionError) as exc:
+            if dot and re.fullmatch(r"\w\S*", text) and text.isprintable():
+                return name, text
             quoted = f" Write text in double quotes: '{name}=\"{text}\"'" if text.isidentifier() else ""
             self.fail(f"{text!r} is not JSON: {exc}.{quoted}", param, ctx)
 

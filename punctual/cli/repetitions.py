@@ -1,7 +1,7 @@
 """Options that are given twice, although only one value counts.
 
-A repetition is an error if a user would expect the values to add up. Otherwise the last value wins, with a warning,
-because scripts override their defaults that way.
+The last value wins, because scripts override their defaults that way. If a user may expect the values to add up, the
+warning shows how to write that.
 """
 
 import copy
@@ -64,9 +64,9 @@ def _check(command: click.Command, ctx: click.Context, args: list[str]) -> None:
             continue
         flag = max(option.opts, key=len)
         if not option.multiple:
-            _report(ctx, flag, values, ADVICE.get(f"{command.name} {flag}", ADVICE.get(flag)))
+            _report(flag, values, ADVICE.get(f"{command.name} {flag}", ADVICE.get(flag)))
         elif separator := KEY_SEPARATORS.get(option.name or ""):
-            _check_keys(ctx, flag, values, separator)
+            _check_keys(flag, values, separator)
 
 
 def _takes_value(param: click.Parameter) -> bool:
@@ -83,20 +83,20 @@ def _typed_values(command: click.Command, ctx: click.Context, args: list[str]) -
     return typed
 
 
-def _check_keys(ctx: click.Context, flag: str, pairs: Sequence[str], separator: str) -> None:
+def _check_keys(flag: str, pairs: Sequence[str], separator: str) -> None:
     values_by_key: dict[str, list[str]] = {}
     for pair in pairs:
         key, _, value = pair.partition(separator)
         values_by_key.setdefault(key, []).append(value)
     for key, values in values_by_key.items():
         has_parts = flag == "--set" and all(value.lstrip().startswith(("{", "[")) for value in values)
-        _report(ctx, f"{flag} {key}", values, "Put all its parts into one value." if has_parts else None)
+        _report(f"{flag} {key}", values, "Put all its parts into one value." if has_parts else None)
 
 
-def _report(ctx: click.Context, name: str, values: Sequence[object], advice: str | None) -> None:
-    if advice and len(set(values)) > 1:
-        raise click.UsageError(f"{clean(name)} can be given only once. {advice}", ctx)
-    if len(values) > 1:
+def _report(name: str, values: Sequence[object], advice: str | None) -> None:
+    if len(set(values)) > 1:
+        _warn(name, len(values), advice)
+    elif len(values) > 1:
         _warn(name, len(values))
 
 
@@ -114,6 +114,9 @@ def check_words(words: Sequence[str]) -> None:
             _warn(flag, count)
 
 
-def _warn(name: str, count: int) -> None:
+def _warn(name: str, count: int, advice: str | None = None) -> None:
     """Print a warning without the values, because they may be secret."""
-    click.echo(f"warning: {clean(name)} is given {count} times. Only its last value is used.", err=True)
+    warning = f"warning: {clean(name)} is given {count} times. Only its last value is used."
+    if advice:
+        warning += f" {advice}"
+    click.echo(warning, err=True)

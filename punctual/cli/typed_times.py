@@ -56,6 +56,15 @@ def is_day(text: str) -> bool:
     return re.fullmatch(_DAY, text.strip().lower()) is not None
 
 
+def end_of_day(start: datetime, zone: ZoneInfo | None) -> datetime:
+    """Return the last millisecond of a day, also if a clock change repeats or skips its last hour."""
+    last = datetime.combine(start.date(), time(23, 59, 59, 999_000, fold=1))
+    try:
+        return _aware(last, zone)
+    except (ValueError, OverflowError):  # the system's zone ends before the last day of the year 9999
+        return last.replace(tzinfo=start.tzinfo)
+
+
 def with_minutes(text: str) -> str | None:
     """Return `friday 09:00` for `friday at 9`, which is rejected because it may mean the evening."""
     found = re.fullmatch(rf"({_DAY}),? (?:at )?([01]?[0-9]|2[0-3])", " ".join(text.lower().split()))

@@ -35,15 +35,12 @@ def run(*words):
         return CliRunner().invoke(main, words, env={"PUNCTUAL_URL": None}), recorded.requests
 
 
-def test_each_single_option_that_is_given_twice_is_an_error_or_a_warning():
+def test_each_single_option_that_is_given_twice_causes_a_warning():
     assert len(SINGLE_OPTIONS) > 100
     for *path, flag in SINGLE_OPTIONS:
         # the help ends the command after the check
         result, requests = run(*path, flag, "1", flag, "2", "--help")
-        if result.exit_code == 2 and "only once" in result.stderr:
-            assert re.search(rf"{flag} can be given only once\. [A-Z]", result.stderr)
-        else:
-            assert f"warning: {flag} is given 2 times. Only its last value is used.\n" in result.stderr, (path, flag)
+        assert f"warning: {flag} is given 2 times. Only its last value is used." in result.stderr, (path, flag)
         assert requests == []
 
 
@@ -66,10 +63,17 @@ def test_each_advice_belongs_to_an_option():
         (["export", "--state", "active", "--state", "paused"], "once for each"),
     ],
 )
-def test_values_that_seem_to_add_up_are_rejected(words, advice):
-    result, requests = run(*words)
-    assert (result.exit_code, requests) == (2, [])
+def test_the_warning_about_values_that_seem_to_add_up_has_advice(words, advice):
+    result, _ = run(*words, "--help")
+    assert result.exit_code == 0
     assert advice in result.stderr
+
+
+def test_a_caller_overrides_the_defaults_of_a_wrapper():
+    defaults = ["--cron", "@daily", "--kwargs", '{"a": 1}']
+    result, [request] = run(*CREATE, *defaults, "--cron", "@hourly", "--kwargs", '{"b": 2}')
+    assert result.exit_code == 0
+    assert (request.body["schedule"]["expression"], request.body["kwargs"]) == ("@hourly", {"b": 2})
 
 
 def test_the_last_of_other_values_wins_with_a_warning():

@@ -80,7 +80,7 @@ def call(*words):
 
 def test_a_local_time_has_the_zone_of_the_machine_and_the_answer_shows_it():
     create = ("tasks", "create", "--target", "a", "--every", "1h", "--ends-at")
-    note, body = call(*create, "2091-01-01")
+    note, body = call(*create, "2091-01-01 00:00")
     assert body["ends_at"] == "2091-01-01T00:00:00+09:00"
     assert note.startswith("note: --ends-at is Mon 2091-01-01 00:00:00 JST (in ")
     note, body = call(*create, "monday", "--timezone", "Asia/Kolkata")
@@ -88,9 +88,15 @@ def test_a_local_time_has_the_zone_of_the_machine_and_the_answer_shows_it():
     assert f"{until:%a %H:%M %z}" == "Mon 00:00 +0530"
     assert f"{until:%Y-%m-%d} 00:00:00 IST" in note
     assert until - datetime.now(UTC) <= timedelta(days=7)
-    assert call(*create, "2091-01-01", "--timezone", "UTC")[0] == ""
+    assert call(*create, "2091-01-01 00:00", "--timezone", "UTC")[0].startswith("note: --ends-at is Mon 2091-01-01")
 
 
 @pytest.mark.parametrize(("text", "seconds"), [("in 2 hours", 7200), ("90", 90), ("now", 0)])
 def test_a_duration_is_counted_by_the_server(text, seconds):
     assert call("tasks", "create", "--target", "a", "--at", text)[1]["schedule"] == {"type": "once", "in": seconds}
+
+
+def test_a_day_ends_after_its_repeated_hour(zone_of):
+    zone = zone_of("America/Sao_Paulo", "BRT3BRST,M10.3.0/0,M2.3.0/0")
+    start = typed_times.parse("2017-02-18", MONDAY, zone, is_future=True)
+    assert typed_times.end_of_day(start, zone).isoformat() == "2017-02-18T23:59:59.999000-03:00"

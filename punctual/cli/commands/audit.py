@@ -52,7 +52,7 @@ def audit() -> None:
 @click.option("--subject-id", metavar="ID", help="Only changes of this task, run, key, limit or calendar.")
 @click.option("--since", type=param_types.PAST_TIME, metavar="TIME", help="A time, or a duration ago such as 2h.")
 @click.option(
-    "--until", type=param_types.PAST_TIME, metavar="TIME", help="Latest change: a time, or a duration ago such as 2h."
+    "--until", type=param_types.PAST_END, metavar="TIME", help="Latest change: a time, or a duration ago such as 2h."
 )
 @limited
 @pass_console

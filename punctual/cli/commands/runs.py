@@ -67,7 +67,7 @@ def run_filters(function: Function) -> Function:
     """Add the options that select runs."""
     ago = "a time, or a duration ago such as 2h."
     for option in (
-        click.option("--until", type=param_types.PAST_TIME, metavar="TIME", help=f"Latest slot: {ago}"),
+        click.option("--until", type=param_types.PAST_END, metavar="TIME", help=f"Latest slot: {ago}"),
         click.option("--since", type=param_types.PAST_TIME, metavar="TIME", help=f"Earliest slot: {ago}"),
         click.option("--state", type=click.Choice(STATES), help="Only runs in this state."),
         click.option("--task", metavar="TASK", help="ID or name of a task. Deleted tasks need the ID."),

@@ -11,12 +11,16 @@ import click
 from punctual.cli import output, param_types, times
 from punctual.cli.commands.tasks import schedule_options
 from punctual.cli.console import Command, Console, limited, pass_console
+from punctual.cli.terminal import screen
 from punctual.cli.terminal.cells import Cell, Column
 from punctual.text import wording
 from punctual.types import Json
 
 MAX_SIGNATURE = 80
 """Characters of a signature in a table. `--json` prints all of it."""
+
+DEAD_LETTERS = "punctual.dead"
+"""The queue of unreadable messages. A terminal shows it only if it has some."""
 
 TARGETS: dict[str, output.Column] = {
     "target": "name",
@@ -57,6 +61,7 @@ BEATS: dict[str, output.Column] = {
     "buckets": "buckets",
     "last tick s ago": "last_tick_age",
 }
+BEATS_FOR_PEOPLE = {name: column for name, column in BEATS.items() if name not in {"role", "buckets"}}
 WORKERS: dict[str, output.Column] = {
     "worker": "name",
     "present": "present",
@@ -140,20 +145,42 @@ def stats(console: Console, /, task: str | None, since: str | None) -> None:
 
 
 @click.command(cls=Command, only_reads=True)
+@click.option("--buckets", is_flag=True, help="Also show the role and the buckets of each beat, as a pipe does.")
 @pass_console
-def system(console: Console, /) -> None:
+def system(console: Console, /, *, buckets: bool = False) -> None:
     """Show beats, workers, queues and problems."""
     response: Any = console.api.get("/cluster")
     if console.as_json:
         console.json(response)
         return
-    console.tables((response["beats"], BEATS), (response["workers"], WORKERS), (response["queues"], QUEUES))
+    beat_columns, queues = BEATS, response["queues"]
+    if console.is_for_people:
+        if "obstacles" in response:  # an earlier server has no diagnosis
+            _print_verdict(response["obstacles"])
+        beat_columns = BEATS if buckets else BEATS_FOR_PEOPLE
+        queues = [queue for queue in queues if queue["name"] != DEAD_LETTERS or queue["depth"]]
+    console.tables((response["beats"], beat_columns), (response["workers"], WORKERS), (queues, QUEUES))
     for worker in response["workers"]:
         if worker.get("draining") and worker["present"]:
             click.echo(f"\ndraining: {output.cell(worker['name'])} finishes its runs and takes no new ones")
     for kind, items in response["problems"].items():
         for item in items:
             click.echo(f"\n{kind.replace('_', ' ')}: {_describe(item)}")
+    if not console.is_for_people:  # on standard error, because programs read the tables
+        for obstacle in response.get("obstacles", ()):
+            console.say(output.cell(f"problem: {obstacle['message']} {obstacle['remedy']}"))
+
+
+def _print_verdict(obstacles: list[Json]) -> None:
+    if not obstacles:
+        screen.done("All parts are working.")
+        click.echo()
+    for obstacle in obstacles:
+        screen.line(Cell("✗", "red"), obstacle["message"])
+        screen.line(obstacle["remedy"])
+        if obstacle["tasks"]:
+            screen.line(f"{wording.count(obstacle['tasks'], 'task')} cannot run: `punctual tasks list --cannot-run`")
+        click.echo()
 
 
 def _describe(item: Json) -> str:

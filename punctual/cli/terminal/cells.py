@@ -22,7 +22,7 @@ Style = Literal["", "bold", "dim", "green", "red", "yellow", "cyan"]
 
 MARKS: dict[str, tuple[str, Style]] = {
     **dict.fromkeys(("succeeded", "healthy", "delivered"), ("✓", "green")),
-    **dict.fromkeys(("failed", "failing", "lost"), ("✗", "red")),
+    **dict.fromkeys(("failed", "failing", "lost", "cannot run"), ("✗", "red")),
     **dict.fromkeys(("late", "missed", "retrying"), ("!", "yellow")),
     **dict.fromkeys(("pending", "queued", "running", "sending"), ("*", "cyan")),
     **dict.fromkeys(("cancelled", "skipped", "finished", "completed"), ("-", "dim")),

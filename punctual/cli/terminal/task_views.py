@@ -17,7 +17,7 @@ MAIN_ARGUMENTS = {"http.request": ("method", "url"), "shell.run": ("argv",)}
 
 SUMMARIZED = (
     *("id", "name", "description", "labels", "target", "args", "kwargs", "schedule", "state", "note", "resumes_at"),
-    *("skips", "next_run_at", "last_run_at", "health", "target_available"),
+    *("skips", "next_run_at", "last_run_at", "health", "target_available", "disabled_reason"),
 )
 """Fields that `show` prints in its own words. It prints the others as they are."""
 
@@ -35,8 +35,14 @@ def schedule(fields: Mapping[str, Any]) -> str:
     return output.schedule(dict(fields))
 
 
+def _obstacles(task: Task) -> list[Mapping[str, str]]:
+    return list((task.get("health") or {}).get("obstacles", ()))  # a server of 0.5.0 sends none
+
+
 def _health(task: Task) -> Cell:
     status = task["health"]["status"] if task.get("health") and task["state"] != "deleted" else task["state"]
+    if status in {"healthy", "late"} and _obstacles(task):
+        status = "cannot run"
     return Cell(status, cells.mark(status)[1])
 
 
@@ -60,6 +66,8 @@ def _details(task: Task) -> Cell:
     if task["state"] == "paused":
         until = f"until {times.brief(task['resumes_at'])}" if task.get("resumes_at") else None
         return Cell(", ".join(filter(None, [until, task["note"]])), "yellow")
+    if obstacles := _obstacles(task):
+        return Cell(obstacles[0]["message"], "red")
     if error := (task.get("health") or {}).get("error"):
         return Cell(cells.error(error), "red")
     return Cell(task["description"], "dim")
@@ -96,6 +104,7 @@ def _summary(task: Task) -> dict[str, Any]:
     return {
         "Calls": _call(task),
         "Schedule": schedule(task["schedule"]),
+        "In words": task.get("in_words"),
         "Next run": slot and times.exact(slot),
         **_pause(task),
         "Skips": [times.brief(skip["slot"]) for skip in task.get("skips", ())],
@@ -106,6 +115,8 @@ def _pause(task: Task) -> dict[str, Any]:
     if task["state"] != "paused":
         return {}
     until = times.exact(task["resumes_at"]) if task.get("resumes_at") else "it is resumed"
+    if task.get("disabled_reason"):
+        until = "its entry is enabled and any pause has ended"
     return {"Paused": Cell(f"until {until}", "yellow"), "Note": task["note"]}
 
 
@@ -151,8 +162,9 @@ def show(task: Task) -> None:
 def _results(task: Task) -> dict[str, Any]:
     health = task.get("health") or {}
     results: dict[str, Any] = {}
-    if task.get("target_available") is False:
-        results["Warning"] = Cell("No worker offers the target, so runs wait.", "yellow")
+    if obstacles := _obstacles(task):
+        results["Cannot run"] = Cell(" ".join(each["message"] for each in obstacles), "red")
+        results["Remedy"] = " ".join(each["remedy"] for each in obstacles)
     if health.get("since"):
         results["Problem since"] = times.exact(health["since"])
     if health.get("error"):

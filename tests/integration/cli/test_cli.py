@@ -91,7 +91,7 @@ def test_a_task_is_changed_with_the_options_that_created_it(punctual, ask):
     ("field", "advice"),
     [
         ("queue=reports", """'queue="reports"'"""),
-        ("retry.max_attempts=3", "Set the whole field: 'retry={…}'"),
+        ("kwargs.count=3", "Set the whole field: 'kwargs={…}'"),
     ],
 )
 def test_a_field_that_is_not_json_is_rejected_with_the_correct_form(punctual, field, advice):

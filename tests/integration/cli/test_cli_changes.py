@@ -5,7 +5,7 @@ import pytest
 TASK = "/api/v1/tasks/by-name/report"
 ZONED = {"timezone": "Europe/Berlin", "calendar": "office", "on_closed": "next"}
 CRON = {"type": "cron", "expression": "0 9 * * *", "also": ["0 17 * * FRI"], **ZONED}
-RULE = {"type": "rrule", "rule": "FREQ=DAILY", "starts": "2030-01-01T08:00:00Z", **ZONED}
+RULE = {"type": "rrule", "rule": "FREQ=DAILY", "starts": "2020-01-01T08:00:00Z", **ZONED}
 LAST_DAY = CRON | {"on_closed": "skip", "working_day": -1}
 TO_RULE = ("--rrule", RULE["rule"], "--starts", RULE["starts"])
 
@@ -31,7 +31,7 @@ def without(schedule, *names):
         (CRON, ["--calendar", "shop"], CRON | {"calendar": "shop"}, None),
         (CRON, ["--calendar", "none"], without(CRON, "calendar", "on_closed"), None),
         (CRON, ["--timezone", "Asia/Tokyo"], CRON | {"timezone": "Asia/Tokyo"}, None),
-        (CRON, ["--timezone", "Asia/Tokyo", "--ends-at", "2090-01-01"], CRON, None),
+        (CRON, ["--timezone", "Asia/Tokyo", "--ends-at", "2090-01-01"], CRON, "2090-01-01 00:00:00 JST"),
         (CRON, ["--on-closed", "skip"], CRON | {"on_closed": "skip"}, None),
         (CRON, ["--cron", "0 8 * * *"], CRON | {"expression": "0 8 * * *"}, None),
         (CRON, ["--also", "none"], without(CRON, "also"), None),
@@ -43,7 +43,7 @@ def without(schedule, *names):
         (CRON, TO_RULE, RULE, "no longer has: also 0 17 * * FRI."),
         (RULE, ["--cron", "0 9 * * *"], without(CRON, "also"), None),
         (RULE, ["--cron", "0 9 * * *", "--calendar", "none"], without(CRON, "also", "calendar", "on_closed"), None),
-        (RULE, ["--starts", "2031-01-01T08:00:00Z"], RULE | {"starts": "2031-01-01T08:00:00Z"}, None),
+        (RULE, ["--starts", "2021-01-01T08:00:00Z"], RULE | {"starts": "2021-01-01T08:00:00Z"}, None),
         (
             RULE,
             ["--at", "2090-01-01T08:00:00Z"],
@@ -117,7 +117,10 @@ def test_the_start_of_a_rule_is_read_in_the_zone_of_the_rule(punctual, client):
         "note: --starts is Mon 2091-01-01 00:00:00 UTC",
     )
     change = ("change", "report", "--starts")
-    assert start_after(*change, "2091-02-01", "--timezone", "Europe/Berlin") == ("2091-01-31T23:00:00Z", "")
+    assert start_after(*change, "2091-02-01", "--timezone", "Europe/Berlin") == (
+        "2091-01-31T23:00:00Z",
+        "note: --starts is Thu 2091-02-01 00:00:00 CET",
+    )
     assert start_after(*change, "2091-03-01 09:00")[0] == "2091-03-01T08:00:00Z"
     assert start_after(*change, "2091-07-01 09:00", "--rrule", "FREQ=DAILY")[0] == "2091-07-01T07:00:00Z"
 

@@ -12,6 +12,7 @@ from support import terminals
 from support.past_runs import add, past_run
 
 from app.enums import RunState
+from beat.chores.obstacles import find_obstacles
 
 KEY = "punctual-test-key-for-every-test-here"
 HOSTILE = "[red]a[/] \x1b]0;title\x07 \x1b[2J \x9b31m \u202e"
@@ -71,6 +72,18 @@ def test_the_task_list_shows_health_last_result_and_relative_times(terminal, cre
     assert "✗ failed 3h ago" in terminal("tasks", "list", columns=200)
 
 
+def test_a_task_with_an_obstacle_is_shown_and_selected_as_cannot_run(terminal, create):
+    create("payroll")
+    find_obstacles()
+    create("unchecked")
+    [_, line] = terminal("tasks", "list", "--cannot-run", columns=200).splitlines()
+    assert {"payroll", "cannot run", "Queue default has no worker."} <= set(re.split("  +", line))
+    assert "unchecked" in terminal("tasks", "list")
+    shown = terminal("tasks", "show", "payroll")
+    for part in ("✗ cannot run", "Queue default has no worker.", "punctual worker -Q default"):
+        assert part in shown
+
+
 def test_the_next_run_is_not_a_skipped_slot(terminal, create, punctual):
     create("a", "--every", "5h")
     punctual("tasks", "skip", "a")
@@ -79,7 +92,8 @@ def test_the_next_run_is_not_a_skipped_slot(terminal, create, punctual):
 
 def test_creating_prints_a_few_lines_with_the_local_time(terminal):
     words = ("--target", "debug.echo", "--at", "2090-07-01T09:00", "--timezone", "Europe/Berlin")
-    lines = terminal("tasks", "create", "--name", "launch", *words).splitlines()
+    note, *lines = terminal("tasks", "create", "--name", "launch", *words).splitlines()
+    assert note.startswith("note: --at is Sat 2090-07-01 09:00:00 CEST")
     assert re.fullmatch("✓ Created task launch [0-9a-f]{8}", lines[0])
     assert lines[3].startswith("Next run  Sat 2090-07-01 09:00:00 CEST (in ")
     assert len(lines) == 6

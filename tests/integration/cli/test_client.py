@@ -132,7 +132,7 @@ def test_a_wrong_address_is_reported_before_any_request():
 def test_the_types_have_the_fields_of_the_api():
     from app import schemas  # noqa: PLC0415 - only this test needs the server
 
-    assert Task.__annotations__.keys() == schemas.TaskSchema().fields.keys()
+    assert Task.__annotations__.keys() == schemas.ListedTaskSchema().fields.keys()
     assert schemas.RunDetailSchema().fields.keys() - {"cancelling"} <= Run.__annotations__.keys()
 
 

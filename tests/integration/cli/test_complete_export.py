@@ -53,6 +53,7 @@ def test_a_line_of_a_complete_export_is_refused_with_an_error_that_no_task_can_h
     assert client.post("/api/v1/tasks/import", json={"items": [line]}).status_code == 422
 
 
+@pytest.mark.slow
 def test_a_task_with_a_thousand_followers_is_exported_and_imported(client, register, punctual):
     register(name="first")
     items = [GOOD | {"name": f"a-{number}", "schedule": after("first")} for number in range(1000)]

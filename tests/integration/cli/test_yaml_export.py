@@ -111,6 +111,7 @@ def filled_form(rng, name, earlier_names):
     return form | rng.choice(calls) | {"save": "yes"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2])
 def test_any_task_of_the_form_returns_equal(punctual, ask, client, send, file, seed):
     rng = random.Random(seed)
@@ -325,3 +326,17 @@ def test_a_predecessor_that_the_filters_leave_out_is_masked_too(punctual, create
     assert "hunter-two" not in result.output
     entries = yaml.safe_load(result.stdout)
     assert [(each["name"], each.get("kwargs")) for each in entries] == [(name, {"password": "***"}), ("load", None)]
+
+
+def test_secrets_in_the_words_and_variables_of_a_command_are_named(punctual, create):
+    exposed = [
+        ["tool", "--password", "abc"],
+        ["curl", "-u", "me:abc", "https://example.com"],
+        "curl -s --user me:abc https://example.com",
+        ["mysqldump", "-pabc", "shop"],
+        "DB_PASS=abc tool",
+    ]
+    harmless = [["mkdir", "-pv", "a"], "mysql -P3306 -p$PW", 'curl -u "me:$PW"', "docker run -u 1:1 a", "BYPASS=1 tool"]
+    create("sync", args=exposed + harmless, kwargs={"env": {"DB_PASS": "abc", "FTP_PASS": "{{secret.FTP}}"}})
+    paths = "args.0, args.1, args.2, args.3, args.4, kwargs.env.DB_PASS"
+    assert punctual("export", "--yaml").stderr == f"warning: sync: not masked, but perhaps secret: {paths}\n"

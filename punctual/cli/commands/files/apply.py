@@ -13,7 +13,7 @@ from punctual import declarations
 from punctual.cli.console import Command, Console, pass_console
 from punctual.cli.errors import CliError
 from punctual.cli.importers import conversion, limit_entries, python_code, upload, yaml_tasks
-from punctual.cli.importers.conversion import Conversion, Draft
+from punctual.converters.drafts import Conversion, Draft
 from punctual.errors import Rejected
 from punctual.execution import signatures
 

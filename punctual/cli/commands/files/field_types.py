@@ -19,6 +19,7 @@ TEXTS = {
     "notify.webhook",
     "open",
     "origin.auto_pause_reason",
+    "origin.disabled_reason",
     "origin.maintenance",
     "overlap",
     "queue",

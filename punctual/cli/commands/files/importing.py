@@ -10,7 +10,7 @@ from punctual.cli.commands.files import export
 from punctual.cli.console import Command, Console, pass_console
 from punctual.cli.errors import CliError
 from punctual.cli.importers import conversion, crontab, earlier_imports, inactive_entries, limit_entries, slips, upload
-from punctual.cli.importers.conversion import Conversion, Draft
+from punctual.converters.drafts import Conversion, Draft
 from punctual.types import Json
 
 FORMATS = ("json", "crontab", "celery", "django-celery-beat", "redbeat")
@@ -24,7 +24,7 @@ UNREAD_APP_NOTE = (
     " uses before_task_publish or Sentry's monitors, connect it and import with --sent-by app"
 )
 NO_ENTRIES = (
-    "Found no entries, so nothing was changed. Check that this is the right source. If the app's scheduler keeps them"
+    "Found no entries, so no task is deleted. Check that this is the right source. If the app's scheduler keeps them"
     " elsewhere, use `celery beat -S punctual.celery:Scheduler` instead of an import."
 )
 CLEANUP_NOTE = (
@@ -106,11 +106,9 @@ def import_(console: Console, /, source: str, format_: str, **options: Any) -> N
 
 
 def _check_empty(console: Console, conversion_: Conversion, source: str, format_: str) -> None:
-    """Fail if a Celery schedule has no entries, because they are probably in a place that was not read."""
+    """Warn if a source has no entries, because they may be in a place that was not read."""
     if format_ in OF_CELERY and not conversion_.has_entries():
-        for note in conversion_.notes:
-            console.say(f"note: {note}")
-        raise CliError(NO_ENTRIES)
+        console.say(f"warning: {NO_ENTRIES}")
     if not conversion_.drafts and not conversion_.problems and format_ not in OF_CELERY:
         console.say(f"warning: {source} has no tasks, so nothing is imported or deleted")
 

@@ -30,14 +30,21 @@ _MASK_IN_TEXT = re.compile(r'"\s*:\s*"\*\*\*"')
 _SECRET_IN_TEXT = re.compile(
     r"""
     ://(?:[^/?#\s:@]*+:)?+(?!\{\{|\$)[^/?#\s@]++@  # a user or password in a URL
-    | (?:token|key|secret|password|pwd|signature|\bsig)=["']?+(?!\{\{|\$)\S  # a parameter, option or variable
-    | --(?!no-)[\w-]{0,40}(?:token|key|secret|password)\s++["']?+(?!\{\{|[$-])\S
+    | (?:token|key|secret|pass(?:word|wd|phrase)|(?<![a-z])pass|pwd|_pw|signature|\bsig)
+      =["']?+(?!\{\{|\$)\S  # a parameter, option or variable
+    | --(?!no-)[\w-]{0,40}(?:token|key|secret|pass(?:word|wd|phrase)|-pass|(?<=--)pass)\s++["']?+(?!\{\{|[$-])\S
+    | \bcurl\s[^|;]{0,300}?(?<=\s)(?:-[a-z]{0,5}u|--(?:proxy-)?user)[\s=]*+[^\s:]{0,100}+:["']?+(?!\{\{|\$)\S
+    | \b(?:mysql|mariadb)[^|;]{0,300}?\s(?-i:-p)["']?+(?!\{\{|\$)\S
+    | \b(?:sshpass\s++-p|redis-cli[^|;]{0,300}?\s-a)\s*+["']?+(?!\{\{|\$)\S
     | authorization:\s*+(?:(?:bearer|basic|token)\s++)?+(?!\{\{|\$)\S
     | (?:hooks\.slack\.com/services|discord\.com/api/webhooks)/(?!\{\{|\$)
     """,
     re.IGNORECASE | re.VERBOSE,
 )
 """The secrets inside of a URL or command. A placeholder or a variable in their place is none."""
+
+_SECRET_NAME = re.compile(r"[._-](?:pass|passwd|passphrase|pwd|pw)$", re.IGNORECASE)
+"""The end of the path of a value that may be secret, such as `kwargs.env.DB_PASS`."""
 
 
 def lines(console: Console, exported: Iterable[Json]) -> Iterator[str]:
@@ -138,8 +145,9 @@ def _short(fields: Json, defaults: Json, prefix: str = "") -> Json:
 
 def _secret_comments(console: Console, entry: Json) -> Iterator[str]:
     """Name the masked values above their task, and warn of secrets that the server does not mask."""
-    texts = dict(_texts({name: entry[name] for name in SECRET_FIELDS if name in entry}, ""))
-    exposed = [path for path, text in texts.items() if _SECRET_IN_TEXT.search(text)]
+    fields = {name: entry[name] for name in SECRET_FIELDS if name in entry}
+    texts = dict(_texts(fields, ""))
+    exposed = _find_exposed(fields, "")
     if "webhook" in entry.get("notify", ()):
         exposed.append("notify.webhook")
     if exposed:
@@ -147,6 +155,29 @@ def _secret_comments(console: Console, entry: Json) -> Iterator[str]:
     if masked := [path for path, text in texts.items() if text == MASK or _MASK_IN_TEXT.search(text)]:
         console.say(f"note: {entry['name']}: masked: {output.cell(masked)}")
         yield clean(f"# Masked: {', '.join(masked)}. `apply` keeps the stored values; a new task needs the real ones.")
+
+
+def _find_exposed(value: Any, path: str) -> list[str]:
+    """Return the paths of the values that look secret."""
+    if not isinstance(value, dict | list):
+        return [path] if _is_exposed(value, path) else []
+    found = []
+    for key, inner in value.items() if isinstance(value, dict) else enumerate(value):
+        found += _find_exposed(inner, f"{path}.{key}" if path else str(key))
+    if isinstance(value, list) and not found:  # in a command, an option and its value are separate words
+        command = " ".join(str(word) for word in value if isinstance(word, str | int))
+        if _SECRET_IN_TEXT.search(command):
+            return [path]
+    return found
+
+
+def _is_exposed(value: Any, path: str) -> bool:
+    if not value or isinstance(value, bool):
+        return False
+    text = str(value)
+    if _SECRET_NAME.search(path) and not text.startswith((MASK, "{{")):
+        return True
+    return _SECRET_IN_TEXT.search(text) is not None
 
 
 def _texts(value: Any, path: str) -> Iterator[tuple[str, str]]:

@@ -87,7 +87,11 @@ def _apply_to_one(console: Console, action: str, task: str, extra: Json) -> None
         console.one({"id": found_task["id"], "name": found_task["name"], "state": "deleted"}, task_views.deleted)
     else:
         changed_task = console.api.post(f"/tasks/{found_task['id']}/{action}", extra)
-        console.one(changed_task, console.changed_task(f"{PAST_TENSES[action].capitalize()} task"))
+        title = f"{PAST_TENSES[action].capitalize()} task"
+        if action == "resume" and changed_task.get("disabled_reason"):
+            console.say(f"warning: the task stays paused until its app enables it. {changed_task['note']}")
+            title = "No pause is left on task"
+        console.one(changed_task, console.changed_task(title))
 
 
 def _show_dry_run(console: Console, action: str, task: str | None, body: Json) -> None:

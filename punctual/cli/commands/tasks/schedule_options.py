@@ -2,11 +2,14 @@
 
 import re
 from collections.abc import Callable
+from contextlib import suppress
+from datetime import datetime, timedelta
 from typing import Any, TypeVar
 
 import click
 
-from punctual.cli import param_types, times
+from punctual.cli import meanings, param_types, times
+from punctual.cli.meanings import Meaning
 from punctual.types import Json
 
 Function = TypeVar("Function", bound=Callable[..., Any])
@@ -22,9 +25,10 @@ PARTS = {
     "on_closed": RULES,
     "working_day": RULES,
     "starts": ("rrule",),
+    "anchor": ("every",),
     "on": ("after",),
 }
-"""The options for one field of a schedule, and the kinds that have it. Each of these kinds is also a `type`."""
+"""The options for one field of a schedule, and the kinds that have it. Each kind but `every` is also a `type`."""
 
 REMOVABLE = ("also", "calendar", "working_day")
 """The parts that the value `none` removes."""
@@ -43,6 +47,12 @@ def add_all(function: Function) -> Function:
             click.option("--cron", metavar="EXPRESSION", help="Run whenever this cron expression matches."),
             click.option(
                 "--every", type=param_types.DURATION, metavar="DURATION", help="Run at this interval: 90s, 5m, 2h, 1d."
+            ),
+            click.option(
+                "--anchor",
+                type=param_types.FUTURE_TIME,
+                metavar="TIME",
+                help="First slot of --every, from which the others are counted. It may have passed. Default: now.",
             ),
             click.option(
                 "--at",
@@ -128,7 +138,8 @@ def changed(options: Json, present: Json) -> Json:
     zone = present.get("timezone", "UTC")
     schedule = new(options, zone) if _kind(options) else None
     if schedule is None:
-        _check_parts(options, present["type"], f" This task's schedule has the type {present['type']}.")
+        kind = "every" if present["type"] == "interval" else present["type"]
+        _check_parts(options, kind, f" This task's schedule has the type {present['type']}.")
         return {"type": present["type"]} | parts(options) | _start(options, zone)
     if schedule["type"] == present["type"]:
         return schedule
@@ -141,6 +152,30 @@ def changed(options: Json, present: Json) -> Json:
     if schedule.get("on_closed", "skip") != "skip":
         kept.pop("working_day", None)
     return kept | schedule
+
+
+def with_anchor(options: Json, schedule: Json | None, present: Json) -> Json | None:
+    """Decide whether --starts-at is the first slot of an interval, or only leaves out the slots before it."""
+    start = options["starts_at"]
+    result = present | (schedule or {})
+    if not start or options["anchor"] or result.get("type") != "interval" or _is_slot(result, start):
+        return schedule
+    anchor = result.get("anchor", "now")
+    found = [
+        Meaning(f"a bound for slots that count from {anchor}", f"--starts-at {start} --anchor {anchor}"),
+        Meaning("a first run at that time", f"--anchor {start}", start),
+    ]
+    if meanings.choose(click.get_current_context(), "--starts-at of an interval", found):
+        return (schedule or {}) | {"type": "interval", "anchor": start}
+    return schedule
+
+
+def _is_slot(interval: Json, time_: str) -> bool:
+    if "anchor" in interval:
+        with suppress(ValueError, TypeError, ArithmeticError):  # the server rejects such a time or interval
+            distance = datetime.fromisoformat(time_) - datetime.fromisoformat(interval["anchor"])
+            return distance >= timedelta(0) and not distance % timedelta(seconds=interval["every"])
+    return False
 
 
 def replaced_expressions(options: Json, present: Json) -> list[str]:

@@ -73,7 +73,7 @@ def add_all(function: Function) -> Function:
             ),
             _field_option("max_runs", type=click.IntRange(min=1)),
             _field_option("starts_at", type=param_types.FUTURE_TIME, metavar="TIME"),
-            _field_option("ends_at", type=param_types.FUTURE_TIME, metavar="TIME"),
+            _field_option("ends_at", type=param_types.FUTURE_END, metavar="TIME"),
             _field_option("message_headers", type=param_types.OBJECT, metavar="JSON"),
             _field_option("message_priority", type=click.IntRange(0, 255), metavar="N"),
             _field_option("sent_by", type=click.Choice(["punctual", "app"])),
@@ -83,7 +83,7 @@ def add_all(function: Function) -> Function:
                 type=param_types.FIELD,
                 multiple=True,
                 metavar="FIELD=JSON",
-                help="""Set any other field: 'catchup={"policy": "all"}'.""",
+                help="Set any other field, or one part of notify, retry or catchup: notify.remind_after=4h.",
             ),
         )
     ):
@@ -93,30 +93,52 @@ def add_all(function: Function) -> Function:
 
 def task(options: Json) -> Json:
     """Return the fields of a new task."""
-    return _fields(options, _read_file(options), schedule_options.new(options))
+    return _fields(options, _read_file(options), schedule_options.new(options), {})
 
 
 def _read_file(options: Json) -> Json:
     return param_types.read_object(options["file"]) if options["file"] else {}
 
 
-def _fields(options: Json, file_fields: Json, schedule: Json | None) -> Json:
+def _fields(options: Json, file_fields: Json, schedule: Json | None, present: Mapping[str, Any]) -> Json:
     """Return the fields from the file and the options. Options override the file, and --set overrides both."""
     option_fields = {name: options[name] for name in UNCHANGED_OPTIONS if options[name] is not None}
     if options["labels"]:
         option_fields["labels"] = dict(options["labels"])
+    set_fields = {name: value for name, value in options["fields"] if "." not in name}
+    if schedule or "schedule" not in file_fields | set_fields:
+        schedule = schedule_options.with_anchor(options, schedule, present.get("schedule", {}))
     if schedule:
         option_fields["schedule"] = schedule
-    set_fields = dict(options["fields"])
     for name in sorted(option_fields.keys() & set_fields.keys()):
         click.echo(f"warning: --set {name} replaces the value of another option.", err=True)
     fields = file_fields | option_fields | set_fields
+    if _sets_part_of_notify(options):  # the API replaces it as a whole, but merges the other policies
+        fields.setdefault("notify", present.get("notify"))
+    _set_parts(fields, options)
     if options["attempts"]:
+        if "retry.max_attempts" in dict(options["fields"]):
+            raise click.UsageError("--attempts and --set retry.max_attempts cannot be combined.")
         retry = fields.get("retry") or {}
         if not isinstance(retry, dict) or ("retry" in set_fields and "max_attempts" in retry):
             raise click.UsageError("--attempts sets `max_attempts`. `retry` must be a JSON object without it.")
         fields["retry"] = retry | {"max_attempts": options["attempts"]}
     return fields
+
+
+def _sets_part_of_notify(options: Json) -> bool:
+    return any(name.startswith("notify.") for name, _ in options["fields"])
+
+
+def _set_parts(fields: Json, options: Json) -> None:
+    for name, value in options["fields"]:
+        whole, dot, part = name.partition(".")
+        if not dot:
+            continue
+        others = fields.get(whole) or {}
+        if not isinstance(others, dict):
+            raise click.UsageError(f"--set {name} sets a part of `{whole}`, which must be a JSON object.")
+        fields[whole] = others | {part: value}
 
 
 def with_call(fields: Json, options: Json) -> Json:
@@ -155,14 +177,18 @@ def _with_new_url(present: Mapping[str, Any], changes: Json, url: str) -> Json:
 
 def needs_present(options: Json) -> bool:
     """Return whether a change builds on the present definition of the task."""
-    return any(options[name] for name in PARTIAL_OPTIONS) or schedule_options.needs_present(options)
+    return _changes_part(options) or bool(options["starts_at"]) or schedule_options.needs_present(options)
+
+
+def _changes_part(options: Json) -> bool:
+    return any(options[name] for name in PARTIAL_OPTIONS) or _sets_part_of_notify(options)
 
 
 def copies_present(options: Json, changes: Json, present: Mapping[str, Any]) -> bool:
     """Return whether the changes contain values of the present task, so that they need its version."""
     schedule = changes.get("schedule")
     has_new_type = isinstance(schedule, dict) and schedule.get("type") != present["schedule"]["type"]
-    return has_new_type or any(options[name] for name in PARTIAL_OPTIONS)
+    return has_new_type or _changes_part(options)
 
 
 def change(options: Json, present: Mapping[str, Any] | None) -> Json:
@@ -170,9 +196,9 @@ def change(options: Json, present: Mapping[str, Any] | None) -> Json:
     file_fields = _read_file(options)
     _check_whole_fields(options, file_fields | dict(options["fields"]))
     if present and schedule_options.needs_present(options):
-        changes = _fields(options, file_fields, schedule_options.changed(options, present["schedule"]))
+        changes = _fields(options, file_fields, schedule_options.changed(options, present["schedule"]), present)
     else:
-        changes = _fields(options, file_fields, schedule_options.new(options))
+        changes = _fields(options, file_fields, schedule_options.new(options), present or {})
     if present and (options["labels"] or options["removed_labels"]):
         changes["labels"] = _changed_labels(options, present["labels"])
     if present and options["url"]:

@@ -52,6 +52,7 @@ def tasks() -> None:
 @filters.list_filters
 @click.option("--search", metavar="WORDS", help="Words of the name, description, labels, target, URL or program.")
 @click.option("--health", type=click.Choice(HEALTH), help="Only tasks with this health.")
+@click.option("--cannot-run", is_flag=True, default=None, help="Only active tasks with an obstacle.")
 @limited
 @pass_console
 def index(console: Console, /, limit: int | None, **options: Any) -> None:
@@ -96,14 +97,19 @@ def create(console: Console, /, *, replace: bool, dry_run: bool, **options: Any)
         if dry_run or not isinstance(fields.get("name"), str):
             raise click.UsageError("--replace requires a name and cannot be combined with --dry-run.")
         task = console.api.put_task(fields["name"], fields)
-        console.saved(task, console.changed_task("Saved task"))
+        console.saved(task, console.changed_task("Saved task", ["schedule"]))
     elif dry_run:
         forecast.effect(console, console.api.post("/tasks", fields, query={"dry_run": 1}, is_repeatable=False))
         return
     else:
         task = console.api.create_task(fields)
-        console.saved(task, lambda saved: task_views.created(console.api.with_next_slot(saved)))
+        console.saved(task, partial(_show_created, console))
     _note_utc(console, task, options)
+
+
+def _show_created(console: Console, task: Json) -> None:
+    task = console.api.with_schedule_in_words(task)
+    task_views.created(console.api.with_next_slot(task))
 
 
 def _note_utc(console: Console, task: Task, options: Json) -> None:
@@ -275,7 +281,7 @@ def _warn_of_missing_cause(console: Console, task_id: str) -> None:
     metavar="TIME",
     help="Earliest slot: a time, or a duration ago such as 7d.",
 )
-@click.option("--until", type=param_types.PAST_TIME, default="0s", metavar="TIME", help="Latest slot. Default: now.")
+@click.option("--until", type=param_types.PAST_END, default="0s", metavar="TIME", help="Latest slot. Default: now.")
 @click.option("--dry-run", is_flag=True, help="List the slots without running them.")
 @pass_console
 def backfill(console: Console, /, task: str, *, dry_run: bool, **span: str) -> None:

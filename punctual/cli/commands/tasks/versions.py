@@ -50,7 +50,7 @@ def index(console: Console, /, task: str) -> None:
 def restore(console: Console, /, tasks: Sequence[str], version: int | None) -> None:
     """Bring back deleted tasks, or an earlier version of one task."""
     if len(tasks) == 1:
-        console.one(console.api.restore_task(tasks[0], version), console.changed_task("Restored task"))
+        console.saved(console.api.restore_task(tasks[0], version), console.changed_task("Restored task"))
         return
     if version is not None:
         raise click.UsageError("--version belongs to one task. Name only that task.")

@@ -1,0 +1,51 @@
+"""Input with several meanings. A terminal asks, and a script gets the first meaning with a warning."""
+
+import sys
+from collections.abc import Sequence
+from typing import NamedTuple
+
+import click
+
+from punctual.cli.errors import CliError, clean
+
+NEVER_ASKS = "punctual.never_asks"
+"""The key in the context of whether --yes or --json was given, or the command has no --yes."""
+
+
+class Meaning(NamedTuple):
+    """One way to read an input."""
+
+    words: str
+    spelling: str
+    """The options that have only this meaning."""
+    value: str = ""
+    is_mistake: bool = False
+    """Whether the input must be typed again."""
+
+
+def option() -> click.Option:
+    """Return the option --yes for a command that asks nothing else."""
+    return click.Option(["--yes"], is_flag=True, expose_value=False, help="Do not ask if a time has two meanings.")
+
+
+def choose(ctx: click.Context, typed: str, meanings: Sequence[Meaning]) -> str:
+    """Return the value of one meaning. The first must be that of earlier releases, because scripts rely on it."""
+    first, *others = meanings
+    if not _may_ask(ctx):
+        advice = " ".join(f"For {other.words}, write {other.spelling}." for other in others)
+        click.echo(clean(f"warning: {typed} is read as {first.words}, like {first.spelling}. {advice}"), err=True)
+        return first.value
+    click.echo(clean(f"{typed} can mean:"), err=True)
+    for number, meaning in enumerate(meanings, 1):
+        click.echo(clean(f"  {number}  {meaning.words}: {meaning.spelling}"), err=True)
+    answer: int = click.prompt("Which number do you mean", type=click.IntRange(1, len(meanings)), err=True)
+    chosen = meanings[answer - 1]
+    if chosen.is_mistake:
+        raise CliError(f"Nothing was changed. Repeat the command with {chosen.spelling}.")
+    return chosen.value
+
+
+def _may_ask(ctx: click.Context) -> bool:
+    if ctx.meta.get(NEVER_ASKS):
+        return False
+    return all(stream is not None and stream.isatty() for stream in (sys.stdin, sys.stdout, sys.stderr))
