@@ -45,6 +45,9 @@ TEST = "test"
 REMINDER = "incident.reminder"
 """The type of a notification about incidents that are still open."""
 
+OBSTACLE = "obstacle.found"
+"""The type of a notification about obstacles, and the key of its audience, so that it delays no incident."""
+
 MAX_MESSAGE = 300
 """Maximum number of characters of an incident's reason, such as the error message of its run."""
 

@@ -7,12 +7,10 @@ from sqlalchemy.orm import Session
 
 from app import shards
 from app.enums import IncidentKind
-from app.messages import SYSTEM_PREFIX
+from app.messages import BROKEN_MODULE
 from app.models import Incident, Node
 from app.monitoring import nodes
 from app.tasks.system import problem_tasks
-
-TARGET = f"{SYSTEM_PREFIX}module"
 
 _HAS_BROKEN_MODULE = exists().where(Node.details.has_key(literal_column("'broken_modules'")))
 _HAS_INCIDENT = exists().where(Incident.closed_at.is_(None), Incident.kind == IncidentKind.PAUSED)
@@ -26,9 +24,9 @@ def update_incidents(session: Session, now: datetime) -> int:
     if not workers or shards.current() != shards.FIRST:
         return 0
     reasons = {
-        f"{TARGET}.{name}"[:200]: f"{problem} Its tasks wait. Correct it, and run `punctual reload`."
+        f"{BROKEN_MODULE}.{name}"[:200]: f"{problem} Its tasks wait. Correct it, and run `punctual reload`."
         for worker in workers
         for name, problem in worker.details.get("broken_modules", {}).items()
     }
     description = "Paused while a worker cannot import a module of PUNCTUAL_TASK_MODULES."
-    return problem_tasks.update_all(session, now, reasons, target=TARGET, description=description)
+    return problem_tasks.update_all(session, now, reasons, target=BROKEN_MODULE, description=description)

@@ -22,6 +22,11 @@ Notice = Mapping[str, Any]
 MAX_NAME = 120
 """Characters of a task's name in a subject."""
 
+MAX_CAUSE = 500
+"""Characters of an obstacle's message or remedy."""
+
+BLOCKED_TASKS = "/tasks?health=cannot_run"
+
 SUBJECTS = {
     "failed": "failed",
     "late": "is late",
@@ -89,12 +94,12 @@ def webhook_body(notice: Notice, site_url: str) -> dict[str, Any]:
     `site_url` is the address of the web pages.
     """
     message = chat_message(notice, site_url)
+    data = {name: notice[name] for name in ("id", "tasks", "total", "kinds", "causes", "obstacles") if name in notice}
     return {
         "type": notice["type"],
         "timestamp": notice["at"],
         "text": f"{message.title}\n{message.bodies[0]}",
-        "data": {name: notice[name] for name in ("id", "tasks", "total", "kinds")}
-        | {"incidents": [_incident_json(incident, site_url) for incident in notice["incidents"]]},
+        "data": data | {"incidents": [_incident_json(incident, site_url) for incident in notice["incidents"]]},
     }
 
 
@@ -112,6 +117,8 @@ def main_link(notice: Notice, site_url: str) -> str | None:
     """Return the page that a click on the whole message opens."""
     if not site_url:
         return None
+    if notice["type"] == digest.OBSTACLE:
+        return f"{site_url}{BLOCKED_TASKS}"
     if notice["total"] != 1:
         return f"{site_url}/incidents"
     return next(iter(_links(notice["incidents"][0], notice, site_url).values()))
@@ -126,7 +133,7 @@ def mail_text(notice: Notice, site_url: str) -> str:
     """Return the text of a mail."""
     paragraphs = [_headline(notice)] if notice["total"] > 1 else []
     paragraphs += map(_as_mail_text, _paragraphs(notice, site_url, _groups(notice)))
-    if site_url:
+    if site_url and notice["type"] != digest.OBSTACLE:
         paragraphs.append(f"All open incidents: {site_url}/")
     paragraphs.append(_last_line(notice))
     return "\n\n".join(paragraphs) + "\n"
@@ -196,19 +203,46 @@ def _escape(text: str) -> str:
 
 
 def _groups(notice: Notice) -> list[list[Notice]]:
-    """Return the listed incidents of each cause."""
+    """Return the listed incidents of each cause, or each obstacle by itself."""
+    if notice["type"] == digest.OBSTACLE:
+        return [[obstacle] for obstacle in notice["obstacles"]]
     by_cause = groupby(notice["incidents"], lambda incident: (incident["kind"], incident["cause"] or incident["id"]))
     return [list(group) for _, group in by_cause]
 
 
 def _paragraphs(notice: Notice, site_url: str, groups: Sequence[Sequence[Notice]]) -> list[_Paragraph]:
     """Return a paragraph for each of these causes, and a count of all other incidents."""
+    if notice["type"] == digest.OBSTACLE:
+        return _about_obstacles(notice, site_url, [obstacle for [obstacle] in groups])
     paragraphs = [_about_cause(group, notice, site_url) for group in groups]
     others = notice["total"] - sum(group[0]["same_cause"] for group in groups)
     if others:
         links = {"all": f"{site_url}/incidents"} if site_url else {}
         paragraphs.append(_Paragraph(f"And {others:,} more.", {}, links))
     return paragraphs
+
+
+def _about_obstacles(notice: Notice, site_url: str, obstacles: Sequence[Notice]) -> list[_Paragraph]:
+    paragraphs = []
+    links = {"all": f"{site_url}{BLOCKED_TASKS}"} if site_url else {}
+    for obstacle in obstacles:
+        names = ", ".join(single_line(task["task_name"], MAX_NAME) for task in obstacle["examples"])
+        if further := obstacle["tasks"] - len(obstacle["examples"]):
+            names += f" and {further:,} more"
+        facts = {"since": _time(obstacle, "since"), "tasks": names, "fix": single_line(obstacle["remedy"], MAX_CAUSE)}
+        paragraphs.append(_Paragraph(single_line(obstacle["message"], MAX_CAUSE), facts, links))
+    if others := notice["causes"] - len(obstacles):
+        paragraphs.append(_Paragraph(f"And {others:,} more.", {}, links))
+    return paragraphs
+
+
+def _summary_of_obstacles(notice: Notice) -> str:
+    if notice["causes"] > 1:
+        return f"Tasks cannot run, for {notice['causes']:,} reasons"
+    [obstacle] = notice["obstacles"]
+    if obstacle["tasks"] > 1:
+        return f"{obstacle['tasks']:,} tasks cannot run"
+    return f"{single_line(obstacle['examples'][0]['task_name'], MAX_NAME)} cannot run"
 
 
 def single_line(text: str, max_length: int = 200) -> str:
@@ -221,6 +255,8 @@ def single_line(text: str, max_length: int = 200) -> str:
 def _headline(notice: Notice) -> str:
     if notice["type"] == digest.TEST:
         return "Test notification"
+    if notice["type"] == digest.OBSTACLE:
+        return _summary_of_obstacles(notice)
     if notice["type"] != digest.REMINDER:
         return _news(notice)
     if notice["total"] > 1:
@@ -329,6 +365,8 @@ def _links(incident: Notice, notice: Notice, site_url: str) -> dict[str, str]:
 def _last_line(notice: Notice) -> str:
     if notice["type"] == digest.TEST:
         return "Notifications from Punctual arrive here. This is only a test."
+    if notice["type"] == digest.OBSTACLE:
+        return "You are notified only once of each cause."
     if _is_closed(notice):
         return "You were notified when this began."
     return "You will be notified again when this is over."

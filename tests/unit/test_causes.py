@@ -21,19 +21,19 @@ def test_a_cause_contains_no_password(message, cause):
 
 
 @pytest.mark.parametrize(
-    ("stage", "processes", "cause"),
+    ("stage", "served", "cause"),
     [
-        ("started", {"default": 2}, "Queue default is behind"),
-        ("started", {"other": 2}, "Queue default has no worker"),
-        ("fired", {"default": 2}, "Schedulers were late"),
-        ("published", {"default": 2}, "The broker did not accept messages in time"),
-        ("held", {"default": 2}, None),
+        ("started", {"default"}, "Queue default is behind"),
+        ("started", {"other"}, "Queue default has no worker"),
+        ("fired", {"default"}, "Schedulers were late"),
+        ("published", {"default"}, "The broker did not accept messages in time"),
+        ("held", {"default"}, None),
     ],
 )
-def test_late_runs_get_the_cause_of_their_first_late_stage(stage, processes, cause):
-    assert causes.late_run_cause(stage, "default", processes) == cause
+def test_late_runs_get_the_cause_of_their_first_late_stage(stage, served, cause):
+    assert causes.late_run_cause(stage, "default", served) == cause
 
 
 def test_a_target_that_no_worker_has_is_the_cause_only_if_the_queue_has_workers():
-    assert causes.late_run_cause("started", "default", {"default": 2}, "a.b") == "No worker has the target a.b"
-    assert causes.late_run_cause("started", "default", {}, "a.b") == "Queue default has no worker"
+    assert causes.late_run_cause("started", "default", {"default"}, "a.b") == "No worker has the target a.b"
+    assert causes.late_run_cause("started", "default", set(), "a.b") == "Queue default has no worker"

@@ -14,7 +14,9 @@ class DeliverySchema(ma.Schema):
     run_id = fields.UUID(metadata={"description": "The run that sends it."})
     contact = fields.String(metadata={"description": "A channel, an email address or a webhook, in words."})
     type = fields.String(
-        metadata={"description": "`incident.opened`, `incident.reminder`, `incident.closed` or `test`."}
+        metadata={
+            "description": "`incident.opened`, `incident.reminder`, `incident.closed`, `obstacle.found` or `test`."
+        }
     )
     created_at = Time(metadata={"description": "When the notification was created."})
     state = fields.String(metadata={"description": "How far the delivery has come.", "enum": list(deliveries.STATES)})

@@ -23,6 +23,7 @@ MESSAGE_TYPES = {
     "incident.opened": "failure",
     digest.REMINDER: "failure",
     "incident.closed": "success",
+    digest.OBSTACLE: "warning",
     digest.TEST: "info",
 }
 """Apprise's type for each type of notification. It decides about colour and severity."""
@@ -56,6 +57,8 @@ def send(notice: text.Notice, channel: str) -> dict[str, Any]:
     answer = _run_program(order)
     if answer["outcome"] == "skipped" and notice["type"] == digest.REMINDER:
         return {"sent": False, "why": "Not sent, because paging services need `remind_after` and an open alert."}
+    if answer["outcome"] == "skipped" and notice["type"] == digest.OBSTACLE:
+        return {"sent": False, "why": "Not sent, because paging services get no obstacles."}
     if answer["outcome"] == "skipped":
         return {"sent": False, "why": "Not sent, because related incidents are still open."}
     if answer["outcome"] == "invalid":
@@ -69,6 +72,8 @@ def send(notice: text.Notice, channel: str) -> dict[str, Any]:
 
 def _alerts(notice: text.Notice) -> list[str]:
     """Return the keys of the alerts that a paging service must open, repeat or resolve."""
+    if notice["type"] == digest.OBSTACLE:
+        return []
     if notice["type"] != digest.REMINDER:
         return list(notice.get("resolves", [notice["id"]]))
     with db.transaction() as session:  # a reminder that was retried must not reopen an alert after its end

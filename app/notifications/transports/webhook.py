@@ -5,7 +5,7 @@ The URL may contain a token. So it is read from the settings or the task, and ne
 
 from typing import Any
 
-from app import db, errors, settings
+from app import db, errors, settings, shards
 from app.notifications import digest, sender, text
 from app.outgoing import exchange, http_client, retry_after, safe_http
 
@@ -53,6 +53,10 @@ def _default_url(config: settings.Settings) -> str:
 
 
 def _task_url(notice: text.Notice) -> str | None:
+    if notice["type"] == digest.OBSTACLE:
+        examples = [task["task_id"] for each in notice["obstacles"] for task in each["examples"]]
+        with db.transaction() as session, shards.everywhere(session):
+            return sender.current_webhook(session, notice["webhook"], examples)
     tasks = [incident["task_id"] for incident in notice["incidents"]] or [notice["tested_task"]]
     with db.transaction() as session:
         return sender.current_webhook(session, notice["webhook"], tasks)

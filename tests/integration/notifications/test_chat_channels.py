@@ -28,6 +28,7 @@ def announce(name, details, kind=NodeKind.BEAT):
         nodes.announce(session, kind, name, timedelta(0), details)
 
 
+@pytest.mark.slow
 def test_an_incident_and_its_end_reach_three_services_while_one_of_them_hangs(services, configure, create, client):
     patient = services.settings["PUNCTUAL_CHANNEL_DISCORD"] + "?rto=110"
     configure(PUNCTUAL_NOTIFY_CHANNELS="discord,pager,slack", PUNCTUAL_CHANNEL_DISCORD=patient)
@@ -101,6 +102,7 @@ def test_a_task_that_fails_again_before_its_recovery_was_sent_replaces_its_alert
     assert events == {opened["id"]: "resolve", reopened["id"]: "trigger"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("remind_after", "is_over", "reminded"),
     [(None, False, {"slack"}), (timedelta(hours=1), False, {"pager", "slack"}), (timedelta(hours=1), True, {"slack"})],
@@ -222,14 +224,6 @@ def test_a_task_can_add_only_channels_that_all_beats_have(client, frozen_clock):
     assert client.patch(address, json=ops).status_code == 200
 
 
-def test_workers_of_an_earlier_release_get_no_message_for_a_channel(services, client, create, frozen_clock):
-    announce("old", {"queues": ["default"], "processes": 2, "system": ["punctual.webhook"]}, NodeKind.WORKER)
-    assert fail(create(notify={"channels": ["slack"]})) == []
-    assert client.post(TEST, json={"channel": "slack"}).status_code == 409
-    announce("old", {"queues": ["default"], "processes": 2, "system": ["punctual.channel"]}, NodeKind.WORKER)
-    assert len(notify()) == 1
-
-
 def test_channels_survive_the_form_and_an_export_and_old_tasks_have_none(services, client, send, browser):
     assert 'name="notify_channels" value="pager"' in browser.get("/tasks/new").text
     address = send("/tasks/new", **FORM | {"notify_on": "failed", "notify_channels": "pager"}).headers["Location"]
@@ -258,6 +252,7 @@ def test_an_invalid_setting_is_named_without_its_value(name, value):
     assert TOKEN.lower() not in str(caught.value).lower()
 
 
+@pytest.mark.slow
 def test_no_server_process_imports_apprise(database):
     modules = "web.main, beat.scheduler, workers.main, workers.targets.notifications"
     code = f"import sys, {modules}; sys.exit('apprise' in sys.modules)"

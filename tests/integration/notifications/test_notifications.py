@@ -41,11 +41,7 @@ def configure(database, monkeypatch):
 
 @pytest.fixture(autouse=True)
 def _worker(database):
-    offer(EMAIL, WEBHOOK)
-
-
-def offer(*targets):
-    details = {"queues": ["default"], "processes": 2, "running": 0, "versions": {}, "system": list(targets)}
+    details = {"queues": ["default"], "processes": 2, "running": 0, "versions": {}}
     with db.statement() as session:
         nodes.announce(session, NodeKind.WORKER, "celery@a", timedelta(seconds=1), details)
 
@@ -206,14 +202,6 @@ def test_without_recipients_incidents_are_recorded_and_no_run_is_created(create,
     with db.transaction() as session:
         assert session.scalars(select(Incident.notified)).all() == ["nothing"]
         assert session.scalars(select(Task).where(Task.target.like("punctual.%"))).all() == []
-
-
-def test_a_notification_waits_for_a_worker_that_can_send_it(create):
-    offer()
-    report(create())
-    assert create_notifications() == {}
-    offer(EMAIL, WEBHOOK)
-    assert len(create_notifications()) == 2
 
 
 def test_a_notification_is_a_run_with_many_attempts_and_its_failure_causes_no_notification(

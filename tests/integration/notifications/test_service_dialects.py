@@ -38,6 +38,7 @@ def test_a_recovery_closes_the_alert_by_its_alias(services, use, create, name):
     assert states() == ["succeeded", "succeeded"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "key", "resolution"),
     [("pagertree", "id", ("event_type", "resolve")), ("signl4", "X-S4-ExternalID", ("X-S4-Status", "resolved"))],
@@ -99,6 +100,7 @@ def test_a_discord_url_keeps_its_thread(services, use, create):
     assert services.addresses == [f"{PATHS['discord']}?thread_id=4711"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "refusal", "state"),
     [

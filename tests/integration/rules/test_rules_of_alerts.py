@@ -89,6 +89,7 @@ def team(system, host, sink):
     return Team(system, host, sink)
 
 
+@pytest.mark.slow
 def test_an_old_incident_of_a_paused_task_silences_neither_a_failure_nor_a_recovery(team, system, browser):
     ledger = team.create("ledger")
     team.run(ledger, 500)
@@ -131,6 +132,7 @@ def test_a_reopened_incident_does_not_show_the_delivery_of_its_first_failure(tea
     assert team.headlines() == ["sync failed", "sync recovered", "sync failed again"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_deleted", [False, True])
 def test_a_task_that_fails_again_before_its_recovery_was_sent_is_notified(team, system, is_deleted):
     task = team.create("sync")
@@ -161,6 +163,7 @@ ACTIONS = {"fail": 6, "succeed": 4, "pause": 1, "delete": 2, "wait": 4}
 """The weights of the steps of a game. `pause` also resumes, and `delete` also restores."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_each_task_that_begins_to_fail_is_named_within_five_minutes(team, system, seed):
     """A task begins to fail when its incident opens. There are few enough tasks for a message to name them all."""
@@ -239,6 +242,7 @@ def test_remind_after_sets_the_time_for_all_contacts_and_zero_means_never(team, 
     assert len(box.mails) == 1
 
 
+@pytest.mark.slow
 def test_reminders_end_with_a_pause_a_deletion_or_a_success_but_not_with_a_pause_by_punctual(team):
     notify = {"remind_after": 120}
     paused, deleted, flaky = (team.create(name, notify=notify) for name in ("paused", "deleted", "flaky"))
@@ -258,6 +262,7 @@ def test_reminders_end_with_a_pause_a_deletion_or_a_success_but_not_with_a_pause
     assert reminders == {"Reminder: stopped is still paused"}
 
 
+@pytest.mark.slow
 def test_a_task_that_punctual_has_paused_reminds_contacts_who_want_only_failures(team):
     task = team.create("backup", notify={"on": ["failed"], "remind_after": 120}, pause_after_failures=1)
     team.run(task, 500)
@@ -266,6 +271,27 @@ def test_a_task_that_punctual_has_paused_reminds_contacts_who_want_only_failures
     assert team.headlines() == ["backup failed", "Reminder: backup still fails"]
 
 
+@pytest.mark.parametrize("schedule", [{"type": "interval", "every": HOUR}, {"type": "once", "in": HOUR}])
+@pytest.mark.slow
+def test_a_late_task_reminds_until_its_run_starts(team, system, schedule):
+    def reminders():
+        return [body for body in team.bodies() if body["type"] == "incident.reminder"]
+
+    notify = {"on": ["late"], "remind_after": DAY}
+    task = system.create(name="stuck", queue="gone", schedule=schedule, notify=notify)
+    for seconds in (HOUR, 30, 30, 30):
+        team.wait(seconds)
+    assert [body["type"] for body in team.bodies()] == ["incident.opened"]
+    for count in (1, 2):
+        team.wait(DAY)
+        assert len(reminders()) == count
+    system.call("PATCH", f"/tasks/{task['id']}", json={"queue": "default", "schedule": YEARLY})
+    system.run_until(lambda: any(run["state"] == "succeeded" for run in system.runs(task)))
+    team.wait(DAY)
+    assert len(reminders()) == 2
+
+
+@pytest.mark.slow
 def test_a_restore_does_not_notify_a_failure_that_after_failures_holds_back(team):
     task = team.create("sync", notify={"after_failures": 2})
     for status in (500, 500, 204, 500):
@@ -279,6 +305,7 @@ def test_a_restore_does_not_notify_a_failure_that_after_failures_holds_back(team
     assert team.headlines() == ["sync failed", "sync recovered"]
 
 
+@pytest.mark.slow
 def test_reminders_do_not_delay_the_message_about_another_task(team):
     team.run(team.create("noisy", notify={"remind_after": 10}), 500)
     for _ in range(7):
@@ -290,6 +317,7 @@ def test_reminders_do_not_delay_the_message_about_another_task(team):
     assert counts["sync failed"] == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("away", [0, DAY])
 def test_a_restored_task_still_fails_until_a_run_succeeds(team, away):
     task = team.create("dump")
@@ -313,6 +341,7 @@ def test_a_restored_task_still_fails_until_a_run_succeeds(team, away):
     assert team.headlines()[-1] == "dump recovered"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("first", "last", "health"), [(204, 500, "failing"), (500, 204, "healthy")])
 def test_a_run_that_ended_after_the_deletion_decides_the_health_of_a_restored_task(team, system, first, last, health):
     task = team.create("dump")

@@ -1,5 +1,6 @@
 """The page of notifications: contacts, tests and recent deliveries."""
 
+from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -7,6 +8,7 @@ import flask
 from sqlalchemy.orm import Session
 
 from app import db, schemas
+from app.models import Node
 from app.monitoring import nodes
 from app.notifications import contacts, deliveries
 from web.access import auth
@@ -39,11 +41,11 @@ def send_test() -> flask.Response:
     return redirect(f"Sending a test to {count(len(started), 'contact')}.", flask.url_for("ui.notifications"))
 
 
-def warnings(session: Session, now: datetime) -> dict[str, Any]:
+def warnings(session: Session, now: datetime, beats: Sequence[Node]) -> dict[str, Any]:
     """Return the reasons why people may not learn of an incident, for the overview."""
     failing = deliveries.failing(deliveries.recent(session, now))
     channels = nodes.channels(session) if failing else []
-    beat = contacts.announced(session)
+    beat = contacts.announced_by(beats)
     return {
         "channel_warnings": beat.get("channel_warnings", []),
         "failing_deliveries": [
