@@ -10,6 +10,7 @@ from sqlalchemy import insert
 from app import db, queries
 from app.enums import RunState, Trigger
 from app.models import Node, Run
+from app.monitoring import releases
 from app.runs import transitions
 
 KEY = "punctual-test-key-for-every-test-here"
@@ -94,6 +95,10 @@ def form_values_of(page):
         chosen = re.search(r'<option (?:selected value="([^"]*)"|selected>([^<]*)<)', content)
         form[name] = (chosen[1] or chosen[2] or "") if chosen else ""
     return form
+
+
+def add_beat():
+    add_node("beat", buckets=[0], **releases.DETAILS)
 
 
 def add_node(kind, name="", **details):

@@ -44,7 +44,8 @@ CSS_CLASSES: dict[str, str] = {
     "new": "wait",
     "waiting": "wait",
     "skipping": "warn",
-    "no_worker": "bad",
+    "cannot_run": "bad",
+    "stopped": "bad",
 }
 """CSS class of each state, by how much attention it needs. The style sheet adds a shape for colour-blind users."""
 

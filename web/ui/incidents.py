@@ -15,7 +15,7 @@ from app.bulk_runs import retries
 from app.bulk_runs.retries import Selection
 from app.enums import Health, IncidentKind, RunState
 from app.models import Incident
-from app.monitoring import dismissals
+from app.monitoring import causes, dismissals
 from app.notifications import deliveries
 from app.queries import IncidentGroup, TaskHealth
 from web.access import auth
@@ -53,6 +53,14 @@ class Problem:
     """The health of the first task."""
     notified: list[deliveries.Delivery]
     """The deliveries about the listed incidents, one for each contact."""
+
+    @property
+    def is_delay(self) -> bool:
+        return self.group.kind in {IncidentKind.LATE, IncidentKind.MISSED}
+
+    @property
+    def pause_helps(self) -> bool:
+        return self.group.cause not in causes.OF_PUNCTUAL
 
     @property
     def status(self) -> str:

@@ -11,21 +11,20 @@ from zoneinfo import ZoneInfo
 import flask
 from sqlalchemy.orm import Session
 
-from app import db, forecast, queries, settings
+from app import db, forecast, queries
 from app.enums import Health, RunState, TaskState
 from app.json_values import format_time
-from app.models import Node
 from app.monitoring import nodes
 from app.monitoring.statistics import durations, rollups
+from app.queries import obstacles
 from app.runs import limits
-from app.shards import availability
 from app.tasks.calendars import calendars
-from app.tasks.system import canary
+from app.tasks.system import diagnosis
+from app.tasks.system.problems import Problem
 from web.access import auth
 from web.ui import charts, incidents, rendering
 from web.ui.filters import count
 from web.ui.rendering import blp, page
-from web.ui.system import cluster as cluster_page
 from web.ui.system import notifications
 
 HOUR = timedelta(hours=1)
@@ -67,7 +66,7 @@ def overview() -> flask.Response:
         now = db.now(session)
         usual = "24h" if rollups.exist_before(session, now - NEW_FOR) else "1h"
         period = PERIODS.get(flask.request.args.get("period", usual), PERIODS[usual])
-        system = _system(session, now) | notifications.warnings(session, now)
+        system = _system(session, now)
         system["calendar_warnings"] = calendars.ending_warnings(session, now)
     zone = rendering.zone()
     *marks, end = _marks(now, period, zone)
@@ -80,8 +79,8 @@ def overview() -> flask.Response:
         "overview",
         **system,
         **tasks,
-        affected_text=_affected_text(tasks["affected"]),
-        healthy_text=_healthy_text(tasks["counts"], tasks["affected"]),
+        verdict=_verdict(system["found"], system["blocked"], tasks),
+        max_rows=MAX_ROWS,
         figures=figures,
         chart=charts.volumes(volumes, zone, partial(_runs_of, step=period.step, address=flask.url_for("ui.all_runs"))),
         marks=[_label(mark.astimezone(zone), period) for mark in marks],
@@ -91,22 +90,18 @@ def overview() -> flask.Response:
 
 
 def _system(session: Session, now: datetime) -> dict[str, Any]:
-    """Return the running processes, and the queues with their problems."""
-    cluster, tests = queries.cluster(session, now), canary.statuses(session, now)
-    beats, workers = (
-        [node for node in each if nodes.is_present(node, now)] for each in (cluster.beats, cluster.workers)
-    )
-    served_by_apps = nodes.served_app_queues(session)
-    queue_problems = cluster_page.queue_problems(cluster.queues, tests, served_by_apps, has_beat=bool(beats))
+    """Return the running processes, the queues, the diagnosis and the warnings about notifications."""
+    cluster = queries.cluster(session, now)
+    found = diagnosis.find(session, cluster)
+    beats = [node for node in cluster.beats if nodes.is_present(node, now)]
+    workers = [node for node in cluster.workers if nodes.is_present(node, now)]
     return {
-        "outage": _outage(beats, workers, queue_problems),
+        **notifications.warnings(session, now, cluster.beats),
+        "found": found,
+        "blocked": obstacles.count_blocked(session) if any(problem.tasks for problem in found) else 0,
         "queues": cluster.queues,
-        "queue_problems": queue_problems,
-        "app_queues": settings.load().external_queues,
-        "tested_queues": [test.queue for test in tests],
         "beats": beats,
         "workers": workers,
-        "lost_workers": len(cluster.workers) - len(workers),
     }
 
 
@@ -141,14 +136,21 @@ def _affected(session: Session) -> dict[Health, int]:
     return numbers
 
 
-def _outage(beats: Sequence[Node], workers: Sequence[Node], queue_problems: Mapping[str, str]) -> str:
-    """Return why tasks or runs do not start, or an empty string."""
-    if not beats:
-        return "No beat is running, so no task starts"
-    if not workers:
-        return "No worker is running, so runs wait"
-    of_shards = [summary.problem for summary in availability.summaries() if summary.problem]
-    return ". ".join(of_shards or [f"Queue {queue} {problem}" for queue, problem in queue_problems.items()])
+def _verdict(found: Sequence[Problem], blocked: int, tasks: Mapping[str, Any]) -> list[str]:
+    """Return the headline and the sentences below it. During an outage, no task is called healthy."""
+    outage = next((problem for problem in found if problem.is_outage), None)
+    sentences = []
+    if outage:
+        sentences.append(outage.message.removesuffix("."))
+    if blocked:
+        sentences.append(f"{count(blocked, 'task')} cannot run")
+    if affected := _affected_text(tasks["affected"]):
+        sentences.append(affected)
+    if found and not sentences:
+        sentences.append("The system needs attention")
+    if not outage and (healthy := _healthy_text(tasks["counts"], tasks["affected"], blocked)):
+        sentences.append(healthy)
+    return sentences or ["All tasks have finished"]
 
 
 def _affected_text(affected: Mapping[Health, int]) -> str:
@@ -161,10 +163,12 @@ def _affected_text(affected: Mapping[Health, int]) -> str:
     return "".join(_tasks_are(number, "task", words.get(health, health)) for health, number in kinds.items())
 
 
-def _healthy_text(counts: Mapping[Health, int], affected: Mapping[Health, int]) -> str:
-    """Return how many tasks have no open incidents, or an empty string if none is active or paused."""
+def _healthy_text(counts: Mapping[Health, int], affected: Mapping[Health, int], blocked: int) -> str:
+    """Return how many tasks have no incident or obstacle, or an empty string if none is active or paused."""
     healthy, paused = counts[Health.HEALTHY], counts[Health.PAUSED] - affected[Health.PAUSED]
-    noun = "other task" if any(affected.values()) else "task"
+    if not isinstance(healthy, queries.AtLeast):
+        healthy = max(0, healthy - blocked)
+    noun = "other task" if blocked or any(affected.values()) else "task"
     if healthy and paused > 0:
         more = " more" if any(affected.values()) else ""  # the headline may count paused tasks with problems
         return f"{_tasks_are(healthy, noun, 'healthy')}, {paused:,}{more} {'is' if paused == 1 else 'are'} paused"

@@ -27,6 +27,9 @@ from web.access import auth
 from web.ui import filters
 
 HERE = Path(__file__).parent
+LARGE_FORMS: dict[str, tuple[int, str]] = {}
+"""The endpoints that accept files, each with its limit in bytes and the message for a larger form."""
+
 MAX_FORM = 256 * 1024
 """Maximum bytes of a form. Arguments may have 32 KiB, and URL encoding can turn one character into nine."""
 
@@ -87,7 +90,10 @@ def check_form() -> flask.Response | None:
 
     A form of an earlier session leads back to its page, where the script fills it in again.
     """
-    flask.request.max_content_length = MAX_FORM
+    limit, advice = LARGE_FORMS.get(flask.request.endpoint or "", (MAX_FORM, None))
+    flask.request.max_content_length = flask.request.max_form_memory_size = limit
+    if advice and (flask.request.content_length or 0) > limit:
+        raise errors.TooLarge(advice)
     try:
         csrf.protect()
     except CSRFError as exc:

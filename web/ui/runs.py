@@ -123,7 +123,7 @@ def show_run(run_id: UUID) -> flask.Response:
         history = queries.history(session, task.id, HISTORY, until=run.scheduled_for)
         causes = queries.shared_causes(session, task.id) if run.state == RunState.FAILED else {}
         usual = durations.task_durations(session, [task.id]).get(task.id)
-        has_worker = run.state != RunState.QUEUED or nodes.has_worker(session, run.queue)
+        has_worker = run.state != RunState.QUEUED or run.queue in nodes.served_queues(session)
         earlier = [(past.attempt, queries.output(session, run, past.attempt)) for past in detail.attempts[-PRINTED:]]
         args, kwargs = queries.arguments(session, run, task)
         cause, caused = chains.neighbours(session, run)

@@ -118,3 +118,13 @@ def test_the_next_run_is_skipped_and_restored(page, client, extract):
     page.get_by_role("button", name="Undo the skip").click()
     expect(page.get_by_text("extract will run at")).to_be_visible()
     assert client.get(f"{TASKS}/{extract['id']}").json["skips"] == []
+
+
+def test_the_form_of_a_follower_inserts_the_whole_output(page):
+    page.goto("/tasks/new")
+    button = page.get_by_role("button", name="Predecessor's stdout")
+    expect(button).to_have_count(0)
+    page.get_by_label("After another task").check()
+    page.locator("#url").fill("https://example.com/?file=")
+    button.click()
+    expect(page.locator("#url")).to_have_value("https://example.com/?file={{caused_by.result.stdout:whole}}")

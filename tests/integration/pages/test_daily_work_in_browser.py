@@ -152,4 +152,4 @@ def test_the_page_system_names_the_part_that_is_unwell(page, client, register):
     client.post(f"{TASKS}/{register(queue='reports')['id']}/run")
     page.goto("/cluster")
     expect(page.locator("#health")).to_contain_text("Needs attention: Queues")
-    expect(page.locator(".parts > .bad").first).to_contain_text("1 stuck")
+    expect(page.locator(".parts > .bad").first).to_contain_text("Stuck")

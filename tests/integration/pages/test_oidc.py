@@ -289,6 +289,7 @@ def test_web_does_not_start_with_wrong_sign_in_settings(provider, configure, nam
         auth.require_secrets()
 
 
+@pytest.mark.slow
 def test_without_the_settings_authlib_is_not_imported(database):
     program = """
 import sys, web.main

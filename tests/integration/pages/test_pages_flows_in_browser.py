@@ -6,13 +6,14 @@ from uuid import UUID
 
 import pytest
 from playwright.sync_api import expect
-from support.browsing import KEY, add_node, record
+from support.browsing import KEY, add_beat, add_node, record
 from support.tabs import new_context
 
 from app import db
 from app.enums import IncidentKind
 from app.models import Duration, Run, Target, Task
 from app.monitoring import incidents
+from beat.chores.obstacles import find_obstacles
 
 URL = "https://shop.example/report"
 REQUEST = "(url, method='GET', headers=None, body=None, json=None, timeout=30, expect=None)"
@@ -202,13 +203,15 @@ def test_the_schedule_has_one_sentence_per_cause_and_an_agenda(page, register):
 
 
 def test_healthy_means_that_a_task_works(page, client, register):
+    add_beat()
     add_node("worker", queues=["default"], processes=2, running=0, versions={})
     tasks = [register(name="a"), register(name="b"), register(name="c"), register(name="d", queue="misspelt")]
     with db.transaction() as session:
         record(session, db.now(session), UUID(tasks[0]["id"]), 8)
         record(session, db.now(session), UUID(tasks[1]["id"]), 8, "skipped")
+    find_obstacles()
     page.goto("/tasks?order=name")
-    expect(page.locator("tbody td:nth-child(2)")).to_contain_text(["Healthy", "Skipping", "New", "No worker"])
+    expect(page.locator("tbody td:nth-child(2)")).to_contain_text(["Healthy", "Skipping", "New", "Cannot run"])
     assert {client.get(f"/api/v1/tasks/{task['id']}").json["health"]["status"] for task in tasks} == {"healthy"}
 
 

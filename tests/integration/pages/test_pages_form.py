@@ -118,6 +118,7 @@ ODD = [
 """What a client may register, and a form shows less exactly."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("task_fields", ODD, ids=range(len(ODD)))
 def test_saving_an_unchanged_form_changes_nothing(client, browser, send, register, task_fields):
     with db.transaction() as session:
@@ -130,6 +131,7 @@ def test_saving_an_unchanged_form_changes_nothing(client, browser, send, registe
             for name in ("keyword", "positional")
         ]
     task = register(**task_fields)
+    task.pop("warnings", None)  # they belong to the response, and are not stored
     address = f"/tasks/{task['id']}/edit"
     form = form_values_of(browser.get(address).text)
     answer = send(address, **form | {"save": "yes"})
@@ -160,6 +162,7 @@ def test_an_empty_name_keeps_the_old_name(client, send, register):
     assert client.get(f"/api/v1/tasks/{task['id']}").json["name"] == "kept"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("form", "field"),
     [
@@ -311,3 +314,28 @@ def test_a_missing_secret_shows_the_command_that_sets_it(send, name, shown):
 def test_the_summary_says_whether_a_stop_repeats_a_run(browser, register, max_lost, sentence):
     task = register(retry={"max_lost": max_lost})
     assert sentence in browser.get(f"/tasks/{task['id']}/edit").text
+
+
+@pytest.mark.parametrize(("time", "end"), [("", "22:59:59.999"), ("18:00", "17:00:00.000")])
+def test_a_task_first_runs_at_its_start_and_still_runs_on_its_last_day(client, send, browser, time, end):
+    period = {"starts_at": "2090-01-08T09:00", "ends_at": "2090-01-31", "ends_time": time}
+    address = send("/tasks/new", **FORM | PARIS | period).headers["Location"]
+    task = client.get(f"/api/v1{address}").json
+    assert (task["next_run_at"], task["ends_at"]) == ("2090-01-08T08:00:00.000Z", f"2090-01-31T{end}Z")
+    send(f"{address}/edit", **form_values_of(browser.get(f"{address}/edit").text) | {"save": "yes"})
+    assert client.get(f"/api/v1{address}").json == task
+
+
+@pytest.mark.parametrize(("anchor", "first"), [("", "09:10"), ("2020-01-01T00:45", "09:45")])
+def test_a_new_start_moves_an_interval_unless_its_first_run_was_chosen(client, send, browser, anchor, first):
+    address = send("/tasks/new", **FORM | {"anchor": anchor}).headers["Location"]
+    shown = form_values_of(browser.get(f"{address}/edit").text)
+    send(f"{address}/edit", **shown | {"starts_at": "2090-01-08T09:10", "save": "yes"})
+    assert client.get(f"/api/v1{address}").json["next_run_at"] == f"2090-01-08T{first}:00.000Z"
+
+
+def test_the_form_names_a_contact_that_it_removes(send, browser):
+    address = send("/tasks/new", **FORM | {"notify_webhook": "https://example.com/a"}).headers["Location"]
+    shown = form_values_of(browser.get(f"{address}/edit").text)
+    send(f"{address}/edit", **shown | {"notify_webhook": "", "save": "yes"})
+    assert "no longer has these contacts: example.com by webhook." in browser.get(address).text

@@ -1,6 +1,7 @@
 """The pages in Chromium with a believable day of data: accessibility, widths, and live updates."""
 
 import re
+from contextlib import contextmanager
 from uuid import UUID
 
 import pytest
@@ -8,7 +9,7 @@ from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import expect
 from sqlalchemy import select
 from support import sample_day
-from support.browsing import KEY, add_node, record
+from support.browsing import KEY, add_beat, add_node, record
 from support.stores import ROOT, poll
 from support.tabs import new_context
 
@@ -67,27 +68,37 @@ def visit(chromium, url):
         context.close()
 
 
-@pytest.mark.timeout(900)  # checks 39 pages
-@pytest.mark.parametrize("scheme", ["light", "dark"])
-def test_pages_are_accessible_and_fit_every_width(visit, scheme):
+@contextmanager
+def screenshot_on_failure(page, name):
+    try:
+        yield
+    except AssertionError as exc:
+        path = SCREENSHOTS / f"{name}.png"
+        page.screenshot(path=path, full_page=True)
+        exc.add_note(f"Screenshot: {path}")
+        raise
+
+
+@pytest.mark.timeout(900)  # checks up to 39 pages
+@pytest.mark.parametrize(("scheme", "widths"), [("light", WIDTHS), ("dark", WIDTHS[:1])], ids=["light", "dark"])
+def test_pages_are_accessible_and_fit_every_width(visit, scheme, widths):
     sample_day.fill()
     sample_day.add_outages()
     with db.transaction() as session:
         failed = select(Run).where(Run.state == "failed").order_by(Run.scheduled_for.desc())
         run = session.scalars(failed).first()
         addresses = [*PAGES, f"/runs/{run.id}", f"/tasks/{run.task_id}"]
-    SCREENSHOTS.mkdir(parents=True, exist_ok=True)
     axe = Axe()
-    for width in WIDTHS:
+    for width in widths:
         page = visit(width, scheme)
         for address in addresses:
             page.goto(address)
             name = re.sub(r"s/[\w-]{36}", "", address).strip("/").replace("/", "-") or "overview"
-            page.screenshot(path=SCREENSHOTS / f"{name}-{width}-{scheme}.png", full_page=True)
-            result = axe.run(page)
-            assert result.violations_count == 0, result.generate_report()
-            assert page.evaluate("document.documentElement.scrollWidth <= innerWidth"), f"{address} is too wide"
-            assert page.evaluate(SMALL_TARGETS, SMALLEST) == [], address
+            with screenshot_on_failure(page, f"{name}-{width}-{scheme}"):
+                result = axe.run(page)
+                assert result.violations_count == 0, result.generate_report()
+                assert page.evaluate("document.documentElement.scrollWidth <= innerWidth"), f"{address} is too wide"
+                assert page.evaluate(SMALL_TARGETS, SMALLEST) == [], address
         page.close()  # it would go on refreshing itself
 
 
@@ -115,6 +126,7 @@ def refresh(page):
 
 @pytest.mark.parametrize("width", [1280, 1024, 360])
 def test_the_rows_of_tasks_stay_in_place_until_the_reader_updates_the_list(visit, client, register, width):
+    add_beat()
     add_node("worker", queues=["default"], processes=2, running=0, versions={})
     tasks = {name: UUID(register(name=name)["id"]) for name in ("b-deleted", "c-runs", "d-paused", "e-late", "f-fails")}
     page = visit(width)

@@ -8,13 +8,15 @@ import pytest
 from sqlalchemy import insert, update
 from support import past_runs
 from support.browsing import Tags, add_node, fail_all, record
+from support.system_problems import age_processes
 
 from app import db, forecast, messages
 from app.enums import IncidentKind, RunState
 from app.models import Duration, Incident, Node, Rollup, Run, Target, Task
-from app.monitoring import incidents, nodes
+from app.monitoring import causes, incidents, nodes
 from app.monitoring.statistics import durations
 from app.tasks.system import system_tasks
+from beat.chores.obstacles import find_obstacles
 
 
 def test_an_incident_appears_on_the_overview_and_on_the_page_of_its_task(browser, client, register):
@@ -130,6 +132,7 @@ def test_a_queue_without_a_worker_is_reported_at_once(browser, client, register)
     overview = browser.get("/").text
     assert '<h2 id="health">Queue reports has no worker</h2>' in overview
     assert '<span class="bad">Queue reports has no worker</span>' in overview
+    find_obstacles()
     for address in ("/cluster", f"/tasks/{task['id']}", f"/runs/{run['id']}"):
         assert "Queue reports has no worker" in browser.get(address).text, address
 
@@ -153,6 +156,7 @@ def test_the_queue_of_a_connected_app_without_a_worker_is_reported(
         if last_seen is not None:
             seen_at = db.now(session) - last_seen
             session.add(Target(name="shop.sell", queue="shop", signature="()", documentation="", last_seen_at=seen_at))
+    find_obstacles()
     for address in ("/", "/cluster", f"/tasks/{task['id']}", f"/runs/{run['id']}"):
         text = browser.get(address).text
         assert ("Queue shop has no worker" not in text) == has_worker, address
@@ -221,6 +225,17 @@ def test_a_task_that_is_paused_after_failures_is_listed_once(browser, register):
     assert browser.get("/incidents").text.count("<li data-key=") == 1
 
 
+def test_a_missed_slot_of_a_failing_task_shows_its_own_cause(browser, task):
+    _fail(task)
+    with db.transaction() as session:
+        session.execute(update(Run).values(error={"type": "KeyError", "message": "net_price"}))
+        problem = incidents.Problem(task_id=UUID(task["id"]), cause=causes.MISSED_CAUSE)
+        incidents.report(session, IncidentKind.MISSED, [problem])
+    failed, missed = re.findall(r'<p class="why">(.*?)</p>', browser.get("/").text)
+    assert failed == "KeyError: net_price"
+    assert missed == "No beat was running"
+
+
 def test_pages_without_tasks_link_to_the_form_for_a_new_one(browser):
     for address in ("/", "/tasks"):
         assert "/tasks/new" in browser.get(address).text
@@ -239,6 +254,7 @@ def test_the_overview_names_a_queue_that_executes_no_test_runs(browser, task):
             queue="default",
             schedule={"type": "interval", "every": 15},
         )
+    age_processes()
     assert "Queue default does not execute runs" in browser.get("/").text
     listed = browser.get(f"/tasks?target={messages.CANARY}").text
     assert "punctual.canary.default" in listed
@@ -254,7 +270,7 @@ def test_a_worker_without_contact_is_reported_and_its_processes_do_not_count(bro
         )
     page = browser.get("/").text
     assert "2 processes on 1 worker" in page
-    assert "1 worker without contact" in page
+    assert "There is no contact with gone@test." in page
     system = browser.get("/cluster").text
     assert "0 of 2" in system
     assert system.count("no contact since") == 1
@@ -277,6 +293,8 @@ def test_the_overview_shows_how_far_running_tasks_are(browser, register):
 
 def test_incidents_of_resumed_and_deleted_tasks_are_no_longer_shown(browser, client, register):
     """Their incidents are closed a moment later."""
+    add_node("beat", buckets=[0])
+    add_node("worker", queues=["default"], processes=2)
     resumed, deleted = register(name="resumed"), register(name="deleted")
     with db.transaction() as session:
         for kind, task in ((IncidentKind.PAUSED, resumed), (IncidentKind.FAILED, deleted)):

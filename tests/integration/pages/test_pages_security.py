@@ -149,6 +149,7 @@ def test_error_pages_have_the_same_security_headers(browser):
         assert answer.headers["Cache-Control"] == "no-cache, private"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("address", ["/", "/tasks", "/runs", "/cluster", "/forecast"])
 def test_the_number_of_queries_does_not_grow_with_the_rows(browser, register, statements, address):
     def count():
@@ -223,6 +224,7 @@ def test_pages_show_a_restricted_key_only_its_tasks(visitor, register, client):
     assert guest.get(f"/runs/{run['id']}").status_code == 404
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("role", [*Role])
 def test_each_page_and_form_enforces_its_role(app, visitor, task, run, role):
     guest = visitor(role)

@@ -80,6 +80,7 @@ def restart(browser, configure):
     return call
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["PUNCTUAL_ADMIN_KEY", "SECRET_KEY"])
 def test_replacing_a_key_in_the_settings_ends_the_session(browser, restart, name):
     restart()
@@ -88,6 +89,7 @@ def test_replacing_a_key_in_the_settings_ends_the_session(browser, restart, name
     assert browser.get("/tasks").status_code == 303
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["PUNCTUAL_ADMIN_KEY", "SECRET_KEY"])
 def test_sessions_survive_a_rotation_with_a_fallback_key(app, browser, restart, name):
     form = token(browser.get("/tasks/new").text)

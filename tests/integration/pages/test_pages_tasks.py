@@ -7,7 +7,7 @@ from uuid import UUID
 
 import pytest
 from sqlalchemy import event, update
-from support.browsing import Tags, token
+from support.browsing import Tags, add_beat, add_node, token
 
 from app import db
 from app.enums import IncidentKind
@@ -50,6 +50,8 @@ def test_a_search_finds_tasks_by_name_and_description_and_counts_them(browser, r
 
 
 def test_a_restricted_key_counts_only_the_tasks_that_it_sees(browser, visitor, client, register):
+    add_beat()
+    add_node("worker", queues=["default"], processes=2)
     for team in ("a", "a", "b", "b", "b"):
         task = register(labels={"team": team})
         client.post(f"/api/v1/tasks/{task['id']}/pause", json={})

@@ -9,7 +9,7 @@ import pytest
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import expect
 from sqlalchemy import select
-from support.browsing import HOSTILE, KEY, add_node, form_values_of
+from support.browsing import HOSTILE, KEY, add_beat, add_node, form_values_of
 from support.chains import TASKS, after, fail, start
 from support.tabs import new_context
 
@@ -53,6 +53,7 @@ def is_whole(element):
 
 
 def test_a_task_without_a_schedule_is_created_and_asks_for_its_arguments(page, client):
+    add_beat()
     add_node("worker", queues=["default"], processes=1, **releases.DETAILS)
     page.get_by_label("Only by hand").check()
     page.get_by_label("Name", exact=True).fill("rebuild")

@@ -107,9 +107,7 @@ def _timing(form: forms.TaskForm) -> dict[str, Any]:
 
 
 def _typed_timing(form: forms.TaskForm) -> dict[str, Any]:
-    zone = form.text("timezone") or "UTC"
-    texts = {name: form_values.parse_local_time(form.text(name), zone, name) for name in ("starts_at", "ends_at")}
-    bounds = {name: datetime.fromisoformat(text) if text else None for name, text in texts.items()}
+    bounds = {name: datetime.fromisoformat(text) if text else None for name, text in form.bounds().items()}
     return {"schedule": form.schedule()} | bounds
 
 

@@ -10,7 +10,7 @@ from app.models import Task
 from app.schedules import timezones
 from app.schemas.signatures import Parameter
 from web.ui import form_values, rendering
-from web.ui.fields import calls, pickers, plain
+from web.ui.fields import calls, periods, pickers, plain
 from web.ui.tasks import wording
 from web.ui.tasks.forms import ARGUMENT_PREFIX, INCIDENT_KINDS, UNITS, TaskForm
 
@@ -32,7 +32,7 @@ def from_task(task: Task, parameters: Sequence[Parameter]) -> TaskForm:
         "kwargs": json.dumps(others, indent=2, ensure_ascii=False) if others else "",
         "message_headers": json.dumps(task.message_headers, ensure_ascii=False) if task.message_headers else "",
         "starts_at": form_values.format_local_time(task.starts_at, zone),
-        "ends_at": form_values.format_local_time(task.ends_at, zone),
+        **periods.format_end(task.ends_at, zone),
         "version": _text(task.version),
     }
     data |= _schedule_values(task.schedule, zone) | _plain_values(task) | _notify_values(task.notify)

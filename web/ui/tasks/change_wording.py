@@ -33,6 +33,7 @@ TITLES = {
     "kwargs.cwd": "Folder",
     "starts_at": "Start",
     "ends_at": "End",
+    "disabled_reason": "Disabled by",
     "resumes_at": "Paused until",
     "jitter": "Random delay",
     "timeout": "Time limit",

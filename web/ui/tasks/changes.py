@@ -72,10 +72,12 @@ def restore_task(task_id: UUID) -> flask.Response:
     address = flask.url_for("ui.show_task", task_id=task_id)
     try:
         with auth.transaction() as session:
-            task = restoring.restore(session, db.now(session), task_id, version)
+            saved = restoring.restore(session, db.now(session), task_id, version)
     except (errors.Invalid, errors.Conflict) as exc:
         return redirect(f"Nothing was restored. {_reasons(exc)}", address, "lasting")
-    return redirect(_message(task, version), address)
+    for warning in saved.warnings:
+        flask.flash(warning[:300], "lasting")
+    return redirect(_message(saved.task, version), address)
 
 
 @blp.get("/tasks/deleted")

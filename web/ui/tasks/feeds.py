@@ -97,7 +97,7 @@ def _tasks(session: Session, selection: dict[str, str]) -> Sequence[Task]:
 
 def _events(session: Session, tasks: Sequence[Task], now: datetime) -> Iterator[Event]:
     for task in tasks:
-        if task.state == TaskState.ACTIVE or task.resumes_at:
+        if task.state == TaskState.ACTIVE or (task.resumes_at and not task.disabled_reason):
             with suppress(errors.Invalid):  # a schedule that is too slow must not hide the others
                 yield from ((slot, task) for slot in skips.running_slots(session, task, now, MAX_SLOTS_PER_TASK))
 

@@ -24,7 +24,7 @@ from app.models import Task
 from app.schedules import timezones
 from app.schemas.signatures import Parameter
 from web.ui import form_values
-from web.ui.fields import bodies, calls, pickers, plain
+from web.ui.fields import bodies, calls, periods, pickers, plain
 from web.ui.form_values import parse_number
 from web.ui.rendering import flat
 from web.ui.tasks import wording
@@ -117,8 +117,9 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
     starts = StringField("First run at")
     predecessor = StringField("After the task")
     outcome = SelectField("has", choices=_choices(OUTCOMES), default="succeeded")
-    starts_at = StringField("Start date")
-    ends_at = StringField("End date")
+    starts_at = StringField("Starts at")
+    ends_at = StringField("Ends on")
+    ends_time = StringField("Time on that day")
     max_runs = _plain("max_runs", "Maximum runs")
     jitter = _plain("jitter", "Random delay up to")
     queue = _plain("queue", "Queue")
@@ -177,15 +178,21 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
 
     def settings(self) -> dict[str, Any]:
         """Return all fields but the call and the schedule. May raise Invalid."""
-        zone = self.text("timezone") or "UTC"
         return {
             "name": self.text("name") or (self.task.name if self.task else None),
             "labels": self._labels(),
-            "starts_at": form_values.parse_local_time(self.text("starts_at"), zone, "starts_at"),
-            "ends_at": form_values.parse_local_time(self.text("ends_at"), zone, "ends_at"),
+            **self.bounds(),
             "timeout": self._timeout(),
             "notify": self.notify_settings(),
             **self._plain_settings(),
+        }
+
+    def bounds(self) -> dict[str, str | None]:
+        """Return `starts_at` and `ends_at`. May raise Invalid."""
+        zone = self.text("timezone") or "UTC"
+        return {
+            "starts_at": form_values.parse_local_time(self.text("starts_at"), zone, "starts_at"),
+            "ends_at": periods.parse_end(self.text("ends_at"), self.text("ends_time"), zone),
         }
 
     def _plain_settings(self) -> dict[str, Any]:
@@ -280,8 +287,9 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
             case "interval":
                 every = parse_number(self.text("every"), None)
                 anchor = form_values.parse_local_time(self.text("anchor"), zone, "anchor")
+                anchor = periods.anchor(anchor, self.bounds()["starts_at"], self.task)
                 seconds = round(every * self._unit_seconds(), 3) if isinstance(every, int | float) else every
-                return {"type": "interval", "every": seconds, "anchor": anchor or None}
+                return {"type": "interval", "every": seconds, "anchor": anchor}
             case "once":
                 return {"type": "once", "at": form_values.parse_local_time(self.text("at"), zone, "at")}
             case "rrule":

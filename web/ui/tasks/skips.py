@@ -23,7 +23,7 @@ UPCOMING = 3
 
 def coming(session: Session, task: Task, now: datetime) -> list[skips.ComingSlot]:
     """Return the next runs of a task, and all its skipped slots."""
-    if task.state != TaskState.ACTIVE and task.resumes_at is None:
+    if task.state != TaskState.ACTIVE and (task.resumes_at is None or task.disabled_reason):
         return []
     skipped = [skips.ComingSlot(each["slot"], each["by"]) for each in schemas.coming_skips(task)]
     running = [skips.ComingSlot(slot, None) for slot in skips.running_slots(session, task, now, UPCOMING)]

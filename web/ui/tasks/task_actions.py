@@ -10,7 +10,7 @@ from markupsafe import Markup
 from sqlalchemy.orm import Session
 
 from app import db, errors, queries, schemas, shards
-from app.enums import Role, TaskState
+from app.enums import Role
 from app.tasks import chains, extra_runs, lifecycle
 from web.access import auth
 from web.shards import routes
@@ -38,7 +38,7 @@ def pause(session: Session, now: datetime, task_id: UUID, *, leaves_maintenance:
     fields = schemas.load(schemas.PauseSchema(), {"note": flask.request.form.get("note", "").strip() or None})
     until = pause_end()
     task = lifecycle.lock(session, task_id)
-    if task.state == TaskState.PAUSED and not (leaves_maintenance and task.maintenance):
+    if task.has_pause and not (leaves_maintenance and task.maintenance):
         return False
     lifecycle.pause(session, now, task_id, fields["note"], until=until)
     return True
@@ -56,7 +56,10 @@ def _resume(versions: Mapping[UUID, int], session: Session, now: datetime, task_
     if task_id not in versions:
         queries.task(session, task_id)  # reports a deleted task
         return False
-    lifecycle.resume(session, now, task_id, resume_from(), version=versions[task_id])
+    task = lifecycle.lock(session, task_id, versions[task_id])
+    if not task.has_pause:
+        raise errors.Conflict(f"{task.name} has no pause, but its entry is disabled.")
+    lifecycle.resume_all(session, now, [task], resume_from())
     return True
 
 

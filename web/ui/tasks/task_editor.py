@@ -25,7 +25,7 @@ from app.schemas.signatures import Parameter
 from app.sources import health as source_health
 from app.tasks import extra_runs, lifecycle
 from app.tasks.calendars import calendars
-from app.tasks.checks import arguments, near_misses
+from app.tasks.checks import arguments, losses, near_misses
 from web.access import auth
 from web.ui import form_values, once, rendering
 from web.ui.fields import calls, curl, preview, stored
@@ -146,8 +146,8 @@ def _write_and_run(form: forms.TaskForm) -> str:
             except errors.Invalid as exc:  # the task is saved, so the form must not be shown again
                 flask.flash(exc.message, "lasting")
         [saved] = near_misses.of_tasks(session, [task])
-        saved.warnings.extend(near_misses.lost_skips(form.task.skips if form.task else None, task, now))
-    for warning in saved.warnings[:MAX_WARNINGS]:
+    lost = losses.warnings(losses.remember(form.task), task, now) if form.task else []
+    for warning in [*lost, *saved.warnings][:MAX_WARNINGS]:
         flask.flash(warning[:300], "lasting")
     return f"{task.name} {'saved' if form.task else 'created'}.\n{address}"
 

@@ -12,13 +12,13 @@ import flask
 from sqlalchemy.orm import Session
 from werkzeug.datastructures import MultiDict
 
-from app import clock, errors, queries
+from app import clock, db, errors, queries
 from app.enums import Health
 from app.models import Task
-from app.monitoring import nodes
-from app.queries import Page
+from app.queries import Page, obstacles
 from app.schemas.fields import Choice, Text
 from app.tasks.skips import running_slots
+from app.tasks.system import diagnosis
 from web.access import auth
 from web.incoming import lists
 from web.schemas import ids as id_schemas
@@ -35,6 +35,9 @@ MAX_PROBLEMS = 40
 MAX_FOUND = 1_000
 """If a search finds more tasks, the list and the counts search again, which is quicker than to pass all ids."""
 
+MAX_BLOCKED = 200
+"""The tab of the tasks that cannot run counts up to this number, unless it is chosen."""
+
 PAST_OUTCOMES = 12
 """Number of past outcomes that the list shows for each task."""
 
@@ -48,9 +51,13 @@ TASK_FILTERS = ("q", "search", "due_with", "cause", "target", "label", "note")
 class FilterSchema(task_schemas.TasksQuerySchema):
     """The filters and the order of the list."""
 
+    health = Choice([*Health, wording.CANNOT_RUN])
     order = Choice(queries.ORDERS)
     due_with = Text(0, 200)
     cause = Text(0, 2000)
+
+    def __init__(self) -> None:
+        super().__init__(exclude=["cannot_run"])  # here it is a value of `health`, because it has a tab
 
 
 @blp.get("/tasks")
@@ -69,21 +76,25 @@ def all_tasks() -> flask.Response:
         outcomes = queries.outcomes(session, ids, PAST_OUTCOMES)
         health = queries.health(session, ids)
         counts = queries.bounded_health_counts(session, **filters_)
+        blocked = _count_blocked(session, filters_, MAX_FOUND if chosen.get("cannot_run") else MAX_BLOCKED)
         targets = [each.target.name for each in queries.targets(session)]
         is_new = not task_page.items and not queries.has_tasks(session)
-        served = served_queues(session)
         next_runs = _runs_after_skips(session, task_page.items)
+    with auth.transaction() as session:  # on a replica that lags, all processes would seem silent
+        outages = diagnosis.find_outages(session, db.now(session))
     unfinished = sum(number for each, number in counts.items() if each != Health.FINISHED)
     total = counts.get(chosen.get("health", ""), unfinished if chosen["hide_finished"] else sum(counts.values()))
+    if chosen.get("cannot_run"):
+        total = blocked
     statuses = {
-        task.id: wording.status(task, health[task.id].status, outcomes[task.id].states, served)
-        for task in task_page.items
+        task.id: wording.status(task, health[task.id], outcomes[task.id].states, outages) for task in task_page.items
     }
     labels = [set(task.labels.items()) for task in task_page.items]
     return page(
         "tasks",
         tasks=task_page,
         statuses=statuses,
+        outages=outages,
         next_runs=next_runs,
         shared_labels=set.intersection(*labels) if len(labels) > 1 else (),
         # the counts know neither of these filters
@@ -96,6 +107,7 @@ def all_tasks() -> flask.Response:
         outcomes=outcomes,
         health=health,
         counts=counts,
+        blocked=blocked,
         query=query,
         problems=problems,
         targets=targets,
@@ -104,15 +116,15 @@ def all_tasks() -> flask.Response:
     )
 
 
+def _count_blocked(session: Session, filters_: Mapping[str, Any], maximum: int) -> int:
+    number = len(obstacles.first_blocked(session, queries.task_filter(**filters_), maximum + 1))
+    return queries.AtLeast(maximum) if number > maximum else number
+
+
 def _runs_after_skips(session: Session, tasks: Sequence[Task]) -> dict[UUID, datetime | None]:
     """Return the next run of each task whose next slot is skipped."""
     skipping = [task for task in tasks if skips.skips_next(task)]
     return {task.id: next(iter(running_slots(session, task, clock.now(), 1)), None) for task in skipping}
-
-
-def served_queues(session: Session) -> set[str]:
-    """Return the queues with a worker. Apps that are not connected are assumed to have one."""
-    return {*nodes.processes(session), *nodes.served_app_queues(session)}
 
 
 def _address_of_id(text: str) -> str | None:
@@ -145,6 +157,9 @@ def _read_filters(query: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, A
     chosen.pop("with_last_runs", None)  # the page always shows them
     filters_ = {name: chosen.pop(name) for name in TASK_FILTERS if name in chosen}
     chosen.setdefault("order", "name" if chosen.keys() & {"health", "state"} else PROBLEMS_FIRST)
+    if chosen.get("health") == wording.CANNOT_RUN:
+        del chosen["health"]
+        chosen["cannot_run"] = True
     hide_finished = not query.keys() & {"health", "state", "search", "q"}
     return chosen | {"limit": LIMIT, "hide_finished": hide_finished}, filters_, problems
 
@@ -156,7 +171,8 @@ def _find(session: Session, chosen: dict[str, Any], filters_: dict[str, Any]) ->
         filters_ = filters_ if ids is None else {"ids": ids, "target": filters_.get("target")}
     if chosen["order"] != PROBLEMS_FIRST:
         return queries.tasks(session, **chosen, **filters_), filters_
-    problems = queries.tasks_with_problems(session, MAX_PROBLEMS, **filters_)
+    blocked = obstacles.first_blocked(session, queries.task_filter(**filters_), MAX_PROBLEMS)
+    problems = queries.tasks_with_problems(session, MAX_PROBLEMS, blocked, **filters_)
     first = [] if chosen["after"] else problems
     options = {"order": "name", "limit": chosen["limit"] - len(first), "hidden": [task.id for task in problems]}
     others = queries.tasks(session, **chosen | options, **filters_)

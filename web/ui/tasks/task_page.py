@@ -15,11 +15,12 @@ from app.monitoring.statistics import durations
 from app.notifications import contacts, deliveries
 from app.sources import health as source_health
 from app.tasks import chains, extra_runs, lifecycle, upcoming
+from app.tasks.system import diagnosis
 from web.access import auth
 from web.ui import charts, filters, form_values, once, rendering
 from web.ui.incidents import failed_runs
 from web.ui.rendering import blp, page, redirect, redirect_back
-from web.ui.tasks import changes, skips, task_actions, task_list, wording
+from web.ui.tasks import changes, skips, task_actions, wording
 
 HISTORY = 60
 """Number of runs in the chart of a task."""
@@ -58,12 +59,14 @@ def show_task(task_id: UUID) -> flask.Response:
         failed = failed_runs(session, selections)
         runs = queries.runs(session, task_id=task_id, limit=RUNS, after=None).items
         history = queries.history(session, task_id, HISTORY)
-        served = task_list.served_queues(session)
+        outages = [each for each in diagnosis.find_outages(session, now) if each.stops(task)]
         lines = wording.settings(task, contacts.defaults(session))
         slow = durations.slow_tasks(session, now, task_id)
         coming = skips.coming(session, task, now)
         predecessor = next(iter(chains.predecessors(session, task)), None)
         followers = chains.followers(session, task_id, FOLLOWERS + 1)
+        chain = [each.id for each in (predecessor, *followers) if each]
+        chain_health = queries.health(session, chain)
         source = source_health.of_task(session, now, task)
         last_changes = changes.latest(session, task_id, CHANGES) if may_audit else []
     zone, states = rendering.zone().key, [run.state for run in reversed(runs)]
@@ -73,10 +76,8 @@ def show_task(task_id: UUID) -> flask.Response:
         detail=detail,
         runs=runs,
         failed=failed,
-        has_worker=task.state != TaskState.ACTIVE or task.queue in served,
-        condition=wording.status(task, detail.health.status, states, served)
-        if detail and detail.health
-        else task.state,
+        outages=outages,
+        condition=wording.status(task, detail.health, states, outages) if detail and detail.health else task.state,
         lines=lines,
         repeats=_repeats(runs),
         slow=slow,
@@ -88,6 +89,7 @@ def show_task(task_id: UUID) -> flask.Response:
         next_run=next((each.slot for each in coming if not each.skipped_by), None),
         predecessor=predecessor,
         followers=followers,
+        chain_health=chain_health,
         max_followers=FOLLOWERS,
         zone=zone,
         changes=last_changes,
@@ -100,7 +102,7 @@ def pause_task(task_id: UUID) -> flask.Response:
     """Pause a task with an optional note and end."""
     try:
         with auth.transaction() as session:
-            was_paused = queries.task(session, task_id).state == TaskState.PAUSED
+            was_paused = queries.task(session, task_id).has_pause
             has_changed = task_actions.pause(session, db.now(session), task_id, leaves_maintenance=True)
             task = queries.task(session, task_id)
     except errors.Invalid as exc:
@@ -109,6 +111,8 @@ def pause_task(task_id: UUID) -> flask.Response:
         return redirect_back(f"{task.name} is already paused, and keeps its note.", _address(task_id))
     if was_paused:
         return redirect_back(f"{task.name} no longer resumes with the maintenance.", _address(task_id))
+    if task.disabled_reason:  # without Undo, which would also enable an imported task
+        return redirect_back(f"{task.name} stays paused even if its entry is enabled.", _address(task_id))
     undo = flask.url_for("ui.resume_task", task_id=task_id)
     end = f" until {filters.exact(task.resumes_at, rendering.zone().key)}" if task.resumes_at else ""
     message = Markup('{} paused{}. <button form="act" formaction="{}">Undo</button>').format(task.name, end, undo)
@@ -121,6 +125,8 @@ def resume_task(task_id: UUID) -> flask.Response:
     since = task_actions.resume_from()
     with auth.transaction() as session:
         task = lifecycle.resume(session, db.now(session), task_id, since)
+    if task.disabled_reason:
+        return redirect_back(f"{task.name} stays paused until its app enables it. {task.note}", _address(task_id))
     return redirect_back(f"{task.name} resumed.", _address(task_id))
 
 

@@ -4,7 +4,7 @@ import json
 import re
 import shlex
 import textwrap
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
@@ -14,8 +14,10 @@ from app.arguments import placeholders
 from app.enums import Health, RunState
 from app.messages import COMMAND
 from app.models import Task, TaskLike
+from app.queries import TaskHealth
 from app.settings import load as load_settings
 from app.tasks import manual
+from app.tasks.system.problems import Problem
 from punctual import CurrentRun
 from web.ui import filters, rendering
 from web.ui.fields import plain
@@ -31,6 +33,8 @@ WORDED_FIELDS = frozenset({
     "message_priority", "sent_by", "pause_after_failures",
 })  # fmt: skip
 """The plain fields that have a sentence on the pages, or need none. The line "More" names all others."""
+
+CANNOT_RUN = "cannot_run"
 
 MIN_SKIPPED = 3
 """Skipped runs from which a task counts as skipping, if they are also a third of its recent runs."""
@@ -253,16 +257,25 @@ def _headers(headers: Mapping[str, Any]) -> str:
     return json.dumps(redaction.mask(headers), ensure_ascii=False)
 
 
-def status(task: TaskLike, health: str, states: Sequence[str], served_queues: Collection[str]) -> str:
-    """Return the status on the pages. In the API, `healthy` only means that no incident is open."""
-    if health in {Health.HEALTHY, Health.LATE} and task.queue not in served_queues:
-        return "no_worker"
+@blp.app_template_filter()
+def health_status(health: TaskHealth) -> str:
+    """Return the status that incidents and obstacles give a task. In the API, `healthy` ignores obstacles."""
+    if health.obstacles and health.status in {Health.HEALTHY, Health.LATE}:
+        return CANNOT_RUN
+    return health.status
+
+
+def status(task: Task, task_health: TaskHealth, states: Sequence[str], outages: Sequence[Problem]) -> str:
+    """Return the status on the pages, given the states of the last runs."""
+    health = health_status(task_health)
     if health != Health.HEALTHY:
         return health
     if task.limit and set(states[-3:]) == {RunState.PENDING}:
         return "waiting"
     if states.count(RunState.SKIPPED) >= max(MIN_SKIPPED, len(states) / 3):
         return "skipping"
+    if any(outage.stops(task) for outage in outages):
+        health = "stopped"
     if manual.is_manual(task.schedule):  # it may wait for longer than its runs are kept
         return health
     return health if {RunState.SUCCEEDED, RunState.FAILED}.intersection(states) or task.run_count > 1 else "new"
