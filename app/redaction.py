@@ -4,6 +4,7 @@ import json
 import re
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from itertools import pairwise
 from typing import Any
 
 MASK = "***"
@@ -31,6 +32,8 @@ REFERENCE = re.compile(r"((Bearer|Basic|Token) )?\{\{secret\.\w+\}\}")
 USER_INFO = re.compile(r"(?<=://)[^/?#\s]+(?=@)")
 PAIR = re.compile(r"(?<![^?&#\s])([^=?&#\s]++)=(?!\*\*\*)[^&#\s]+")
 SCHEME = re.compile(r"\b(Bearer|Basic|Digest)\s++(?!\*\*\*)\S+", re.IGNORECASE)
+OPTION = re.compile(r"-[\w-]++")
+HEADER_NAME = re.compile(r"[\w-]++")
 JSON_STRING = re.compile(r'"(?P<text>(?:[^"\\]|\\.)*+)"?(?P<colon>\s*+:\s*+)?')
 MASKED_JSON_KEY = re.compile(r'"([^"]*+)"\s*+:\s*+"\*\*\*"')
 
@@ -52,8 +55,37 @@ def mask(value: Any, name: str = "", *, text: Callable[[str], str] = str) -> Any
 
 
 def mask_thoroughly(value: Any) -> Any:
-    """Also mask the secrets inside of texts. Unlike those of `mask`, a client cannot send these masks back."""
-    return mask(value, text=lambda text: text if _is_reference(text) else without_secrets(text))
+    """Also mask the secrets inside of texts and command lines."""
+    return _mask_options(mask(value, text=_mask_text))
+
+
+def _mask_text(text: str) -> str:
+    if _is_reference(text):
+        return text
+    text = without_secrets(text)
+    name, colon, value = text.partition(": ")
+    if colon and HEADER_NAME.fullmatch(name) and SECRET.search(name) and MASK not in value:
+        return f"{name}: {mask(value, name)}"
+    return " ".join(_mask_options(text.split(" ")))
+
+
+def _mask_options(value: Any) -> Any:
+    """Mask each item of a list that follows an option such as `--password`, at any depth."""
+    if isinstance(value, Mapping):
+        return {key: _mask_options(inner) for key, inner in value.items()}
+    if not isinstance(value, list | tuple):
+        return value
+    shown = []
+    for previous, item in pairwise(["", *value]):
+        if _is_option(previous) and isinstance(item, str) and not _is_option(item):
+            shown.append(mask(item, previous.lstrip("-")))
+        else:
+            shown.append(_mask_options(item))
+    return type(value)(shown)
+
+
+def _is_option(item: Any) -> bool:
+    return isinstance(item, str) and OPTION.fullmatch(item) is not None
 
 
 def _mask_json_text(body: str) -> str:
@@ -101,6 +133,7 @@ def without_secrets(text: str) -> str:
     """Mask passwords and tokens in a text: in URLs, in `name=value` pairs and in Authorization headers."""
 
     def hide(pair: re.Match[str]) -> str:
-        return f"{pair[1]}={MASK}" if SECRET.search(pair[1]) else pair[0]
+        is_secret = SECRET.search(pair[1]) or pair[1] == "sig"  # the signature of Azure's URLs
+        return f"{pair[1]}={MASK}" if is_secret else pair[0]
 
     return SCHEME.sub(rf"\1 {MASK}", PAIR.sub(hide, without_passwords(text)))

@@ -4,7 +4,7 @@ import base64
 import html
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import cache
 from urllib.parse import quote
 
@@ -25,6 +25,12 @@ MIN_SECRET_LENGTH = settings.TASK_SECRET_LENGTH[0]
 class SecretRefused(ValueError):
     """The secret does not exist, or the receiver must not get it."""
 
+    def __init__(self, message: str, *, problem: str = "", remedy: str = "") -> None:
+        """`message` is for a request or a run. The other texts are for an obstacle."""
+        super().__init__(message)
+        self.problem = problem or message
+        self.remedy = remedy
+
 
 def receivers() -> dict[str, list[str]]:
     """Return the names of all secrets with their receivers: SHELL, or origins as `safe_http.origin` returns them."""
@@ -34,19 +40,37 @@ def receivers() -> dict[str, list[str]]:
     return by_name
 
 
-def check_receiver(name: str, receiver: str) -> None:
-    """Raise SecretRefused unless the receiver may get the secret."""
-    allowed = receivers().get(name)
+def check_receiver(name: str, receiver: str, known: Mapping[str, Sequence[str]] | None = None) -> None:
+    """Raise SecretRefused unless the receiver may get the secret. `known` replaces this process's `receivers`."""
+    if known is None:
+        known = receivers()
+    allowed = known.get(name)
     if allowed is None:
-        raise SecretRefused(f"There is no secret {name!r}. {_advice(name, receiver)}")
+        problem, remedy = f"There is no secret {name!r}.", _advice(name, receiver, known)
+        raise SecretRefused(f"{problem} {remedy}", problem=problem, remedy=remedy)
     if receiver not in allowed:
-        raise SecretRefused(f"The secret {name} must not be sent to {receiver}, only to {', '.join(allowed)}.")
+        raise SecretRefused(
+            f"The secret {name} must not be sent to {receiver}, only to {', '.join(allowed)}.",
+            remedy="Add this receiver to PUNCTUAL_SECRETS, or change the task.",
+        )
 
 
-def _advice(typed: str, receiver: str) -> str:
+def check_value(name: str, with_values: Collection[str]) -> None:
+    """Raise SecretRefused unless a worker has the value of the secret."""
+    if name not in with_values:
+        setting = f"{settings.TASK_SECRET_PREFIX}{name}"
+        hint = settings.command_hint(f"secrets set {name}")
+        raise SecretRefused(
+            f"The secret {name} has no value on this worker: set {setting}. {hint}",
+            problem=f"The secret {name} has no value on the workers.",
+            remedy=f"Set {setting}. {hint}",
+        )
+
+
+def _advice(typed: str, receiver: str, known: Collection[str]) -> str:
     """Return how to get a missing secret. An administrator may paste the command, so it has only checked texts."""
     name, host = typed.upper(), receiver.removeprefix("https://")
-    if name in receivers():
+    if name in known:
         return f"Write {name}."
     if not settings.TASK_SECRET_PATTERN.fullmatch(f"{name}@{SHELL}"):
         name = "NAME"
@@ -59,12 +83,9 @@ def _advice(typed: str, receiver: str) -> str:
 def reveal(name: str, receiver: str) -> str:
     """Return the value of a secret for a receiver. May raise SecretRefused."""
     check_receiver(name, receiver)
-    value = settings.load().PUNCTUAL_SECRET_NAME.get(name)
-    if value is None:
-        setting = f"{settings.TASK_SECRET_PREFIX}{name}"
-        hint = settings.command_hint(f"secrets set {name}")
-        raise SecretRefused(f"The secret {name} has no value on this worker: set {setting}. {hint}")
-    return value.get_secret_value()
+    values = settings.load().PUNCTUAL_SECRET_NAME
+    check_value(name, values)
+    return values[name].get_secret_value()
 
 
 def max_length() -> int:

@@ -4,7 +4,8 @@ A key may be restricted to queues and labels. This module adds the restriction t
 view can forget it. Other tasks seem not to exist for the holder of the key.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -50,6 +51,17 @@ def current(session: Session) -> Actor | None:
     """Return the actor of this session, or None if it is Punctual itself."""
     actor: Actor | None = session.info.get("actor")
     return actor
+
+
+@contextmanager
+def unrestricted(session: Session) -> Iterator[None]:
+    """Let queries see all rows. The caller must reveal nothing about the tasks of other people."""
+    actor = current(session)
+    session.info["actor"] = None
+    try:
+        yield
+    finally:
+        session.info["actor"] = actor
 
 
 def require_visible(session: Session, task: Task) -> None:

@@ -4,6 +4,7 @@ A beat's watchdog ends the process if a thread sets no mark for too long. Other 
 """
 
 import threading
+import weakref
 from dataclasses import dataclass
 
 HANG_TIMEOUT = 4.0
@@ -18,14 +19,15 @@ class Mark:
     timeout: float
 
 
-_marks: dict[int, Mark] = {}
+_marks: weakref.WeakKeyDictionary[threading.Thread, Mark] = weakref.WeakKeyDictionary()
+"""The key is not the thread's number, because a new thread may get that of a dead one, and would set marks for it."""
 
 
 def mark(step: str, timeout: float = HANG_TIMEOUT) -> None:
     """Record the step that the calling thread begins."""
-    _marks[threading.get_ident()] = Mark(step=step, timeout=timeout)
+    _marks[threading.current_thread()] = Mark(step=step, timeout=timeout)
 
 
-def latest(thread: int) -> Mark | None:
+def latest(thread: threading.Thread) -> Mark | None:
     """Return the latest mark of a thread. Each mark is a new object, even for the same step."""
     return _marks.get(thread)

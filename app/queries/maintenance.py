@@ -9,9 +9,9 @@ from sqlalchemy.orm import Session
 from app import db, models
 from app.enums import TaskState
 from app.models import Task
+from app.queries.bounds import AtLeast
 from app.queries.health import TaskHealth, health
 from app.queries.matching import task_terms
-from app.queries.task_counts import AtLeast
 
 MAX_LISTED = 5
 """Maximum number of maintenances to return."""

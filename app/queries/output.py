@@ -22,7 +22,7 @@ OMITTED = "omitted"
 """The stream of the line that replaces the middle of a long output."""
 
 REQUEST = "request"
-"""The stream of the only line of `http.request`."""
+"""The stream of the line that describes the call of `http.request`."""
 
 
 @dataclass(kw_only=True)
@@ -114,8 +114,9 @@ def output(session: Session, run: Run, attempt: int | None = None) -> Output:
             remaining = None if is_past else _remaining(session, run, float(fraction))
             progress = Progress(fraction=float(fraction), text=text, at=at, remaining=remaining)
     pieces = list(_pieces([row for row in rows if row.part != PROGRESS], started_at))
-    if not pieces and run.target == "http.request" and not is_past and run.finished_at is not None:
-        pieces = [_request(session, run)]
+    has_only_warnings = all(piece.stream == "warning" for piece in pieces)
+    if has_only_warnings and run.target == "http.request" and not is_past and run.finished_at is not None:
+        pieces.append(_request(session, run, start=sum(len(piece.text.encode()) for piece in pieces)))
     return Output(pieces=pieces, progress=progress)
 
 
@@ -130,7 +131,7 @@ def _pieces(rows: Sequence[models.Output], started_at: datetime | None) -> Itera
             end += len(text.encode())
 
 
-def _request(session: Session, run: Run) -> Piece:
+def _request(session: Session, run: Run, start: int) -> Piece:
     """Describe a call of `http.request` in one line. It is not stored, because the run and its task contain it."""
     started_at, finished_at = run.attempt_started_at, run.finished_at
     duration = f" in {(finished_at - started_at).total_seconds():.3f} s" if started_at and finished_at else ""
@@ -141,7 +142,7 @@ def _request(session: Session, run: Run) -> Piece:
         outcome = f"{result['status']}, {size} bytes"
     elif match := re.search(r" answered (\d{3})", (run.error or {}).get("message", "")):
         outcome = match[1]
-    return Piece(0, finished_at, REQUEST, f"{_call(session, run)}{outcome}{duration}\n")
+    return Piece(start, finished_at, REQUEST, f"{_call(session, run)}{outcome}{duration}\n")
 
 
 def arguments(session: Session, run: Run, task: Task) -> tuple[Any, Any]:

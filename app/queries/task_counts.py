@@ -10,6 +10,7 @@ from app import db, models
 from app.access import actors
 from app.enums import Health, IncidentKind, TaskState
 from app.models import Incident, Task
+from app.queries.bounds import AtLeast
 from app.queries.matching import task_terms
 from app.queries.tasks import HAS_INCIDENT, HEALTH, USUAL_STATE, task_filter
 
@@ -23,22 +24,6 @@ _EXCLUDING_INCIDENTS = {
     Health.HEALTHY: (IncidentKind.FAILED, IncidentKind.LATE, IncidentKind.MISSED),
     Health.FINISHED: (IncidentKind.FAILED,),
 }
-
-
-class AtLeast(int):
-    """A lower bound. Sums stay lower bounds, and it is formatted with one significant digit, as in `10,000+`."""
-
-    def __add__(self, other: int) -> "AtLeast":
-        return AtLeast(int(self) + int(other))
-
-    __radd__ = __add__
-
-    def __sub__(self, exact: int) -> "AtLeast":
-        return self + -exact
-
-    def __format__(self, spec: str) -> str:
-        unit = 10 ** (len(str(int(self))) - 1)
-        return f"{self // unit * unit:{spec}}+"
 
 
 def health_counts(session: Session, **filters: Any) -> dict[Health, int]:

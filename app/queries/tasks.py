@@ -28,7 +28,7 @@ from app.enums import Health, IncidentKind, TaskState
 from app.messages import SYSTEM_PREFIX
 from app.models import Incident, Target, Task
 from app.monitoring.nodes import TARGET_TTL
-from app.queries import pagination
+from app.queries import obstacles, pagination
 from app.queries.health import HEALTH_TABLE, STATUS, TaskHealth, from_row
 from app.queries.matching import letter_case, task_search, task_terms
 from app.queries.pagination import Order, Page
@@ -139,16 +139,17 @@ def task_detail(session: Session, task_id: UUID) -> TaskDetail:
     is_unannounced = is_available is None and settings.load().external_queue(task_.target) is not None
     return TaskDetail(
         task=task_,
-        health=from_row(row),
+        health=from_row(session, row),
         target_available=None if is_unannounced or task_.target.startswith(SYSTEM_PREFIX) else bool(is_available),
     )
 
 
-def tasks(
+def tasks(  # noqa: PLR0913 - one for each option
     session: Session,
     *,
     state: TaskState | None = None,
     health: Health | None = None,
+    cannot_run: bool | None = None,
     hide_finished: bool = False,
     hidden: Collection[UUID] = (),
     order: str = "newest",
@@ -168,6 +169,9 @@ def tasks(
     if health:
         query = query.where(_frequent(literal(str(health)) == HEALTH))
         query = query.where(Task.state == USUAL_STATE[health] if health in USUAL_STATE else HAS_INCIDENT)
+    if cannot_run is not None:
+        is_blocked = obstacles.cannot_run(session)
+        query = query.where(is_blocked if cannot_run else ~is_blocked)
     if order == "next":
         query = query.where(Task.next_run_at.is_not(None))
         query = query if state else query.where(Task.state == TaskState.ACTIVE)
@@ -181,17 +185,19 @@ def tasks(
     return pagination.page(session, query, ORDERS[order], Task.id, limit, after)
 
 
-def tasks_with_problems(session: Session, limit: int, **filters: Any) -> list[Task]:
-    """Return failing, then paused, then late tasks with open incidents, with the filters of `task_filter`.
+def tasks_with_problems(session: Session, limit: int, blocked: Collection[UUID] = (), **filters: Any) -> list[Task]:
+    """Return failing tasks, the `blocked` ones, then paused and late ones with open incidents, by `task_filter`.
 
     If there are more than MAX_SORTED incidents, failures and the latest ones are preferred.
     """
     incidents = select(Incident.task_id).where(Incident.closed_at.is_(None))
     incidents = incidents.order_by(Incident.kind != IncidentKind.FAILED, Incident.opened_at.desc()).limit(MAX_SORTED)
     # an array of ids, as in HAS_INCIDENT
-    has_incident = Task.id == func.any(func.array(incidents.scalar_subquery()))
-    urgency = case({Health.FAILING: 1, Health.PAUSED: 2, Health.LATE: 3}, value=HEALTH)
-    query = select(Task).where(Task.state != TaskState.DELETED, task_filter(**filters), has_incident)
+    blocked_ids = literal(list(blocked), ARRAY(Uuid()))
+    has_problem = Task.id == func.any(func.array_cat(func.array(incidents.scalar_subquery()), blocked_ids))
+    of_health = case({Health.FAILING: 1, Health.PAUSED: 3, Health.LATE: 4}, value=HEALTH)
+    urgency = func.least(of_health, case((Task.id == func.any(blocked_ids), 2)))
+    query = select(Task).where(Task.state != TaskState.DELETED, task_filter(**filters), has_problem)
     query = query.where(urgency.is_not(None)).order_by(urgency, Task.name, Task.id)
     return list(session.scalars(query.limit(limit)))
 

@@ -12,7 +12,7 @@ OVERLAP = {
 
 CATCHUP = {
     "latest": "Only the newest missed slot runs. Its `missed` counts the others.",
-    "all": "Up to 100 missed slots run, oldest first.",
+    "all": "Up to 100 missed slots run, oldest first. Later slots wait in line until the task has caught up.",
     "none": "No missed slot runs.",
 }
 
@@ -23,15 +23,22 @@ SENT_BY = {
 
 TASK_STATE = {
     "active": "Its slots are fired.",
-    "paused": "No slot is fired until somebody resumes it, or until `resumes_at`.",
+    "paused": "No slot is fired until somebody resumes it, or until `resumes_at`. A disabled task is paused too.",
     "completed": "No slot is left. A new schedule with future slots makes it active again.",
     "deleted": "It is hidden, and can be restored until the retention period has passed.",
+}
+
+DISABLED_REASON = {
+    "app": "Its entry in the app is disabled, has ended or was deleted.",
+    "rejected": "Its entry in the app cannot be followed.",
+    "released": "The app's own scheduler sends its calls.",
+    "import": "Its entry was disabled at the last import.",
 }
 
 HEALTH = {
     "failing": "Its last run failed.",
     "late": "Its last run started late or was missed.",
-    "healthy": "It has no open incident.",
+    "healthy": "It has no open incident. It may still have `obstacles`.",
     "paused": "It is paused.",
     "finished": "It has no slot left, and its last run did not fail within the last day.",
 }

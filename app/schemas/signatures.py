@@ -11,6 +11,10 @@ KINDS = ("positional_only", "positional_or_keyword", "var_positional", "keyword_
 POSITIONAL = {"positional_only", "positional_or_keyword"}
 NAMED = {"positional_or_keyword", "keyword_only"}
 
+REQUIRED = "requires this argument."
+UNKNOWN = "has no such argument."
+GIVEN_TWICE = "Given twice: args also contain it."
+
 
 def find_errors(
     target: str,
@@ -30,13 +34,26 @@ def find_errors(
         if parameter["kind"] in POSITIONAL | NAMED and parameter["default"] is None and parameter["name"] not in names
     ]
     problems |= {
-        parameter["name"]: [f"{target} requires this argument."]
+        parameter["name"]: [f"{target} {REQUIRED}"]
         for parameter in missing
         if parameter["kind"] in NAMED and parameter["name"] not in kwargs
     }
     errors_by_field: dict[str, Any] = {"kwargs": problems} if problems else {}
     sentences = list(_count_errors(target, parameters, positional, args, missing))
     return errors_by_field | ({"args": sentences} if sentences else {})
+
+
+def describe(errors: Mapping[str, Any]) -> str:
+    """Return a result of `find_errors` as sentences that need no field beside them."""
+    sentences = []
+    for name, [text] in errors.get("kwargs", {}).items():
+        if text == GIVEN_TWICE:
+            sentences.append(f"{name} is given twice.")
+        elif text.endswith(REQUIRED):
+            sentences.append(text.replace(REQUIRED, f"requires the argument {name}."))
+        else:
+            sentences.append(text.replace(UNKNOWN, f"has no argument {name}."))
+    return " ".join([*sentences, *errors.get("args", [])])
 
 
 def _name_errors(
@@ -47,7 +64,7 @@ def _name_errors(
     accepts_any = any(parameter["kind"] == "var_keyword" for parameter in parameters)
     for name in kwargs:
         if name in named and name in positional_names:
-            yield name, ["Given twice: args also contain it."]
+            yield name, [GIVEN_TWICE]
         elif name not in named and not accepts_any:
             similar = difflib.get_close_matches(name, named, n=1)
             if similar:
@@ -56,7 +73,7 @@ def _name_errors(
                 hint = f" It takes {', '.join(named)}."
             else:
                 hint = ""
-            yield name, [f"{target} has no such argument.{hint}"]
+            yield name, [f"{target} {UNKNOWN}{hint}"]
 
 
 def _count_errors(

@@ -5,6 +5,7 @@ from typing import Any
 import marshmallow as ma
 
 from app.schemas.fields import (
+    Boolean,
     Choice,
     JsonArray,
     JsonObject,
@@ -29,8 +30,8 @@ class PauseSchema(Schema):
     )
 
 
-class ResumeSchema(Schema):
-    """A request to resume a task."""
+class ResumeFromSchema(Schema):
+    """The choice about the slots of a pause."""
 
     empty_body = True
     since = Choice(
@@ -42,6 +43,14 @@ class ResumeSchema(Schema):
             "description": "`now` skips the slots of the pause. With `last`, `catchup` decides about them."
             " The default is the choice of the task's maintenance, or else `now`."
         },
+    )
+
+
+class ResumeSchema(ResumeFromSchema):
+    """A request to resume a task."""
+
+    keep_pause = Boolean(
+        metadata={"description": "Only enable a task that an import has disabled. If it also has a pause, that stays."}
     )
 
 

@@ -36,7 +36,7 @@ class CatchupSchema(RowSchema):
         Catchup,
         load_default=str(Catchup.LATEST),
         metadata={
-            "description": "Which slots still run if they were missed by more than 10 s.",
+            "description": "Which slots still run if an outage has delayed them by more than 10 s.",
             meanings.KEY: meanings.CATCHUP,
         },
     )

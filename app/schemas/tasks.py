@@ -8,7 +8,7 @@ import marshmallow as ma
 from marshmallow import fields
 
 from app import models, queries, schedules
-from app.enums import Health, Overlap, SentBy, TaskState
+from app.enums import DisabledReason, Health, Overlap, SentBy, TaskState
 from app.schemas import meanings, message_headers
 from app.schemas.fields import (
     Choice,
@@ -21,6 +21,7 @@ from app.schemas.fields import (
     Time,
     VisibleText,
 )
+from app.schemas.obstacles import ObstacleSchema
 from app.schemas.schema import Fields, RowSchema, Schema
 from app.schemas.skips import SkippedSlotSchema, coming_skips
 from app.schemas.task_policies import DAY, YEAR, CatchupSchema, NotifySchema, RetrySchema
@@ -283,6 +284,15 @@ class TaskSchema(SizedSchema):
         metadata={"description": "Whether the slots of the task are fired.", meanings.KEY: meanings.TASK_STATE},
     )
     note = fields.String(dump_only=True, allow_none=True, metadata={"description": "Why the task is paused."})
+    disabled_reason = Choice(
+        DisabledReason,
+        dump_only=True,
+        allow_none=True,
+        metadata={
+            "description": "Why an app or an import has disabled the task, whose `state` is then `paused`.",
+            meanings.KEY: meanings.DISABLED_REASON,
+        },
+    )
     resumes_at = Time(
         dump_only=True, allow_none=True, metadata={"description": "When the pause of the task ends by itself."}
     )
@@ -358,6 +368,10 @@ class TaskHealthSchema(Schema):
     """Whether a task works."""
 
     status = Choice(Health, metadata={"description": "Whether the task works.", meanings.KEY: meanings.HEALTH})
+    obstacles = fields.List(
+        fields.Nested(ObstacleSchema),
+        metadata={"description": "The known reasons why its next run cannot succeed. They do not affect `status`."},
+    )
     since = Time(allow_none=True, metadata={"description": "When its failures or delays began."})
     failures = fields.Integer(
         metadata={"description": "Number of failures since then, including those of retried runs."}

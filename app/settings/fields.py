@@ -104,8 +104,9 @@ class Fields(BaseModel):
     provider: `http://[user:password@]host:port` or `https://…`."""
     PUNCTUAL_HTTP_NO_PROXY: tuple[str, ...] = ()
     """Addresses and domains, with their subdomains, that are called without the proxy: `corp.example,10.0.0.7`."""
-    PUNCTUAL_HTTP2: bool = True
-    """Uses [HTTP/2](docs/reference/built-in-targets.md#connections) for HTTPS calls if the receiver supports it."""
+    PUNCTUAL_HTTP2: bool | tuple[str, ...] = False
+    """The hosts to which HTTPS calls offer HTTP/2, such as `api.example.com,10.0.0.7:8443`, or `on` for all. Read
+    [the risks](docs/reference/built-in-targets.md#http2) first."""
     PUNCTUAL_SECRETS: tuple[tuple[str, str], ...] = ()
     """The [secrets that tasks can use](docs/guides/operating/security.md#secrets-for-tasks), each with its receiver:
     `BILLING@api.example.com,DB@shell`."""

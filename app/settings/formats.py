@@ -2,10 +2,11 @@
 
 import base64
 import re
+from contextlib import suppress
 from dataclasses import dataclass, field
 from urllib.parse import unquote, urlsplit
 
-from pydantic import SecretStr
+from pydantic import SecretStr, TypeAdapter, ValidationError
 
 DATABASE_SCHEMES = ("postgresql+psycopg://", "postgresql://", "postgres://")
 BROKER_SCHEMES = ("amqp://", "amqps://", "redis://", "rediss://", "redis+socket://")
@@ -48,6 +49,9 @@ CHANNEL_PATTERN = re.compile(r"[a-z][a-z0-9_]{0,63}")
 WEBHOOK_KEY_LENGTH = range(24, 65)
 """Length of a signing key in bytes, as standardwebhooks.com requires."""
 
+HOST_PATTERN = re.compile(r"\w[\w.\-]*(:(?P<port>\d{1,5}))?|[0-9a-f]*(:[0-9a-f]*){2,}", re.ASCII)
+"""A name or IPv4 address with an optional port, or an IPv6 address."""
+
 ORIGIN_PATTERN = re.compile(r"https?://[A-Za-z0-9.\-]+(:\d{1,5})?")
 PROXY_PATTERN = re.compile(r"https?://([^\s/@?#]+@)?([\w.\-]+|\[[0-9a-fA-F:]+\])(:\d{1,5})?/?")
 PUBLIC_URL_PATTERN = re.compile(r"https?://([A-Za-z0-9.\-]+|\[[0-9A-Fa-f:]+\])(:\d{1,5})?(/[A-Za-z0-9_.~/\-]*)?")
@@ -74,6 +78,23 @@ class MailServer:
 def app_queue(name: str) -> str:
     """Return the name that tasks and runs use for a queue of another app."""
     return APP_DEFAULT_QUEUE if name == "default" else name
+
+
+def switch_or_hosts(text: str) -> bool | tuple[str, ...]:
+    """Parse a switch in any of its spellings, or else a list of hosts. May raise ValueError."""
+    with suppress(ValidationError):
+        return TypeAdapter(bool).validate_python(text.strip())
+    hosts = tuple(host.strip() for host in text.lower().split(",") if host.strip())
+    if not all(map(_is_host, hosts)):
+        raise ValueError(
+            "must be on, off, or hosts such as api.example.com,10.0.0.7:8443,fd00::7, without schemes or *"
+        )
+    return hosts
+
+
+def _is_host(text: str) -> bool:
+    found = HOST_PATTERN.fullmatch(text)
+    return found is not None and text not in {"on", "off"} and int(found["port"] or 0) < 2**16
 
 
 def mail_server(url: SecretStr) -> MailServer:

@@ -92,6 +92,11 @@ class Settings(Fields):
             raise ValueError(f"{wrong[0]!r} is not a domain or an address. Leave out schemes, ports and ranges")
         return value
 
+    @field_validator("PUNCTUAL_HTTP2", mode="before")
+    @classmethod
+    def _parse_http2(cls, value: Any) -> Any:
+        return formats.switch_or_hosts(value) if isinstance(value, str) else value
+
     @field_validator("OTEL_EXPORTER_OTLP_ENDPOINT")
     @classmethod
     def _check_otlp_endpoint(cls, value: str | None) -> str | None:
@@ -286,6 +291,11 @@ class Settings(Fields):
         if formats.ANY_QUEUE not in listed:
             return listed
         return listed - {formats.ANY_QUEUE} | {"celery"} | Settings.announced_queues().known
+
+    def offers_http2(self, host: str, port: int) -> bool:
+        if isinstance(self.PUNCTUAL_HTTP2, bool):
+            return self.PUNCTUAL_HTTP2
+        return host in self.PUNCTUAL_HTTP2 or f"{host}:{port}" in self.PUNCTUAL_HTTP2
 
     def external_queue(self, target: str) -> str | None:
         """Return the queue of the app that owns a target, or None if the target belongs to Punctual."""

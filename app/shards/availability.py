@@ -32,16 +32,6 @@ class Summary(NamedTuple):
     beats: int = 0
     workers: int = 0
 
-    @property
-    def problem(self) -> str | None:
-        if not self.is_available:
-            return f"Shard {self.number} is unavailable"
-        if not self.beats:
-            return f"Shard {self.number} has no beat"
-        if not self.workers:
-            return f"Shard {self.number} has no worker"
-        return None
-
 
 def has_just_failed(shard: int) -> bool:
     return shard in _failed_at and time.monotonic() < _failed_at[shard] + COOLDOWN

@@ -39,7 +39,7 @@ def others() -> list[int]:
 
 @contextmanager
 def alone() -> Iterator[None]:
-    """Act as if the current shard were the only one. Use it only for changes that are rolled back."""
+    """Act as if the current shard were the only one. Use it only to read, or for changes that are rolled back."""
     token = _is_alone.set(True)
     try:
         yield

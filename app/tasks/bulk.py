@@ -7,13 +7,14 @@ from datetime import datetime
 from typing import Any
 from uuid import UUID
 
-from sqlalchemy import Select, false, func, select
+from sqlalchemy import ColumnElement, Select, false, func, select
 from sqlalchemy.orm import Session
 
 from app import db, models, queries
 from app.enums import TaskState
 from app.models import Task
 from app.tasks import chains, lifecycle
+from app.tasks.pauses import stops
 
 Fields = Mapping[str, Any]
 
@@ -63,10 +64,14 @@ def pause(
 ) -> BulkResult:
     """Pause active tasks. Tasks that are already paused keep their notes and the ends of their pauses.
 
+    Disabled tasks get the pause too, because their apps may enable them before it ends.
     A pause of all tasks with a note is a maintenance. When it ends, they resume from `since`.
     """
     lifecycle.check_until(now, until)
-    query = _matching(session, filters, TaskState.ACTIVE)
+    is_unpaused = Task.state == TaskState.ACTIVE
+    if stops.reason_of(note) is None:  # such a note starts no pause, so the same tasks would match for ever
+        is_unpaused |= stops.IS_ONLY_DISABLED
+    query = _matching(session, filters, TaskState.ACTIVE, is_unpaused)
     if dry_run:
         return _dry_result(session, query)
     tasks, more = _lock(session, query)
@@ -93,8 +98,12 @@ def change_maintenance(
 def resume(
     session: Session, now: datetime, filters: Fields, since: lifecycle.Since | None, *, dry_run: bool = False
 ) -> BulkResult:
-    """Resume paused tasks."""
-    query = _matching(session, filters, TaskState.PAUSED)
+    """End pauses. A disabled task is enabled only if it is selected by its note, and follows no entry of an app."""
+    enables = stops.reason_of(filters.get("note")) is not None
+    is_resumable = stops.IS_PAUSED
+    if enables:
+        is_resumable = (Task.state == TaskState.PAUSED) & (Task.disabled_reason.is_(None) | ~stops.HAS_ENTRY)
+    query = _matching(session, filters, TaskState.PAUSED, is_resumable)
     if dry_run:
         return _dry_result(session, query)
     tasks, more = _lock(session, query)
@@ -103,7 +112,7 @@ def resume(
         if time.monotonic() > deadline:  # skipping the slots of a long pause takes long
             return BulkResult(tasks=count, more=True)
         step = tasks[count : count + RESUME_STEP]
-        lifecycle.resume_all(session, now, step, since)
+        lifecycle.resume_all(session, now, step, since, enables=enables)
     return BulkResult(tasks=len(tasks), more=more)
 
 
@@ -142,17 +151,18 @@ def find_unfollowed(session: Session, filters: Fields, limit: int) -> list[UUID]
     return list(session.scalars(unfollowed))
 
 
-def _matching(session: Session, filters: Fields, required_state: TaskState | None) -> Select[Task]:
-    """Return a query for the tasks that match the filters and are in the required state."""
+def _matching(
+    session: Session, filters: Fields, required_state: TaskState | None, in_state: ColumnElement[bool] | None = None
+) -> Select[Task]:
+    """Return a query for the tasks that match the filters and are in the required state, or meet `in_state`."""
     conditions = dict(filters)
     state = conditions.pop("state", required_state)
     if required_state and state != required_state:
         return select(Task).where(false())
     if state == TaskState.DELETED:
         return select(Task).where(false())
-    in_state = Task.state != TaskState.DELETED
-    if state:
-        in_state = Task.state == state
+    if in_state is None:
+        in_state = Task.state == state if state else Task.state != TaskState.DELETED
     matches = queries.task_filter(**conditions)
     candidates = queries.candidates(session, **conditions)
     return select(Task).where(in_state, ~models.is_system(Task), matches, candidates.include())

@@ -11,7 +11,7 @@ from sqlalchemy.orm import Session, object_session
 from app import errors, json_values, schedules, settings, shards
 from app.access import actors
 from app.arguments import placeholders
-from app.dispatch import planning
+from app.dispatch import planning, positions
 from app.enums import IncidentKind, TaskState
 from app.messages import DEFAULT_QUEUE
 from app.models import Task, TaskLike
@@ -71,14 +71,12 @@ def build(session: Session, now: datetime, fields: Fields) -> Task:
         **columns,
         state=TaskState.ACTIVE,
         note=None,
+        disabled_reason=None,
+        is_also_paused=False,
         predecessor_id=None,
         inherited_timezone=None,
         resumes_at=None,
-        skips=None,
-        slot_history=None,
-        next_run_at=None,
-        last_run_at=None,
-        run_count=0,
+        **positions.START,
         created_at=now,
         created_by=actor.key if actor else None,
         updated_at=now,
@@ -140,7 +138,7 @@ def set_next_slot(task: TaskLike, now: datetime, since: datetime | None = None) 
         raise errors.Invalid(errors={"max_runs": [problem]})
     if since and slot:  # the new jitter may be shorter and have passed: then the slot is due now, and not late
         slot = max(slot, upcoming.to_milliseconds(min(now, task.next_run_at or now)))
-    task.next_run_at = slot
+    positions.move_to(task, slot)
     if task.state == TaskState.COMPLETED:
         task.state = TaskState.ACTIVE
 

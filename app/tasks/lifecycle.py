@@ -17,18 +17,18 @@ from sqlalchemy.orm.attributes import flag_modified
 
 from app import db, errors, models, shards
 from app.access import actors, api_keys, audit_log
-from app.dispatch import firing, outbox, wakeup
+from app.dispatch import firing, outbox, positions, wakeup
 from app.enums import IN_USE, Action, Reason, TaskState
 from app.messages import SYSTEM_PREFIX, resource_of
-from app.models import Task
+from app.models import SourceEntry, Task
 from app.runs import expiry, transitions
 from app.runs.apps import resends
 from app.tasks import chains, columns, upcoming
 from app.tasks.calendars import calendars, retiming
 from app.tasks.checks import arguments
 from app.tasks.history import versions
-from app.tasks.one_time import is_one_time
-from app.tasks.pauses import paused_slots
+from app.tasks.one_time import has_one_slot, is_one_time
+from app.tasks.pauses import paused_slots, stops
 
 Fields = Mapping[str, Any]
 Since = Literal["now", "last"]
@@ -211,7 +211,7 @@ def pause(
     if task.state == TaskState.COMPLETED:
         raise errors.Conflict("A completed task cannot be paused: it has no slots left.")
     check_until(now, until)
-    if task.state == TaskState.ACTIVE or not keep_note:
+    if not task.has_pause or not keep_note:
         pause_all(session, now, [task], note, until)
     elif until != task.resumes_at or task.maintenance:
         pause_all(session, now, [task], task.note, until)
@@ -234,43 +234,100 @@ def pause_all(
 ) -> None:
     """Pause tasks that this transaction has locked. None of them may be completed.
 
-    Without `maintenance`, a task leaves the maintenance that it was paused for.
+    Without `maintenance`, a task leaves the maintenance that it was paused for. One of `stops.NOTES` disables the
+    tasks instead, because imports and exports give the reason in this way.
     """
+    reason = stops.reason_of(note)
+    if reason and until is None and maintenance is None:
+        disable_all(session, now, locked, reason)
+        return
     with audit_log.log_changes(session, now, Action.PAUSE, locked):
         for task in locked:
-            task.state = TaskState.PAUSED
-            task.note, task.resumes_at, task.maintenance = note, until, maintenance
+            stops.pause(task, note, until, maintenance)
             mark_changed(session, task, now)
 
 
-def resume(session: Session, now: datetime, task_id: UUID, since: Since | None, *, version: int | None = None) -> Task:
+def disable_all(session: Session, now: datetime, locked: Sequence[Task], reason: str) -> None:
+    """Disable tasks that this transaction has locked. Their pauses stay, and their fired runs continue."""
+    changing = [task for task in locked if task.state in IN_USE and task.disabled_reason != reason]
+    # the last `pause` in the audit log names who has paused a task
+    by_action = {
+        Action.CHANGE: [task for task in changing if task.has_pause],
+        Action.PAUSE: [task for task in changing if not task.has_pause],
+    }
+    for action, tasks in by_action.items():
+        with audit_log.log_changes(session, now, action, tasks):
+            for task in tasks:
+                stops.disable(task, reason)
+                mark_changed(session, task, now, keeps_auto_pause=True)
+
+
+def enable(session: Session, now: datetime, task: Task, since: Since) -> None:
+    """Fire the slots of a disabled task again, unless it also has a pause."""
+    if task.disabled_reason is None:
+        return
+    if not task.has_pause:
+        resume_all(session, now, [task], since, enables=True)
+        return
+    with audit_log.log_changes(session, now, Action.CHANGE, [task]):
+        stops.enable(task)
+        # the end of the pause must not catch up on slots that the app did not want
+        if since == "now" and not task.predecessor_id and not has_one_slot(task, now):
+            paused_slots.settle(session, now, [task], catches_up=False)
+        mark_changed(session, task, now, keeps_auto_pause=True)
+
+
+def resume(
+    session: Session,
+    now: datetime,
+    task_id: UUID,
+    since: Since | None,
+    *,
+    version: int | None = None,
+    keep_pause: bool = False,
+) -> Task:
     """Fire the slots of a paused task again.
 
     With `since="now"`, slots that fell into the pause are skipped. With `since="last"`, the catch-up policy decides
     about them. None means the choice of its maintenance, or else "now". If the only slot of the task fell into the
     pause, it runs at once.
 
+    A disabled task is also enabled, unless it follows an entry of an app. With `keep_pause`, it is only enabled.
+
     Raise NotFound, PreconditionFailed, Forbidden, or Conflict if the task has completed.
     """
     task = lock(session, task_id, version)
     if task.state == TaskState.COMPLETED:
         raise errors.Conflict("A completed task cannot be resumed: it has no slots left.")
-    if task.state == TaskState.PAUSED:
-        resume_all(session, now, [task], since)
+    enables = task.disabled_reason is not None and session.get(SourceEntry, task.id) is None
+    if keep_pause:
+        if enables:
+            enable(session, now, task, since or "now")
+    elif task.has_pause or enables:
+        resume_all(session, now, [task], since, enables=enables)
     return task
 
 
-def resume_all(session: Session, now: datetime, locked: Sequence[Task], since: Since | None) -> None:
-    """Resume paused tasks that this transaction has locked."""
+def resume_all(
+    session: Session, now: datetime, locked: Sequence[Task], since: Since | None, *, enables: bool = False
+) -> None:
+    """End the pauses of tasks that this transaction has locked. Without `enables`, disabled tasks stay disabled."""
     with audit_log.log_changes(session, now, Action.RESUME, locked):
-        catching_up = [task for task in locked if (since or task.maintenance) == "last"]
-        skipping = [task for task in locked if (since or task.maintenance) != "last"]
+        if enables:
+            for task in locked:
+                stops.enable(task)
+        enabled = [task for task in locked if task.disabled_reason is None]
+        catching_up = [task for task in enabled if (since or task.maintenance) == "last"]
+        skipping = [task for task in enabled if (since or task.maintenance) != "last"]
         paused_slots.settle(session, now, catching_up, catches_up=True)
         paused_slots.settle(session, now, skipping, catches_up=False)
-        for task in locked:
-            task.state = TaskState.ACTIVE if paused_slots.has_future(task, now) else TaskState.COMPLETED
-            task.note = task.resumes_at = task.maintenance = None
+        for task in enabled:
             task.resumed_at = now
+        for task in locked:
+            if paused_slots.has_future(task, now):
+                stops.end_pause(task)
+            else:
+                stops.complete(task)
             mark_changed(session, task, now)
 
 
@@ -291,7 +348,8 @@ def delete_all(session: Session, now: datetime, locked: Sequence[Task]) -> None:
     with audit_log.log_changes(session, now, Action.DELETE, locked):
         for task in locked:
             task.state = TaskState.DELETED
-            task.next_run_at = task.resumes_at = None
+            task.resumes_at = None
+            positions.move_to(task, None)
             mark_changed(session, task, now)
     transitions.cancel_waiting(session, now, [task.id for task in locked], Reason.TASK_DELETED)
     api_keys.subtract_tasks(session, in_use)
@@ -302,11 +360,12 @@ _EMPTY_TASK = {column.key: None for column in Task.__table__.columns if column.s
 _INSERT = insert(Task).on_conflict_do_nothing().returning(Task.id)
 
 
-def mark_changed(session: Session, task: Task, now: datetime) -> None:
+def mark_changed(session: Session, task: Task, now: datetime, *, keeps_auto_pause: bool = False) -> None:
     """Give a task a new version, and wake the beat that writes it to Redis."""
     task.version += 1
     task.updated_at = now
-    task.auto_pause_reason = None
+    if not keeps_auto_pause:
+        task.auto_pause_reason = None
     wakeup.send(session, task.bucket)
 
 

@@ -4,14 +4,16 @@ from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import Text, select, update
+from sqlalchemy import Text, or_, select, update
 from sqlalchemy.orm import Session
 
 from app import db, errors, models, settings, shards
 from app.broker import queue_names
 from app.broker.apps import app_queues
+from app.db import run_conditions
+from app.enums import CLAIMABLE
 from app.messages import DEFAULT_QUEUE
-from app.models import Target, Task
+from app.models import Run, Target, Task
 from app.monitoring import nodes
 
 
@@ -26,6 +28,9 @@ def choose(session: Session | None, target: str, queue: str, *, is_given: bool) 
         names = " or ".join(map(repr, allowed))
         advice = f"{target} uses the queue {names}. Change this in PUNCTUAL_EXTERNAL_TARGETS, or omit the queue."
         raise errors.Invalid(errors={"queue": [advice]})
+    if settings.ANY_QUEUE in settings.load().queue_patterns(target):
+        # a worker stores a route only after it has settled, which this process may notice a second later
+        allowed += app_queues.load().known
     announced = session.get(Target, target) if session and len(allowed) > 1 else None
     return announced.queue if announced and announced.queue in allowed else allowed[0]
 
@@ -73,10 +78,12 @@ def follow_routes(session: Session, now: datetime, routes: Mapping[str, str]) ->
             "route", target=moved, previous=(previous[name] for name in moved), queue=(routes[name] for name in moved)
         )
         route = db.parameter_table("route", target=Text(), previous=Text(), queue=Text()).c
+        # a one-time task is completed as soon as it has fired
+        waiting = select(Run.task_id).where(or_(*(run_conditions.in_state(state) for state in sorted(CLAIMABLE))))
         statement = (
             update(Task)
             .where(Task.target == route.target, Task.queue == route.previous)
-            .where(Task.call_id.is_(None), models.is_in_use(Task))
+            .where(Task.call_id.is_(None), models.is_in_use(Task) | Task.id.in_(waiting))
             .values(queue=route.queue, version=Task.version + 1, updated_at=now)
         )
         db.execute(session, statement, values)

@@ -10,7 +10,7 @@ from sqlalchemy.orm import Session
 
 from app import errors, schemas, shards
 from app.access import actors, audit_log
-from app.dispatch import follower_skips, planning, wakeup
+from app.dispatch import follower_skips, planning, positions, wakeup
 from app.enums import Action, TaskState
 from app.json_values import format_time
 from app.models import Run, Task
@@ -63,7 +63,7 @@ def skip(session: Session, now: datetime, task_id: UUID, slot: datetime | None, 
     if len(skips) >= MAX_SKIPS:
         raise errors.Conflict(f"{MAX_SKIPS} runs of this task are skipped already. Pause it until a time instead.")
     actor = actors.current(session)
-    task.skips = skips | {policies.skip_key(slot): actor.name if actor else "Punctual"}
+    positions.set_skips(task, skips | {policies.skip_key(slot): actor.name if actor else "Punctual"})
     _follow_edits(session, now, task)
     _save(session, now, task, Action.SKIP, slot)
     return task
@@ -82,7 +82,7 @@ def unskip(
     key = policies.skip_key(slot) if slot else min(skips, default="")
     if key not in skips:
         raise errors.Conflict("No such coming run is skipped. If its time has passed, retry the skipped run instead.")
-    task.skips = {other: name for other, name in skips.items() if other != key} or None
+    positions.set_skips(task, {other: name for other, name in skips.items() if other != key})
     _save(session, now, task, Action.UNSKIP, datetime.fromisoformat(key))
     return task
 
@@ -108,7 +108,11 @@ def _save(session: Session, now: datetime, task: Task, action: Action, slot: dat
 
 
 def _choose(session: Session, now: datetime, task: Task, wanted: datetime | None) -> datetime:
-    slots = [each.slot for each in coming(session, task, now, MAX_SEARCHED if wanted else 1)]
+    # A thousand slots can take a second, during which the task is locked. Most skips concern one of the first.
+    for limit in (1, 10, 100, MAX_SEARCHED):
+        slots = [each.slot for each in coming(session, task, now, limit)]
+        if wanted is None or wanted in slots:
+            break
     if not slots or (task.state == TaskState.PAUSED and task.resumes_at is None):
         raise errors.Conflict("This task has no coming run to skip. A run that has started can be cancelled.")
     if wanted is None:

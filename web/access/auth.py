@@ -124,6 +124,7 @@ EDITOR = dict.fromkeys(
         "schedules.read_days",
         "sources.release",
         "sources.renew_lease",
+        "sources.report",
         "sources.sync",
         "tasks.change",
         "tasks.change_named",

@@ -7,8 +7,9 @@ from marshmallow import fields, validate
 
 from app.bulk_runs import retries
 from app.enums import OPEN, RunState, TaskState
-from app.schemas import PauseSchema, ResumeSchema, Schema
+from app.schemas import PauseSchema, Schema
 from app.schemas.fields import Boolean, Choice, Number, Time, VisibleText
+from app.schemas.task_actions import ResumeFromSchema
 from punctual.text import blanks
 from web.schemas.common import Labels, YesNo
 
@@ -63,7 +64,7 @@ class PauseManySchema(ManySchema, PauseSchema):
     empty_body = False
 
 
-class ResumeManySchema(ManySchema, ResumeSchema):
+class ResumeManySchema(ManySchema, ResumeFromSchema):
     """Filters for tasks to resume, and how to treat missed slots."""
 
     empty_body = False

@@ -16,16 +16,16 @@ from typing import Any, NamedTuple
 from uuid import UUID
 
 from sqlalchemy import func, select, text
+from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.orm import Session
 
 from app import db, errors, models, queries, shards
 from app.access import actors, api_keys
 from app.across_shards import copies, routing
-from app.models import JSON, Task
+from app.models import JSON, SourceEntry, Task
 from app.shards import followers, sessions
 from app.tasks import chains
 from app.tasks.calendars import calendars
-from app.tasks.checks import near_misses
 from app.tasks.import_export import definitions
 from punctual import chain_order
 from web.access import auth
@@ -98,10 +98,7 @@ def _import(session: Session, request: Import, *, is_dry: bool) -> dict[str, Any
         saved = calendars.save_all(session, request.calendars, request.public_days)
         options: Any = {"owner": request.owner, "prune": request.prune, "dry_run": is_dry}
         result = definitions.import_tasks(session, db.now(session), request.items, **options)
-        warnings = near_misses.of_items(session, request.items)
-    for name, found in result.warnings.items():
-        warnings[name] = found + warnings.get(name, [])
-    optional = {"links": result.links, "warnings": warnings, "calendars": saved}
+    optional = {"links": result.links, "warnings": result.warnings, "calendars": saved}
     response = {name: value for name, value in vars(result).items() if name not in optional}
     return response | {name: value for name, value in optional.items() if value}
 
@@ -110,7 +107,11 @@ def _rehearse(request: Import, session: Session, _now: datetime) -> dict[str, An
     keys = [item["name"] for item in request.items]
     keys += [item["schedule"]["task"] for item in request.items if chains.is_follower(item["schedule"])]
     ids = _parse_ids(keys)
+    of_owner = select(SourceEntry.__table__).where(SourceEntry.source == request.owner)
+    entries = shards.ask_each(session, lambda each: each.execute(of_owner).all()) if request.owner else []
     with db.rolled_back(session), sessions.alone():
+        for rows in filter(None, entries):  # they protect their tasks from `prune`
+            session.execute(insert(SourceEntry).on_conflict_do_nothing(), [row._asdict() for row in rows])
         session.execute(_COPY_TASKS, {"names": keys, "ids": ids, "owner": request.owner if request.prune else None})
         response = _import(session, request, is_dry=True)
     actor = actors.current(session)

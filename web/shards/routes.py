@@ -31,7 +31,7 @@ COPIED = frozenset(
 
 IN_FIRST = COPIED | {
     *("keys.create", "keys.revoke", "ui.create_key", "ui.revoke_key"),
-    *("sources.release", "sources.renew_lease", "sources.sync"),
+    *("sources.release", "sources.renew_lease", "sources.report", "sources.sync"),
 }
 
 IN_ANY = frozenset(

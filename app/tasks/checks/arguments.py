@@ -41,7 +41,8 @@ def fields_to_check(fields: Fields, task: Task | None = None) -> Fields:
     default_values = {name: getattr(task, name) for name in DEFAULTS} if task else DEFAULTS
     checked_fields = {name: fields.get(name, default_values[name]) for name in DEFAULTS}
     checked_fields["channels"] = _new_channels(fields, task)
-    checked_fields["features"] = releases.used_by("task", fields)
+    call = {name: checked_fields[name] for name in ("target", "args", "kwargs")}
+    checked_fields["features"] = releases.used_by("task", {**fields, **call})
     checked_fields["may_omit"] = manual.is_manual({**(task.schedule if task else {}), **fields.get("schedule", {})})
     return checked_fields | {"limit": None} if task and checked_fields["limit"] == task.limit else checked_fields
 
@@ -104,6 +105,9 @@ def _restore_value(sent: Any, stored: Any, name: str = "") -> Any:
         return {key: _restore_value(inner, stored.get(key), str(key)) for key, inner in sent.items()}
     if redaction.contains_mask(sent, name) and is_equal(sent, redaction.mask(stored, name)):
         return stored
+    # copied from a list of differences, which also masks parts of texts
+    if redaction.MASK in str(sent) and is_equal({name: sent}, redaction.mask_thoroughly({name: stored})):
+        return stored
     return sent
 
 
@@ -122,10 +126,9 @@ def find_errors(session: Session, calls: Sequence[Fields]) -> Mapping[int, Mappi
     upgrade_errors = {features: nodes.upgrade_errors(session, features) for features in used_features}
     problems = {}
     for index, call in enumerate(calls):
-        # the arguments are only for display if the app's own scheduler makes the call
-        is_shown = call["sent_by"] == SentBy.APP and sending.find_scheduler_queue(call["message_headers"])
+        is_shown = is_only_shown(call["sent_by"], call["message_headers"])
         problem = {} if is_shown else _call_errors(parameters_by_target, call)
-        problem = {**problem, **message_options.find_errors(session, call)}
+        problem = {**problem, **message_options.find_errors(call)}
         if call["limit"] in unknown_limits:
             problem = {**problem, "limit": [f"Unknown limit {call['limit']!r}. GET /limits lists the existing limits."]}
         problem = {**problem, **upgrade_errors[call["features"]]}
@@ -134,6 +137,11 @@ def find_errors(session: Session, calls: Sequence[Fields]) -> Mapping[int, Mappi
         if problem:
             problems[index] = problem
     return problems
+
+
+def is_only_shown(sent_by: str, message_headers: Fields) -> bool:
+    """Return whether a task's call is only for display, because the app's own scheduler makes it."""
+    return sent_by == SentBy.APP and bool(sending.find_scheduler_queue(message_headers))
 
 
 def _find_parameters(session: Session, target_names: set[str]) -> dict[str, Any]:

@@ -3,9 +3,7 @@
 from collections.abc import Mapping
 from typing import Any
 
-from sqlalchemy.orm import Session
-
-from app import redaction, settings, shards
+from app import messages, redaction, settings
 from app.enums import SentBy
 
 Fields = Mapping[str, Any]
@@ -15,8 +13,11 @@ DEFAULTS: Fields = {"message_headers": {}, "message_priority": None, "sent_by": 
 INFORMATIVE_HEADERS = frozenset({"periodic_task_name"})
 """Headers that imports add to each task, and that no function needs."""
 
+WITHOUT_HEADERS = frozenset({messages.HTTP_REQUEST, messages.COMMAND})
+"""The targets that would ignore them. A user may mistake them for the headers of an HTTP request."""
 
-def find_errors(session: Session, call: Fields) -> dict[str, list[str]]:
+
+def find_errors(call: Fields) -> dict[str, list[str]]:
     """Return the errors of a task's fields, by field."""
     if all(call[name] == default for name, default in DEFAULTS.items()):
         return {}
@@ -27,12 +28,7 @@ def find_errors(session: Session, call: Fields) -> dict[str, list[str]]:
         if call["sent_by"] == SentBy.APP:
             advice = f"{target} is not in PUNCTUAL_EXTERNAL_TARGETS, so it has no app. Add it there, or use punctual."
             return {"sent_by": [advice]}
-        if call["message_headers"].keys() - INFORMATIVE_HEADERS and _shares_messages(session, target):
-            advice = f"The runs of {target} have no Celery message of their own. Pass the values as arguments."
+        if call["message_headers"].keys() - INFORMATIVE_HEADERS and target in WITHOUT_HEADERS:
+            advice = f"{target} does not read the headers of its Celery message. Pass the values as arguments."
             return {"message_headers": [advice]}
     return {}
-
-
-def _shares_messages(session: Session, name: str) -> bool:
-    target = shards.find_targets(session, [name]).get(name)
-    return target is not None and (target.is_async or target.is_supervised)

@@ -4,24 +4,26 @@ import difflib
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import datetime
 from itertools import islice
 from typing import Any
 
 from sqlalchemy.orm import Session
 
-from app import schedules
-from app.arguments import causes, placeholders, shell_scripts
-from app.json_values import format_time
+from app import clock
+from app.arguments import causes, placeholders, shell_scripts, shifts
+from app.db import placeholder_texts
 from app.models import Task
-from app.schedules import timezones
-from app.tasks.calendars import calendars
-from app.tasks.checks import target_options
+from app.tasks.checks import schedule_warnings, target_options
 
 MAX_WARNINGS = 10
 
 _BRACES = re.compile(r"\{\{([^{}]{1,100})\}\}")
 _CAUSE = re.compile(rf"\{{\{{(url:|json:)?{causes.PATTERN}\}}\}}")
+_OUTPUT = re.compile(r"\{\{((?:url:|json:)?caused_by\.result\.std(?:out|err))\}\}")
+_WRONG_SUFFIX = re.compile(r"\{\{((?:url:|json:)?caused_by\.result\.std(?:out|err)):(?!whole\}\})")
+_NEARLY_SHIFTED = re.compile(
+    r"(?P<encoding>url:|json:)?(?P<name>[a-z_ -]{1,20}?)\s*(?P<shift>[+-]\s*[0-9][^:]*)(?P<format>:.+)?", re.IGNORECASE
+)
 _NEARLY = re.compile(
     r"(?P<name>task|run|attempt|(?:scheduled|planned)[-_ ]?(?:for|at))(?:[._](?:name|id))?\s*(?P<format>:.+)?"
     r"|secrets?\s*[.:]\s*(?P<secret>\w+)",
@@ -40,75 +42,43 @@ class Saved:
 def of_tasks(session: Session, tasks: Sequence[Task]) -> list[Saved]:
     """Return each task with its warnings."""
     options = target_options.read(session, (task.target for task in tasks))
+    now = clock.now()
     saved = []
     for task in tasks:
         found = list(target_options.warnings(task.target, options[task.target], task.timeout, task.max_attempts))
         found += warnings(task.target, task.args, task.kwargs, task.schedule)
         found += _notify_warnings(task.notify, task.schedule)
         is_aware = _uses_planned_for(task.target, task.args, task.kwargs)
-        found += calendars.warnings_of(session, task.schedule, uses_planned_for=is_aware)
+        found += schedule_warnings.of_task(session, task, now, uses_planned_for=is_aware)
         saved.append(Saved(task, found))
     return saved
 
 
-def of_items(session: Session, items: Sequence[Mapping[str, Any]]) -> dict[str, list[str]]:
-    """Return the warnings about the tasks of an import by name, for those that have any."""
-    options = target_options.read(session, (item["target"] for item in items))
-    by_name = {}
-    for item in items:
-        target = item["target"]
-        found = list(target_options.warnings(target, options[target], item["timeout"], item["retry"]["max_attempts"]))
-        found += warnings(target, item["args"], item["kwargs"], item["schedule"])
-        found += _notify_warnings(item["notify"], item["schedule"])
-        is_aware = _uses_planned_for(target, item["args"], item["kwargs"])
-        found += calendars.warnings_of(session, item["schedule"], uses_planned_for=is_aware)
-        if found:
-            by_name[item["name"]] = found
-    return by_name
-
-
-def dropped_parts(before: Mapping[str, Any], sent: Mapping[str, Any], after: Mapping[str, Any]) -> list[str]:
-    """Return a warning if a change has removed parts of a schedule that the client did not mention."""
-    parts = {"timezone": "UTC", "also": None, "calendar": None}
-    if after.get("calendar"):  # otherwise these are gone with the calendar
-        parts |= {"on_closed": "skip", "working_day": None}
-    dropped = []
-    for name, default in parts.items():
-        value = before.get(name, default)
-        if name not in sent and value not in (default, after.get(name)):
-            dropped.append(f"{name} {'; '.join(value) if isinstance(value, list) else value}")
-    return [f"The schedule no longer has: {', '.join(dropped)}."] if dropped else []
-
-
-def lost_skips(before: Mapping[str, str] | None, task: Task, now: datetime) -> list[str]:
-    """Return a warning if a change has removed coming skips. `before` is the earlier value of `task.skips`."""
-    old, new = _coming_slots(before, now), _coming_slots(task.skips, now)
-    count = len(old) - len(new)
-    if count <= 0:
-        return []
-    advice = "To leave out a run of the new schedule, skip it again."
-    if count == 1 and new <= old:  # otherwise skips have moved, and their slots do not show which one is lost
-        return [f"The skip of {format_time(min(old - new))} no longer applies. {advice}"]
-    return [f"{count} of {len(old)} skips no longer {'applies' if count == 1 else 'apply'}. {advice}"]
-
-
-def _coming_slots(skips: Mapping[str, str] | None, now: datetime) -> set[datetime]:
-    return {slot for slot in map(datetime.fromisoformat, skips or ()) if slot > now}
-
-
 def warnings(target: str, args: Sequence[Any], kwargs: Mapping[str, Any], schedule: Mapping[str, Any]) -> list[str]:
-    """Return a sentence for each probable mistake in the arguments and the schedule."""
+    """Return a sentence for each probable mistake in the arguments."""
     arguments = placeholders.by_name(target, args, kwargs)
     found = [
-        *schedules.zone_warnings(timezones.find(schedule.get("timezone") or "UTC") or "UTC"),
         *_body_warnings(arguments.get("body"), arguments.get("headers")),
         *(warning for text in _texts(arguments) for warning in _misspellings(text)),
     ]
-    if schedule.get("type") != "after" and any(_CAUSE.search(text) for text in _texts(arguments)):
+    if schedule.get("type") == "after":
+        found += _excerpt_warnings(arguments)
+    elif any(_CAUSE.search(text) for text in _texts(arguments)):
         found.append("Only a task with the schedule after has values for {{caused_by.…}}, so each run will fail.")
     if shell_scripts.contains_name(arguments.get("argv")):
         found.append(f"The shell reads the name of the task as a part of its script. {shell_scripts.ADVICE}")
     return list(islice(dict.fromkeys(found), MAX_WARNINGS))
+
+
+def _excerpt_warnings(arguments: Mapping[str, Any]) -> Iterator[str]:
+    for text in _texts(arguments):
+        for name in _OUTPUT.findall(text):
+            yield (
+                f"If the output is long, {{{{{name}}}}} has only its start and its end."
+                f" To fail the run instead, write {{{{{name}{causes.WHOLE}}}}}."
+            )
+        for name in _WRONG_SUFFIX.findall(text):
+            yield f"{{{{{name}}}}} has an unknown suffix. Did you mean {{{{{name}{causes.WHOLE}}}}}?"
 
 
 def _uses_planned_for(target: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bool:
@@ -131,12 +101,31 @@ def _texts(value: Any) -> Iterator[str]:
 def _misspellings(text: str) -> Iterator[str]:
     for match in _BRACES.finditer(text):
         if placeholders.PLACEHOLDER.fullmatch(match[0]):
-            if re.fullmatch("(url:|json:)?(scheduled|planned)_for:[^%]+", match[1]):
+            is_constant = re.fullmatch("(url:|json:)?(scheduled|planned)_for[^:]*:[^%]+", match[1])
+            if is_constant and match[0] != placeholder_texts.UNDERSCORE:
                 yield f"The format in {match[0]} is sent as text. Use a format such as %Y-%m-%d or %H:%M."
+        elif advice := _shift_advice(match[1].strip()):
+            yield f"{match[0]} is sent as text. {advice}"
         elif nearly := _NEARLY.fullmatch(match[1].strip()) or _NEARLY.fullmatch(_without_typo(match[1].strip())):
             yield f"{match[0]} is sent as text. For the placeholder, write {{{{{_corrected(nearly)}}}}}."
         elif cause := _corrected_cause(match[1].strip()):
             yield f"{match[0]} is sent as text. For the placeholder, write {{{{{cause}}}}}."
+
+
+def _shift_advice(text: str) -> str | None:
+    if text.partition(":")[0].lower() == "yesterday":
+        return "For the day before the slot, write {{scheduled_for-1d:%Y-%m-%d}}."
+    shifted = _NEARLY_SHIFTED.fullmatch(text)
+    if shifted is None:
+        return None
+    nearly = _NEARLY.fullmatch(shifted["name"]) or _NEARLY.fullmatch(_without_typo(shifted["name"]))
+    if nearly is None or not _corrected(nearly).endswith("_for"):
+        return None
+    shift = shifted["shift"].replace(" ", "").lower()
+    if not re.fullmatch(shifts.PATTERN, shift):
+        return shifts.ADVICE
+    corrected = f"{shifted['encoding'] or ''}{_corrected(nearly)}{shift}{shifted['format'] or ''}"
+    return f"For the placeholder, write {{{{{corrected}}}}}."
 
 
 def _corrected_cause(text: str) -> str | None:
@@ -169,10 +158,16 @@ def _body_warnings(body: object, headers: object) -> Iterator[str]:
     if content_type is None:
         yield "The body has no Content-Type, so the receiver may ignore it. Add this header, or use json."
         return
-    for name in placeholders.PLACEHOLDER.findall(body):
-        is_any_text = name == "task" or name.startswith("secret.")
-        has_offset = re.fullmatch("(scheduled|planned)_for(:.*%z.*)?", name)
+    quotes = position = 0
+    for match in placeholders.PLACEHOLDER.finditer(body):
+        name = match[1]
+        quotes += re.sub(r"\\.", "", body[position : match.start()]).count('"')
+        position = match.end()
+        is_result = name.startswith("caused_by.result")
+        is_any_text = is_result or name in {"task", "caused_by.task", "caused_by.error"} or name.startswith("secret.")
+        is_json_itself = is_result and quotes % 2 == 0  # outside of a string
+        has_offset = re.fullmatch("(scheduled|planned)_for[^:]*(:.*%z.*)?", name)
         if "x-www-form-urlencoded" in content_type and (is_any_text or has_offset):
             yield f"In a form, a + in {{{{{name}}}}} arrives as a space. Write {{{{url:{name}}}}}."
-        elif "json" in content_type and is_any_text:
+        elif "json" in content_type and is_any_text and not is_json_itself:
             yield f"A quote in {{{{{name}}}}} would break the JSON. Write {{{{json:{name}}}}}."

@@ -14,16 +14,17 @@ from sqlalchemy.orm import Session
 
 from app import errors, queries, schemas, shards
 from app.access import actors, api_keys, audit_log
-from app.dispatch import planning
+from app.dispatch import planning, positions
 from app.enums import IN_USE, Action, Subject, TaskState
 from app.models import AuditEntry, Task, TaskVersion
 from app.monitoring import restored_tasks
 from app.runs import streaks
 from app.tasks import chains, lifecycle, manual, queues, upcoming
 from app.tasks.calendars import retiming
-from app.tasks.checks import arguments
+from app.tasks.checks import arguments, losses, near_misses
 from app.tasks.history import versions
 from app.tasks.one_time import is_one_time
+from app.tasks.pauses import stops
 
 MISSED_NOTE = "Its time passed while it was deleted. Resume it to run it now."
 
@@ -39,7 +40,7 @@ class Deletion(NamedTuple):
 
 def restore(
     session: Session, now: datetime, task_id: UUID, version: int | None, *, expected: int | None = None
-) -> Task:
+) -> near_misses.Saved:
     """Bring back a task if it is deleted, and then give it the definition of `version`, if one is given.
 
     `expected` is the present version as the client knows it. Raise NotFound, PreconditionFailed, Forbidden, Invalid,
@@ -51,9 +52,49 @@ def restore(
         _undelete(session, now, task)
     elif earlier is None:
         raise errors.Conflict("This task is not deleted. To undo a change, give the version to restore.")
+    before = losses.remember(task)
     if earlier is not None:
         _change_to(session, now, task, earlier)
-    return task
+    return near_misses.Saved(task, losses.warnings(before, task, now))
+
+
+def reopen(session: Session, now: datetime, task: Task, name: str) -> None:
+    """Enable a locked task that has ended or was deleted, with its earlier pause. The caller must give it a slot.
+
+    Raise Conflict if the name is taken, or Forbidden if the key has reached its task limit.
+    """
+    ended_as, ended_at = task.state, task.updated_at
+    before = audit_log.before_deletion(session, task) if ended_as == TaskState.DELETED else {}
+    actor = actors.current(session)
+    try:
+        with audit_log.log_changes(session, now, Action.RESTORE, [task]), session.begin_nested():
+            retiming.retime_locked(session, now, task)
+            positions.move_to(task, None)
+            task.name = name
+            _reopen_state(now, task, before)
+            if actor and actor.key and ended_as not in IN_USE:
+                task.created_by = actor.key
+            lifecycle.mark_changed(session, task, now)
+    except IntegrityError as exc:
+        raise errors.Conflict(NAME_TAKEN.format(name)) from exc
+    if shards.find_taken(session, [name]):
+        raise errors.Conflict(NAME_TAKEN.format(name))
+    if ended_as not in IN_USE:
+        api_keys.add_tasks(session, task.created_by, 1)
+    if ended_as == TaskState.DELETED:
+        streaks.hold_or_release(session, restored_tasks.reopen_incidents(session, task.id, ended_at))
+
+
+def _reopen_state(now: datetime, task: Task, before: dict[str, Any]) -> None:
+    if task.state == TaskState.DELETED:
+        # if the entry of the audit log has expired, only a note shows the pause
+        task.state = before.get("state", TaskState.PAUSED if task.note else TaskState.ACTIVE)
+    if before.get("resumes_at"):
+        task.resumes_at = datetime.fromisoformat(before["resumes_at"])
+    keeps_pause = task.has_pause and (task.resumes_at is None or task.resumes_at > now)
+    stops.enable(task)
+    if not keeps_pause:
+        stops.end_pause(task)
 
 
 def last_deleted(session: Session, search: str, limit: int) -> list[Deletion]:
@@ -162,11 +203,12 @@ def _set_state(now: datetime, task: Task, before: dict[str, Any]) -> None:
         slot = _next_slot(task, now)
         has_ended |= slot is None and not planning.may_get_slots(task, now)
     if has_ended or state == TaskState.COMPLETED:
-        task.state = TaskState.COMPLETED
-        task.next_run_at = task.note = task.maintenance = None
+        stops.complete(task)
+        positions.move_to(task, None)
         return
-    task.state, task.next_run_at = state, slot
-    if slot is not None and slot <= now:
+    task.state = state
+    positions.move_to(task, slot)
+    if slot is not None and slot <= now and task.disabled_reason is None:
         task.state, task.note = TaskState.PAUSED, task.note or MISSED_NOTE
         task.maintenance = None  # its end would start the run
     elif before.get("resumes_at"):

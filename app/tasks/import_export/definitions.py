@@ -4,24 +4,27 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
+from uuid import UUID
 
 from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
 from app import db, errors, models, queries, schedules
+from app.dispatch import positions
 from app.enums import TaskState
 from app.models import Task
-from app.tasks import chains, columns, lifecycle
-from app.tasks.checks import arguments, near_misses
-from app.tasks.history import versions
+from app.tasks import chains, columns, lifecycle, ownership, upcoming
+from app.tasks.checks import arguments, losses, near_misses
+from app.tasks.history import differences, versions
 from app.tasks.import_export import adoption, imported_states
 
 Fields = Mapping[str, Any]
 Changes = dict[str, dict[str, Any]]
-"""The changed fields of a task, each with its value before and after."""
+"""The changed fields of a task, each with its masked value before and after."""
 
-OWNER = "owner"
-"""The label of tasks that are declared elsewhere, with the name of their declaration."""
+OWNER = ownership.LABEL
+
+FOLLOWED_WARNING = "It follows an entry of the app {}, which alone defines and deletes it. Use another owner."
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -110,7 +113,7 @@ def _apply(
     session: Session, now: datetime, items: Sequence[Fields], existing: Mapping[str, Task], undeclared: Sequence[Task]
 ) -> ImportResult:
     """Change the existing tasks, delete the undeclared ones, and create the missing ones."""
-    earlier_skips = {task: task.skips for task in existing.values() if task.skips}
+    before = {name: losses.remember(task) for name, task in existing.items()}
     new_items: dict[int, Fields] = {}
     changes: dict[str, Changes] = {}
     saved: dict[int, Task] = {}
@@ -122,15 +125,16 @@ def _apply(
         changes[name] = _change(session, now, index, item, existing[name])
         if changes[name]:
             saved[index] = existing[name]
+    touched = [*saved.values(), *undeclared]
+    sources = ownership.find_sources(session, touched)
+    undeclared = [task for task in undeclared if task.id not in sources]
     lifecycle.delete_all(session, now, undeclared)
     warnings: dict[str, list[str]] = {}
     if new_items:  # last, because it locks the row of the API key until the transaction ends
         created, warnings = imported_states.create(session, now, new_items)
         saved |= created
-    for task, skips in earlier_skips.items():
-        lost = near_misses.lost_skips(skips, task, now)
-        if lost:
-            warnings[str(task.name)] = lost
+    _warn_of_sources(touched, sources, warnings)
+    _warn_of_mistakes(session, now, [*existing.values(), *(saved[index] for index in new_items)], before, warnings)
     unlinked = [task for task in saved.values() if chains.is_follower(task.schedule) and not task.predecessor_id]
     # only now, because a follower may come before its predecessor, or move from a pruned task to a new one
     _link(session, saved)
@@ -155,6 +159,29 @@ def _apply(
     )
 
 
+def _warn_of_mistakes(
+    session: Session,
+    now: datetime,
+    tasks: Sequence[Task],
+    before: Mapping[str, losses.Before],
+    warnings: dict[str, list[str]],
+) -> None:
+    for saved in near_misses.of_tasks(session, tasks):
+        name, found = saved.task.name, saved.warnings
+        if name in before:
+            found = losses.warnings(before[name], saved.task, now) + found
+        if imported_states.OVERDUE_WARNING in warnings.get(name, ()):
+            found = [warning for warning in found if warning != upcoming.PASSED_WARNING]
+        if found:
+            warnings.setdefault(name, []).extend(found)
+
+
+def _warn_of_sources(tasks: Sequence[Task], sources: Mapping[UUID, str], warnings: dict[str, list[str]]) -> None:
+    for task in tasks:
+        if task.id in sources:
+            warnings.setdefault(task.name, []).append(FOLLOWED_WARNING.format(sources[task.id]))
+
+
 def _link(session: Session, saved: Mapping[int, Task]) -> None:
     """Link the saved tasks with their predecessors. Errors name the index of the item."""
     problems = chains.link(session, list(saved.values()))
@@ -167,11 +194,13 @@ def _link(session: Session, saved: Mapping[int, Task]) -> None:
 def _check_owner(session: Session, owner: str, items: Sequence[Fields], existing: Mapping[str, Task]) -> None:
     """Raise Conflict if a task lacks the owner's label, unless its item can adopt it."""
     foreign = {name: task for name, task in existing.items() if task.labels.get(OWNER) != owner}
-    refusals = adoption.refusals(session, list(foreign.values()), OWNER)
+    refusals = ownership.refusals(session, foreign.values(), owner)
     problems = {}
     for index, item in enumerate(items):
-        refusal = refusals.get(item["name"])
-        if item["name"] in foreign and not item.get("adopt"):
+        if item["name"] not in foreign:
+            continue
+        refusal = refusals.get(foreign[item["name"]].id)
+        if not item.get("adopt"):
             advice = refusal or "Take it over with `apply --adopt`, add the label, or use another name."
             problems[index] = {"name": [f"This task exists without the label {OWNER}:{owner}. {advice}"]}
         elif refusal:
@@ -216,7 +245,9 @@ def _adopt(session: Session, now: datetime, item: Fields, task: Task) -> Changes
     return changes
 
 
-def save(session: Session, now: datetime, name: str, item: Fields, *, version: int | None = None) -> tuple[Task, bool]:
+def save(
+    session: Session, now: datetime, name: str, item: Fields, *, version: int | None = None
+) -> tuple[near_misses.Saved, bool]:
     """Create the task of this name or replace its definition. Return the task and whether it is new.
 
     An equal definition changes nothing, even if the task has completed. Raise PreconditionFailed, Invalid, Conflict or
@@ -231,13 +262,17 @@ def save(session: Session, now: datetime, name: str, item: Fields, *, version: i
     if task_id is None:
         if version is not None:
             raise errors.PreconditionFailed
-        return lifecycle.create(session, now, item), True
+        [created] = near_misses.of_tasks(session, [lifecycle.create(session, now, item)])
+        return created, True
     task = session.scalars(select(Task).where(Task.id == task_id).with_for_update()).one()
     if version not in {None, task.version}:
         raise errors.PreconditionFailed
+    before = losses.remember(task)
     if _replace(session, now, item, task):
         chains.link_one(session, task)
-    return task, False
+    [saved] = near_misses.of_tasks(session, [task])
+    saved.warnings.extend(losses.warnings(before, task, now))
+    return saved, False
 
 
 def _replace(session: Session, now: datetime, item: Fields, task: Task, *, keeps_time: bool = False) -> Changes:
@@ -267,10 +302,12 @@ def _replace(session: Session, now: datetime, item: Fields, task: Task, *, keeps
         for part in task.schedule:  # a definition is complete: omitted parts of the schedule take their defaults
             new_fields["schedule"].setdefault(part, None)
     if task.state == TaskState.COMPLETED and lifecycle.TIMING_FIELDS.intersection(changed):
-        task.run_count = 0  # `max_runs` is a part of the new definition
+        positions.restart_count(task)  # `max_runs` is a part of the new definition
     # always with `catchup`, because another kind of schedule resets a window that is not given
     fields = {name: new_fields[name] for name in {*changed, "catchup"}}
     lifecycle.change(session, now, task.id, fields, links=False)
+    # masked for every role, because the differences often reach the log of a deploy
+    before, after = differences.masked(before), differences.masked(after)
     return {name: {"before": before[name], "after": after[name]} for name in changed}
 
 

@@ -24,6 +24,8 @@ from app.schedules import history
 from app.tasks import chains
 from app.tasks.calendars import calendars
 from app.tasks.history import versions
+from app.tasks.import_export import outcomes
+from app.tasks.one_time import is_one_time
 from punctual.errors import by_field
 
 Line = dict[str, Any]
@@ -33,6 +35,10 @@ MAX_NOTE = 1_000
 
 OPEN_RUN = "The task is exported as completed, but its last run has not ended. Let it end here, or run it there."
 HELD_RUNS = "The task is exported without its runs that a restore holds. Resume it here first, or run it there."
+LARGE_OUTCOMES = (
+    "The task is exported without some outcomes of its predecessor, whose results are too large or too deeply nested."
+    " Resume it here first."
+)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -50,6 +56,8 @@ class Batch:
     """The completed tasks that have an open run."""
     held: Collection[UUID]
     """The tasks whose runs `punctual restore --hold` holds."""
+    outcomes: Mapping[UUID, Sequence[Any]]
+    """The outcomes that paused followers have not run yet."""
 
 
 def importable(session: Session, tasks: Sequence[Task]) -> list[Task]:
@@ -78,6 +86,7 @@ def read_batch(session: Session, tasks: Sequence[Task]) -> Batch:
         calls=dict(session.execute(calls).all()),
         unfinished=set(session.scalars(unfinished)),
         held=set(session.scalars(held)),
+        outcomes=outcomes.read(session, tasks),
     )
 
 
@@ -101,11 +110,23 @@ def complete(batch: Batch, limits: Collection[str]) -> Iterator[Line]:
         if task.id not in lines:
             yield _omitted(task, reasons.get(task.id) or _without_predecessor(task))
             continue
-        yield lines[task.id] | _state(task, batch.now)
-        if task.id in batch.unfinished:
-            yield _omitted(task, OPEN_RUN)
-        elif task.id in batch.held:
-            yield _omitted(task, HELD_RUNS)
+        yield from _with_state(batch, task, lines[task.id])
+
+
+def _with_state(batch: Batch, task: Task, definition: Line) -> Iterator[Line]:
+    """Yield the line of a task, and further lines that name its work which stays behind."""
+    line = definition | _state(task, batch.now)
+    waiting = batch.outcomes.get(task.id, ())
+    carried = outcomes.dump(task, waiting)
+    if carried:
+        line["origin"]["outcomes"] = carried
+    yield line
+    if task.id in batch.unfinished:
+        yield _omitted(task, OPEN_RUN)
+    elif task.id in batch.held:
+        yield _omitted(task, HELD_RUNS)
+    if len(carried) < len(waiting):
+        yield _omitted(task, LARGE_OUTCOMES)
 
 
 def _obstacle(batch: Batch, task: Task, definition: Line) -> str | None:
@@ -136,7 +157,9 @@ def _omitted(task: Task, reason: str) -> Line:
 
 def _state(task: Task, now: datetime) -> Line:
     state: Line = {}
-    if task.max_runs is not None:
+    # `chains.find_one_time` needs the count to see that a rule had only one slot
+    has_ended_rule = task.state == TaskState.COMPLETED and not is_one_time(task.schedule)
+    if task.max_runs is not None or has_ended_rule:
         state["run_count"] = task.run_count
     if task.state != TaskState.ACTIVE:
         state["state"] = task.state
@@ -150,6 +173,8 @@ def _state(task: Task, now: datetime) -> Line:
     if task.state == TaskState.PAUSED:
         state["note"] = task.note and task.note[:MAX_NOTE]
         origin |= {name: getattr(task, name) for name in ("maintenance", "auto_pause_reason") if getattr(task, name)}
+        if task.is_also_paused:  # otherwise the note gives the reason, which 0.5.0 can import too
+            origin["disabled_reason"] = task.disabled_reason
     if task.skips or task.resumes_at:
         dumped = versions.SCHEMA.dump(task)
         state |= {name: dumped[name] for name in ("resumes_at", "skips") if dumped[name]}

@@ -11,7 +11,7 @@ from sqlalchemy.orm import Session
 
 from app import errors, redaction, shards
 from app.access import actors
-from app.dispatch import planning
+from app.dispatch import planning, positions
 from app.enums import IN_USE, Role, TaskState
 from app.messages import SYSTEM_PREFIX
 from app.models import Task
@@ -21,6 +21,7 @@ from app.schedules.calendars import working_days
 from app.tasks import chains, columns, lifecycle, manual
 from app.tasks.calendars import calendars
 from app.tasks.checks import arguments
+from app.tasks.import_export import outcomes
 from app.tasks.one_time import is_one_time
 from punctual.errors import by_field
 
@@ -31,6 +32,7 @@ FIELDS = ("state", "note", "run_count", "resumes_at", "skips", "origin", "adopt"
 
 ENDED_WARNING = "It has no slot left, so it is imported as completed."
 OVERDUE_WARNING = "Its time has passed, so it runs at once, even if it has run in the old system since the export."
+OUTCOMES_WARNING = "The outcomes of its predecessor are left out, because only an administrator can import them."
 
 
 class Created(NamedTuple):
@@ -50,6 +52,7 @@ def create(session: Session, now: datetime, items: Mapping[int, Fields]) -> Crea
     tasks, problems = {}, {}
     for index, item in items.items():
         try:
+            outcomes.check(now, item)
             tasks[index] = _new(session, now, item, ids.get(index))
         except errors.Invalid as exc:
             problems[index] = exc.errors
@@ -59,6 +62,8 @@ def create(session: Session, now: datetime, items: Mapping[int, Fields]) -> Crea
     for index, task in tasks.items():
         if warning := _timing_warning(now, items[index], task):
             warnings.setdefault(task.name, []).append(warning)
+        if outcomes.of_item(items[index]) and not _is_trusted(session, items[index]):
+            warnings.setdefault(task.name, []).append(OUTCOMES_WARNING)
     lifecycle.insert_all(session, now, tasks, [task.name for task in tasks.values() if task.state in IN_USE])
     paused = {task.id: items[index] for index, task in tasks.items() if _stays_paused(items[index], task)}
     _pause(session, now, paused)
@@ -85,8 +90,7 @@ def _free_ids(session: Session, items: Mapping[int, Fields]) -> dict[int, UUID]:
 def _new(session: Session, now: datetime, item: Fields, task_id: UUID | None) -> Task:
     task = columns.build(session, now, definition(item) | {"id": task_id})
     calendars.attach(session, task)
-    task.run_count = item.get("run_count", 0)
-    task.last_run_at = item.get("origin", {}).get("last_run_at")
+    positions.note_fired(task, item.get("origin", {}).get("last_run_at"), runs=item.get("run_count", 0))
     is_spent = task.max_runs is not None and task.run_count >= task.max_runs
     if is_spent or item.get("state") == TaskState.COMPLETED:
         task.state = TaskState.COMPLETED
@@ -97,7 +101,7 @@ def _new(session: Session, now: datetime, item: Fields, task_id: UUID | None) ->
     skips = {}
     for skip in item.get("skips", ()):
         skips[policies.skip_key(_with_own_jitter(now, item, task, skip["slot"]))] = skip["by"]
-    task.skips = skips or None
+    positions.set_skips(task, skips)
     return task
 
 
@@ -118,7 +122,7 @@ def _set_next_slot(now: datetime, item: Fields, task: Task) -> None:
     if slot := item.get("origin", {}).get("next_run_at"):
         is_missed = slot <= now
         if (is_missed and is_paused) or (not is_missed and calendars.moves_slots(task)):
-            task.next_run_at = _with_own_jitter(now, item, task, slot)
+            positions.move_to(task, _with_own_jitter(now, item, task, slot))
     if task.next_run_at is None and not is_paused and not planning.may_get_slots(task, now):
         task.state = TaskState.COMPLETED
 
@@ -129,7 +133,7 @@ def _remember_past(now: datetime, task: Task) -> None:
     if task.next_run_at and (task.starts_at or now) <= now:
         position = min(table.nominal(task.next_run_at) - planning.MICROSECOND, now + working_days.MAX_MOVE)
     past = replace(table, history=history.EMPTY).history_at(position)
-    task.slot_history = history.encode(replace(table.history, position=min(now, position), over=past.over))
+    positions.remember(task, replace(table.history, position=min(now, position), over=past.over))
 
 
 def _with_own_jitter(now: datetime, item: Fields, task: Task, slot: datetime) -> datetime:
@@ -188,4 +192,9 @@ def _pause(session: Session, now: datetime, items: Mapping[UUID, Fields]) -> Non
     for pause, paused in pauses.items():
         lifecycle.pause_all(session, now, paused, *pause)
     for task in tasks:
-        task.auto_pause_reason = items[task.id].get("origin", {}).get("auto_pause_reason")
+        origin = items[task.id].get("origin", {})
+        task.auto_pause_reason = origin.get("auto_pause_reason")
+        if "disabled_reason" in origin:
+            lifecycle.disable_all(session, now, [task], origin["disabled_reason"])
+    followers = [task for task in tasks if chains.is_follower(task.schedule) and _is_trusted(session, items[task.id])]
+    outcomes.record(session, now, {task: items[task.id] for task in followers})

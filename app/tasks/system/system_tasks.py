@@ -12,6 +12,7 @@ from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.orm import Session
 
 from app import models, schemas
+from app.dispatch import positions
 from app.enums import TaskState
 from app.messages import DEFAULT_QUEUE, SYSTEM_PREFIX
 from app.models import Task
@@ -36,7 +37,8 @@ def register(
     task = columns.new(session, now, schemas.load(_SCHEMA, fields) | {"name": name, "queue": queue})
     task.created_by = task.limit = None  # it does not belong to the key whose request needed it first
     if not has_slots:
-        task.state, task.next_run_at = TaskState.COMPLETED, None
+        task.state = TaskState.COMPLETED
+        positions.move_to(task, None)
     row = columns.table_row(vars(task))
     created: UUID | None = session.scalar(insert(Task).values(row).on_conflict_do_nothing().returning(Task.id))
     existing = select(Task.id).where(Task.name == name, models.is_system(Task), Task.state != TaskState.DELETED)

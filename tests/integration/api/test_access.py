@@ -40,6 +40,7 @@ BODIES = {
     "limits.put": LIMIT,
     "sources.renew_lease": {"process": "beat"},
     "sources.sync": {"process": "beat", "version": None},
+    "sources.report": {"process": "beat"},
     "sources.release": {},
     "runs.cancel_many": {"task_id": str(uuid4())},
     "runs.retry_many": {"task_id": str(uuid4())},
@@ -81,25 +82,43 @@ def address_of(rule, task, run, key):
     )
 
 
+@pytest.fixture
+def prepare(client, register, make_key):
+    """Return a function that creates the objects which a route names, and returns its address."""
+
+    def create(caller, endpoint, rule):
+        task = run = key = {"id": "", "name": ""}
+        if re.search("task_id|run_id|incident_id|name:|/ids", rule):
+            task = register(**TEAM)
+        if "run_id" in rule:
+            run = client.post(f"/api/v1/tasks/{task['id']}/run").json
+        if "key_id" in rule:
+            key = make_key()
+        if endpoint.startswith("limits."):
+            client.put("/api/v1/limits/crm", json=LIMIT)
+        if endpoint.startswith("calendars."):
+            client.put("/api/v1/calendars/crm", json={"weekend": []})
+        if endpoint.startswith("sources."):
+            with db.transaction() as session:
+                session.execute(delete(Source))
+            caller.call("POST", "/api/v1/sources/crm/lease", json=BODIES["sources.renew_lease"])
+        if endpoint == "tasks.unskip":
+            client.post(f"/api/v1/tasks/{task['id']}/skip")
+        if endpoint == "versions.restore":
+            client.delete(f"/api/v1/tasks/{task['id']}")
+        return address_of(rule, task, run, key)
+
+    return create
+
+
 @pytest.mark.parametrize("role", [None, *Role])
-def test_each_call_is_allowed_exactly_for_the_roles_of_its_rule(app, make_key, register, client, make_caller, role):
+def test_each_call_is_allowed_exactly_for_the_roles_of_its_rule(app, prepare, make_caller, role):
     """`own` is a key restricted to the label of the task, `other` one restricted to another label."""
     bounds = {} if role == Role.ADMIN else TEAM  # administrators cannot be restricted
     caller = Caller(app, "") if role is None else make_caller(role, **bounds)
     others = None if role in {None, Role.ADMIN} else make_caller(role, labels={"team": "sales"})
     for endpoint, method, rule in calls(app):
-        task = register(**TEAM)
-        client.put("/api/v1/limits/crm", json=LIMIT)
-        client.put("/api/v1/calendars/crm", json={"weekend": []})
-        with db.transaction() as session:  # an earlier call has released the source
-            session.execute(delete(Source))
-        caller.call("POST", "/api/v1/sources/crm/lease", json=BODIES["sources.renew_lease"])
-        run = client.post(f"/api/v1/tasks/{task['id']}/run").json
-        if endpoint == "tasks.unskip":
-            client.post(f"/api/v1/tasks/{task['id']}/skip")
-        if endpoint == "versions.restore":
-            client.delete(f"/api/v1/tasks/{task['id']}")
-        address = address_of(rule, task, run, make_key())
+        address = prepare(caller, endpoint, rule)
         body = BODIES.get(endpoint)
         answer = caller.call(method, address, json=body)
         if role is None:
@@ -147,6 +166,7 @@ def messages_of_all_runs():
         return outbox.reserve_pending(session) + outbox.reserve_retries(session) + outbox.reserve_held(session)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("role", [Role.VIEWER, Role.OPERATOR])
 def test_only_editors_can_put_their_own_values_into_a_message(app, client, register, make_caller, role):
     caller = make_caller(role)

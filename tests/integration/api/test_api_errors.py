@@ -143,6 +143,7 @@ BAD_FIELDS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("field", "body"), BAD_FIELDS, ids=[f"{field}-{n}" for n, (field, _) in enumerate(BAD_FIELDS)])
 def test_an_invalid_field_of_a_task_is_named_by_every_call(client, register, field, body):
     task = register()

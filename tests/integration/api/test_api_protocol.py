@@ -9,6 +9,7 @@ from web.schemas.calendars import MAX_LIST
 
 LARGE_BODIES = dict.fromkeys(["/tasks/bulk", "/tasks/import", "/sources/x/sync"], 8 * 1024 * 1024)
 LARGE_BODIES["/schedules/days"] = 2 * MAX_LIST
+LARGE_BODIES["/calendars/x"] = MAX_LIST
 
 
 @pytest.mark.parametrize("call", TAKE_JSON, ids=" ".join)

@@ -31,6 +31,7 @@ BODIES = {
     "POST /schedules/days": {"text": "2027-12-24"},
     "POST /keys": {"name": "new", "role": "viewer"},
     "POST /sources/{name}/lease": {"process": "beat"},
+    "POST /sources/{name}/report": {"process": "beat"},
     "POST /sources/{name}/sync": {"process": "beat", "version": None},
 }
 """A valid body for each route that needs one."""
@@ -55,6 +56,7 @@ MAY_BE_EMPTY = {
     "POST /runs/{run_id}/retry": {"args": CONTENT, "kwargs": CONTENT},
     "POST /keys": {"labels": "is empty by default, for a key without a restriction"},
     "POST /sources/{name}/sync": dict.fromkeys(("entries", "removed", "missing", "due", "written"), CHANGES),
+    "POST /sources/{name}/report": {"sent": CHANGES},
     "POST /sources/{name}/release": {"written": CHANGES},
 }
 """The fields that accept an empty value, each with the reason. All others must reject it."""
@@ -133,6 +135,7 @@ def test_every_writing_route_rejects_blank_and_conflicting_parameters(client, ro
     assert stored() == before
 
 
+@pytest.mark.slow
 def test_every_writing_route_rejects_blank_fields(client, routes):
     before = stored()
     for route in routes:

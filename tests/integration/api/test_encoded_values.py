@@ -4,7 +4,7 @@ import pytest
 
 from app import secrets
 from app.arguments import placeholders
-from app.db import revision_0014
+from app.db import placeholder_texts, revision_0014
 
 
 def filled(**arguments):
@@ -21,4 +21,4 @@ def test_an_encoded_secret_in_a_url_is_masked(configure, encoding):
 @pytest.mark.parametrize("encoding", placeholders.ENCODINGS)
 def test_a_text_of_revision_0014_stays_text(encoding):
     text = f"{{{{{encoding}task}}}}"
-    assert filled(body=revision_0014._escape(text)) == {"body": text}
+    assert filled(body=placeholder_texts.escape(text, revision_0014.NEW_NAMES)) == {"body": text}

@@ -34,6 +34,7 @@ def slow(table):
             held_lock.result()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("address", "table", "advice"),
     [

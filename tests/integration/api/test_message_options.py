@@ -3,10 +3,9 @@
 import json
 
 import pytest
-from sqlalchemy import update
 
 from app import db
-from app.models import Target, Task
+from app.models import Task
 from app.tasks.checks import message_options
 from workers.apps import remote_api
 
@@ -37,8 +36,8 @@ def test_headers_that_could_not_be_sent_as_given_are_refused(client, headers):
 
 def test_fields_without_an_effect_on_the_target_are_refused(client):
     assert "PUNCTUAL_EXTERNAL_TARGETS" in errors_of(client, target="debug.echo", sent_by="app")["sent_by"][0]
-    db.run_in_transaction(lambda session: session.execute(update(Target).values(is_async=True)))
-    assert "as arguments" in errors_of(client, target="debug.echo", message_headers=HEADERS)["message_headers"][0]
+    call = {"target": "http.request", "kwargs": {"url": "https://example.com/"}}
+    assert "as arguments" in errors_of(client, **call, message_headers=HEADERS)["message_headers"][0]
 
 
 def test_only_editors_see_secret_headers(app, client, browser, register):

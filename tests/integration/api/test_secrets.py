@@ -79,6 +79,33 @@ def test_the_audit_log_shows_that_a_secret_changed_but_not_the_secret(calling, c
         assert SECRET not in str([(entry.before, entry.after) for entry in session.query(AuditEntry)])
 
 
+@pytest.mark.parametrize(
+    "value",
+    [
+        f"https://example.com/?token={SECRET}&page=2",
+        f"https://example.com/report?sv=2&sig={SECRET}",
+        ["dump", "--password", SECRET, "--verbose"],
+        ["curl", "-H", f"X-Api-Key: {SECRET}"],
+        ["sh", "-c", f"dump --all --api-token {SECRET} | gzip"],
+    ],
+)
+def test_a_secret_inside_a_text_is_masked_in_differences_and_kept_if_that_mask_returns(client, register, value):
+    task = register(name="nightly", kwargs={"call": value})
+    item = {
+        "name": "nightly",
+        "target": task["target"],
+        "schedule": task["schedule"],
+        "kwargs": {"call": value, "n": 1},
+    }
+    imported = client.post(f"{TASKS}/import", json={"items": [item]})
+    assert SECRET not in imported.text
+    shown = json.dumps(value, separators=(",", ":")).replace(SECRET, "***")
+    assert shown in imported.text
+
+    assert change(client, task, kwargs={"call": json.loads(shown), "n": 2}).status_code == 200
+    assert stored(task) == {"call": value, "n": 2}
+
+
 def test_a_mask_that_is_sent_back_keeps_the_secret(calling, client):
     sent = {"url": "https://example.com/new", "headers": {**SHOWN, "Accept": "text/html"}}
     answer = change(client, calling, kwargs=sent)

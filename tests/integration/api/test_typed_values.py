@@ -133,6 +133,7 @@ def test_a_huge_list_is_refused_before_the_body_is_parsed(client, items):
     assert "32768 bytes" in answer.text
 
 
+@pytest.mark.slow
 def test_the_values_of_different_tasks_and_the_brackets_in_texts_do_not_add_up(client):
     items = [GOOD | {"args": ['\\"[', "{,\\", *[0] * 10_000]}] * 21
     assert client.post(f"{URL}/bulk", json={"items": items}).status_code == 201

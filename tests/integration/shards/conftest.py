@@ -1,18 +1,15 @@
-from contextlib import ExitStack
-
 import pytest
-from support.shards import Databases
 
 
 @pytest.fixture
-def databases(database, template):
+def databases(database, installations):
     """One database, which a test can split."""
-    with ExitStack() as stack:
-        yield Databases(stack, template)
+    with installations.open(1) as opened:
+        yield opened
 
 
 @pytest.fixture
-def two(databases):
+def two(database, installations):
     """Two empty shards."""
-    databases.grow()
-    return databases
+    with installations.open(2) as opened:
+        yield opened

@@ -4,7 +4,6 @@ The tasks of team a are in the first shard, and those of team b in the last one.
 """
 
 import json
-from contextlib import ExitStack
 from datetime import timedelta
 from uuid import UUID
 
@@ -13,12 +12,12 @@ from sqlalchemy import select, update
 from support import chains
 from support.callers import signed_in
 from support.chains import TASKS, after
-from support.shards import Databases, create_in, post_task, shard_of
+from support.shards import create_in, post_task, shard_of
 
 from app import db, shards
 from app.across_shards import copies
-from app.dispatch import outbox
 from app.models import Run, Task
+from app.runs import run_messages
 from app.shards import followers
 
 RUNS = "/api/v1/runs"
@@ -31,12 +30,9 @@ TABLES = ("tasks", "task_versions", "runs", "attempts", "incidents", "due_follow
 
 
 @pytest.fixture(scope="module", params=["one database", "two shards"])
-def installation(request, app, template):
+def installation(request, app, installations):
     """The databases of all tests in this file, because a split takes longer than a test."""
-    with ExitStack() as stack:
-        databases = Databases(stack, template)
-        if request.param == "two shards":
-            databases.grow()
+    with installations.open(2 if request.param == "two shards" else 1) as databases:
         yield databases
 
 
@@ -101,7 +97,7 @@ def messages_of(task):
     with shards.on(shard_of(task)), db.transaction() as session:
         row = session.get(Task, UUID(task["id"]))
         runs = session.scalars(select(Run).where(Run.task_id == row.id, Run.finished_at.is_(None)))
-        return repr([outbox.message(row, run) for run in runs])
+        return repr([run_messages.build(row, run) for run in runs])
 
 
 def complete(task):
@@ -132,6 +128,7 @@ def test_a_key_follows_only_tasks_that_it_can_read(team_b, hidden, last):
         assert [(answer.status_code, "There is no task" in answer.text) for answer in answers] == [(422, True)] * 5
 
 
+@pytest.mark.slow
 def test_a_link_stays_if_another_team_takes_the_name(client, team_b, hidden, last):
     deploy = create_in(client, 0, name="deploy", labels=TEAM_A | {"owner": "a"}, schedule=after("payroll"))
     complete(hidden)
@@ -179,6 +176,7 @@ def test_a_dry_run_shows_each_new_link(client, team_b, hidden, last):
     }
 
 
+@pytest.mark.slow
 def test_only_a_reader_of_the_predecessor_changes_the_call_or_the_schedule(client, team_b, hidden, given, last):
     complete(hidden)
     own = create_in(team_b, last, name="payroll", labels=TEAM_B)
@@ -202,6 +200,7 @@ def test_only_a_reader_of_the_predecessor_changes_the_call_or_the_schedule(clien
     assert client.get(path(given)).json["version"] == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("state", ["due", "waiting", "skipped", "failed"])
 def test_earlier_runs_lose_the_result_together_with_the_link(client, team_b, hidden, given, state):
     if state == "skipped":

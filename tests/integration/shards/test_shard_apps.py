@@ -135,6 +135,7 @@ def deferred_call(shard):
     }
 
 
+@pytest.mark.slow
 def test_deferred_calls_and_revocations_reach_their_shards_in_order(connection, eventually):
     kept, revoked = deferred_call(0), deferred_call(1)
     bodies = [json.dumps(each).encode() for each in (kept, revoked, {"revoke": [revoked["key"]]})]

@@ -29,6 +29,7 @@ def test_a_locked_table_does_not_make_its_shard_unavailable(two):
     assert availability.find_unavailable() == []
 
 
+@pytest.mark.slow
 def test_an_exhausted_pool_does_not_make_its_shard_unavailable(two):
     with ExitStack() as held:
         for _ in range(engine.USUAL_SIZE.kept + engine.USUAL_SIZE.extra):

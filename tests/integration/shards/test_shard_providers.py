@@ -23,6 +23,7 @@ AS_ON_AZURE = """
 """
 
 
+@pytest.mark.slow
 def test_a_split_works_if_only_administrators_may_name_an_extension(databases, client):
     databases.add()
     for shard in (0, 1):
@@ -32,6 +33,7 @@ def test_a_split_works_if_only_administrators_may_name_an_extension(databases, c
     assert [each["id"] for each in client.get("/api/v1/tasks").json["items"]] == [task["id"]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("missing", ["pg_dump", "pg_restore"])
 def test_the_plan_names_a_missing_program_only_if_it_must_copy(databases, monkeypatch, tmp_path, missing):
     present = "pg_restore" if missing == "pg_dump" else "pg_dump"
@@ -43,6 +45,7 @@ def test_the_plan_names_a_missing_program_only_if_it_must_copy(databases, monkey
         command.run_split(databases.addresses, is_confirmed=False)
 
 
+@pytest.mark.slow
 def test_the_plan_does_not_wait_for_ever_for_a_silent_link(databases, monkeypatch):
     monkeypatch.setattr(links, "PROBE_TIMEOUT", "200ms")
     databases.add()

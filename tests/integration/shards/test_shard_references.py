@@ -49,6 +49,7 @@ def do_chores():
             retiming.retime_batch(session, db.now(session))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("was_copied", [False, True], ids=["at once", "after an earlier release has copied it"])
 def test_tasks_of_other_shards_follow_a_restored_calendar(two, client, go_back, was_copied):
     client.put(OFFICE, json={"weekend": [], "closed": days_from_today(0)})
@@ -82,6 +83,7 @@ def reported(two):
     return [line.partition(". ")[0] for line in by_status]
 
 
+@pytest.mark.slow
 def test_references_to_things_that_the_first_shard_has_lost_are_named_until_they_are_fixed(two, client, go_back):
     client.put("/api/v1/limits/deleted", json={"concurrency": 1})
     create_in(client, 1, limit="deleted")
@@ -108,6 +110,7 @@ def test_references_to_things_that_the_first_shard_has_lost_are_named_until_they
     assert reported(two) == []
 
 
+@pytest.mark.slow
 def test_restored_followers_with_a_deleted_predecessor_or_in_a_circle_are_named(two, client, go_back):
     gone, first = (create_in(client, 0, name=name) for name in ("gone", "first"))
     orphan, second = (create_in(client, 1, name=name) for name in ("orphan", "second"))

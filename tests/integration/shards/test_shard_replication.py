@@ -18,6 +18,7 @@ def archive_to(node, folder):
     servers.poll(lambda: folder in node.execute("SHOW archive_command"), within=30, description="the new setting")
 
 
+@pytest.mark.slow
 def test_a_split_refuses_a_shared_archive_and_names_the_slot_until_it_is_gone(databases, capsys):
     with embedded_stores.temporary_folder() as folder, postgres_failover.running_node(folder / "0") as primary:
         servers.make_database(primary.server)

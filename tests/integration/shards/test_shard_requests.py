@@ -79,6 +79,7 @@ def test_a_repeated_request_gets_its_first_response(client):
     assert len(set(answers)) == len(names(client)) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shard", [0, 1])
 def test_a_repeated_put_finds_its_response_after_the_task_was_deleted(client, shard):
     task = create_in(client, shard, name="gone")
@@ -103,6 +104,7 @@ def test_changes_by_filter_reach_both_shards(client):
     assert names(client) == ["spared"]
 
 
+@pytest.mark.slow
 def test_failed_runs_of_both_shards_are_retried(client):
     for shard in (0, 1):
         task = create_in(client, shard, retry={"max_attempts": 1})
@@ -174,6 +176,7 @@ def test_a_key_far_from_its_maximum_needs_no_further_shard(app, make_key, two):
         create_in(own, 0)
 
 
+@pytest.mark.slow
 def test_the_replicas_of_an_app_can_import_at_once(app):
     body = {"items": [HOURLY | {"name": "a"}], "owner": "app"}
     answers = at_once(app, [lambda client: client.post(f"{TASKS}/import", json=body, headers=key_for(0))] * 10)
@@ -197,6 +200,7 @@ def addresses_to_read(app, task, run):
             yield adapter.build(rule.endpoint, {name: values[name] for name in rule.arguments})
 
 
+@pytest.mark.slow
 def test_every_page_and_list_opens_and_none_is_partial_while_a_shard_is_down(app, client, browser, two):
     client.put("/api/v1/calendars/office", json={})
     task = create_in(client, 1, name="office")
@@ -210,6 +214,7 @@ def test_every_page_and_list_opens_and_none_is_partial_while_a_shard_is_down(app
     assert {each: code for each, code in codes.items() if code != 503} == {"/api/v1/secrets": 200, "/api/v1/keys": 200}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("down", [0, 1])
 def test_requests_about_tasks_of_other_shards_work_while_one_is_down(client, two, down):
     lost, task = create_in(client, down), create_in(client, 1 - down)
@@ -289,6 +294,7 @@ def test_the_schedule_of_an_app_takes_over_and_changes_tasks_in_each_shard(clien
     assert sorted(names(client, "state=paused")) == sorted(names(client)) == ["new", "report 0"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("without_worker", [0, 1])
 def test_a_listed_target_is_known_in_a_shard_whose_worker_has_not_started(client, two, without_worker):
     two.execute(without_worker, "DELETE FROM targets")

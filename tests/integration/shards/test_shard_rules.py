@@ -37,6 +37,7 @@ def fire(shard):
         return chains.fire_followers()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", [0, 1])
 def test_a_follower_in_another_shard_runs_once_with_the_result(client, first):
     export = create_in(client, first, name="export")
@@ -49,6 +50,7 @@ def test_a_follower_in_another_shard_runs_once_with_the_result(client, first):
     assert fire(1 - first) == []
 
 
+@pytest.mark.slow
 def test_an_outcome_waits_for_the_shard_of_its_follower_and_may_arrive_twice(client, two):
     export = create_in(client, 0, name="export")
     create_in(client, 1, schedule=after("export"))
@@ -63,6 +65,7 @@ def test_an_outcome_waits_for_the_shard_of_its_follower_and_may_arrive_twice(cli
     assert two.count(0, "outgoing_outcomes") == 0
 
 
+@pytest.mark.slow
 def test_a_chain_across_shards_has_no_circle_and_no_gap(client):
     first = create_in(client, 0, name="first", labels={"chain": "a"})
     create_in(client, 1, name="second", schedule=after("first"), labels={"chain": "a"})
@@ -107,6 +110,7 @@ def test_an_import_can_reverse_a_chain_across_shards(client):
     assert [client.get(f"{TASKS}/by-name/{name}").json["schedule"]["task"] for name in "ab"] == ["b", "new"]
 
 
+@pytest.mark.slow
 def test_an_import_prunes_a_chain_whose_last_task_moves_on(client):
     owned = {"labels": {"owner": "app"}}
     create_in(client, 0, name="0", **owned)
@@ -118,6 +122,7 @@ def test_an_import_prunes_a_chain_whose_last_task_moves_on(client):
     assert [task["name"] for task in client.get(TASKS).json["items"]] == ["2"]
 
 
+@pytest.mark.slow
 def test_a_long_chain_is_deleted_with_as_many_statements_as_a_short_one(client, statements):
     counts = []
     for length in (3, 12):
@@ -139,6 +144,7 @@ def test_an_import_commits_a_new_chain_at_once(client):
     assert (shard_of(migrate), migrate["created_at"]) == (shard_of(verify), verify["created_at"])
 
 
+@pytest.mark.slow
 def test_a_complete_export_of_shards_keeps_the_slots_and_the_completed_tasks(client, two):
     # without an anchor, a short jitter would let the first slot pass during the test
     later = {"type": "interval", "every": 3600, "anchor": "2090-01-01T00:00:00Z"}
@@ -206,6 +212,7 @@ def test_a_limit_counts_the_runs_of_both_shards(client, two):
     assert len(admit(0)) == 2
 
 
+@pytest.mark.slow
 def test_no_shard_gives_away_places_before_another_one_has_committed_its_own(client):
     client.put("/api/v1/limits/api", json={"concurrency": 1})
     for shard in (0, 1):
@@ -215,6 +222,7 @@ def test_no_shard_gives_away_places_before_another_one_has_committed_its_own(cli
         assert admit(0) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("limit", "delay"), [({"concurrency": 1}, 0.25), ({"per_second": 0.001}, 1000)])
 def test_a_beat_pauses_while_another_shard_uses_up_a_limit(client, postbox, limit, delay):
     client.put("/api/v1/limits/api", json=limit)
@@ -229,6 +237,7 @@ def test_a_beat_pauses_while_another_shard_uses_up_a_limit(client, postbox, limi
     assert postbox.sent == []
 
 
+@pytest.mark.slow
 def test_the_rate_and_the_pause_of_a_limit_hold_in_both_shards(client):
     client.put("/api/v1/limits/api", json={"per_second": 0.001})
     for shard in (0, 1):
@@ -245,6 +254,7 @@ def test_the_rate_and_the_pause_of_a_limit_hold_in_both_shards(client):
     assert len(admit(0)) == 1
 
 
+@pytest.mark.slow
 def test_a_shard_that_has_missed_changes_copies_them(client, two):
     client.put("/api/v1/limits/api", json={"concurrency": 3})
     client.put("/api/v1/calendars/office", json={})

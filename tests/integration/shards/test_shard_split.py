@@ -54,6 +54,7 @@ def everything(client):
     }
 
 
+@pytest.mark.slow
 def test_two_splits_change_nothing_that_clients_read(filled, client):
     before = everything(client)
     assert before["stats"]["succeeded"] == 24
@@ -69,6 +70,7 @@ def test_two_splits_change_nothing_that_clients_read(filled, client):
     assert (verdict.good, verdict.broken) == (len(before["audit"]) + 1, None)
 
 
+@pytest.mark.slow
 def test_lists_are_right_before_the_past_runs_are_deleted(filled, client):
     before = everything(client)["runs"]
     filled.add_copy(0)
@@ -105,6 +107,7 @@ class Interrupted(Exception):
     """Stands for the end of the command."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("steps", range(1, 8))
 def test_an_interrupted_split_can_be_repeated(filled, client, steps):
     before = everything(client)
@@ -124,6 +127,7 @@ def test_an_interrupted_split_can_be_repeated(filled, client, steps):
     assert everything(client) == before
 
 
+@pytest.mark.slow
 def test_no_process_uses_a_database_of_an_interrupted_split(filled, client):
     filled.add_copy(0)
     filled.wait_until_unused()
@@ -146,6 +150,7 @@ def test_no_process_uses_a_database_of_an_interrupted_split(filled, client):
     assert filled.count(0, "tasks") == 25
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("damage", "message"),
     [
@@ -171,6 +176,7 @@ def test_a_split_refuses_an_outdated_copy(filled, client):
     assert (filled.count(0, "tasks"), filled.count(0, "shard_membership")) == (25, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "message"),
     [
@@ -210,6 +216,7 @@ def test_the_status_names_each_problem(two, client, capsys):
     assert problems[1] == "problem: shard 1 has no beat. Start one with PUNCTUAL_SHARD=1"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("order", "env", "message"),
     [
@@ -228,6 +235,7 @@ def test_settings_that_contradict_the_shards_are_refused(two, order, env, messag
         db.ping()
 
 
+@pytest.mark.slow
 def test_a_migration_gives_the_views_its_new_columns(two):
     for shard in (0, 1):
         two.execute(shard, "ALTER TABLE tasks ADD COLUMN colour text")
@@ -235,6 +243,7 @@ def test_a_migration_gives_the_views_its_new_columns(two):
     assert two.execute(0, "SELECT colour FROM punctual_everywhere.tasks") == []
 
 
+@pytest.mark.slow
 def test_one_shard_is_restored_and_names_that_are_now_doubled_are_reported(two, client, tmp_path):
     old = create_in(client, 1, name="report")
     file = backup.make_backup(two.urls[1], tmp_path)
@@ -250,6 +259,7 @@ def test_one_shard_is_restored_and_names_that_are_now_doubled_are_reported(two, 
     assert client.get("/api/v1/audit?limit=1").json["items"][0]["id"] >> 44 == 1
 
 
+@pytest.mark.slow
 def test_a_restore_of_the_first_shard_names_the_limits_that_are_lost(two, client, tmp_path):
     file = backup.make_backup(two.urls[0], tmp_path)
     client.put("/api/v1/limits/crm", json={"concurrency": 1})
@@ -267,6 +277,7 @@ def test_a_backup_with_swapped_urls_deletes_no_earlier_one(two, tmp_path):
     assert [each.read_bytes() for each in backup.backups(tmp_path / "shard-1")] == [content]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("listed", [1, 2])
 def test_a_backup_from_before_the_split_is_refused(databases, tmp_path, listed):
     file = backup.make_backup(databases.urls[0], tmp_path)
@@ -276,6 +287,7 @@ def test_a_backup_from_before_the_split_is_refused(databases, tmp_path, listed):
         restore._restore_file(file, tmp_path / "data", force=True)
 
 
+@pytest.mark.slow
 def test_a_backup_covers_each_shard_and_goes_on_if_one_is_down(two, tmp_path):
     argv = [sys.executable, "-m", "deploy.backup", tmp_path / "backups", "--data", tmp_path / "data"]
     with two.stopped(0):

@@ -251,6 +251,13 @@ def _queues(
     yield gauge("punctual_queue_waiting", "Fired runs that no worker has claimed.", waiting, "queue")
     backlog = {queue.name: float(queue.backlog) for queue in queues}
     yield gauge("punctual_queue_backlog", "Unclaimed runs that wait only for a worker with room.", backlog, "queue")
+    async_backlog = {queue.name: float(queue.async_backlog) for queue in queues}
+    yield gauge(
+        "punctual_queue_async_backlog",
+        "The runs of `punctual_queue_backlog` that need no process: HTTP calls, coroutines and threaded functions.",
+        async_backlog,
+        "queue",
+    )
     yield gauge(
         "punctual_queue_oldest_seconds", "Seconds for which the oldest unclaimed run has waited.", oldest, "queue"
     )

@@ -11,7 +11,7 @@ from app import db, models, queries, schemas
 from app.forecast import dry_run
 from app.tasks import extra_runs, lifecycle, skips
 from app.tasks import upcoming as task_upcoming
-from app.tasks.checks import near_misses
+from app.tasks.checks import losses, near_misses
 from app.tasks.import_export import definitions
 from web.access import auth
 from web.blueprint import ETAG, LOCATION, Blueprint
@@ -53,7 +53,10 @@ def _dry_run(change: Callable[..., dry_run.DryRun]) -> flask.Response:
     """Return the task and its effect on the forecast, which is computed after the transaction because it takes time."""
     with auth.transaction() as session:
         result = change(session, db.now(session))
-    return flask.jsonify(task=result.task, forecast=schema_forecast.EffectSchema().dump(result.effect()))
+    response = {"task": result.task, "forecast": schema_forecast.EffectSchema().dump(result.effect())}
+    if result.warnings:
+        response["warnings"] = result.warnings
+    return flask.jsonify(response)
 
 
 @blp.view("GET", "/tasks")
@@ -110,8 +113,8 @@ def put_named(query: Fields, fields: Fields, name: str) -> tuple[near_misses.Sav
     """
     schemas.load(NAME, {"name": name})
     with auth.transaction() as session:
-        task, is_new = definitions.save(session, db.now(session), name, fields, version=query["version"])
-        [saved] = near_misses.of_tasks(session, [task])
+        saved, is_new = definitions.save(session, db.now(session), name, fields, version=query["version"])
+    task = saved.task
     if is_new:
         return saved, 201, {"Location": flask.url_for("tasks.show", task_id=task.id), **tag(task)}
     return saved, 200, tag(task)
@@ -167,14 +170,11 @@ def _change(
     if options["dry_run"]:
         return _dry_run(partial(dry_run.change, task_id=task_id, fields=fields, version=query["version"]))
     with auth.transaction() as session:
-        before = lifecycle.lock(session, task_id) if fields.keys() & lifecycle.TIMING_FIELDS else None
-        earlier, earlier_skips = (before.schedule, before.skips) if before else ({}, None)
+        before = losses.remember(lifecycle.lock(session, task_id))
         now = db.now(session)
         task = lifecycle.change(session, now, task_id, fields, version=query["version"])
         [saved] = near_misses.of_tasks(session, [task])
-        saved.warnings.extend(near_misses.lost_skips(earlier_skips, task, now))
-        if "schedule" in fields:
-            saved.warnings.extend(near_misses.dropped_parts(earlier, fields["schedule"], task.schedule))
+        saved.warnings.extend(losses.warnings(before, task, now, fields))
     return saved, tag(task)
 
 
@@ -218,9 +218,15 @@ def pause(query: Fields, fields: Fields, task_id: UUID) -> tuple[models.Task, di
 @blp.response(200, schemas.TaskSchema, headers=ETAG)
 @blp.error_responses(404, 409, 412, 428)
 def resume(query: Fields, fields: Fields, task_id: UUID) -> tuple[models.Task, dict[str, str]]:
-    """Resume a paused task."""
+    """Resume a paused task.
+
+    If its app has disabled it, only the pause ends, and `state` stays `paused`.
+    """
+    keep_pause = fields.get("keep_pause", False)
     with auth.transaction() as session:
-        task = lifecycle.resume(session, db.now(session), task_id, fields["since"], version=query["version"])
+        task = lifecycle.resume(
+            session, db.now(session), task_id, fields["since"], version=query["version"], keep_pause=keep_pause
+        )
     return task, tag(task)
 
 

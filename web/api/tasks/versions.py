@@ -3,12 +3,14 @@
 from typing import Any
 from uuid import UUID
 
-from app import db, models, queries, schemas
+from app import db, queries
+from app.tasks.checks import near_misses
 from app.tasks.history import restoring, versions
 from web.access import auth
 from web.api.tasks.tasks import tag
 from web.blueprint import ETAG, Blueprint
 from web.schemas import common as web_schemas
+from web.schemas.tasks import tasks as task_schemas
 from web.schemas.tasks import versions as version_schemas
 
 Fields = dict[str, Any]
@@ -32,13 +34,13 @@ def index(task_id: UUID) -> Fields:
 @blp.view("POST", "/tasks/<uuid:task_id>/restore")
 @blp.arguments(web_schemas.IfMatchSchema, location="headers")
 @blp.arguments(version_schemas.RestoreSchema, required=False)
-@blp.response(200, schemas.TaskSchema, headers=ETAG)
+@blp.response(200, task_schemas.SavedTaskSchema, headers=ETAG)
 @blp.error_responses(404, 409, 412, 428)
-def restore(query: Fields, fields: Fields, task_id: UUID) -> tuple[models.Task, dict[str, str]]:
+def restore(query: Fields, fields: Fields, task_id: UUID) -> tuple[near_misses.Saved, dict[str, str]]:
     """Bring back a deleted task, or an earlier definition of a task.
 
     The slots that a task missed while it was deleted do not run.
     """
     with auth.transaction() as session:
-        task = restoring.restore(session, db.now(session), task_id, fields["version"], expected=query["version"])
-    return task, tag(task)
+        saved = restoring.restore(session, db.now(session), task_id, fields["version"], expected=query["version"])
+    return saved, tag(saved.task)

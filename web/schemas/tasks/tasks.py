@@ -22,6 +22,7 @@ from web.schemas.bulk import ONLY_DRY, ActionSchema
 from web.schemas.calendars import ImportedCalendarSchema
 from web.schemas.common import MAX_BULK_BODY, Labels, PageQuerySchema, PageSchema, YesNo
 from web.schemas.old_fields import WithOldFields
+from web.schemas.tasks import exports
 
 Fields = dict[str, Any]
 
@@ -50,6 +51,7 @@ class TasksQuerySchema(PageQuerySchema, TaskFilterSchema):
     search = Text(0, 200, metadata={"description": "Words of the name, description, labels, target, URL or program."})
     note = Text(0, 1000, metadata={"description": "Exact note of paused tasks."})
     health = Choice(Health, metadata={"description": "Only tasks with this health."})
+    cannot_run = YesNo(metadata={"description": "1: only active tasks with an obstacle. 0: only the others."})
     with_last_runs = YesNo(load_default=False, metadata={"description": "Add `last_runs` to the page."})
 
 
@@ -82,9 +84,9 @@ class BackfilledSchema(Schema):
     slots = fields.List(Time(), metadata={"description": ONLY_DRY})
 
 
-def _items(schema: type[TaskSchema], minimum: int = 1) -> fields.List[Any]:
+def _items(item: fields.Nested, minimum: int = 1) -> fields.List[Any]:
     return fields.List(
-        fields.Nested(schema),
+        item,
         required=True,
         validate=validate.Length(min=minimum or None, max=MAX_BULK),
         error_messages={"invalid": "Must be an array."},
@@ -96,7 +98,7 @@ class BulkSchema(ActionSchema):
     """Tasks to create together."""
 
     max_body = MAX_BULK_BODY
-    items = _items(TaskSchema)
+    items = _items(fields.Nested(TaskSchema))
 
     @ma.pre_load
     def _check_count(self, data: Any, **_: Any) -> Any:
@@ -111,18 +113,6 @@ MAX_IMPORTED_HOLIDAYS = 20
 """The number of different `holidays` in an import. Each takes about a second to compute."""
 
 
-class OriginSchema(Schema):
-    """The identity and progress of a task in the system that has exported it."""
-
-    id = fields.UUID(required=True, metadata={"description": "An administrator's import keeps this ID if it is free."})
-    last_run_at = Time(metadata={"description": "The latest slot that was fired."})
-    next_run_at = Time(metadata={"description": "The first slot of its pause, or a slot that its calendar has moved."})
-    maintenance = Text(
-        pattern="now|last", metadata={"description": "If it is paused for a maintenance: the `from` of its resumption."}
-    )
-    auto_pause_reason = Text(1, 10_000, metadata={"description": "Why Punctual has paused it."})
-
-
 class ImportedTaskSchema(TaskSchema):
     """A task to import. `state`, `note`, `resumes_at`, `skips`, `run_count` and `origin` apply only to a new one."""
 
@@ -130,7 +120,7 @@ class ImportedTaskSchema(TaskSchema):
         (TaskState.ACTIVE, TaskState.PAUSED, TaskState.COMPLETED),
         metadata={"description": "The state of the task, if it is created. A completed one changes no existing task."},
     )
-    origin = fields.Nested(OriginSchema, metadata={"description": "Marks a line of a complete export."})
+    origin = fields.Nested(exports.OriginSchema, metadata={"description": "Marks a line of a complete export."})
     note = Text(0, 1000, allow_none=True, metadata={"description": "The note of its pause, if it is created."})
     resumes_at = Time(allow_none=True, metadata={"description": "The end of its pause, if it is created."})
     skips = fields.List(
@@ -153,7 +143,7 @@ class ImportedTaskSchema(TaskSchema):
 class ImportSchema(BulkSchema):
     """Tasks to import, each with a name."""
 
-    items = _items(ImportedTaskSchema, minimum=0)
+    items = _items(exports.ExportedLine(ImportedTaskSchema), minimum=0)
     owner = VisibleText(
         255,
         allow_none=True,
@@ -187,12 +177,16 @@ class ImportSchema(BulkSchema):
     def _check_prune(self, data: Fields, **_: Any) -> None:
         if data.get("prune") and not data.get("owner"):
             raise ma.ValidationError("Requires owner, because it deletes that owner's tasks.", "prune")
+        if data.get("prune") and any(map(exports.is_omitted, data["items"])):
+            raise ma.ValidationError("Would delete the tasks that the export has omitted. Import without it.", "prune")
 
     @ma.validates_schema(skip_on_field_errors=True)
     def _check_names(self, data: Fields, **_: Any) -> None:
         problems: dict[int, Any] = {}
         earlier_names: set[str | None] = {None}
         for index, item in enumerate(data["items"]):
+            if exports.is_omitted(item):
+                continue
             name = item["name"]
             if name in earlier_names:
                 message = "Appears twice." if name else "Is required, because an import finds tasks by name."
@@ -242,7 +236,7 @@ class ImportedSchema(WithOldFields):
 
     created = fields.List(fields.String(), metadata={"description": "Names of the created tasks."})
     updated = fields.List(
-        fields.Nested(ChangedSchema), metadata={"description": "The changed tasks with their differences."}
+        fields.Nested(ChangedSchema), metadata={"description": "The changed tasks. Their secrets are masked."}
     )
     unchanged = fields.List(fields.String(), metadata={"description": "Names of the tasks that were equal already."})
     deleted = fields.List(fields.String(), metadata={"description": "Names of the tasks that `prune` deleted."})

@@ -1,0 +1,71 @@
+"""Schemas for the parts of a complete export that are no definition of a task."""
+
+from typing import Any
+
+import marshmallow as ma
+from marshmallow import fields, validate
+
+from app import json_values
+from app.enums import DisabledReason, RunState
+from app.runs import kept_slots
+from app.schemas import Schema
+from app.schemas.fields import Choice, JsonObject, ShortList, Text, Time
+
+
+class ExportedCauseSchema(Schema):
+    """The run of a predecessor in the system that has exported its follower."""
+
+    id = fields.UUID(required=True, metadata={"description": "The ID of the run."})
+    task_name = Text(1, 1000, required=True, metadata={"description": "The name of the predecessor."})
+    state = Choice((RunState.SUCCEEDED, RunState.FAILED), required=True, metadata={"description": "How it has ended."})
+    result = fields.Raw(load_default=None, validate=json_values.check_json, metadata={"description": "Its result."})
+    error = JsonObject(load_default=None, metadata={"description": "Its error."})
+
+
+class ExportedOutcomeSchema(Schema):
+    """An outcome that has arrived during the pause of a follower."""
+
+    slot = Time(required=True, metadata={"description": "The slot of the predecessor's run."})
+    due_at = Time(required=True, metadata={"description": "When that run ended."})
+    planned_for = Time(metadata={"description": "The original time, if a calendar has moved the slot."})
+    skipped_by = Text(1, 1000, metadata={"description": "The key or person that has skipped the slot."})
+    caused_by = fields.Nested(ExportedCauseSchema, required=True, metadata={"description": "The predecessor's run."})
+
+
+class OriginSchema(Schema):
+    """The identity and progress of a task in the system that has exported it."""
+
+    id = fields.UUID(required=True, metadata={"description": "An administrator's import keeps this ID if it is free."})
+    last_run_at = Time(metadata={"description": "The latest slot that was fired."})
+    next_run_at = Time(metadata={"description": "The first slot of its pause, or a slot that its calendar has moved."})
+    maintenance = Text(
+        pattern="now|last", metadata={"description": "If it is paused for a maintenance: the `from` of its resumption."}
+    )
+    auto_pause_reason = Text(1, 10_000, metadata={"description": "Why Punctual has paused it."})
+    disabled_reason = Choice(DisabledReason, metadata={"description": "Why it is disabled, if it also has a pause."})
+    outcomes = ShortList(
+        fields.Nested(ExportedOutcomeSchema),
+        validate=validate.Length(max=kept_slots.MAX_OUTCOMES),
+        metadata={"description": "The outcomes that a paused follower has not run yet. Requires the role `admin`."},
+    )
+
+
+class OmittedSchema(Schema):
+    """A line that names a task which the export lacks."""
+
+    kind = Text(required=True)
+    name = Text(1, 1000, required=True)
+    reason = Text(required=True)
+
+
+class ExportedLine(fields.Nested):
+    """A task, or an omitted one. The command line of 0.4.0 sends both kinds as tasks, and may add fields to them."""
+
+    def _deserialize(self, value: Any, *args: Any, **kwargs: Any) -> Any:
+        if is_omitted(value):
+            return OmittedSchema(unknown=ma.EXCLUDE).load(value)
+        return super()._deserialize(value, *args, **kwargs)
+
+
+def is_omitted(line: Any) -> bool:
+    return isinstance(line, dict) and line.get("kind") == "omitted"
