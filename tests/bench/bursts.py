@@ -16,23 +16,23 @@ BACKLOG = scale.count(20_000)
 
 
 def burst() -> list[Figure]:
-    return _burst(10_000, "burst of 10,000")
+    return measure(10_000, "burst of 10,000")
 
 
 def burst_50k() -> list[Figure]:
-    return _burst(50_000, "burst of 50,000")
+    return measure(50_000, "burst of 50,000")
 
 
 def burst_100k() -> list[Figure]:
-    return _burst(100_000, "burst of 100,000")
+    return measure(100_000, "burst of 100,000")
 
 
 def burst_new() -> list[Figure]:
-    return _burst(10_000, "burst of 10,000 of a target that never ran", is_new=True)
+    return measure(10_000, "burst of 10,000 of a target that never ran", is_new=True)
 
 
 def burst_20ms() -> list[Figure]:
-    return _burst(2_000, "burst of 2,000 that sleep 20 ms", "bench.pause")
+    return measure(2_000, "burst of 2,000 that sleep 20 ms", "bench.pause")
 
 
 def backlog() -> list[Figure]:
@@ -48,14 +48,23 @@ def slot_ahead(count: int) -> datetime:
     return clock.now().replace(microsecond=0) + timedelta(seconds=6 + scale.count(count) / SYNCED_PER_SECOND)
 
 
-def _burst(count: int, name: str, target: str = load.TARGET, *, is_new: bool = False) -> list[Figure]:
+def minute_ahead(count: int, per_second: int = SYNCED_PER_SECOND) -> datetime:
+    """Return a whole minute that leaves enough time to create `count` tasks for it."""
+    return (clock.now() + timedelta(seconds=70 + count / per_second)).replace(second=0, microsecond=0)
+
+
+def measure(
+    count: int, name: str, target: str = load.TARGET, *, is_new: bool = False, is_daily: bool = False
+) -> list[Figure]:
     count = scale.count(count)
     with load.running(env={"PUNCTUAL_TASK_MODULES": "bench.pausing"}):
         load.warm_up(target)
         if is_new:
             load.set_duration(None)
-        slot = slot_ahead(count)
+        slot = minute_ahead(count) if is_daily else slot_ahead(count)
         load.fill([slot] * count, target=target)
+        if is_daily:
+            load.make_daily(slot)
         load.wait_until_synced(before=slot)
         remaining = (slot - clock.now()).total_seconds()
         load.wait_for("succeeded", count, since=slot, within=remaining + 60 + count / 100, target=target)

@@ -14,6 +14,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from subprocess import run
 from typing import Any
@@ -26,8 +27,11 @@ from deploy import embedded_stores
 from deploy.local import supervisor
 
 ROOT = Path(__file__).parents[2]
-TABLES = "tasks, task_terms, runs, attempts, rollups, incidents, keys, audit, sources, source_entries"
+TABLES = "tasks, task_terms, runs, attempts, rollups, incidents, keys, audit, sources, source_entries, source_gates"
 STOCK_QUEUE = "stock"
+
+AGE_IN_MONTHS = 12
+"""The past months that the default retention keeps."""
 
 LAST_OUTPUT: deque[str] = deque(maxlen=30)
 """The last output of the processes, which is shown only if a measurement fails."""
@@ -73,8 +77,24 @@ def clean(shards: int = 1) -> None:
         _purge(messages.async_queue(queue))
     client().flushdb()
     with connection() as database:
-        database.execute(f"TRUNCATE {TABLES}")
-        database.execute("DROP TABLE IF EXISTS celery_taskmeta, celery_tasksetmeta")
+        database.execute(f"TRUNCATE {TABLES}, obstacles, unchecked_tasks, survey")
+        database.execute("DROP TABLE IF EXISTS celery_taskmeta, celery_tasksetmeta, apscheduler_jobs")
+    set_age(months=AGE_IN_MONTHS)
+
+
+def set_age(*, months: int) -> None:
+    """Give the empty tables the partitions of so many past months, because each slows down query plans."""
+    end = datetime.now(UTC).date().replace(day=1)
+    with connection() as database:
+        for number in range(AGE_IN_MONTHS):
+            start = (end - timedelta(days=1)).replace(day=1)
+            for table in ("runs", "attempts", "output"):
+                name, bounds = f"{table}_{start:%Y_%m}", f"FROM ('{start} UTC') TO ('{end} UTC')"
+                if number < months:
+                    database.execute(f"CREATE TABLE IF NOT EXISTS {name} PARTITION OF {table} FOR VALUES {bounds}")
+                else:
+                    database.execute(f"DROP TABLE IF EXISTS {name}")
+            end = start
 
 
 def client() -> Any:

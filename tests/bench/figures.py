@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 PUNCTUAL, STOCK = "punctual", "stock"
+APSCHEDULER = "APScheduler"
 
 CONNECTIONS = "connections"
 """The only unit of the peers' figures that is no time."""

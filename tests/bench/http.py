@@ -116,6 +116,7 @@ def burst(shape: Shape = shapes.INSTANT) -> list[Figure]:
     with _running(shape) as receiver:
         with db.transaction() as session:
             limits.save(session, db.now(session), shapes.LIMIT, {"concurrency": 100_000, "per_second": None})
+        load.wait_until_checked()
         first = slot_ahead(shape.count)
         slots = [first + timedelta(seconds=delay) for delay in shape.delays()]
         _fill(receiver, slots, QUICK, HOSTS[: shape.hosts], **shape.fields)
@@ -127,6 +128,11 @@ def burst(shape: Shape = shapes.INSTANT) -> list[Figure]:
         load.wait_until_unscheduled(due_by=slots[-1] + timedelta(seconds=1))
         costs = meter.per_call(shape)
         return [shape.last_arrival(max(arrivals.values()) - first.timestamp()), *receiver.connections(shape), *costs]
+
+
+def burst_on_new_database() -> list[Figure]:
+    environment.set_age(months=0)
+    return burst(shapes.NEW_DATABASE)
 
 
 def burst_100k() -> list[Figure]:
@@ -222,6 +228,8 @@ def _running(shape: Shape = shapes.INSTANT) -> Iterator[Receiver]:
     """Run a receiver, beats and a worker."""
     with receiving(shape) as receiver:
         env = {"SSL_CERT_FILE": receiver.certificate} if receiver.certificate else {}
+        if shape.has_http2:
+            env["PUNCTUAL_HTTP2"] = "on"
         with load.running(env=env):
             yield receiver
 

@@ -99,6 +99,23 @@ def fill(
         wakeup.wakeup_sender().send(wakeup.Wakeup(bucket=bucket))
 
 
+def make_daily(slot: datetime) -> None:
+    """Give the one-time tasks of this whole minute a cron expression instead."""
+    schedule = upcoming.parse({"type": "cron", "expression": f"{slot.minute} {slot.hour} * * *"}, slot)
+    with environment.connection() as connection:
+        values = json.dumps(schedules.dump(schedule)), _once(slot)
+        connection.execute("UPDATE tasks SET schedule = %s WHERE schedule = %s", values)
+
+
+def wait_until_checked() -> None:
+    """Wait until new beats have begun to check tasks for obstacles. That first check is no cost of a burst."""
+    environment.wait(
+        lambda: not scalar("SELECT count(*) FROM unchecked_tasks") and scalar("SELECT count(*) FROM survey"),
+        within=60,
+        missing=lambda: "no beat had checked the tasks for obstacles",
+    )
+
+
 def wait_until_synced(before: datetime) -> None:
     """Wait until each task has its entry. Raise Missing if that takes until a second before the slot."""
     seconds_left = (before - clock.now()).total_seconds() - 1

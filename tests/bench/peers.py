@@ -67,11 +67,15 @@ def pg_boss(shape: Shape = shapes.INSTANT) -> list[Figure]:
     return _burst_in_node("pg-boss", shape, "pg_boss.mjs", schema="pgboss")
 
 
+def pg_boss_at_slot() -> list[Figure]:
+    return _burst_in_node("pg-boss", shapes.AT_SLOT, "pg_boss.mjs", "--at-slot", schema="pgboss")
+
+
 def graphile_worker(shape: Shape = shapes.INSTANT) -> list[Figure]:
     return _burst_in_node("graphile-worker", shape, "graphile_worker.mjs", schema="graphile_worker")
 
 
-def _burst_in_node(system: str, shape: Shape, program: str, *, schema: str) -> list[Figure]:
+def _burst_in_node(system: str, shape: Shape, program: str, *options: str, schema: str) -> list[Figure]:
     if not (shutil.which("node") and shutil.which("npm")):
         raise NotReached(f"{system} needs Node.js 20 or later, and npm")
     install = ["npm", "install", "--no-package-lock", "--no-audit", "--ignore-scripts"]
@@ -81,7 +85,7 @@ def _burst_in_node(system: str, shape: Shape, program: str, *, schema: str) -> l
     servers = {"PostgreSQL": usage.postgresql()}
     with environment.connection() as database:
         try:
-            return _burst(system, shape, ["node", str(NODE_PEERS / program)], processes=1, servers=servers)
+            return _burst(system, shape, ["node", str(NODE_PEERS / program), *options], processes=1, servers=servers)
         finally:
             database.execute(f"DROP SCHEMA IF EXISTS {schema} CASCADE")
 

@@ -21,7 +21,7 @@ class Shape:
     hosts: int = 1
     is_encrypted: bool = False
     has_http2: bool = False
-    """Whether the receiver supports HTTP/2."""
+    """Whether the receiver supports HTTP/2, and `PUNCTUAL_HTTP2` is on."""
     remark: str = ""
 
     @property
@@ -54,6 +54,8 @@ class Shape:
 INSTANT = Shape()
 SPREAD = Shape(spread=1.0, remark=" in 1 s")
 LIMITED = Shape(fields={"limit": LIMIT}, remark=", limited")
+NEW_DATABASE = Shape(remark=", new database")
+AT_SLOT = Shape(remark=", created at the slot")
 SMALL = Shape(count=1_900)
 DOUBLE = Shape(count=20_000)
 HUGE = Shape(count=100_000)

@@ -13,6 +13,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 from celery import Celery
+from celery.schedules import crontab
 from redbeat import RedBeatSchedulerEntry
 from redbeat.decoder import RedBeatJSONEncoder
 from redbeat.schedulers import get_redis
@@ -48,8 +49,8 @@ def pause(slot: float | None = None) -> dict[str, Any]:
     return {"slot": slot, "started_at": started}
 
 
-def register(slots: Sequence[datetime], task: Any = echo) -> None:
-    """Write a one-time entry for each slot, like `RedBeatSchedulerEntry.save` but in a few round trips.
+def register(slots: Sequence[datetime], task: Any = echo, *, is_daily: bool = False) -> None:
+    """Write an entry for each slot, like `RedBeatSchedulerEntry.save` but in a few round trips.
 
     Their last run is set to now, because RedBeat considers an entry without one due, and would read it at each tick.
     """
@@ -58,10 +59,14 @@ def register(slots: Sequence[datetime], task: Any = echo) -> None:
     for start in range(0, len(slots), 1000):
         pipe = redis.pipeline(transaction=False)
         for number, slot in enumerate(slots[start : start + 1000], start):
+            if is_daily:
+                schedule = crontab(minute=slot.minute, hour=slot.hour, app=app)
+            else:
+                schedule = rrule("SECONDLY", dtstart=slot, count=1, app=app)
             entry = RedBeatSchedulerEntry(
                 name=f"bench-{number}",
                 task=task.name,
-                schedule=rrule("SECONDLY", dtstart=slot, count=1, app=app),
+                schedule=schedule,
                 kwargs={"slot": slot.timestamp()},
                 last_run_at=now,
                 app=app,

@@ -16,20 +16,20 @@ WARM_UP = 60
 
 
 def burst() -> list[Figure]:
-    return _burst(10_000, "burst of 10,000", stock_celery.echo)
+    return measure(10_000, "burst of 10,000", stock_celery.echo)
 
 
 def burst_20ms() -> list[Figure]:
-    return _burst(2_000, "burst of 2,000 that sleep 20 ms", stock_celery.pause)
+    return measure(2_000, "burst of 2,000 that sleep 20 ms", stock_celery.pause)
 
 
-def _burst(count: int, name: str, task: Any) -> list[Figure]:
+def measure(count: int, name: str, task: Any, *, is_daily: bool = False) -> list[Figure]:
     """Entries due at the same instant: the start of the last one, and the time when its result was stored."""
     count = scale.count(count)
     with _running(beats=1):
         _warm_up()
-        slot = bursts.slot_ahead(count)
-        stock_celery.register([slot] * count, task)
+        slot = bursts.minute_ahead(count) if is_daily else bursts.slot_ahead(count)
+        stock_celery.register([slot] * count, task, is_daily=is_daily)
         _wait_for(count, within=(slot - clock.now()).total_seconds() + 180)
         results = _results()
     started = max(started - due for due, started, _ in results)

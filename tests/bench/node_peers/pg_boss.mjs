@@ -1,7 +1,8 @@
 // Makes the calls of a burst with pg-boss.
 //
 // The settings favour pg-boss: it fetches without the pause of half a second that `work` makes, sorts by no priority,
-// completes a whole batch with one statement, and stores no responses.
+// completes a whole batch with one statement, and stores no responses. Its jobs exist before the slot. With --at-slot, it
+// creates them while it fetches, as a scheduler must.
 import { setTimeout as sleep } from "node:timers/promises";
 import PgBoss from "pg-boss";
 import { call, calls, database, dueAt, waitForSlot } from "./work.mjs";
@@ -9,6 +10,7 @@ import { call, calls, database, dueAt, waitForSlot } from "./work.mjs";
 const QUEUE = "calls";
 const FETCHERS = 4;
 const BATCH_SIZE = 500;
+const INSERT_SIZE = 1000;
 
 const boss = new PgBoss(database);
 let completed = 0;
@@ -26,10 +28,17 @@ async function fetcher() {
   }
 }
 
+async function create(size) {
+  for (let first = 0; first < calls.length; first += size) {
+    await boss.insert(calls.slice(first, first + size).map((data) => ({ name: QUEUE, data, startAfter: dueAt(data) })));
+    if (first === 0) await boss.getDb().executeSql("ANALYZE pgboss.job");
+  }
+}
+
+const createsAtSlot = process.argv.includes("--at-slot");
 await boss.start();
 await boss.createQueue(QUEUE);
-await boss.insert(calls.map((data) => ({ name: QUEUE, data, startAfter: dueAt(data) })));
-await boss.getDb().executeSql("ANALYZE pgboss.job");
+if (!createsAtSlot) await create(calls.length);
 await waitForSlot();
-await Promise.all(Array.from({ length: FETCHERS }, fetcher));
+await Promise.all([createsAtSlot && create(INSERT_SIZE), ...Array.from({ length: FETCHERS }, fetcher)]);
 console.log("done");

@@ -6,6 +6,7 @@ from manual.measured import store, wording
 EVENTS = {
     "leader killed": "the beat that fires tasks is killed while it fires 200",
     "leader paused": "that beat freezes, and later continues",
+    "worker killed": "one of two workers is killed while it executes long jobs",
     "link of beat cut or silent": "all beats lose their connection to a server",
     "PostgreSQL gone": "the server is stopped, and started again",
     "queue purged": "RabbitMQ loses the messages of waiting runs",

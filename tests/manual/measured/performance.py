@@ -3,13 +3,14 @@
 from dataclasses import dataclass
 
 from bench import shapes
-from bench.figures import STOCK
+from bench.figures import APSCHEDULER, STOCK
 from manual import markdown
 
 PEER = "pg-boss"
-PEER_NAMES = {PEER: PEER, STOCK: "stock Celery"}
+PEER_NAMES = {PEER: PEER, STOCK: "stock Celery", APSCHEDULER: APSCHEDULER}
 
 FUNCTIONS = "burst of 10,000: last started"
+DAILY = "10,000 daily tasks: last started"
 
 
 @dataclass(frozen=True)
@@ -42,12 +43,22 @@ def _cost(title, benchmark, shape, peer_shape):
 
 SECTIONS = {
     "Bursts: time until the last start": (
-        _burst("10,000 HTTPS calls to 50 hosts with HTTP/2", "peers-https-50", shapes.HTTP2_50, shapes.HTTPS_50),
-        _burst("10,000 HTTPS calls to 50 hosts with HTTP/1.1", "peers-https-50", shapes.HTTPS_50, shapes.HTTPS_50),
+        _burst("10,000 HTTPS calls to 50 hosts", "peers-https-50", shapes.HTTPS_50, shapes.HTTPS_50),
+        _burst("the same with `PUNCTUAL_HTTP2=on`", "peers-https-50", shapes.HTTP2_50, shapes.HTTPS_50),
         _burst("10,000 HTTP calls to one host", "peers-instant", shapes.INSTANT, shapes.INSTANT),
         _burst("the same under a limit that is never reached", "peers-instant", shapes.LIMITED, shapes.INSTANT),
         _burst("100,000 HTTP calls to one host", "peers-100k", shapes.HUGE, shapes.HUGE),
         Row("10,000 empty functions", "burst", FUNCTIONS, Peer(STOCK, "stock-burst", FUNCTIONS)),
+    ),
+    "Beside schedulers: time until the last start": (
+        Row(
+            "10,000 HTTP calls, if pg-boss creates its jobs at the slot",
+            "http-burst",
+            shapes.INSTANT.arrival_name,
+            Peer(PEER, "http-pg-boss-at-slot", shapes.AT_SLOT.arrival_name),
+        ),
+        Row("10,000 daily tasks with an empty function", "daily", DAILY, Peer(STOCK, "stock-daily", DAILY)),
+        Row("the same", "daily", DAILY, Peer(APSCHEDULER, "apscheduler-daily", DAILY)),
     ),
     "Work that waits: time until the last start": (
         Row("500 commands of 40 s", "defaults-commands", "500 commands of 40 s: last start"),
@@ -69,7 +80,8 @@ SECTIONS = {
         Row("200 HTTP calls per second, 99th percentile", "http-steady", "200 HTTP calls/s for 60 s: lateness p99"),
     ),
     "Processor time and memory": (
-        _cost("one HTTPS call of a burst, with HTTP/2", "peers-https-50", shapes.HTTP2_50, shapes.HTTPS_50),
+        _cost("one HTTPS call of a burst", "peers-https-50", shapes.HTTPS_50, shapes.HTTPS_50),
+        _cost("the same with `PUNCTUAL_HTTP2=on`", "peers-https-50", shapes.HTTP2_50, shapes.HTTPS_50),
         _cost("one HTTP call of a burst", "peers-instant", shapes.INSTANT, shapes.INSTANT),
         Row(
             "the worker with the 100 functions",
@@ -91,11 +103,11 @@ SECTIONS = {
 
 def headline(saved):
     with_http2 = saved.text("peers-https-50", shapes.HTTP2_50.arrival_name)
-    without = saved.text("peers-https-50", shapes.HTTPS_50.arrival_name)
+    by_default = saved.text("peers-https-50", shapes.HTTPS_50.arrival_name)
     peer = saved.text("peers-https-50", shapes.HTTPS_50.arrival_name, PEER)
     return markdown.wrap(
-        f"On {saved.machine()}, 10,000 HTTPS calls that were due at once reached their 50 hosts within {with_http2}."
-        f" Without HTTP/2, they took {without}, and {peer} with the job queue {PEER}."
+        f"On {saved.machine()}, 10,000 HTTPS calls that were due at once reached their 50 hosts within {by_default}."
+        f" They took {with_http2} with the optional HTTP/2, and {peer} with the job queue {PEER}."
     )
 
 
