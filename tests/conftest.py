@@ -27,7 +27,7 @@ from sqlalchemy import Engine, event
 from support import loopback, quick_start, tables
 from support.stores import DATABASE, GIVEN, ROOT, need, new_database, poll, url_of
 
-pytest_plugins = ["levels", "timeouts", "suite.reports"]
+pytest_plugins = ["levels", "timeouts", "suite.reports", "suite.tracing", "suite.urgency"]
 
 CHROMIUM_OPTIONS = [
     "--no-sandbox",  # root has none
@@ -129,6 +129,14 @@ def database(migrated: str) -> Iterator[str]:
     yield migrated
     with db.engines().default.begin() as connection:
         tables.check_runs(connection)
+
+
+@pytest.fixture(scope="session")
+def installations(template):
+    from support.shards import Installations  # noqa: PLC0415 - only after the environment is set
+
+    with Installations(template) as templates:
+        yield templates
 
 
 @pytest.fixture

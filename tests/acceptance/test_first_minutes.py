@@ -10,6 +10,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from datetime import datetime, timedelta
 from pathlib import Path
@@ -239,3 +240,69 @@ def test_the_compose_file_for_production_works_through_its_gateway(compose):
     with client("https://localhost:8443", key, verify=context) as api:
         poll(lambda: any(each["name"] == "debug.echo" for each in api.get("/targets").json()["items"]), within=60)
         assert_survives(compose, api)
+
+
+HELD_JOB = """
+import pathlib, time, celery
+
+@celery.shared_task(name="held")
+def held():
+    while not pathlib.Path("/tmp/finish").exists():
+        time.sleep(0.2)
+    return "{release}"
+"""
+
+
+@pytest.mark.compose
+@pytest.mark.timeout(1800)  # it builds the image three times
+def test_the_deploy_with_compose_interrupts_no_run_and_survives_a_broken_release(compose):
+    deploy, undo, replace_others = (
+        block(f"compose-deploy{step}", "docs/guides/operating/deploy.md") for step in ("", "-undo", "-others")
+    )
+    options = {"cwd": compose.folder, "env": compose.env}
+    module = compose.folder / "workers/held_job.py"  # a folder that the image contains
+    override = "services: {worker: {environment: {PUNCTUAL_TASK_MODULES: workers.held_job}}}"
+    (compose.folder / "docker-compose.override.yml").write_text(override)
+    module.write_text(HELD_JOB.format(release="old"))
+    compose("up", "--build", "--detach", "--wait")
+    servers = compose("ps", "--quiet", "postgres", "redis", "rabbitmq")
+    old_worker = compose("ps", "--quiet", "worker").strip()
+    key = compose("exec", "-T", "web", "cat", "/secrets/admin_key").strip()
+
+    with client("http://localhost:8000", key) as api, ThreadPoolExecutor() as pool:
+
+        def wait_for(task, state):
+            address = f"/tasks/{task['id']}/runs?state={state}"
+            return poll(lambda: api.get(address).json()["items"], within=120, every=1)[0]
+
+        def start_job():
+            task = api.post("/tasks", json={"target": "held", "schedule": {"type": "now"}, "timeout": 1500})
+            wait_for(task.raise_for_status().json(), "running")
+            return task.json()
+
+        def finish_jobs(worker):
+            shell(f"docker exec {worker} touch /tmp/finish", **options)
+
+        first = start_job()
+        module.write_text("import missing_library")
+        shell(deploy, undo, **options)
+        assert compose("ps", "--all", "--quiet", "worker").strip() == old_worker
+        assert "draining" not in compose("logs", "worker")
+
+        module.write_text(HELD_JOB.format(release="new"))
+        deploying = pool.submit(shell, deploy, replace_others, **options)
+        try:
+            poll(lambda: deploying.done() or "draining" in compose("logs", "worker"), within=600, every=2)
+            second = start_job()
+        finally:
+            finish_jobs(old_worker)
+        deploying.result()
+        finish_jobs(compose("ps", "--quiet", "worker").strip())
+        poll(
+            lambda: subprocess.call(["curl", "-fso/dev/null", "http://localhost:8000/healthz"]) == 0,
+            within=120,
+            every=1,
+        )
+        runs = [wait_for(task, "succeeded") for task in (first, second)]
+    assert [(run["result"], run["attempt"]) for run in runs] == [("old", 1), ("new", 1)]
+    assert compose("ps", "--quiet", "postgres", "redis", "rabbitmq") == servers

@@ -15,9 +15,12 @@ def slots(runs):
     return [parse(run["scheduled_for"]) for run in runs]
 
 
-def assert_on_time(*runs):
+def assert_on_time(*runs, duration=0):
     for run in runs:
         assert 0 <= run["lateness_ms"] < 10_000
+        # The claim records the start. Only the end shows that the target was called in time, too.
+        seconds = (parse(run["finished_at"]) - parse(run["scheduled_for"])).total_seconds()
+        assert seconds < 10 + duration
 
 
 def test_a_one_time_task_runs_on_time_and_its_run_can_be_read(stack, task_of):
@@ -64,7 +67,7 @@ def test_a_run_that_exceeds_its_timeout_fails_with_that_reason(stack, task_of):
     task = task_of(target="debug.sleep", kwargs={"seconds": 60}, schedule={"type": "now"}, timeout=1)
     [run] = stack.ended(task)
     assert (run["state"], run["reason"]) == ("failed", "timeout")
-    assert_on_time(run)
+    assert_on_time(run, duration=1)
 
 
 @ON_ONE_BROKER

@@ -36,6 +36,13 @@ def extract(folder: Path, release: str | None = None) -> Path:
     return folder
 
 
+def list_files(release: str, folder: str) -> list[str]:
+    """Return the paths of a release's files below a folder."""
+    listing = _git(ROOT, "ls-tree", "-r", "--name-only", release, folder)
+    listing.check_returncode()
+    return listing.stdout.decode().splitlines()
+
+
 def _git(root: Path, *words: str) -> subprocess.CompletedProcess[bytes]:
     # in a container the files may belong to another user
     command = ["git", "-c", f"safe.directory={root}", *words]

@@ -61,12 +61,14 @@ def _unpack(package: str, suite: str | None, root: Path) -> None:
 
 
 def _relocate(root: Path) -> None:
-    """Make the programs of PgBouncer, nginx, Glewlwyd and Erlang use the unpacked files instead of the system's."""
+    """Make the servers use the unpacked libraries and files instead of the system's."""
     libraries = [*root.glob("usr/lib/*-linux-gnu"), *root.glob("lib/*-linux-gnu")]
     loader = next(path for folder in libraries for path in folder.glob("ld-linux*"))
     for path in [
         *root.glob("usr/sbin/pgbouncer"),
         *root.glob("usr/sbin/nginx"),
+        *root.glob("usr/sbin/haproxy"),
+        *root.glob("usr/sbin/apache2"),
         *root.glob("usr/bin/glewlwyd"),
         *root.glob("usr/lib/erlang/**/bin/*"),
     ]:

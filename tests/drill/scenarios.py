@@ -94,6 +94,16 @@ SINGLE_FAULTS: tuple[Fault, ...] = (
         between=6,
         in_short_drill=True,
     ),
+    Fault(
+        name="worker killed",
+        variants=single_variant(
+            "worker killed", injections.beside_another_worker(injections.kill_worker), ["worker"], 12, 8
+        ),
+        bound=Bound(worst=10, interruptions=True),
+        hits=3,
+        between=15,
+        in_short_drill=True,
+    ),
     *(
         _fail_point_fault("beat", point, injections.beat_fails, Bound(worst=10))
         for point in ("fired", "published", "confirmed")

@@ -27,8 +27,8 @@ FULL_LEASE_AGE = 14.0
 """Seconds after which an attempt has the longest lease."""
 
 BURST_CALLS = 4_000
-BURST_AHEAD = 50.0
-"""Seconds to register a burst. Registering takes 6 s on two free cores, and 24 s on busy ones."""
+BURST_AHEAD = 90.0
+"""Seconds to register a burst. Registering takes 6 s on two free cores, and 45 s on slow and busy ones."""
 
 
 def amid_calls(inject: Injection) -> Injection:

@@ -27,6 +27,8 @@ from drill.app_client import AppClient
 from drill.history import Answer, Call, History, Operation, Policy, Schedule
 
 TIMEOUT = httpx.Timeout(8.0, connect=2.0)
+BULK_TIMEOUT = httpx.Timeout(40.0, connect=2.0)
+"""For the requests that prepare a fault. The API may take 30 s for many tasks."""
 BULK_SIZE = 500
 """Tasks in a bulk request."""
 
@@ -305,7 +307,7 @@ class Workload:
 
     def _register_all(self, tasks: Sequence[dict[str, Any]]) -> list[str]:
         """Create tasks without which a fault would prove nothing."""
-        names = self._register(tasks, BULK_SIZE if self.shards == 1 else 1)
+        names = self._register(tasks, BULK_SIZE if self.shards == 1 else 1, BULK_TIMEOUT)
         if missing := set(names) - self._ids.keys():
             raise RuntimeError(f"the API did not create {len(missing)} jobs")
         return names
@@ -315,13 +317,17 @@ class Workload:
         self._record_registration([fields], *self._call("POST", "/tasks", fields), lambda body: [body])
         return str(fields["name"])
 
-    def _register(self, tasks: Sequence[dict[str, Any]], most: int = BULK_SIZE) -> list[str]:
+    def _register(
+        self, tasks: Sequence[dict[str, Any]], most: int = BULK_SIZE, timeout: httpx.Timeout = TIMEOUT
+    ) -> list[str]:
         """Create tasks in bulk, at most `most` with one request. Return their names."""
         names = []
         size = min(most, math.ceil(len(tasks) / self.shards)) or 1
         for begin in range(0, len(tasks), size):
             items = tasks[begin : begin + size]
-            answered = self._call("POST", "/tasks/bulk", {"items": items}, self._choose_shard(items[0]["limit"]))
+            answered = self._call(
+                "POST", "/tasks/bulk", {"items": items}, self._choose_shard(items[0]["limit"]), timeout
+            )
             self._record_registration(items, *answered, lambda body: list(body["items"]))
             names += [str(item["name"]) for item in items]
         return names
@@ -369,11 +375,16 @@ class Workload:
         return answer == Answer.ACKNOWLEDGED
 
     def _call(
-        self, method: str, path: str, body: Any = None, headers: Mapping[str, str] | None = None
+        self,
+        method: str,
+        path: str,
+        body: Any = None,
+        headers: Mapping[str, str] | None = None,
+        timeout: httpx.Timeout = TIMEOUT,
     ) -> tuple[datetime, Answer, httpx.Response | None]:
         requested_at = _now()
         try:
-            response = self.api.request(method, path, json=body, headers=headers)
+            response = self.api.request(method, path, json=body, headers=headers, timeout=timeout)
         except (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout):
             return requested_at, Answer.REFUSED, None  # it was not sent
         except httpx.HTTPError:

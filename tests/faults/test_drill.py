@@ -113,6 +113,7 @@ def with_purpose(fault):
 
 
 @pytest.mark.parametrize("fault", [with_purpose(each) for each in WHILE_BUSY])
+@pytest.mark.timeout(600)  # a burst is registered 90 s ahead
 def test_a_part_fails_while_workers_are_busy(attack, fault):
     attack(fault)
 

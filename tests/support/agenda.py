@@ -14,10 +14,10 @@ PACKAGES = ["django-celery-beat==2.9.0", "django-timezone-field==7.2.2", "python
 FOLLOWING = ("-S", "punctual.celery:Scheduler")
 
 
-def install(folder, env):
+def install(folder, env, *others):
     """Install django-celery-beat into a folder. Django and Celery are those of the tests."""
     command = [sys.executable, "-m", "pip", "-q", "install", "--no-deps", "--no-compile", "--target", folder]
-    subprocess.run([*command, *PACKAGES], env=env, check=True, timeout=240)
+    subprocess.run([*command, *PACKAGES, *others], env=env, check=True, timeout=240)
 
 
 class Agenda:

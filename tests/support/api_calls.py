@@ -63,6 +63,7 @@ CALLS = [
     ("DELETE", "/limits/x"),
     ("POST", "/sources/x/lease"),
     ("POST", "/sources/x/sync"),
+    ("POST", "/sources/x/report"),
     ("POST", "/sources/x/release"),
 ]
 """All calls of the API. `test_api_errors` compares this list with the routes of the app."""
@@ -79,6 +80,7 @@ BODIES = {
     ("POST", "/runs/bulk/cancel"): {"task_id": NOBODY},
     ("POST", "/runs/bulk/retry"): {"task_id": NOBODY},
     ("PUT", "/limits/x"): {"concurrency": 1, "per_second": None},
+    ("POST", "/sources/x/report"): {"process": "beat"},
     ("POST", "/sources/x/lease"): {"process": "beat"},
     ("POST", "/sources/x/sync"): {"process": "beat", "version": None},
     ("PUT", "/calendars/x"): {"weekend": ["SUN"]},

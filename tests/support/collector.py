@@ -1,10 +1,13 @@
-"""An OpenTelemetry collector that receives the traces of a stack."""
+"""An OpenTelemetry collector that receives the traces of a stack, and the reports of Sentry's SDK."""
 
+import gzip
+import json
 import threading
 from collections import defaultdict
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from uuid import UUID
 
+import brotli
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
 from support.stores import poll
@@ -18,6 +21,8 @@ class Collector:
         self.called = []
         self.received = []
         """The bodies of the requests that contained spans."""
+        self.reports = []
+        """The errors and check-ins for Sentry."""
         collector = self
 
         class Handler(BaseHTTPRequestHandler):
@@ -26,6 +31,9 @@ class Collector:
                 if self.path == "/v1/traces":
                     collector.received.append(body)
                     collector.handle(ExportTraceServiceRequest.FromString(body))
+                elif self.path.endswith("/envelope/"):
+                    decompress = brotli.decompress if self.headers["Content-Encoding"] == "br" else gzip.decompress
+                    collector.reports.extend(map(json.loads, decompress(body).splitlines()[2::2]))
                 else:
                     collector.called.append(dict(self.headers))
                 self.send_response(200)

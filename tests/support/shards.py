@@ -25,13 +25,11 @@ TARGETS = """
 
 
 class Databases:
-    """An installation that begins with one database."""
+    """An installation. `templates` has the name of each database, and that of its template."""
 
-    def __init__(self, stack: ExitStack, template: str):
+    def __init__(self, stack: ExitStack, templates: dict[str, str]):
         self.stack = stack
-        self.urls = []
-        self.add(template)
-        self.execute(0, TARGETS)
+        self.urls = [stack.enter_context(new_database(name, template)) for name, template in templates.items()]
         stack.callback(forget_connections)
         stack.enter_context(mock.patch.dict(os.environ))
         self.use()
@@ -59,7 +57,7 @@ class Databases:
         self.use()
         self.wait_until_unused()
         assert command.run_split(self.addresses, is_confirmed=True) == 0
-        db.engines()  # threads of a test would each create pools, and nobody would close those that are not cached
+        create_pools()
 
     def grow(self):
         """Add one shard."""
@@ -94,6 +92,41 @@ class Databases:
                 clear_caches()
 
 
+class Installations(ExitStack):
+    """Splits once for each number of shards, and gives each test copies of the result."""
+
+    def __init__(self, template):
+        super().__init__()
+        self.template = template
+        self.templates = {}
+
+    @contextmanager
+    def open(self, count):
+        """Yield an installation with empty shards."""
+        if count not in self.templates:
+            self.templates[count] = self._split(count)
+        with ExitStack() as stack:
+            databases = Databases(stack, self.templates[count])
+            for shard in range(count):
+                databases.execute(shard, "UPDATE targets SET last_seen_at = now()")
+            create_pools()
+            yield databases
+
+    def _split(self, count):
+        """Return the templates by the names that their copies must have, because the links contain these names."""
+        with ExitStack() as stack:
+            databases = Databases(stack, {f"{DATABASE}_first_of_{count}": self.template})
+            databases.execute(0, TARGETS)
+            for _ in range(1, count):
+                databases.grow()
+            forget_connections()
+            databases.wait_until_unused()
+            names = [make_url(url).database for url in databases.urls]
+            for name in names:
+                self.enter_context(new_database(f"{name}_saved", name))
+        return {name: f"{name}_saved" for name in names}
+
+
 def connect(url):
     conninfo = make_url(url).set(drivername="postgresql").render_as_string(hide_password=False)
     return psycopg.connect(conninfo, autocommit=True)
@@ -104,6 +137,12 @@ def _terminate(name):
         others = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = %s"
         while server.execute(others, [name]).rowcount:
             pass
+
+
+def create_pools():
+    """Threads of a test would each create pools, and nobody would close those that are not cached."""
+    db.engines()
+    settings.load.cache_clear()  # the test may still change settings
 
 
 def forget_connections():

@@ -8,6 +8,7 @@ TABLES = (
     "task_versions",
     "sources",
     "source_entries",
+    "source_gates",
     "app_queues",
     "due_followers",
     "followed_tasks",
@@ -29,6 +30,10 @@ TABLES = (
     "durations",
     "forecasts",
     "clock",
+    "offers",
+    "obstacles",
+    "unchecked_tasks",
+    "survey",
 )
 
 SIZE = text("SELECT sum(pg_relation_size(oid)) FROM pg_class WHERE relnamespace = 'public'::regnamespace")

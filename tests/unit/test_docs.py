@@ -24,6 +24,13 @@ PAGES = [ROOT / name for name in ("README.md", "CONTRIBUTING.md", "CHANGELOG.md"
 )
 
 
+def test_no_example_needs_a_date_that_will_soon_have_passed():
+    in_future = (
+        r"(?:--(?:until|slot|at|starts-at|ends-at) |\b(?:until|slot|at|starts_at|ends_at)\"?: )[\"']?20[0-7]\d-\S+"
+    )
+    assert [(page.name, found) for page in PAGES for found in re.findall(in_future, page.read_text())] == []
+
+
 def test_celery_page_shows_the_tested_apps():
     text = "".join(page.read_text() for page in PAGES)
     examples = re.findall(r"<!-- (\S+\.py) -->\n```python\n(.*?)```", text, re.DOTALL)

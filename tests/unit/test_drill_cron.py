@@ -37,6 +37,7 @@ DAYS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("expression", EXPRESSIONS)
 @pytest.mark.parametrize(
     ("zone", "start"),
@@ -57,6 +58,7 @@ def test_slots_around_clock_changes_agree_with_the_reference(expression, zone, s
     assert list(reference_cron.instants(expression, zone, begin, window[-1][0])) == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("expression", DAYS)
 def test_days_agree_with_the_reference(expression):
     window = reference.minutes("UTC", utc("2026-02-20"), 45)

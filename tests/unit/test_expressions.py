@@ -141,10 +141,12 @@ EXPRESSIONS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("expression", EXPRESSIONS, ids=EXPRESSIONS.get)
 def test_an_expression_takes_linear_time(expression):
     assert not next(slow_texts(*expression), None)
 
 
+@pytest.mark.slow
 def test_a_quadratic_expression_is_found():
     assert next(slow_texts(r"\s+$", "search"))

@@ -92,6 +92,7 @@ def test_a_stopped_worker_counts_as_frozen(worker):
     poll(state.is_frozen)
 
 
+@pytest.mark.slow
 def test_a_killed_helper_is_replaced_and_ends_only_with_its_worker(worker, routed):
     first = lines(routed)[0]["process"]
     os.kill(first, signal.SIGKILL)

@@ -16,6 +16,7 @@ def make_system(seed, buckets, kind=Leases):
     return System(World(seed), buckets, kind)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("seed", "buckets", "beats", "seconds"),
     [
@@ -34,6 +35,7 @@ def test_no_bucket_ever_has_two_beats_and_each_has_one_after_the_faults_end(seed
     assert system.violations == []
 
 
+@pytest.mark.slow
 @settings(max_examples=40, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(seed=st.integers(0, 2**32), buckets=st.integers(1, 64), beats=st.integers(1, 20))
 def test_the_same_holds_for_any_number_of_buckets_and_beats(seed, buckets, beats):

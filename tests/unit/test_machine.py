@@ -1,7 +1,10 @@
 """The quotas of a container, and the growth of the pool that they permit."""
 
 import os
+import signal
 import subprocess
+import sys
+from types import SimpleNamespace
 
 import psutil
 import pytest
@@ -10,7 +13,7 @@ from support.stores import poll
 from app import machine
 from app.monitoring import bottlenecks
 from workers.event_loop import resources
-from workers.pool import sizing
+from workers.pool import loads, sizing
 
 MB = 1024**2
 VERSION_2 = {
@@ -60,27 +63,50 @@ def test_the_limit_of_processes_bounds_the_pool_and_the_commands(tmp_path, monke
     monkeypatch.setattr(machine, "MEMBERSHIP", tmp_path / "membership")
     monkeypatch.setattr(machine, "spare_memory", lambda: 100_000 * MB)
     assert machine.spare_processes() == 40
-    assert sizing.measure([], 0)[1:] == (10, bottlenecks.PROCESSES)
+    assert sizing.measure([], 0, machine.spare_memory()) == (10, bottlenecks.PROCESSES)
     assert resources.room("shell.run", [], None) == 10
 
 
 def test_processes_that_are_starting_count_toward_the_memory(container):
-    assert [sizing.measure([], starting).affordable for starting in (0, 1, 5)] == [2, 1, 0]
+    assert [sizing.measure([], starting, machine.spare_memory()).affordable for starting in (0, 1, 5)] == [2, 1, 0]
 
 
-@pytest.mark.parametrize(("script", "is_computing"), [("while :; do :; done", True), ("exec sleep 60", False)])
-def test_processes_that_compute_are_distinguished_from_those_that_wait(container, script, is_computing):
-    with subprocess.Popen(["sh", "-c", script]) as one, subprocess.Popen(["sh", "-c", script]) as two:
+def test_memory_that_is_free_only_between_two_runs_permits_no_process(monkeypatch):
+    readings = iter([400, 10, 500, 10, 500, 500])
+    monkeypatch.setattr(machine, "spare_memory", lambda: next(readings))
+    memory = sizing.SpareMemory()
+    assert [memory.read(now) for now in (0, 3, 4, 5, 9, 11)] == [400, 10, 10, 10, 10, 500]
+
+
+SPIN = "(print(flush=True), any(iter(int, 1)))"
+
+
+@pytest.mark.parametrize(
+    ("code", "is_computing"),
+    [
+        (SPIN, True),
+        (f"threading.Thread(target=lambda: {SPIN}).start()", True),
+        ("subprocess.run(['sh', '-c', 'echo; while :; do :; done'])", True),
+        ("subprocess.run(['sh', '-c', 'echo; sleep 600'])", False),
+    ],
+    ids=["itself", "thread", "program", "waiting"],
+)
+def test_processes_that_compute_are_distinguished_from_those_that_wait(code, is_computing):
+    argv = [sys.executable, "-c", f"import subprocess, threading; {code}"]
+    with subprocess.Popen(argv, stdout=subprocess.PIPE, start_new_session=True) as process:
         try:
-            poll(lambda: sizing.measure([one.pid, two.pid], 0).is_computing == is_computing)
+            process.stdout.readline()
+            poll(lambda: code == SPIN or psutil.Process(process.pid).status() == psutil.STATUS_SLEEPING, within=60)
+            poll(lambda: loads.is_computing(process.pid) == is_computing, within=60)
         finally:
-            one.kill()
-            two.kill()
+            os.killpg(process.pid, signal.SIGKILL)
 
 
-def test_a_sample_of_a_large_pool_stands_for_all_its_processes(monkeypatch):
-    measured = []
-    monkeypatch.setattr(psutil.Process, "status", lambda process: measured.append(process) or psutil.STATUS_RUNNING)
-    monkeypatch.setattr(machine, "processors", lambda: 64)
-    assert sizing.measure([os.getpid()] * 100, 0).is_computing
-    assert len(measured) == sizing.MAX_SAMPLE
+def test_a_sample_of_a_large_pool_is_bounded_and_reaches_every_target():
+    names = ["flood"] * 100 + [str(number) for number in range(loads.MAX_SAMPLE)]
+    busy = [SimpleNamespace(name=name, worker_pid=os.getpid()) for name in names]
+    measured = loads.Loads()
+    measured.sample(busy, 1.0)
+    assert sum(weight for _, weight in measured.weights.values()) == loads.MAX_SAMPLE
+    measured.sample(busy, 1.1)
+    assert measured.by_target == dict.fromkeys(names, 1.0)

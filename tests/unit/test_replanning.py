@@ -87,6 +87,7 @@ def fire(task, now):
     return [(due.slot, due.planned_for or due.slot, bool(due.skipped_by)) for due in plan.due]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 @pytest.mark.parametrize("rule", ["skip", "next", "previous", 3, -2])
 def test_each_original_time_gets_the_slot_of_the_reference(rule, seed):

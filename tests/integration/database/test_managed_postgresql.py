@@ -65,6 +65,7 @@ def pooled(migrated, mode):
         yield url
 
 
+@pytest.mark.slow
 def test_behind_pgbouncer_every_kind_of_connection_has_its_timeouts(use, pooled):
     use(pooled)
     for session_of in (db.statement, db.transaction, db.lookups):

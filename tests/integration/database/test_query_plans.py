@@ -58,13 +58,13 @@ def add_runs(session, analyzed):
         session.execute(text("ANALYZE runs"))
 
 
-def plan_of(session, step):
-    """Execute a step. Return the plan of its first query that reads runs, as lines."""
+def plan_of(session, step, position=0):
+    """Execute a step. Return the plan of one of its queries that read runs, as lines."""
     seen = []
     connection = session.connection()
     event.listen(connection, "before_cursor_execute", lambda *event_arguments: seen.append(event_arguments[2:4]))
     step()
-    statement, parameters = next(each for each in seen if re.search(r"(FROM|UPDATE|JOIN) runs\b", each[0]))
+    statement, parameters = [each for each in seen if re.search(r"(FROM|UPDATE|JOIN) runs\b", each[0])][position]
     driver = connection.connection.driver_connection
     return [row[0] for row in driver.execute(f"EXPLAIN {statement}", parameters)]
 
@@ -77,13 +77,14 @@ def full_scans(plan):
 def test_open_runs_are_found_with_one_index_lookup_per_task(lookups, reference):
     """If all open runs were read, a burst behind a backlog would take longer than a statement may."""
     task_ids = [reference.task, *(uuid4() for _ in range(100))]
-    plan = plan_of(lookups, lambda: transitions.open_tasks(lookups, task_ids))
+    plan = plan_of(lookups, lambda: transitions.open_tasks(lookups, task_ids), -1)  # after the check of past months
     assert [*full_scans(plan), *(line for line in plan if "Join Filter" in line)] == []
     index_names = re.findall(r"Index.* (?:using|on) (runs_\S*idx\d*)", "\n".join(plan))
     assert index_names, plan
     assert [name for name in index_names if not re.search(r"_open_task|_task_id_idx", name)] == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "step",
     [outbox.reserve_pending, outbox.reserve_retries, outbox.reserve_held, executor.rescue],

@@ -76,6 +76,7 @@ def write_watched(redis_client, cleanup):
     return call
 
 
+@pytest.mark.slow
 def test_postgresql_may_fall_silent_at_any_request_of_a_new_engine(new_link, write_watched):
     counting, url = new_link()
     assert write(url)
@@ -87,6 +88,7 @@ def test_postgresql_may_fall_silent_at_any_request_of_a_new_engine(new_link, wri
     assert results[:10] == [False] * 10
 
 
+@pytest.mark.slow
 def test_the_check_of_a_shard_at_the_start_ends_if_postgresql_falls_silent(new_link, configure):
     link, url = new_link()
     configure(DATABASE_URL=f"{url}?sslmode=disable")
@@ -98,6 +100,7 @@ def test_the_check_of_a_shard_at_the_start_ends_if_postgresql_falls_silent(new_l
     assert results == [None]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("silent_hosts", "options"), [(2, {}), (1, {"connect_timeout": "6"})])
 def test_connecting_passes_over_silent_hosts(new_link, write_watched, cleanup, silent_hosts, options):
     silent, _ = new_link()

@@ -3,6 +3,7 @@
 from datetime import UTC, datetime, timedelta
 from uuid import uuid4
 
+import pytest
 from sqlalchemy import TIMESTAMP, inspect, text
 from support.past_runs import count, record
 
@@ -23,6 +24,8 @@ NOT_AGED = {
     "followed_tasks": "a beat deletes a row when its followers are gone, see tests/integration/shards",
     "shard_membership": "has one row at most",
     "punctual_version": "has one row",
+    "survey": "has one row",
+    "unchecked_tasks": "a beat deletes each row when it checks the task",
     "clock": "has one row",
     "signing_key": "has one row",
 }
@@ -49,6 +52,9 @@ LEFT_BEHIND = {
         "task_id, source, key, digest, task_version, is_enabled, is_static, is_missing, count_offset, written_count",
         "task, name, name, '', 1, false, false, false, 0, 0",
     ),
+    "source_gates": ("source, reported_at, watched_at, held_until", "name, now(), now(), now()"),
+    "offers": ("digest, content, app_queues, seen_at", "name, '{}', '[]', now()"),
+    "obstacles": ("task_id, kind, message, remedy, since", "task, 'no_worker', '', '', now()"),
     "app_queues": ("name, created_at, seen_at", "name, now(), now()"),
 }
 """For each table, the columns and values of a row that is no longer in use."""
@@ -84,6 +90,7 @@ def counts(names):
     return {name: count(name) for name in sorted(names)}
 
 
+@pytest.mark.slow
 def test_no_table_grows_from_year_to_year(client, postbox):
     aged = tables()
     after_year = []

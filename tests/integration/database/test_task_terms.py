@@ -7,6 +7,7 @@ import psycopg
 import pytest
 import releases
 from sqlalchemy import Engine, delete, event, make_url, select, text, update
+from support.browsing import add_beat, add_node
 from support.firing import fire
 from support.stores import DATABASE, new_database
 
@@ -98,6 +99,8 @@ def test_a_restricted_key_pages_through_all_its_runs_in_order(fields):
 
 
 def test_pages_show_lower_bounds_of_large_numbers(browser, visitor, register, monkeypatch):
+    add_beat()
+    add_node("worker", queues=["default"], processes=2)
     for team in "aaabb":
         register(labels={"team": team})
     monkeypatch.setattr(task_terms, "MAX_CANDIDATES", 1)

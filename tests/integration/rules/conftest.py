@@ -7,7 +7,6 @@ from functools import partial
 
 import pytest
 from support import database_clock
-from support.shards import Databases
 from support.stores import GIVEN
 from support.system import clock, connected_app, fresh
 
@@ -36,15 +35,13 @@ def signal_handlers():
 
 
 @pytest.fixture
-def make_system(app, database, template, redis_client, configure, shard_count, system_settings, signal_handlers):
+def make_system(app, database, installations, redis_client, configure, shard_count, system_settings, signal_handlers):
     """Return a function whose `with` block has a new, empty system. Only one may be open at a time."""
     # The broker in memory has no confirms, so Punctual must treat it as Redis.
     configure(BROKER_URL=GIVEN["REDIS_URL"], **connected_app.SETTINGS | system_settings)
     with ExitStack() as stack:
         if shard_count > 1:
-            databases = Databases(stack, template)
-            for _ in range(1, shard_count):
-                databases.grow()
+            stack.enter_context(installations.open(shard_count))
         stack.callback(database_clock.restore)
         clock.install()
         yield partial(fresh.start_system, app, redis_client)

@@ -42,6 +42,7 @@ def slow_follower(system, seconds=3, **fields):
     return system.create(name="load", target="debug.fail", kwargs={"times": 0}, schedule=after("extract"), **fields)
 
 
+@pytest.mark.slow
 def test_outcomes_wait_in_order_while_the_followers_run_has_not_started(system, extract):
     load = system.create(schedule=after("extract"), queue="loads")
     pass_slots(system, 10)
@@ -51,6 +52,7 @@ def test_outcomes_wait_in_order_while_the_followers_run_has_not_started(system, 
     assert sorted(runs, key=lambda run: run["started_at"]) == runs
 
 
+@pytest.mark.slow
 def test_a_backlog_whose_outcomes_arrive_one_by_one_is_passed_on_whole(system, extract):
     load = slow_follower(system)
     system.worker.is_silent = True
@@ -61,6 +63,7 @@ def test_a_backlog_whose_outcomes_arrive_one_by_one_is_passed_on_whole(system, e
     assert outcomes(system, load) == ["succeeded"] * 10
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("overlap", ["skip", "queue"])
 def test_a_follower_with_catchup_all_runs_each_slot_that_its_predecessor_catches_up(system, extract, overlap):
     load = slow_follower(system, overlap=overlap, catchup=ALL)
@@ -73,6 +76,7 @@ def test_a_follower_with_catchup_all_runs_each_slot_that_its_predecessor_catches
     assert outcomes(system, load) == ["succeeded"] * 6
 
 
+@pytest.mark.slow
 def test_an_outcome_that_is_left_out_shows_in_the_health_until_a_later_one_runs(system, extract):
     load = slow_follower(system, seconds=10)
     for _ in range(2):
@@ -96,6 +100,7 @@ def test_catching_up_respects_the_overlap_policy(system, extract):
     assert all(run["finished_at"] <= following["started_at"] for run, following in pairwise(runs))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("fields", "expected"),
     [
@@ -116,6 +121,7 @@ def test_catching_up_respects_the_other_policies(system, extract, fields, expect
     assert system.get(f"/tasks/{load['id']}")["state"] == ("completed" if "max_runs" in fields else "active")
 
 
+@pytest.mark.slow
 def test_catching_up_leaves_out_a_slot_that_a_person_has_skipped(system, extract):
     load = system.create(schedule=after("extract"), catchup=ALL)
     system.post(f"/tasks/{load['id']}/skip", slot=system.clock.at(120))
@@ -143,6 +149,7 @@ def test_a_slot_that_one_pause_has_dropped_does_not_run_after_the_next(system, e
     assert outcomes(system, load) == ["paused"]
 
 
+@pytest.mark.slow
 def test_a_slot_that_an_earlier_release_has_dropped_stays_dropped_after_a_later_run(system, extract):
     load = system.create(schedule=after("extract"), catchup=ALL)
     system.post(f"/tasks/{load['id']}/pause")
@@ -158,6 +165,7 @@ def test_a_slot_that_an_earlier_release_has_dropped_stays_dropped_after_a_later_
     assert outcomes(system, load) == ["paused", "succeeded", "succeeded"]
 
 
+@pytest.mark.slow
 def test_a_one_time_task_that_a_pause_has_held_back_is_no_backfill_for_its_followers(system):
     first = system.create(name="first", schedule={"type": "once", "in": 30})
     once = system.create(schedule=after("first"), max_runs=1)
@@ -174,6 +182,7 @@ def test_a_one_time_task_that_a_pause_has_held_back_is_no_backfill_for_its_follo
     assert system.get("/incidents", open=1)["items"] == []
 
 
+@pytest.mark.slow
 def test_a_maintenance_does_not_cut_a_one_time_chain(system):
     system.worker.durations["debug.echo"] = 3
     system.create(name="migrate")
@@ -189,6 +198,7 @@ def test_a_maintenance_does_not_cut_a_one_time_chain(system):
     assert system.get("/incidents", open=1)["items"] == []
 
 
+@pytest.mark.slow
 def test_one_resume_gives_each_follower_the_runs_of_its_own_chain(system, extract):
     system.create(name="migrate", schedule={"type": "once", "in": 30})
     tasks = [system.create(schedule=after(name), labels={"step": "2"}) for name in ("extract", "migrate") * 2]

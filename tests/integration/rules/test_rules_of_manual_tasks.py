@@ -7,7 +7,7 @@ from support.browsing import add_node
 from support.chains import after
 
 from app import db
-from app.monitoring import nodes
+from app.monitoring import nodes, releases
 from app.runs import retention
 from workers.apps import remote_api
 
@@ -55,6 +55,7 @@ def test_it_stays_healthy_for_longer_than_completed_tasks_are_kept(system):
     assert waiting["health"]["status"] == "healthy"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shard_count", [1, 2])
 def test_it_waits_again_after_a_pause_a_deletion_and_another_schedule(system):
     task = system.create(shard=1, schedule=MANUAL)
@@ -128,10 +129,13 @@ def test_fields_that_need_slots_are_rejected(client, register):
     assert_waits(client.patch(API + path(task), json={"schedule": MANUAL} | removed).json)
 
 
-def test_it_is_refused_while_a_release_without_it_runs(client, register):
+def test_it_is_refused_while_a_release_without_it_runs(client, register, monkeypatch):
+    monkeypatch.setattr(
+        releases, "FEATURES", [releases.Feature(releases.CURRENT, "task", ("schedule", "type"), "manual")]
+    )
     hourly, deleted = register(schedule=HOURLY), register(schedule=MANUAL)
     client.delete(API + path(deleted))
-    add_node("beat", "beat@old", message_options=True)
+    add_node("beat", "beat@old", release=releases.PREVIOUS)
     new = {"name": "new", "target": "debug.echo", "schedule": MANUAL}
     for answer in (
         client.post(f"{API}/tasks", json=new),

@@ -139,6 +139,7 @@ def operate(system, dice, task):
     system.client.post(f"/api/v1/tasks/{task['id']}/{action}", json=body)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_a_move_keeps_definitions_and_slots_and_the_next_apply_does_nothing(system, punctual, move, tmp_path, seed):
     dice = random.Random(seed)
@@ -179,7 +180,8 @@ def test_a_move_keeps_definitions_and_slots_and_the_next_apply_does_nothing(syst
     assert f"0 created, 0 updated, {len(declared)} unchanged" in punctual("apply", str(file), "--owner", "shop").stderr
     assert "0 created, 0 updated" in punctual("import", "-", stdin=exported).stderr
     system.run_for(3)
-    assert system.get("/runs")["items"] == []
+    carried = ["skipped"] * exported.count('"caused_by"')  # the outcomes of paused followers
+    assert [run["state"] for run in system.get("/runs")["items"]] == carried
     assert behaviour(system) == before
 
 
@@ -302,6 +304,7 @@ def test_held_runs_are_named_because_no_export_has_them(system, move, database):
         assert f"not exported: {name}: The task is exported without its runs that a restore holds" in warnings
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("remind_after", [0, 90.5, "4h"])
 def test_remind_after_survives_a_move_and_the_next_apply(system, punctual, move, tmp_path, remind_after):
     file = tmp_path / "tasks.yaml"

@@ -3,6 +3,7 @@
 from datetime import timedelta
 
 import pytest
+from support.app_entries import entry, sync
 from support.chains import after
 from support.shards import connect
 
@@ -74,6 +75,7 @@ def test_overdue_one_time_tasks_stay_paused_after_the_maintenance(system, hold):
     assert [run["state"] for run in system.ended(once)] == ["succeeded"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("state", ["pending", "queued", "running", "retrying"])
 def test_an_open_run_is_held_until_the_maintenance_ends(system, hold, database, state):
     task = system.create(name="open")
@@ -93,6 +95,7 @@ def test_an_open_run_is_held_until_the_maintenance_ends(system, hold, database, 
     assert read(system, task)["state"] == "completed"
 
 
+@pytest.mark.slow
 def test_a_held_run_that_is_lost_for_good_no_longer_waits(system, hold, database):
     task = system.create(name="open", retry={"max_lost": 0})
     system.tick()
@@ -106,6 +109,7 @@ def test_a_held_run_that_is_lost_for_good_no_longer_waits(system, hold, database
     assert (run["state"], run["reason"], run["waits_for"]) == ("failed", "lost", None)
 
 
+@pytest.mark.slow
 def test_released_runs_keep_to_their_limit(system, hold):
     system.call("PUT", "/limits/slow", json={"per_second": 0.1})
     tasks = [system.create(limit="slow", overlap="allow") for _ in range(3)]
@@ -118,6 +122,7 @@ def test_released_runs_keep_to_their_limit(system, hold):
     assert sorted(states(system, task) for task in tasks) == [["pending"], ["pending"], ["succeeded"]]
 
 
+@pytest.mark.slow
 def test_completed_tasks_with_one_name_are_held_and_complete_again(system, hold):
     first = system.create(name="migrate")
     system.tick()
@@ -174,3 +179,22 @@ def test_a_held_one_time_task_that_has_fired_can_be_changed_and_runs_once(system
     end_maintenance(system)
     system.run_for(10)
     assert states(system, task) == ["succeeded"]
+
+
+def test_an_app_neither_ends_the_hold_nor_prolongs_it(system, hold):
+    system.worker.is_silent = True
+    sync(system.client, entry("report"), entry("once", {"type": "once", "at": in_seconds(0)}))
+    sync(system.client, entry("report", None))
+    report, once = (system.get(f"/tasks/by-name/{name}") for name in ("report", "once"))
+    system.run_until(lambda: system.runs(once))
+    hold()
+    system.worker.is_silent = False
+
+    sync(system.client, entry("report"), entry("once", None))
+    system.run_for(5)
+    assert read(system, report)["state"] == "paused"
+    assert system.runs(once)[0]["waits_for"] == "resume"
+
+    end_maintenance(system)
+    assert [run["state"] for run in system.ended(once)] == ["succeeded"]
+    assert (read(system, report)["state"], read(system, once)["state"]) == ("active", "completed")

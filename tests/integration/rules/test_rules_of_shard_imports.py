@@ -80,6 +80,7 @@ def prepare(system, case):
     return last, [item(name, schedule) for name, schedule in imported.items()]
 
 
+@pytest.mark.slow
 def test_each_follower_runs_once_with_its_new_definition(make_system):
     results = {}
     for case in CASES:
@@ -102,6 +103,7 @@ def import_halfway(system, items):
     work_and_tidy(system)
 
 
+@pytest.mark.slow
 def test_a_follower_gets_its_run_if_an_interrupted_import_is_repeated(system):
     [last], items = prepare(system, "a changed task gets a follower")
     import_halfway(system, items)
@@ -110,6 +112,7 @@ def test_a_follower_gets_its_run_if_an_interrupted_import_is_repeated(system):
     assert len(system.ended(last, within=3)) == 1
 
 
+@pytest.mark.slow
 def test_a_follower_stops_waiting_for_an_import_that_is_not_repeated(system):
     [last], items = prepare(system, "a follower changes with its predecessor")
     import_halfway(system, items)

@@ -122,6 +122,7 @@ def call_every_route(system, client, app):
             client.open(address, method=method, data=form)
 
 
+@pytest.mark.slow
 def test_no_query_of_a_request_overlooks_the_other_shards(system, app):
     partial_queries = set()
 
@@ -147,6 +148,7 @@ def count_remote_scans(plan):
     return max([own, *map(count_remote_scans, plan.get("Plans", ()))])
 
 
+@pytest.mark.slow
 def test_no_list_asks_another_shard_once_for_each_task(system, app):
     key = populate(system, app)
     for shard in (0, 1):
@@ -181,6 +183,7 @@ def test_no_list_asks_another_shard_once_for_each_task(system, app):
     assert not too_many, "\n".join(["Use shards.ask_each or shards.ask_by_task for these remote scans", *too_many])
 
 
+@pytest.mark.slow
 def test_a_restricted_key_pages_through_its_runs_of_both_shards(system, app):
     key = system.post("/keys", name="team", role="viewer", labels={"team": "a"})["key"]
     for shard, team in [(0, "a"), (1, "a"), (1, "b"), (1, "a"), (1, "a"), (0, "b"), (0, "a"), (0, "a"), (1, "a")]:

@@ -18,6 +18,7 @@ def test_a_chain_runs_from_shard_to_shard(system):
     assert [run["caused_by"] for run in runs] == [None, runs[0]["id"], runs[1]["id"]]
 
 
+@pytest.mark.slow
 def test_closing_a_day_takes_its_slot_from_the_tasks_of_each_shard(system):
     system.call("PUT", "/calendars/office", json={"weekend": []})
     schedule = {"type": "cron", "expression": "0 9 * * *", "calendar": "office"}
@@ -33,6 +34,7 @@ def test_closing_a_day_takes_its_slot_from_the_tasks_of_each_shard(system):
         assert (run["state"], parse(run["scheduled_for"])) == ("succeeded", closed + timedelta(days=1))
 
 
+@pytest.mark.slow
 def test_the_runs_of_each_shard_start_although_their_messages_are_lost(system, shard_count):
     tasks = [system.create(shard=shard) for shard in range(shard_count)]
     system.tick()
@@ -40,12 +42,14 @@ def test_the_runs_of_each_shard_start_although_their_messages_are_lost(system, s
     assert {run["state"] for run in system.ended(*tasks)} == {"succeeded"}
 
 
+@pytest.mark.slow
 def test_a_connected_app_executes_the_runs_of_each_shard(system):
     shop = system.add_app()
     system.ended(*(system.create(shard=shard, target="shop.note", args=[shard]) for shard in (0, 1)))
     assert sorted(shop.notes) == [0, 1]
 
 
+@pytest.mark.slow
 def test_each_new_system_is_empty_and_has_its_own_clock(make_system):
     starts = set()
     for _ in range(3):

@@ -1,6 +1,7 @@
 """The policies of a task, and changes to it, from the API to the recorded run."""
 
 from datetime import timedelta
+from itertools import pairwise
 
 import pytest
 from support.stack import parse
@@ -132,3 +133,22 @@ def test_after_a_downtime_each_slot_is_recorded_once_according_to_the_catchup_po
     assert before == after == ("succeeded", 0)
     assert missed == expected
     assert [run["state"] for run in system.runs(one_time_task)] == ["succeeded"]
+
+
+@pytest.mark.parametrize("overlap", ["skip", "queue"])
+def test_slots_that_come_due_while_a_task_catches_up_wait_in_line(system, overlap):
+    system.worker.durations["debug.echo"] = 2
+    schedule = {"type": "interval", "every": 5, "anchor": system.clock.at(5)}
+    task = system.create(schedule=schedule, overlap=overlap, catchup={"policy": "all"}, max_runs=6)
+    system.advance(21)
+    runs = system.ended(task, within=60)
+    assert [run["state"] for run in runs] == ["succeeded"] * 6
+    assert all(run["finished_at"] <= following["started_at"] for run, following in pairwise(runs))
+
+
+@pytest.mark.parametrize("overlap", ["skip", "queue"])
+def test_a_slow_task_with_nothing_to_catch_up_follows_its_overlap_policy(system, overlap):
+    system.worker.durations["debug.echo"] = 7
+    schedule = {"type": "interval", "every": 2, "anchor": system.clock.at(2)}
+    task = system.create(schedule=schedule, overlap=overlap, catchup={"policy": "all"}, max_runs=3)
+    assert "overlap" in {run["reason"] for run in system.ended(task, within=60)}

@@ -39,6 +39,7 @@ def states():
         return dict(session.execute(select(Task.state, func.count()).group_by(Task.state)).all())
 
 
+@pytest.mark.slow
 def test_the_workload_creates_changes_and_deletes_tasks_and_leaves_none(api, eventually, monkeypatch):
     monkeypatch.setattr(workload, "CHANGE_EVERY", 0.02)
     load = Workload(api, KEY, WITNESS)
@@ -51,6 +52,7 @@ def test_the_workload_creates_changes_and_deletes_tasks_and_leaves_none(api, eve
     assert set(states()) <= {"deleted", "completed"}
 
 
+@pytest.mark.slow
 def test_the_number_of_due_slots_per_second_is_about_the_requested_one(api):
     load = Workload(api, KEY, WITNESS, per_second=20)
     load.start()

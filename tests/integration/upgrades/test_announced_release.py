@@ -1,34 +1,19 @@
 """Beats and workers announce their release, and new features wait for all of them."""
 
-from datetime import timedelta
-
 import pytest
-from sqlalchemy import select
+from alembic.config import Config
 from support.browsing import add_node
+from support.stores import DATABASE, ROOT, new_database
 
-from app import db
-from app.dispatch import batching
-from app.enums import NodeKind
-from app.models import Node
-from app.monitoring import nodes, releases
+from alembic import command
+from app.db import schema
+from app.monitoring import releases
+from deploy import backup, restore
+from punctual.cli import version
 
 pytestmark = pytest.mark.usefixtures("database")
 
-
-def announce_worker(*queues):
-    nodes.announce(None, NodeKind.WORKER, "new", timedelta(0), {"queues": queues, "processes": 1})
-
-
-def test_a_worker_announces_the_key_that_the_previous_release_looks_for():
-    announce_worker("default")
-    with db.transaction() as session:
-        assert session.scalar(select(Node.details.has_key("message_options")))
-
-
-def test_short_batches_go_only_to_queues_without_a_worker_of_the_previous_release():
-    announce_worker("default", "reports")
-    add_node("worker", "old", queues=["reports"], processes=1, message_options=True)
-    assert batching._read(batching.Throughput(durations={}, processes={})).short_queues == {"default"}
+ADD_NODE = "INSERT INTO nodes VALUES (%s, %s, now(), now() + interval '1 day', '{}')"
 
 
 @pytest.mark.parametrize(("release", "is_refused"), [((0, 9), True), ((0, 10), False), ((1, 0), False)])
@@ -43,3 +28,41 @@ def test_a_new_row_refuses_its_field_while_an_earlier_release_runs(client, monke
     ):
         assert (answer.status_code == 422) == is_refused
         assert ("beat@other runs an earlier release" in answer.text) == is_refused
+
+
+def test_the_announced_release_follows_the_version_of_the_package():
+    assert version.read().startswith("{}.{}.".format(*releases.CURRENT))
+
+
+@pytest.mark.parametrize("details", [{}, {"release": (0, 4)}])
+def test_migrating_is_refused_while_a_process_is_too_old_and_names_it(database, details):
+    add_node("beat", "beat@old", **details)
+    add_node("worker", "celery@old", processes=1, **details)
+    add_node("beat", "beat@previous", release=releases.PREVIOUS)
+    with pytest.raises(SystemExit, match=r"older than 0\.5.*: beat@old, celery@old\. Stop"):
+        restore.migrate(database)
+
+
+def test_a_database_is_migrated_only_after_its_old_processes_have_ended(template):
+    with new_database(f"{DATABASE}_old") as url:
+        restore.migrate(url, "0117")
+        with backup.connection(url) as connection:
+            connection.execute(ADD_NODE, ["celery@old", "worker"])
+            connection.execute(ADD_NODE, ["shop@host", "app"])  # apps of every release may stay
+            with pytest.raises(SystemExit, match=r": celery@old\."):
+                restore.migrate(url)
+            assert schema.revision(connection.execute) == "0117"
+            connection.execute("UPDATE nodes SET seen_at = now() - interval '6 s' WHERE kind = 'worker'")
+            restore.migrate(url)
+            assert schema.revision(connection.execute) == max(schema.recorded())
+
+
+def test_an_old_process_of_another_shard_keeps_the_first_one_from_being_migrated(database, configure):
+    add_node("beat", "beat@old")
+    with new_database(f"{DATABASE}_first") as url:
+        configure(DATABASE_URL=url, PUNCTUAL_SHARD_URLS=database)
+        with pytest.raises(SystemExit, match="beat@old"):
+            command.upgrade(Config(ROOT / "alembic.ini"), "head")
+        configure(DATABASE_URL=database, PUNCTUAL_SHARD_URLS="")
+        with backup.connection(url) as connection:
+            assert schema.revision(connection.execute) is None

@@ -13,8 +13,9 @@ import psycopg
 import pytest
 import releases
 from alembic.config import Config
+from releases import old_tests
 from sqlalchemy import Engine, event, make_url
-from support.stores import DATABASE, GIVEN, ROOT, need, new_database, poll
+from support.stores import DATABASE, ROOT, need, new_database, poll
 
 from alembic import command
 from drill import previous_release
@@ -200,6 +201,7 @@ def with_a_second_migration(tmp_path):
     return tmp_path
 
 
+@pytest.mark.slow
 def test_a_migration_that_waits_for_a_busy_table_does_not_block_other_transactions(
     empty, monkeypatch, with_a_second_migration
 ):
@@ -222,6 +224,7 @@ def test_the_migrations_create_exactly_what_the_models_describe(migrated):
     subprocess.run([sys.executable, "-m", "alembic", "check"], cwd=ROOT, env=env, check=True)
 
 
+@pytest.mark.slow
 def test_the_previous_release_accepts_the_schema_of_the_next_one(empty, with_a_second_migration):
     for folder in (with_a_second_migration, ROOT):
         with migrating(empty, folder) as (job, lines):
@@ -244,6 +247,7 @@ def test_migrating_a_database_without_a_known_version_fails_with_one_line_of_adv
     assert "release 0.1.0 (commit 46810f7)" in lines[0]
 
 
+@pytest.mark.slow
 def test_the_migration_of_the_previous_release_accepts_its_database_after_an_upgrade(empty, previous, monkeypatch):
     releases.load(previous_release.previous(), empty)
     upgrade(empty, monkeypatch, "head")
@@ -280,6 +284,7 @@ def schema(connection):
     return connection.execute("SELECT version_num FROM punctual_version").fetchone()[0]
 
 
+@pytest.mark.slow
 def test_the_tests_of_the_previous_release_pass_with_the_current_schema(template, previous, tmp_path):
     """They execute the statements with which the previous release fires, claims and records runs."""
     root = tmp_path / "previous"
@@ -291,13 +296,10 @@ def test_the_tests_of_the_previous_release_pass_with_the_current_schema(template
         f"tests/integration/{name}.py" for name in ("scheduling/test_dispatch", "runs/test_runs", "api/test_api_tasks")
     ]
     compatible = "not _index and not statistics"  # query plans are a matter of speed
-    # This run has already checked the requirements. The release's tests have their own guard and import path.
-    own_prefixes = ("PUNCTUAL_", "CI", "TEST_LOOPBACK_", "PYTHONPATH", "PYTEST_")
-    env = {name: value for name, value in os.environ.items() if not name.startswith(own_prefixes)} | GIVEN
     result = subprocess.run(
         [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-k", compatible, *tests],
         cwd=root,
-        env=env,
+        env=old_tests.environment(),
         check=False,
         capture_output=True,
         text=True,

@@ -43,6 +43,18 @@ def policies_of(task):
     }
 
 
+def stop_statistics(system):
+    for beat in system.beats:
+        for chore in (chore for thread in beat.threads for chore in thread.all if chore.name in STATISTICS):
+            chore.next_at = math.inf
+
+
+def coming_times(now):
+    today = now.replace(minute=0, second=0, microsecond=0)
+    times = [today.replace(hour=hour) + days * DAY for days in range(7) for hour in SLOT_HOURS]
+    return [time for time in times if time > now]
+
+
 class Game:
     def __init__(self, system, definitions):
         self.system = system
@@ -53,9 +65,7 @@ class Game:
         self.reference = Reference(system.clock.now(), [])
         self.workers = {"default": list(system.workers)}
         self.workers["second"] = [system.add_worker(shard=shard, queues=("second",)) for shard in range(shards.count())]
-        for beat in system.beats:
-            for chore in (chore for thread in beat.threads for chore in thread.all if chore.name in STATISTICS):
-                chore.next_at = math.inf
+        stop_statistics(system)
         self._save_calendar(set())
         for definition in definitions:
             self.log.append(definition)
@@ -254,9 +264,7 @@ class Game:
         return task.is_deleted or task.state == "completed"
 
     def _coming_times(self):
-        today = self.reference.now.replace(minute=0, second=0, microsecond=0)
-        times = [today.replace(hour=hour) + days * DAY for days in range(7) for hour in SLOT_HOURS]
-        return [time for time in times if time > self.reference.now]
+        return coming_times(self.reference.now)
 
     def _move_to(self, time):
         self.system.advance((time - self.system.clock.now()).total_seconds())

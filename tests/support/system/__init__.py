@@ -33,8 +33,8 @@ class System:
         self.beat, self.worker = self.beats[0], self.workers[0]
         self.settle()
 
-    def add_worker(self, **options):
-        worker = Worker(self.broker, f"worker{len(self.workers) + 1}@test", **options)
+    def add_worker(self, kind=Worker, **options):
+        worker = kind(self.broker, f"worker{len(self.workers) + 1}@test", **options)
         self.workers.append(worker)
         worker.step()
         return worker
@@ -47,7 +47,7 @@ class System:
         return app
 
     def close(self):
-        for part in (*self.beats, *self.apps):
+        for part in (*self.beats, *self.apps, *self.workers):
             part.close()
 
     # Steps

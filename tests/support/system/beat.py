@@ -11,6 +11,7 @@ from app.broker.publisher import Publisher
 from app.dispatch import wakeup
 from beat import main
 from beat.chores.contact import CHECK_INTERVAL, DatabaseContact
+from beat.chores.obstacles import ObstacleChores
 from beat.chores.repairs import Repairs
 from beat.chores.rescue import Rescue
 from beat.chores.shard_chores import ShardChores
@@ -48,8 +49,9 @@ class Beat:
         rescue = Rescue(Publisher())
         rescue.contact = self.contact
         repairs = Repairs(Publisher(), leases.held_buckets, scheduler.admitter.check, self.contact)
-        self.threads = [rescue, repairs, Chores(Publisher(), scheduler.node.announce)]
+        self.threads = [rescue, repairs, Chores(Publisher(), scheduler.node.announce), ObstacleChores(Publisher())]
         self.threads += [ShardChores(other) for other in shards.others()]
+        scheduler.node.publishers = [each.publisher for each in (scheduler, scheduler.admitter, *self.threads)]
         for thread in self.threads:
             for chore in thread.all:
                 chore.worked_at = clock.monotonic()

@@ -48,6 +48,7 @@ class Clock:
         monkeypatch.setattr(clock, "sleep", lambda _seconds: None)
         for module in READERS:
             monkeypatch.setattr(module, "time", _TimeModule(self))
+        monkeypatch.setattr(claims, "_last_duration", 0.0)
         # this cache expires by the monotonic clock, so it must not pass from one test to another
         monkeypatch.setattr(batching._Cached, "last", (batching.Throughput(durations={}, processes={}), -math.inf))
 

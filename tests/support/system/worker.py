@@ -1,11 +1,11 @@
 """A worker without processes: the real sweep, claims, execution and recording, and the real calls of apps.
 
-It has no event loops, so `async def` targets execute as they do in a pool process.
+It has no event loops, so `async def` targets execute as they do in a pool process. `LoopWorker` has one.
 """
 
 from contextlib import contextmanager
+from dataclasses import dataclass
 from datetime import timedelta
-from typing import NamedTuple
 from unittest import mock
 
 from app import clock, messages
@@ -26,15 +26,17 @@ from workers.targets import canary, debug, http, notifications
 
 TARGETS = (debug.echo, debug.fail, http.request)
 
-SYSTEM_TARGETS = (canary.canary, notifications.channel, notifications.email, notifications.webhook)
+SYSTEM_TARGETS = (canary.canary, canary.async_canary, notifications.channel, notifications.email, notifications.webhook)
 
 CALLS = {call.name: call for call in (app_reports.report, app_reports.record_success, app_reports.record_failure)}
 
 
-class _Busy(NamedTuple):
+@dataclass(eq=False)
+class _Busy:
     """A process whose target has been called, but has not returned yet."""
 
     name: str
+    keys: list
     ended: list
     until: float
 
@@ -51,7 +53,14 @@ class _Received:
 class Worker:
     """Set `is_silent` to freeze it, and `durations` to let runs take time."""
 
-    def __init__(self, broker, name, queues=(messages.DEFAULT_QUEUE, messages.CALLS_QUEUE), processes=4, shard=0):
+    event_loops = 0
+
+    def __init__(
+        self, broker, name, queues=(messages.DEFAULT_QUEUE, messages.CALLS_QUEUE), processes=4, shard=0, targets=TARGETS
+    ):
+        self.targets = targets
+        self.broken_modules = {}
+        self.offer = None
         self.shard = shard
         self.broker = broker
         self.name = name
@@ -67,7 +76,6 @@ class Worker:
         self.intake = Intake()
         self.intake.count_processes = lambda: self.processes
         self.intake.busy = lambda: self.busy
-        self.intake.place = lambda _, places: setattr(self.intake, "reserved", self.intake.reserved - places)
         self.sweeper = sweeper.Sweeper(name, self.intake, self)
         self.started_at = clock.monotonic()
         self.status_timer = Timer(1)
@@ -85,6 +93,13 @@ class Worker:
         assert not self.busy
         self.kill()
         announcements.leave(self.name)
+
+    def drain(self):
+        """Take no further runs. Its queues stay selected, as in the first moment after SIGUSR2."""
+        self.intake.drain()
+
+    def close(self):
+        pass
 
     def answers_claims(self):
         return not self.is_silent and messages.CALLS_QUEUE in self.queues and self.broker.is_reachable(PUNCTUAL)
@@ -105,13 +120,17 @@ class Worker:
     @in_own_shard
     def announce(self):
         if self.targets_timer.take_turn():
-            announcements.announce_targets(TARGETS)
+            with mock.patch.dict(announcements.broken_modules, self.broken_modules):
+                self.offer = announcements.announce_targets(self.targets)
         if self.status_timer.take_turn():
             details = {
+                **({"broken_modules": self.broken_modules} if self.broken_modules else {}),
+                "offer": self.offer,
                 "queues": sorted(self.queues),
                 "processes": self.processes,
                 "running": len(self.busy),
                 "system": sorted(target.name for target in SYSTEM_TARGETS),
+                "event_loops": self.event_loops,
             }
             uptime = timedelta(seconds=clock.monotonic() - self.started_at)
             nodes.announce(None, NodeKind.WORKER, self.name, uptime, details)
@@ -171,7 +190,10 @@ class Worker:
         """Call the target now. If it has a duration, leave the recording to `finish`."""
         self.jobs.append(job)
         if duration := self.durations.get(job.batch.target):
-            busy = _Busy(job.batch.target, [], clock.monotonic() + duration)
+            first = job.batch.messages[0]
+            line = messages.LineKey(first.queue, first.target, "", first.priority)
+            busy = _Busy(first.target, [first.key._replace(line=line)], [], clock.monotonic() + duration)
+            self.intake.place([busy], [])
             self.busy.append(busy)
             execution.execute(job, self.name, lambda ended, **_: busy.ended.extend(ended))
         else:
