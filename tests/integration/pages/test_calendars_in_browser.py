@@ -23,6 +23,7 @@ def page(chromium, url, request):
 def test_a_task_runs_at_seven_on_bavarian_working_days(page, client):
     page.goto("/tasks/new")
     page.get_by_label("URL", exact=True).fill("https://example.com/report")
+    page.get_by_text("Working days and holidays", exact=True).click()
     with page.context.expect_page() as opened:
         page.get_by_role("link", name="New calendar").click()
     tab = opened.value

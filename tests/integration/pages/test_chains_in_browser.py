@@ -122,6 +122,7 @@ def test_the_next_run_is_skipped_and_restored(page, client, extract):
 
 def test_the_form_of_a_follower_inserts_the_whole_output(page):
     page.goto("/tasks/new")
+    page.get_by_text("Headers, body, placeholders").click()
     button = page.get_by_role("button", name="Predecessor's stdout")
     expect(button).to_have_count(0)
     page.get_by_label("After another task").check()

@@ -16,6 +16,7 @@ from app.monitoring import incidents
 from beat.chores.obstacles import find_obstacles
 
 URL = "https://shop.example/report"
+BOTTOMS = "all => all.map((each) => each.getBoundingClientRect().bottom + scrollY)"
 REQUEST = "(url, method='GET', headers=None, body=None, json=None, timeout=30, expect=None)"
 
 
@@ -64,6 +65,19 @@ def daily(expression):
     return {"type": "cron", "expression": expression, "timezone": "Asia/Tokyo"}
 
 
+def test_name_call_schedule_and_preview_fit_one_screen(page):
+    page.set_viewport_size({"width": 1280, "height": 800})
+    page.locator(".crumbs a").press("Tab")
+    expect(page.locator("#name")).to_be_focused()
+    for what in ("url", "command", "celery"):
+        page.locator(f".kind:has([value={what}])").click()
+        for kind in ("once", "interval", "weekly", "cron"):
+            page.locator(f".kind:has([value={kind}])").click()
+            assert max(page.locator("fieldset, .beside").evaluate_all(BOTTOMS)) <= 800, (what, kind)
+    page.get_by_role("button", name="every 5 minutes").click()
+    expect(page.get_by_label("Expression")).to_have_value("*/5 * * * *")
+
+
 def test_a_daily_post_is_saved_at_the_first_attempt_with_the_keyboard_alone(page, client):
     typed = {"method": "POST", "url": URL, "headers": "X-Team: shop", "body": '{"report": "daily"}', "time": "06:30"}
     for name, text in (typed | {"save": "\n"}).items():
@@ -110,6 +124,7 @@ def test_a_refused_curl_command_can_be_corrected_and_its_body_keeps_its_line_bre
 
 
 def test_broken_json_is_refused_with_its_place(page):
+    page.get_by_text("Headers, body, placeholders").click()
     fill(page, url=URL, body='{"report": "daily",}')
     page.get_by_role("button", name="Create task").click()
     expect(page.locator("#errors")).to_contain_text("line 1 column")

@@ -256,6 +256,10 @@ function keepForm(form) {
   if (form.getAttribute("method") === "post") sessionStorage.setItem("sent", JSON.stringify([location.pathname, number, [...new FormData(form)]]));
 }
 
+function unfold(field) {
+  field.closest("details")?.setAttribute("open", "");
+}
+
 function restoreForm() {
   const [path, number, fields] = JSON.parse(sessionStorage.getItem("sent")) || [];
   sessionStorage.removeItem("sent");
@@ -264,8 +268,10 @@ function restoreForm() {
   fields.forEach(([name, value]) => typed.set(name, value));
   for (const field of form.elements) {
     const values = fields.filter(([name]) => name === field.name).map(([, value]) => value);
+    const {value, checked} = field;
     if (["checkbox", "radio"].includes(field.type)) field.checked = values.includes(field.value);
     else if (values.length && field.name !== "csrf_token") field.value = values[0];
+    if (field.value !== value || field.checked !== checked) unfold(field);
   }
   form.querySelectorAll("[name=target]").forEach((each) => each.dispatchEvent(new Event("input", {bubbles: true})));
   if (!form.popover) return;

@@ -35,7 +35,7 @@ function watchButtons(form) {
     if (!button) return;
     const {put, value, insert} = button.dataset;
     const panel = button.closest(".panel");
-    const usual = panel.querySelector(put ? `#${put}` : insert.startsWith("secret.") ? "#headers, #env" : "#body, #command");
+    const usual = put ? form.elements[put] : panel.querySelector(insert.startsWith("secret.") ? "#headers, #env" : "#body, #command");
     const field = !put && panel.contains(lastField) ? lastField : usual;
     if (put) field.value = value;
     else field.setRangeText(`{{${insert}}}`, field.selectionStart, field.selectionEnd, "end");
@@ -67,4 +67,11 @@ function watchFollower(form) {
   });
 }
 
-for (const watch of [watchFollower, watchPreview, watchButtons, watchPaste]) watch(document.querySelector("form[data-draft]"));
+/* These methods usually send a body, so its field appears. */
+function watchMethod(form) {
+  form.elements.method.addEventListener("change", (event) => {
+    if (["POST", "PUT", "PATCH"].includes(event.target.value)) unfold(form.elements.body);
+  });
+}
+
+for (const watch of [watchFollower, watchMethod, watchPreview, watchButtons, watchPaste]) watch(document.querySelector("form[data-draft]"));

@@ -35,7 +35,6 @@ TITLES = {
     "ends_at": "End",
     "disabled_reason": "Disabled by",
     "resumes_at": "Paused until",
-    "jitter": "Random delay",
     "timeout": "Time limit",
     "expires": "Must start within",
     "catchup.policy": "After an outage",

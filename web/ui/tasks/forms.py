@@ -23,6 +23,7 @@ from app.messages import MAX_TIMEOUT
 from app.models import Task
 from app.schedules import timezones
 from app.schemas.signatures import Parameter
+from app.tasks import columns
 from web.ui import form_values
 from web.ui.fields import bodies, calls, periods, pickers, plain
 from web.ui.form_values import parse_number
@@ -50,6 +51,7 @@ ON_CLOSED = {
 }
 SENDERS = {"punctual": "Punctual", "app": "The connected app, with apply_async"}
 UNITS = {"1": "seconds", "60": "minutes", "3600": "hours", "86400": "days"}
+DEFAULT_TIMEOUT = 300
 ARGUMENT_PREFIX = "kw-"
 """Prefix of the names of argument fields."""
 
@@ -121,7 +123,7 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
     ends_at = StringField("Ends on")
     ends_time = StringField("Time on that day")
     max_runs = _plain("max_runs", "Maximum runs")
-    jitter = _plain("jitter", "Random delay up to")
+    jitter = _plain("jitter", "Jitter")
     queue = _plain("queue", "Queue")
     priority = _plain("priority", "Priority")
     limit = _plain("limit", "Limit")
@@ -271,7 +273,7 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
 
     def _timeout(self) -> Any:
         """Return the task's timeout. That of a request must end first, because its error is more precise."""
-        seconds = parse_number(self.text("timeout"), 300)
+        seconds = parse_number(self.text("timeout"), DEFAULT_TIMEOUT)
         is_for_request = self.card == "url" and self.text("timeout") and isinstance(seconds, int | float)
         return min(seconds + 5, MAX_TIMEOUT.total_seconds()) if is_for_request else seconds
 
@@ -342,6 +344,22 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
     def typed(self, name: str) -> str:
         """Return the text in the field of an argument."""
         return str(self.typed_arguments.get(ARGUMENT_PREFIX + name, ""))
+
+    def has_value(self, name: str) -> bool:
+        """Return whether a field differs from its default."""
+        field = self[name]
+        if isinstance(field, BooleanField):
+            return bool(field.data) != bool(field.default)
+        if isinstance(field, SelectMultipleField):
+            return set(field.data or ()) != set(field.default or ())
+        return self.text(name) not in {"", self._default_text(name)}
+
+    def _default_text(self, name: str) -> str:
+        if name == "timeout":
+            return str(calls.REQUEST_TIMEOUT if self.card == "url" else DEFAULT_TIMEOUT)
+        if name == "catchup_window" and self.text("kind") not in {"now", "once"}:
+            return str(plain.FIELDS[name].to_form(columns.DEFAULT_WINDOW))
+        return str(self[name].default or "")
 
     def text(self, name: str) -> str:
         """Return the stripped text of a field, without the carriage returns that browsers send."""

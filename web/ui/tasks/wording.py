@@ -221,7 +221,7 @@ def _more(task: TaskLike) -> str:
     parts = [
         f"Queue {task.queue}, priority {task.priority}",
         f"limit {task.limit}" if task.limit else "no limit",
-        task.jitter and f"random delay up to {filters.duration(task.jitter)}",
+        task.jitter and f"jitter up to {filters.duration(task.jitter)}",
         task.starts_at and f"from {filters.exact(task.starts_at, zone)}",
         f"until {filters.exact(task.ends_at, zone)}" if task.ends_at else "no end date",
         task.max_runs and f"{task.run_count:,} of {filters.count(task.max_runs, 'run')}",

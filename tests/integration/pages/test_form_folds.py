@@ -1,0 +1,53 @@
+"""The form of a task folds its rare fields, unless they have a value or an error."""
+
+import re
+
+import pytest
+from support.browsing import FORM, form_values_of
+
+from app import db
+from app.models import Target
+
+URL = "https://shop.example/report"
+
+
+@pytest.fixture(autouse=True)
+def _targets(client):
+    with db.transaction() as session:
+        for name in ("http.request", "shell.run"):
+            known = {"queue": "default", "documentation": "", "last_seen_at": db.now(session)}
+            session.merge(Target(name=name, signature="(**kwargs)", **known))
+
+
+def open_folds(response):
+    return re.findall(r"<details[^>]* open>\s*<summary>(?:<b>)?([^<]+)", response.text)
+
+
+def test_the_empty_form_stays_folded_after_a_preview(browser, send):
+    empty = browser.get("/tasks/new")
+    assert open_folds(empty) == []
+    assert open_folds(send("/tasks/new", **form_values_of(empty.text), look="yes")) == []
+
+
+@pytest.mark.parametrize(
+    ("fields", "expected"),
+    [
+        ({}, []),
+        ({"target": "shell.run", "kwargs": {"argv": ["df"]}, "schedule": {"type": "now"}}, []),
+        ({"kwargs": {"url": URL, "body": "a"}}, ["Headers, body, placeholders"]),
+        ({"target": "shell.run", "kwargs": {"argv": ["df"], "cwd": "/"}}, ["Variables, folder, placeholders"]),
+        ({"schedule": {"type": "cron", "expression": "0 9 * * *", "also": ["5 8 * * *"]}}, ["More cron lines"]),
+        ({"retry": {"jitter": False}, "queue": "other"}, ["If it fails", "More"]),
+        ({"timeout": 7, "notify": {"on": ["failed"]}}, ["If it fails", "Notify"]),
+        ({"overlap": "allow"}, ["Overlap, outage"]),
+    ],
+)
+def test_only_folds_with_a_value_are_open(browser, register, fields, expected):
+    task = register(**{"target": "http.request", "kwargs": {"url": URL}} | fields)
+    assert open_folds(browser.get(f"/tasks/{task['id']}/edit")) == expected
+
+
+def test_a_fold_with_an_error_is_open(send):
+    response = send("/tasks/new", **FORM | {"kind": "weekly", "time": "09:00", "days": "MON", "working_day": "3"})
+    assert response.status_code == 422
+    assert "Working days and holidays" in open_folds(response)
