@@ -27,15 +27,17 @@ LOCAL = {
 EXEMPT_MODULES = {"web/ui/filters.py", "app/secrets.py"}
 """Modules whose regular expressions only search files of the product, or consist of plain text."""
 
-SMALL, LARGE = 3 * 1024, 12 * 1024
+SMALL, LARGE, HUGE = 3 * 1024, 12 * 1024, 48 * 1024
 FAST = 0.02
 """Seconds of CPU time. A linear expression takes far less for LARGE characters, a quadratic one far more."""
 
-CLEARLY_SLOW = 0.5
-"""Seconds of CPU time that prove a slow expression without a further measurement, even on a busy machine."""
+CLEARLY_SLOW = 0.3
+"""Seconds of CPU time that prove a slow expression without a measurement of HUGE, even on a busy machine."""
 
 FACTOR = 8
 """LARGE is 4 times SMALL: a linear expression takes 4 times as long, a quadratic one 16 times."""
+
+ROUNDS = 3
 
 
 def read_module(path):
@@ -107,15 +109,24 @@ def attack_texts(pattern):
 
 
 def cpu_seconds(apply, text):
-    """Return the shortest CPU time of up to three calls."""
-    best = float("inf")
-    for _ in range(3):
-        started_at = time.thread_time()
-        apply(text)
-        best = min(best, time.thread_time() - started_at)
-        if not FAST < best < CLEARLY_SLOW:
-            break
-    return best
+    started_at = time.thread_time()
+    apply(text)
+    return time.thread_time() - started_at
+
+
+def is_superlinear(apply, small, large, huge):
+    """Return whether the time grows faster than the text in each round."""
+    for _ in range(ROUNDS):
+        long = cpu_seconds(apply, large)
+        if long <= FAST:
+            return False
+        short = cpu_seconds(apply, small)
+        if long <= FACTOR * short:
+            return False
+        # A machine can lose half its speed between two calls. The huge text leaves a margin of four.
+        if long < CLEARLY_SLOW and cpu_seconds(apply, huge) <= FACTOR**2 * short:
+            return False
+    return True
 
 
 def slow_texts(pattern, method, flags=0):
@@ -128,8 +139,8 @@ def slow_texts(pattern, method, flags=0):
     }
     apply = special.get(method, getattr(compiled, method))
     for start, part, end in attack_texts(pattern):
-        small, large = (start + part * (size // len(part)) + end for size in (SMALL, LARGE))
-        if (long := cpu_seconds(apply, large)) > FAST and long > FACTOR * cpu_seconds(apply, small):
+        texts = [start + part * (size // len(part)) + end for size in (SMALL, LARGE, HUGE)]
+        if is_superlinear(apply, *texts):
             yield start + part + end
 
 
@@ -150,3 +161,15 @@ def test_an_expression_takes_linear_time(expression):
 @pytest.mark.slow
 def test_a_quadratic_expression_is_found():
     assert next(slow_texts(r"\s+$", "search"))
+
+
+@pytest.mark.parametrize(("power", "slowdown"), [(1, 3), (2, 1)], ids=["linear", "quadratic"])
+def test_a_machine_that_slows_down_is_not_taken_for_a_slow_expression(monkeypatch, power, slowdown):
+    durations = []
+
+    def apply(text):
+        seconds = 2 * FAST * (len(text) / LARGE) ** power
+        durations.append(seconds if len(text) == SMALL else seconds * slowdown)
+
+    monkeypatch.setattr(time, "thread_time", lambda: sum(durations))
+    assert is_superlinear(apply, "a" * SMALL, "a" * LARGE, "a" * HUGE) == (power == 2)
