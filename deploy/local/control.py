@@ -18,6 +18,7 @@ from enum import Enum, StrEnum, auto
 from pathlib import Path
 
 from deploy.local import data_folder, supervisor
+from deploy.local.supervisor import data_files
 
 RESTART_SETTINGS = (
     *("HOST", "PORT", "FLOWER_PORT", "DATABASE_URL", "REDIS_URL", "BROKER_URL"),
@@ -85,7 +86,7 @@ def _request(data: Path, request: Request, printed: set[str]) -> Outcome:
         with socket.socket(socket.AF_UNIX) as connection:
             with chdir(data):  # the path of a socket may have only about 100 bytes
                 _connect(connection, request)
-            return _print_answer(connection, request, printed)
+            return _print_answer(connection, request, printed, is_quiet=_shares_journal(data))
     except (FileNotFoundError, ConnectionRefusedError):
         problem = (
             f"no server accepts a reload on {data}. It is starting or stopping, belongs to an earlier release, or a"
@@ -108,7 +109,13 @@ def _connect(connection: socket.socket, request: Request) -> None:
         connection.sendall(request.encode())
 
 
-def _print_answer(connection: socket.socket, request: Request, printed: set[str]) -> Outcome:
+def _shares_journal(data: Path) -> bool:
+    """Return whether `systemctl reload` runs this command. The server then writes its answer to the same journal."""
+    main_process = os.environ.get("MAINPID")
+    return bool(main_process) and main_process == (data / data_files.LOCK).read_text(encoding="ascii")
+
+
+def _print_answer(connection: socket.socket, request: Request, printed: set[str], *, is_quiet: bool) -> Outcome:
     """Print the lines that are not in `printed`, and add them to it."""
     with suppress(ConnectionResetError), connection.makefile("rb") as lines:
         for line in lines:
@@ -116,9 +123,10 @@ def _print_answer(connection: socket.socket, request: Request, printed: set[str]
             if answer.get("breaks_tasks") and request is Request.RELOAD_UNLESS_TASKS_BREAK:
                 return Outcome.BREAKS_TASKS
             if answer.get("succeeded") is False:
-                print(f"punctual: {answer['text']}", file=sys.stderr)
+                if not is_quiet:
+                    print(f"punctual: {answer['text']}", file=sys.stderr)
                 return Outcome.FAILED
-            if answer["text"] not in printed:
+            if not is_quiet and answer["text"] not in printed:
                 printed.add(answer["text"])
                 with suppress(OSError):  # the reader of the output may be gone, but the outcome still counts
                     encoding = sys.stdout.encoding or "utf-8"

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 
 import pytest
 from support import terminals
-from support.stores import ROOT
+from support.stores import ROOT, poll
 
 from deploy.local import control, data_folder, forks, orphans, start_report, supervisor
 from deploy.local.address import ServerAddress
@@ -103,6 +103,21 @@ def test_a_server_of_0_5_gets_a_reload_but_no_check(tmp_path, monkeypatch, capsy
         with server.accept()[0] as connection:
             connection.sendall(b'{"text": "Reloaded.", "succeeded": true}\n')
         assert outcome.result() == control.Outcome.RELOADED
+
+
+@pytest.mark.parametrize("succeeded", [True, False])
+@pytest.mark.parametrize(("is_own_unit", "count"), [(True, 1), (False, 2)])
+def test_systemctl_reload_writes_each_line_once(tmp_path, monkeypatch, capsys, succeeded, is_own_unit, count):
+    monkeypatch.setenv("MAINPID", str(os.getpid() if is_own_unit else os.getppid()))
+    requests = control.Requests()
+    with data_files.lock_folder(tmp_path), ThreadPoolExecutor(1) as threads, requests.listen(tmp_path):
+        outcome = threads.submit(control.reload, tmp_path, yes=True)
+        poll(lambda: requests.wait(1), within=60)
+        requests.report("the progress")
+        requests.finish("the end", succeeded=succeeded)
+    assert outcome.result() == (control.Outcome.RELOADED if succeeded else control.Outcome.FAILED)
+    journal = "".join(capsys.readouterr())
+    assert (journal.count("the progress"), journal.count("the end")) == (count, count)
 
 
 @pytest.mark.parametrize(
