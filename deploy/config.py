@@ -11,7 +11,7 @@ from app import settings
 from app.notifications.transports import channel_urls
 from app.settings import Settings
 from deploy import embedded_stores, locations
-from deploy.local import control, data_folder, supervisor
+from deploy.local import control, data_folder, invocation, supervisor
 from deploy.local.settings import hidden_input, settings_file
 from deploy.local.settings.settings_file import Changes
 from deploy.local.supervisor import StartError
@@ -132,7 +132,7 @@ def _advise(data: Path, names: Iterable[str]) -> None:
     elif any(name.removesuffix("_FILE") in control.RESTART_SETTINGS for name in names):
         advice = "Restart the server to apply it."
     else:
-        advice = "Run `punctual reload` to apply it."
+        advice = f"Run `{invocation.in_this_shell(data).line('reload')}` to apply it."
     print(f"Saved in {settings_file.path(data)}. {advice}")
 
 

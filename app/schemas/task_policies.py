@@ -198,8 +198,7 @@ class NotifySchema(RowSchema):
         # web processes do not know PUNCTUAL_SMTP_URL, because it contains a password
         if value and not settings.load().PUNCTUAL_MAIL_FROM:
             # two commands, because the second one asks for the URL, which keeps its password out of the shell's history
-            sender, server = map(settings.config_command, ("PUNCTUAL_MAIL_FROM=ADDRESS", "PUNCTUAL_SMTP_URL"))
-            hint = f"On a single server, run {sender} and {server}, then `punctual reload`."
+            hint = settings.config_hint("PUNCTUAL_MAIL_FROM=ADDRESS", "PUNCTUAL_SMTP_URL")
             raise ma.ValidationError(
                 f"Mails are not configured. Set PUNCTUAL_MAIL_FROM and PUNCTUAL_SMTP_URL first. {hint}"
             )

@@ -26,6 +26,7 @@ from app.settings.formats import (
     app_queue,
     mail_server,
 )
+from app.settings.hints import command_hint, config_hint, shell_line
 from app.settings.model import SECRET_LENGTH, Settings, load
 from app.settings.variables import (
     CHANNEL_PREFIX,
@@ -33,9 +34,6 @@ from app.settings.variables import (
     PREFERRED_NAMES,
     TASK_SECRET_PREFIX,
     URLS_ADVICE,
-    command_hint,
-    config_command,
-    config_hint,
     read_setting,
     split_urls,
     without_task_secrets,
@@ -71,11 +69,11 @@ __all__ = [
     "Settings",
     "app_queue",
     "command_hint",
-    "config_command",
     "config_hint",
     "load",
     "mail_server",
     "read_setting",
+    "shell_line",
     "split_urls",
     "without_task_secrets",
 ]

@@ -27,21 +27,6 @@ CLIENT_VARIABLES = frozenset(
 """Variables of the command line, `shell.run` and the set-up. A shell that has them may also start processes."""
 
 
-def config_command(assignment: str) -> str:
-    """Return the command that stores a setting, such as `NAME=on`, for a message that asks for it."""
-    return f"`punctual config set {assignment}`"
-
-
-def config_hint(assignment: str) -> str:
-    """Return a sentence that follows the request for a setting."""
-    return f"On a single server, run {config_command(assignment)}, then `punctual reload`."
-
-
-def command_hint(arguments: str) -> str:
-    """Return a sentence with a command that stores a secret or channel, and reloads the server."""
-    return f"On a single server, run `punctual {arguments}`."
-
-
 def without_task_secrets(env: Mapping[str, str]) -> dict[str, str]:
     """Return the settings without the secrets that tasks can use, because only workers need these."""
     return {name: value for name, value in env.items() if not name.startswith(TASK_SECRET_PREFIX)}

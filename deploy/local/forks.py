@@ -7,6 +7,7 @@ it runs the command of the Procfile. A reload forks again, because the superviso
 import atexit
 import gc
 import importlib
+import json
 import os
 import re
 import signal
@@ -16,7 +17,7 @@ import traceback
 import warnings
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from pathlib import Path
 from types import ModuleType
 from typing import NoReturn
@@ -24,8 +25,9 @@ from typing import NoReturn
 import psutil
 
 from app import settings
+from app.settings import hints
 from deploy import launcher
-from deploy.local import supervisor
+from deploy.local import invocation, supervisor
 from deploy.local.settings import settings_file
 from deploy.local.supervisor import data_files, interrupts
 
@@ -117,6 +119,8 @@ def restart_interpreter(data: Path) -> None:
     if not marks.items() <= os.environ.items():
         stored = settings.without_task_secrets(settings_file.in_effect(data))
         marks[STORED_VARIABLE] = " ".join(stored)
+        # this early, because modules compose their messages at their import
+        marks[hints.INVOCATION_VARIABLE] = json.dumps(asdict(invocation.in_any_shell(data)))
         os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], os.environ | stored | marks)  # noqa: S606
 
 
@@ -135,6 +139,7 @@ def server_environment(data: Path) -> dict[str, str]:
     if STORED_VARIABLE not in environ:  # a backup, or an earlier release
         return {}
     added = {*environ[STORED_VARIABLE].split(), STORED_VARIABLE, supervisor.DATA_VARIABLE, supervisor.SERVER_VARIABLE}
+    added.add(hints.INVOCATION_VARIABLE)
     return {name: value for name, value in environ.items() if name not in added}
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from app.access import sign_in_links
 from app.settings import read_setting
-from deploy.local import data_folder, supervisor
+from deploy.local import data_folder, invocation, supervisor
 from deploy.local.address import ServerAddress
 from deploy.local.databases import embedded_postgres
 
@@ -46,7 +46,7 @@ def ready(data: Path, address: ServerAddress) -> None:
         login, _, password = address.flower_login.partition(":")
         origin = _origin(data / "flower_password", password, "FLOWER_BASIC_AUTH")
         lines.append(f"Flower is at {address.flower}, for the user {login} with the password in {origin}.")
-    lines.append("`punctual reload` applies new code and settings.\n")
+    lines.append(f"`{invocation.in_this_shell(data).line('reload')}` applies new code and settings.\n")
     print("\n".join(lines), flush=True)
 
 

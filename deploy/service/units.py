@@ -146,10 +146,14 @@ def render(service: Service) -> dict[Path, str]:
     return {FOLDER / name: MARK + text.format(**values) for name, text in texts.items()}
 
 
+def installed_program() -> list[str]:
+    return [sys.executable, "-P", "-m", "punctual.cli"]
+
+
 def command(name: str) -> list[str]:
     """Return the arguments for a command. Those of a package do not contain Python's version, which may change."""
     if locations.IS_INSTALLED:
-        return [sys.executable, "-P", "-m", "punctual.cli", name]
+        return [*installed_program(), name]
     return launcher.argv(name)
 
 

@@ -144,7 +144,7 @@ def test_forks_are_replaced_and_a_start_after_sigkill_ends_them_and_names_missin
     with server() as process:
         assert not any(map(leftovers.is_alive, web))
         assert 'warning: 1 task cannot run: "tidy". The workers do not allow commands.' in process.says()
-        assert "`punctual config set PUNCTUAL_SHELL=on`" in process.says()
+        assert f"script/punctual config set PUNCTUAL_SHELL=on --data {data.resolve()} && " in process.says()
 
 
 def test_a_secret_and_a_channel_work_after_one_command_each(server, data, api):

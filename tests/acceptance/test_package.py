@@ -15,7 +15,7 @@ import httpx
 import pytest
 from packaging.utils import parse_wheel_filename
 from packaging.version import Version
-from support import installations
+from support import installations, refusals
 from support.ports import free_port
 from support.stores import need, poll
 
@@ -155,6 +155,10 @@ def test_the_wheel_runs_tasks_backs_up_and_restores_in_the_users_folder(project,
         call = ("--target", "http.request", "--kwargs", json.dumps({"url": f"{project.url}/healthz"}))
         client.punctual("tasks", "create", "--name", "call", *call, "--cron", "0 0 1 1 *")
         assert "succeeded" in client.punctual("tasks", "run", "call", "--wait", "120")
+        command = ("tasks", "create", "--name", "command", "--cron", "0 0 1 1 *", "--", "true")
+        refusals.paste(client.punctual(*command, code=1), {"PATH": os.defpath})
+        client.punctual(*command)
+        assert "succeeded" in client.punctual("tasks", "run", "command", "--wait", "120")
         project.punctual("backup")
     [backup] = (project.folder / ".data/backups").glob("*.dump")
     project.punctual("restore", "--force", backup.relative_to(project.folder))

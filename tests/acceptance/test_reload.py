@@ -15,7 +15,7 @@ from contextlib import contextmanager, suppress
 import httpx
 import psutil
 import pytest
-from support import terminals
+from support import refusals, terminals
 from support.ports import free_port
 from support.stores import ROOT, poll
 
@@ -23,6 +23,7 @@ from deploy import embedded_stores, launcher
 from deploy.local.settings import settings_file
 from deploy.local.supervisor import leftovers
 from punctual import Client
+from punctual.errors import Rejected
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -233,6 +234,20 @@ def test_a_run_finishes_once_with_its_code_while_reloads_fail_no_request_and_lea
     assert (run["state"], run["attempt"], run["result"]) == ("succeeded", 1, "first")
     assert (shared.folder / "payroll").read_text() == "start\n"
     poll(lambda: len(shared.children()) == count, within=WITHIN)
+
+
+def test_the_line_of_a_refusal_allows_a_private_address_in_a_service_with_its_own_data_folder(shared):
+    call = {"url": f"{shared.url}/healthz"}
+    with pytest.raises(Rejected) as refusal:
+        shared.create("http.request", kwargs=call)
+    refusals.paste(str(refusal.value), shared.env)
+
+    def create():
+        with suppress(Rejected):  # the old web process may answer a last request
+            return shared.create("http.request", kwargs=call)
+
+    assert shared.ended(poll(create, within=WITHIN))["state"] == "succeeded"
+    poll(lambda: len(shared.api.get("/cluster")["beats"]) == len(shared.workers()) == 1, within=WITHIN)
 
 
 def test_a_reload_applies_settings_and_their_removal(shared):

@@ -43,11 +43,14 @@ def test_settings_are_stored_below_the_comments_in_a_private_file(run, data):
     assert settings_file.read(data) == {"PUNCTUAL_TASK_MODULES": "jobs"}
 
 
-def test_a_reload_or_restart_is_advised_only_while_the_server_runs(run, data):
+def test_a_reload_or_restart_is_advised_only_while_the_server_runs(run, data, monkeypatch):
+    monkeypatch.chdir(ROOT)
     assert run("set", "PUNCTUAL_SHELL=on")[1].endswith("It applies when the server starts.\n")
     with (data / data_files.LOCK).open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        assert run("set", "PUNCTUAL_SHELL=off")[1].endswith("Run `punctual reload` to apply it.\n")
+        assert run("set", "PUNCTUAL_SHELL=off")[1].endswith(
+            f"Run `script/punctual reload --data {data}` to apply it.\n"
+        )
         assert run("set", "PORT=8123")[1].endswith("Restart the server to apply it.\n")
 
 

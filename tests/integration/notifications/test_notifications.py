@@ -312,8 +312,8 @@ def test_an_email_address_is_rejected_if_no_mail_server_is_configured(client, co
                 (
                     "Mails are not configured. Set PUNCTUAL_MAIL_FROM and PUNCTUAL_SMTP_URL first."
                     " On a single server, run"
-                    " `punctual config set PUNCTUAL_MAIL_FROM=ADDRESS` and `punctual config set PUNCTUAL_SMTP_URL`,"
-                    " then `punctual reload`."
+                    " `punctual config set PUNCTUAL_MAIL_FROM=ADDRESS && punctual config set PUNCTUAL_SMTP_URL"
+                    " && punctual reload`."
                 )
             ]
         }
