@@ -18,8 +18,10 @@ from pathlib import Path
 import httpx
 import pytest
 from manual.reader import Reader
+from playwright.sync_api import expect
 from support.stack import KEY
 from support.stores import ON_ONE_BROKER, ROOT, need, poll
+from support.tabs import new_context
 
 from app.settings import Settings
 from deploy.local import supervisor
@@ -52,13 +54,13 @@ def newest_run(printed):
     return json.loads(printed[printed.rindex('{"items"') :])["items"][0]
 
 
-def first_task(*before, **options):
+def first_task(**options):
     """Execute `first-task`. On a busy machine its `sleep` is too short, so repeat the last command as a user would."""
     commands = block("first-task")
-    printed = shell(*before, commands, **options)
+    printed = shell(commands, **options)
     if not has_finished(printed):
         last = commands.splitlines()[-1]
-        printed = poll(lambda: has_finished(again := shell(*before, last, **options)) and again, within=30, every=0.5)
+        printed = poll(lambda: has_finished(again := shell(last, **options)) and again, within=30, every=0.5)
     return printed
 
 
@@ -125,21 +127,39 @@ def running(command, cwd, env):
         started.wait(120)
 
 
+def follow_in_browser(page, link, section):
+    """Follow the numbered steps, with the labels and values that they name."""
+    steps = " ".join(re.findall(r"^\d\. .*", section, re.MULTILINE))
+    new, name_label, what, target_label, when, create, outcome = re.findall(r"\*\*(.+?)\*\*", steps)
+    name, target = re.findall(r"`(.+?)`", steps)
+    page.goto(link)
+    page.get_by_role("link", name=new).first.click()
+    page.wait_for_url("**/tasks/new")
+    page.get_by_label(name_label, exact=True).fill(name)
+    page.get_by_text(what, exact=True).click()
+    page.get_by_label(target_label, exact=True).select_option(target)
+    page.get_by_role("radio", name=when, exact=True).check()
+    page.get_by_role("button", name=create).click()
+    expect(page.get_by_role("heading", name=name)).to_be_visible()
+    expect(page.get_by_role("row").filter(has_text=outcome)).to_be_visible()
+
+
 @pytest.mark.package
 @pytest.mark.timeout(900)  # includes the installation
-def test_the_commands_for_script_server_lead_from_an_empty_clone_to_the_first_task(clone):
+def test_the_commands_for_script_server_lead_from_an_empty_clone_to_the_first_task(clone, chromium):
+    section = (ROOT / "README.md").read_text().partition("\n## Your first task\n")[2].partition("\n## ")[0]
     env = environment()
     started_at = time.monotonic()
     with running(block("server").strip(), clone, env) as output:
         poll(lambda: "admin key" in output(), within=600, every=0.2)
         seconds = time.monotonic() - started_at
         size = int(subprocess.check_output(["du", "-sm", clone / ".venv"], text=True).split()[0])
-        assert_finished(first_task(". .data/client.env", cwd=clone, env=env))
         link = re.search(r"http://\S+/sign-in\?link=\S+", output())[0]
-        assert httpx.get(link, follow_redirects=True, timeout=60).status_code == httpx.codes.OK
-    with closing(Reader(clone, env)) as reader:
-        reader.follow((ROOT / "README.md").read_text().partition("\n## Your first task\n")[2].partition("\n## ")[0])
-    assert reader.compared == 4
+        with new_context(chromium, viewport={"width": 1280, "height": 800}) as context:
+            follow_in_browser(context.new_page(), link, section)
+        with closing(Reader(clone, env)) as reader:
+            reader.follow(section)
+    assert reader.compared == 8
     print(f"script/server: ready after {seconds:.0f} s, .venv has {size} MB")
     assert size < 300
 

@@ -46,7 +46,10 @@ VARYING = (
 )
 """Other values that differ each time: times, measurements and ports."""
 
-WAITING = re.compile(r"punctual (runs (list|show|output)|tasks (list|show)|incidents|targets)\b|cat |tail ")
+WAITING = re.compile(
+    r"punctual (runs (list|show|output)|tasks (list|show)|incidents|targets)\b|cat |tail "
+    r'|curl -s "\$PUNCTUAL_URL/runs"'
+)
 """Commands that change nothing. They are repeated until their output fits, as a reader would repeat them."""
 
 ON_TERMINAL = re.compile(r"(script/)?punctual ")
