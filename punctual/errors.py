@@ -33,8 +33,12 @@ class Rejected(PunctualError):
         self.status = status
         self.message = message
         self.errors = errors
-        named = "; ".join(f"{field}: {problem}" for field, problem in by_field(errors))
-        super().__init__(f"{message} {named}".strip())
+        named = ""
+        for field, problem in by_field(errors):
+            if named and not named.endswith((".", "?")):
+                named += ";"
+            named += f" {field}: {problem}"
+        super().__init__(f"{message}{named}".strip())
 
 
 class BlankValue(Rejected, ValueError):

@@ -1,6 +1,7 @@
 """Fit tables and lists of fields into the width of the terminal. Only a terminal imports this module."""
 
 import itertools
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -15,6 +16,9 @@ from punctual.types import Json
 GAP = "  "
 COMFORTABLE_WIDTH = 24
 """A table leaves out optional columns before it makes a text narrower than this."""
+
+SHELL_LINE = re.compile(r"`[^`]* && [^`]*`")
+"""Commands that a message offers for pasting. A line break would make a shell execute half of one."""
 
 MIN_WIDTH = 8
 ID_FIELDS = ("id", "run_id", "task_id", "subject_id")
@@ -133,7 +137,9 @@ def fields(values: Mapping[str, Any], width: int) -> list[str]:
 
 def wrap(text: str, width: int) -> list[str]:
     """Break a text into lines. Styles take no room."""
-    return [text] if _width(text) <= width else list(wcwidth.wrap(text, max(width, 2)))
+    if _width(text) <= width or SHELL_LINE.search(text):
+        return [text]
+    return list(wcwidth.wrap(text, max(width, 2)))
 
 
 def _width(text: str) -> int:

@@ -6,6 +6,7 @@ from collections.abc import Collection, Mapping
 from typing import Any
 
 from punctual.cli import output, times
+from punctual.cli.commands.files import field_types
 from punctual.cli.terminal import cells, screen
 from punctual.cli.terminal.cells import Cell, Column
 from punctual.client import ENDED
@@ -180,6 +181,17 @@ def _settings(task: Task) -> dict[str, Any]:
     for name in ("timeout", "expires", "jitter"):
         settings[name] = times.duration(task[name]) if task.get(name) else None
     for name in ("retry", "catchup"):
-        policy = {field: value for field, value in task.get(name, {}).items() if value is not None}
+        policy = {field: value for field, value in _with_units(task, name).items() if value is not None}
         settings[name] = ", ".join(f"{field} {output.cell(value)}" for field, value in policy.items())
+    if task.get("notify"):
+        settings["notify"] = _with_units(task, "notify")
     return settings
+
+
+def _with_units(task: Task, name: str) -> dict[str, Any]:
+    """Return a policy of a task, with its durations as options accept them."""
+    policy = dict(task.get(name, {}))
+    for field, value in policy.items():
+        if value and f"{name}.{field}" in field_types.DURATIONS:
+            policy[field] = times.duration(value)
+    return policy

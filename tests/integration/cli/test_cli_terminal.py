@@ -12,7 +12,9 @@ from support import terminals
 from support.past_runs import add, past_run
 
 from app.enums import RunState
+from app.outgoing import safe_http
 from beat.chores.obstacles import find_obstacles
+from punctual.errors import Rejected
 
 KEY = "punctual-test-key-for-every-test-here"
 HOSTILE = "[red]a[/] \x1b]0;title\x07 \x1b[2J \x9b31m \u202e"
@@ -224,3 +226,22 @@ def test_a_deleted_task_is_not_healthy(terminal, create, punctual):
 def test_a_single_audit_entry_is_singular(terminal, create):
     create("a")
     assert re.search("1 entry is valid|1 is not in the chain", terminal("audit", "verify", columns=200))
+
+
+def test_the_durations_of_policies_have_units(terminal, create):
+    create("payroll", "--every", "1h", "--set", "notify.remind_after=4h")
+    shown = terminal("tasks", "show", "payroll", columns=200)
+    assert re.search(r"remind_after +4h", shown)
+    assert "backoff 5s, backoff_max 10m" in shown
+
+
+def test_a_line_to_paste_is_not_broken(terminal, create):
+    error = {"type": "AddressRefused", "message": safe_http.PRIVATE_ADVICE, "traceback": None}
+    run = add_run(create("local"), RunState.FAILED, error=error)
+    line = "`punctual config set PUNCTUAL_HTTP_ALLOW_PRIVATE=on && punctual reload`"
+    assert line in terminal("runs", "show", run, columns=60)
+
+
+def test_the_errors_of_several_fields_are_joined_as_sentences():
+    errors = {"days": ["Is required."], "area": ["is unknown"], "name": ["Is too long."]}
+    assert str(Rejected(422, "No.", errors)) == "No. days: Is required. area: is unknown; name: Is too long."
