@@ -4,6 +4,7 @@ The server's code comes first on the path and the user's folder last, so that th
 nothing. The path is not set in the environment, because programs that tasks start would inherit it.
 """
 
+import gc
 import importlib
 import os
 import re
@@ -11,6 +12,7 @@ import shlex
 import sys
 from importlib import metadata
 from pathlib import Path
+from types import ModuleType
 from typing import Any
 
 ROOT = Path(__file__).resolve().parent.parent  # `deploy.locations` is not on the path yet
@@ -62,6 +64,15 @@ def is_python(name: str) -> bool:
     return line.split()[0] in {"celery", "gunicorn"} and not re.search(r"[$`|&;<>*~]", line)
 
 
+def _load(name: str) -> ModuleType:
+    """Import a module without garbage collections, which would take a quarter of a short command's time."""
+    gc.disable()
+    module = importlib.import_module(name)
+    gc.freeze()  # later collections, and that at the exit, skip the code
+    gc.enable()
+    return module
+
+
 def main(command: str, *arguments: str) -> Any:
     """Run the command in this process, so that it receives the signals. Return its exit code."""
     # Celery and gunicorn put the current folder first unless it is on the path already. gunicorn takes it from PWD.
@@ -69,7 +80,7 @@ def main(command: str, *arguments: str) -> Any:
     sys.path[:] = [str(ROOT), *sys.path, folder]
     if command in MODULES:
         sys.argv = [command, *arguments]
-        return importlib.import_module(MODULES[command]).main()
+        return _load(MODULES[command]).main()
     if command == "worker":
         importlib.import_module("workers.early_drain")  # even before Celery
     sys.argv = [*_process_words("release" if command == "migrate" else command), *arguments]
