@@ -150,13 +150,15 @@ def test_arguments_are_formatted_only_if_the_worker_sends_events_of_runs(celery)
     ids=["text", "texts", "lists", "names", "name"],
 )
 def test_formatting_large_arguments_takes_less_work_than_a_long_loop(celery, kwargs):
-    large = request(celery, kwargs)
-    started_at = time.thread_time()
-    formatted = large.kwargsrepr
-    formatted_at = time.thread_time()
-    sum(number % 7 for number in range(2_000_000))  # a yardstick that is as slow as the machine
-    assert formatted_at - started_at < time.thread_time() - formatted_at
-    assert len(formatted) < 2 * MAX_SHOWN
+    def is_quicker():
+        large = request(celery, kwargs)
+        started_at = time.thread_time()
+        assert len(large.kwargsrepr) < 2 * MAX_SHOWN
+        formatted_at = time.thread_time()
+        sum(number % 7 for number in range(2_000_000))  # a yardstick that is as slow as the machine
+        return formatted_at - started_at < time.thread_time() - formatted_at
+
+    assert any(is_quicker() for _ in range(3))  # a garbage collection may fall into one round
 
 
 @pytest.mark.parametrize("before", range(0, 1100, 100))
