@@ -72,7 +72,7 @@ def _parser() -> argparse.ArgumentParser:
         "--rounds", type=int, help=f"rounds of each benchmark (default: {DEFAULT_ROUNDS}; 1 for headline and --tiny)"
     )
     parser.add_argument(
-        "--save", action="store_true", help="keep the results for `script/docs generate`; drop those of other machines"
+        "--save", action="store_true", help="keep the results for `script/docs generate`; a table shows one machine"
     )
     parser.add_argument("--tiny", action="store_true", help="only check that each benchmark runs, at a tiny size")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write all values to this file")

@@ -16,7 +16,8 @@ def save(benchmark: str, measured: Sequence[figures.Figure], rounds: int) -> Non
         entry |= {"median": round(row.median, 4), "least": min(values), "most": max(values), "values": values}
         entries.append(entry)
     result = store.origin("script/bench", sys.argv[1:]) | {"rounds": rounds, "figures": entries}
-    store.save(store.BENCH, benchmark, result)
+    unrelated = store.load(store.BENCH).keys() - pages.shown_beside(benchmark)
+    store.save(store.BENCH, benchmark, result, unrelated)
 
 
 def require_figures(benchmark: str, measured: Sequence[figures.Figure]) -> None:

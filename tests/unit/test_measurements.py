@@ -90,13 +90,14 @@ def test_a_saved_delay_appears_in_the_pages_with_its_machine_and_is_bold_above_t
     assert "Measured on 7 cores (Abacus)." in pages.render(PERFORMANCE)
 
 
-def test_a_result_from_another_machine_removes_all_other_rows(run_bench, monkeypatch):
+def test_a_result_from_another_machine_removes_all_other_rows_of_its_table(run_bench, monkeypatch):
     shown = pages.shown_figures("idle")
     saved.save("idle", [Figure(name=name, system=system, value=1.0, unit="MB") for name, system in shown], 1)
     assert "`idle` |" in pages.render(PERFORMANCE)
     monkeypatch.setattr(store, "machine", lambda: {"processor": "Abacus", "cores": 7})
     run_bench("--rounds=1", "--save", values=[1.0])
-    assert list(store.load(store.BENCH)) == ["burst"]
+    assert list(store.load(store.BENCH)) == ["burst", "shards", "shards-split", "size-10m"]
+    assert "Abacus" not in pages.render(ROOT / "docs/guides/operating/shards.md")
     rows = [line for line in pages.render(PERFORMANCE).splitlines() if line.startswith("| ")]
     assert [row.split(" | ")[0] for row in rows[2:]] == [
         "| **Bursts: time until the last start**",
@@ -104,10 +105,16 @@ def test_a_result_from_another_machine_removes_all_other_rows(run_bench, monkeyp
     ]
 
 
-@pytest.mark.parametrize("name", ["bench", "drill"])
-def test_the_results_in_the_manual_are_from_one_machine(name):
-    results = store.load(ROOT / f"docs/measurements/{name}.json")
+def test_the_results_of_the_drill_are_from_one_machine():
+    results = store.load(ROOT / "docs/measurements/drill.json")
     assert len({json.dumps(result["machine"]) for result in results.values()}) == 1
+
+
+def test_the_benchmarks_of_a_table_are_from_one_machine():
+    results = store.load(ROOT / "docs/measurements/bench.json")
+    for name, result in results.items():
+        for other in pages.shown_beside(name) & results.keys():
+            assert results[other]["machine"] == result["machine"], (name, other)
 
 
 def test_the_first_result_of_a_benchmark_replaces_the_note_in_the_readme(monkeypatch):

@@ -59,7 +59,7 @@ class Lookup:
         return self.results[benchmark]["rounds"]
 
     def machine(self):
-        """Return the machine of the results. They all have the same, see `store.save`."""
-        for result in self.results.values():
-            return wording.machine(result["machine"])
+        """Return the machine of the results that were read. They all have the same, see `store.save`."""
+        for benchmark in filter(self.has, self.used):
+            return wording.machine(self.results[benchmark]["machine"])
         return "no machine"

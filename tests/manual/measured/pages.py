@@ -43,6 +43,17 @@ def shown_figures(benchmark):
     return saved.used[benchmark]
 
 
+def shown_beside(benchmark):
+    """Return the benchmarks that share a part with this one."""
+    names = set()
+    for part in BENCHMARK_PARTS.values():
+        saved = Lookup()
+        part(saved)
+        if benchmark in saved.used:
+            names.update(saved.used)
+    return names
+
+
 def _replace(match):
     return f"{match[1]}\n\n{_part(match['name'])}\n\n{match[3]}"
 

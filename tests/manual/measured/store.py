@@ -1,6 +1,6 @@
 """The saved results of `script/bench` and `script/drill`, from which the manual's figures are generated.
 
-Each file maps the name of a benchmark or fault to its latest result. All results of a file are from one machine.
+Each file maps the name of a benchmark or fault to its latest result. All results of a table are from one machine.
 """
 
 import json
@@ -26,12 +26,16 @@ def load(path):
     return json.loads(path.read_text("utf-8"))
 
 
-def save(path, name, result):
+def save(path, name, result, unrelated=()):
     """Replace the result of one benchmark or fault, and keep the others of the same machine.
 
-    Those of another machine are dropped, because a reader would compare the rows of a table.
+    Those of another machine are dropped, because a reader would compare the rows of a table. `unrelated` names the
+    results of other tables, which stay.
     """
-    results = {key: other for key, other in load(path).items() if other["machine"] == result["machine"]}
+    results = load(path)
+    for key in results.keys() - unrelated:
+        if results[key]["machine"] != result["machine"]:
+            del results[key]
     results[name] = result
     text = json.dumps(dict(sorted(results.items())), indent=1, ensure_ascii=False)
     path.parent.mkdir(parents=True, exist_ok=True)
