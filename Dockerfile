@@ -23,6 +23,7 @@ COPY app app/
 COPY beat beat/
 COPY punctual punctual/
 COPY deploy deploy/
+COPY docs docs/
 COPY web web/
 COPY workers workers/
 RUN python -m compileall -q . && install --directory --owner=10001 --group=10001 /secrets

@@ -73,6 +73,7 @@ VIEWER = dict.fromkeys(
         "ui.overview",
         "ui.show_calendar",
         "ui.show_maintenance",
+        "ui.show_manual",
         "ui.show_run",
         "ui.show_task",
         "ui.sign_out",
