@@ -11,7 +11,7 @@ from support.chains import TASKS, after
 from support.tabs import assert_accessible, signed_in_tab
 
 from app import db
-from app.models import TaskVersion
+from app.models import Target, TaskVersion
 from web.ui.filters import NOTHING
 from web.ui.tasks.change_wording import shorten
 
@@ -132,3 +132,21 @@ def test_an_editor_undoes_a_change_and_deletions(page, client, register):
     page.get_by_role("button", name="Restore").click()
     page.get_by_text("2 tasks restored.").wait_for()
     assert [each["state"] for each in client.get(TASKS).json["items"]] == ["active", "active"]
+
+
+def test_the_audit_page_shows_the_command_and_schedule_of_a_new_task_in_words(browser, client, register):
+    with db.transaction() as session:
+        known = {"queue": "default", "documentation": "", "last_seen_at": db.now(session)}
+        session.merge(Target(name="shell.run", signature="(argv)", **known))
+    task = register(target="shell.run", kwargs={"argv": ["dump", "--password", "first-secret"]}, schedule=DAILY)
+    client.post(f"{TASKS}/{task['id']}/run", json={"kwargs": {"argv": ["load", "--token", "second-secret"]}})
+    register(target="shell.run", kwargs={"argv": ["echo", "long" * 300]})
+    page = browser.get("/audit")
+    assert set(lines_of(page)) >= {
+        "Command: dump --password '***'",
+        "Schedule: Every day at 03:00",
+        "Command: load --token '***'",
+        "Target: shell.run",
+    }
+    assert "first-secret" not in page.text
+    assert "second-secret" not in page.text

@@ -4,6 +4,7 @@ import re
 import shlex
 from collections.abc import Mapping
 from datetime import datetime, timedelta
+from types import SimpleNamespace
 from typing import Any, NamedTuple
 
 from app import clock, redaction
@@ -12,7 +13,7 @@ from app.models import AuditEntry
 from app.tasks.history import differences
 from app.tasks.history.differences import Difference
 from web.ui import filters, rendering
-from web.ui.fields import plain
+from web.ui.fields import calls, plain
 from web.ui.rendering import blp
 from web.ui.tasks import wording
 
@@ -57,6 +58,8 @@ PART_TITLES = {
 }
 """The titles of values with a key that users choose, the innermost first."""
 
+CALL_TITLES = {calls.TARGETS["url"]: "Request", calls.TARGETS["command"]: "Command"}
+
 VERBS: dict[str, str] = {
     Action.RUN: "Run by hand",
     Action.BACKFILL: "Backfilled",
@@ -64,10 +67,10 @@ VERBS: dict[str, str] = {
 }
 
 SECONDS = {".".join(field.path) for field in plain.FIELDS.values() if field.is_duration}
-TIMES = {"starts_at", "ends_at", "resumes_at"}
+TIMES = {"starts_at", "ends_at", "resumes_at", "slot"}
 
-NEW_OBJECT_FIELDS = ("target", "schedule", "role", "labels", "queues", "holidays", "weekend")
-"""Fields that the audit page shows for a new object. The audit log itself has all fields."""
+NEW_OBJECT_FIELDS = ("role", "labels", "queues", "holidays", "weekend")
+"""Fields that the audit page shows for a new key or calendar. The audit log itself has all fields."""
 
 _BOUNDARY = re.compile(r"[/\s?&,]")
 
@@ -114,8 +117,8 @@ def of_task_entry(entry: AuditEntry, *, shows_values: bool) -> list[Line]:
 def audit_lines(entry: AuditEntry) -> list[Line]:
     """Describe an entry of the audit log for administrators."""
     before, after = entry.before or {}, entry.after or {}
-    if entry.subject == Subject.TASK and entry.action == Action.CHANGE:
-        return [line(difference) for difference in _differences(entry)]
+    if entry.subject == Subject.TASK:
+        return _task_lines(entry)
     names = list(after)
     if entry.action == Action.CREATE:
         names = [name for name in NEW_OBJECT_FIELDS if after.get(name)]
@@ -123,6 +126,33 @@ def audit_lines(entry: AuditEntry) -> list[Line]:
     for name in names:
         old = "" if before.get(name) is None else filters.plain(before[name])
         lines.append(Line(name, old, filters.plain(after[name])))
+    return lines
+
+
+def _task_lines(entry: AuditEntry) -> list[Line]:
+    if entry.action == Action.CREATE:
+        return _new_task_lines(entry.after or {})
+    if entry.before:
+        return [line(difference) for difference in _differences(entry)]
+    return _value_lines(entry.after or {})
+
+
+def _new_task_lines(fields: Mapping[str, Any]) -> list[Line]:
+    """Describe the call, the schedule and the labels."""
+    call = SimpleNamespace(**{"target": "", "args": [], "kwargs": {}} | differences.masked(fields))
+    first = Line("Target", after=call.target)
+    if call.target in CALL_TITLES and not (_is_digest(call.args) or _is_digest(call.kwargs)):
+        first = Line(CALL_TITLES[call.target], after=wording.call_line(call))
+    return [first, *_value_lines({name: fields[name] for name in ("schedule", "labels") if fields.get(name)})]
+
+
+def _value_lines(fields: Mapping[str, Any]) -> list[Line]:
+    """Describe values that replace no earlier ones, such as the arguments of a run."""
+    lines = []
+    for difference in differences.find({}, fields):
+        name = ".".join(difference.path)
+        if difference.after not in ([], {}):
+            lines.append(Line(_title(name), after=_text(name, difference.after)))
     return lines
 
 
