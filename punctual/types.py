@@ -72,7 +72,7 @@ class Task(TypedDict):
 
 
 class Run(TypedDict):
-    """A run. Only `get_run` and `wait_for_run` return the last three fields."""
+    """A run. Only `get_run` and `wait_for_run` return the last five fields."""
 
     id: str
     task_id: str
@@ -106,6 +106,9 @@ class Run(TypedDict):
     progress: NotRequired[dict[str, Any] | None]
     output: NotRequired[str]
     """The end of its output."""
+    args: NotRequired[list[Any]]
+    kwargs: NotRequired[dict[str, Any]]
+    """Both are absent unless the run was started by hand with arguments."""
 
 
 class Delivery(TypedDict):

@@ -13,6 +13,7 @@ from sqlalchemy.orm import Session
 from app import db, models, redaction, shards
 from app.access import actors, audit_log
 from app.arguments import placeholders
+from app.messages import SYSTEM_PREFIX
 from app.models import Attempt, Duration, Run, Task
 from app.runs.output import split_by_mark
 from punctual import Cause, CurrentRun
@@ -153,7 +154,19 @@ def arguments(session: Session, run: Run, task: Task) -> tuple[Any, Any]:
     args, kwargs = task.args, task.kwargs
     if run.finished_at is not None:
         args, kwargs = audit_log.past_arguments(session, task, since=run.published_at or run.fired_at)
-    return (args if run.args is None else run.args), (kwargs if run.kwargs is None else run.kwargs)
+    own = own_arguments(run)
+    return own.get("args", args), own.get("kwargs", kwargs)
+
+
+def own_arguments(run: Run) -> dict[str, Any]:
+    """Return the `args` and `kwargs` that were given for this run, if any.
+
+    Those of system tasks are left out, because a notification has the secret address of its webhook.
+    """
+    if run.target.startswith(SYSTEM_PREFIX):
+        return {}
+    given = {"args": run.args, "kwargs": run.kwargs}
+    return {name: value for name, value in given.items() if value is not None}
 
 
 def _call(session: Session, run: Run) -> str:

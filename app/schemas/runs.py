@@ -199,14 +199,31 @@ class RunDetailSchema(RunSchema):
     output = fields.String(
         metadata={"description": "The last 4,000 characters that the latest attempt printed and logged."}
     )
+    args = fields.List(
+        fields.Raw(allow_none=True),
+        metadata={"description": "Its own positional arguments. Absent unless it was started by hand with arguments."},
+    )
+    kwargs = fields.Dict(
+        metadata={
+            "description": "Its own arguments by name, or absent as `args` is. Both are masked as those of a task are."
+        }
+    )
 
     @ma.pre_dump
     def _derive(self, detail: queries.RunDetail, **_: Any) -> Fields:
+        own = queries.own_arguments(detail.run)
         return self._row(detail.run) | {
             "attempts": [*detail.attempts, *current_attempt(detail)],
             "progress": detail.output.progress,
             "output": detail.output.text()[0][-OUTPUT_LENGTH:],
+            "args": own.get("args"),
+            "kwargs": own.get("kwargs"),
         }
+
+    @ma.post_dump
+    def _omit_absent_arguments(self, run: Fields, **_: Any) -> Fields:
+        """Leave out null, which would read as a call without arguments."""
+        return {name: value for name, value in run.items() if value is not None or name not in {"args", "kwargs"}}
 
 
 def lateness(run: models.Run) -> float | None:

@@ -37,7 +37,8 @@ RUNS = """
 # Fields of a run
 
 A run is the execution of a task for one slot, with one or more attempts. `punctual runs show`, `GET /runs/{run_id}` and
-the client's `get_run` return these fields. Lists leave out `attempts`, `progress` and `output`. Times are in UTC.
+the client's `get_run` return these fields. Lists leave out `attempts`, `progress`, `output`, `args` and `kwargs`.
+Times are in UTC.
 
 If a run does not do what you expect, look up its [`state`](#state) and [`reason`](#reason), then see
 [Troubleshooting](../guides/troubleshooting.md).

@@ -146,3 +146,20 @@ def test_it_is_refused_while_a_release_without_it_runs(client, register, monkeyp
         assert (answer.status_code, "beat@old runs an earlier release" in answer.text) == (422, True), answer.text
     db.run_in_transaction(lambda session: nodes.remove(session, "beat@old"))
     assert client.post(f"{API}/tasks", json=new).status_code == 201
+
+
+@pytest.mark.parametrize("shard_count", [1, 2])
+def test_the_own_arguments_of_a_run_are_as_visible_as_those_of_its_task(system):
+    arguments = {"args": [{"password": "a-long-secret"}], "kwargs": {"shop": "paris", "token": "a-long-secret"}}
+    task = system.create(shard=1, schedule=MANUAL, labels={"team": "a"}, **arguments)
+    run = system.post(path(task, "/run"), kwargs=arguments["kwargs"] | {"shop": "rome"})
+
+    def read(role, team):
+        key = system.post("/keys", name=f"{role} of {team}", role=role, labels={"team": team})["key"]
+        return system.client.get(f"{API}/runs/{run['id']}", headers={"Authorization": f"Bearer {key}"})
+
+    for role, secret in {"viewer": "***", "operator": "***", "editor": "a-long-secret"}.items():
+        shown = read(role, "a").json
+        assert (shown["args"], shown["kwargs"]) == ([{"password": secret}], {"shop": "rome", "token": secret})
+    assert read("editor", "b").status_code == 404
+    assert "kwargs" not in system.get("/runs")["items"][0]
