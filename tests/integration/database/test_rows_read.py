@@ -51,6 +51,7 @@ STEPS = {
     "completed": partial(tasks, state=TaskState.COMPLETED),
     "healthy": partial(tasks, health=Health.HEALTHY),
     "unfinished": partial(tasks, hide_finished=True, order="name"),
+    "last finished": partial(queries.last_finished, limit=3),
     "maintenance": queries.maintenances,
     "counts": queries.bounded_health_counts,
     "counts of a label": partial(queries.bounded_health_counts, label=[("app", "shop")]),
@@ -62,6 +63,7 @@ STEPS = {
 RESTRICTED_STEPS = {
     "tasks of a key": tasks,
     "runs of a key": partial(queries.runs, limit=10, after=None),
+    "last finished of a key": partial(queries.last_finished, limit=3),
     "counts of a key": queries.bounded_health_counts,
 }
 

@@ -7,7 +7,7 @@ from uuid import UUID
 
 import pytest
 from sqlalchemy import event, update
-from support.browsing import Tags, add_beat, add_node, token
+from support.browsing import Tags, add_beat, add_node, record, token
 
 from app import db
 from app.enums import IncidentKind
@@ -243,3 +243,25 @@ def test_the_list_shows_the_run_after_a_skipped_one(client, browser, task):
     [following] = client.get(f"/api/v1/tasks/{task['id']}/upcoming?count=1").json["slots"]
     times = {attrs["datetime"] for tag, attrs in Tags(browser.get("/tasks").text).found if tag == "time"}
     assert (following in times, skipped in times) == (True, False)
+
+
+def test_the_first_tab_names_the_tasks_that_finished_last(browser, visitor, register, monkeypatch):
+    monkeypatch.setattr("app.queries.finished.MAX_COMPARED", 4)
+    oldest = register(name="planned-long-ago")
+    for number in range(5):
+        register(name=f"done-{number}", labels={"team": str(number)})
+    with db.transaction() as session:
+        now = db.now(session)
+        record(session, now, UUID(oldest["id"]), 1)
+        session.execute(update(Task).values(state="completed", next_run_at=None))
+        session.execute(update(Task).where(Task.name == oldest["name"]).values(last_run_at=now))
+    register(name="active")
+
+    def named(response):
+        line = response.text.partition("Last finished:")[2].partition("</p>")[0]
+        return re.findall(r">([^<]+)</a>", line)
+
+    assert named(browser.get("/tasks")) == ["planned-long-ago", "done-4", "done-3"]
+    assert named(browser.get("/tasks?label=team:0")) == ["done-0"]
+    assert named(visitor("viewer", labels={"team": "1"}).get("/tasks")) == ["done-1"]
+    assert named(browser.get("/tasks?health=paused")) == []

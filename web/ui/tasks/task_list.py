@@ -41,6 +41,9 @@ MAX_BLOCKED = 200
 PAST_OUTCOMES = 12
 """Number of past outcomes that the list shows for each task."""
 
+LAST_FINISHED = 3
+"""Number of finished tasks that the first tab names above its list."""
+
 PROBLEMS_FIRST = "problems"
 """The order if no other is chosen: tasks with problems, then all others by name."""
 
@@ -80,6 +83,9 @@ def all_tasks() -> flask.Response:
         targets = [each.target.name for each in queries.targets(session)]
         is_new = not task_page.items and not queries.has_tasks(session)
         next_runs = _runs_after_skips(session, task_page.items)
+        last_finished = []
+        if chosen["hide_finished"] and counts[Health.FINISHED] and not chosen["after"]:
+            last_finished = queries.last_finished(session, LAST_FINISHED, **filters_)
     with auth.transaction() as session:  # on a replica that lags, all processes would seem silent
         outages = diagnosis.find_outages(session, db.now(session))
     unfinished = sum(number for each, number in counts.items() if each != Health.FINISHED)
@@ -101,6 +107,7 @@ def all_tasks() -> flask.Response:
         total=None if "state" in chosen or chosen["order"] == "next" else total,
         unfinished=unfinished,
         all_finished=chosen["hide_finished"] and not unfinished and counts[Health.FINISHED] > 0,
+        last_finished=last_finished,
         is_filtered=bool(filters_) or not chosen["hide_finished"],
         first=flask.request.args.get("first", 1, int) if chosen["after"] else 1,
         max_selected=0 if isinstance(total, queries.AtLeast) else MAX_FOUND,
