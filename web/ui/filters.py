@@ -235,7 +235,6 @@ FILTERS = {
     "code_spans": code_spans,
     "split_links": links.split,
     "masked": redaction.mask_thoroughly,
-    "restorably_masked": redaction.mask,
     "body_text": body_text,
     "tick_age": nodes.tick_age,
     "is_present": nodes.is_present,

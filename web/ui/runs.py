@@ -25,6 +25,7 @@ from web.incoming import lists
 from web.schemas import common as web_schemas
 from web.shards import bulk as shard_bulk
 from web.ui import charts, form_values, once, rendering, timelines
+from web.ui.fields import run_dialog
 from web.ui.filters import count, error_kind
 from web.ui.rendering import blp, page, redirect, redirect_back
 
@@ -127,6 +128,8 @@ def show_run(run_id: UUID) -> flask.Response:
         earlier = [(past.attempt, queries.output(session, run, past.attempt)) for past in detail.attempts[-PRINTED:]]
         args, kwargs = queries.arguments(session, run, task)
         cause, caused = chains.neighbours(session, run)
+        arguments: dict[str, Any] = {"args": task.args, "kwargs": task.kwargs} | queries.own_arguments(run)
+        form = run_dialog.fill(session, task.target, **arguments) if run.state == RunState.FAILED else None
     place = next(number for number, each in enumerate(history) if each.id == run.id)
     attempts = [*detail.attempts, *(SimpleNamespace(**each) for each in schemas.current_attempt(detail))]
     values: dict[str, Any] = {
@@ -148,7 +151,7 @@ def show_run(run_id: UUID) -> flask.Response:
         "response": _response(run),
         "usual": usual,
         "call": SimpleNamespace(target=run.target, args=args, kwargs=kwargs),
-        "arguments": {"args": _own(run.args, task.args), "kwargs": _own(run.kwargs, task.kwargs)},
+        "form": form,
         "is_open": run.state in OPEN,
         "has_worker": has_worker,
         "tab": flask.request.args.get("tab"),
@@ -168,7 +171,8 @@ def cancel_run(run_id: UUID) -> flask.Response:
 def retry_run(run_id: UUID) -> flask.Response:
     """Retry a run, or show a new one with other arguments."""
     try:
-        fields = form_values.arguments(flask.request.form)
+        with auth.transaction() as session:  # a separate one, because the retry must read the run after locking it
+            fields = run_dialog.read(session, queries.run(session, run_id).run.task_id)
         with auth.transaction() as session:
             started = UUID(once.act(lambda: str(retries.retry_one(session, db.now(session), run_id, **fields).id)))
     except errors.Invalid as exc:
@@ -260,10 +264,6 @@ def _response(run: Any) -> dict[str, Any] | None:
     """Return the status, headers and body of the answer to an HTTP call."""
     response = run.error.get("response") if run.error else run.result
     return response if run.target == "http.request" and isinstance(response, dict) and "headers" in response else None
-
-
-def _own(value: Any, otherwise: Any) -> Any:
-    return otherwise if value is None else value
 
 
 def _address(run_id: UUID) -> str:

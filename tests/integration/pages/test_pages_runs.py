@@ -9,6 +9,7 @@ import pytest
 from support.browsing import Tags, fail_all, record
 
 from app import db
+from app.messages import WEBHOOK
 from app.models import Run
 from web.ui import runs
 
@@ -170,3 +171,11 @@ def test_a_run_that_never_started_has_no_attempt(browser, run):
         now = db.now(session)
         session.query(Run).update({"state": "skipped", "reason": "expired", "expires_at": now, "finished_at": now})
     assert "<dd>0 of 1<" in browser.get(f"/runs/{run['id']}").text
+
+
+def test_the_run_of_a_notification_does_not_show_the_path_of_its_webhook(client, browser, run):
+    notice = {"webhook": "https://chat.example/a-long-secret"}
+    fail_all(target=WEBHOOK, kwargs={"notice": notice})
+    for response in (browser.get(f"/runs/{run['id']}"), client.get(f"/api/v1/runs/{run['id']}")):
+        assert response.status_code == 200
+        assert "a-long-secret" not in response.text

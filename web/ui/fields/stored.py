@@ -12,36 +12,54 @@ from app.schemas.signatures import Parameter
 from web.ui import form_values, rendering
 from web.ui.fields import calls, periods, pickers, plain
 from web.ui.tasks import wording
-from web.ui.tasks.forms import ARGUMENT_PREFIX, INCIDENT_KINDS, UNITS, TaskForm
+from web.ui.tasks.forms import INCIDENT_KINDS, UNITS, TaskForm
 
 
 def from_task(task: Task, parameters: Sequence[Parameter]) -> TaskForm:
     """Return a form with the values of a task."""
     zone = task.inherited_timezone or task.schedule.get("timezone") or rendering.zone().key
     zone = zone if zone in timezones.names() else "UTC"  # the time zone may no longer exist
-    annotations = {each["name"]: each["annotation"] for each in parameters}
-    own_field_texts = {
-        name: form_values.format_argument(value, annotations[name])
-        for name, value in task.kwargs.items()
-        if name in annotations
-    }
-    others = {name: value for name, value in task.kwargs.items() if not own_field_texts.get(name)}
     data: dict[str, Any] = {
         "labels": "\n".join(f"{key}: {value}" for key, value in task.labels.items()),
-        "args": json.dumps(task.args) if task.args else "",
-        "kwargs": json.dumps(others, indent=2, ensure_ascii=False) if others else "",
         "message_headers": json.dumps(task.message_headers, ensure_ascii=False) if task.message_headers else "",
         "starts_at": form_values.format_local_time(task.starts_at, zone),
         **periods.format_end(task.ends_at, zone),
         "version": _text(task.version),
     }
     data |= _schedule_values(task.schedule, zone) | _plain_values(task) | _notify_values(task.notify)
-    if texts := calls.texts_of(task.target, task.args, task.kwargs):
-        data |= texts | {"target": "", "kwargs": "", "timeout": _text(seconds_number(wording.time_limit(task)))}
-    form = TaskForm(formdata=None, data=data)  # without `formdata`, it would read the current request
+    form = from_call(task.target, task.args, task.kwargs, parameters, data)
+    if form.card != "celery":
+        form.timeout.data = _text(seconds_number(wording.time_limit(task)))
     form.task = task
+    return form
+
+
+def from_call(
+    target: str,
+    args: list[Any],
+    kwargs: Mapping[str, Any],
+    parameters: Sequence[Parameter],
+    settings: Mapping[str, Any] | None = None,
+) -> TaskForm:
+    """Return a form with the values of a call. `settings` has the data of its other fields."""
+    annotations = {each["name"]: each["annotation"] for each in parameters}
+    own_field_texts = {
+        name: form_values.format_argument(value, annotations[name])
+        for name, value in kwargs.items()
+        if name in annotations
+    }
+    others = {name: value for name, value in kwargs.items() if not own_field_texts.get(name)}
+    data = {
+        **(settings or {}),
+        "target": target,
+        "args": json.dumps(args) if args else "",
+        "kwargs": json.dumps(others, indent=2, ensure_ascii=False) if others else "",
+    }
+    if texts := calls.texts_of(target, args, kwargs):
+        data |= texts | {"target": "", "kwargs": ""}
+    form = TaskForm(formdata=None, data=data)  # without `formdata`, it would read the current request
     form.parameters = parameters
-    form.typed_arguments = {ARGUMENT_PREFIX + name: text for name, text in own_field_texts.items()}
+    form.typed_arguments = {form.argument_field(name): text for name, text in own_field_texts.items()}
     return form
 
 

@@ -341,9 +341,13 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
         }
         return others | by_field
 
+    @staticmethod
+    def argument_field(name: str) -> str:
+        return ARGUMENT_PREFIX + name
+
     def typed(self, name: str) -> str:
         """Return the text in the field of an argument."""
-        return str(self.typed_arguments.get(ARGUMENT_PREFIX + name, ""))
+        return str(self.typed_arguments.get(self.argument_field(name), ""))
 
     def has_value(self, name: str) -> bool:
         """Return whether a field differs from its default."""

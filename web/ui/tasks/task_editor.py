@@ -17,10 +17,9 @@ from app.forecast import dry_run
 from app.forecast.dry_run import Effect
 from app.json_values import is_equal
 from app.messages import CALLS_QUEUE, DEFAULT_QUEUE, SYSTEM_PREFIX
-from app.models import Limit, Target, Task
+from app.models import Limit, Task
 from app.monitoring import nodes
 from app.schedules import timezones
-from app.schemas import signatures
 from app.schemas.signatures import Parameter
 from app.sources import health as source_health
 from app.tasks import extra_runs, lifecycle
@@ -28,7 +27,7 @@ from app.tasks.calendars import calendars
 from app.tasks.checks import arguments, losses, near_misses
 from web.access import auth
 from web.ui import form_values, once, rendering
-from web.ui.fields import calls, curl, preview, stored
+from web.ui.fields import calls, curl, preview, stored, target_parameters
 from web.ui.rendering import PART, blp, page, redirect
 from web.ui.tasks import forms, wording
 
@@ -61,7 +60,7 @@ def new_task() -> flask.Response:
     with auth.transaction() as session:
         if like:
             model = queries.task(session, queries.id_by_key(session, like))
-            form = stored.from_task(model, _parameters_of(session, model.target))
+            form = stored.from_task(model, target_parameters.of_target(session, model.target))
             form.name.data = f"{model.name}-copy"
             form.task = None  # saving must create a new task
         else:
@@ -83,7 +82,7 @@ def edit_task(task_id: UUID) -> flask.Response:
     """Show the form with the values of a task."""
     with auth.transaction() as session:
         task = queries.task(session, task_id)
-        return _show(session, stored.from_task(task, _parameters_of(session, task.target)))
+        return _show(session, stored.from_task(task, target_parameters.of_target(session, task.target)))
 
 
 @blp.post("/tasks/<uuid:task_id>/edit")
@@ -103,7 +102,7 @@ def _save(task_id: UUID | None) -> flask.Response:
     form = forms.TaskForm()
     with auth.transaction() as session:
         form.task = queries.task(session, task_id) if task_id else None
-        form.parameters = _parameters_of(session, form.text("target"))
+        form.parameters = target_parameters.of_target(session, form.text("target"))
     pasted = flask.request.form.get("curl") or form.exact_text("url")
     is_submitted = PART not in flask.request.headers
     try:
@@ -215,12 +214,12 @@ def _effect(form: forms.TaskForm) -> Effect | None:
 
 def _show(session: Session, form: forms.TaskForm, effect: Effect | None = None, status: int = 200) -> flask.Response:
     offered = queries.targets(session)
-    target = _target(offered, form.text("target"))
+    target = target_parameters.find_target(offered, form.text("target"))
     if form.target.errors:
         similar = difflib.get_close_matches(form.text("target"), [each.target.name for each in offered], cutoff=0.4)
         hint = f"Did you mean {' or '.join(similar)}?" if similar else "Choose one from the list."
         form.target.errors = [each.replace(arguments.UNKNOWN_TARGET_ADVICE, hint) for each in form.target.errors]
-    form.parameters = _named_parameters(target)
+    form.parameters = target_parameters.named(target)
     channels = sorted({*nodes.channels(session), *(form.notify_channels.data or ())})
     form.notify_channels.choices = [(name, name) for name in channels]
     first_parameters = [
@@ -251,14 +250,12 @@ def _show(session: Session, form: forms.TaskForm, effect: Effect | None = None, 
         preview=schedule,
         call=preview.call(form, schedule.slots[0][0] if schedule.slots else now),
         lines=preview.setting_lines(session, form, now),
-        type_hint=form_values.type_hint,
         effect=effect,
         zones=sorted(timezones.names()),
         predecessors=[] if PART in flask.request.headers else _task_names(session, form.task),
         further_fields=forms.FURTHER_FIELDS,
         examples=EXAMPLES,
-        prefix=forms.ARGUMENT_PREFIX,
-        choices=form_values.choices,
+        shell_advice=arguments.SHELL_ADVICE,
     )
 
 
@@ -267,17 +264,3 @@ def _task_names(session: Session, own: Task | None) -> list[str]:
     """Return the names to suggest as a predecessor."""
     query = select(Task.name).where(models.is_in_use(Task), ~models.is_system(Task)).order_by(Task.name)
     return [name for name in session.scalars(query.limit(MAX_SUGGESTED)) if not own or name != own.name]
-
-
-def _parameters_of(session: Session, name: str) -> list[Parameter]:
-    """Return the parameters of a target that have their own field."""
-    return _named_parameters(_target(queries.targets(session), name))
-
-
-def _target(offered: Sequence[queries.TargetDetail], name: str) -> Target | None:
-    return next((each.target for each in offered if each.target.name == name), None)
-
-
-def _named_parameters(target: Target | None) -> list[Parameter]:
-    parameters = target.parameters if target else None
-    return [each for each in parameters or [] if each["kind"] in signatures.NAMED]

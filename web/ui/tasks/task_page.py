@@ -2,12 +2,13 @@
 
 from collections.abc import Sequence
 from itertools import groupby
+from typing import Any
 from uuid import UUID
 
 import flask
 from markupsafe import Markup
 
-from app import db, errors, queries, schemas
+from app import db, errors, queries, redaction, schemas
 from app.bulk_runs.retries import Selection
 from app.enums import IncidentKind, Role, RunState, TaskState
 from app.models import Run
@@ -18,6 +19,7 @@ from app.tasks import chains, extra_runs, lifecycle, upcoming
 from app.tasks.system import diagnosis
 from web.access import auth
 from web.ui import charts, filters, form_values, once, rendering
+from web.ui.fields import run_dialog
 from web.ui.incidents import failed_runs
 from web.ui.rendering import blp, page, redirect, redirect_back
 from web.ui.tasks import changes, skips, task_actions, wording
@@ -69,6 +71,10 @@ def show_task(task_id: UUID) -> flask.Response:
         chain_health = queries.health(session, chain)
         source = source_health.of_task(session, now, task)
         last_changes = changes.latest(session, task_id, CHANGES) if may_audit else []
+        arguments: dict[str, Any] = {"args": task.args, "kwargs": task.kwargs}
+        if task.schedule.get("type") == "manual":  # every run opens its dialog, and screens get shared
+            arguments = redaction.mask_arguments(arguments)
+        form = run_dialog.fill(session, task.target, **arguments)
     zone, states = rendering.zone().key, [run.state for run in reversed(runs)]
     return page(
         "task",
@@ -94,6 +100,7 @@ def show_task(task_id: UUID) -> flask.Response:
         zone=zone,
         changes=last_changes,
         source=source,
+        form=form,
     )
 
 
@@ -134,8 +141,8 @@ def resume_task(task_id: UUID) -> flask.Response:
 def run_task(task_id: UUID) -> flask.Response:
     """Run a task now, with its own or with other arguments, and show the run."""
     try:
-        fields = form_values.arguments(flask.request.form)
         with auth.transaction() as session:
+            fields = run_dialog.read(session, task_id)
             run_id = once.act(
                 lambda: str(extra_runs.run(session, db.now(session), task_id, fields["args"], fields["kwargs"]).id)
             )

@@ -1,0 +1,72 @@
+"""The dialog that starts a run has the argument fields of the task form."""
+
+import pytest
+from support.browsing import HOSTILE, fail_all, form_values_of
+
+from app import db
+from app.models import Target
+
+MANUAL = {"type": "manual"}
+REQUEST = {
+    "url": "https://shop.example/a",
+    "headers": {"Authorization": "a-long-secret"},
+    "expect": [404],
+    "timeout": 7,
+}
+PARAMETERS = [
+    {"name": "shop", "kind": "keyword_only", "annotation": "str", "default": None},
+    {"name": "days", "kind": "keyword_only", "annotation": "int", "default": "1"},
+    {"name": "token", "kind": "keyword_only", "annotation": "str", "default": "''"},
+]
+
+
+@pytest.fixture(autouse=True)
+def _targets(client):
+    with db.transaction() as session:
+        known = {"queue": "default", "documentation": "", "signature": "()", "last_seen_at": db.now(session)}
+        for name, parameters in {"http.request": None, "shell.run": None, "rebuild": PARAMETERS}.items():
+            session.merge(Target(name=name, parameters=parameters, **known))
+
+
+def kwargs_of(client, response):
+    assert response.status_code == 303
+    return client.get(f"/api/v1{response.headers['Location']}").json["kwargs"]
+
+
+@pytest.mark.parametrize(
+    ("target", "stored", "typed", "changed"),
+    [
+        ("rebuild", {"token": "a-long-secret"}, {"kw-shop": "007", "kw-days": "3"}, {"shop": "007", "days": 3}),
+        ("rebuild", {"shop": HOSTILE}, {}, {}),
+        ("http.request", REQUEST, {"method": "POST", "body": "[1]"}, {"method": "POST", "json": [1]}),
+        ("shell.run", {"argv": ["df"], "cwd": "/"}, {"command": "du 'a b'"}, {"argv": ["du", "a b"]}),
+    ],
+)
+def test_a_run_gets_the_typed_values_and_keeps_the_others(
+    *, client, browser, send, register, target, stored, typed, changed
+):
+    task = register(target=target, kwargs=stored, schedule=MANUAL)
+    text = browser.get(f"/tasks/{task['id']}").text
+    shown = form_values_of(text)
+    assert typed.keys() <= shown.keys()
+    assert "a-long-secret" not in str(shown)
+    assert HOSTILE not in text
+    assert kwargs_of(client, send(f"/tasks/{task['id']}/run", **shown | typed)) == stored | changed
+
+
+def test_a_retry_shows_the_arguments_of_its_run_and_drops_an_emptied_one(client, browser, send, register):
+    task = register(target="rebuild", kwargs={"shop": "paris", "days": 2})
+    run = client.post(f"/api/v1/tasks/{task['id']}/run", json={"kwargs": {"shop": "rome", "days": 5}}).json
+    fail_all()
+    shown = form_values_of(browser.get(f"/runs/{run['id']}").text)
+    assert kwargs_of(client, send(f"/runs/{run['id']}/retry", **shown | {"kw-days": ""})) == {"shop": "rome"}
+
+
+def test_wrong_values_and_fields_of_an_earlier_target_start_no_run(client, browser, send, register):
+    address = f"/tasks/{register(target='rebuild', kwargs={'shop': 'paris'})['id']}"
+    shown = form_values_of(browser.get(address).text)
+    for typed in ({"kw-days": "many"}, {"kw-shop": ""}):
+        assert send(f"{address}/run", **shown | typed).status_code == 422
+    client.patch(f"/api/v1{address}", json={"target": "debug.echo"})
+    assert send(f"{address}/run", **shown).status_code == 422
+    assert client.get("/api/v1/runs").json["items"] == []

@@ -1,0 +1,28 @@
+"""The parameters of a target that have their own field in a form."""
+
+from collections.abc import Sequence
+
+from sqlalchemy.orm import Session
+
+from app import queries
+from app.models import Target
+from app.schemas import signatures
+from app.schemas.signatures import Parameter
+from web.ui import form_values
+from web.ui.rendering import blp
+
+blp.add_app_template_filter(form_values.choices)
+blp.add_app_template_filter(form_values.type_hint)
+
+
+def of_target(session: Session, name: str) -> list[Parameter]:
+    return named(find_target(queries.targets(session), name))
+
+
+def find_target(offered: Sequence[queries.TargetDetail], name: str) -> Target | None:
+    return next((each.target for each in offered if each.target.name == name), None)
+
+
+def named(target: Target | None) -> list[Parameter]:
+    parameters = target.parameters if target else None
+    return [each for each in parameters or [] if each["kind"] in signatures.NAMED]
