@@ -26,7 +26,7 @@ from app.settings.formats import (
     app_queue,
     mail_server,
 )
-from app.settings.hints import command_hint, config_hint, shell_line
+from app.settings.hints import command_hint, config_hint
 from app.settings.model import SECRET_LENGTH, Settings, load
 from app.settings.variables import (
     CHANNEL_PREFIX,
@@ -73,7 +73,6 @@ __all__ = [
     "load",
     "mail_server",
     "read_setting",
-    "shell_line",
     "split_urls",
     "without_task_secrets",
 ]

@@ -1,4 +1,4 @@
-"""How messages name the command line. test_first_minutes.py, test_package.py and test_reload.py execute such lines."""
+"""How messages name the command line. test_package.py and test_reload.py execute such lines."""
 
 import sys
 from pathlib import Path
