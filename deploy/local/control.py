@@ -84,7 +84,7 @@ def _request(data: Path, request: Request, printed: set[str]) -> Outcome:
         if not data_folder.is_in_use(data):
             return Outcome.NOT_RUNNING
         with socket.socket(socket.AF_UNIX) as connection:
-            with chdir(data):  # the path of a socket may have only about 100 bytes
+            with _inside(data):
                 _connect(connection, request)
             return _print_answer(connection, request, printed, is_quiet=_shares_journal(data))
     except (FileNotFoundError, ConnectionRefusedError):
@@ -96,6 +96,18 @@ def _request(data: Path, request: Request, printed: set[str]) -> Outcome:
         problem = f"cannot reach the server of {data}: {exc.strerror}. Run this command as its owner, or with sudo"
     print(f"punctual: {problem}", file=sys.stderr)
     return Outcome.FAILED
+
+
+@contextmanager
+def _inside(folder: Path) -> Iterator[None]:
+    """Work in the folder of a socket, because its path may have only about 100 bytes."""
+    previous = Path.cwd()
+    os.chdir(folder)
+    try:
+        yield
+    finally:
+        with suppress(PermissionError):  # after `accounts.leave_root`, a folder such as /root is closed
+            os.chdir(previous)
 
 
 def _connect(connection: socket.socket, request: Request) -> None:

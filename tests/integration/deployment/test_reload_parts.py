@@ -5,8 +5,10 @@ import os
 import socket
 import subprocess
 import sys
+import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, redirect_stdout
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -17,6 +19,20 @@ from deploy.local import control, data_folder, forks, orphans, start_report, sup
 from deploy.local.address import ServerAddress
 from deploy.local.supervisor import data_files
 from deploy.reload import probes
+
+RELOAD_IN_CLOSED_FOLDER = """
+import os, pathlib, sys
+from deploy.local import control
+
+data = pathlib.Path(sys.argv[1])
+os.chdir(data / "closed")
+os.chmod(".", 0)
+if os.geteuid() == 0:  # as `accounts.leave_root` does
+    for path in (data, *data.iterdir()):
+        os.chown(path, 65534, -1)
+    os.setuid(65534)
+print(control.reload(data, yes=True).name)
+"""
 
 READ_AT_IMPORT = """
 import os
@@ -103,6 +119,19 @@ def test_a_server_of_0_5_gets_a_reload_but_no_check(tmp_path, monkeypatch, capsy
         with server.accept()[0] as connection:
             connection.sendall(b'{"text": "Reloaded.", "succeeded": true}\n')
         assert outcome.result() == control.Outcome.RELOADED
+
+
+def test_a_reload_works_from_a_folder_that_the_account_may_not_enter():
+    requests = control.Requests()
+    with tempfile.TemporaryDirectory(dir="/tmp") as name, ThreadPoolExecutor(1) as threads:  # `tmp_path` is private
+        data = Path(name)
+        (data / "closed").mkdir()
+        with data_files.lock_folder(data), requests.listen(data):
+            argv = [sys.executable, "-c", RELOAD_IN_CLOSED_FOLDER, data]
+            output = threads.submit(subprocess.check_output, argv, cwd=ROOT, text=True)
+            poll(lambda: requests.wait(1), within=60)
+            requests.finish("the end", succeeded=True)
+        assert output.result() == "the end\nRELOADED\n"
 
 
 @pytest.mark.parametrize("succeeded", [True, False])
