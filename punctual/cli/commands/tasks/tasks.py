@@ -88,7 +88,8 @@ def show(console: Console, /, task: str) -> None:
 def create(console: Console, /, *, replace: bool, dry_run: bool, **options: Any) -> None:
     """Create a task that calls a --target, a --url, or the program after two dashes.
 
-    The program gets its arguments as they are, without a shell. For pipes and variables, use `-- sh -c '…'`.
+    No shell interprets the program's arguments, but placeholders such as {{task}} are replaced. For pipes and
+    variables, use `-- sh -c '…'`.
     """
     fields = task_options.with_call(_with_predecessor(console, task_options.task(options)), options)
     if len(options["command"]) == 1 and " " in options["command"][0]:
