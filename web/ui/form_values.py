@@ -137,9 +137,10 @@ def format_argument(value_: Any, annotation: str | None) -> str:
     candidates = [
         text for text in (plain, json.dumps(value_, ensure_ascii=False)) if _stands_for(text, value_, annotation)
     ]
-    fits = candidates and candidates[0].strip() and len(candidates[0].splitlines()) == 1  # browsers drop line breaks
+    text = candidates[0] if candidates else ""
+    fits = text.strip() and text.splitlines() == [text]  # browsers drop line breaks
     offered = choices(annotation)
-    return candidates[0] if fits and (not offered or candidates[0] in offered) else ""
+    return text if fits and (not offered or text in offered) else ""
 
 
 def _is_text(annotation: str | None) -> bool:

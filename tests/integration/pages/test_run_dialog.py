@@ -38,6 +38,9 @@ def kwargs_of(client, response):
     [
         ("rebuild", {"token": "a-long-secret"}, {"kw-shop": "007", "kw-days": "3"}, {"shop": "007", "days": 3}),
         ("rebuild", {"shop": HOSTILE}, {}, {}),
+        ("rebuild", {"shop": "paris\n"}, {}, {}),
+        ("rebuild", {"shop": "paris\u2028rome"}, {}, {}),
+        ("shell.run", {"argv": []}, {"kwargs": '{"argv": ["df"]}'}, {"argv": ["df"]}),
         ("http.request", REQUEST, {"method": "POST", "body": "[1]"}, {"method": "POST", "json": [1]}),
         ("shell.run", {"argv": ["df"], "cwd": "/"}, {"command": "du 'a b'"}, {"argv": ["du", "a b"]}),
     ],

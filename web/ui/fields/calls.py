@@ -38,7 +38,8 @@ def arguments(what: str, texts: Texts) -> dict[str, Any]:
 def texts_of(target: str, args: list[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
     """Return the fields for a task, or nothing unless they stand for exactly its arguments."""
     what = next((what for what, name in TARGETS.items() if name == target and not args), None)
-    with suppress(errors.Invalid, LookupError, TypeError, AttributeError):  # arguments of any shape may be stored
+    # arguments of any shape may be stored
+    with suppress(errors.Invalid, LookupError, TypeError, AttributeError, ValueError):
         if what is not None:
             texts = _request_texts(kwargs) if what == "url" else _command_texts(kwargs)
             stored = _without_defaults({name: value for name, value in kwargs.items() if name != "timeout"})

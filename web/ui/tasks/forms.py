@@ -331,7 +331,7 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
 
     def arguments(self) -> dict[str, Any]:
         """Return the named arguments: some have their own fields, the JSON field has the others. May raise Invalid."""
-        others = form_values.parse_json(self.text("kwargs") or "{}", "kwargs")
+        others = form_values.parse_json(self.exact_text("kwargs").strip() or "{}", "kwargs")
         if not isinstance(others, dict):
             raise errors.Invalid(errors={"kwargs": ["Must be an object."]})
         by_field = {
