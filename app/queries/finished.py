@@ -1,6 +1,7 @@
 """Finds the tasks that finished last."""
 
 from datetime import datetime
+from itertools import chain
 from typing import Any
 from uuid import UUID
 
@@ -16,7 +17,7 @@ MAX_RUNS = 200
 """Number of the newest runs of each shard whose tasks are candidates."""
 
 MAX_COMPARED = 20
-"""Number of finished tasks that are read from each of the two kinds of candidates."""
+"""Number of finished tasks that a shard reads from each of the two kinds of candidates."""
 
 
 def last_finished(session: Session, limit: int, **filters: Any) -> list[Task]:
@@ -25,14 +26,20 @@ def last_finished(session: Session, limit: int, **filters: Any) -> list[Task]:
     No index has the time at which a task finished. So the candidates are the newest tasks and those of the newest
     runs, and a busy system soon omits a task that was created long ago.
     """
-    ids: set[UUID] = set().union(*shards.ask_each(session, _tasks_of_newest_runs))
+    # not through the views, which would fetch all finished tasks of the other shards
+    found = shards.ask_each(session, lambda each: _finished_in_shard(each, filters))
+    return sorted(chain.from_iterable(found), key=_finished_at, reverse=True)[:limit]
+
+
+def _finished_in_shard(session: Session, filters: dict[str, Any]) -> list[Task]:
+    ids = _tasks_of_newest_runs(session)
     if filters.get("ids") is not None:
         ids.intersection_update(filters["ids"])
     found: dict[UUID, Task] = {}
     for candidates in (filters, filters | {"ids": list(ids)}):
         page = tasks(session, health=Health.FINISHED, limit=MAX_COMPARED, after=None, **candidates)
         found |= {task.id: task for task in page.items}
-    return sorted(found.values(), key=_finished_at, reverse=True)[:limit]
+    return list(found.values())
 
 
 def _tasks_of_newest_runs(session: Session) -> set[UUID]:

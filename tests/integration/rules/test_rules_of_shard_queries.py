@@ -195,3 +195,23 @@ def test_a_restricted_key_pages_through_its_runs_of_both_shards(system, app):
         page = client.get("/api/v1/runs", query_string={"limit": 2, "after": cursor}).json
         listed, cursor = listed + [run["id"] for run in page["items"]], page["next"]
     assert (len(listed), listed) == (7, expected)
+
+
+@pytest.mark.slow
+def test_each_shard_finds_its_own_last_finished_tasks(system, app):
+    key = system.post("/keys", name="team", role="viewer", labels={"team": "a"})["key"]
+    for shard, team in [(0, "a"), (1, "a"), (1, "b")]:
+        system.create(shard, name=f"{team}{shard}", schedule={"type": "now"}, labels={"team": team})
+    system.run_for(6)
+    scopes = set()
+
+    def note_scope(*_, is_everywhere):
+        if "app/queries/finished.py:last_finished" in callers():
+            scopes.add(is_everywhere)
+
+    for reader, expected in [(KEY, {"a0", "a1", "b1"}), (key, {"a0", "a1"})]:
+        with examining(note_scope):
+            page = sign_in(app, reader).get("/tasks").text
+        line = page.partition("Last finished:")[2].partition("</p>")[0]
+        assert set(re.findall(r">([^<]+)</a>", line)) == expected
+    assert scopes == {False}
