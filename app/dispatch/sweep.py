@@ -16,6 +16,7 @@ from uuid import UUID
 from sqlalchemy import text
 
 from app import db
+from app.db import statements
 from app.dispatch import batching
 from app.messages import ASYNC_CANARY, CANARY, HTTP_REQUEST, LineKey, Message
 from app.runs import recent_months
@@ -88,17 +89,23 @@ class Search:
 
     def __init__(self) -> None:
         self.last_hosts: dict[str, str] = {}
+        self.found = 0
+        """The number of lines in the previous search."""
 
     def find_lines(self, queues: Collection[str]) -> list[Line]:
         """Return the lines of these queues: by priority, and then by the longest wait."""
         values = db.table_values("searched", queue=queues, after=(self.last_hosts.get(queue, "") for queue in queues))
+        in_months = recent_months.ALL
+        if self.found >= statements.LARGE_BATCH:  # otherwise the check would cost more than it saves
+            in_months = recent_months.condition(self.found)
         self.last_hosts = {}
         lines = []
-        for number, *columns in _FIND_LINES(values):
+        for number, *columns in _search_statement(in_months)(values):
             line = Line(*columns)
             lines.append(line)
             if number == MAX_HOSTS and line.target == HTTP_REQUEST:
                 self.last_hosts[line.queue] = line.resource
+        self.found = len(lines)
         return lines
 
 
@@ -138,12 +145,15 @@ def _log_pulled(runs: int) -> None:
         _Unlogged.runs, _Unlogged.since = 0, time.monotonic()
 
 
+_IN_MONTHS = "<in months>"
+"""Stands for a result of `recent_months.condition`."""
+
 # SQL statements, built once at import. These expressions are those of the index `ix_runs_unclaimed`.
 _IN_TARGET = "coalesce(overflow, ''), coalesce(priority, 5)"
 _SENT_AT = "coalesce(published_at, fired_at)"
-_IS_FREE = """
+_IS_FREE = f"""
     state IN ('pending', 'queued') AND waits_for IS NULL AND coalesce(lease_until <= statement_timestamp(), true)
-    AND coalesce(expires_at, 'infinity') >= statement_timestamp()
+    AND coalesce(expires_at, 'infinity') >= statement_timestamp() AND {_IN_MONTHS}
 """
 _FROM_TARGET = f"FROM runs WHERE (queue, target) = (line_queue, line_target) AND {_IS_FREE}"
 _FROM_LINE = f"{_FROM_TARGET} AND ({_IN_TARGET}) = (resource, line_priority)"
@@ -151,40 +161,35 @@ _FROM_LINE = f"{_FROM_TARGET} AND ({_IN_TARGET}) = (resource, line_priority)"
 # The recursions jump from one target or line to the next in the index, because GROUP BY would read all waiting runs.
 # The first row of each is only a starting point. The limit of the count is a subquery, because PostgreSQL may sort the
 # whole line if it expects fewer runs than a limit that it knows.
-_FIND_LINES = db.DriverStatement(
-    text(f"""
-        WITH RECURSIVE waiting (line_queue, after, line_target) AS (
-            SELECT *, '' FROM unnest(CAST(:searched_queue AS text[]), CAST(:searched_after AS text[]))
-            UNION ALL
-            SELECT line_queue, after, following.target FROM waiting, LATERAL (
-                SELECT target FROM runs WHERE queue = line_queue AND target > line_target AND {_IS_FREE}
-                ORDER BY target, {_IN_TARGET}, {_SENT_AT} LIMIT 1
-            ) AS following
-        ), lines (number, line_queue, line_target, resource, line_priority, first_sent_at) AS (
-            SELECT 0, line_queue, line_target, CASE WHEN line_target = '{HTTP_REQUEST}' THEN after ELSE '' END, -2,
-                CAST(NULL AS timestamptz)
-            FROM waiting WHERE line_target <> ''
-            UNION ALL
-            SELECT number + 1, line_queue, line_target, following.* FROM lines, LATERAL (
-                SELECT {_IN_TARGET}, {_SENT_AT} {_FROM_TARGET} AND ({_IN_TARGET}) > (resource, line_priority)
-                ORDER BY {_IN_TARGET}, {_SENT_AT} LIMIT 1
-            ) AS following
-            WHERE number < {MAX_HOSTS}
-        )
-        SELECT *, statement_timestamp(),
-            (SELECT count(*) FROM (SELECT {_FROM_LINE} ORDER BY {_SENT_AT} LIMIT (SELECT {MAX_COUNT})) AS counted),
-            (SELECT duration FROM targets WHERE name = line_target AND is_batchable)
-        FROM lines WHERE number > 0 ORDER BY line_priority DESC, first_sent_at
-    """)  # noqa: S608 - constants
-)
-
-_IN_MONTHS = "<in months>"
-"""Stands for a result of `recent_months.condition`."""
+_FIND_LINES = f"""
+    WITH RECURSIVE waiting (line_queue, after, line_target) AS (
+        SELECT *, '' FROM unnest(CAST(:searched_queue AS text[]), CAST(:searched_after AS text[]))
+        UNION ALL
+        SELECT line_queue, after, following.target FROM waiting, LATERAL (
+            SELECT target FROM runs WHERE queue = line_queue AND target > line_target AND {_IS_FREE}
+            ORDER BY target, {_IN_TARGET}, {_SENT_AT} LIMIT 1
+        ) AS following
+    ), lines (number, line_queue, line_target, resource, line_priority, first_sent_at) AS (
+        SELECT 0, line_queue, line_target, CASE WHEN line_target = '{HTTP_REQUEST}' THEN after ELSE '' END, -2,
+            CAST(NULL AS timestamptz)
+        FROM waiting WHERE line_target <> ''
+        UNION ALL
+        SELECT number + 1, line_queue, line_target, following.* FROM lines, LATERAL (
+            SELECT {_IN_TARGET}, {_SENT_AT} {_FROM_TARGET} AND ({_IN_TARGET}) > (resource, line_priority)
+            ORDER BY {_IN_TARGET}, {_SENT_AT} LIMIT 1
+        ) AS following
+        WHERE number < {MAX_HOSTS}
+    )
+    SELECT *, statement_timestamp(),
+        (SELECT count(*) FROM (SELECT {_FROM_LINE} ORDER BY {_SENT_AT} LIMIT (SELECT {MAX_COUNT})) AS counted),
+        (SELECT duration FROM targets WHERE name = line_target AND is_batchable)
+    FROM lines WHERE number > 0 ORDER BY line_priority DESC, first_sent_at
+"""  # noqa: S608 - constants
 
 # Locked runs are skipped, because another worker is taking or claiming them.
 _CANDIDATES = f"""
     SELECT id, scheduled_for AS slot, task_id, target, queue, args, kwargs, handover, attempt, claim_id, "limit"
-    {_FROM_LINE} AND {_IN_MONTHS}
+    {_FROM_LINE}
 """
 
 # A run must not overtake an older run of its task. For the range, see `run_conditions.open_runs`. With NOT EXISTS,
@@ -264,3 +269,8 @@ _CHOOSE = f"""
 def _claim_statement(in_months: str) -> db.DriverStatement:
     choice = _CHOOSE.replace(_IN_MONTHS, in_months)
     return claims.build(choice, starts="size = 1 OR NOT may_share", is_claimable=f"NOT is_for_beats AND {in_months}")
+
+
+@lru_cache(maxsize=2)
+def _search_statement(in_months: str) -> db.DriverStatement:
+    return db.DriverStatement(text(_FIND_LINES.replace(_IN_MONTHS, in_months)))

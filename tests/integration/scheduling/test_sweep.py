@@ -296,15 +296,18 @@ def test_the_sweep_reads_few_rows_of_a_long_backlog(send, analyze, analyzed, lim
         newest = send()
         do(lambda session: session.execute(update(Run).where(Run.id == newest.run).values(limit="crm")))
     with db.lookups() as session:
-        before, searched = rows_read(session), {"searched_queue": ["default"], "searched_after": [""]}
-        [line] = [sweep.Line(*row[1:]) for row in sweep._FIND_LINES(searched, session)]
         execute_in(session, monkeypatch)
+        before = rows_read(session)
+        assert len(search_after_many_lines()) == 1
+        read_for_many_lines, before = rows_read(session) - before, rows_read(session)
+        [line] = find_lines()
         with db.rolled_back(session):
             assert len(sweep.claim({line.key: sweep.Share(10, newest=5)}, "one@host", uuid4())[1].runs) == 10
         read, before = rows_read(session) - before, rows_read(session)
         assert len(sweep.claim({line.key: sweep.Share(50, newest=25)}, "one@host", uuid4())[1].runs) == 50
         read_for_large_batch = rows_read(session) - before
     assert read.total() < 200, read
+    assert read_for_many_lines.total() < 100, read_for_many_lines
     assert read_for_large_batch.total() < 1000, read_for_large_batch
 
 
@@ -322,13 +325,20 @@ def test_large_batches_search_past_months_only_if_they_have_open_runs(send, monk
         [line] = find_lines()
         scans = text("SELECT sum(pg_stat_get_xact_numscans(oid)) FROM pg_class WHERE starts_with(relname, 'runs_2001')")
         before = session.scalar(scans)
+        assert [each.runs for each in search_after_many_lines()] == [2]
         task_ids = [recent.task, old.task, *(uuid4() for _ in range(100))]
         assert transitions.open_tasks(session, task_ids) == {recent.task, old.task}
         assert sweep.claim({line.key: sweep.Share(100, newest=50)}, "one@host", uuid4())[1].runs.keys() == {
             recent.run,
             old.run,
         }
-        assert has_old_run or session.scalar(scans) - before == 2
+        assert has_old_run or session.scalar(scans) - before == 3
+
+
+def search_after_many_lines():
+    search = sweep.Search()
+    search.found = sweep.MAX_HOSTS
+    return search.find_lines(["default"])
 
 
 def rows_read(session):
