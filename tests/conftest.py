@@ -159,6 +159,11 @@ def analyze(database):
     db.engines().dispose()  # the connections of earlier tests could still report their changes
     alter_tables("SET (autovacuum_enabled = false)")
     execute("TRUNCATE tasks, task_terms, runs")
+    # TRUNCATE keeps the statistics of columns, which autovacuum may have collected during any earlier test
+    execute("""
+        DELETE FROM pg_statistic
+        WHERE starelid IN (SELECT relid FROM pg_partition_tree('runs')) OR starelid = 'tasks'::regclass
+    """)
     yield lambda table: execute(f"ANALYZE {table}")
     alter_tables("RESET (autovacuum_enabled)")
 
