@@ -15,9 +15,14 @@ from workers.event_loop.wire import Kind
 pytestmark = pytest.mark.usefixtures("database")
 
 
+def wait_for_starts(loops, count):
+    """Wait for the report of the process. A run is `running` a moment earlier, but a kill would then undo its claim."""
+    poll(lambda: loops.processes[0].count == count)
+
+
 def test_a_cold_shutdown_requeues_at_once_and_replaces_nothing(start, loops):
     [run_id] = start({"seconds": 30})
-    poll(lambda: read(run_id).state == "running")
+    wait_for_starts(loops, 1)
     before = loops.processes[0]
     loops.stop()
     assert read(run_id).state == "retrying"
@@ -27,7 +32,7 @@ def test_a_cold_shutdown_requeues_at_once_and_replaces_nothing(start, loops):
 
 def test_a_killed_event_loop_process_is_replaced_and_its_runs_are_requeued(start, loops):
     ids = start(*[{"seconds": 30}] * 20)
-    poll(lambda: all(read(run_id).state == "running" for run_id in ids))
+    wait_for_starts(loops, len(ids))
     before = loops.processes[0]
     before.kill()
     poll(lambda: all(read(run_id).state == "retrying" for run_id in ids))
