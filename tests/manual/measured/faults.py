@@ -16,6 +16,7 @@ EVENTS = {
     "PostgreSQL failing over": "a standby replaces the primary",
     "RabbitMQ losing a node": "one node of a cluster of three fails",
     "Redis failing over": "Sentinel replaces the master",
+    "Redis failing over at a lease": "the same, just after a beat has taken a lease",
     "upgrade from the previous release": "the database is migrated, and each process is replaced",
     "calls: worker killed": "one of two workers is killed while it waits for answers",
     "burst: leader killed": "just before 4,000 calls are due",
