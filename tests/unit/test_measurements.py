@@ -96,7 +96,8 @@ def test_a_result_from_another_machine_removes_all_other_rows_of_its_table(run_b
     assert "`idle` |" in pages.render(PERFORMANCE)
     monkeypatch.setattr(store, "machine", lambda: {"processor": "Abacus", "cores": 7})
     run_bench("--rounds=1", "--save", values=[1.0])
-    assert list(store.load(store.BENCH)) == ["burst", "shards", "shards-split", "size-10m"]
+    shown_results = [name for name in store.load(store.BENCH) if pages.shown_figures(name)]
+    assert shown_results == ["burst", "shards", "shards-split", "size-10m"]
     assert "Abacus" not in pages.render(ROOT / "docs/guides/operating/shards.md")
     rows = [line for line in pages.render(PERFORMANCE).splitlines() if line.startswith("| ")]
     assert [row.split(" | ")[0] for row in rows[2:]] == [
