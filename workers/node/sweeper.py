@@ -136,6 +136,11 @@ class Sweeper:
 
 
 def _needs_loop(line: Line) -> bool:
-    task = celery_app.tasks[line.target]
-    has_loops = loops.size > 0 and line.queue != messages.CALLS_QUEUE
+    return uses_loop(line.target, line.queue)
+
+
+def uses_loop(target: str, queue: str) -> bool:
+    """Return whether this worker executes such runs on an event loop, by message and by pull."""
+    task = celery_app.tasks[target]
+    has_loops = loops.size > 0 and queue != messages.CALLS_QUEUE
     return has_loops and (task_class.is_async(task) or task_class.is_supervised(task))

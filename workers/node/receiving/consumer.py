@@ -28,7 +28,7 @@ from workers.node import revocations, shutdown  # noqa: F401 - registers its com
 from workers.node.handover import Handover
 from workers.node.process_checks import ProcessChecks
 from workers.node.receiving import dead_letters, foreign_messages
-from workers.node.sweeper import Sweeper
+from workers.node.sweeper import Sweeper, uses_loop
 from workers.pool.intake import intake
 from workers.pool.requests import PoolRequest
 
@@ -283,7 +283,9 @@ class RunConsumer(Consumer):  # type: ignore[misc]
             call(message, body, ack, reject, hooks)
         else:
             route = message.delivery_info["routing_key"] = queue_names.plain(message.delivery_info["routing_key"])
-            if route.endswith(messages.ASYNC_SUFFIX) and message.headers["id"] not in state.revoked:
+            # a beat may have chosen the ordinary queue just before it learned of this worker or target
+            is_for_loop = route.endswith(messages.ASYNC_SUFFIX) or uses_loop(name, route)
+            if is_for_loop and message.headers["id"] not in state.revoked:
                 self.async_runs.forward(message)
                 self.process_checks.note_message()
                 acknowledge()
