@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from types import SimpleNamespace
 
 import pytest
-from sqlalchemy import text
+from sqlalchemy import NullPool, create_engine, text
 from support.app_entries import API, HOURLY, OWNED, SOURCE, entry, sync
 from support.callers import KEY
 from support.shards import connect
@@ -47,10 +47,13 @@ class Old:
 
     def __init__(self, process):
         self.process = process
+        self.engine = create_engine(os.environ["DATABASE_URL"], poolclass=NullPool)
 
     def ask(self, method, path="", body=None):
-        print(json.dumps([method, path, body]), file=self.process.stdin, flush=True)
-        response = SimpleNamespace(**json.loads(self.process.stdout.readline()))
+        # `suite.urgency` sees only the connections of this process, and the old one has the same time limits
+        with self.engine.connect():
+            print(json.dumps([method, path, body]), file=self.process.stdin, flush=True)
+            response = SimpleNamespace(**json.loads(self.process.stdout.readline()))
         assert response.status_code < 300, response.text
         return response
 
