@@ -212,7 +212,8 @@ def test_a_migration_that_waits_for_a_busy_table_does_not_block_other_transactio
         with migrating(empty, with_a_second_migration) as (job, lines):
             poll(lambda: any("a table is in use" in line for line in lines), within=20)
             # it waits for the lock for 0.2 s at a time, and other transactions wait behind it
-            assert longest_update(other, seconds=4) < 3
+            other.execute("SET statement_timeout = '3s'")  # PostgreSQL keeps the time, because this process may stall
+            keep_updating(other, seconds=4)
             assert schema(other) == newest(ROOT)
             reader.rollback()
             assert job.wait(20) == 0
@@ -271,13 +272,10 @@ def migrating(url, folder):
             reading.join()
 
 
-def longest_update(connection, seconds):
-    longest, end = 0.0, time.monotonic() + seconds
+def keep_updating(connection, seconds):
+    end = time.monotonic() + seconds
     while time.monotonic() < end:
-        started_at = time.monotonic()
         connection.execute("UPDATE tasks SET note = note")
-        longest = max(longest, time.monotonic() - started_at)
-    return longest
 
 
 def schema(connection):
