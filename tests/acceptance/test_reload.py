@@ -19,7 +19,8 @@ from support import refusals, terminals
 from support.ports import free_port
 from support.stores import ROOT, poll
 
-from deploy import embedded_stores, launcher
+from deploy import backup, embedded_stores, launcher
+from deploy.local.databases import embedded_postgres
 from deploy.local.settings import settings_file
 from deploy.local.supervisor import leftovers
 from punctual import Client
@@ -155,6 +156,10 @@ def shared(tmp_path_factory):
     with new_server(tmp_path_factory.mktemp("project")) as server:
         server.set(PYTHONPATH=str(server.folder / "current"))
         with server.started():
+            # Other tests keep the disk busy, and a process whose commit waits for 5 s counts as gone.
+            with backup.connection(embedded_postgres.database_url(server.data)) as connection:
+                connection.execute("ALTER SYSTEM SET fsync = off")
+                connection.execute("SELECT pg_reload_conf()")
             yield server
 
 
@@ -257,8 +262,9 @@ def test_a_reload_applies_settings_and_their_removal(shared):
     yearly = shared.create("version", name="yearly", schedule=YEARLY)
     assert 'warning: 1 task would break: "yearly". No worker offers version in queue default.' in shared.reload()
     script = {"argv": ["sh", "-c", 'test "${#TOKEN}" = 14'], "env": {"TOKEN": "{{secret.TOKEN}}"}}
-    assert shared.ended(shared.create("shell.run", kwargs=script))["state"] == "succeeded"
+    # first, because the old web process may answer a last request, and lacks the secret
     poll(lambda: len(shared.api.get("/cluster")["beats"]) == 1, within=WITHIN)
+    assert shared.ended(shared.create("shell.run", kwargs=script))["state"] == "succeeded"
     command = shared.create("shell.run", name="sync", kwargs=script, schedule=YEARLY, notify={"channels": ["ops"]})
     shared.set(PUNCTUAL_SECRETS=None, PUNCTUAL_SECRET_TOKEN=None)
     code, output = shared.call("reload", "--check")
