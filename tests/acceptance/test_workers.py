@@ -95,6 +95,11 @@ def test_a_killed_process_is_replaced_at_once(stack):
     poll(lambda: crashes(stack))
 
 
+def wait_for_sleeping_process(stack):
+    """Wait until a pool process has accepted `debug.sleep`. Its run is `running` earlier, from its claim on."""
+    poll(lambda: any(call["name"] == "debug.sleep" and call["worker_pid"] for call in active(stack)))
+
+
 def start_long_attempt(stack, task_of, **retry):
     """Return a task whose first attempt runs until it is interrupted. Its next attempt returns at once."""
     task = task_of(target="debug.sleep", kwargs={"seconds": 200}, schedule={"type": "now"}, retry=retry)
@@ -106,6 +111,7 @@ def start_long_attempt(stack, task_of, **retry):
 @ON_ONE_BROKER
 def test_a_run_whose_process_is_killed_is_retried_within_seconds(stack, task_of):
     task = start_long_attempt(stack, task_of, max_attempts=2, backoff=60)
+    wait_for_sleeping_process(stack)
     for child in children(stack):
         with suppress(psutil.NoSuchProcess):  # the pool may shrink
             child.kill()
@@ -328,9 +334,11 @@ def test_a_queue_with_other_arguments_is_reported_and_loses_no_run(stack, task_o
 @ON_ONE_BROKER
 def test_a_stopping_worker_finishes_its_runs(stack, task_of):
     stack.start_worker(**with_modules("slow_exit"))
+    stack.control("ping")  # before the run, because the first command may take 5 s
     # Longer than a run may be without a heartbeat, because a stopping worker must still renew it.
     task = task_of(target="debug.sleep", kwargs={"seconds": 7}, schedule={"type": "now"})
     poll(lambda: [run for run in stack.runs(task) if run["started_at"]])
+    wait_for_sleeping_process(stack)
     assert stack.stop("worker") == 0
     [run] = stack.ended(task, within=1)
     assert (run["state"], run["attempt"]) == ("succeeded", 1)
