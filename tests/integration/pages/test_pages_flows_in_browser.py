@@ -141,6 +141,7 @@ def test_a_form_that_arrives_twice_acts_once(page, client):
     page.route("**/tasks/**", twice)
     fill(page, url=URL)
     create(page, client)
+    page.wait_for_load_state()  # the end of loading renews the field `once`
     with page.expect_navigation():
         page.get_by_role("button", name="Run now").first.dblclick()
     assert len(client.get("/api/v1/runs").json["items"]) == 1

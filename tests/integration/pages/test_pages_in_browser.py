@@ -184,6 +184,7 @@ def test_every_action_of_a_task_works_with_the_keyboard(visit, task):
     page.keyboard.type("The bank is closed.")
     page.keyboard.press("Enter")
     expect(page.locator("q", has_text="The bank is closed.")).to_be_visible()
+    page.wait_for_load_state()  # only a loaded page asks before an action
     page.get_by_role("button", name="More actions").press("Enter")
     page.get_by_role("button", name="Delete").press("Enter")
     page.get_by_role("button", name="Back").press("Enter")

@@ -32,6 +32,7 @@ def page(chromium, url):
     page.get_by_label("Your API key").fill(KEY)
     page.get_by_role("button", name="Sign in").click()
     expect(page.get_by_role("heading", level=1)).to_have_text("New task")
+    page.wait_for_load_state()  # the form appears before its script has loaded
     yield page
     context.close()
 
@@ -63,6 +64,7 @@ def test_a_task_without_a_schedule_is_created_and_asks_for_its_arguments(page, c
     page.get_by_role("button", name="Create task").click()
     expect(page.get_by_role("heading", level=1)).to_contain_text("rebuild Healthy")
     assert client.get(f"{TASKS}/by-name/rebuild").json["schedule"] == MANUAL
+    page.wait_for_load_state()  # the button appears before its dialog
     page.get_by_role("button", name="Run now").click()
     expect(page.get_by_label("More arguments")).to_be_visible()
     page.set_viewport_size({"width": 1280, "height": 800})
