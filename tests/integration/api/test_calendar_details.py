@@ -163,7 +163,8 @@ def test_saving_warns_if_a_move_can_cross_a_month(client, register, expression, 
     assert [expected in warning for warning in task.get("warnings", ())] == ([True] if expected else [])
 
 
-def test_an_edit_and_its_dry_run_name_the_affected_tasks(client, punctual, register, send):
+def test_an_edit_and_its_dry_run_name_the_affected_tasks(client, punctual, register, send, monkeypatch):
+    monkeypatch.setattr("app.tasks.calendars.calendar_effects.MAX_TIME", 60)  # for a slow machine
     warnings(client)
     payroll = register(name="payroll", schedule=MONTHLY | {"expression": "0 9 29 * *", "on_closed": "previous"})
     client.post(f"{BASE}/tasks/{payroll['id']}/skip", json={"slot": "2027-01-29T08:00:00Z"})

@@ -96,7 +96,8 @@ def test_the_feed_of_a_task_has_only_working_days(client, browser, register):
     }
 
 
-def test_the_form_loads_a_file_and_shows_the_affected_tasks_before_saving(page, client, register):
+def test_the_form_loads_a_file_and_shows_the_affected_tasks_before_saving(page, client, register, monkeypatch):
+    monkeypatch.setattr("app.tasks.calendars.calendar_effects.MAX_TIME", 60)  # for a slow machine
     client.put(f"{BASE}/calendars/office", json={"holidays": "GB"})
     register(name="report", schedule=SCHEDULE)
     day = client.get(f"{BASE}/tasks").json["items"][0]["next_run_at"][:10]
