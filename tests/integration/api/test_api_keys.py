@@ -4,6 +4,7 @@ import base64
 import json
 import re
 from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace
 
 import pytest
 from sqlalchemy import text
@@ -56,6 +57,7 @@ def test_an_invalid_key_is_rejected_without_a_database_query(app, no_database, o
 def test_a_revoked_key_is_rejected_immediately_here_and_within_seconds_elsewhere(
     app, make_caller, client, make_key, monkeypatch
 ):
+    monkeypatch.setattr(identity, "time", SimpleNamespace(monotonic=lambda: 0.0))  # no cached key expires by itself
     key = make_key("admin")
     caller = Caller(app, key["key"])
     assert caller.get("/tasks").status_code == 200
