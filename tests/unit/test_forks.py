@@ -63,11 +63,12 @@ FORK_WHILE_LOGGING = """
 import logging, os, threading, time, celery
 from workers.celery_internals import forks
 
-is_writing = threading.Event()
+is_writing, has_begun = threading.Event(), threading.Semaphore(0)
 
 class SlowHandler(logging.Handler):
     def emit(self, record):
         is_writing.set()
+        has_begun.release()
         time.sleep(0.5)
         is_writing.clear()
 
@@ -76,7 +77,7 @@ forks.prepare(celery.Celery(broker="memory://"))
 for _ in range(2):  # the first fork must release the handler
     log = logging.getLogger("punctual.celery.reporting.sender")
     threading.Thread(target=log.warning, args=["text"], daemon=True).start()
-    assert is_writing.wait(20)
+    assert has_begun.acquire(timeout=20)
     if not os.fork():
         print(is_writing.is_set(), flush=True)
         os._exit(0)
