@@ -59,11 +59,12 @@ def remind(connection):
 
 @pytest.fixture
 def store(connection, eventually):
-    """Return a function that stores the waiting messages twice, as after the death of a worker."""
+    """Return a function that stores `count` messages twice, as after the death of a worker."""
     batches = deferred_inbox.batches(connection)
 
-    def call():
-        batch = eventually(lambda: next(batches))
+    def call(count=1):
+        batch = []  # a slow process receives the messages in several batches
+        eventually(lambda: batch.extend(next(batches)) or len(batch) >= count)
         for _ in range(2):
             DeferredCalls().store(connection, batch)
         next(batches)
@@ -103,8 +104,8 @@ def test_a_complete_export_names_the_calls_that_a_task_cannot_repeat(remind, sto
     remind.apply_async(["4111-1111"], countdown=3600, argsrepr="(hidden)")
     remind.apply_async([Decimal("1.10")], countdown=3600)
     remind.apply_async(countdown=3600, link=remind.s())
-    while len(tasks(client)) < 4:
-        store()
+    store(4)
+    assert len(tasks(client)) == 4
     exported = client.get("/api/v1/tasks/export?complete=1").text
     lines = [json.loads(line) for line in exported.splitlines()]
     assert [line["origin"]["id"] for line in lines if "kind" not in line] == [plain.id]
@@ -114,7 +115,7 @@ def test_a_complete_export_names_the_calls_that_a_task_cannot_repeat(remind, sto
 def test_two_calls_with_one_id_are_two_tasks(remind, store, client):
     for _ in range(2):
         remind.apply_async(task_id="same", countdown=3600)
-    store()
+    store(2)
     assert len(tasks(client)) == 2
 
 
@@ -158,7 +159,7 @@ def test_a_refused_call_and_an_unreadable_message_do_not_affect_their_batch(remi
     refused = remind.apply_async(**{"countdown": 3600} | options)
     remind.app.send_task.outbox.send({"key": "none"})
     kept = remind.apply_async(countdown=3600)
-    store()
+    store(3)
     assert [task["id"] for task in tasks(client)] == [kept.id]
     headers = take("later").headers
     assert (headers["id"], bool(headers["eta"])) == (refused.id, True)
