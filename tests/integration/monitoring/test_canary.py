@@ -157,13 +157,13 @@ def test_the_deep_health_check_fails_while_a_canary_is_silent(canary_task, anony
     assert metric(anonymous) == "1.0", "an alert reads this metric"
     health.canaries.clear()
     record_success(canary_task)
+    [queue] = [each for each in client.get("/api/v1/cluster").json["queues"] if each["name"] == "default"]
+    assert queue["canary_age"] < 5
     assert metric(anonymous) == "0.0"
     well = anonymous.get("/readyz?deep=1")
     assert well.status_code == 200
     assert well.json["canaries"] == 1
     assert "default" not in well.text
-    [queue] = [each for each in client.get("/api/v1/cluster").json["queues"] if each["name"] == "default"]
-    assert queue["canary_age"] < 5
 
 
 def test_the_deep_health_check_fails_while_only_the_overdue_sweep_fires(canary_task, anonymous):

@@ -62,6 +62,7 @@ def test_an_empty_cluster_shows_only_its_own_queues(client):
     assert answer.json["problems"] == {"paused_tasks": [], "undeclared_queues": [], "invalid_entries": []}
 
 
+@pytest.mark.usefixtures("frozen_clock")
 def test_a_beat_is_shown_with_its_buckets_and_its_last_tick(client):
     announce("beat@a", NodeKind.BEAT, role="leader", buckets=[1, 5], last_tick_age=0.25)
     age("beat@a", 2)
@@ -70,6 +71,7 @@ def test_a_beat_is_shown_with_its_buckets_and_its_last_tick(client):
     assert 2.25 <= beat["last_tick_age"] < 4
 
 
+@pytest.mark.usefixtures("frozen_clock")
 def test_a_worker_is_shown_with_its_load(client):
     announce("celery@a", queues=["default", "reports"], processes=3, running=2, versions={"celery": "5.7.0"})
     [worker] = client.get(CLUSTER).json["workers"]
@@ -84,6 +86,7 @@ def test_a_worker_is_shown_with_its_load(client):
     }
 
 
+@pytest.mark.usefixtures("frozen_clock")
 def test_a_node_that_is_not_seen_is_marked_as_absent_and_later_deleted():
     announce("celery@gone")
     announce("celery@late")
@@ -103,6 +106,7 @@ def test_a_node_that_returns_after_a_long_pause_keeps_its_start_time(client):
     assert (worker["present"], worker["started_at"]) == (True, before)
 
 
+@pytest.mark.usefixtures("frozen_clock")
 def test_the_processes_of_a_queue_are_those_of_present_workers_that_consume_it(client):
     announce("celery@a", processes=2)
     announce("celery@b", queues=["default", "reports"], processes=8)
@@ -134,11 +138,11 @@ def test_a_queue_is_shown_with_its_waiting_runs_and_the_age_of_the_oldest_one(cl
     }
 
 
-def test_a_queue_is_shown_with_its_number_of_messages(client, publisher):
+def test_a_queue_is_shown_with_its_number_of_messages(client, publisher, eventually):
     with celery_app.celery_app.connection_for_write() as connection:
         celery_app.queue("default")(connection.default_channel).declare()
         celery_app.celery_app.send_task("debug.echo", queue="default")
-        assert queue_of(client, "default")["depth"] == 1
+        assert eventually(lambda: queue_of(client, "default")["depth"]) == 1  # `send_task` waits for no confirm
         connection.default_channel.queue_delete("default")
     assert queue_of(client, "default")["depth"] is None
 
@@ -171,6 +175,7 @@ def test_a_task_that_punctual_paused_is_listed_until_it_is_changed_or_resumed(cl
     assert [task["id"] for task in client.get(CLUSTER).json["problems"]["paused_tasks"]] == [poisoned[2]["id"]]
 
 
+@pytest.mark.usefixtures("frozen_clock")
 def test_a_quarantined_entry_is_shown(client):
     queue, entry = {"name": "odd", "reason": "PRECONDITION_FAILED"}, {"bucket": 3, "member": "garbage", "at": "…"}
     announce("beat@a", NodeKind.BEAT, problems={"undeclared_queues": [queue], "invalid_entries": [entry]})

@@ -126,6 +126,7 @@ def late(task):
 
 
 @pytest.mark.parametrize(("queues", "cause"), [(["reports"], "is behind"), (["default"], "has no worker")])
+@pytest.mark.usefixtures("frozen_clock")
 def test_runs_that_wait_in_one_queue_are_one_group_after_the_failures(create, queues, cause):
     with db.statement() as session:
         details = {"queues": queues, "processes": 2, "running": 0, "versions": {}, "system": []}

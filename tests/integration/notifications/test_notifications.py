@@ -108,6 +108,7 @@ def test_several_beats_create_a_notification_once(create):
     assert sum(map(len, results)) == 2
 
 
+@pytest.mark.usefixtures("frozen_clock")
 def test_many_incidents_share_a_notification_and_later_ones_wait(create):
     many = [create() for _ in range(30)]
     report(*many)
