@@ -361,10 +361,10 @@ def test_the_chore_updates_rollups():
     assert punctuality(now=now).runs == 1
 
 
-def test_lists_of_unsuccessful_runs_use_an_index():
+def test_lists_of_unsuccessful_runs_use_an_index(analyze):
     add(random_runs(2000, NOW - timedelta(days=1), NOW))
+    analyze("runs")
     with db.transaction() as session:
-        session.execute(text("ANALYZE runs"))
         plan = "\n".join(
             session.scalars(
                 text("EXPLAIN SELECT * FROM runs WHERE state = 'failed' ORDER BY scheduled_for DESC, id DESC LIMIT 50")

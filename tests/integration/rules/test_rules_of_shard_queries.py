@@ -148,8 +148,18 @@ def count_remote_scans(plan):
     return max([own, *map(count_remote_scans, plan.get("Plans", ()))])
 
 
+def disable_autovacuum():
+    """Keep the statistics, and so the plans, from changing. Both databases are dropped after the test."""
+    tables = text("SELECT relname FROM pg_class WHERE relnamespace = to_regnamespace('public') AND relkind = 'r'")
+    for shard in (0, 1):
+        with sessions.transaction(shard) as session:
+            for table in session.scalars(tables).all():
+                session.execute(text(f'ALTER TABLE public."{table}" SET (autovacuum_enabled = false)'))
+
+
 @pytest.mark.slow
 def test_no_list_asks_another_shard_once_for_each_task(system, app):
+    disable_autovacuum()
     key = populate(system, app)
     for shard in (0, 1):
         failing = {"target": "debug.fail", "schedule": {"type": "now"}, "labels": COMMON["labels"]}
