@@ -333,7 +333,8 @@ class Popen(subprocess.Popen):
     def __init__(self, command, **options):
         super().__init__(command, **options)
         if command[0] == "sh":
-            time.sleep(0.5)  # until the command has set its trap
+            while not os.path.exists(command[-1]):  # until the command has set its trap
+                time.sleep(0.02)
             os.kill(os.getpid(), signal.SIGTERM)
 
 subprocess.Popen = Popen
@@ -342,8 +343,8 @@ sys.exit(embedded_stores.main())
 
 
 @pytest.mark.slow
-def test_a_signal_that_arrives_while_the_command_starts_is_forwarded(data):
-    shell = ["sh", "-c", 'trap "exit 7" TERM; while :; do sleep 0.05; done']
+def test_a_signal_that_arrives_while_the_command_starts_is_forwarded(data, tmp_path):
+    shell = ["sh", "-c", 'trap "exit 7" TERM; touch "$0"; while :; do sleep 0.05; done', tmp_path / "ready"]
     arguments = [sys.executable, "-c", SIGNAL_AT_START, "--data", data, "--", *shell]
     assert subprocess.run(arguments, cwd=ROOT, timeout=60, check=False).returncode == 7
 
