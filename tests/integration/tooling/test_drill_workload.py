@@ -5,6 +5,7 @@ import time
 from collections import Counter
 from datetime import UTC, datetime, timedelta
 from threading import Thread
+from types import SimpleNamespace
 
 import pytest
 from sqlalchemy import func, select
@@ -53,12 +54,19 @@ def test_the_workload_creates_changes_and_deletes_tasks_and_leaves_none(api, eve
 
 
 @pytest.mark.slow
-def test_the_number_of_due_slots_per_second_is_about_the_requested_one(api):
+def test_the_number_of_due_slots_per_second_is_about_the_requested_one(api, monkeypatch):
+    """Only its pauses take time here, because the workload does not make up for slow requests."""
+    pauses = []
     load = Workload(api, KEY, WITNESS, per_second=20)
+    load._threads.clear()
     load.start()
-    time.sleep(3)
-    begin = datetime.now(UTC)
-    history = load.close()
+    with monkeypatch.context() as patch:
+        patch.setattr(workload, "time", SimpleNamespace(monotonic=lambda: sum(pauses)))
+        patch.setattr(load._stopping, "wait", lambda seconds: pauses.append(seconds) or sum(pauses) >= 3)
+        load._keep_registering()
+    begin = datetime.now(UTC) + timedelta(seconds=3)
+    history = load.history
+    load.close()
     kinds = Counter(call.schedule["type"] for call in history.calls if call.operation == Operation.REGISTER)
     recurring = [
         slot
