@@ -176,11 +176,12 @@ def test_a_stop_ends_a_process_that_the_supervisor_has_not_recorded(tmp_path, mo
 
 
 def test_web_counts_as_started_also_if_gunicorn_renames_its_processes():
-    argv = ["gunicorn: worker [punctual-web]", "-c", "echo; read -r _"]
-    with subprocess.Popen(argv, executable="/bin/sh", stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
-        child.stdout.readline()
-        assert probes.has_web_started(SimpleNamespace(pid=os.getpid()))
-        assert not probes.has_web_started(SimpleNamespace(pid=child.pid))
+    # with its own parent, because this process may have children from earlier tests
+    script = "(exec -a 'gunicorn: worker [punctual-web]' /bin/sh -c 'echo $$; read -r _'); true"
+    with subprocess.Popen(["bash", "-c", script], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as parent:
+        child_pid = int(parent.stdout.readline())
+        assert probes.has_web_started(SimpleNamespace(pid=parent.pid))
+        assert not probes.has_web_started(SimpleNamespace(pid=child_pid))
 
 
 def test_a_terminal_gets_the_link_first_and_no_secret(tmp_path):
