@@ -7,6 +7,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
+from types import SimpleNamespace
 from uuid import uuid4
 
 import psycopg
@@ -25,9 +26,7 @@ pytestmark = pytest.mark.usefixtures("database")
 
 
 @pytest.fixture
-def short_transactions(monkeypatch):
-    """Use a new engine whose transactions may take half a second."""
-    monkeypatch.setattr(guard, "TIMEOUT_SECONDS", 0.5)
+def new_engines():
     db.engines().dispose()
     db.engines.cache_clear()
     yield
@@ -35,24 +34,37 @@ def short_transactions(monkeypatch):
     db.engines.cache_clear()
 
 
-def test_a_transaction_that_exceeds_its_time_limit_is_ended_and_the_next_one_succeeds(short_transactions):
+@pytest.fixture
+def short_transactions(new_engines, monkeypatch):
+    """Use a new engine whose transactions may take half a second."""
+    monkeypatch.setattr(guard, "TIMEOUT_SECONDS", 0.5)
+
+
+def test_a_transaction_that_exceeds_its_time_limit_is_ended_and_the_next_one_succeeds(short_transactions, monkeypatch):
     with pytest.raises(errors.Unavailable), db.transaction() as session:
         # without the time limit of a statement, only that of the transaction can end it
         session.execute(text("SET LOCAL statement_timeout = 0; SELECT pg_sleep(30)"))
+    monkeypatch.undo()  # on a busy machine, even a ping may take half a second
     db.ping()
 
 
-def test_a_transaction_within_its_time_limit_is_not_affected(short_transactions):
+def test_a_transaction_within_its_time_limit_is_not_affected(short_transactions, monkeypatch):
+    now = time.monotonic()
+    monkeypatch.setattr(guard, "time", SimpleNamespace(monotonic=lambda: now, sleep=time.sleep))
     with db.transaction() as session:
+        session.connection()
+        now += 0.2
         session.execute(text("SELECT pg_sleep(0.2)"))
-    time.sleep(0.8)  # longer than the time limit, but the transaction has already ended
+    now += 0.8  # longer than the time limit, but the transaction has already ended
+    time.sleep(0.8)
     db.ping()
 
 
-def test_transactions_of_a_forked_process_have_a_time_limit_too(short_transactions):
+def test_transactions_of_a_forked_process_have_a_time_limit_too(new_engines):
     db.ping()
     child = os.fork()
     if not child:
+        guard.TIMEOUT_SECONDS = 0.5
         db.discard_connections()
         code = 1
         try:
@@ -89,7 +101,7 @@ def test_a_pause_of_the_process_during_a_transaction_counts_as_an_outage():
         pause()
 
 
-def test_preparing_a_fork_tests_the_connection_and_closes_it(short_transactions):
+def test_preparing_a_fork_tests_the_connection_and_closes_it(new_engines):
     db.prepare_fork()
     pool = db.engines().default.pool
     assert (pool.checkedin(), pool.checkedout()) == (0, 0)
@@ -107,7 +119,7 @@ def test_claiming_or_recording_reports_that_postgresql_is_unavailable(monkeypatc
 
 
 @pytest.fixture
-def failed_over(short_transactions):
+def failed_over(new_engines):
     """Make the server of all pooled connections read-only, as after a failover that kept the connections."""
 
     def call():
