@@ -58,8 +58,9 @@ def use(monkeypatch):
 
 
 @pytest.fixture
-def current_replica(use, read_url, eventually):
+def current_replica(use, read_url, eventually, monkeypatch):
     """A replica that is up to date."""
+    monkeypatch.setattr(reads, "MAX_LAG", 3600.0)  # no thread repeats the check during a slow test
     monitor = use(read_url)
     eventually(lambda: monitor.check() or monitor.is_up_to_date())
     return monitor
@@ -71,13 +72,17 @@ def names(client):
     return [task["name"] for task in answer.json["items"]]
 
 
-def caught_up(monitor):
-    """Return whether the replica has replayed all earlier commits."""
-    # The tests' database writes its log with a delay. This commit writes it now, so that the position is current.
+def flush_log():
+    """Make the primary's position current, because the tests' database writes its log with a delay."""
     with db.transaction() as session:
         session.execute(
             text("SELECT set_config('synchronous_commit', 'on', true), pg_logical_emit_message(true, '', '')")
         )
+
+
+def caught_up(monitor):
+    """Return whether the replica has replayed all earlier commits."""
+    flush_log()
     started_at = time.monotonic()
     monitor.check()
     while monitor.synced_until < started_at:
@@ -127,6 +132,7 @@ def test_a_lagging_replica_is_not_used_until_it_has_caught_up(
     monkeypatch.setattr(reads, "MAX_LAG", 0.5)
     with held_back(read_url):
         register(name="new")
+        flush_log()
         current_replica.check()  # from now on, the primary has newer commits than the replica
         end = time.monotonic() + 0.7
         while time.monotonic() < end:
