@@ -202,19 +202,21 @@ def test_the_redis_model_of_the_simulation_gives_the_same_answers_as_redis(redis
         source, used_keys, args = some_call(chance, keys)
         if chance.random() < 0.1:
             time.sleep(0.06)
-        while any(abs(time.monotonic() - end) < 0.01 for end in expiry_times(model)):
-            time.sleep(0.002)
         started = time.monotonic()
+        while any(abs(started - end) < 0.01 for end in expiry_times(model)):
+            time.sleep(0.002)
+            started = time.monotonic()
         before = len(model.strings)
         expected = model.execute(source, used_keys, args)
         answer = redis_client.register_script(source)(keys=used_keys, args=args)
         tokens_in_redis = redis_client.mget(keys)
+        tokens_in_model = [model.get(key) for key in keys]
         if time.monotonic() - started > 0.008:
             redis_client.flushdb()
             model = RedisModel(time.monotonic)
             continue
         assert unordered(answer) == unordered(expected)
-        assert tokens_in_redis == [model.get(key) for key in keys]
+        assert tokens_in_redis == tokens_in_model
         ends += before > sum(value is not None for value in tokens_in_redis)
         compared += 1
     assert ends, "nothing ran out"
