@@ -95,8 +95,11 @@ def test_waiting_runs_start_by_priority_and_then_by_slot(waiting):
     assert order == [run.id for run in [*urgent, *late]]
 
 
+@pytest.mark.usefixtures("frozen_clock")
 def test_a_rate_permits_starts_at_equal_intervals(waiting):
     put(per_second=0.5)
+    with db.transaction() as session:  # the default of the column uses the real clock
+        session.execute(update(Limit).values(next_at=db.now(session)))
     waiting(5)
     for _ in range(2):
         [run] = release()

@@ -24,6 +24,7 @@ pytestmark = pytest.mark.usefixtures("database")
         ("none", ["skipped"] * 5 + ["queued"] * 2),
     ],
 )
+@pytest.mark.usefixtures("frozen_clock")
 def test_after_a_downtime_the_catch_up_policy_decides_which_slots_run(fields, postbox, policy, states):
     task = make(fields, schedule=every(5, ago=31), catchup={"policy": policy, "window": timedelta(days=1)})
     make_due(task, ago=timedelta(seconds=31))
@@ -43,6 +44,7 @@ def test_slots_older_than_the_window_are_recorded_as_missed(fields, postbox):
     assert [run.state for run in others] == ["queued"] * 3
 
 
+@pytest.mark.usefixtures("frozen_clock")
 def test_a_short_window_does_not_affect_slots_that_can_start_on_time(fields, postbox):
     task = make(fields, schedule=every(4, ago=5), catchup={"policy": "none", "window": timedelta(seconds=1)})
     make_due(task, ago=timedelta(seconds=5))

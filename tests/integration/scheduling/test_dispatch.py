@@ -190,6 +190,7 @@ def test_a_task_whose_slots_cannot_be_computed_is_paused_and_the_others_are_fire
     assert paused.note.startswith("Paused by Punctual: its slots cannot be computed")
 
 
+@pytest.mark.usefixtures("frozen_clock")  # a late slot costs a further statement
 def test_firing_many_tasks_needs_as_many_statements_as_firing_one(fields, postbox, statements, monkeypatch):
     monkeypatch.setattr(batching, "THROUGHPUT_TTL", 3600)
     monkeypatch.setattr(batching._Cached, "last", (batching.throughput(), 0.0))
