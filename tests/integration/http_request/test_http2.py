@@ -23,8 +23,9 @@ def in_sequence(folder, script, count, **options):
         outcomes = []
         async with serving(folder, http2=True, script=script) as host, http_client.Client() as client:
             for _ in range(count):
+                timeout = 2 if host.script[:1] == ["ignore"] else 60
                 try:
-                    outcomes.append((await get(client, host.url, **options)).status)
+                    outcomes.append((await get(client, host.url, timeout=timeout, **options)).status)
                 except (RequestFailed, TimeoutError):
                     outcomes.append("failed")
         return outcomes, host.requests
@@ -42,7 +43,7 @@ def test_a_call_that_is_always_excluded_falls_back_to_http1(trusted):
 
 @pytest.mark.parametrize("fault", ["close", "ignore", "include", INTERNAL_ERROR, REFUSED_STREAM, HTTP_1_1_REQUIRED])
 def test_a_call_that_may_have_been_processed_fails_and_the_next_one_has_its_own_connection(trusted, fault):
-    outcomes, requests = in_sequence(trusted, ["answer", fault], 3, timeout=2 if fault == "ignore" else 60)
+    outcomes, requests = in_sequence(trusted, ["answer", fault], 3)
     assert outcomes == [200, "failed", 200]
     assert requests == ["HTTP/2", "HTTP/2", "HTTP/1.1"]
 

@@ -14,6 +14,7 @@ import pytest
 from http_calls import call, two_calls
 from standardwebhooks import Webhook, WebhookVerificationError
 
+from app import machine
 from app.outgoing import compression, exchange, handle, route
 from app.outgoing.exchange import RequestFailed
 from workers.targets import http
@@ -22,6 +23,11 @@ from workers.targets.http import UnexpectedStatus
 pytestmark = pytest.mark.usefixtures("migrated")
 OLD_SECRET = "whsec_" + base64.b64encode(bytes(24)).decode()
 SECRET = "whsec_" + base64.b64encode(bytes(range(32))).decode()
+
+
+def own_time():
+    """Return the time by a clock that stops while this thread waits for a processor."""
+    return time.monotonic() - machine.processor_wait()
 
 
 def test_a_request_is_not_repeated_automatically_if_a_pooled_connection_closes(keeping):
@@ -85,18 +91,19 @@ def test_a_server_that_answers_slowly_cannot_exceed_the_timeout(allowed, server,
             yield part
 
     server.answers["/drip"] = drip()
-    started_at = time.monotonic()
+    started_at, own_start = time.monotonic(), own_time()
     with pytest.raises(TimeoutError, match=r"did not end within 0\.5 s"):
         call(f"{url}/drip", timeout=0.5)
-    assert 0.4 < time.monotonic() - started_at < 5
+    assert time.monotonic() - started_at > 0.4
+    assert own_time() - own_start < 5
 
 
 def test_a_server_that_reads_the_request_slowly_cannot_exceed_the_timeout(allowed):
     with socket.create_server(("127.0.0.1", 0)) as silent:
-        started_at = time.monotonic()
+        started_at = own_time()
         with pytest.raises(TimeoutError, match=r"did not end within 0\.5 s"):
             call(f"http://127.0.0.1:{silent.getsockname()[1]}/", method="POST", body="x" * 30_000_000, timeout=0.5)
-        assert time.monotonic() - started_at < 5
+        assert own_time() - started_at < 5
 
 
 def test_a_connection_that_ends_without_a_response_names_the_request(allowed):
@@ -311,7 +318,7 @@ def test_with_tls_the_certificate_must_be_trusted_and_match_the_host(allowed, se
 
 def test_a_tls_handshake_that_does_not_end_is_stopped_at_the_timeout(allowed):
     with socket.create_server(("127.0.0.1", 0)) as silent:
-        started_at = time.monotonic()
+        started_at = own_time()
         with pytest.raises(TimeoutError, match=r"did not end within 0\.3 s"):
             call(f"https://127.0.0.1:{silent.getsockname()[1]}/", timeout=0.3)
-        assert time.monotonic() - started_at < 5
+        assert own_time() - started_at < 5

@@ -199,21 +199,21 @@ def test_deleting_a_month_does_not_interrupt_readers_and_does_not_block_writers(
     record(register()["id"], add_old_runs(2))
     with closing(connect(database)) as reader:
         reader.execute("SELECT count(*) FROM runs")  # its transaction is still open
-        waited = []
+        has_written = threading.Event()
 
         def write():
             time.sleep(0.05)  # so that the write happens while the lock is awaited
-            started_at = time.monotonic()
             with db.transaction() as session:
+                session.execute(text("SET LOCAL lock_timeout = '2.5s'"))
                 session.execute(text("SELECT FROM runs LIMIT 1"))
-            waited.append(time.monotonic() - started_at)
+            has_written.set()
 
         thread = threading.Thread(target=write)
         thread.start()
         beat_retention.RetentionJob().delete_expired()
         thread.join()
         assert "keeping the runs of" in caplog.text
-        assert waited[0] < 2.5
+        assert has_written.is_set()
         assert count("runs") == 2
     beat_retention.RetentionJob().delete_expired()
     assert count("runs") == 0

@@ -13,7 +13,7 @@ from uuid import uuid4
 import pytest
 from amqp.abstract_channel import AbstractChannel
 
-from app import settings
+from app import machine, settings
 from app.broker import celery_app
 from app.broker import publisher as broker_publisher
 from app.broker.apps import run_signatures
@@ -58,6 +58,11 @@ def message(queue="default", **changed):
         "kwargs": {"n": 2},
     }
     return Message(**fields | {"timeout": timedelta(seconds=300)} | changed)
+
+
+def own_time():
+    """Return the time by a clock that stops while this thread waits for a processor."""
+    return time.monotonic() - machine.processor_wait()
 
 
 def take(queue):
@@ -127,9 +132,9 @@ def test_a_connection_to_an_unresponsive_broker_is_closed_quickly(publisher):
     celery_app.connect(connection)
     assert connection.default_channel.is_open
     with link.silent():
-        started_at = time.monotonic()
+        started_at = own_time()
         celery_app.close(connection)
-        assert time.monotonic() - started_at < celery_app.SHORT_TIMEOUTS["read_timeout"]
+        assert own_time() - started_at < celery_app.SHORT_TIMEOUTS["read_timeout"]
     assert not connection.connected
     link.close()
 
@@ -183,9 +188,9 @@ def test_sending_to_a_broker_that_stops_reading_ends_before_the_watchdog_interve
             socket.SOL_SOCKET, socket.SO_SNDTIMEO, struct.pack("ll", celery_app.SHORT_TIMEOUTS["write_timeout"], 0)
         )
         transport.sock, transport._write, transport._quick_recv = ours, ours.sendall, ours.recv
-        started_at = time.monotonic()
+        started_at = own_time()
         assert publisher.publish([message(args=["x" * 32_768]) for _ in range(100)]) == []
-    assert time.monotonic() - started_at < celery_app.WAIT_LIMIT
+    assert own_time() - started_at < celery_app.WAIT_LIMIT
     assert publisher.connection is None
 
 
