@@ -66,13 +66,19 @@ def call(argv, marker="the-run", **kwargs):
 
 
 @pytest.fixture
-def interrupt_after():
-    """Return a function that raises the soft time limit or a cancellation after some seconds."""
+def interrupt_after(tmp_path):
+    """Return a function that raises the soft time limit or a cancellation after some seconds.
+
+    It also waits for the program to create the file `ready` in `tmp_path`, because a start may take longer.
+    """
     handler = signal.getsignal(signal.SIGALRM)
 
     def call(seconds, raised=SoftTimeLimitExceeded):
         def interrupt(*_):
-            raise raised
+            if (tmp_path / "ready").exists():
+                call.interrupted_at = time.monotonic()
+                raise raised
+            signal.setitimer(signal.ITIMER_REAL, seconds)
 
         signal.signal(signal.SIGALRM, interrupt)
         signal.setitimer(signal.ITIMER_REAL, seconds)
@@ -130,15 +136,15 @@ def test_the_last_line_of_a_failed_program_is_shortened():
     [
         ("exit 3", None),
         ("kill -9 $$", None),
-        ("sleep 300 & wait", SoftTimeLimitExceeded),
-        ("trap 'echo end; exit 4' TERM; sleep 300 & wait", Cancelled),
+        ("sleep 300 & : >ready; wait", SoftTimeLimitExceeded),
+        ("trap 'echo end; exit 4' TERM; sleep 300 & : >ready; wait", Cancelled),
     ],
 )
-def test_the_output_of_a_failed_attempt_is_stored_to_its_end(interrupt_after, program, raised):
+def test_the_output_of_a_failed_attempt_is_stored_to_its_end(interrupt_after, tmp_path, program, raised):
     if raised:
         interrupt_after(1, raised)
     with pytest.raises(raised or ProgramFailed) as caught:
-        call(["sh", "-c", f"echo out; echo err >&2; {program}"])
+        call(["sh", "-c", f"echo out; echo err >&2; {program}"], cwd=str(tmp_path))
     assert caught.value.printed == ("out\nend\n" if "echo end" in program else "out\n", "err\n")
 
 
@@ -238,9 +244,10 @@ def test_processes_that_a_program_leaves_running_are_ended(marker, monkeypatch):
 
 
 def test_at_the_soft_time_limit_a_program_can_clean_up(marker, interrupt_after, tmp_path):
+    script = "trap 'echo cleaned >mark; exit 0' TERM; sleep 300 & : >ready; wait"
     interrupt_after(1)
     with pytest.raises(SoftTimeLimitExceeded):
-        call(["sh", "-c", f"trap 'echo cleaned > {tmp_path}/mark; exit 0' TERM; sleep 300 & wait"], marker)
+        call(["sh", "-c", script], marker, cwd=str(tmp_path))
     assert (tmp_path / "mark").read_text() == "cleaned\n"
     assert marked_processes(marker) == []
 
@@ -253,13 +260,14 @@ while :; do echo noise; echo noise >&2; done
 
 
 @pytest.mark.slow
-def test_a_program_that_ignores_signals_is_killed_with_its_children_before_the_hard_limit(marker, interrupt_after):
+def test_a_program_that_ignores_signals_is_killed_with_its_children_before_the_hard_limit(
+    marker, interrupt_after, tmp_path
+):
     interrupt_after(1)
-    started_at = time.monotonic()
     with pytest.raises(SoftTimeLimitExceeded):
-        call(["sh", "-c", STUBBORN], marker)
+        call(["sh", "-c", f": >ready{STUBBORN}"], marker, cwd=str(tmp_path))
+    assert time.monotonic() - interrupt_after.interrupted_at < 5
     assert marked_processes(marker) == []
-    assert time.monotonic() - started_at < 1 + 5
 
 
 @pytest.mark.slow

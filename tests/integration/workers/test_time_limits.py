@@ -33,8 +33,18 @@ def _clean_process():
         coroutines._Loop.runner = None
 
 
-def call(target, seconds=0.05):
+def call(target, seconds):
     return time_limits.call(lambda: coroutines.finish(target()), uuid4(), seconds)
+
+
+def time_out(target):
+    """Call a coroutine function whose timeout begins inside it, because creating the loop may take longer."""
+
+    async def timed():
+        signal.setitimer(signal.ITIMER_REAL, 0.05)
+        await target()
+
+    call(timed, seconds=2 * LONG)
 
 
 class SignalAtLine:
@@ -110,7 +120,7 @@ def test_a_coroutine_can_await_its_cleanup_after_a_timeout():
             steps.append("cleaned up")
 
     with pytest.raises(SoftTimeLimitExceeded):
-        call(target, seconds=0.5)
+        time_out(target)
     assert steps == ["cleaned up"]
 
 
@@ -120,7 +130,7 @@ def test_a_coroutine_that_ignores_its_cancellation_still_times_out():
             await asyncio.sleep(LONG)
 
     with pytest.raises(SoftTimeLimitExceeded):
-        call(target)
+        time_out(target)
 
 
 @pytest.mark.parametrize("in_other_task", [False, True])
@@ -136,7 +146,7 @@ def test_a_timeout_interrupts_a_coroutine_that_blocks_the_loop(in_other_task):
         steps.append("waited")
 
     with pytest.raises(SoftTimeLimitExceeded):
-        call(target if in_other_task else block)
+        time_out(target if in_other_task else block)
     assert steps == []
 
 
