@@ -106,8 +106,9 @@ def test_no_more_runs_than_allowed_occupy_one_host_and_each_arrives_once(start, 
 
 
 def test_a_call_that_waits_for_a_place_is_made_with_the_present_arguments(start, host):
-    *_, waiting = call(start, host, 6)
+    ids = call(start, host, 6)
     poll(lambda: len(host.paths) == 5)
+    [waiting] = [run_id for run_id in ids if read(run_id).state == "queued"]  # a pull may take any five
     with db.transaction() as session:
         lifecycle.change(session, db.now(session), read(waiting).task_id, {"kwargs": {"url": f"{host.url}/new"}})
     host.may_answer.set()

@@ -75,5 +75,6 @@ def test_spent_processes_that_wait_for_long_runs_do_not_pile_up(start, loops, mo
         poll(lambda: loops.usable(Kind.ASYNC))
         [long] = start({"seconds": 300})
         ended(start({"kind": "thread"}, target=leave_behind.name, timeout=timedelta(seconds=1)))
+        poll(lambda: loops.processes[0].is_spent)  # until then, it would get the next runs and might drop them
         assert read(long).state == "running"
     assert [each.is_spent for each in loops.processes] == [True, False]
