@@ -32,8 +32,9 @@ def has_web_started(web: SupervisedProcess) -> bool:
     with suppress(psutil.Error):
         parent = psutil.Process(web.pid)
         for child in parent.children():  # libraries may start other programs meanwhile
-            if child.cmdline() == parent.cmdline() or " ".join(child.cmdline()).startswith(WEB_PROCESS_TITLE):
-                return True
+            with suppress(psutil.Error):  # this child has ended
+                if child.cmdline() == parent.cmdline() or " ".join(child.cmdline()).startswith(WEB_PROCESS_TITLE):
+                    return True
     return False
 
 

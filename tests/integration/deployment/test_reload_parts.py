@@ -11,6 +11,7 @@ from contextlib import ExitStack, redirect_stdout
 from pathlib import Path
 from types import SimpleNamespace
 
+import psutil
 import pytest
 from support import terminals
 from support.stores import ROOT, poll
@@ -173,6 +174,17 @@ def test_a_stop_ends_a_process_that_the_supervisor_has_not_recorded(tmp_path, mo
         process.stdout.readline()
     with process:
         assert process.poll() is not None
+
+
+def test_an_ended_child_of_web_does_not_hide_its_processes():
+    argv = ["gunicorn: worker [punctual-web]", "-c", "echo; read -r _"]
+    with (
+        subprocess.Popen(["true"]) as ended,
+        subprocess.Popen(argv, executable="/bin/sh", stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child,
+    ):
+        poll(lambda: psutil.Process(ended.pid).status() == psutil.STATUS_ZOMBIE)
+        child.stdout.readline()
+        assert probes.has_web_started(SimpleNamespace(pid=os.getpid()))
 
 
 def test_web_counts_as_started_also_if_gunicorn_renames_its_processes():
