@@ -11,6 +11,7 @@ from sqlalchemy import make_url
 from support import scripted as script_server
 from support.browsing import token
 from support.callers import KEY, Caller, signed_in
+from support.stores import poll
 from werkzeug.serving import make_server
 
 from app import db, settings
@@ -161,10 +162,22 @@ def viewer(visitor):
     return visitor("viewer")
 
 
+_answering = set()
+"""The threads in which `address` answers a request."""
+
+
 @pytest.fixture(scope="module")
 def address(app):
     """The address of an API that is served over HTTP."""
-    server = make_server("127.0.0.1", 0, app, threaded=True)
+
+    def answer(environ, start_response):
+        _answering.add(threading.get_ident())
+        try:
+            return app(environ, start_response)
+        finally:
+            _answering.remove(threading.get_ident())
+
+    server = make_server("127.0.0.1", 0, answer, threaded=True)
     thread = threading.Thread(target=server.serve_forever)
     thread.start()
     yield f"http://127.0.0.1:{server.server_port}"
@@ -176,7 +189,8 @@ def address(app):
 @pytest.fixture
 def url(address, database):
     """The same address, with an empty database."""
-    return address
+    yield address
+    poll(lambda: not _answering)  # the request of a closed tab would meet the next test
 
 
 @pytest.fixture
