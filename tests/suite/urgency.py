@@ -9,12 +9,16 @@ import os
 import struct
 import time
 
+import pytest
 from sqlalchemy import Pool, event
 
 VARIABLE = "TEST_URGENCY_FILE"
 
 URGENT_AFTER = 1.0
 """The age in seconds at which a transaction is urgent. PostgreSQL ends an idle one after 4 s."""
+
+FILE = pytest.StashKey[str]()
+"""The report of this process. A test may pass it to a pytest that it waits for."""
 
 _TIME = struct.Struct("d")
 
@@ -23,6 +27,7 @@ def pytest_configure(config):
     # removed, so that a pytest that a test starts does not write to the file
     if not (path := os.environ.pop(VARIABLE, None)):
         return
+    config.stash[FILE] = path
     pid, descriptor = os.getpid(), os.open(path, os.O_WRONLY | os.O_CREAT, 0o600)
     now = time.monotonic  # some tests replace the clock
     taken_at = {}

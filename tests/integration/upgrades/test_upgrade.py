@@ -15,7 +15,8 @@ import releases
 from alembic.config import Config
 from releases import old_tests
 from sqlalchemy import Engine, event, make_url
-from support.stores import DATABASE, ROOT, need, new_database, poll
+from suite import urgency
+from support.stores import DATABASE, ROOT, SLOWDOWN, need, new_database, poll
 
 from alembic import command
 from drill import previous_release
@@ -216,7 +217,7 @@ def test_a_migration_that_waits_for_a_busy_table_does_not_block_other_transactio
             keep_updating(other, seconds=4)
             assert schema(other) == newest(ROOT)
             reader.rollback()
-            assert job.wait(20) == 0
+            assert job.wait(20 * SLOWDOWN) == 0
         assert schema(other) == "0999"
 
 
@@ -229,7 +230,7 @@ def test_the_migrations_create_exactly_what_the_models_describe(migrated):
 def test_the_previous_release_accepts_the_schema_of_the_next_one(empty, with_a_second_migration):
     for folder in (with_a_second_migration, ROOT):
         with migrating(empty, folder) as (job, lines):
-            assert job.wait(30) == 0
+            assert job.wait(30 * SLOWDOWN) == 0
     assert "not migrating: revision 0999" in lines[0]
     with closing(psycopg.connect(make_url(empty).set(drivername="postgresql").render_as_string(False))) as connection:
         assert schema(connection) == "0999"
@@ -242,7 +243,7 @@ def test_migrating_a_database_without_a_known_version_fails_with_one_line_of_adv
         old.execute("CREATE TABLE punctual_version (version_num text)")
         old.execute("INSERT INTO punctual_version VALUES ('0013')")
     with migrating(empty, ROOT) as (job, lines):
-        assert job.wait(30) == 1
+        assert job.wait(30 * SLOWDOWN) == 1
         poll(lambda: lines)
     assert len(lines) == 1
     assert "release 0.1.0 (commit 46810f7)" in lines[0]
@@ -253,7 +254,7 @@ def test_the_migration_of_the_previous_release_accepts_its_database_after_an_upg
     releases.load(previous_release.previous(), empty)
     upgrade(empty, monkeypatch, "head")
     with migrating(empty, previous) as (job, lines):
-        assert job.wait(60) == 0, lines
+        assert job.wait(60 * SLOWDOWN) == 0, lines
 
 
 @contextmanager
@@ -283,7 +284,7 @@ def schema(connection):
 
 
 @pytest.mark.slow
-def test_the_tests_of_the_previous_release_pass_with_the_current_schema(template, previous, tmp_path):
+def test_the_tests_of_the_previous_release_pass_with_the_current_schema(template, previous, tmp_path, pytestconfig):
     """They execute the statements with which the previous release fires, claims and records runs."""
     root = tmp_path / "previous"
     shutil.copytree(previous, root)
@@ -294,10 +295,11 @@ def test_the_tests_of_the_previous_release_pass_with_the_current_schema(template
         f"tests/integration/{name}.py" for name in ("scheduling/test_dispatch", "runs/test_runs", "api/test_api_tasks")
     ]
     compatible = "not _index and not statistics"  # query plans are a matter of speed
+    shutil.copy(urgency.__file__, root)  # their transactions have time limits too
     result = subprocess.run(
-        [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-k", compatible, *tests],
+        [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-p", "urgency", "-k", compatible, *tests],
         cwd=root,
-        env=old_tests.environment(),
+        env=old_tests.environment() | {urgency.VARIABLE: pytestconfig.stash.get(urgency.FILE, "")},
         check=False,
         capture_output=True,
         text=True,
