@@ -9,6 +9,7 @@ from app.broker import publisher
 from app.dispatch import batching, sweep
 from app.monitoring import incidents
 from app.monitoring.statistics import rollups
+from app.obstacles import survey
 from app.runs.attempts import claims
 from beat import status
 from punctual.celery.reporting import sender
@@ -16,7 +17,7 @@ from support import database_clock
 from workers.node import sweeper
 from workers.pool import execution, jobs
 
-READERS = (batching, claims, execution, incidents, jobs, publisher, rollups, sender, status, sweep, sweeper)
+READERS = (batching, claims, execution, incidents, jobs, publisher, rollups, sender, status, survey, sweep, sweeper)
 """The modules whose decisions depend on `time.monotonic`. Sockets and libraries keep the real clock."""
 
 UPTIME = 1_000.0
