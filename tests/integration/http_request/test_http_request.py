@@ -13,8 +13,8 @@ import brotli
 import pytest
 from http_calls import call, two_calls
 from standardwebhooks import Webhook, WebhookVerificationError
+from support.timing import own_time
 
-from app import machine
 from app.outgoing import compression, exchange, handle, route
 from app.outgoing.exchange import RequestFailed
 from workers.targets import http
@@ -23,11 +23,6 @@ from workers.targets.http import UnexpectedStatus
 pytestmark = pytest.mark.usefixtures("migrated")
 OLD_SECRET = "whsec_" + base64.b64encode(bytes(24)).decode()
 SECRET = "whsec_" + base64.b64encode(bytes(range(32))).decode()
-
-
-def own_time():
-    """Return the time by a clock that stops while this thread waits for a processor."""
-    return time.monotonic() - machine.processor_wait()
 
 
 def test_a_request_is_not_repeated_automatically_if_a_pooled_connection_closes(keeping):

@@ -5,15 +5,15 @@ import os
 import socket
 import struct
 import threading
-import time
 from collections import Counter
 from datetime import UTC, datetime, timedelta
 from uuid import uuid4
 
 import pytest
 from amqp.abstract_channel import AbstractChannel
+from support.timing import own_time
 
-from app import machine, settings
+from app import settings
 from app.broker import celery_app
 from app.broker import publisher as broker_publisher
 from app.broker.apps import run_signatures
@@ -58,11 +58,6 @@ def message(queue="default", **changed):
         "kwargs": {"n": 2},
     }
     return Message(**fields | {"timeout": timedelta(seconds=300)} | changed)
-
-
-def own_time():
-    """Return the time by a clock that stops while this thread waits for a processor."""
-    return time.monotonic() - machine.processor_wait()
 
 
 def take(queue):
