@@ -14,7 +14,8 @@ from punctual.cli.__main__ import COMMANDS, main
 from punctual.cli.console import Console
 
 DOCS = Path(__file__).parents[2] / "docs"
-PAGE = "".join((DOCS / "guides" / name).read_text(encoding="utf-8") for name in ("cli.md", "task-files.md", "tasks.md"))
+PAGE_NAMES = ("guides/cli", "guides/task-files", "guides/tasks", "reference/command-line", "reference/task-files")
+PAGE = "".join((DOCS / f"{name}.md").read_text(encoding="utf-8") for name in PAGE_NAMES)
 ENDS = ("|", ">", ";", "&&")
 
 

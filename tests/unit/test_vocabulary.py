@@ -41,9 +41,11 @@ def test_the_help_uses_the_words_of_the_manual():
     assert replaced_words("\n".join([overview, *help_texts(main)])) == {}
 
 
-@pytest.mark.parametrize("name", ["pages.md", "forecast.md", "cli.md", "troubleshooting.md"])
+@pytest.mark.parametrize(
+    "name", ["guides/pages", "guides/forecast", "guides/cli", "guides/troubleshooting", "reference/command-line"]
+)
 def test_the_guides_use_the_same_words(name):
-    assert replaced_words((ROOT / "docs/guides" / name).read_text()) == {}
+    assert replaced_words((ROOT / f"docs/{name}.md").read_text()) == {}
 
 
 def test_stored_causes_are_shown_in_these_words():
