@@ -176,12 +176,18 @@ class _Streams:
                 loop.remove_reader(descriptor)
 
     def _read_once(self, loop: asyncio.AbstractEventLoop) -> None:
-        for descriptor, reader in tuple(self.readers.items()):
+        # The program goes on writing between two reads. So stderr is read first and passed on last. Otherwise, an error
+        # could overtake a full pipe of earlier output, which would push it out of the stored end.
+        chunks = {}
+        for descriptor in reversed(self.readers):
             with contextlib.suppress(BlockingIOError):
-                if not (chunk := os.read(descriptor, 64 * 1024)):
-                    loop.remove_reader(descriptor)
-                    del self.readers[descriptor]
-                reader(chunk)
+                chunks[descriptor] = os.read(descriptor, 64 * 1024)
+        for descriptor, chunk in reversed(chunks.items()):
+            reader = self.readers[descriptor]
+            if not chunk:
+                loop.remove_reader(descriptor)
+                del self.readers[descriptor]
+            reader(chunk)
 
 
 def _ending(answer: str) -> Ending:

@@ -19,7 +19,7 @@ from uuid import uuid4
 import psutil
 import pytest
 from billiard.exceptions import SoftTimeLimitExceeded
-from support.stores import ROOT
+from support.stores import ROOT, poll
 
 import punctual
 from app.messages import RunReference
@@ -94,6 +94,20 @@ def python(code):
 
 def test_both_output_streams_of_a_program_are_captured():
     assert call(["sh", "-c", "echo out; echo err >&2"]) == ("out\n", "err\n")
+
+
+def test_error_output_does_not_overtake_earlier_output_while_the_worker_is_busy(tmp_path):
+    script = "echo first; until [ -e busy ]; do sleep 0.01; done; echo last; echo why >&2; touch printed"
+    chunks = []
+
+    def read_slowly(chunk):
+        chunks.append(chunk)
+        (tmp_path / "busy").touch()
+        poll((tmp_path / "printed").exists, within=60)
+
+    argv, env = ["sh", "-c", script], {"PATH": os.defpath}
+    asyncio.run(programs.run(argv, env, str(tmp_path), read_slowly, chunks.append, deadline=time.monotonic() + 60))
+    assert b"".join(chunks) == b"first\nlast\nwhy\n"
 
 
 def test_arguments_are_not_interpreted_by_a_shell():
