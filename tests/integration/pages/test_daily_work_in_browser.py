@@ -69,7 +69,6 @@ def test_a_maintenance_spares_other_pauses_and_takes_in_new_tasks(page, client, 
     page.get_by_role("button", name="Keep paused").click()
     page.get_by_role("button", name="Pause task").click()
     expect(banner).to_contain_text("2 tasks paused")
-    page.wait_for_load_state()  # only a loaded page asks before an action
     banner.get_by_role("button", name="Resume").click()
     page.get_by_role("button", name="Resume 2 tasks").click()
     expect(page.get_by_text("2 tasks resumed.")).to_be_visible()

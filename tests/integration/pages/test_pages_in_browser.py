@@ -184,13 +184,31 @@ def test_every_action_of_a_task_works_with_the_keyboard(visit, task):
     page.keyboard.type("The bank is closed.")
     page.keyboard.press("Enter")
     expect(page.locator("q", has_text="The bank is closed.")).to_be_visible()
-    page.wait_for_load_state()  # only a loaded page asks before an action
+    page.wait_for_load_state()  # the button appears before its menu
     page.get_by_role("button", name="More actions").press("Enter")
     page.get_by_role("button", name="Delete").press("Enter")
     page.get_by_role("button", name="Back").press("Enter")
     expect(page.locator("#ask")).to_be_hidden()
     page.get_by_role("button", name="More actions").press("Enter")
     page.get_by_role("button", name="Delete").press("Enter")
+    page.get_by_role("button", name="Delete this task").press("Enter")
+    expect(page.get_by_text("Task deleted.")).to_be_visible()
+
+
+def test_a_page_that_is_still_loading_asks_before_it_deletes(visit, task):
+    def stall_before_the_end(route):
+        response = route.fetch()
+        route.fulfill(response=response, body=response.text().replace("</main>", '<script src="/late.js"></script>'))
+
+    page = visit()
+    page.route("**/late.js", lambda _route: None)
+    page.route(f"**/tasks/{task['id']}", stall_before_the_end, times=1)
+    page.goto(f"/tasks/{task['id']}", wait_until="commit")
+    page.locator("script[src='/late.js']").wait_for(state="attached")
+    page.get_by_role("button", name="More actions").press("Enter")
+    page.get_by_role("button", name="Delete").press("Enter")
+    expect(page.locator("#ask")).to_be_visible()
+    assert page.evaluate("document.readyState") == "loading"
     page.get_by_role("button", name="Delete this task").press("Enter")
     expect(page.get_by_text("Task deleted.")).to_be_visible()
 

@@ -380,6 +380,21 @@ function openLinkedSheet() {
   if (!sheet.matches(":popover-open")) sheet.showPopover();
 }
 
+function asksForPassword() {
+  return Boolean(document.querySelector("main [type=password]"));
+}
+
+/* A button works before its page has loaded. So this listens from the start, and the dialog stands before `main`. */
+document.addEventListener("submit", (event) => {
+  if (!asksForPassword()) keepForm(event.target);
+  const back = event.target.elements.namedItem("back");
+  if (back && event.target.id) back.value = location.pathname + location.search;  // filters may have changed it
+  const question = event.submitter?.dataset.ask || event.target.dataset.ask;
+  if (question && !("confirmed" in event.target.dataset)) confirmAction(event, question);
+  delete event.target.dataset.confirmed;
+  sendOnce(event);
+});
+
 document.addEventListener("DOMContentLoaded", openLinkedSheet);
 document.addEventListener("DOMContentLoaded", () => {
   document.getElementById("zone").textContent = zone;
@@ -389,8 +404,7 @@ document.addEventListener("DOMContentLoaded", () => {
   document.addEventListener("visibilitychange", updateTimes);
   refreshRegularly();
   watchFilters();
-  const signsIn = document.querySelector("main [type=password]");
-  if (!signsIn) restoreForm();
+  if (!asksForPassword()) restoreForm();
   sessionStorage.removeItem("held");  // renewal.js leaves it behind if the renewal fails
   document.querySelectorAll(".ending").forEach((log) => { log.scrollTop = log.scrollHeight; });
   document.querySelectorAll(".said:not(.lasting)").forEach((line) => setTimeout(() => line.remove(), MESSAGE_DURATION));
@@ -407,15 +421,6 @@ document.addEventListener("DOMContentLoaded", () => {
     if (event.target.id === "fresh") refresh("live", location.href);
     const isPlain = !event.target.closest("a, td:has(input)") && !String(getSelection());
     if (isPlain) event.target.closest("tr.opens")?.querySelector("a").click();
-  });
-  document.addEventListener("submit", (event) => {
-    if (!signsIn) keepForm(event.target);
-    const back = event.target.elements.namedItem("back");
-    if (back && event.target.id) back.value = location.pathname + location.search;  // filters may have changed it
-    const question = event.submitter?.dataset.ask || event.target.dataset.ask;
-    if (question && !("confirmed" in event.target.dataset)) confirmAction(event, question);
-    delete event.target.dataset.confirmed;
-    sendOnce(event);
   });
   document.addEventListener("change", (event) => {
     const matching = document.querySelector("[name=matching]");
