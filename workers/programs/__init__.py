@@ -5,6 +5,7 @@ import contextlib
 import contextvars
 import errno
 import marshal
+import mmap
 import os
 import signal
 import socket
@@ -152,12 +153,17 @@ async def _start(
 class _Streams:
     """Reads the output of a program and the answer of the reaper as they arrive, so that neither blocks."""
 
+    PIPE_SIZE = 16 * mmap.PAGESIZE
+    """Bytes that a pipe of Linux holds, so that one read empties it."""
+
     MAX_FINAL_READS = 32
     """More than a pipe can hold. After the answer, only a process that has escaped can write more."""
 
     def __init__(self, line: int, readers: dict[int, Reader]) -> None:
         self.line = line
         self.readers = readers
+        self.chunks: list[tuple[int, bytes]] = []
+        """Read but not yet passed on. They remain if a timeout interrupts a reader."""
 
     async def read(self) -> None:
         """Read until the reaper closes the line."""
@@ -178,11 +184,12 @@ class _Streams:
     def _read_once(self, loop: asyncio.AbstractEventLoop) -> None:
         # The program goes on writing between two reads. So stderr is read first and passed on last. Otherwise, an error
         # could overtake a full pipe of earlier output, which would push it out of the stored end.
-        chunks = {}
-        for descriptor in reversed(self.readers):
-            with contextlib.suppress(BlockingIOError):
-                chunks[descriptor] = os.read(descriptor, 64 * 1024)
-        for descriptor, chunk in reversed(chunks.items()):
+        if not self.chunks:
+            for descriptor in reversed(self.readers):
+                with contextlib.suppress(BlockingIOError):
+                    self.chunks.append((descriptor, os.read(descriptor, self.PIPE_SIZE)))
+        while self.chunks:
+            descriptor, chunk = self.chunks.pop()
             reader = self.readers[descriptor]
             if not chunk:
                 loop.remove_reader(descriptor)

@@ -96,18 +96,39 @@ def test_both_output_streams_of_a_program_are_captured():
     assert call(["sh", "-c", "echo out; echo err >&2"]) == ("out\n", "err\n")
 
 
-def test_error_output_does_not_overtake_earlier_output_while_the_worker_is_busy(tmp_path):
+def print_in_two_steps(folder, stdout, stderr):
     script = "echo first; until [ -e busy ]; do sleep 0.01; done; echo last; echo why >&2; touch printed"
+    argv, env = ["sh", "-c", script], {"PATH": os.defpath}
+    asyncio.run(programs.run(argv, env, str(folder), stdout, stderr, deadline=time.monotonic() + 60))
+
+
+def wait_for_last_lines(folder):
+    (folder / "busy").touch()
+    poll((folder / "printed").exists, within=60)
+
+
+def test_error_output_does_not_overtake_earlier_output_while_the_worker_is_busy(tmp_path):
     chunks = []
 
     def read_slowly(chunk):
         chunks.append(chunk)
-        (tmp_path / "busy").touch()
-        poll((tmp_path / "printed").exists, within=60)
+        wait_for_last_lines(tmp_path)
 
-    argv, env = ["sh", "-c", script], {"PATH": os.defpath}
-    asyncio.run(programs.run(argv, env, str(tmp_path), read_slowly, chunks.append, deadline=time.monotonic() + 60))
+    print_in_two_steps(tmp_path, read_slowly, chunks.append)
     assert b"".join(chunks) == b"first\nlast\nwhy\n"
+
+
+def test_an_interruption_while_output_is_processed_loses_no_error_output(tmp_path):
+    errors = []
+
+    def interrupt(chunk):
+        wait_for_last_lines(tmp_path)
+        if chunk == b"last\n":
+            raise SoftTimeLimitExceeded
+
+    with pytest.raises(SoftTimeLimitExceeded):
+        print_in_two_steps(tmp_path, interrupt, errors.append)
+    assert b"".join(errors) == b"why\n"
 
 
 def test_arguments_are_not_interpreted_by_a_shell():
