@@ -267,7 +267,7 @@ def test_a_shard_that_has_missed_changes_copies_them(client, two):
 def test_an_edit_of_a_calendar_moves_the_tasks_of_another_shard(client):
     client.put("/api/v1/calendars/office", json={"weekend": []})
     schedule = {"type": "cron", "expression": "0 9 1 1 *", "calendar": "office"}
-    task = create_in(client, 1, schedule=schedule)
+    task = create_in(client, 1, schedule=schedule, starts_at="2090-01-01T00:00:00Z")
     day = date.fromisoformat(task["next_run_at"][:10])
     edited = client.put("/api/v1/calendars/office", json={"weekend": [], "closed": [day.isoformat()]})
     assert edited.json["tasks"] == 1
