@@ -213,6 +213,33 @@ def test_a_page_that_is_still_loading_asks_before_it_deletes(visit, task):
     expect(page.get_by_text("Task deleted.")).to_be_visible()
 
 
+def test_a_browser_without_storage_asks_before_it_deletes(visit, task):
+    page = visit()
+    errors = []
+    page.on("pageerror", lambda error: errors.append(error.message))
+    page.add_init_script("Object.defineProperty(window, 'sessionStorage', {get() { throw new Error('denied'); }})")
+    page.goto(f"/tasks/{task['id']}")
+    page.get_by_role("button", name="More actions").press("Enter")
+    page.get_by_role("button", name="Delete").press("Enter")
+    assert errors == []
+    page.get_by_role("button", name="Delete this task").press("Enter")
+    expect(page.get_by_text("Task deleted.")).to_be_visible()
+
+
+def test_a_refresh_under_way_does_not_change_the_action_that_is_being_confirmed(visit, client, register):
+    task = register(name="first")
+    path = f"/api/v1/tasks/{task['id']}"
+    client.patch(path, json={"name": "second"})
+    page = visit()
+    page.goto(f"/tasks/{task['id']}")
+    page.get_by_role("button", name="Restore").click()
+    client.patch(path, json={"name": "third"})
+    refresh(page)
+    page.get_by_role("dialog").get_by_role("button", name="Restore").click()
+    expect(page.get_by_text("is as it was before that change.")).to_be_visible()
+    assert client.get(path).json["name"] == "first"
+
+
 def test_a_page_says_that_its_session_has_expired(visit, task):
     page = visit()
     page.goto("/tasks/new")

@@ -108,6 +108,7 @@ async function refresh(part, address, {holdsRows = false, ...options} = {}) {
     showConnectionProblem("");
     showIncidentCount(answer.headers.get("X-Incidents"));
     updateBanner(answer.headers.get("X-Banner"));
+    if (holdsRows && isDialogOpen()) return undefined;  // it was opened while the request was under way
     if (part === "live") readAt = Date.now() + clockOffset;
     if (holdsRows && shownTexts.get(part) === text) return undefined;
     shownTexts.set(part, text);
@@ -213,14 +214,18 @@ function syncElement(own, node) {
 /* Text of argument fields by name. It is restored when the user changes the target and then changes it back. */
 const typed = new Map();
 
+/* An open dialog must act on the rows and numbers that it shows, so it holds back live updates. */
+function isDialogOpen() {
+  return Boolean(document.querySelector("dialog[open], #live :popover-open"));
+}
+
 function refreshRegularly() {
   const place = document.querySelector("#live[data-every]");
   const every = place ? Number(place.dataset.every) * SECOND : 0;
   if (!every) return;
   const refreshIfVisible = () => {
     if (place.ariaBusy === "true") return;  // it would replace the request of a filter, and keep the unfiltered rows
-    // an open dialog must act on the numbers that it shows
-    if (document.hidden || document.querySelector("dialog[open], #live :popover-open")) return;
+    if (document.hidden || isDialogOpen()) return;
     refresh("live", location.href, {holdsRows: true});
   };
   setInterval(refreshIfVisible, every);
@@ -253,7 +258,23 @@ function watchFilters() {
    sign-in, and the reader sends the form once more. */
 function keepForm(form) {
   const number = [...document.forms].indexOf(form);
-  if (form.getAttribute("method") === "post") sessionStorage.setItem("sent", JSON.stringify([location.pathname, number, [...new FormData(form)]]));
+  if (form.getAttribute("method") !== "post") return;
+  try {
+    sessionStorage.setItem("sent", JSON.stringify([location.pathname, number, [...new FormData(form)]]));
+  } catch {
+    // the storage is full or turned off, which must not skip a confirmation
+  }
+}
+
+/* Remove a value from the storage of this tab, and return it. Return null if it is missing or the storage is off. */
+function takeStored(name) {
+  try {
+    const text = sessionStorage.getItem(name);
+    sessionStorage.removeItem(name);
+    return JSON.parse(text);
+  } catch {
+    return null;
+  }
 }
 
 function unfold(field) {
@@ -261,8 +282,7 @@ function unfold(field) {
 }
 
 function restoreForm() {
-  const [path, number, fields] = JSON.parse(sessionStorage.getItem("sent")) || [];
-  sessionStorage.removeItem("sent");
+  const [path, number, fields] = takeStored("sent") || [];
   const form = document.forms[number];
   if (!form || path !== location.pathname || !document.querySelector(".unsaved")) return;
   fields.forEach(([name, value]) => typed.set(name, value));
@@ -405,7 +425,7 @@ document.addEventListener("DOMContentLoaded", () => {
   refreshRegularly();
   watchFilters();
   if (!asksForPassword()) restoreForm();
-  sessionStorage.removeItem("held");  // renewal.js leaves it behind if the renewal fails
+  takeStored("held");  // renewal.js leaves it behind if the renewal fails
   document.querySelectorAll(".ending").forEach((log) => { log.scrollTop = log.scrollHeight; });
   document.querySelectorAll(".said:not(.lasting)").forEach((line) => setTimeout(() => line.remove(), MESSAGE_DURATION));
   document.getElementById("theme")?.addEventListener("click", () => {
