@@ -113,8 +113,12 @@ def session_on(bind: Engine, actor: object = None) -> Iterator[Session]:
             session.flush()
             is_committing = not bind.get_execution_options().get("postgresql_readonly")
     except engine.CONNECTION_ERRORS as exc:
+        if is_committing and _was_cancelled(exc):
+            # A time limit also applies to COMMIT. The cancellation races with it, so the outcome is unknown.
+            raise errors.TimedOut(f"The commit took too long and was stopped, {_UNCONFIRMED}") from exc
         if is_committing:
-            raise engine.unavailable(message=_UNCONFIRMED) from exc
+            message = f"The connection to PostgreSQL was lost before it confirmed the change, {_UNCONFIRMED}"
+            raise engine.unavailable(message=message) from exc
         if _was_stopped(session, exc):
             limit: TimeLimit = session.info.get("limit", DEFAULT_LIMIT)
             raise errors.TimedOut(f"This took longer than {limit.seconds:g} s and was stopped. {limit.advice}") from exc
@@ -128,16 +132,19 @@ def session_on(bind: Engine, actor: object = None) -> Iterator[Session]:
 
 
 _UNCONFIRMED = (
-    "The connection to PostgreSQL was lost before it confirmed the change, so the change may have been made. Check this"
-    " before you repeat the request. A repetition with the same Idempotency-Key is always safe."
+    "so the change may have been made. Check this before you repeat the request. A repetition with the same"
+    " Idempotency-Key is always safe."
 )
+
+
+def _was_cancelled(exc: Exception) -> bool:
+    return isinstance(getattr(exc, "orig", None), psycopg.errors.QueryCanceled)
 
 
 def _was_stopped(session: Session, exc: Exception) -> bool:
     """Return whether the error was caused by an exceeded time limit, not by an unavailable PostgreSQL."""
     watched: guard.WatchedConnection | None = session.info.get("watched")
-    was_cancelled = isinstance(getattr(exc, "orig", None), psycopg.errors.QueryCanceled)
-    return was_cancelled or (watched is not None and watched.is_over)
+    return _was_cancelled(exc) or (watched is not None and watched.is_over)
 
 
 def set_time_limit(session: Session, limit: TimeLimit) -> None:

@@ -9,6 +9,7 @@ import pytest
 from sqlalchemy import text
 
 from app import db
+from web.incoming import lists
 
 RUNS = "/api/v1/runs"
 
@@ -49,6 +50,25 @@ def test_a_list_that_takes_too_long_is_stopped_with_advice_how_to_narrow_it(clie
     assert answer.status_code == 503
     assert answer.json["message"] == f"This took longer than 1 s and was stopped. {advice}"
     assert client.get(address).status_code == 200
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("address", [RUNS, "/api/v1/tasks/{id}/runs", "/api/v1/audit"])
+def test_a_list_is_answered_although_postgresql_stalls_at_its_commit(client, task, monkeypatch, address):
+    stalls = []
+
+    def commit(connection):
+        [(limit,)] = connection.execute("SHOW statement_timeout")
+        if limit == "2s":
+            stalls.append(limit)
+            connection.execute("SELECT pg_sleep(30)")
+        connection.commit()
+
+    monkeypatch.setattr(lists, "FIRST_LIMIT", 2)  # so that only the commit exceeds it
+    monkeypatch.setattr(lists, "HEAVY_LIMIT", 30)
+    monkeypatch.setattr(db.engines().default.dialect, "do_commit", commit)
+    answer = client.get(address.format(**task))
+    assert (answer.status_code, stalls) == (200, ["2s"]), answer.json
 
 
 def test_a_key_can_read_few_heavy_lists_at_once_without_blocking_other_keys(app, client):

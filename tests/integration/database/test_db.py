@@ -190,6 +190,18 @@ def test_if_the_answer_to_a_commit_is_lost_the_error_does_not_claim_that_nothing
         session.execute(text("SELECT 1"))
 
 
+def test_a_cancelled_commit_may_have_been_made_and_leaves_a_usable_pool(database, monkeypatch):
+    def commit(connection):
+        connection.execute("SELECT pg_cancel_backend(pg_backend_pid()), pg_sleep(30)")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(db.engines().default.dialect, "do_commit", commit)
+        with pytest.raises(errors.TimedOut, match="may have been made"), db.transaction() as session:
+            session.execute(text("SELECT 1"))
+    with db.transaction() as session:
+        assert session.scalar(text("SELECT 1")) == 1
+
+
 def test_a_transaction_can_have_a_longer_time_limit(short_transactions):
     with db.transaction() as session:
         db.set_time_limit(session, db.BULK_LIMIT)
