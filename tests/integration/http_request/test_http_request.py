@@ -173,9 +173,11 @@ def test_a_decompression_bomb_does_not_fill_the_memory(allowed, server, url, nam
     bomb = PACKERS[name](bytes(200 * 1024 * 1024))
     server.answers["/bomb"] = b"HTTP/1.0 200 OK\r\nContent-Encoding: " + name + b"\r\n\r\n" + bomb
     tracemalloc.start()
-    result = call(f"{url}/bomb")
-    peak = tracemalloc.get_traced_memory()[1]
-    tracemalloc.stop()
+    try:
+        result = call(f"{url}/bomb")
+        peak = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
     assert set(result["body"]) == {"\0"}
     assert peak < 16 * 1024 * 1024
 
