@@ -8,6 +8,7 @@ from support.stores import poll
 
 import punctual.celery
 from releases import shop
+from releases.system import System
 
 YEARLY = {"type": "cron", "expression": "0 9 25 6 *", "timezone": "Europe/Berlin"}
 """Its first slot in 2090 is on a Sunday."""
@@ -33,6 +34,8 @@ def store(system, name, recurring_task):
         "moved_slot": run_moved_slot(system, name),
         "waiting_outcomes": leave_outcomes_waiting(system, name),
         "task_with_reminder": fail_with_reminder(system, name),
+        "disabled_and_paused": pause_disabled_entry(system, name),
+        "shifted_placeholder": run_shifted_placeholder(system, name),
     }
 
 
@@ -192,4 +195,21 @@ def fail_with_reminder(system, name):
     task = create_task(system, name, "reminding", target="debug.fail", notify={"remind_after": 14_400}, **MANUAL)
     system.post(f"/tasks/{task}/run")
     poll(lambda: system.items("/incidents", open=1, task_id=task), within=60, every=0.3)
+    return task
+
+
+def pause_disabled_entry(system: System, name: str) -> str:
+    """Pause the disabled entry of a second app, so that the first app's stays only disabled. Return its task's id."""
+    source = follow_app(system, f"paused-{name}")
+    task: str = source["tasks"][f"entry-disabled-paused-{name}"]
+    system.post(f"/tasks/{task}/pause", note="until the audit")
+    return task
+
+
+def run_shifted_placeholder(system: System, name: str) -> str:
+    """Create a command that prints the day before its slot, and run it once. Return its id."""
+    argv = ["echo", "{{scheduled_for-1d:%Y-%m-%d}}"]
+    task: str = create_task(system, name, "yesterday", target="shell.run", kwargs={"argv": argv})
+    system.post(f"/tasks/{task}/run")
+    system.wait_for_new_run(task, ())
     return task

@@ -33,6 +33,7 @@ class System(ExitStack):
             "PUNCTUAL_ADMIN_KEY": KEY,
             "PUNCTUAL_ASYNC_PROCESSES": "1",
             "PUNCTUAL_RETENTION_DAYS": "0",
+            "PUNCTUAL_SHELL": "1",
             "PUNCTUAL_EXTERNAL_TARGETS": "shop.*@shop",
         }
         headers = {"Authorization": f"Bearer {KEY}"}

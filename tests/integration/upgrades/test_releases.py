@@ -4,6 +4,8 @@ import json
 import os
 import pkgutil
 from contextlib import closing
+from datetime import datetime, timedelta
+from zoneinfo import ZoneInfo
 
 import kombu
 import pytest
@@ -26,6 +28,7 @@ EXCEPTIONS = (".outcome=given_back", "/schedules/preview header Idempotency-Key"
 since_0_3 = pytest.mark.parametrize("release", releases.NAMES[2:], indirect=True)
 since_0_4 = pytest.mark.parametrize("release", releases.NAMES[3:], indirect=True)
 since_0_5 = pytest.mark.parametrize("release", releases.NAMES[4:], indirect=True)
+since_0_6 = pytest.mark.parametrize("release", releases.NAMES[5:], indirect=True)
 
 
 @pytest.fixture(scope="module", params=releases.NAMES)
@@ -231,6 +234,28 @@ def test_a_stored_incident_with_a_reminder_stays_open(release, system):
     id_ = releases.expected(release)["task_with_reminder"]
     assert system.get(f"/tasks/{id_}")["notify"]["remind_after"] == 14_400
     assert [each["kind"] for each in system.items("/incidents", open=1, task_id=id_).values()] == ["failed"]
+
+
+@since_0_6
+def test_a_stored_disabled_task_stays_disabled_after_its_pause(release: str, system: System) -> None:
+    path = f"/tasks/{releases.expected(release)['disabled_and_paused']}"
+    task = system.get(path)
+    assert (task["state"], task["disabled_reason"], task["note"]) == ("paused", "app", "until the audit")
+    system.post(f"{path}/resume")
+    task = system.get(path)
+    assert (task["state"], task["disabled_reason"], task["note"]) == ("paused", "app", "Disabled in the app.")
+    with shop.following_beat(system, f"paused-{release}", disables=False):
+        poll(lambda: system.get(path)["state"] == "active", within=90, every=0.3)
+
+
+@since_0_6
+def test_a_stored_shift_inserts_the_day_before_the_slot(release: str, system: System) -> None:
+    task = releases.expected(release)["shifted_placeholder"]
+    id_ = system.post(f"/tasks/{task}/run")["id"]
+    system.wait_for_new_run(task, system.stored["runs"])
+    run = system.get(f"/runs/{id_}")
+    slot = datetime.fromisoformat(run["scheduled_for"]).astimezone(ZoneInfo("Europe/Berlin"))
+    assert run["result"]["stdout"].strip() == str(slot.date() - timedelta(days=1))
 
 
 def test_the_command_line_of_the_release_works(release, system, tmp_path):
