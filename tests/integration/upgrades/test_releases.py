@@ -13,6 +13,7 @@ import releases
 from releases import interface, shop
 from releases.comparison import known_part
 from releases.system import System
+from support import database_clock
 from support.stores import DATABASE, need, new_database, poll
 
 from app import settings
@@ -210,13 +211,26 @@ def test_a_stored_working_day_is_counted_in_its_calendar(release, system):
 
 
 @since_0_5
-def test_a_slot_that_ran_early_does_not_run_again_on_its_own_day(release, system):
-    sample = releases.expected(release)["moved_slot"]
+@pytest.mark.usefixtures("template")
+def test_a_slot_that_ran_early_does_not_run_again_on_its_own_day(release: str) -> None:
+    expected = releases.expected(release)
+    sample = expected["moved_slot"]
     path = f"/tasks/{sample['task']}"
-    task = system.get(path)
-    changed = system.api.patch(path, json={"schedule": task["schedule"] | {"rule": "FREQ=YEARLY"}}).raise_for_status()
-    assert changed.json()["next_run_at"] > system.get(f"/runs/{sample['run']}")["planned_for"]
-    assert list(system.items(f"{path}/runs")) == [sample["run"]]
+    planned = datetime.fromisoformat(expected["runs"][sample["run"]]["planned_for"])
+    now = planned - timedelta(seconds=1)  # a slot that has passed would not be planned anyway
+    with new_database(f"{DATABASE}_moved") as url, System(url) as frozen:
+        releases.load(release, url)
+        restore.migrate(url)
+        with backup.connection(url) as connection:
+            database_clock.freeze(connection, now)
+        frozen.start("web")
+        schedule = frozen.get(path)["schedule"] | {"rule": "FREQ=DAILY"}
+
+        changed = frozen.api.patch(path, json={"schedule": schedule}).raise_for_status().json()
+
+        assert datetime.fromisoformat(changed["updated_at"]) == now
+        assert datetime.fromisoformat(changed["next_run_at"]) == planned + timedelta(days=1)
+        assert list(frozen.items(f"{path}/runs")) == [sample["run"]]
 
 
 @since_0_5
