@@ -29,10 +29,6 @@ PLACEHOLDER = re.compile(
     rf"|secret\.[^{{}}]+|{causes.PATTERN}))\}}\}}"
 )
 
-_WITH_SHIFT = re.compile(
-    rf"\{{\{{(?:literal:)*(?:url:|json:)?(?:scheduled|planned)_for{shifts.PATTERN}(?::[^{{}}]+)?\}}\}}"
-)
-
 ENCODINGS: Mapping[str, Callable[[str], str]] = {
     "url:": lambda value: quote(value, safe="*" if value == redaction.MASK else ""),
     "json:": lambda value: json.dumps(value)[1:-1],
@@ -69,11 +65,6 @@ def by_name(target: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict
     """Return the arguments that may contain placeholders."""
     names = ARGUMENTS.get(target, ())
     return dict(zip(names, args, strict=False)) | {name: kwargs[name] for name in names if name in kwargs}
-
-
-def has_shift(call: Mapping[str, Any], field: str) -> bool:
-    """Return whether the `args` or `kwargs` of a call have a placeholder with a shift, even an escaped one."""
-    return call.get("target") in ARGUMENTS and _WITH_SHIFT.search(str(call.get(field))) is not None
 
 
 def check_name(name: str, target: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:

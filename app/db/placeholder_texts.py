@@ -43,7 +43,7 @@ def escape(value: Any, names: str) -> Any:
     if isinstance(value, list):
         return [escape(inner, names) for inner in value]
     if isinstance(value, str) and names == SHIFTS:
-        # workers of 0.5.0 run on the new schema, and would send a `literal:` before a name that they do not know
+        # revision 0130 is released with this form, which even a release without shifts sends as the original text
         return re.sub(_pattern(names), lambda text: text[0].replace("_", UNDERSCORE, 1), value)
     if isinstance(value, str):
         return re.sub(_pattern(names), r"{{literal:\1}}", value)

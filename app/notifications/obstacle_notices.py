@@ -16,7 +16,6 @@ from app import db, json_values, settings, shards
 from app.enums import IncidentKind, Notified, ObstacleKind
 from app.messages import Message
 from app.models import Survey, Task, TaskObstacle, UncheckedTask
-from app.monitoring import nodes, releases
 from app.monitoring.obstacle import Obstacle
 from app.notifications import deliveries, delivery_runs, digest
 from app.notifications.digest import Audience
@@ -24,8 +23,6 @@ from app.obstacles import survey as surveys
 from app.queries import obstacles
 from app.queries.obstacles import Cause
 from app.shards import availability
-
-FEATURE = releases.Feature((0, 6), "obstacle notifications")
 
 MAX_CONTACTS = 50
 """Contacts to notify in one transaction."""
@@ -53,7 +50,7 @@ def create() -> list[Message]:
             present = {message for each in findings for message in each.messages}
             survey.notified = {message: sent for message, sent in survey.notified.items() if message in present}
         rows = [row for each in findings for row in each.certain]
-        if not rows or nodes.upgrade_refusal(session, FEATURE):
+        if not rows:
             return []
         return _notify(session, db.now(session), survey, rows)
 

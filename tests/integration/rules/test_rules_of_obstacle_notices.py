@@ -7,7 +7,6 @@ import pytest
 from support import chat_services, receivers
 from support.obstacles import BROKEN, MONTHLY, PAY, PAY_RENAMED, UNFIT, deploy, obstacles_of, payroll
 
-from app.monitoring import releases
 from app.outgoing import route
 from beat.chores.obstacles import ObstacleChores
 
@@ -120,17 +119,6 @@ def test_a_broken_module_is_notified_only_to_contacts_that_its_incident_misses(s
     deploy(system, broken_modules={"staff": BROKEN})
     wait(30, 300)
     assert subjects(box) == [("staff@example.com", "[Punctual] payroll cannot run")]
-
-
-def test_the_message_waits_until_no_process_of_the_previous_release_could_get_it(system, wait, box, monkeypatch):
-    payroll(system)
-    deploy(system)
-    with monkeypatch.context() as patch:
-        patch.setitem(releases.DETAILS, "release", releases.PREVIOUS)
-        wait(30, 300)
-    assert box.mails == []
-    wait(30)
-    assert len(box.mails) == 1
 
 
 @pytest.mark.slow

@@ -2,6 +2,7 @@
 
 import pytest
 from alembic.config import Config
+from flask.testing import FlaskClient
 from support.browsing import add_node
 from support.stores import DATABASE, ROOT, new_database
 
@@ -30,16 +31,32 @@ def test_a_new_row_refuses_its_field_while_an_earlier_release_runs(client, monke
         assert ("beat@other runs an earlier release" in answer.text) == is_refused
 
 
+def test_a_row_can_refuse_a_part_of_the_arguments(client: FlaskClient, monkeypatch: pytest.MonkeyPatch) -> None:
+    row = releases.Feature(releases.CURRENT, "task", ("kwargs",), is_in=lambda call, name: "new" in str(call.get(name)))
+    monkeypatch.setattr(releases, "FEATURES", [row])
+    add_node("worker", "celery@other", processes=1, release=releases.PREVIOUS)
+    task = {"target": "debug.echo", "schedule": {"type": "manual"}, "kwargs": {"text": "old"}}
+    path = f"/api/v1/tasks/{client.post('/api/v1/tasks', json=task).json['id']}"
+    change = {"kwargs": {"text": "new"}}
+    for answer in (
+        client.post("/api/v1/tasks", json=task | change),
+        client.patch(path, json=change),
+        client.post(f"{path}/run", json=change),
+    ):
+        assert answer.status_code >= 400
+        assert "celery@other runs an earlier release" in answer.text
+
+
 def test_the_announced_release_follows_the_version_of_the_package():
     assert version.read().startswith("{}.{}.".format(*releases.CURRENT))
 
 
-@pytest.mark.parametrize("details", [{}, {"release": (0, 4)}])
+@pytest.mark.parametrize("details", [{}, {"release": (0, 5)}])
 def test_migrating_is_refused_while_a_process_is_too_old_and_names_it(database, details):
     add_node("beat", "beat@old", **details)
     add_node("worker", "celery@old", processes=1, **details)
     add_node("beat", "beat@previous", release=releases.PREVIOUS)
-    with pytest.raises(SystemExit, match=r"older than 0\.5.*: beat@old, celery@old\. Stop"):
+    with pytest.raises(SystemExit, match=r"older than 0\.6.*: beat@old, celery@old\. Stop"):
         restore.migrate(database)
 
 

@@ -1,19 +1,13 @@
 """A migration keeps the texts that became placeholders, and the placeholders of the releases that knew them."""
 
-import subprocess
-import sys
-
 import psycopg
 import pytest
 import releases
 from psycopg.types.json import Jsonb
-from support.browsing import add_node
 from support.stores import DATABASE, new_database
 
 from app.arguments import placeholders
-from app.db import placeholder_texts
 from deploy import backup, restore
-from drill import previous_release
 
 TEXT = "{{planned_for:%Y}} {{url:planned_for:%m}} {{literal:planned_for}}"
 SHIFTED = "{{scheduled_for-1d:%Y-%m-%d}} {{url:planned_for+1mo}} {{literal:scheduled_for-1d}}"
@@ -71,29 +65,3 @@ def test_a_migration_that_fails_halfway_escapes_each_text_once(template):
             for rows in ("tasks WHERE target = 'http.request'", "runs WHERE state = 'failed'"):
                 [(migrated,)] = execute(f"SELECT DISTINCT kwargs FROM {rows}")
                 assert placeholders.fill("http.request", migrated, placeholders.SAMPLE_RUN) == {"body": TEXT}
-
-
-@pytest.mark.slow
-def test_release_0_5_sends_the_same_text_after_the_migration(tmp_path):
-    if not previous_release.is_there():
-        pytest.skip("needs git, and the history of this repository")
-    files = previous_release.extract(tmp_path / "old", "5a832f5")
-    arguments = {"body": placeholder_texts.escape(SHIFTED, placeholder_texts.NEW_NAMES["0130"])}
-    code = f"from app.arguments.placeholders import *; print(fill('http.request', {arguments}, SAMPLE_RUN)['body'])"
-    assert subprocess.check_output([sys.executable, "-c", code], cwd=files, text=True) == f"{SHIFTED}\n"
-
-
-@pytest.mark.parametrize(("release", "is_refused"), [((0, 5), True), ((0, 6), False)])
-def test_a_shift_is_refused_while_a_worker_would_send_it_as_text(client, release, is_refused):
-    add_node("worker", "celery@other", processes=1, release=release)
-    url = "https://example.com/{{scheduled_for-1d:%d}}"
-    task = {"target": "http.request", "schedule": {"type": "manual"}, "kwargs": {"url": "https://example.com/"}}
-    path = f"/api/v1/tasks/{client.post('/api/v1/tasks', json=task).json['id']}"
-    for answer in (
-        client.post("/api/v1/tasks", json=task | {"args": [url], "kwargs": {}}),
-        client.patch(path, json={"kwargs": {"url": url}}),
-        client.post(f"{path}/run", json={"kwargs": {"url": url}}),
-    ):
-        assert (answer.status_code >= 400) == is_refused
-        assert ("celery@other runs an earlier release" in answer.text) == is_refused
-    assert client.post("/api/v1/tasks", json=task | {"target": "debug.echo", "args": [url]}).status_code == 201
