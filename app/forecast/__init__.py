@@ -147,13 +147,11 @@ def _pools(session: Session) -> list[Pool]:
 
 
 def _pool(queues: frozenset[str], workers: Sequence[Mapping[str, Any]]) -> Pool:
-    # workers of 0.5.0 announce fewer numbers, and are assumed to have those of the others
-    usual = {name: value for each in workers for name, value in each.items()}
-    places = {name: sum(int(each.get(name, usual.get(name, 0))) for each in workers) for name in ANNOUNCED}
+    places = {name: sum(int(each.get(name, 0)) for each in workers) for name in ANNOUNCED}
     return Pool(
         queues=queues,
         processes=places[Capacity.POOL],
         places=places,
-        bounds=usual.get("bounds", {}),
-        cooldown=usual.get("cooldown", 0.0),
+        bounds=workers[-1].get("bounds", {}),
+        cooldown=workers[-1].get("cooldown", 0.0),
     )

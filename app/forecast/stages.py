@@ -22,7 +22,7 @@ def of(loads: Loads, pools: Sequence[Pool], external: Collection[str]) -> Iterat
     for capacity in (Capacity.COMMANDS, Capacity.LOOPS):
         needs = {kind: Need(own[kind]) for kind in own if kind in on_loops and kind.capacity == capacity}
         yield _on_loops(capacity, needs, pools)
-    # workers of 0.5.0 do not announce their cores
+    # a queue without a worker has no cores
     counted = {kind: load for kind, load in own.items() if _count(pools, kind.queue, "cores")}
     needs = {kind: _need_for_start(kind, load, pools) for kind, load in counted.items()}
     yield Stage(Capacity.POOL, needs, _processors("short_load", pools, is_shared=True), bottlenecks.PROCESSORS)

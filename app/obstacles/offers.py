@@ -18,7 +18,7 @@ from app.monitoring import nodes
 from app.schemas.signatures import Parameter
 
 UNKNOWN = "unknown"
-"""The digest for a worker that announces no offer: one of 0.5.0, or of an app that is not connected."""
+"""The digest for a worker that announces no offer, such as that of an app that is not connected."""
 
 MAX_APP_LAG = timedelta(seconds=25)
 """An app's offer ends if it is this much older than the newest one of its queue. Each is repeated every 15 s."""
@@ -105,14 +105,11 @@ def of_workers(session: Session) -> dict[str, Offer]:
 def digests_by_queue(session: Session, now: datetime) -> dict[str, set[str]]:
     """Return the present offers of each served queue. A queue has none while its workers start or drain."""
     found: dict[str, set[str]] = {queue: set() for queue in nodes.served_queues(session)}
-    workers = _ready_workers(session, now)
-    for worker in workers:
+    for worker in _ready_workers(session, now):
         for queue in found.keys() & worker.details["queues"]:
             found[queue].add(_digest_of(worker))
     if app_queues := found.keys() & settings.load().external_queues:
-        # a worker of 0.5.0 stores no offer from the reports that it receives, so the fitting one might be missing
-        is_upgraded = UNKNOWN not in map(_digest_of, workers)
-        announced = _digests_of_apps(session, now) if is_upgraded else {}
+        announced = _digests_of_apps(session, now)
         for queue in app_queues:
             found[queue].update(announced.get(queue, [UNKNOWN]))
     return found

@@ -13,7 +13,7 @@ from sqlalchemy.orm import Session
 
 from app.dispatch import held_tasks
 from app.enums import NodeKind
-from app.models import Node, SourceGate
+from app.models import SourceGate
 from app.monitoring import nodes
 from punctual.celery.scheduler.protocol import FIRING_TIME, Beats
 
@@ -22,9 +22,6 @@ MAX_WAIT = timedelta(minutes=1)
 
 SETTLING_TIME = timedelta(seconds=5)
 """Time after the first report in which the app's other beats report too. Each of them tries every 2 s."""
-
-FIRST_RELEASE = (0, 6)
-"""Beats of earlier releases ignore the gates."""
 
 
 def watch(session: Session, now: datetime) -> int:
@@ -76,16 +73,12 @@ def fires_until(session: Session, now: datetime, source: str) -> datetime | None
     gate = session.get(SourceGate, source)
     if gate is None:
         return None
-    if gate.open_until is None or check_beats(session, now) == Beats.OUTDATED:
+    if gate.open_until is None:
         return now + FIRING_TIME
     return gate.open_until
 
 
 def check_beats(session: Session, now: datetime) -> Beats:
-    beats = session.scalars(select(Node).where(Node.kind == NodeKind.BEAT)).all()
-    # also a silent one, because it may only be frozen
-    if any(tuple(beat.details.get("release", ())) < FIRST_RELEASE for beat in beats):
-        return Beats.OUTDATED
-    if any(nodes.is_present(beat, now) for beat in beats):
+    if nodes.present(session, NodeKind.BEAT, now):
         return Beats.RUNNING
     return Beats.MISSING

@@ -3,8 +3,7 @@
 A command sends one `Request`. The server answers with lines of JSON, and the last one has the key `succeeded`.
 A signal would give no answer, and would end a backup or a server of an earlier release that holds the folder's lock.
 
-In 0.5.0, the connection itself was the request. That socket keeps its name and meaning, so that a server of 0.5.0 never
-takes a check for a reload.
+The command line of 0.5.0 uses a second socket, on which the connection itself is the request for a reload.
 """
 
 import json
@@ -85,7 +84,8 @@ def _request(data: Path, request: Request, printed: set[str]) -> Outcome:
             return Outcome.NOT_RUNNING
         with socket.socket(socket.AF_UNIX) as connection:
             with _inside(data):
-                _connect(connection, request)
+                connection.connect(data_folder.CONTROL)
+            connection.sendall(request.encode())
             return _print_answer(connection, request, printed, is_quiet=_shares_journal(data))
     except (FileNotFoundError, ConnectionRefusedError):
         problem = (
@@ -108,17 +108,6 @@ def _inside(folder: Path) -> Iterator[None]:
     finally:
         with suppress(PermissionError):  # after `accounts.leave_root`, a folder such as /root is closed
             os.chdir(previous)
-
-
-def _connect(connection: socket.socket, request: Request) -> None:
-    try:
-        connection.connect(data_folder.CONTROL)
-    except (FileNotFoundError, ConnectionRefusedError):
-        if request is Request.CHECK:
-            raise
-        connection.connect(data_folder.OLD_CONTROL)
-    else:
-        connection.sendall(request.encode())
 
 
 def _shares_journal(data: Path) -> bool:

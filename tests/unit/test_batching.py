@@ -109,7 +109,7 @@ def test_a_batch_has_no_arguments(target):
     assert "needle" not in json.dumps(notices.encode(sent))
 
 
-def test_a_worker_reads_a_batch_with_arguments_from_the_previous_release():
+def test_a_worker_reads_a_batch_with_arguments_from_an_earlier_release():
     sent = batch(3, target="http.request", kwargs={"url": "https://api.example/a"}, priority=2)
     content = {"priority": 2, "runs": [[each.reference.encode(), each.args, each.kwargs, 300] for each in sent]}
     headers = {"task": "http.request", messages.HEADER: 3}

@@ -23,7 +23,6 @@ from app.monitoring.bottlenecks import Capacity
 from app.obstacles import offers
 from punctual.execution import signatures
 from workers.attempt import outcomes, shortages, task_class
-from workers.attempt.task_class import TargetTask
 from workers.event_loop.parent.pool import loops
 from workers.node import declared_options, readiness
 from workers.node.drain import drain
@@ -175,8 +174,6 @@ def _details(consumer: Any) -> dict[str, Any]:
         "shortages": shortages.recent(),
         "running": len(requests.in_processes()),
         "async_runs": loops.count,
-        # beats of 0.5.0 send no canaries and notifications to a worker without this list
-        "system": sorted(task.name for task in celery_app.tasks.values() if _is_system(task)),
         "versions": {"python": platform.python_version(), "celery": celery.__version__},
     }
 
@@ -212,8 +209,3 @@ def _growth(autoscaler: Any, processes: int) -> dict[str, float]:
         "growth": sizing.USUAL_GROWTH if autoscaler else 0,
         "cooldown": settings.load().PUNCTUAL_AUTOSCALE_COOLDOWN,
     }
-
-
-def _is_system(task: Any) -> bool:
-    """Return whether the task is one of Punctual's internal targets."""
-    return isinstance(task, TargetTask) and task.name.startswith(messages.SYSTEM_PREFIX)

@@ -14,7 +14,7 @@ class Beats(StrEnum):
     """The state of Punctual's beats, worst first."""
 
     OUTDATED = "outdated"
-    """One of them runs a release that would keep firing beside a fallback."""
+    """One of them runs a release that would keep firing beside a fallback. Only servers of 0.6.0 report it."""
     MISSING = "missing"
     RUNNING = "running"
 

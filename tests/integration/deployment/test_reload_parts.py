@@ -109,19 +109,6 @@ def test_only_equal_requests_share_an_answer_and_a_command_of_0_5_still_reloads(
         assert unknown.recv(1000) == b""
 
 
-def test_a_server_of_0_5_gets_a_reload_but_no_check(tmp_path, monkeypatch, capsys):
-    monkeypatch.chdir(tmp_path)
-    with data_files.lock_folder(tmp_path), ThreadPoolExecutor(1) as threads, socket.socket(socket.AF_UNIX) as server:
-        server.bind("punctual.sock")
-        server.listen()
-        assert control.check(tmp_path) == control.Outcome.FAILED
-        assert "belongs to an earlier release" in capsys.readouterr().err
-        outcome = threads.submit(control.reload, tmp_path)
-        with server.accept()[0] as connection:
-            connection.sendall(b'{"text": "Reloaded.", "succeeded": true}\n')
-        assert outcome.result() == control.Outcome.RELOADED
-
-
 def test_a_reload_works_from_a_folder_that_the_account_may_not_enter():
     requests = control.Requests()
     with tempfile.TemporaryDirectory(dir="/tmp") as name, ThreadPoolExecutor(1) as threads:  # `tmp_path` is private

@@ -121,10 +121,3 @@ def test_quick_tasks_are_not_late_because_a_long_task_of_their_target_has_just_c
     add(50, 0.1)
     durations.store({"debug.echo": durations.Mean(600, 600.0, 1.0)})
     assert get_forecast(client)["late_periods"] == []
-
-
-def test_a_worker_of_an_earlier_release_counts_like_the_others_of_its_queues(client, add):
-    add_worker_for_a_day(2, **WORKER)
-    add_worker_for_a_day(2, name="old", most=256, places=1000, event_loops=1)
-    add(900, 20, "http.request", kwargs={"url": "https://slow.example/"})
-    assert get_forecast(client)["late_periods"] == []

@@ -129,7 +129,7 @@ def late(task):
 @pytest.mark.usefixtures("frozen_clock")
 def test_runs_that_wait_in_one_queue_are_one_group_after_the_failures(create, queues, cause):
     with db.statement() as session:
-        details = {"queues": queues, "processes": 2, "running": 0, "versions": {}, "system": []}
+        details = {"queues": queues, "processes": 2, "running": 0, "versions": {}}
         nodes.announce(session, NodeKind.WORKER, "worker@host", timedelta(seconds=1), details)
     for _ in range(27):
         late(create(queue="reports"))

@@ -14,8 +14,6 @@ from support.stores import GIVEN
 from support.system.app_beat import STEP, Follower, OrdinaryBeat, Shop
 
 from app.dispatch import firing
-from app.enums import NodeKind
-from app.monitoring import nodes
 from punctual.celery.scheduler import way_back
 
 pytestmark = pytest.mark.slow
@@ -217,17 +215,6 @@ def test_a_fallback_that_punctual_has_not_heard_of_waits_while_punctual_fires(sh
     Follower(shop, punctual_fallback=True)
     shop.run_to(105)
     check_return(shop)
-
-
-def test_the_process_does_not_send_beside_a_beat_of_an_earlier_release(shop, process, caplog):
-    details = '{"release": [0, 5]}'
-    nodes._announce({"name": "old", "kind": str(NodeKind.BEAT), "uptime": timedelta(0), "details": details}, None)
-    shop.run_to(50)
-    shop.stop(*ALL)
-    shop.run_to(125)
-
-    assert not shop.times("often", "app")
-    assert "Finish the upgrade" in caplog.text
 
 
 def test_a_run_that_was_fired_but_not_sent_is_left_to_punctual(shop, process, system):

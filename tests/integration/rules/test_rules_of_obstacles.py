@@ -112,7 +112,7 @@ def test_a_paused_task_keeps_its_obstacle_but_a_completed_one_has_none(system):
     assert obstacles_of(system, once) == blocked(system) == []
 
 
-def test_a_worker_of_the_previous_release_fits_every_task(system):
+def test_a_worker_without_an_offer_fits_every_task(system):
     deploy(system, PAY)
     payroll(system)
     deploy(system)

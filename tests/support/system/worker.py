@@ -27,6 +27,7 @@ from workers.targets import canary, debug, http, notifications
 TARGETS = (debug.echo, debug.fail, http.request)
 
 SYSTEM_TARGETS = (canary.canary, canary.async_canary, notifications.channel, notifications.email, notifications.webhook)
+"""Imported so that Celery registers them."""
 
 CALLS = {call.name: call for call in (app_reports.report, app_reports.record_success, app_reports.record_failure)}
 
@@ -129,7 +130,6 @@ class Worker:
                 "queues": sorted(self.queues),
                 "processes": self.processes,
                 "running": len(self.busy),
-                "system": sorted(target.name for target in SYSTEM_TARGETS),
                 "event_loops": self.event_loops,
             }
             uptime = timedelta(seconds=clock.monotonic() - self.started_at)

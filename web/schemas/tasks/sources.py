@@ -164,7 +164,7 @@ class SourceReportedSchema(Schema):
 
     at = Time(**_about("The present time."))
     role = fields.String(**_about("`holder`, `standby`, or `candidate` while no process has the lease."))
-    beats = fields.String(**_about("Whether Punctual's beats are `running`, `missing` or `outdated`."))
+    beats = fields.String(**_about("Whether Punctual's beats are `running` or `missing`."))
     is_held = fields.Boolean(**_about("Whether the tasks were waiting for a report."))
     fires_until = Time(allow_none=True, **_about("The process must not send the slots up to this time."))
     instructions = fields.Nested(FallbackInstructionsSchema, allow_none=True, **_about("null: they are unchanged."))

@@ -26,7 +26,7 @@ def fill(session: Session, target: str, args: list[Any], kwargs: dict[str, Any])
 
 def read(session: Session, task_id: UUID) -> dict[str, Any]:
     """Return the request's `args` and `kwargs`. None keeps the stored ones. May raise Invalid."""
-    if "what" not in flask.request.form:  # a plain button, or the dialog of the previous release
+    if "what" not in flask.request.form:  # a plain button, or the form of 0.5.0
         return form_values.arguments(flask.request.form)
     target = queries.task(session, task_id).target
     form = TaskForm()
