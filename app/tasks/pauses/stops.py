@@ -16,7 +16,7 @@ NOTES: dict[str, str] = {
     DisabledReason.RELEASED: "The app's own scheduler has taken over again.",
     DisabledReason.IMPORT: "disabled in the imported schedule",
 }
-"""The note of a disabled task without a pause. Exports, imports and 0.5.0 name the reason by these exact texts."""
+"""The note of a disabled task without a pause. Exports, imports and clients name the reason by these exact texts."""
 
 IS_PAUSED = (Task.state == TaskState.PAUSED) & (Task.disabled_reason.is_(None) | Task.is_also_paused)
 """Selects the tasks that have a pause, whether or not they are disabled."""

@@ -1,4 +1,4 @@
-"""The real code of 0.5.0 knows only one pause. Beside today's code, it fires no disabled entry."""
+"""The real code of 0.5.0 knows only one pause. Its disabled tasks stay disabled in a migration and an import."""
 
 import json
 import os
@@ -8,48 +8,38 @@ from contextlib import contextmanager
 from types import SimpleNamespace
 
 import pytest
-from sqlalchemy import NullPool, create_engine, text
-from support.app_entries import API, HOURLY, OWNED, SOURCE, entry, sync
+from sqlalchemy import NullPool, create_engine
+from support.app_entries import API, HOURLY, SOURCE, entry, sync
 from support.callers import KEY
 from support.shards import connect
 from support.stores import DATABASE, new_database
 
-from app import db
 from deploy import restore
 from drill import previous_release
 
 pytestmark = pytest.mark.slow
 
-OVERDUE = {"type": "once", "at": "2020-01-01T00:00:00Z"}
-DISABLED = ("paused", "Disabled in the app.", "app")
-ACTIVE = ("active", None, None)
-
 SERVER = """
 import json, sys
 answers, sys.stdout = sys.stdout, sys.stderr
-from app import db
-from app.tasks.pauses import timed_pauses
 from web import main
 
 client = main.create_app().test_client()
 for method, path, body in map(json.loads, sys.stdin):
-    if method == "CHORE":
-        answer = {"status_code": 200, "json": db.run_in_transaction(timed_pauses.resume_due)}
-    else:
-        response = client.open(path, method=method, json=body, headers={"Authorization": f"Bearer {sys.argv[1]}"})
-        answer = {"status_code": response.status_code, "text": response.text, "json": response.get_json(silent=True)}
+    response = client.open(path, method=method, json=body, headers={"Authorization": f"Bearer {sys.argv[1]}"})
+    answer = {"status_code": response.status_code, "text": response.text, "json": response.get_json(silent=True)}
     print(json.dumps(answer), file=answers, flush=True)
 """
 
 
 class Old:
-    """The API of 0.5.0, and the chore with which its beat ends pauses."""
+    """The API of 0.5.0."""
 
     def __init__(self, process):
         self.process = process
         self.engine = create_engine(os.environ["DATABASE_URL"], poolclass=NullPool)
 
-    def ask(self, method, path="", body=None):
+    def ask(self, method, path, body=None):
         # `suite.urgency` sees only the connections of this process, and the old one has the same time limits
         with self.engine.connect():
             print(json.dumps([method, path, body]), file=self.process.stdin, flush=True)
@@ -78,51 +68,9 @@ def start_old(tmp_path_factory):
     return start
 
 
-@pytest.fixture(scope="module")
-def old(start_old, migrated):
-    with start_old() as old:
-        yield old
-
-
 def stops(client):
     tasks = client.get(f"{API}/tasks").json["items"]
     return {task["name"]: (task["state"], task["note"], task["disabled_reason"]) for task in tasks}
-
-
-@pytest.mark.parametrize("end", ["time", "note", "label"])
-@pytest.mark.parametrize("disabler", ["old", "new"])
-def test_the_end_of_a_pause_in_the_old_release_enables_nothing(old, client, end, disabler):
-    sync(client, entry("mail", OVERDUE), entry("report"), entry("other"))
-    old.post(f"{API}/tasks/bulk/pause", json={"label": OWNED, "note": "deploy"})
-    sync(old if disabler == "old" else client, entry("mail", None), entry("report", None))
-
-    if end == "time":
-        with db.transaction() as session:
-            session.execute(text("UPDATE tasks SET resumes_at = now()"))
-        old.ask("CHORE")
-    else:
-        old.post(f"{API}/tasks/bulk/resume", json={"note": "deploy"} if end == "note" else {"label": OWNED})
-    old.post(f"{API}/tasks/bulk/resume", json={"note": DISABLED[1]})
-
-    assert stops(client) == {"mail": DISABLED, "report": DISABLED, "other": ACTIVE}
-    assert client.get(f"{API}/runs").json["items"] == []
-    sync(old, entry("mail", OVERDUE), entry("report"))
-    assert stops(client) == {"mail": ("completed", None, None), "report": ACTIVE, "other": ACTIVE}
-    assert [run["task_name"] for run in client.get(f"{API}/runs").json["items"]] == ["mail"]
-
-
-def test_an_entry_that_the_old_release_has_enabled_in_a_pause_is_sent_again_after_it(old, client):
-    sync(old, entry("report"))
-    sync(old, entry("report", None))
-    assert stops(client) == {"report": DISABLED}
-    client.post(f"{API}/tasks/bulk/pause", json={"label": OWNED})
-    sync(old, entry("report"))
-
-    client.post(f"{API}/tasks/bulk/resume", json={"label": OWNED})
-
-    assert [state["is_edited"] for state in sync(client)["entries"]] == [True]
-    sync(client, entry("report"))
-    assert stops(client) == {"report": ACTIVE}
 
 
 def test_the_notes_of_an_old_database_and_of_its_export_become_reasons(start_old, client):

@@ -25,8 +25,10 @@ LOOSE = (
     r"^CREATE (OR REPLACE )?FUNCTION\b.*",
     r"^(INSERT INTO|UPDATE|DELETE FROM) punctual_version\b.*",
     r"^(CREATE UNIQUE INDEX CONCURRENTLY|ALTER INDEX) uq_tasks_name_in_use\b.*",
+    r"^DROP FUNCTION (read_disabling_note|keep_task_disabled|disable_paused_task)\(\)$",
 )
-"""Statements that are not checked: bodies of functions, Alembic's table, and a unique index that replaces another."""
+"""Statements that are not checked: bodies of functions, Alembic's table, a unique index that replaces another, and
+the removal of functions that only triggers have called."""
 
 RULES = {
     r"\bDROP (TABLE|FUNCTION|VIEW)\b": "it may be in use",
