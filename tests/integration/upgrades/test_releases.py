@@ -48,6 +48,8 @@ def system(release, template):
         restore.migrate(url)
         running.start("web", procfile=procfile)
         running.stored = running.content()  # before a beat continues the open runs
+        if delivery := releases.expected(release).get("delivered_notification"):
+            running.stored["delivery"] = running.get(f"/runs/{delivery['id']}")
         execute(url, "UPDATE task_versions SET replaced_at = now()")  # a beat deletes them after 90 days
         running.start("beat", "worker", procfile=procfile)
         yield running
@@ -120,7 +122,10 @@ def test_a_key_still_imposes_its_limit(release, system):
 @since_0_3
 def test_a_delivered_notification_is_not_sent_again(release, system):
     run = releases.expected(release)["delivered_notification"]
-    assert known_part(system.get(f"/runs/{run['id']}"), run) == run
+    assert known_part(system.stored["delivery"], run) == run
+    response = system.api.get(f"/runs/{run['id']}")
+    if response.status_code != 404:  # a minute after its start, a beat deletes deliveries that are two days old
+        assert known_part(response.json(), run) == run
 
 
 @since_0_4
