@@ -32,7 +32,7 @@ from workers import cancellation
 from workers.attempt import write_queue
 from workers.attempt.outcomes import EndedAttempt, Outcome
 from workers.node import announcements, autoscaler, heartbeat
-from workers.pool import batch_progress, execution, requests, sizing
+from workers.pool import batch_progress, execution, loads, requests, sizing
 from workers.pool.batch_progress import EndedRun
 from workers.pool.intake import intake
 from workers.pool.requests import PoolRequest
@@ -284,6 +284,27 @@ def test_memory_is_kept_for_a_new_process_while_it_computes(batched, scaler, mon
         scaler.forked_at = {os.getpid(): 0}
         scaler._measure(age)
     assert intake.bounds.affordable == affordable
+
+
+@pytest.mark.parametrize(("process_state", "all_start"), [("S", True), ("R", False)], ids=["sleeping", "running"])
+def test_a_backlog_starts_at_once_only_if_its_target_is_io_bound(
+    batched, scaler, monkeypatch, tmp_path, process_state, all_start
+):
+    thread = tmp_path / str(os.getpid()) / "task" / "1"
+    thread.mkdir(parents=True)
+    (thread / "stat").write_text(f"1 (python) {process_state}")
+    monkeypatch.setattr(loads, "PROCESSES", tmp_path)
+    monkeypatch.setattr(sizing.machine, "usable_descriptors", lambda: 60_000)
+    monkeypatch.setattr(sizing.machine, "spare_processes", lambda: 60_000)
+    monkeypatch.setattr(intake, "bounds", None)
+    monkeypatch.setattr(intake, "reserved", [])
+    monkeypatch.setattr(intake, "count_processes", lambda: 40)
+    batch = batched({})
+    line = request(batch).keys[0].line
+    with partly_executed(batch, 0), in_pool(request(batch)):
+        scaler._measure(0)
+        reserved = intake.reserve({line: 30})
+    assert (len(reserved) == 30) is all_start
 
 
 def test_the_processor_time_of_a_batch_leaves_out_its_sleep(batched):
