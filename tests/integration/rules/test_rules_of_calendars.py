@@ -4,6 +4,7 @@ from datetime import timedelta
 
 import pytest
 from support.chains import after
+from support.stack import parse
 
 DAY = 24 * 3600
 
@@ -37,6 +38,16 @@ def test_a_moved_run_and_its_follower_know_the_original_time(system, tomorrow, p
     runs += system.ended(late)
     times = (f"{tomorrow - timedelta(days=1):%Y-%m-%dT%H:%M}", f"{tomorrow:%Y-%m-%dT%H:%M}")
     assert [(run["scheduled_for"][:16], run["planned_for"][:16]) for run in runs] == [times] * 3
+
+
+def test_a_slot_that_a_calendar_edit_moves_earlier_runs_on_time(system, tomorrow, payroll):
+    system.run_for(2)  # the beat writes the old slot to Redis
+    close(system, tomorrow)
+    slot = tomorrow - timedelta(days=1)
+    system.advance((slot - system.clock.now()).total_seconds() - 2)
+    [run] = system.ended(payroll)
+    # with the old slot in Redis, the overdue sweep would fire it some seconds late
+    assert (run["state"], parse(run["started_at"])) == ("succeeded", slot)
 
 
 @pytest.mark.slow
