@@ -8,7 +8,7 @@ from uuid import uuid4
 
 import pytest
 from celery import signals
-from celery.schedules import crontab, schedule
+from celery.schedules import BaseSchedule, crontab, schedule
 from redis import Redis
 from support.stores import GIVEN
 from support.system.app_beat import STEP, Follower, OrdinaryBeat, Shop
@@ -31,6 +31,33 @@ class OwnTiming(schedule):
 class Always(schedule):
     def is_due(self, _last_run_at):
         return True, self.seconds
+
+
+class LibraryClocked(BaseSchedule):
+    """Replaces `clocked` of django-celery-beat, which ignores the last run. Its row permits one call."""
+
+    __module__ = "django_celery_beat.clockedschedule"  # otherwise `is_due` would count as the app's own code
+
+    def __init__(self, clocked_time):
+        super().__init__()
+        self.clocked_time = clocked_time
+        self.is_enabled = True
+
+    def __repr__(self):
+        return f"<clocked: {self.clocked_time}>"
+
+    def is_due(self, _last_run_at):
+        is_due = self.is_enabled and self.now() >= self.clocked_time
+        if is_due:
+            self.is_enabled = False
+        return is_due, None
+
+
+class Clocked(LibraryClocked):
+    """Can be pickled into the schedule file, because its module exists."""
+
+    def __reduce__(self):
+        return Clocked, (self.clocked_time,), {"is_enabled": self.is_enabled}
 
 
 @pytest.fixture
@@ -238,6 +265,17 @@ def test_a_call_waits_while_the_broker_is_down_too(shop, process, system):
     shop.run_to(135)
 
     assert shop.times("at120") == [132.5]
+
+
+def test_the_fallback_does_not_repeat_a_one_time_entry_that_punctual_has_fired(shop, system):
+    shop.add("once", Clocked(system.clock.now() + timedelta(seconds=20)))
+    Follower(shop, punctual_fallback=True)
+    shop.run_to(10)
+    shop.stop("web", "workers")  # so that the app does not learn of the run
+    shop.run_to(65)
+
+    assert shop.times("often", "app") == [60]
+    assert shop.times("once") == shop.times("once", "punctual") == [20]
 
 
 def test_the_fallback_follows_edits_and_an_own_is_due(shop, process):
