@@ -16,8 +16,6 @@ from support.system.app_beat import STEP, Follower, OrdinaryBeat, Shop
 from app.dispatch import firing
 from punctual.celery.scheduler import way_back
 
-pytestmark = pytest.mark.slow
-
 ALL = ("web", "beats", "workers")
 
 EVERY = 20
@@ -90,6 +88,7 @@ def check_return(shop, daily=("at60", "at120")):
     assert [len(shop.times(name)) for name in daily] == [1] * len(daily), shop.calls
 
 
+@pytest.mark.slow
 def test_calls_resume_within_a_minute_of_a_long_outage_and_keep_their_rhythm(shop, process):
     shop.stop(*ALL)
     shop.run_to(345)
@@ -105,6 +104,7 @@ def test_calls_resume_within_a_minute_of_a_long_outage_and_keep_their_rhythm(sho
     assert process.scheduler.schedule["often"].total_run_count == len(shop.times("often"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", list(itertools.permutations(["web", "beats", "app"])), ids="-".join)
 def test_no_slot_runs_twice_in_any_order_of_return(shop, process, order):
     shop.stop(*ALL)
@@ -119,6 +119,7 @@ def test_no_slot_runs_twice_in_any_order_of_return(shop, process, order):
     check_return(shop)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("parts", [["web"], ["web", "workers"], ["beats"]], ids="-".join)
 def test_the_process_sends_if_a_part_of_punctual_is_down(shop, process, parts):
     shop.stop(*parts)
@@ -129,6 +130,7 @@ def test_the_process_sends_if_a_part_of_punctual_is_down(shop, process, parts):
     assert shop.times("often", "app")[1:] == [100, 120, 140]
 
 
+@pytest.mark.slow
 def test_requests_whose_responses_are_lost_do_not_keep_punctual_firing(shop, process):
     shop.stop("workers")
     process.loses_responses = True
@@ -139,6 +141,7 @@ def test_requests_whose_responses_are_lost_do_not_keep_punctual_firing(shop, pro
     assert shop.times("at120", "app") == [120]
 
 
+@pytest.mark.slow
 def test_the_tasks_of_a_frozen_process_wait_without_work_for_a_beat(shop, process, system):
     other = system.create(schedule={"type": "once", "in": 60})
     process.is_frozen = True
@@ -154,6 +157,7 @@ def test_the_tasks_of_a_frozen_process_wait_without_work_for_a_beat(shop, proces
     assert not shop.times("often", "app")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_standby", [False, True])
 def test_a_freeze_just_before_a_call_leaves_does_not_double_it(shop, process, has_standby):
     def freeze(body, **_):
@@ -177,7 +181,7 @@ def test_a_freeze_just_before_a_call_leaves_does_not_double_it(shop, process, ha
     assert shop.times("at120", "app") == [165]
 
 
-@pytest.mark.parametrize("shard_count", [1, 2])
+@pytest.mark.parametrize("shard_count", [1, pytest.param(2, marks=pytest.mark.slow)])
 def test_a_restart_during_an_outage_keeps_pauses_and_sent_calls(shop, system):
     shop.add("paused", EVERY)
     process = Follower(shop, punctual_fallback=True)
@@ -196,6 +200,7 @@ def test_a_restart_during_an_outage_keeps_pauses_and_sent_calls(shop, system):
     assert not shop.times("paused")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_fallback", [True, False])
 def test_a_successor_with_another_file_repeats_no_call(shop, process, has_fallback):
     shop.stop(*ALL)
@@ -206,6 +211,7 @@ def test_a_successor_with_another_file_repeats_no_call(shop, process, has_fallba
     check_return(shop)
 
 
+@pytest.mark.slow
 def test_a_slot_during_a_long_restart_of_the_process_runs_afterwards(shop, process):
     process.end()
     shop.run_to(125)
@@ -213,6 +219,7 @@ def test_a_slot_during_a_long_restart_of_the_process_runs_afterwards(shop, proce
     check_return(shop)
 
 
+@pytest.mark.slow
 def test_only_the_holder_sends_even_if_the_other_process_gets_the_next_lease(shop, process):
     Follower(shop, "other", punctual_fallback=True)
     shop.run_to(55)
@@ -225,6 +232,7 @@ def test_only_the_holder_sends_even_if_the_other_process_gets_the_next_lease(sho
     assert shop.times("at120", "app") == [120]
 
 
+@pytest.mark.slow
 def test_a_holder_that_has_lost_the_api_sends_nothing_beside_its_successor(shop, process):
     Follower(shop, "other", punctual_fallback=True)
     process.is_cut_off = True
@@ -234,6 +242,7 @@ def test_a_holder_that_has_lost_the_api_sends_nothing_beside_its_successor(shop,
     assert not shop.times("often", "app")
 
 
+@pytest.mark.slow
 def test_a_fallback_that_punctual_has_not_heard_of_waits_while_punctual_fires(shop):
     process = Follower(shop)
     shop.run_to(15)
@@ -244,6 +253,7 @@ def test_a_fallback_that_punctual_has_not_heard_of_waits_while_punctual_fires(sh
     check_return(shop)
 
 
+@pytest.mark.slow
 def test_a_run_that_was_fired_but_not_sent_is_left_to_punctual(shop, process, system):
     system.broker.disconnected.add("punctual")
     shop.run_to(60)
@@ -257,6 +267,7 @@ def test_a_run_that_was_fired_but_not_sent_is_left_to_punctual(shop, process, sy
     assert [call.sender for call in shop.calls if call.name == "at60"] == ["punctual"]
 
 
+@pytest.mark.slow
 def test_a_call_waits_while_the_broker_is_down_too(shop, process, system):
     shop.stop(*ALL)
     shop.run_to(105)
@@ -278,6 +289,7 @@ def test_the_fallback_does_not_repeat_a_one_time_entry_that_punctual_has_fired(s
     assert shop.times("once") == shop.times("once", "punctual") == [20]
 
 
+@pytest.mark.slow
 def test_the_fallback_follows_edits_and_an_own_is_due(shop, process):
     shop.stop(*ALL)
     shop.run_to(105)
@@ -289,6 +301,7 @@ def test_the_fallback_follows_edits_and_an_own_is_due(shop, process):
     assert shop.times("own") == [115, 125]
 
 
+@pytest.mark.slow
 def test_the_fallback_leaves_a_rejected_entry_to_its_imported_task(shop, system):
     weekly = {"type": "cron", "expression": f"1 12 * * {system.clock.now():%w}"}
     system.create(name="shop: at60", target="shop.note", args=["at60"], schedule=weekly)
@@ -301,6 +314,7 @@ def test_the_fallback_leaves_a_rejected_entry_to_its_imported_task(shop, system)
     assert shop.times("at60") == shop.times("at60", "punctual") == [60]
 
 
+@pytest.mark.slow
 def test_only_the_fallback_asks_an_own_is_due_while_only_the_beats_are_down(shop, system):
     shop.add("own", Always(7.5))
     Follower(shop, punctual_fallback=True)
@@ -317,6 +331,7 @@ def test_only_the_fallback_asks_an_own_is_due_while_only_the_beats_are_down(shop
     assert len(system.runs(shop.task("own"))) > count
 
 
+@pytest.mark.slow
 def test_jitter_does_not_repeat_a_slot_that_the_app_has_sent(shop, process, system):
     system.patch(f"/tasks/{shop.task('at120')['id']}", jitter=3600)
     shop.stop(*ALL)
@@ -327,6 +342,7 @@ def test_jitter_does_not_repeat_a_slot_that_the_app_has_sent(shop, process, syst
     assert shop.task("at120")["next_run_at"] > system.clock.at(7200)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("first", "delay"), [(["beats"], 30), (["beats", "workers"], 90), (["web"], 10)])
 def test_moving_back_during_an_outage_repeats_no_slot(shop, first, delay):
     process = Follower(shop)
@@ -345,6 +361,7 @@ def test_moving_back_during_an_outage_repeats_no_slot(shop, first, delay):
     assert shop.task("often")["state"] == "paused"
 
 
+@pytest.mark.slow
 def test_moving_back_and_forth_within_one_outage_repeats_no_slot(shop):
     process = Follower(shop)
     shop.run_to(45)
@@ -358,6 +375,7 @@ def test_moving_back_and_forth_within_one_outage_repeats_no_slot(shop):
     check_return(shop, ["at60"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shard_count", [1, 2])
 def test_an_ordinary_beat_stops_punctual_and_gets_its_runs_while_only_web_is_down(shop):
     process = Follower(shop)
@@ -377,6 +395,7 @@ def test_an_ordinary_beat_stops_punctual_and_gets_its_runs_while_only_web_is_dow
     assert (shop.times("at60"), shop.times("at120")) == ([60], [120])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("is_running", "wait"), [(True, 5), (False, 60)])
 def test_without_the_fallback_tasks_catch_up_after_a_report_or_a_minute(shop, is_running, wait):
     process = Follower(shop)
@@ -391,6 +410,7 @@ def test_without_the_fallback_tasks_catch_up_after_a_report_or_a_minute(shop, is
     assert not shop.times("often", "app")
 
 
+@pytest.mark.slow
 def test_tasks_need_no_process_once_the_fallback_is_turned_off(shop, process):
     process.end()
     process = Follower(shop, punctual_fallback="false")
@@ -401,6 +421,7 @@ def test_tasks_need_no_process_once_the_fallback_is_turned_off(shop, process):
     assert shop.times("often", "punctual") == list(range(20, 121, EVERY))
 
 
+@pytest.mark.slow
 def test_a_process_with_another_broker_never_gets_the_lease(shop, system, caplog):
     production = Follower(shop)
     shop.run_to(10)
@@ -414,6 +435,7 @@ def test_a_process_with_another_broker_never_gets_the_lease(shop, system, caplog
     assert "correct PUNCTUAL_URL" in caplog.text
 
 
+@pytest.mark.slow
 def test_a_process_whose_broker_permits_no_inquiry_copies_with_a_warning(shop, caplog):
     url, user = urlsplit(GIVEN["REDIS_URL"]), uuid4().hex
     with Redis.from_url(url.geturl()) as redis:
@@ -428,6 +450,7 @@ def test_a_process_whose_broker_permits_no_inquiry_copies_with_a_warning(shop, c
     assert caplog.text.count("refuses the inquiry") == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("part", "remedy"), [("web", "set PUNCTUAL_URL"), ("beats", "Start one"), ("workers", "BROKER_URL")]
 )
@@ -439,6 +462,7 @@ def test_the_process_names_the_remedy_for_a_missing_part(shop, caplog, part, rem
     assert caplog.text.count(remedy) == 1
 
 
+@pytest.mark.slow
 def test_an_idle_worker_does_not_fill_the_broker_while_punctual_is_gone(system):
     app = system.add_app()
     for _ in range(360):
