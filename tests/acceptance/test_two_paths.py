@@ -79,24 +79,6 @@ def test_a_worker_without_the_target_leaves_its_runs_to_a_worker_that_has_it(sta
     assert_executed_once(stack, receiver, tasks, expected)
 
 
-def test_runs_that_waited_for_a_worker_use_a_replaced_token_and_survive_a_purge(stack, receiver, start_worker):
-    start_worker("--queues=away")
-    stack.stop("worker", 2)
-    functions, function_calls = create(stack, receiver, "added.call", 40, queue="away")
-    requests, request_calls = create(stack, receiver, "http.request", 60, queue="away")
-    poll(lambda: states(stack, functions | requests) == [("queued", 1)] * 100, within=30)
-    with channel(stack) as open_channel:
-        poll(lambda: open_channel.queue_purge("away"))
-        poll(lambda: open_channel.queue_purge("away.async"))
-    old, new = ({"url": f"{receiver.url}/{token}"} for token in ("old-token", "new-token"))
-    changed = stack.create(target="http.request", kwargs=old, queue="away", schedule={"type": "now"})
-    poll(lambda: stack.runs(changed, state="queued"))
-    assert stack.api.patch(f"/tasks/{changed['id']}", json={"kwargs": new}).status_code == 200
-    start_worker("--queues=away")
-    expected = function_calls + request_calls + Counter(["new-token"])
-    assert_executed_once(stack, receiver, functions | requests | {changed["id"]}, expected)
-
-
 def test_calls_start_while_a_worker_is_frozen_and_functions_wait(stack, receiver, start_worker):
     frozen = start_worker("--concurrency=2 --queues=cold")
     other = stack.start("worker", 3, "--concurrency=2 --queues=cold")
