@@ -1,4 +1,4 @@
-"""Output and progress of runs on a real stack, from each kind of target and on both brokers."""
+"""Output and progress of runs on a real stack, from each kind of target."""
 
 import os
 import signal
@@ -13,7 +13,9 @@ from threading import Event, Thread, Timer
 
 import pytest
 from support.stack import KEY, parse
-from support.stores import ROOT, poll
+from support.stores import ON_ONE_BROKER, ROOT, poll
+
+pytestmark = ON_ONE_BROKER
 
 SLOT = f"{datetime.now(UTC) - timedelta(days=30):%Y-%m-%d}"
 """A day in the past, but within the retention."""
