@@ -20,6 +20,9 @@ ALL = ("web", "beats", "workers")
 
 EVERY = 20
 
+FIRST_ORDER, *OTHER_ORDERS = itertools.permutations(["beats", "web", "app"])
+ORDERS = [FIRST_ORDER, *(pytest.param(order, marks=pytest.mark.slow) for order in OTHER_ORDERS)]
+
 
 class OwnTiming(schedule):
     def is_due(self, last_run_at):
@@ -104,8 +107,7 @@ def test_calls_resume_within_a_minute_of_a_long_outage_and_keep_their_rhythm(sho
     assert process.scheduler.schedule["often"].total_run_count == len(shop.times("often"))
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("order", list(itertools.permutations(["web", "beats", "app"])), ids="-".join)
+@pytest.mark.parametrize("order", ORDERS, ids="-".join)
 def test_no_slot_runs_twice_in_any_order_of_return(shop, process, order):
     shop.stop(*ALL)
     shop.run_to(125)
@@ -157,7 +159,6 @@ def test_the_tasks_of_a_frozen_process_wait_without_work_for_a_beat(shop, proces
     assert not shop.times("often", "app")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("has_standby", [False, True])
 def test_a_freeze_just_before_a_call_leaves_does_not_double_it(shop, process, has_standby):
     def freeze(body, **_):
@@ -342,7 +343,6 @@ def test_jitter_does_not_repeat_a_slot_that_the_app_has_sent(shop, process, syst
     assert shop.task("at120")["next_run_at"] > system.clock.at(7200)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("first", "delay"), [(["beats"], 30), (["beats", "workers"], 90), (["web"], 10)])
 def test_moving_back_during_an_outage_repeats_no_slot(shop, first, delay):
     process = Follower(shop)
@@ -361,7 +361,6 @@ def test_moving_back_during_an_outage_repeats_no_slot(shop, first, delay):
     assert shop.task("often")["state"] == "paused"
 
 
-@pytest.mark.slow
 def test_moving_back_and_forth_within_one_outage_repeats_no_slot(shop):
     process = Follower(shop)
     shop.run_to(45)
