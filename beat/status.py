@@ -5,7 +5,6 @@ import json
 import logging
 import os
 import socket
-import time
 from collections import deque
 from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
@@ -48,7 +47,7 @@ class BeatStatus:
             self.health_file = None
         self.publishers: list[publisher.Publisher] = []
         self.unreadable: deque[dict[str, Any]] = deque(maxlen=MAX_QUARANTINED)
-        self.started_at = self.ticked_at = time.monotonic()
+        self.started_at = self.ticked_at = clock.monotonic()
         self.clock_ahead = timedelta(0)
         """By how much PostgreSQL's clock is ahead of this machine's, at least. Negative if it is behind."""
         self.busy = pacing.BusyPeriod()
@@ -60,7 +59,7 @@ class BeatStatus:
 
     def record_tick(self) -> None:
         """Note the end of a tick, successful or not."""
-        self.ticked_at = time.monotonic()
+        self.ticked_at = clock.monotonic()
 
     def quarantine(self, member: str, bucket: int) -> None:
         """Remember an entry that does not belong to a task. Its name may hold any character, so it is stored as a
@@ -70,7 +69,7 @@ class BeatStatus:
     def health(self) -> dict[str, Any]:
         """Return role, buckets and the age of the last tick."""
         buckets = sorted(self.leases.held_buckets())
-        age = round(time.monotonic() - self.ticked_at, 3)
+        age = round(clock.monotonic() - self.ticked_at, 3)
         return {"role": "leader" if buckets else "standby", "buckets": buckets, "last_tick_age": age}
 
     def gauges(self) -> Iterable[Metric]:
@@ -78,7 +77,7 @@ class BeatStatus:
         yield metrics_server.gauge(
             "punctual_beat_buckets", "Buckets that this beat holds.", len(self.leases.held_buckets())
         )
-        age = time.monotonic() - self.ticked_at
+        age = clock.monotonic() - self.ticked_at
         yield metrics_server.gauge(
             "punctual_beat_last_tick_age_seconds", "Since the end of this beat's last tick.", age
         )
@@ -86,7 +85,7 @@ class BeatStatus:
     def announce(self) -> TurnResult:
         """Write this beat's row in `nodes`."""
         problems = {"undeclared_queues": _undeclared(self.publishers), "invalid_entries": list(self.unreadable)}
-        uptime = timedelta(seconds=time.monotonic() - self.started_at)
+        uptime = timedelta(seconds=clock.monotonic() - self.started_at)
         asked_at, time_ = clock.now(), db.ping()
         # PostgreSQL read its clock at an unknown time between the question and the answer
         self.clock_ahead = time_ - min(max(time_, asked_at), clock.now())
@@ -138,7 +137,7 @@ def _is_foreign(path: Path) -> bool:
 
 def _lacks_broker(publishers: Sequence[publisher.Publisher]) -> bool:
     """Return whether the last check of the broker has failed, whichever thread made it."""
-    since = max([time.monotonic() - BROKER_FAILURE_TTL, *(each.answered_at for each in publishers)])
+    since = max([clock.monotonic() - BROKER_FAILURE_TTL, *(each.answered_at for each in publishers)])
     return any(each.failed_at > since for each in publishers)
 
 

@@ -1,12 +1,11 @@
 """Cache results that many requests need, such as those of health checks and metrics."""
 
-import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from threading import Lock
 from typing import Generic, NamedTuple, TypeVar
 
-from app import errors
+from app import clock, errors
 
 Result = TypeVar("Result")
 
@@ -41,9 +40,9 @@ class Cached(Generic[Result]):
         """Return the result. Raise what `compute` raises, or Unavailable if another request is still computing the
         first one."""
         last = self._last
-        if last is not None and time.monotonic() < last.at + self.ttl:
+        if last is not None and clock.monotonic() < last.at + self.ttl:
             return last.result
-        is_usable = last is not None and time.monotonic() < last.at + MAX_STALENESS
+        is_usable = last is not None and clock.monotonic() < last.at + MAX_STALENESS
         if self._lock.acquire(timeout=0 if is_usable else MAX_WAIT):
             try:
                 return self._renew()
@@ -56,8 +55,8 @@ class Cached(Generic[Result]):
     def _renew(self) -> Result:
         """Compute the next result, unless another request has just done so."""
         last = self._last
-        if last is None or time.monotonic() >= last.at + self.ttl:
-            last = self._last = _CachedResult(result=self.compute(), at=time.monotonic())
+        if last is None or clock.monotonic() >= last.at + self.ttl:
+            last = self._last = _CachedResult(result=self.compute(), at=clock.monotonic())
         return last.result
 
     def clear(self) -> None:

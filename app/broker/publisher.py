@@ -15,7 +15,7 @@ from kombu import Connection
 from kombu.exceptions import EncodeError, OperationalError
 from kombu.transport.redis import PRIORITY_STEPS
 
-from app import messages, settings
+from app import clock, messages, settings
 from app.broker import celery_app, envelopes, queue_names
 from app.messages import CALLS_QUEUE, BrokerMessage
 from app.process import failpoints, liveness
@@ -71,7 +71,7 @@ class Publisher:
         other beats could not send them until the claim expires. On Redis, this only checks that a connection was
         opened.
         """
-        if time.monotonic() < self.next_check_at:
+        if clock.monotonic() < self.next_check_at:
             return False
         was_unavailable = self.next_check_at > 0
         try:
@@ -83,19 +83,19 @@ class Publisher:
             if not was_unavailable:
                 log.warning("broker unavailable, leaving unsent runs to other beats: %r", exc)
             self.close()
-            self.failed_at = time.monotonic()
+            self.failed_at = clock.monotonic()
             self.next_check_at = self.failed_at + CHECK_INTERVAL
             return False
         if was_unavailable:
             log.info("broker available again")
         self.next_check_at = 0.0
         if was_unavailable or self.is_amqp:  # Redis was asked only if the connection is new
-            self.answered_at = time.monotonic()
+            self.answered_at = clock.monotonic()
         return True
 
     def is_stable(self, within: timedelta) -> bool:
         """Return whether the broker answers, and has not failed to do so within this time."""
-        return self.is_connected() and time.monotonic() - self.failed_at > within.total_seconds()
+        return self.is_connected() and clock.monotonic() - self.failed_at > within.total_seconds()
 
     def publish(self, batch: Sequence[BrokerMessage]) -> list[BrokerMessage]:
         """Send messages, and return the confirmed ones. Never raise.
@@ -233,9 +233,9 @@ class Publisher:
         self.declared.discard(queue_names.plain(name))
         of_consumers = {queue_names.on_broker(queue) for queue in (CALLS_QUEUE, *settings.load().external_queues)}
         if of_consumers & {name, name.removesuffix(sending.SUFFIX)}:
-            if time.monotonic() > self.next_warning.get(name, 0):
+            if clock.monotonic() > self.next_warning.get(name, 0):
                 log.warning("queue %s does not exist, its runs stay pending until its consumer declares it", name)
-                self.next_warning[name] = time.monotonic() + WARNING_INTERVAL
+                self.next_warning[name] = clock.monotonic() + WARNING_INTERVAL
         else:
             log.warning("queue %s was deleted, declaring it again with the next batch", name)
 

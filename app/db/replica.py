@@ -5,7 +5,6 @@ They read from the replica in DATABASE_READ_URL if it lags by at most MAX_LAG, a
 
 import logging
 import math
-import time
 from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -15,7 +14,7 @@ from sqlalchemy import ColumnElement, Engine, func, literal_column, select
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
 
-from app import db, errors, settings
+from app import clock, db, errors, settings
 from app.process.routine import Routine
 
 MAX_LAG = 10.0
@@ -91,13 +90,13 @@ class ReplicaMonitor(Routine):
 
     def is_up_to_date(self) -> bool:
         """Return whether the replica lags by at most MAX_LAG. False if the checks have stopped."""
-        return time.monotonic() - self.synced_until <= MAX_LAG
+        return clock.monotonic() - self.synced_until <= MAX_LAG
 
     def check(self) -> None:
         try:
             with db.statement() as session:
                 of_primary, of_replica = _BY_TRANSACTION if session.scalar(_IS_AURORA) else _BY_LOG
-                now = time.monotonic()
+                now = clock.monotonic()
                 self.positions.append((int(session.scalars(of_primary).one()), now))
             with db.session_on(self.engine) as session:
                 is_replica, replayed = session.execute(of_replica).one()
@@ -115,7 +114,7 @@ class ReplicaMonitor(Routine):
         """Record how far the replica has replayed the log. Log when its lag becomes acceptable or too long."""
         while self.positions and self.positions[0][0] <= replayed:
             _, self.synced_until = self.positions.popleft()
-        if self.positions and time.monotonic() - self.positions[0][1] > MAX_LAG:
+        if self.positions and clock.monotonic() - self.positions[0][1] > MAX_LAG:
             self.distrust(f"it lags by more than {MAX_LAG:.0f} s")
         elif self.is_up_to_date() and not self.trusted:
             log.info("replica is up to date, reading lists and statistics from it")

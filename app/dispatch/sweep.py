@@ -5,7 +5,6 @@ One statement chooses the runs, claims them, and returns the present definitions
 
 import logging
 import math
-import time
 from collections import defaultdict
 from collections.abc import Collection, Mapping
 from datetime import datetime, timedelta
@@ -15,7 +14,7 @@ from uuid import UUID
 
 from sqlalchemy import text
 
-from app import db
+from app import clock, db
 from app.db import statements
 from app.dispatch import batching
 from app.messages import ASYNC_CANARY, CANARY, HTTP_REQUEST, LineKey, Message
@@ -140,9 +139,9 @@ def claim(
 
 def _log_pulled(runs: int) -> None:
     _Unlogged.runs += runs
-    if runs and time.monotonic() > _Unlogged.since + LOG_INTERVAL:
+    if runs and clock.monotonic() > _Unlogged.since + LOG_INTERVAL:
         log.info("runs pulled from a backlog: %d", _Unlogged.runs)
-        _Unlogged.runs, _Unlogged.since = 0, time.monotonic()
+        _Unlogged.runs, _Unlogged.since = 0, clock.monotonic()
 
 
 _IN_MONTHS = "<in months>"

@@ -5,7 +5,6 @@ Losing a wake-up is harmless, because the beats also poll PostgreSQL.
 
 import json
 import logging
-import time
 from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import cache, partial
@@ -14,7 +13,7 @@ from uuid import UUID
 import redis
 from sqlalchemy.orm import Session
 
-from app import db
+from app import clock, db
 from app.redis import clients
 
 log = logging.getLogger(__name__)
@@ -55,12 +54,12 @@ class WakeupSender:
         self.paused_until = 0.0
 
     def send(self, wakeup: Wakeup) -> None:
-        if time.monotonic() < self.paused_until:
+        if clock.monotonic() < self.paused_until:
             return
         try:
             self.client.publish(CHANNEL, wakeup.encode())
         except redis.RedisError as exc:
-            self.paused_until = time.monotonic() + COOLDOWN
+            self.paused_until = clock.monotonic() + COOLDOWN
             log.warning("wake-up not sent, beats will see the change at their next tick: %s", type(exc).__name__)
 
 

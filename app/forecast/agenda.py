@@ -1,12 +1,12 @@
 """Which tasks run when, until the end of tomorrow in any time zone. Pure."""
 
-import time
 from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import datetime
 from typing import NamedTuple
 
+from app import clock
 from app.forecast import groups
 from app.forecast.groups import Group
 
@@ -40,9 +40,9 @@ class Agenda:
 
 def compute(task_groups: Iterable[Group], start: datetime, names: int = MAX_NAMES) -> Agenda:
     by_minute: dict[int, list[Group]] = defaultdict(list)
-    frequent, unknown, skipped, end = [], 0, 0, time.monotonic() + TIMEOUT_SECONDS
+    frequent, unknown, skipped, end = [], 0, 0, clock.monotonic() + TIMEOUT_SECONDS
     for group in task_groups:
-        if time.monotonic() > end:
+        if clock.monotonic() > end:
             skipped += group.tasks
             continue
         unknown += group.tasks - group.known_durations

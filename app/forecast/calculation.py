@@ -1,9 +1,9 @@
 """Computes an outlook from groups of tasks: the load of each queue by the minute, and how long its runs wait. Pure."""
 
-import time
 from collections.abc import Collection, Iterable, Sequence
 from datetime import datetime
 
+from app import clock
 from app.forecast import explanation, groups, queue_model, stages
 from app.forecast.groups import Group
 from app.forecast.outlook import MINUTE, SOON_MINUTES, Outlook, Queue
@@ -104,9 +104,9 @@ def load(task_groups: Iterable[Group], start: datetime, minutes: int) -> tuple[d
     """Add up the runs of all tasks. Also return the number of tasks that were skipped."""
     loads: dict[Kind, Load] = {}
     skipped = 0
-    deadline = time.monotonic() + TIMEOUT_SECONDS
+    deadline = clock.monotonic() + TIMEOUT_SECONDS
     for group in task_groups:
-        if time.monotonic() > deadline:
+        if clock.monotonic() > deadline:
             skipped += group.tasks
             continue
         slots = groups.due(group, start, minutes * MINUTE)

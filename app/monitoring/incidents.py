@@ -4,7 +4,6 @@ The transaction that records a failed run, a missed slot or a paused task also r
 runs and recovered tasks, so a run that succeeds on time costs nothing here.
 """
 
-import time
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -14,7 +13,7 @@ from uuid import UUID
 from sqlalchemy import DateTime, Text, bindparam, delete, func, or_, select, text, update
 from sqlalchemy.orm import Session
 
-from app import db
+from app import clock, db
 from app.enums import IncidentKind, NodeKind
 from app.models import Incident, Node, Rollup
 from app.monitoring import bursts, capacities, causes, nodes, snapshots
@@ -112,7 +111,7 @@ def find_late(session: Session, now: datetime) -> tuple[int, bool]:
     """
     if not db.try_lock(session, db.Lock.FIND_LATE):
         return 0, False
-    end = time.monotonic() + MAX_SECONDS
+    end = clock.monotonic() + MAX_SECONDS
     minutes = session.execute(_LATE_MINUTES).all()
     if minutes and (backlog_since := bursts.backlog_since(session, now)):  # the search would delay these runs further
         minutes = [minute for minute in minutes if minute.start < backlog_since]
@@ -124,7 +123,7 @@ def find_late(session: Session, now: datetime) -> tuple[int, bool]:
         if task_count == MAX_LATE_TASKS:
             break
         searched.append(minute)
-        if time.monotonic() > end:
+        if clock.monotonic() > end:
             break
     for minute in searched:  # sorted by time as in `rollups.reopen`, so that the two cannot deadlock
         db.execute(session, _MARK_SEARCHED, {"minute": minute.start, "rollup_computed_at": minute.computed_at})

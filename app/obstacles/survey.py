@@ -1,6 +1,5 @@
 """Keeps the table `obstacles` current. A task is checked when it changes, or when the offers of its queue change."""
 
-import time
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime, timedelta
@@ -11,7 +10,7 @@ from sqlalchemy import ARRAY, Uuid, any_, bindparam, select, text
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.orm import Session
 
-from app import db, models
+from app import clock, db, models
 from app.enums import ObstacleKind, TaskState
 from app.models import Survey, Task, TaskObstacle
 from app.monitoring.obstacle import Obstacle
@@ -147,11 +146,11 @@ def _check(session: Session, now: datetime, survey: Survey, ids: Sequence[UUID],
     by_queue = {queue: [loaded[digest] for digest in sorted(digests)] for queue, digests in survey.offers.items()}
     found: set[tuple[UUID, Obstacle]] = set()
     rows = iter(db.execute(session, _CALLS.where(Task.id == _ANY_ID), {"ids": ids}).all())
-    deadline = time.monotonic() + MAX_BATCH_SECONDS
+    deadline = clock.monotonic() + MAX_BATCH_SECONDS
     for row in rows:
         call = rules.Call._make(row)
         found.update((call.id, obstacle) for obstacle in rules.find(call, by_queue.get(call.queue, ())))
-        if time.monotonic() >= deadline:
+        if clock.monotonic() >= deadline:
             break
     postponed = [row.id for row in rows]
     stored = _stored(session, list(set(ids).difference(postponed)))

@@ -15,6 +15,9 @@ from app.process import liveness
 from app.redis import cluster
 from app.settings import redis_url
 
+SHORT_TIMEOUT = 0.3
+"""Seconds for which a request to the API waits for Redis."""
+
 
 class MarkingRetry(Retry):
     """Sets a liveness mark before and after each try. The client's timeouts limit each try, but not their sum."""
@@ -61,7 +64,7 @@ def _master(url: redis_url.RedisUrl, options: dict[str, Any]) -> redis.Redis:
 @cache
 def client() -> redis.Redis:
     """Return the client of this process. Its timeouts are short, because Redis must not slow the API down."""
-    return connect(socket_timeout=0.3, socket_connect_timeout=0.3)
+    return connect(socket_timeout=SHORT_TIMEOUT, socket_connect_timeout=SHORT_TIMEOUT)
 
 
 def ping() -> None:

@@ -1,7 +1,6 @@
 """Which shards answer, and whether they are the ones that the settings name."""
 
 import sys
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -11,7 +10,7 @@ import psycopg
 from sqlalchemy import text
 from sqlalchemy.exc import TimeoutError as PoolTimeout
 
-from app import db, errors, settings
+from app import clock, db, errors, settings
 from app.db import engine, shards
 
 Result = TypeVar("Result")
@@ -34,7 +33,7 @@ class Summary(NamedTuple):
 
 
 def has_just_failed(shard: int) -> bool:
-    return shard in _failed_at and time.monotonic() < _failed_at[shard] + COOLDOWN
+    return shard in _failed_at and clock.monotonic() < _failed_at[shard] + COOLDOWN
 
 
 def attempt(shard: int, step: Callable[[], Result]) -> Result:
@@ -46,7 +45,7 @@ def attempt(shard: int, step: Callable[[], Result]) -> Result:
             return step()
     except errors.Unavailable as exc:
         if shards.count() > 1 and not _is_contention(exc):
-            _failed_at[shard] = time.monotonic()
+            _failed_at[shard] = clock.monotonic()
         raise
 
 

@@ -1,6 +1,5 @@
 """Change many tasks at once, chosen by filters. Each call handles a bounded number of tasks."""
 
-import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
@@ -10,7 +9,7 @@ from uuid import UUID
 from sqlalchemy import ColumnElement, Select, false, func, select
 from sqlalchemy.orm import Session
 
-from app import db, models, queries
+from app import clock, db, models, queries
 from app.enums import TaskState
 from app.models import Task
 from app.tasks import chains, lifecycle
@@ -107,9 +106,9 @@ def resume(
     if dry_run:
         return _dry_result(session, query)
     tasks, more = _lock(session, query)
-    deadline = time.monotonic() + TIME_LIMIT
+    deadline = clock.monotonic() + TIME_LIMIT
     for count in range(0, len(tasks), RESUME_STEP):
-        if time.monotonic() > deadline:  # skipping the slots of a long pause takes long
+        if clock.monotonic() > deadline:  # skipping the slots of a long pause takes long
             return BulkResult(tasks=count, more=True)
         step = tasks[count : count + RESUME_STEP]
         lifecycle.resume_all(session, now, step, since, enables=enables)

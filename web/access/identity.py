@@ -1,7 +1,6 @@
 """Find out whose API key a request contains."""
 
 import hmac
-import time
 from collections.abc import Iterable
 
 import flask
@@ -82,7 +81,7 @@ class KeyCache:
     def get(self, key_id: str) -> ApiKey | None:
         """Return the key with this ID, or None. Raise Unavailable if it is not cached and PostgreSQL is down."""
         until, key = self.entries.get(key_id, (0.0, None))
-        if key is not None and time.monotonic() < until:
+        if key is not None and clock.monotonic() < until:
             return key
         with db.transaction() as session:
             stored_key = session.get(ApiKey, key_id)
@@ -91,7 +90,7 @@ class KeyCache:
         if stored_key is None:  # not cached, because it may be created at any moment
             self.entries.pop(key_id, None)
         else:
-            self.entries[key_id] = (time.monotonic() + CACHE_TIME, stored_key)
+            self.entries[key_id] = (clock.monotonic() + CACHE_TIME, stored_key)
         return stored_key
 
     def last(self, key_id: str) -> ApiKey | None:

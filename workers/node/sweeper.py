@@ -4,13 +4,12 @@ One thread makes the statements. Celery's main thread starts the runs, because o
 """
 
 import math
-import time
 from collections import defaultdict
 from collections.abc import Sequence
 from typing import Any
 from uuid import UUID
 
-from app import errors, messages, settings
+from app import clock, errors, messages, settings
 from app.broker.celery_app import celery_app
 from app.dispatch import sweep
 from app.dispatch.sweep import OVERDUE_AFTER, Line
@@ -50,11 +49,11 @@ class Sweeper:
         """Do the due work, and wait for more."""
         self.intake.wakes_sweep.clear()  # first, because work may arrive meanwhile
         self.turn()
-        self.intake.wakes_sweep.wait(self._search_at() - time.monotonic())
+        self.intake.wakes_sweep.wait(self._search_at() - clock.monotonic())
 
     def turn(self) -> None:
         try:
-            if time.monotonic() >= self._search_at():
+            if clock.monotonic() >= self._search_at():
                 self.search()
             self._serve_pool()
         except errors.Unavailable:
@@ -70,11 +69,11 @@ class Sweeper:
         """Find the lines, and offer the overdue ones to the event loops."""
         self.claimer.ids.undo_doubtful()
         queues = set(announcements.queues()) - settings.load().external_queues
-        began = time.monotonic()
+        began = clock.monotonic()
         try:
             lines = [line for line in self.searches.find_lines(queues) if line.target in celery_app.tasks]
         finally:
-            self.searched_at = time.monotonic()
+            self.searched_at = clock.monotonic()
             self.search_time = self.searched_at - began
         self.backlog.update([line for line in lines if not _needs_loop(line)])
         is_busy = any((line.now - line.first_sent_at).total_seconds() > MIN_INTERVAL for line in lines)

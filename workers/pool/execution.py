@@ -7,14 +7,13 @@ of this process from `batch_progress`.
 import contextlib
 import logging
 import os
-import time
 from collections.abc import Callable
 from functools import partial
 from typing import Any, NamedTuple
 
 from billiard.common import terminate_handler_fired
 
-from app import db, errors, machine, messages
+from app import clock, db, errors, machine, messages
 from app.broker.celery_app import celery_app
 from app.dispatch import batching
 from app.messages import Message
@@ -75,7 +74,7 @@ class Execution:
         """Shared memory through which the worker's main process knows the progress, even if this process is killed."""
         self.ended: list[EndedAttempt] = []
         """Outcomes that the main process does not have yet."""
-        self.began, self.earlier_wait = time.monotonic(), machine.processor_wait()
+        self.began, self.earlier_wait = clock.monotonic(), machine.processor_wait()
         self.seconds = 0.0
         """The duration of the calls."""
         self.processor_seconds = 0.0
@@ -89,24 +88,24 @@ class Execution:
         last_start = self.began + timeout + messages.HARD_LIMIT_GRACE.total_seconds() / 2
         if not self.job.is_single and self.began > self.job.answered_at + timeout and not self._has_leases():
             return 0
-        start_by, recorded_at, is_stored = min(time.monotonic() + timeout, last_start), time.monotonic(), True
+        start_by, recorded_at, is_stored = min(clock.monotonic() + timeout, last_start), clock.monotonic(), True
         self.page.open(self.job.id, start_by)
         for position, message in enumerate(self.job.batch.messages):
             # The page is written before the clock is read, while the worker reads the clock before the page. So a run
             # that the worker requeues because it has not started will not start here.
-            previous, start_by = start_by, min(time.monotonic() + timeout, last_start)
+            previous, start_by = start_by, min(clock.monotonic() + timeout, last_start)
             self.page.set_next(position, start_by)
             if self.is_spent or not (self.job.is_single or self._may_start(message, previous)):
                 return position
-            if not is_stored or (self.ended and time.monotonic() > recorded_at + RECORD_INTERVAL):
+            if not is_stored or (self.ended and clock.monotonic() > recorded_at + RECORD_INTERVAL):
                 self.record(waits=False)
-                recorded_at = time.monotonic()
+                recorded_at = clock.monotonic()
             is_stored = self._run(position, message)
         return len(self.job.batch.messages)
 
     def own_seconds(self) -> float:
         """Return the duration of the calls, without their share of the wait for a processor."""
-        waited = (machine.processor_wait() - self.earlier_wait) / max(time.monotonic() - self.began, 1e-6)
+        waited = (machine.processor_wait() - self.earlier_wait) / max(clock.monotonic() - self.began, 1e-6)
         return self.seconds * max(0.0, 1 - waited)
 
     def _has_leases(self) -> bool:
@@ -119,7 +118,7 @@ class Execution:
     def _may_start(self, message: Message, start_by: float) -> bool:
         """Return whether a run that has waited behind others is within the time of its batch and its deadline."""
         timeout = messages.START_TIMEOUT.total_seconds()
-        if time.monotonic() > start_by or (self.seconds > timeout and self.own_seconds() > timeout):
+        if clock.monotonic() > start_by or (self.seconds > timeout and self.own_seconds() > timeout):
             return False
         return message.reference.expires_at is None or self.job.claim.now() <= message.reference.expires_at
 
@@ -148,11 +147,11 @@ class Execution:
         function = task_class.function(task)
 
         def target() -> Any:
-            process, earlier_use, started = os.getpid(), machine.processor_time(), time.monotonic()
+            process, earlier_use, started = os.getpid(), machine.processor_time(), clock.monotonic()
             try:
                 return coroutines.finish(function(*message.args, **message.kwargs))
             finally:  # measure only the call, because entering `run_context` takes long in a new process
-                self.seconds += time.monotonic() - started
+                self.seconds += clock.monotonic() - started
                 self.processor_seconds += machine.processor_time() - earlier_use
                 if os.getpid() != process:  # the target has forked, and only its parent may record the run
                     os._exit(0)

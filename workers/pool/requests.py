@@ -1,7 +1,6 @@
 """The messages that pool processes execute, as their worker's main process sees them."""
 
 import logging
-import time
 from collections.abc import Iterable
 from datetime import datetime, timedelta
 from functools import partial
@@ -11,7 +10,7 @@ from uuid import UUID
 from celery.exceptions import WorkerLostError
 from celery.worker import state
 
-from app import errors, messages
+from app import clock, errors, messages
 from app.broker import notices
 from app.enums import Reason
 from app.messages import RunReference
@@ -125,7 +124,7 @@ class PoolRequest(RunRequest):
 
     def requeue_behind_slow_run(self) -> None:
         """If the current run hangs, requeue the runs after it."""
-        now = time.monotonic()
+        now = clock.monotonic()
         progress = None if self.is_settled or self.job.is_single else self._read()
         if progress and progress.started_position >= 0 and now > progress.start_by + REQUEUE_DELAY:
             seconds = self.running_for()

@@ -5,7 +5,6 @@ reads the list again after CACHE_TIME, and tasks may use a new queue only after 
 """
 
 import re
-import time
 from collections.abc import Collection
 from contextlib import suppress
 from datetime import timedelta
@@ -14,7 +13,7 @@ from sqlalchemy import func, select
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.orm import Session
 
-from app import db, errors, settings
+from app import clock, db, errors, settings
 from app.broker import queue_names
 from app.db import shards
 from app.models import AppQueue
@@ -45,7 +44,7 @@ def store(session: Session, names: Collection[str], own_queues: Collection[str])
 
 def load() -> AnnouncedQueues:
     """Return the queues of the current shard. While PostgreSQL is unavailable, the last list applies."""
-    shard, now = shards.current(), time.monotonic()
+    shard, now = shards.current(), clock.monotonic()
     read_at, queues = _cache.get(shard, (-CACHE_TIME, AnnouncedQueues()))
     if now - read_at >= CACHE_TIME:
         with suppress(errors.Unavailable):

@@ -5,7 +5,6 @@ again from the runs while these may change, so it always matches them.
 """
 
 import math
-import time
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -14,7 +13,7 @@ from typing import Any
 from sqlalchemy import delete, select, text
 from sqlalchemy.orm import Session
 
-from app import db
+from app import clock, db
 from app.models import Rollup
 from app.monitoring import nodes
 from app.schedules import policies
@@ -191,7 +190,7 @@ def update(session: Session, now: datetime, limit: int = BATCH) -> tuple[int, bo
     """
     if not db.try_lock(session, db.Lock.COMPUTE_ROLLUPS):
         return 0, False
-    end = time.monotonic() + MAX_SECONDS
+    end = clock.monotonic() + MAX_SECONDS
     if db.execute(session, _DELETE_FUTURE_MINUTES, {"now": now}).rowcount:
         # the clock was ahead, so minutes that may still get runs were closed
         reopen(session, [now - number * MINUTE for number in range(MIN_CLOSING_AGE // MINUTE + 1)])
@@ -205,7 +204,7 @@ def update(session: Session, now: datetime, limit: int = BATCH) -> tuple[int, bo
     for start in due_minutes:
         db.execute(session, _COMPUTE_MINUTE, values | {"minute": start})
         computed.append(start)
-        if time.monotonic() > end:
+        if clock.monotonic() > end:
             break
     return len(computed), len(computed) == limit or len(computed) < len(due_minutes)
 

@@ -5,7 +5,6 @@ the message of a `self.retry` takes the attempt over from earlier messages, and 
 """
 
 import json
-import time
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any, NamedTuple
@@ -14,7 +13,7 @@ from uuid import UUID
 from sqlalchemy import func, select, text, update
 from sqlalchemy.orm import Session
 
-from app import db, settings
+from app import clock, db, settings
 from app.db import run_conditions
 from app.enums import CLAIMABLE, Reason, RunState, TaskState
 from app.messages import MAX_TIMEOUT, RunReference
@@ -100,11 +99,11 @@ def _grant(statement: db.DriverStatement, wanted: Sequence[AppClaim], worker: st
         # other members may still wait in a queue when this one has ended
         lease=(external.MAX_BACKLOG if claim.is_member else external.lease() for claim in wanted),
     )
-    started = time.monotonic()
+    started = clock.monotonic()
     rows = statement(values | {"worker": worker, "external_queues": list(settings.load().external_queues)})
     granted = {claim_id: _Grant(*columns) for claim_id, *columns in rows}
     if grants := list(granted.values()):
-        slow_claims.count_starts((grant.limit for grant in grants), grants[0].at, time.monotonic() - started)
+        slow_claims.count_starts((grant.limit for grant in grants), grants[0].at, clock.monotonic() - started)
     return granted
 
 

@@ -1,6 +1,5 @@
 """The beginning of an attempt: a worker claims it, and starts or returns it."""
 
-import time
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
@@ -36,7 +35,7 @@ class Claim(NamedTuple):
 
     def now(self) -> datetime:
         """Return PostgreSQL's time without a query."""
-        return self.at + timedelta(seconds=time.monotonic() - self.monotonic)
+        return self.at + timedelta(seconds=clock.monotonic() - self.monotonic)
 
 
 def claim(keys: Sequence[RunKey], worker: str, claim_id: UUID, *, starts: bool = True) -> Claim:
@@ -65,7 +64,7 @@ def _claim_named(parameters: Mapping[str, Any]) -> Claim:
 
 def execute(statement: db.DriverStatement, parameters: Mapping[str, Any], rows: int = 0) -> tuple[Claim, list[int]]:
     """Execute a result of `build`. Also return the `position` that it has chosen for each run."""
-    monotonic = time.monotonic()
+    monotonic = clock.monotonic()
     claimed = statement(parameters, rows=rows)
     width = len(run_messages.RunRow._fields)
     at = clock.now()
@@ -78,7 +77,7 @@ def execute(statement: db.DriverStatement, parameters: Mapping[str, Any], rows: 
         positions.append(position)
         limit_names.append(run.limit)
         at = claimed_at
-    slow_claims.count_starts(limit_names, at, time.monotonic() - monotonic)
+    slow_claims.count_starts(limit_names, at, clock.monotonic() - monotonic)
     return Claim(messages, at, monotonic), positions
 
 
@@ -88,7 +87,7 @@ def is_outdated(claimed: Claim) -> bool:
     A sudden delay may be a stall of this machine. If all answers are slow, a repetition would be just as old.
     """
     global _last_duration
-    previous, _last_duration = _last_duration, time.monotonic() - claimed.monotonic
+    previous, _last_duration = _last_duration, clock.monotonic() - claimed.monotonic
     return _last_duration > previous + MAX_ANSWER_DELAY
 
 

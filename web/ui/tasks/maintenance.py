@@ -1,6 +1,5 @@
 """Maintenance: pause all tasks with a note, and resume exactly these."""
 
-import time
 from collections.abc import Callable
 from datetime import datetime
 from functools import partial
@@ -8,7 +7,7 @@ from functools import partial
 import flask
 from sqlalchemy.orm import Session
 
-from app import errors, schemas
+from app import clock, errors, schemas
 from app.enums import TaskState
 from app.tasks import bulk
 from punctual.text import blanks
@@ -73,7 +72,7 @@ def _note() -> str:
 
 def _repeat(step: Step) -> tuple[int, bool]:
     """Repeat a step, each in its own transaction. Return the number of changed tasks, and whether some are left."""
-    total, end = 0, time.monotonic() + TIME_LIMIT
+    total, end = 0, clock.monotonic() + TIME_LIMIT
     while True:
         try:
             result = shard_bulk.change_tasks(step)
@@ -82,7 +81,7 @@ def _repeat(step: Step) -> tuple[int, bool]:
                 raise
             return total, True  # the earlier batches are committed
         total += result.tasks
-        if not result.more or time.monotonic() > end:
+        if not result.more or clock.monotonic() > end:
             return total, result.more
 
 
