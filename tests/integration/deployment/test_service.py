@@ -43,6 +43,8 @@ def service(folder, tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     monkeypatch.setattr(accounts, "_succeeds", lambda *_: True)  # other accounts cannot enter the folders of tests
+    if not IS_ROOT:  # it cannot switch accounts, so PostgreSQL would seem to be missing
+        monkeypatch.setattr(embedded_postgres.Account, "can_run", lambda *_: True)
     port = str(free_port())
 
     def run(*words, code=0):
