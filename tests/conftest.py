@@ -14,7 +14,7 @@ import tempfile
 import threading
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from pathlib import Path
 from unittest import mock
 from uuid import UUID
@@ -24,10 +24,13 @@ import psycopg
 import pytest
 from playwright.sync_api import Browser, expect, sync_playwright
 from sqlalchemy import Engine, event
-from support import loopback, quick_start, tables
+from suite import plan
+from support import database_timeouts, loopback, own_server, quick_start, tables
 from support.stores import DATABASE, GIVEN, ROOT, need, new_database, poll, url_of
 
-pytest_plugins = ["levels", "timeouts", "suite.reports", "suite.tracing", "suite.urgency"]
+from app import clock
+
+pytest_plugins = ["levels", "timeouts", "server_log", "suite.reports"]
 
 CHROMIUM_OPTIONS = [
     "--no-sandbox",  # root has none
@@ -67,6 +70,8 @@ def pytest_configure(config):
         "any-speed", deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow]
     )
     hypothesis.settings.load_profile("any-speed")
+    config.addinivalue_line("markers", "real_clock: time passes in this test; by default it stands almost still")
+    config.addinivalue_line("markers", "real_timeouts: keeps the database timeouts of production")
     quick_start.apply()
     folder = tempfile.mkdtemp(prefix="punctual-loopback-")
     config.add_cleanup(lambda: shutil.rmtree(folder))
@@ -74,6 +79,7 @@ def pytest_configure(config):
 
 
 def pytest_collection_finish():
+    database_timeouts.lift()
     gc.freeze()  # scanning the collected tests would pause this process again and again
 
 
@@ -98,6 +104,42 @@ loopback_only_session = pytest.fixture(
 )
 
 
+@pytest.fixture(autouse=True, scope="module")
+def _autovacuum(request):
+    """Keep autovacuum away from in-process tests, because it would change their query plans at any moment."""
+    own_server.configure({"autovacuum": "on" if plan.has_stacks(request.node.nodeid) else "off"})
+
+
+@pytest.fixture(autouse=True)
+def _real_timeouts(request):
+    if not request.node.get_closest_marker("real_timeouts"):
+        yield
+        return
+    from support.shards import forget_connections  # noqa: PLC0415 - only after the environment is set
+
+    from app.redis import clients  # noqa: PLC0415
+
+    database_timeouts.restore()
+    forget_connections()
+    clients.client.cache_clear()
+    yield
+    database_timeouts.lift()
+    forget_connections()
+    clients.client.cache_clear()
+
+
+@pytest.fixture(autouse=True)
+def still_clock(request):
+    """The clock of this process and of its database, or None if the test needs real time."""
+    if request.node.get_closest_marker("real_clock") or plan.has_stacks(request.node.nodeid):
+        yield None
+        return
+    from support.still_clock import StillClock  # noqa: PLC0415 - only after the environment is set
+
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        yield StillClock(monkeypatch)
+
+
 @pytest.fixture(scope="session")
 def template() -> Iterator[str]:
     """Yield the name of a migrated, empty database without connections, from which others are cloned."""
@@ -119,11 +161,27 @@ def migrated(template: str) -> Iterator[str]:
         db.engines().dispose()
 
 
+@pytest.fixture(scope="module")
+def _restore_database_clock(migrated):
+    """Give the next file the real clock. Not after each test, because it closes all connections."""
+    from support import database_clock  # noqa: PLC0415
+
+    yield
+    database_clock.restore()
+
+
 @pytest.fixture
-def database(migrated: str) -> Iterator[str]:
+def database(migrated: str, still_clock, _restore_database_clock) -> Iterator[str]:
     """The database, empty except for Punctual's own targets."""
+    from support import database_clock, shards  # noqa: PLC0415
+
     from app import db  # noqa: PLC0415
 
+    if still_clock:
+        still_clock.install()
+    else:
+        database_clock.restore()
+    shards.clear_caches()
     with db.engines().default.begin() as connection:
         tables.empty(connection)
     yield migrated
@@ -141,10 +199,7 @@ def installations(template):
 
 @pytest.fixture
 def analyze(database):
-    """Return a function that analyzes a table. Until then, tasks and runs have no statistics and no deleted rows.
-
-    A test of query plans needs this, because autovacuum would change them at any moment.
-    """
+    """Return a function that analyzes a table. Until then, tasks and runs have no statistics and no deleted rows."""
     from app import db  # noqa: PLC0415
 
     def execute(statement):
@@ -157,13 +212,8 @@ def analyze(database):
             execute(f"ALTER TABLE {table} {change}")
 
     db.engines().dispose()  # the connections of earlier tests could still report their changes
-    alter_tables("SET (autovacuum_enabled = false)")
-    execute("TRUNCATE tasks, task_terms, runs")
-    # TRUNCATE keeps the statistics of columns, which autovacuum may have collected during any earlier test
-    execute("""
-        DELETE FROM pg_statistic
-        WHERE starelid IN (SELECT relid FROM pg_partition_tree('runs')) OR starelid = 'tasks'::regclass
-    """)
+    alter_tables("SET (autovacuum_enabled = false)")  # it stays on in a server that DATABASE_URL names
+    execute(f"TRUNCATE tasks, task_terms, runs; {tables.FORGET_STATISTICS}")
     yield lambda table: execute(f"ANALYZE {table}")
     alter_tables("RESET (autovacuum_enabled)")
 
@@ -173,14 +223,13 @@ def set_clock(database):
     """Return a function that replaces PostgreSQL's clock by an SQL expression, in which `{now}` is the real time."""
     from support import database_clock  # noqa: PLC0415 - only after the environment is set
 
-    yield database_clock.replace
-    database_clock.restore()
+    return database_clock.replace
 
 
 @pytest.fixture
 def frozen_clock(set_clock):
-    """Stop PostgreSQL's clock, so that a row keeps the age that the test gives it, however slow the machine is."""
-    set_clock(f"timestamptz '{datetime.now(UTC).isoformat()}'")
+    """Stop PostgreSQL's clock entirely, for a test that compares its stamps exactly."""
+    set_clock(f"timestamptz '{clock.now()}'")
 
 
 @pytest.fixture(scope="module")

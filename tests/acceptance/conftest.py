@@ -6,6 +6,7 @@ from urllib.parse import urlsplit
 import httpx
 import pytest
 import redis
+from levels import broker_of
 from support import engines, stack_runs
 from support import stack as stacks
 from support.stores import BROKERS, GIVEN, need, new_database
@@ -101,11 +102,6 @@ def stack(request, all_stacks):
     return all_stacks.share(request.param)
 
 
-def broker_of(item):
-    """Return the broker of the shared stack that a test uses, or an empty text."""
-    return item.callspec.params.get("stack", "") if hasattr(item, "callspec") else ""
-
-
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_teardown(item, nextitem):
     """Stop the shared stack after its last test, because its workers would take the messages of other tests."""
@@ -119,8 +115,11 @@ def pytest_runtest_teardown(item, nextitem):
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(items):
-    """Run the tests of each shared stack one after the other, so that it starts only once."""
-    items.sort(key=broker_of, reverse=True)
+    """Run the tests of each shared stack one after the other, so that it starts only once.
+
+    The files with their own stacks come first, because they take longest, and one process would finish them alone.
+    """
+    items.sort(key=broker_of)
 
 
 @pytest.fixture

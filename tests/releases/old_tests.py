@@ -57,13 +57,13 @@ def run(checkout: Path, part: str) -> list[reports.Report]:
         if not found:
             raise RuntimeError(f"The previous release has no {pattern}. Correct PARTS.")
         files += found
-    reader = reports.Reader(checkout / f"{part}.jsonl")
+    report_file = checkout / f"{part}.jsonl"
     options = ["-q", "--tb=short", "--show-capture=no", "--continue-on-collection-errors"]
-    env = environment() | {reports.VARIABLE: str(reader.path)}
+    env = environment() | {reports.VARIABLE: str(report_file)}
     done = subprocess.run([sys.executable, "-m", "pytest", *options, *files], cwd=checkout, env=env, check=False)
     if done.returncode not in {0, 1}:
         raise RuntimeError(f"pytest exited with {done.returncode}. Its output names the cause.")
-    return reader.read()
+    return reports.read(report_file)
 
 
 def is_in(test: str, part: str) -> bool:

@@ -1,4 +1,4 @@
-"""The program behind `script/test`: it divides the test files among processes, runs them, and sums up."""
+"""The program behind `script/test`: it starts the servers, runs pytest in phases, and sums up."""
 
 from pathlib import Path
 

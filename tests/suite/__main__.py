@@ -1,229 +1,146 @@
 """The command line of `script/test`, which prepares the environment and calls `python -m suite`."""
 
 import argparse
-import itertools
 import os
-import shutil
 import subprocess
 import sys
-import tempfile
 import time
-from pathlib import Path
+from contextlib import ExitStack
 
-import psutil
+import levels
 
 from app import machine
 from deploy import embedded_stores
 from deploy.local import supervisor
 from deploy.local.supervisor import data_files, interrupts
-from suite import ROOT, branch_coverage, changes, checkout, durations, jobs, plan, summary, tracing, usage
+from suite import ROOT, branch_coverage, changes, pauses, phases, plan, reports, summary
 
 LOGS = ROOT / ".data/tests"
-
-PROGRESS_INTERVAL = 60
-POLL_INTERVAL = 0.25
-
-MAX_NAMED = 10
-"""The number of files that `--changed` names as left out."""
 
 
 def parse_arguments():
     parser = argparse.ArgumentParser(
         prog="script/test",
-        description="Check the code and run the quick tests. With DRILL=1, run all levels.",
-        epilog="With any other arguments, run only pytest. `script/test -h` lists its options.",
+        description="Run the quick tests. With DRILL=1, run all levels.",
+        epilog="If the first argument is none of these options, all go to one pytest process; -h lists its options.",
+        add_help=False,
     )
-    parser.add_argument("--yes", action="store_true", help="use sudo if servers must be installed; must come first")
-    choice = parser.add_mutually_exclusive_group()
-    choice.add_argument(
-        "--level",
-        choices=["quick", "ci", "quick,ci", "release"],
-        metavar="LEVEL",
-        help="quick (the default), ci, quick,ci or release",
-    )
-    choice.add_argument(
-        "--changed",
-        nargs="?",
-        const="HEAD",
-        metavar="REVISION",
-        help="run the linters, the main job, and the tests that concern the changes since REVISION (default: HEAD)",
-    )
-    choice.add_argument(
-        "--save-durations",
-        action="store_true",
-        help="run the levels quick and ci, and record the seconds by which the files are distributed",
-    )
-    choice.add_argument(
-        "--save-usage",
-        nargs="*",
-        metavar="FILE",
-        help="record for --changed which code these test files execute (default: all files without stacks)",
-    )
-    choice.add_argument(
-        "--part",
-        choices=["stacks", "others"],
-        help="run the levels quick and ci of the files with stacks, or of all others; without the linters",
-    )
-    return parser.parse_args()
+    add = parser.add_argument
+    add("--help", action="help", help="show this text")
+    add("--yes", action="store_true", help="use sudo if servers must be installed; must come first")
+    add("--level", type=lambda text: text.split(","), help=f"only these, with commas: {', '.join(levels.LEVELS)}")
+    add("--full", action="store_true", help="the levels quick, ci and full")
+    add("--part", help="a part of --full, without the linters: stacks, others, or a share such as 2/4")
+    add("--changed", nargs="?", const="HEAD", metavar="REVISION", help="the tests for changes since REVISION (HEAD)")
+    add("--pauses", action="store_true", help=f"pause busy processes at random, for up to {pauses.MAX_PAUSE} s")
+    add("--save-durations", "--save-usage", action="store_true", dest="obsolete", help=argparse.SUPPRESS)
+    add("paths", nargs="*", metavar="PATH", help="after an option: only these test files or folders, and no linters")
+    options = parser.parse_args()
+    if options.obsolete:
+        print("warning: --save-durations and --save-usage have no effect, because nothing is recorded", file=sys.stderr)
+    if not levels.LEVELS.keys() >= set(options.level or ()):
+        parser.error(f"--level names an unknown level. Choose from {', '.join(levels.LEVELS)}.")
+    return options
 
 
-def choose_changed(revision, seconds):
+def choose_levels(options):
+    if options.full or (options.part and not options.level):
+        return ["quick", "ci", "full"]
+    if options.level:
+        return options.level
+    if options.changed:
+        return ["quick", "ci"]
+    if "DRILL" in os.environ:
+        return list(levels.LEVELS)
+    return ["quick"]
+
+
+def choose_files(options):
     try:
-        changed = checkout.changed_files(revision)
+        files = plan.part(options.part or "1/1")
+    except ValueError:
+        sys.exit(f"script/test: unknown part {options.part}. Use stacks, others, or a share such as 2/4.")
+    named = set()
+    for path in options.paths:
+        found = {file for file in files if (ROOT / file).is_relative_to((ROOT / path).resolve())}
+        if not found:
+            sys.exit(f"script/test: {path} has no test file. Name a file or folder, such as tests/unit.")
+        named |= found
+    return sorted(named) or files
+
+
+def choose_changed(revision):
+    """Return the test files that concern the changes, and those of them that were edited."""
+    try:
+        changed = changes.changed_files(revision)
     except subprocess.CalledProcessError as exc:
         sys.exit(f"script/test: cannot list the changes since {revision}: {exc.stderr.strip()}")
     if not changed:
         print(f"No file has changed since {revision}. To test commits, name an earlier revision: --changed HEAD~1")
-    chosen, left_out = changes.choose(changed, seconds, revision)
-    print("Running:", *chosen, sep="\n  ")
-    if left_out:
-        print(f"Beyond the budget: {len(left_out)} files, and these are the closest:")
-        for file in left_out[:MAX_NAMED]:
-            print(f"  {file} ({seconds[file]:.0f} s)")
+    chosen = {plan.MAIN_JOB}
     for file in changed:
-        if file not in seconds and not changes.rank(file, changes.changed_names(file, revision), seconds):
-            print(f"No recorded test uses {file}. It may be new, or only tests with stacks use it: see .ci/run.")
-    return {file: seconds[file] for file in chosen}
+        tests = changes.tests_of(file)
+        if not tests:
+            print(f"No test imports {file} or is named after it. Name its tests, or run .ci/run.")
+        chosen |= tests
+    return chosen, chosen.intersection(changed)
 
 
-def find_brokers(groups):
-    """Return the URL of a virtual host for each group, or empty texts for the embedded Redis."""
-    count = max(1, sum(not group.is_alone for group in groups))
-    brokers = os.environ.get("TEST_BROKERS", "").split() or [""] * count
-    if len(brokers) < count:
-        sys.exit(f"script/test: TEST_BROKERS has {len(brokers)} virtual hosts. Name {count}, one for each group.")
-    return itertools.cycle(brokers)  # a group that runs alone comes last, when the first host is free again
-
-
-def follow(started, until):
-    """Print each failure and the progress, until the jobs have ended or `until` returns true."""
-    began = time.monotonic()
-    next_progress = PROGRESS_INTERVAL
-    while True:
-        running = [job.name for job in started if job.is_running()]
-        for job in started:
-            job.adjust_priority()
-            for report in job.read_reports():
-                if report.outcome == "failed":
-                    print(report.message)
-        if not running or until():
-            return
-        if time.monotonic() - began > next_progress:
-            passed = sum(report.outcome == "passed" for job in started for report in job.reports)
-            print(f"{next_progress:5} s: {passed} tests have passed; running: {', '.join(running)}")
-            next_progress += PROGRESS_INTERVAL
-        time.sleep(POLL_INTERVAL)
-
-
-def run(groups, markers, checks, folder):
-    """Run the groups and the checks at the same time. Return their jobs when all have ended."""
-    shutil.rmtree(folder, ignore_errors=True)
-    folder.mkdir()
-    started = []
-    try:
-        for check in checks:
-            started.append(jobs.Job(check, folder))
-            started[-1].start(check.split())
-        for group, broker in zip(groups, find_brokers(groups), strict=False):
-            if group.is_alone:
-                follow(started, until=lambda: False)
-            job = jobs.Tests(group, folder)
-            started.append(job)
-            job.start_tests(["-m", markers], broker)
-            if group is groups[0]:
-                # Its imports compile the modules, which all groups would otherwise do at the same time.
-                follow([job], until=lambda job=job: job.reports)
-        follow(started, until=lambda: False)
-    finally:
-        for job in started:
-            job.interrupt()
-        for job in started:
-            job.close()
-    return started
-
-
-def processor_seconds():
-    """Return for how long the processors of this machine have worked."""
-    times = psutil.cpu_times()
-    return times.user + times.nice + times.system
-
-
-def run_levels(levels, seconds, checks, cores):
-    """Run the tests of these levels in the files of `seconds`, and print the times. Return the jobs."""
-    began, processor_began = time.monotonic(), processor_seconds()
-    folder = LOGS / levels[-1]
-    ended = run(plan.divide(seconds, cores), " or ".join(levels), checks, folder)
-    summary.print_logs(ended)
-    if "COVERAGE_FILE" in os.environ:
-        branch_coverage.report()
-    summary.print_left_out(summary.reports_of(ended))
-    summary.print_times(ended)
-    used = processor_seconds() - processor_began
-    print(f"{time.monotonic() - began:6.0f}  in all, with {used:.0f} s of processor time. Logs: {folder}\n")
-    return ended
-
-
-def chosen_levels(options):
-    if options.level:
-        return options.level.split(",")
-    if options.changed or options.save_durations or options.part:
-        return ["quick", "ci"]
-    if "DRILL" in os.environ:
-        return ["quick", "ci", "release"]
-    return ["quick"]
-
-
-def run_all(options):
-    """Return the jobs of all chosen levels."""
-    files = plan.all_files()
-    levels = chosen_levels(options)
-    ended = []
-    if concurrent := [level for level in levels if level != "release"]:
-        seconds = durations.load(files, concurrent)
-        checks = ["script/lint"] if "quick" in levels else []
-        if options.changed:
-            seconds = choose_changed(options.changed, seconds)
-        if options.part:
-            seconds = {file: seconds[file] for file in plan.part(options.part)}
-            checks = []
-        ended += run_levels(concurrent, seconds, checks, machine.processors())
-    if "release" in levels:  # its faults need the machine alone
-        os.environ["DRILL"] = "1"
-        ended += run_levels(["release"], dict.fromkeys(files, 0), [], cores=1)
-    return ended
-
-
-def save_usage(files):
-    """Run test files under coverage.py, and record the code that they execute. Return the jobs."""
-    measurable = plan.part("others")
-    files = [os.path.relpath(file, ROOT) for file in files] or measurable
-    if unknown := sorted(set(files) - set(measurable)):
-        sys.exit(f"script/test: {unknown[0]} is no test file without stacks. Name files such as {measurable[0]}.")
-    levels = ["quick", "ci"]
-    with tempfile.TemporaryDirectory() as folder:
-        os.environ.update(tracing.environment(folder))
-        ended = run_levels(levels, durations.load(files, levels), [], machine.processors())
-        passed = {report.file for report in summary.reports_of(ended) if report.outcome == "passed"}
-        passed -= {report.file for report in summary.reports_of(ended) if report.outcome == "failed"}
-        usage.save(usage.read_traces(Path(folder), passed))
-    print(f"Recorded {len(passed)} of {len(files)} files in {usage.FILE.relative_to(ROOT)}.")
-    return ended
+def run(chosen_phases, arguments, *, with_lint):
+    """Return the reports of all phases, and a line with the duration of each."""
+    found, times = [], []
+    lint_log = LOGS / "lint.log"
+    with ExitStack() as stack:
+        if with_lint:
+            log = stack.enter_context(lint_log.open("wb"))
+            lint = stack.enter_context(phases.running(["script/lint"], stdout=log, stderr=log))
+        variables = stack.enter_context(phases.servers(max((phase.processes for phase in chosen_phases), default=0)))
+        for phase in chosen_phases:
+            if with_lint and phase.name != "in-process":  # stacks need the cores
+                lint.wait()
+            summary.print_heading(phase.name)
+            began = time.monotonic()
+            found += phases.run(phase, variables, LOGS, arguments)
+            times.append(f"{time.monotonic() - began:6.0f}  {phase.name}")
+        if with_lint and lint.wait():
+            summary.print_section("script/lint", [lint_log.read_text(encoding="utf-8", errors="replace")])
+            found.append(reports.failure("script/lint", f"exit code {lint.returncode}"))
+    if not any(report.outcome in {"passed", "failed", "skipped"} for report in found):
+        found.append(reports.failure("script/test", "these files have no test of these levels; try --full"))
+    return found, times
 
 
 def main():
     options = parse_arguments()
+    chosen_levels, files, arguments = choose_levels(options), choose_files(options), ["tests"]
+    if options.changed:
+        chosen, edited = choose_changed(options.changed)
+        files = sorted(chosen.intersection(files))
+        print("Running:", *files, sep="\n  ")
+        chosen_levels.append("(full and edited)")
+        arguments += [f"--edited={file}" for file in edited]
+    if chosen_levels == ["quick"]:
+        files = list(filter(levels.may_have_quick_tests, files))
+    if "release" in chosen_levels:
+        os.environ["DRILL"] = "1"
+    with_lint = "ci" in chosen_levels and not options.part and not options.paths
     interrupts.interrupt_on_signal()
-    with data_files.lock_folder(LOGS):  # a second run would delete the logs and reports of the first
+    with data_files.lock_folder(LOGS), ExitStack() as stack:  # a second run would replace the reports of the first
         embedded_stores.fetch_programs(LOGS, {"database", "redis"}, yes=options.yes)
-        ended = run_all(options) if options.save_usage is None else save_usage(options.save_usage)
-    reports = summary.reports_of(ended)
-    failures = [line for job in ended for line in job.failures()]
-    if options.save_durations and failures:
-        print("The durations are not saved, because a failure changes them.")
-    elif options.save_durations:
-        durations.save(plan.all_files(), reports)
+        paused = stack.enter_context(pauses.at_random()) if options.pauses else []
+        found, times = run(plan.divide(files, chosen_levels, machine.processors()), arguments, with_lint=with_lint)
+    if paused:
+        print(f"Paused processes {len(paused)} times, for {sum(paused):.0f} s in all.")
+    if "COVERAGE_FILE" in os.environ:
+        branch_coverage.report()
+    summary.print_section("slow or cancelled statements", summary.messages(found, "statement"))
+    summary.print_section("seconds of the slowest files", summary.slowest_files(found))
+    summary.print_section("seconds of each phase", times)
+    others = [f"the level {name}: {command}" for name, command in levels.LEVELS.items() if name not in chosen_levels]
+    summary.print_section("left out", summary.messages(found, "skipped") + others)
     # last, because the record of a CI may keep only the end of the output
-    print(*failures, summary.count(reports, failures), sep="\n")
+    failures = summary.messages(found, "failed")
+    summary.print_section("result", [*failures, summary.count(found)])
     return 1 if failures else 0
 
 

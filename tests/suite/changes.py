@@ -1,117 +1,92 @@
-"""Chooses the test files for `script/test --changed`, from the record of the code that each one executes.
+"""Chooses the test files for `script/test --changed`, by their imports and names."""
 
-Almost all tests execute a central function. So those that execute the most of it come first, until a budget is spent.
-"""
-
-import re
-from collections import Counter
+import ast
+import subprocess
 from functools import cache
 from pathlib import PurePosixPath
 
-from suite import checkout, definitions, usage
-
-MAIN_JOB = "tests/acceptance/test_main_job.py"
-
-BUDGET = 300
-"""Recorded seconds of the chosen files. The main job and changed test files do not count."""
-
-GROUPS = 3
-"""The groups without stacks on two cores."""
+from suite import ROOT, plan
 
 
-def choose(changed, seconds, revision="HEAD"):
-    """Return the test files to run, and the concerned files that exceed the budget, the closest first."""
-    chosen = [file for file in seconds if file == MAIN_JOB or file in changed]
-    rankings = [rank(file, changed_names(file, revision), seconds) for file in changed if file not in seconds]
-    # the closest test of each changed file comes before the second of any
-    places = [(place, seconds[test], test) for ranking in rankings for place, test in enumerate(ranking)]
-    left_out, spent = [], 0
-    for place, duration, test in sorted(places):
-        if test in chosen or test in left_out:
-            continue
-        # the closest test is chosen however long it takes, and occupies only one of the groups that run side by side
-        cost = min(duration, BUDGET / GROUPS) if place == 0 else duration
-        if spent + cost <= BUDGET:
-            spent += cost
-            chosen.append(test)
-        else:
-            left_out.append(test)
-    return chosen, left_out
+def changed_files(revision):
+    """Return the files that differ from a revision, including new ones. May raise CalledProcessError."""
+    changed = _git("diff", "--name-only", "--no-renames", "-z", "--end-of-options", revision, "--")
+    new = _git("ls-files", "--others", "--exclude-standard", "-z")
+    return sorted({*changed, *new})
 
 
-def changed_names(file, revision):
-    """Return the functions, classes and constants of a file that differ from a revision."""
+def tests_of(file):
+    """Return the test files that concern a file."""
+    tests = set(plan.all_files())
+    if file in tests:
+        return {file}
+    if file.endswith("/conftest.py"):
+        return {test for test in tests if test.startswith(file.removesuffix("conftest.py"))}
     if not file.endswith(".py"):
-        return set()
-    before = definitions.parse(checkout.read_at(revision, file))
-    return definitions.differing(before, _definitions(file))
-
-
-def rank(file, names, seconds):
-    """Return the test files that use a file, the closest to these definitions first.
-
-    A test gets up to one point for the lines of the affected functions, and one for those of the whole file.
-    """
-    record = {test: used for test, used in _record().items() if test in seconds}
-    affected = _affected(file, names)
-    in_functions, in_file = Counter(), Counter()
-    for test, used in record.items():
-        in_functions[test] = sum(used.get(its_file, {}).get(name, 0) for its_file, name in affected)
-        in_file[test] = sum(used.get(file, {}).values())
-    points = _shares(in_functions) + _shares(in_file)
-    return sorted(points, key=lambda test: (-points[test], seconds[test]))
-
-
-def _shares(lines):
-    most = max(lines.values(), default=0)
-    return Counter({test: count / most for test, count in lines.items() if count})
-
-
-def _affected(file, names):
-    """Return the changed definitions with their files, and those that use their values.
-
-    A constant, such as a statement of SQL, is built at the import. A test meets it only in the functions that use it.
-    """
-    found = {(file, name) for name in names}
-    waiting = list(found)
-    while waiting:
-        new = set(_users(*waiting.pop())) - found
-        found |= new
-        waiting += new
+        return _named_after(file, tests) | {test for test in tests if PurePosixPath(file).name in _read(test)}
+    users = _importers(file)
+    found = _named_after(file, tests) | (users & tests)
+    # Most tests reach a module through the API or a fixture, and are named after a module that calls it.
+    for user in users - tests:
+        found |= _named_after(user, tests)
+        if user.startswith("tests/"):
+            found |= _importers(user) & tests
+        if file.startswith("tests/") and user.endswith("/conftest.py"):
+            found |= tests_of(user)
     return found
 
 
-def _users(file, name):
-    """Yield the definitions that use a constant or a class, or the constants that a function builds."""
-    own = _definitions(file).get(name)
-    is_function = own is not None and definitions.is_function(own)
-    for other in _files_that_name(file, name):
-        for user, statements in _definitions(other).items():
-            if is_function and definitions.is_function(statements):  # the record has these calls
-                continue
-            if definitions.mentions(statements, name) or user.startswith(f"{name}."):
-                yield other, user
-
-
-def _files_that_name(file, name):
-    """Yield the file, and others that take the name from its module or from a package that exports it."""
-    yield file
+def _named_after(file, tests):
+    """Return the tests whose name contains that of the file or of its package, in the singular or the plural."""
     path = PurePosixPath(file)
-    owner = f"({re.escape(path.stem)}|{re.escape(path.parent.name)})"
-    pattern = re.compile(rf"\b{owner}(\.| import \([^)]*| import .*)\b{re.escape(name)}\b")
-    for other, source in _sources().items():
-        if name in source and pattern.search(source):
-            yield other
+    names = [path.stem, *path.parts[1:-1][-1:]]  # a top-level folder, such as `app`, names no subject
+    if path.suffix == ".md":
+        names = ["docs"]
+    elif path.parts[0] == "alembic":
+        names = ["schema", "upgrade", "releases"]
+    return {
+        test for test in tests for name in names if _words(name) in _words(PurePosixPath(test).stem)[len("_test") :]
+    }
 
 
-_record = cache(usage.load)
+def _words(name):
+    return f"_{name}_".replace("s_", "_")
+
+
+def _importers(file):
+    module = file.removeprefix("tests/").removesuffix(".py").removesuffix("/__init__").replace("/", ".")
+    name = module.rpartition(".")[2]
+    return {each for each in _python_files() if name in _read(each) and module in _imports(each)}
 
 
 @cache
-def _definitions(file):
-    return definitions.parse(checkout.read(file))
+def _imports(file):
+    try:
+        tree = ast.parse(_read(file))
+    except SyntaxError:  # the linters report it
+        return set()
+    modules = set()
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Import):
+            modules.update(alias.name for alias in node.names)
+        elif isinstance(node, ast.ImportFrom):
+            modules.add(node.module)
+            modules.update(f"{node.module}.{alias.name}" for alias in node.names)
+    return modules
 
 
 @cache
-def _sources():
-    return {file: checkout.read(file) for file in checkout.all_files() if file.endswith(".py")}
+def _python_files():
+    return [path.relative_to(ROOT).as_posix() for path in ROOT.glob("[!.]*/**/*.py")]
+
+
+@cache
+def _read(file):
+    return (ROOT / file).read_text(encoding="utf-8", errors="replace")
+
+
+def _git(*words):
+    # in a container the files may belong to another user
+    command = ["git", "-c", f"safe.directory={ROOT}", *words]
+    result = subprocess.run(command, cwd=ROOT, check=True, capture_output=True, text=True, errors="replace")
+    return result.stdout.split("\0")[:-1]

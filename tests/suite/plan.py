@@ -1,13 +1,10 @@
-"""Divides the test files into groups. Each group runs in one process, which collects only its own files.
+"""Divides the test files into phases, which run one after the other. pytest-xdist distributes the files of a phase."""
 
-Tests on real processes mostly wait, but must not wait for a processor: a lease lasts 3 s. So each core gets at most one
-group of them. All other tests fill their waits, at a low priority.
-"""
-
-import math
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from suite import ROOT
+
+MAIN_JOB = "tests/acceptance/test_main_job.py"
 
 WITH_STACKS = (
     "tests/acceptance/",
@@ -20,22 +17,18 @@ WITH_STACKS = (
 """The folders and files whose tests start Punctual's processes."""
 
 ALONE = ("tests/acceptance/test_limits_in_cluster.py",)
-"""The files that require a rate of calls, which needs spare processor time. They run after all others."""
+"""The files that require a rate of calls, which needs spare CPU time. Their tests have the level `full`."""
 
 MAX_CORES = 4
-"""More cores are not used, because each group needs its own servers and virtual host."""
-
-MIN_SECONDS = 60
-"""The recorded seconds that justify a further group, whose servers and imports take about 15 s."""
+"""More cores are not used, because each process needs its own servers and virtual host."""
 
 
-@dataclass
-class Group:
+@dataclass(frozen=True)
+class Phase:
     name: str
-    has_stacks: bool
-    is_alone: bool = False
-    files: list[str] = field(default_factory=list)
-    seconds: float = 0
+    files: list[str]
+    processes: int
+    markers: str
 
 
 def all_files():
@@ -48,36 +41,31 @@ def has_stacks(file):
 
 
 def part(name):
-    """Return the files of the part `stacks`, or of `others`. Two machines can each run one."""
-    return [file for file in all_files() if has_stacks(file) == (name == "stacks")]
+    """Return the files of `stacks`, of `others`, or of a share such as `2/4`. Raise ValueError for another name."""
+    if name in {"stacks", "others"}:
+        return [file for file in all_files() if has_stacks(file) == (name == "stacks")]
+    number, count = map(int, name.split("/"))
+    if not 1 <= number <= count:
+        raise ValueError(name)
+    return all_files()[number - 1 :: count]
 
 
-def divide(seconds, cores):
-    """Return groups of about equal duration. `seconds` has the duration of each file."""
+def divide(files, levels, cores):
+    """Return the phases for these files. `levels` are marker expressions."""
     cores = min(cores, MAX_CORES)
-    alone, with_stacks, others = {}, {}, {}
-    for file, duration in seconds.items():
-        if file in ALONE and duration:  # without a duration, it has no test in these levels
-            alone[file] = duration
-        elif has_stacks(file):
-            with_stacks[file] = duration
-        else:
-            others[file] = duration
-    groups = _balance(with_stacks, most=cores, name="stacks")
-    groups += _balance(others, most=cores + 1, name="others")  # one more, because these tests wait too
-    if alone:
-        groups.append(Group("alone", has_stacks=True, is_alone=True, files=sorted(alone), seconds=sum(alone.values())))
-    return groups
+    phases = []
 
+    def add(name, chosen, processes, markers):
+        if chosen and markers:
+            phases.append(Phase(name, chosen, min(processes, len(chosen)), markers))
 
-def _balance(seconds, most, name):
-    count = max(1, math.ceil(sum(seconds.values()) / MIN_SECONDS))
-    count = min(count, most, len(seconds))
-    groups = [Group(f"{name} {number}", has_stacks=name == "stacks") for number in range(1, count + 1)]
-    for file in sorted(seconds, key=lambda file: (-seconds[file], file)):
-        shortest = min(groups, key=lambda group: (group.seconds, len(group.files)))
-        shortest.files.append(file)
-        shortest.seconds += seconds[file]
-    for group in groups:
-        group.files.sort()
-    return groups
+    markers = " or ".join(level for level in levels if level != "release")
+    # one more than cores, because these tests also wait
+    add("in-process", [file for file in files if not has_stacks(file)], cores + 1, markers)
+    # A lease lasts 3 s, so a stack must not wait for a core.
+    add("stacks", [file for file in files if has_stacks(file) and file not in ALONE], cores, markers)
+    if "full" in markers:
+        add("alone", [file for file in files if file in ALONE], 1, markers)
+    if "release" in levels:
+        add("release", files, 1, "release")
+    return phases

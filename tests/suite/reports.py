@@ -2,11 +2,8 @@
 
 import json
 import os
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, fields
 from pathlib import Path
-
-import levels
-import pytest
 
 VARIABLE = "TEST_REPORT_FILE"
 MAX_MESSAGE_LENGTH = 300
@@ -16,55 +13,49 @@ MAX_MESSAGE_LENGTH = 300
 class Report:
     test: str
     outcome: str
-    """`passed`, `failed`, `skipped` or `deselected`; `started`, or `prepared` for a setup or teardown that worked.
+    """`passed`, `failed` or `skipped`; `prepared` for a setup or teardown that worked; `statement` for a slow one.
 
-    The last report of a process is `finished`.
+    The last report is `finished`.
     """
-    level: str = ""
-    purpose: str = ""
     seconds: float = 0
     message: str = ""
+    process: str = ""
+    """The pytest-xdist worker, which shows the tests that ran before this one."""
 
     @property
     def file(self):
         return self.test.partition("::")[0]
 
 
-class Writer:
-    """Writes each report at once, because a timeout may end the process before its summary."""
+def failure(name, cause):
+    return Report(test=name, outcome="failed", message=f"FAILED {name}: {cause}")
 
+
+class Writer:
     def __init__(self, path):
         self.path = path
-        self.placements = {}
 
     def write(self, test, outcome, **details):
-        level, purpose = self.placements.get(test, ("", ""))
-        report = Report(test=test, outcome=outcome, level=level, purpose=purpose, **details)
         with self.path.open("a", encoding="ascii") as file:
-            print(json.dumps(asdict(report)), file=file)
-
-    @pytest.hookimpl(trylast=True)  # after the markers are set
-    def pytest_itemcollected(self, item):
-        self.placements[item.nodeid] = levels.placement(item)
-
-    def pytest_deselected(self, items):
-        for item in items:
-            self.write(item.nodeid, "deselected")
+            print(json.dumps(asdict(Report(test=test, outcome=outcome, **details))), file=file)
 
     def pytest_collectreport(self, report):
         if not report.passed:
             self.write(report.nodeid, report.outcome, message=describe(report))
 
-    def pytest_runtest_logstart(self, nodeid):
-        self.write(nodeid, "started")
-
     def pytest_runtest_logreport(self, report):
-        if not report.passed:
-            self.write(report.nodeid, report.outcome, seconds=report.duration, message=describe(report))
-        elif report.when == "call":
-            self.write(report.nodeid, "passed", seconds=report.duration)
+        test = report.nodeid
+        details = {"seconds": report.duration, "process": getattr(report, "worker_id", "")}
+        if report.passed:
+            self.write(test, "passed" if report.when == "call" else "prepared", **details)
         else:
-            self.write(report.nodeid, "prepared", seconds=report.duration)
+            self.write(test, report.outcome, message=describe(report), **details)
+        for name, text in report.user_properties:
+            if name == "statement":  # see `server_log`
+                self.write(test, name, message=f"{test}: {text}")
+
+    def pytest_handlecrashitem(self, report):
+        report.longrepr = "its process crashed or timed out, so the rest of this phase may not have run"
 
     def pytest_sessionfinish(self):
         self.write("", "finished")
@@ -92,21 +83,14 @@ def describe(report):
 def pytest_configure(config):
     # removed, so that a pytest that a test starts does not write to the file
     if path := os.environ.pop(VARIABLE, None):
-        config.pluginmanager.register(Writer(Path(path)))
+        config.pluginmanager.register(Writer(Path(path)), "report file")
 
 
-class Reader:
-    """Follows the file while it grows."""
-
-    def __init__(self, path):
-        self.path = path
-        self.path.touch()
-        self._position = 0
-
-    def read(self):
-        """Return the reports that were completed since the last call."""
-        with self.path.open("rb") as file:
-            file.seek(self._position)
-            *lines, incomplete = file.read().split(b"\n")
-            self._position = file.tell() - len(incomplete)
-        return [Report(**json.loads(line)) for line in lines]
+def read(path):
+    """Return the reports in a file. The previous release may have written it, with other fields."""
+    known = {field.name for field in fields(Report)}
+    found = []
+    for line in path.read_bytes().splitlines():
+        values = {name: value for name, value in json.loads(line).items() if name in known}
+        found.append(Report(**values))
+    return found

@@ -2,12 +2,12 @@
 
 import html
 import re
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from html.parser import HTMLParser
 
 from sqlalchemy import insert
 
-from app import db, queries
+from app import clock, db, queries
 from app.enums import RunState, Trigger
 from app.models import Node, Run
 from app.monitoring import releases
@@ -105,7 +105,7 @@ def add_node(kind, name="", **details):
     """Record a beat or worker that counts as present for a day."""
     if kind == "worker":
         details = {"most": details["processes"]} | details
-    now = datetime.now(UTC)
+    now = clock.now()
     node = {"name": name or f"{kind}@test", "kind": kind, "started_at": now, "seen_at": now + timedelta(days=1)}
     with db.transaction() as session:
         session.execute(insert(Node).values(**node, details=details))

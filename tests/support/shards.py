@@ -1,5 +1,6 @@
 """Shards as databases of the tests' server, which this process uses in place of its single database."""
 
+import math
 import os
 from contextlib import ExitStack, contextmanager
 from unittest import mock
@@ -9,8 +10,10 @@ import psycopg
 from sqlalchemy import make_url, text
 
 from app import db, settings, shards
-from app.broker.apps import run_signatures
+from app.broker.apps import app_queues, run_signatures
 from app.db import engine
+from app.dispatch import batching, wakeup
+from app.runs.attempts import claims
 from app.shards import availability, layout
 from deploy.shards import command
 from deploy.shards.addresses import Addresses
@@ -101,7 +104,7 @@ class Installations(ExitStack):
         self.templates = {}
 
     @contextmanager
-    def open(self, count):
+    def open(self, count, still_clock=None):
         """Yield an installation with empty shards."""
         if count not in self.templates:
             self.templates[count] = self._split(count)
@@ -109,6 +112,8 @@ class Installations(ExitStack):
             databases = Databases(stack, self.templates[count])
             for shard in range(count):
                 databases.execute(shard, "UPDATE targets SET last_seen_at = now()")
+            if still_clock:
+                still_clock.install()
             create_pools()
             yield databases
 
@@ -155,8 +160,15 @@ def forget_connections():
 
 
 def clear_caches():
+    """Forget all that expires by `app.clock`, because each test has its own clock."""
+    app_queues._cache.clear()
+    batching._Cached.last = (batching.Throughput(durations={}, processes={}), -math.inf)
+    wakeup.wakeup_sender.cache_clear()
+    claims._last_duration = 0.0
     availability._failed_at.clear()
     identity.cache.entries.clear()
+    health.only_sweep_fires.clear()
+    health.stalled_workers.clear()
     for cached in (health.unavailable, health.schema_problem, health.canaries, metrics._cached_metrics):
         cached.clear()
 

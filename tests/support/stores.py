@@ -1,5 +1,6 @@
 """The servers that the tests use, and databases on them. Must be imported before Punctual's modules."""
 
+import json
 import os
 import time
 from collections.abc import Iterator
@@ -12,6 +13,11 @@ import pytest
 from sqlalchemy import make_url
 
 from deploy.local.supervisor import StartError
+
+# `script/test` starts servers for each worker of pytest-xdist. Its children inherit only the chosen ones.
+if "PYTEST_XDIST_WORKER" in os.environ and "TEST_SERVERS" in os.environ:
+    _worker = int(os.environ["PYTEST_XDIST_WORKER"].removeprefix("gw"))
+    os.environ |= json.loads(os.environ.pop("TEST_SERVERS"))[_worker]
 
 ROOT = Path(__file__).parents[2]
 GIVEN = {name: os.environ.get(name) for name in ("DATABASE_URL", "REDIS_URL", "BROKER_URL")}

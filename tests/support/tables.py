@@ -36,9 +36,18 @@ TABLES = (
     "survey",
 )
 
-SIZE = text("SELECT sum(pg_relation_size(oid)) FROM pg_class WHERE relnamespace = 'public'::regnamespace")
-MAX_DELETE = 3_000_000
-"""Bytes of all tables and indexes up to which rows are deleted instead of truncating the tables."""
+FIRST_USER_OID = 16_384
+"""Lower numbers belong to PostgreSQL's own tables."""
+
+SIZES = text(f"""
+    SELECT coalesce(pg_partition_root(oid), oid::regclass)::text, sum(pg_relation_size(oid))
+    FROM pg_class WHERE oid >= {FIRST_USER_OID} AND relkind = 'r' GROUP BY 1
+""")
+MAX_DELETE = 1_000_000
+"""Bytes of all tables up to which rows are deleted instead of truncating the tables."""
+
+FORGET_STATISTICS = f"DELETE FROM pg_statistic WHERE starelid >= {FIRST_USER_OID}"
+"""TRUNCATE resets the row counts, but keeps the statistics of columns."""
 
 OWN_TARGETS = text("""
     INSERT INTO targets (name, queue, signature, documentation, last_seen_at) VALUES
@@ -53,9 +62,13 @@ ENDED_OR_NOT = text("SELECT count(*) FROM runs WHERE (finished_at IS NULL) <> (s
 
 def empty(connection, keep=()):
     """Delete all rows, except Punctual's own targets and the rows of the tables in `keep`."""
-    # for small tables, this takes 4 ms and TRUNCATE 60
-    statement = "TRUNCATE {0}" if connection.scalar(SIZE) > MAX_DELETE else "DELETE FROM {0}"
-    connection.execute(text("; ".join(statement.format(table) for table in TABLES if table not in keep)))
+    was_analyzed = connection.execute(text(FORGET_STATISTICS)).rowcount  # the next test's plans must not depend on it
+    sizes = dict(connection.execute(SIZES).all())
+    names = [table for table in TABLES if table not in keep]
+    if was_analyzed or sum(sizes.values()) > MAX_DELETE:
+        connection.execute(text(f"TRUNCATE {', '.join(names)}"))
+    else:  # for small tables, this takes 4 ms and TRUNCATE 60
+        connection.execute(text("; ".join(f"DELETE FROM {table}" for table in names if sizes.get(table))))
     connection.execute(OWN_TARGETS)
 
 

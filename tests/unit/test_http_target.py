@@ -4,11 +4,11 @@ import asyncio
 import base64
 import itertools
 import string
-from datetime import UTC, datetime
 
 import pytest
 from standardwebhooks import Webhook, WebhookVerificationError
 
+from app import clock
 from app.outgoing import exchange, retry_after, route, safe_http
 from app.outgoing.safe_http import AddressRefused, UrlRefused, check_address, parse
 from workers.targets import http
@@ -128,13 +128,13 @@ def key(secret):
 
 @pytest.mark.parametrize("content", [b'{"test": 2432232314}', "é\n".encode(), b""])
 def test_signatures_equal_those_of_the_official_library(content):
-    now = datetime.now(UTC).replace(microsecond=0)
+    now = clock.now().replace(microsecond=0)
     headers = safe_http.sign((key(SECRET),), "msg_p5jXN8AQM9LWM0D4loKWxJek", int(now.timestamp()), content)
     assert headers["webhook-signature"] == Webhook(SECRET).sign("msg_p5jXN8AQM9LWM0D4loKWxJek", now, content.decode())
 
 
 def test_while_a_secret_is_replaced_receivers_can_verify_with_either_one():
-    headers = safe_http.sign((key(SECRET), key(SECOND_SECRET)), "run", int(datetime.now(UTC).timestamp()), b"{}")
+    headers = safe_http.sign((key(SECRET), key(SECOND_SECRET)), "run", int(clock.now().timestamp()), b"{}")
     for secret in (SECRET, SECOND_SECRET):
         assert Webhook(secret).verify(b"{}", headers) == {}
     with pytest.raises(WebhookVerificationError):

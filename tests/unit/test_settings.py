@@ -170,6 +170,7 @@ def test_signing_keys_are_separated_by_spaces_or_commas_and_never_shown():
 
 
 @pytest.mark.parametrize("module", ["beat.main", "workers.main", "web.main"])
+@pytest.mark.thorough
 def test_a_process_with_an_invalid_setting_exits_with_one_line(module):
     env = {"PATH": os.environ["PATH"], "PYTHONPATH": str(ROOT)} | REQUIRED | {"PORT": "eighty"}
     code = f"import importlib; importlib.import_module('{module}').__dict__.get('app')"

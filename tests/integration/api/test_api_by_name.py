@@ -1,14 +1,14 @@
 """Tasks that clients find by their own names instead of our ids."""
 
 import threading
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from urllib.parse import quote
 
 import pytest
 from sqlalchemy import text
 from support.firing import fire
 
-from app import db
+from app import clock, db
 
 URL = "/api/v1/tasks"
 LATER = {"type": "once", "at": "2090-01-01T09:00:00Z"}
@@ -117,7 +117,7 @@ def test_in_counts_from_each_request_except_a_retry_with_the_same_idempotency_ke
     assert [answer.status_code for answer in answers] == [201, 201, 200]
     first, retry, moved = (datetime.fromisoformat(answer.json["next_run_at"]) for answer in answers)
     assert first == retry < moved
-    assert first - datetime.now(UTC) > timedelta(seconds=500)
+    assert first - clock.now() > timedelta(seconds=500)
     other = client.put(at("a"), json=REMINDER, headers={"Idempotency-Key": "one"})
     assert (other.status_code, [*other.json["errors"]]) == (422, ["idempotency_key"])
 

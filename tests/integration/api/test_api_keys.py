@@ -4,7 +4,6 @@ import base64
 import json
 import re
 from datetime import UTC, datetime, timedelta
-from types import SimpleNamespace
 
 import pytest
 from sqlalchemy import text
@@ -55,9 +54,8 @@ def test_an_invalid_key_is_rejected_without_a_database_query(app, no_database, o
 
 
 def test_a_revoked_key_is_rejected_immediately_here_and_within_seconds_elsewhere(
-    app, make_caller, client, make_key, monkeypatch
+    app, make_caller, client, make_key, still_clock
 ):
-    monkeypatch.setattr(identity, "time", SimpleNamespace(monotonic=lambda: 0.0))  # no cached key expires by itself
     key = make_key("admin")
     caller = Caller(app, key["key"])
     assert caller.get("/tasks").status_code == 200
@@ -70,9 +68,8 @@ def test_a_revoked_key_is_rejected_immediately_here_and_within_seconds_elsewhere
     assert caller.get("/tasks").status_code == 200
     with db.transaction() as session:
         api_keys.revoke(session, db.now(session), key["id"])
-    until, _ = identity.cache.entries[key["id"]]
     assert caller.get("/tasks").status_code == 200
-    monkeypatch.setattr(identity.time, "monotonic", lambda: until + 0.001)
+    still_clock.advance(identity.CACHE_TIME)
     assert caller.get("/tasks").status_code == 401
     assert identity.CACHE_TIME < 5
 

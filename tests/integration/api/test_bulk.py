@@ -1,13 +1,13 @@
 """Bulk operations on tasks, import, export, and statistics."""
 
 import json
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from uuid import UUID
 
 import pytest
 from support.firing import compute_rollups
 
-from app import db, queries
+from app import clock, db, queries
 from app.enums import RunState, Trigger
 from app.models import Run, Task
 from app.runs import transitions
@@ -266,7 +266,7 @@ def test_statistics_count_results_and_the_stages_that_delayed_runs(client, regis
 def test_statistics_without_runs_are_empty(client, task):
     assert client.get("/api/v1/stats?since=2020-01-01T00:00:00Z").json["errors"]["since"]
     for days in (0, 1, 89):
-        since = (datetime.now(UTC) - timedelta(days=days)).isoformat()
+        since = (clock.now() - timedelta(days=days)).isoformat()
         stats = client.get("/api/v1/stats", query_string={"since": since}).json
         assert set(stats["runs"].values()) == {0}
         assert stats["on_time_ratio"] is None

@@ -205,6 +205,7 @@ def test_a_request_that_exceeds_its_time_limit_names_the_limit(client, monkeypat
     assert "took longer than 5 s" in answer.json["message"]
 
 
+@pytest.mark.real_clock
 def test_hundreds_of_health_checks_cause_one_check_per_second(app, monkeypatch):
     from web.api.system import health  # noqa: PLC0415
 

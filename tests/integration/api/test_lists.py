@@ -44,6 +44,7 @@ def slow(table):
         ("/api/v1/audit?action=run", "audit", "Narrow the list with subject_id or actor."),
     ],
 )
+@pytest.mark.real_timeouts
 def test_a_list_that_takes_too_long_is_stopped_with_advice_how_to_narrow_it(client, address, table, advice):
     with slow(table):
         answer = client.get(address)
@@ -54,6 +55,7 @@ def test_a_list_that_takes_too_long_is_stopped_with_advice_how_to_narrow_it(clie
 
 @pytest.mark.slow
 @pytest.mark.parametrize("address", [RUNS, "/api/v1/tasks/{id}/runs", "/api/v1/audit"])
+@pytest.mark.real_timeouts
 def test_a_list_is_answered_although_postgresql_stalls_at_its_commit(client, task, monkeypatch, address):
     stalls = []
 
@@ -71,6 +73,7 @@ def test_a_list_is_answered_although_postgresql_stalls_at_its_commit(client, tas
     assert (answer.status_code, stalls) == (200, ["2s"]), answer.json
 
 
+@pytest.mark.real_timeouts
 def test_a_key_can_read_few_heavy_lists_at_once_without_blocking_other_keys(app, client):
     headers = {"Authorization": client.environ_base["HTTP_AUTHORIZATION"]}
     with slow("runs"):

@@ -14,6 +14,8 @@ from app.access import api_keys
 from web import main
 from web.access import rate_limits
 
+pytestmark = pytest.mark.real_clock
+
 TASKS = "/api/v1/tasks"
 
 

@@ -1,7 +1,7 @@
 """The client's side of `punctual.celery:Scheduler` with the real API, moved step by step."""
 
 import json
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from pathlib import Path
 from uuid import uuid4
 
@@ -13,7 +13,7 @@ from sqlalchemy import text
 from support.browsing import KEY
 from support.stores import GIVEN
 
-from app import db
+from app import clock, db
 from punctual import Client
 from punctual.celery.scheduler import way_back
 from punctual.celery.scheduler.copier import Copier
@@ -104,7 +104,7 @@ def test_entries_that_are_deleted_right_after_the_first_copy_lose_their_tasks(fo
 
 def test_an_entry_under_a_new_key_keeps_its_task_and_repeats_no_slot(follower, tasks):
     """Its last run in the app is out of date until the next one is written back."""
-    last_run_at = datetime.now(UTC) - 1.5 * HOUR
+    last_run_at = clock.now() - 1.5 * HOUR
     follower.add("report", last_run_at=last_run_at)
     follower.step(2)
     execute("UPDATE tasks SET next_run_at = next_run_at + interval '1 hour'")
@@ -122,7 +122,7 @@ def test_an_entry_under_a_new_key_keeps_its_task_and_repeats_no_slot(follower, t
 def test_a_rule_that_ended_before_it_was_read_gets_a_task_if_it_is_still_due(
     api, redbeat_app, tasks, last_run_ago, count
 ):
-    now = datetime.now(UTC).replace(microsecond=0)
+    now = clock.now().replace(microsecond=0)
     rule = rrule("SECONDLY", dtstart=now - HOUR, count=1)
     RedBeatSchedulerEntry("once", "shop.job", rule, last_run_at=now - last_run_ago, app=redbeat_app).save()
 
@@ -132,7 +132,7 @@ def test_a_rule_that_ended_before_it_was_read_gets_a_task_if_it_is_still_due(
 
 
 def test_tasks_resume_after_the_slots_that_a_beat_with_another_file_has_sent(api, follower, tasks):
-    overdue = datetime.now(UTC).replace(microsecond=0) - HOUR / 2
+    overdue = clock.now().replace(microsecond=0) - HOUR / 2
     follower.add("report", last_run_at=overdue - HOUR)
     follower.step(2)
 

@@ -1,12 +1,12 @@
 """`/sources`: the server's side of `punctual.celery:Scheduler`."""
 
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 
 import pytest
 from sqlalchemy import text
 from support.callers import signed_in
 
-from app import db, settings
+from app import clock, db, settings
 from app.broker.apps import app_queues
 from app.sources import health, retention
 from app.tasks import queues
@@ -158,7 +158,7 @@ def test_a_rejected_entry_pauses_its_task_and_holds_up_no_other(process, tasks):
 
 
 def test_a_new_task_continues_after_the_last_run_of_the_app(process, tasks):
-    last = datetime.now(UTC).replace(microsecond=0) - timedelta(minutes=90)
+    last = clock.now().replace(microsecond=0) - timedelta(minutes=90)
 
     process.sync(entry("report", last_run_at=last.isoformat(), schedule=HOURLY | {"anchor": last.isoformat()}))
 
@@ -167,7 +167,7 @@ def test_a_new_task_continues_after_the_last_run_of_the_app(process, tasks):
 
 def test_an_overdue_entry_has_one_slot_to_catch_up(process, tasks):
     """The catch-up policy alone would run all slots of the last 10 s, and one before them."""
-    began = datetime.now(UTC).replace(microsecond=0)
+    began = clock.now().replace(microsecond=0)
     last = (began - timedelta(seconds=62)).isoformat()
 
     process.sync(entry("report", last_run_at=last, schedule={"type": "interval", "every": 10, "anchor": last}))

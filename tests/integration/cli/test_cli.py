@@ -5,14 +5,14 @@ import json
 import os
 import re
 import subprocess
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from uuid import uuid4
 
 import pytest
 from support.past_runs import add, past_run
 from support.stores import ROOT
 
-from app import db
+from app import clock, db
 from app.enums import Health, IncidentKind, RunState
 from app.monitoring import incidents
 from app.monitoring.incidents import Problem
@@ -42,7 +42,7 @@ def test_a_task_is_created_run_paused_and_deleted(punctual, ask):
     assert ask("tasks", "resume", task["id"], "--from", "last")["state"] == "active"
     run = ask("tasks", "run", task["id"], "--kwargs", '{"b": 2}')
     assert run["trigger"] == "manual"
-    today = datetime.now(UTC).date()
+    today = clock.now().date()
     # the task has no slot on Saturdays
     saturday = today - timedelta(days=(today.weekday() - calendar.SATURDAY) % 7 + 7)
     span = ("--since", f"{saturday}T00:00:00Z", "--until", f"{saturday}T23:59:59Z")
@@ -106,7 +106,7 @@ def test_a_paused_task_has_no_next_run(punctual, ask):
 
 def test_failed_runs_are_listed_with_their_error(punctual, database):
     error = {"type": "ConnectionError", "message": "the printer is offline", "traceback": None}
-    add([past_run(datetime.now(UTC), RunState.FAILED, timedelta(0), error=error, reason="error")])
+    add([past_run(clock.now(), RunState.FAILED, timedelta(0), error=error, reason="error")])
     assert "ConnectionError: the printer is offline" in punctual("runs", "list").stdout
 
 

@@ -1,7 +1,7 @@
 """Followers, timed pauses and skips in the command line, the client, files and the decorator."""
 
 import json
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 
 import pytest
 from celery import Celery
@@ -11,7 +11,7 @@ from support.browsing import KEY
 from support.chains import after
 
 import punctual as package
-from app import db
+from app import clock, db
 from app.models import Task
 from app.tasks import bulk
 from punctual import declarations
@@ -63,7 +63,7 @@ def test_options_create_a_follower_skip_a_slot_and_pause_for_a_time(ask, punctua
 
 
 def test_the_client_takes_times_as_datetimes(url, task):
-    until = datetime.now(UTC).replace(microsecond=0) + timedelta(days=1)
+    until = clock.now().replace(microsecond=0) + timedelta(days=1)
     with package.Client(url, KEY) as client:
         assert len(client.skip_slot(task["name"], datetime.fromisoformat(task["next_run_at"]))["skips"]) == 1
         assert client.unskip_slot(task["name"])["skips"] == []

@@ -1,6 +1,6 @@
 """Short IDs, the latest run of a task, and completion, with the real API."""
 
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from uuid import UUID
 
 import pytest
@@ -8,7 +8,7 @@ from click.testing import CliRunner
 from sqlalchemy import update
 from support.past_runs import add, past_run, record
 
-from app import db
+from app import clock, db
 from app.enums import RunState
 from app.models import Output, Run
 from app.shards import layout
@@ -58,7 +58,7 @@ def test_every_command_accepts_the_short_id_of_a_run(ask, create):
     waiting = ask("tasks", "run", task)["id"]
     assert ask("runs", "show", waiting[:8])["id"] == waiting
     assert ask("runs", "cancel", waiting[:8])["state"] == "cancelled"
-    add_run_with_output(task, datetime.now(UTC) - timedelta(hours=1), "failed")
+    add_run_with_output(task, clock.now() - timedelta(hours=1), "failed")
     [failed] = ask("runs", "list", "--state", "failed")
     assert ask("runs", "output", failed["id"][:8], "--attempt", "1") == ["x"]
     assert ask("runs", "retry", failed["id"][:8])["id"] == failed["id"]
@@ -98,7 +98,7 @@ def test_the_api_rejects_a_text_that_is_not_the_start_of_an_id(client, prefix):
 
 
 def test_the_output_of_a_task_is_that_of_its_latest_started_run(punctual, ask, create):
-    task, now = create("a"), datetime.now(UTC)
+    task, now = create("a"), clock.now()
     assert "No recent run of the task 'a' has started" in punctual("runs", "output", "a", code=1).stderr
     add_run_with_output(task, now - timedelta(hours=2), "succeeded")
     add([past_run(now - timedelta(hours=3), late=timedelta(0), task_id=UUID(task))])
@@ -109,7 +109,7 @@ def test_the_output_of_a_task_is_that_of_its_latest_started_run(punctual, ask, c
 
 
 def test_the_id_of_a_run_selects_that_run_even_if_its_task_has_the_same_id(punctual, create):
-    task, now = create("a"), datetime.now(UTC)
+    task, now = create("a"), clock.now()
     add([past_run(now - timedelta(hours=3), late=timedelta(0), id=UUID(task), task_id=UUID(task))])
     add_run_with_output(task, now - timedelta(hours=2), "succeeded")
     assert punctual("runs", "output", task, "--attempt", "1").stdout == ""

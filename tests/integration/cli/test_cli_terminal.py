@@ -2,7 +2,7 @@
 
 import json
 import re
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from uuid import UUID
 
 import pytest
@@ -11,6 +11,7 @@ from support import scripted as script_server
 from support import terminals
 from support.past_runs import add, past_run
 
+from app import clock
 from app.enums import RunState
 from app.outgoing import safe_http
 from beat.chores.obstacles import find_obstacles
@@ -45,7 +46,7 @@ def create(ask):
 
 
 def add_run(task, state, **more):
-    slot = datetime.now(UTC) - timedelta(hours=3)
+    slot = clock.now() - timedelta(hours=3)
     run = past_run(slot, state, timedelta(0), task_id=UUID(task["id"]), task_name=task["name"], **more)
     add([run])
     return str(run["id"])

@@ -22,7 +22,7 @@ from app.db import engine, guard, idle_connections, replica
 from app.messages import RunReference
 from app.models import AuditEntry
 
-pytestmark = pytest.mark.usefixtures("database")
+pytestmark = [pytest.mark.usefixtures("database"), pytest.mark.real_timeouts]
 
 
 @pytest.fixture

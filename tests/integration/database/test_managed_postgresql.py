@@ -14,6 +14,8 @@ from deploy import backup, embedded_stores, restore
 from deploy.local.supervisor import StartError
 from drill import pgbouncer
 
+pytestmark = pytest.mark.real_timeouts
+
 LIMITS = """
     SELECT current_setting('statement_timeout'), current_setting('lock_timeout'),
         current_setting('idle_in_transaction_session_timeout')

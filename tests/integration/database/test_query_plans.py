@@ -51,7 +51,6 @@ session, lookups = many_runs(db.transaction), many_runs(db.lookups)
 
 
 def add_runs(session, analyzed):
-    db.set_time_limit(session, db.TimeLimit(seconds=300, advice=""))
     if analyzed.startswith("before"):
         session.execute(text("ANALYZE runs"))
     copy_runs(session, COPIES)

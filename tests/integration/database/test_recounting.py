@@ -30,7 +30,6 @@ def create_burst(analyze, fields):
     """Return a function that creates due tasks in a transaction."""
 
     def create(session):
-        db.set_time_limit(session, db.TimeLimit(seconds=300, advice=""))
         items = [fields(schedule={"type": "now"}) for _ in range(TASKS)]
         return [task.id for task in lifecycle.create_many(session, db.now(session), items)]
 
@@ -51,7 +50,6 @@ def test_runs_that_were_uncommitted_during_an_analysis_are_counted(create_burst,
         task_ids = create_burst(session)
     analyze("tasks")
     with db.transaction() as session:
-        db.set_time_limit(session, db.TimeLimit(seconds=300, advice=""))
         firing.record_due(session, db.now(session), task_ids)
         analyze("runs")
     assert counted("runs") == 0

@@ -21,6 +21,8 @@ from app.dispatch import firing, outbox
 from app.runs import transitions
 from app.tasks import extra_runs, lifecycle
 
+pytestmark = pytest.mark.real_clock
+
 KEY = "punctual-test-key-for-every-test-here"
 
 

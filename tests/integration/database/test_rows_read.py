@@ -2,11 +2,13 @@
 
 from functools import partial
 
+import pytest
 from sqlalchemy import select, text
 
 from app import db, queries
 from app.access.actors import Actor
 from app.enums import Health, IncidentKind, Role, TaskState, Via
+from app.forecast import groups
 from app.models import Task
 from app.monitoring import incidents, recovery
 from app.monitoring.statistics import durations
@@ -26,12 +28,16 @@ COLUMNS = {
     "created_at": "created_at + n * interval '1 s'",
 }
 
-HISTORY = """
+DURATIONS = """
+    INSERT INTO durations (task_id, target, seconds, runs, newest, computed_at)
+    SELECT id, target, 0.1, 1, now(), now() FROM tasks
+"""
+
+HISTORY = f"""
     INSERT INTO runs (id, task_id, scheduled_for, task_name, target, queue, trigger, missed, state, attempt, fired_at,
                       finished_at)
     SELECT id, id, created_at, name, target, queue, 'schedule', 0, 'succeeded', 1, now(), now() FROM tasks;
-    INSERT INTO durations (task_id, target, seconds, runs, newest, computed_at)
-    SELECT id, target, 0.1, 1, now(), now() FROM tasks;
+    {DURATIONS};
     SELECT gin_clean_pending_list('ix_task_terms_terms');
     ANALYZE tasks, task_terms, runs, durations, incidents
 """
@@ -82,7 +88,6 @@ def test_no_query_reads_a_quarter_of_the_tasks(database, fields, monkeypatch):
     columns = ", ".join(f'"{name}"' for name in names)
     values = ", ".join(COLUMNS.get(name, f'"{name}"') for name in names)
     with db.transaction() as session:
-        db.set_time_limit(session, db.TimeLimit(seconds=300, advice=""))
         session.execute(text("TRUNCATE tasks, task_terms, runs, durations, incidents"))  # dead rows change plans
         lifecycle.create(session, db.now(session), fields())
         session.execute(
@@ -100,7 +105,6 @@ def test_no_query_reads_a_quarter_of_the_tasks(database, fields, monkeypatch):
 def test_closing_a_sudden_wave_of_incidents_reads_each_only_a_few_times(database, fields):
     """During a late burst, the statistics still describe a table without open incidents."""
     with db.transaction() as session:
-        db.set_time_limit(session, db.TimeLimit(seconds=300, advice=""))
         session.execute(text("TRUNCATE incidents"))
         for _ in range(2):
             created = lifecycle.create_many(session, db.now(session), [fields() for _ in range(recovery.BATCH)])
@@ -110,3 +114,18 @@ def test_closing_a_sudden_wave_of_incidents_reads_each_only_a_few_times(database
         assert session.scalar(text("SELECT count(closed_at) FROM incidents")) == 2 * recovery.BATCH
         session.rollback()
     assert rows < 20 * recovery.BATCH
+
+
+@pytest.mark.parametrize("analyzed", ["never", "when empty", "when full"])
+def test_the_forecast_reads_each_task_of_a_burst_only_a_few_times(analyze, fields, analyzed):
+    count = 2_000
+    if analyzed == "when empty":
+        analyze("tasks, durations, targets")
+    with db.transaction() as session:
+        lifecycle.create_many(session, db.now(session), [fields() for _ in range(count)])
+        session.execute(text(f"{DURATIONS} LIMIT 30"))
+    if analyzed == "when full":
+        analyze("tasks, durations, targets")
+    with db.transaction() as session:
+        rows = rows_read(session, partial(groups.read, start=db.now(session), minutes=60))
+    assert count <= rows < 10 * count

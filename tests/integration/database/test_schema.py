@@ -7,6 +7,8 @@ from support.stores import DATABASE, new_database
 from app.db import schema
 from deploy import backup, restore
 
+pytestmark = pytest.mark.real_clock
+
 ADVICE = "run `script/record schema`"
 
 

@@ -1,13 +1,12 @@
 """Searches ignore case in every script, whatever the locale of the database."""
 # ruff: noqa: RUF001 - other scripts
 
-from datetime import UTC, datetime
 from uuid import uuid4
 
 import pytest
 from sqlalchemy import literal, select
 
-from app import db, queries
+from app import clock, db, queries
 from app.enums import Trigger
 from app.queries.matching import letter_case
 from app.runs import transitions
@@ -34,7 +33,7 @@ SEARCHES = {
 def test_tasks_and_runs_are_found_in_any_case_and_no_others(fields):
     with db.transaction() as session:
         tasks = lifecycle.create_many(session, db.now(session), [fields(name=name) for name in SEARCHES])
-        slot = datetime.now(UTC)
+        slot = clock.now()
         runs = [transitions.NewRun(id=uuid4(), task=task, slot=slot, trigger=Trigger.MANUAL) for task in tasks]
         transitions.record(session, slot, runs)
         for name, searches in SEARCHES.items():

@@ -18,6 +18,8 @@ from beat.status import BeatStatus
 from beat.watchdog import Watchdog
 from drill import tcp_proxy
 
+pytestmark = [pytest.mark.real_clock, pytest.mark.real_timeouts]
+
 
 @pytest.fixture
 def cleanup():

@@ -1,13 +1,13 @@
 """No table grows without limit."""
 
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from uuid import uuid4
 
 import pytest
 from sqlalchemy import TIMESTAMP, inspect, text
 from support.past_runs import count, record
 
-from app import db
+from app import clock, db
 from app.enums import NodeKind
 from app.messages import RunReference
 from app.monitoring import nodes
@@ -63,7 +63,7 @@ LEFT_BEHIND = {
 def use_for_a_year(client, year):
     """Add rows to every table, as in a year of use. None of them is in use any longer."""
     task = client.post("/api/v1/tasks", json=ONCE, headers={"Idempotency-Key": f"year-{year}"}).json
-    record(task["id"], [datetime.now(UTC)])
+    record(task["id"], [clock.now()])
     key = client.post("/api/v1/keys", json={"name": "k", "role": "viewer"}).json
     assert client.delete(f"/api/v1/keys/{key['id']}").status_code == 204
     with db.transaction() as session:
@@ -119,7 +119,7 @@ def maintain(postbox):
             session.execute(text("UPDATE targets SET last_seen_at = now() WHERE name = 'debug.echo'"))
         return upkeep.TurnResult()
 
-    attempts.renew("worker", [RunReference(task=uuid4(), run=uuid4(), slot=datetime.now(UTC), attempt=1)])
+    attempts.renew("worker", [RunReference(task=uuid4(), run=uuid4(), slot=clock.now(), attempt=1)])
     for chore in upkeep.Chores(postbox, announce).all + repairs.Repairs(postbox).all + rescue.Rescue(postbox).all:
         if chore.name.startswith("forget_") or chore.name in {"announce", "learn_durations", "seal_audit"}:
             while chore.step().more:

@@ -9,6 +9,7 @@ from pathlib import Path
 import levels
 import pytest
 import yaml
+from suite import plan
 from support import composition
 from support.stores import ROOT
 
@@ -33,6 +34,14 @@ def test_workflows_run_only_existing_executable_scripts():
     named = {word for step in STEPS for word in re.findall(r"(?:^|\s)((?:script|\.ci)/\w+)", step.get("run", ""))}
     assert ".ci/run" in named
     assert [name for name in named if not (ROOT / name).stat().st_mode & 0o100] == []
+
+
+def test_each_pull_request_runs_the_full_level_in_parallel_parts():
+    assert "pull_request" in WORKFLOWS["ci"][True]  # YAML reads `on` as a boolean
+    job = JOBS["ci.tests"]
+    assert '.ci/run --full --part "$PART"' in [step.get("run") for step in job["steps"]]
+    parts = set(job["strategy"]["matrix"]["part"]) - {"services"}
+    assert sorted(file for part in parts for file in plan.part(part)) == plan.all_files()
 
 
 def test_the_nightly_workflow_runs_all_tests_that_ci_leaves_out():

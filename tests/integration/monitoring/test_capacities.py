@@ -49,6 +49,7 @@ def test_an_incident_names_the_shortage_that_concerns_its_target(client, browser
 
 
 @pytest.mark.parametrize(("copies", "seconds", "is_named"), [(30, 0, True), (5, 0, False), (30, 3600, False)])
+@pytest.mark.real_clock
 def test_the_doctor_and_a_late_incident_name_an_old_snapshot_after_many_runs(
     client, create, database, monkeypatch, copies, seconds, is_named
 ):

@@ -1,6 +1,5 @@
 """Estimated durations of tasks, which the forecast uses."""
 
-import time
 from datetime import timedelta
 from uuid import UUID
 
@@ -95,14 +94,12 @@ def test_each_call_continues_after_the_last_task_of_the_previous_one(register, m
     assert beat.estimated_until == durations.FIRST_ID
 
 
-def test_estimates_use_the_recorded_times_of_real_runs(register, postbox):
-
+def test_estimates_use_the_recorded_times_of_real_runs(register, postbox, still_clock):
     task = register(schedule={"type": "now"})
     fire(postbox.publish, [UUID(task["id"])])
     [message] = postbox.sent
-    started_at = time.monotonic()
     assert executor.claim(message.reference, "w@h")
-    time.sleep(0.05)
+    still_clock.advance(5)
     assert executor.succeed(message.reference, "null")
     update_estimates()
-    assert 0.04 < estimates()[UUID(task["id"])].seconds < time.monotonic() - started_at
+    assert estimates()[UUID(task["id"])].seconds == pytest.approx(5, abs=0.5)

@@ -1,12 +1,12 @@
 """Followers, timed pauses and skips in the forecast, the agenda and calendar feeds."""
 
 import re
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 
 import pytest
 from support.chains import TASKS, after
 
-from app import db, forecast
+from app import clock, db, forecast
 from app.forecast import groups
 from app.models import Duration
 
@@ -15,7 +15,7 @@ HOUR = 3600
 
 @pytest.fixture
 def start():
-    return datetime.now(UTC).replace(second=0, microsecond=0)
+    return clock.now().replace(second=0, microsecond=0)
 
 
 @pytest.fixture

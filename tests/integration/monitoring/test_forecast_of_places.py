@@ -33,7 +33,6 @@ def add(register):
         task = register(target=target, schedule=schedule, **fields)
         set_duration(task, seconds, runs=1, target=target)
         with db.transaction() as session:
-            db.set_time_limit(session, db.TimeLimit(seconds=300, advice=""))
             columns = session.scalar(
                 text("""
                     SELECT string_agg(quote_ident(attname), ', ') FROM pg_attribute

@@ -139,7 +139,7 @@ def test_a_failure_is_not_lost_while_its_incident_is_being_closed(task, eventual
         with db.transaction() as session:
             assert recovery.close(session)[1] == 1
             failing = pool.submit(fail, manual(task))
-            eventually(is_waited, within=2.8)  # `lock_timeout` is 3 s
+            eventually(is_waited)
         assert failing.result(10) == RunState.FAILED
     assert [each.closed_at is None for each in find_incidents()] == [False, True]
 

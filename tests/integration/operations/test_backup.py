@@ -23,6 +23,8 @@ from deploy.backups import overdue
 from deploy.local.databases import embedded_postgres, postgres_tools
 from deploy.local.supervisor import StartError
 
+pytestmark = pytest.mark.real_clock
+
 
 @pytest.fixture
 def folder(tmp_path):

@@ -1,7 +1,7 @@
 """The pages Overview, Incidents and System."""
 
 import re
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from uuid import UUID
 
 import pytest
@@ -10,7 +10,7 @@ from support import past_runs
 from support.browsing import Tags, add_node, fail_all, record
 from support.system_problems import age_processes
 
-from app import db, forecast, messages
+from app import clock, db, forecast, messages
 from app.enums import IncidentKind, RunState
 from app.models import Duration, Incident, Node, Rollup, Run, Target, Task
 from app.monitoring import causes, incidents, nodes
@@ -189,7 +189,7 @@ def test_incidents_with_one_cause_are_one_row_that_opens_to_its_tasks(browser, c
     signs = []
     for number in range(12):
         task = register(name=f"late-{number}")
-        signs.append(incidents.Problem(task_id=task["id"], slot=datetime.now(UTC), cause="Queue default is behind"))
+        signs.append(incidents.Problem(task_id=task["id"], slot=clock.now(), cause="Queue default is behind"))
     with db.transaction() as session:
         incidents.report(session, IncidentKind.LATE, signs)
     page = browser.get("/incidents").text
@@ -278,7 +278,7 @@ def test_a_worker_without_contact_is_reported_and_its_processes_do_not_count(bro
 
 def test_the_overview_shows_how_far_running_tasks_are(browser, register):
     task = register(name="index")
-    now = datetime.now(UTC)
+    now = clock.now()
     columns = {"target": task["target"], "seconds": 120.0, "runs": 8, "newest": now, "computed_at": now}
     start = now - timedelta(minutes=1)
     run = past_runs.past_run(start, RunState.RUNNING, task_id=UUID(task["id"]), task_name="index")

@@ -8,7 +8,7 @@ from uuid import UUID
 import pytest
 from support.browsing import Tags, fail_all, record
 
-from app import db
+from app import clock, db
 from app.messages import WEBHOOK
 from app.models import Run
 from web.ui import runs
@@ -71,7 +71,7 @@ def test_a_failed_run_says_how_long_its_error_has_existed(browser, task):
 def test_runs_of_a_target_are_listed_for_the_last_day(browser, register):
     page = browser.get("/runs?target=debug.echo").text
     since = datetime.fromisoformat(re.search(r'name="since" value="([^"]+)"', page)[1]).replace(tzinfo=UTC)
-    assert timedelta(hours=23) < datetime.now(UTC) - since < timedelta(hours=25)
+    assert timedelta(hours=23) < clock.now() - since < timedelta(hours=25)
     assert 'name="since" value=""' in browser.get("/runs?target=debug.echo&until=2030-01-01T00:00:00Z").text
 
 

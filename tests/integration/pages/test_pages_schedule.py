@@ -1,18 +1,18 @@
 """The page of the forecast, and the preview of a task's effect."""
 
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from uuid import UUID
 
 from sqlalchemy import insert
 from support.browsing import Tags, add_node, form_values_of, token
 
-from app import db
+from app import clock, db
 from app.models import Duration
 
 
 def set_duration(task, seconds):
     """Store an estimate for the duration of a task's runs."""
-    now = datetime.now(UTC)
+    now = clock.now()
     duration = {"target": task["target"], "seconds": seconds, "runs": 8, "newest": now, "computed_at": now}
     with db.transaction() as session:
         session.execute(insert(Duration).values(task_id=UUID(task["id"]), **duration))
@@ -58,7 +58,7 @@ def test_the_form_shows_the_effect_of_a_task_on_the_next_day(browser, send, regi
     assert "Runs would start late" in late
     assert "1 minute" in late
     assert load(expression="no cron").strip() == ""
-    assert "No runs in the next day" in load(expression=f"0 0 {(datetime.now(UTC) + timedelta(days=9)).day} * *")
+    assert "No runs in the next day" in load(expression=f"0 0 {(clock.now() + timedelta(days=9)).day} * *")
     assert "<html" not in late
     page = send("/tasks/new", **form | {"expression": "0 18 * * *", "look": "yes"}).text
     assert "In the next day" in page

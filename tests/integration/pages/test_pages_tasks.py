@@ -2,14 +2,14 @@
 
 import html
 import re
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from uuid import UUID
 
 import pytest
 from sqlalchemy import event, update
 from support.browsing import Tags, add_beat, add_node, record, token
 
-from app import db
+from app import clock, db
 from app.enums import IncidentKind
 from app.models import Task
 from app.monitoring import incidents
@@ -184,10 +184,10 @@ def test_pausing_all_tasks_reports_those_that_were_paused_before_an_outage(
 
 
 def test_a_backfill_asks_for_confirmation_with_the_number_of_runs(client, browser, send, register):
-    since = datetime.now(UTC).replace(microsecond=0) - timedelta(hours=3, minutes=1)
+    since = clock.now().replace(microsecond=0) - timedelta(hours=3, minutes=1)
     task = register(schedule={"type": "interval", "every": 3600, "anchor": since.isoformat()})
     span = {
-        "since": f"{since:%Y-%m-%dT%H:%M:%S}", "until": f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%S}", "zone": "UTC",
+        "since": f"{since:%Y-%m-%dT%H:%M:%S}", "until": f"{clock.now():%Y-%m-%dT%H:%M:%S}", "zone": "UTC",
     }  # fmt: skip
     counted = send(f"/tasks/{task['id']}/backfill", **span)
     assert "4 past slots" in counted.text

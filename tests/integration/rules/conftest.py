@@ -6,7 +6,6 @@ from contextlib import ExitStack
 from functools import partial
 
 import pytest
-from support import database_clock
 from support.stores import GIVEN
 from support.system import clock, connected_app, fresh
 
@@ -42,7 +41,6 @@ def make_system(app, database, installations, redis_client, configure, shard_cou
     with ExitStack() as stack:
         if shard_count > 1:
             stack.enter_context(installations.open(shard_count))
-        stack.callback(database_clock.restore)
         clock.install()
         yield partial(fresh.start_system, app, redis_client)
 

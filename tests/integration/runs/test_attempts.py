@@ -1,6 +1,5 @@
 """Leases, lost attempts, and limits and overlaps after an outage, with default policies."""
 
-import time
 from dataclasses import replace
 from datetime import timedelta
 from types import SimpleNamespace
@@ -12,7 +11,7 @@ from support import executor
 from support.firing import copy_runs, every, fire, make_due, recorded, sweep_all
 from support.run_rows import ERROR, RETRY, add_worker, do, fail_runs, kept, put, reread
 
-from app import db, errors
+from app import clock, db, errors
 from app.db import run_conditions
 from app.dispatch import outbox
 from app.enums import CLAIMABLE, Reason
@@ -198,7 +197,7 @@ def test_a_worker_that_stalls_during_its_claim_does_not_start_a_rescued_run(crea
     def stall(*arguments):
         answer = claim(*arguments)
         after(4)
-        return answer._replace(monotonic=time.monotonic() - 4)
+        return answer._replace(monotonic=clock.monotonic() - 4)
 
     monkeypatch.setattr(claims, "_claim_named", stall)
     assert not executor.claim(postbox.sent[0].reference, WORKER)

@@ -1,6 +1,5 @@
 """Limits: they apply to the runs of all tasks that name them, for all workers together."""
 
-import time
 from datetime import timedelta
 
 import pytest
@@ -236,17 +235,17 @@ def test_a_limit_is_checked_again_when_it_permits_the_next_start(waiting, postbo
     assert not executed
 
 
-def test_a_full_limit_is_checked_until_a_run_has_ended(waiting, postbox):
+def test_a_full_limit_is_checked_until_a_run_has_ended(waiting, postbox, still_clock):
     put(concurrency=1)
     waiting(2)
     admitter = Admitter(postbox)
     admitter.check(["crm"])
     admitter.step()
-    time.sleep(0.1)
+    still_clock.advance(0.1)
     admitter.step()
     assert len(postbox.runs) == 1
     finish(*postbox.runs)
-    time.sleep(0.1)
+    still_clock.advance(0.1)
     admitter.step()
     assert len(postbox.runs) == 2
     assert admitter.next_checks == {}, "no third run waits"

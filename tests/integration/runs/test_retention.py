@@ -14,13 +14,13 @@ from sqlalchemy import make_url, text
 from sqlalchemy.exc import DBAPIError
 from support.past_runs import count, record
 
-from app import db, errors, settings
+from app import clock, db, errors, settings
 from app.access import audit_log
 from app.runs import archive, retention
 from app.telemetry import metrics
 from beat.routines import retention as beat_retention
 
-TODAY = datetime.now(UTC).date()
+TODAY = clock.now().date()
 OLD = (TODAY - timedelta(days=15 * 31)).replace(day=1)
 """A month that is older than the retention."""
 
@@ -59,7 +59,7 @@ def add_old_runs(count):
 
 
 def ago(**length):
-    return datetime.now(UTC) - timedelta(**length)
+    return clock.now() - timedelta(**length)
 
 
 def is_there(name):

@@ -58,6 +58,7 @@ def claim_as_app(references):
 
 
 @pytest.mark.parametrize(("target", "claim"), [("debug.echo", claim_as_worker), ("till.sell", claim_as_app)])
+@pytest.mark.real_clock
 def test_a_slow_claim_does_not_use_up_the_pause(create, postbox, configure, slow_claims, target, claim):
     configure(PUNCTUAL_EXTERNAL_TARGETS="till.*@till")
     put(concurrency=2)

@@ -21,6 +21,8 @@ from app.messages import DEAD_LETTERS, MAX_TIMEOUT, Message, RunReference
 from app.process import liveness
 from drill import tcp_proxy
 
+pytestmark = pytest.mark.real_clock
+
 RUN_QUEUE_ARGUMENTS = {
     "x-queue-type": "quorum",
     "x-delivery-limit": 20,

@@ -81,6 +81,7 @@ def test_chores_wait_only_for_kinds_of_work_that_can_be_found(postbox):
     assert {chore.required_work for chore in all_chores} == {None, *SIGNS}
 
 
+@pytest.mark.real_clock
 def test_a_lost_run_is_repeated_while_another_chore_hangs(idle_system, postbox):
     def hang():
         is_hanging.set()

@@ -1,7 +1,7 @@
 """Runs of tasks with the schedule `after`."""
 
 from concurrent.futures import ThreadPoolExecutor
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 
 import pytest
 from sqlalchemy import func, select, update
@@ -10,7 +10,7 @@ from support.chains import TASKS, after, claimed, fail, fire_followers, runs_of,
 from support.firing import compute_rollups
 from support.run_rows import do, put
 
-from app import db
+from app import clock, db
 from app.arguments import placeholders
 from app.dispatch import followers, outbox
 from app.messages import RunReference
@@ -148,7 +148,7 @@ def test_lateness_and_the_deadline_count_from_the_end_of_the_predecessor(client,
 
 def test_a_backfill_follows_the_chain(client, register, extract, load):
     report = register(schedule=after("load"))
-    now = datetime.now(UTC)
+    now = clock.now()
     period = {"since": (now - timedelta(days=3)).isoformat(), "until": now.isoformat()}
     assert client.post(f"{TASKS}/{extract['id']}/backfill", json=period).json == {"runs": 3}
     for task in (extract, load):
@@ -160,7 +160,7 @@ def test_a_backfill_follows_the_chain(client, register, extract, load):
 
 
 def test_a_new_follower_is_backfilled_with_the_past_results(client, register, extract):
-    since = datetime.now(UTC) - timedelta(hours=1)
+    since = clock.now() - timedelta(hours=1)
     succeed(start(client, extract), 1)
     fail(start(client, extract))
     load = register(schedule=after("extract"))
@@ -233,7 +233,7 @@ def test_a_result_that_is_nested_too_deeply_is_truncated_and_blocks_no_follower(
     [message] = fire_followers()
     assert current_run(message).caused_by.result["truncated"] is True
     later = register(schedule=after("extract"))
-    period = {"since": (reference.slot - timedelta(hours=1)).isoformat(), "until": datetime.now(UTC).isoformat()}
+    period = {"since": (reference.slot - timedelta(hours=1)).isoformat(), "until": db.ping().isoformat()}
     assert client.post(f"{TASKS}/{later['id']}/backfill", json=period).json == {"runs": 1}
     assert runs_of(later)[0].handover == runs_of(load)[0].handover
 

@@ -11,6 +11,8 @@ from beat import leases, redbeat_entries
 from beat.leases import Leases
 from simulator.redis_model import RedisModel
 
+pytestmark = pytest.mark.real_clock
+
 BUCKETS = 16
 
 

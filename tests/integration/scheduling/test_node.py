@@ -12,6 +12,8 @@ from app import db
 from app.broker.celery_app import celery_app
 from app.models import Node
 
+pytestmark = pytest.mark.real_clock
+
 
 @pytest.fixture
 def beats(database, redis_client, tmp_path):

@@ -18,7 +18,7 @@ from beat.chores.turns import TurnResult
 from beat.main import celery_app
 from beat.scheduler import PunctualScheduler
 
-pytestmark = pytest.mark.usefixtures("database")
+pytestmark = [pytest.mark.usefixtures("database"), pytest.mark.real_clock]
 
 
 @pytest.fixture

@@ -1,13 +1,13 @@
 """Pauses with an end, and skipped slots."""
 
 import json
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 
 import pytest
 from support.chains import TASKS, runs_of
 from support.run_rows import do
 
-from app import db
+from app import clock, db
 from app.dispatch import firing
 from app.json_values import format_time
 from app.models import Task
@@ -21,7 +21,7 @@ HOUR = timedelta(hours=1)
 @pytest.fixture
 def first():
     """The first slot of the task `hourly`."""
-    return datetime.now(UTC).replace(microsecond=0) + HOUR
+    return clock.now().replace(microsecond=0) + HOUR
 
 
 @pytest.fixture

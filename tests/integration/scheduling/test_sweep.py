@@ -284,7 +284,6 @@ def test_the_sweep_reads_few_rows_of_a_long_backlog(send, analyze, analyzed, lim
     if limited == "all runs":
         change_runs(limit="crm")
     with db.transaction() as session:
-        db.set_time_limit(session, db.TimeLimit(seconds=300, advice=""))
         copy_runs(session, 5_000)
         if analyzed == "during the burst":
             analyze("runs")
@@ -315,7 +314,6 @@ def test_the_sweep_reads_few_rows_of_a_long_backlog(send, analyze, analyzed, lim
 def test_large_batches_search_past_months_only_if_they_have_open_runs(send, monkeypatch, has_old_run):
     recent, old = send(), send()
     with db.lookups() as session, db.rolled_back(session):
-        db.set_time_limit(session, db.TimeLimit(seconds=300, advice=""))
         session.execute(
             text("CREATE TABLE runs_2001_01 PARTITION OF runs FOR VALUES FROM ('2001-1-1') TO ('2001-2-1')")
         )

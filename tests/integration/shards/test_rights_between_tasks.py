@@ -37,7 +37,8 @@ def installation(request, app, installations):
 
 
 @pytest.fixture
-def database(installation):
+def database(installation, still_clock):
+    still_clock.install()
     for shard in range(shards.count()):
         installation.execute(shard, "; ".join(f"DELETE FROM {table}" for table in TABLES))
 

@@ -14,6 +14,8 @@ from deploy.local.supervisor import StartError
 from deploy.shards import command, links, members
 from drill import pgbouncer
 
+pytestmark = pytest.mark.real_clock
+
 AS_ON_AZURE = """
     CREATE EXTENSION postgres_fdw;
     CREATE SCHEMA provider;

@@ -16,6 +16,8 @@ from deploy import backup, restore
 from deploy.doctor import servers
 from deploy.shards import status
 
+pytestmark = pytest.mark.real_clock
+
 OFFICE = "/api/v1/calendars/office"
 DAILY = {"type": "cron", "expression": "0 12 * * *", "calendar": "office"}
 

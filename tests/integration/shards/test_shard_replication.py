@@ -12,6 +12,8 @@ from deploy.shards.addresses import Addresses
 from deploy.shards.replication import Archive
 from drill import postgres_failover, servers
 
+pytestmark = pytest.mark.real_clock
+
 
 def archive_to(node, folder):
     node.execute(f"ALTER SYSTEM SET archive_command = 'true {folder}/%f'", "SELECT pg_reload_conf()")

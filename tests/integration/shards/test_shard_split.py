@@ -22,6 +22,8 @@ from deploy.shards import command, split
 from deploy.shards import plan as plans
 from punctual.cli.commands import audit_chain
 
+pytestmark = pytest.mark.real_clock
+
 
 @pytest.fixture
 def filled(databases, client):

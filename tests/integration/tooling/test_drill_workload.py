@@ -18,6 +18,8 @@ from drill.expected_slots import Requirement
 from drill.history import Answer, Operation
 from drill.workload import Workload
 
+pytestmark = pytest.mark.real_clock
+
 KEY = "punctual-test-key-for-every-test-here"
 WITNESS = "http://127.0.0.1:1/"
 """An address on which no server listens."""

@@ -1,12 +1,16 @@
-"""The jobs of `script/test`: no failure may get lost between a process and the closing line."""
+"""The phases of `script/test`: no failure may get lost between a process and the closing line."""
 
-import os
+import fnmatch
+import subprocess
 import sys
-from pathlib import Path
 
+import psutil
 import pytest
-from suite import jobs, plan, summary
-from support.stores import ROOT, need, poll
+from level_tables import GATE, THOROUGH
+from suite import ROOT, pauses, phases, plan, summary
+from support.stores import poll
+
+pytestmark = pytest.mark.slow
 
 TESTS = """
 import pytest
@@ -36,96 +40,96 @@ def test_passes():
     pass
 
 def test_crashes():
+    print("started", file=open(__file__ + ".starts", "a"), flush=True)
     os._exit(0)
 
 def test_is_never_reached():
     pass
 """
 
+STATEMENTS = """
+import os, psycopg, pytest
 
-def finish(job):
-    try:
-        poll(lambda: job.adjust_priority() or not job.is_running(), within=90, every=0.1)
-        job.read_reports()
-    finally:
-        job.interrupt()
-        job.close()
-    return job
+def execute(statement):
+    with psycopg.connect(os.environ["DATABASE_URL"].replace("+psycopg", "")) as connection:
+        connection.execute(statement)
+
+def test_quick():
+    execute("SELECT 1")
+
+def test_slow():
+    execute("SELECT * FROM pg_sleep(2.1)")
+
+def test_cancelled():
+    with pytest.raises(psycopg.errors.QueryCanceled):
+        execute("SET statement_timeout = 1000; SELECT pg_sleep(99)")
+"""
 
 
 @pytest.fixture
-def run_group(tmp_path, monkeypatch):
-    """Return a function that runs files with these contents as one group, and returns its job."""
+def run_phase(tmp_path, monkeypatch):
+    """Return a function that runs files with these contents as a phase, and returns its reports."""
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
-    monkeypatch.delenv("COVERAGE_FILE", raising=False)
+    for name in ("COVERAGE_FILE", "PYTEST_ADDOPTS", "PYTEST_XDIST_WORKER", "TEST_BROKERS", "DATABASE_URL"):
+        monkeypatch.delenv(name, raising=False)
 
-    def run(*, has_stacks=True, **sources):
+    def run(*options, variables=(), **sources):
         for name, source in sources.items():
             (tmp_path / f"{name}.py").write_text(source)
-        files = [str(tmp_path / f"{name}.py") for name in sources]
-        job = jobs.Tests(plan.Group("group 1", has_stacks=has_stacks, files=files), tmp_path)
-        plugins = ["-p", "suite.reports", "-p", "suite.urgency"]
-        job.start_tests([*plugins, f"--rootdir={tmp_path}", "--continue-on-collection-errors"], broker="")
-        return finish(job)
+        arguments = ["-p", "xdist", "-p", "suite.reports", f"--rootdir={tmp_path}", *options, tmp_path]
+        return phases.run(plan.Phase("trial", plan.all_files(), 1, ""), variables, tmp_path, arguments)
 
     return run
 
 
-@pytest.mark.slow
-def test_each_failure_has_one_short_line_and_is_counted(run_group):
-    job = run_group(test_import="import missing", test_it=TESTS)
-    collected, long, teardown = job.failures()
+def test_each_failure_has_one_short_line_and_is_counted(run_phase):
+    reports = run_phase(test_import="import missing", test_it=TESTS)
+    collected, long, teardown = summary.messages(reports, "failed")
     assert collected.startswith("FAILED test_import.py (collect): ")
     assert collected.endswith("No module named 'missing'")
     assert long == "FAILED test_it.py::test_long (call, line 13): " + "Failed: first second ".ljust(300, "x")
     assert teardown == "FAILED test_it.py::test_teardown (teardown, line 7): OSError: cannot stop"
-    [skip] = [report.message for report in job.reports if report.outcome == "skipped"]
-    assert skip == "SKIPPED test_it.py::test_skips (call): needs a program"
-    assert summary.count(job.reports, job.failures()) == "1 passed, 3 failed, 1 skipped"
+    assert summary.messages(reports, "skipped") == ["SKIPPED test_it.py::test_skips (call): needs a program"]
+    assert summary.count(reports) == "1 passed, 3 failed, 1 skipped"
 
 
-@pytest.mark.slow
-def test_a_group_that_ends_early_fails_and_names_its_last_test(run_group):
-    [line] = run_group(test_it=CRASH).failures()
-    assert line == "FAILED group 1: pytest ended early, with exit code 0. Its last test: test_it.py::test_crashes"
+def test_a_test_that_ends_its_process_fails_and_is_not_repeated(run_phase, tmp_path):
+    [line] = summary.messages(run_phase(test_it=CRASH), "failed")
+    assert line.startswith("FAILED test_it.py::test_crashes")
+    assert "crashed or timed out" in line
+    assert (tmp_path / "test_it.py.starts").read_text() == "started\n"
 
 
-def test_a_check_that_fails_is_named_and_its_output_is_shown(tmp_path, capsys):
-    job = jobs.Job("script/lint", tmp_path)
-    job.start([sys.executable, "-c", "raise SystemExit('line too long')"])
-    assert finish(job).failures() == ["FAILED script/lint: exit code 1"]
-    summary.print_logs([job])
-    assert "line too long" in capsys.readouterr().out
+def test_a_phase_fails_if_pytest_cannot_start(run_phase):
+    reports = run_phase(conftest="import missing", test_it=TESTS)
+    assert summary.messages(reports, "failed") == ["FAILED trial: pytest ended early, with exit code 4"]
 
 
-def test_only_urgent_jobs_keep_the_priority(tmp_path):
-    own = os.nice(0)
-    printed = {}
-    for is_urgent in (True, False):
-        job = jobs.Job("priority", tmp_path)
-        job.start([sys.executable, "-c", "import os; print(os.nice(0), os.getcwd())"], is_urgent=is_urgent)
-        printed[is_urgent] = finish(job).log.read_text().split()
-    assert printed[True] == [str(own), str(ROOT)]
-    assert printed[False] == [str(min(19, own + jobs.LOW_PRIORITY)), str(ROOT)]
+def test_slow_and_cancelled_statements_are_listed_with_their_test_and_plan(run_phase):
+    with phases.servers(1) as variables:
+        reports = run_phase("-p", "server_log", variables=variables, test_it=STATEMENTS)
+    slow, cancelled = summary.messages(reports, "statement")
+    assert slow.startswith("test_it.py::test_slow: duration: ")
+    assert "Function Scan on pg_sleep" in slow
+    assert cancelled.startswith("test_it.py::test_cancelled: canceling statement due to statement timeout")
+    assert "pg_sleep(99)" in cancelled
+    assert summary.count(reports) == "3 passed, 0 failed, 0 skipped"
 
 
-LONG_TRANSACTION = """
-import pathlib, time, sqlalchemy
-
-def wait_for_priority(is_wanted):
-    while not is_wanted(int(pathlib.Path("/proc/self/autogroup").read_text().split()[-1])):
-        time.sleep(0.1)
-
-def test_transaction():
-    wait_for_priority(lambda nice: nice > 0)
-    with sqlalchemy.create_engine("sqlite://").connect():
-        wait_for_priority(lambda nice: nice <= 0)
-    wait_for_priority(lambda nice: nice > 0)
-"""
+def test_a_busy_process_is_paused_and_resumed():
+    with phases.running([sys.executable, "-c", "while True: pass"]) as busy:
+        process = psutil.Process(busy.pid)
+        with pauses.at_random() as seconds:
+            poll(lambda: seconds and process.status() == psutil.STATUS_STOPPED)
+        poll(lambda: process.status() == psutil.STATUS_RUNNING)
+    assert max(seconds) <= 0.5
 
 
-@pytest.mark.slow
-def test_a_group_at_the_low_priority_is_preferred_during_a_long_transaction(run_group):
-    need("a kernel that shares the processors among sessions", there=Path("/proc/self/autogroup").exists())
-    job = run_group(has_stacks=False, test_long=LONG_TRANSACTION)
-    assert summary.count(job.reports, job.failures()) == "1 passed, 0 failed, 0 skipped"
+def test_each_pattern_of_the_level_tables_matches_a_test_of_the_gate():
+    files = {(ROOT / file).stem: file for file in plan.all_files() if file not in plan.ALONE}
+    assert GATE.keys() | THOROUGH.keys() <= files.keys()
+    wanted = {f"{files[stem]}::{each}" for stem, patterns in [*GATE.items(), *THOROUGH.items()] for each in patterns}
+    named = sorted({pattern.partition("::")[0] for pattern in wanted})
+    command = [sys.executable, "-m", "pytest", "--collect-only", "--verbosity=-1", "-m", "quick or ci", *named]
+    collected = subprocess.check_output(command, cwd=ROOT, text=True).splitlines()
+    assert [pattern for pattern in wanted if not fnmatch.filter(collected, pattern)] == []

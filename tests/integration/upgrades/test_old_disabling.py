@@ -8,7 +8,6 @@ from contextlib import contextmanager
 from types import SimpleNamespace
 
 import pytest
-from sqlalchemy import NullPool, create_engine
 from support.app_entries import API, HOURLY, SOURCE, entry, sync
 from support.callers import KEY
 from support.shards import connect
@@ -17,7 +16,7 @@ from support.stores import DATABASE, new_database
 from deploy import restore
 from drill import previous_release
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.real_clock]
 
 SERVER = """
 import json, sys
@@ -37,13 +36,10 @@ class Old:
 
     def __init__(self, process):
         self.process = process
-        self.engine = create_engine(os.environ["DATABASE_URL"], poolclass=NullPool)
 
     def ask(self, method, path, body=None):
-        # `suite.urgency` sees only the connections of this process, and the old one has the same time limits
-        with self.engine.connect():
-            print(json.dumps([method, path, body]), file=self.process.stdin, flush=True)
-            response = SimpleNamespace(**json.loads(self.process.stdout.readline()))
+        print(json.dumps([method, path, body]), file=self.process.stdin, flush=True)
+        response = SimpleNamespace(**json.loads(self.process.stdout.readline()))
         assert response.status_code < 300, response.text
         return response
 

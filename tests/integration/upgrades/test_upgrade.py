@@ -15,7 +15,7 @@ import releases
 from alembic.config import Config
 from releases import old_tests
 from sqlalchemy import Engine, event, make_url
-from suite import urgency
+from support import database_timeouts
 from support.stores import DATABASE, ROOT, SLOWDOWN, need, new_database, poll
 
 from alembic import command
@@ -286,7 +286,7 @@ def schema(connection):
 
 
 @pytest.mark.slow
-def test_the_tests_of_the_previous_release_pass_with_the_current_schema(template, previous, tmp_path, pytestconfig):
+def test_the_tests_of_the_previous_release_pass_with_the_current_schema(template, previous, tmp_path):
     """They execute the statements with which the previous release fires, claims and records runs."""
     root = tmp_path / "previous"
     shutil.copytree(previous, root)
@@ -297,11 +297,12 @@ def test_the_tests_of_the_previous_release_pass_with_the_current_schema(template
         f"tests/integration/{name}.py" for name in ("scheduling/test_dispatch", "runs/test_runs", "api/test_api_tasks")
     ]
     compatible = "not _index and not statistics"  # query plans are a matter of speed
-    shutil.copy(urgency.__file__, root)  # their transactions have time limits too
+    shutil.copy(database_timeouts.__file__, root)  # their transactions have time limits too
+    plugins = ["-p", "no:cacheprovider", "-p", "database_timeouts"]
     result = subprocess.run(
-        [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-p", "urgency", "-k", compatible, *tests],
+        [sys.executable, "-m", "pytest", "-q", *plugins, "-k", compatible, *tests],
         cwd=root,
-        env=old_tests.environment() | {urgency.VARIABLE: pytestconfig.stash.get(urgency.FILE, "")},
+        env=old_tests.environment(),
         check=False,
         capture_output=True,
         text=True,

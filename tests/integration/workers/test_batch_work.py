@@ -161,6 +161,7 @@ def write_queued():
         write_queue._writes.get()()
 
 
+@pytest.mark.real_clock
 def test_each_run_of_a_batch_has_its_own_result_and_times(batched):
     batch = batched({}, {"seconds": 0.02}, {})
     work(batch)
@@ -223,6 +224,7 @@ def test_only_the_run_that_exceeds_its_time_limit_fails(batched, monkeypatch):
     assert reread(batch)[1].reason == Reason.TIMEOUT
 
 
+@pytest.mark.real_clock
 def test_runs_that_cannot_start_in_time_are_requeued_and_sent_again(batched, postbox):
     batch = batched({"seconds": 2.1}, {}, {})
     work(batch)
@@ -307,16 +309,19 @@ def test_a_backlog_starts_at_once_only_if_its_target_is_io_bound(
     assert (len(reserved) == 30) is all_start
 
 
+@pytest.mark.real_clock
 def test_the_processor_time_of_a_batch_leaves_out_its_sleep(batched):
     assert 0 < work(batched({"seconds": 0.5})).processor_seconds < 0.5
 
 
+@pytest.mark.real_clock
 def test_the_duration_of_a_batch_leaves_out_the_wait_for_a_processor(batched, monkeypatch):
     monkeypatch.setattr(execution.machine, "processor_wait", time.monotonic)  # it has waited all the time
     assert work(batched({"seconds": 0.2})).seconds < 0.1
 
 
 @pytest.mark.slow
+@pytest.mark.real_clock
 def test_a_starved_process_starts_all_runs_of_its_batch_although_they_take_longer_together(batched, monkeypatch):
     monkeypatch.setattr(execution.machine, "processor_wait", time.monotonic)
     monkeypatch.setattr(messages, "HARD_LIMIT_GRACE", timedelta(minutes=1))
@@ -324,6 +329,7 @@ def test_a_starved_process_starts_all_runs_of_its_batch_although_they_take_longe
 
 
 @pytest.mark.slow
+@pytest.mark.real_clock
 def test_runs_behind_others_that_sleep_for_over_two_seconds_together_are_requeued(batched):
     batch = batched(*[{"seconds": 0.8}] * 9)
     assert work(batch).runs < 9
@@ -478,6 +484,7 @@ def test_runs_of_a_target_that_is_not_batchable_are_sent_one_by_one(monkeypatch,
     assert batching.throughput().durations["test.each"] == batching.UNKNOWN_DURATION
 
 
+@pytest.mark.real_clock
 def test_a_run_that_expires_behind_another_run_of_its_batch_does_not_start(batched, frozen_clock):
     batch = batched({"seconds": 1.1}, {}, expires=timedelta(seconds=1))
     assert work(batch).runs <= 1

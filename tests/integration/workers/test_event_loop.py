@@ -32,7 +32,7 @@ from workers.event_loop import claimer, runs, wire
 from workers.event_loop.demand import Turn
 from workers.event_loop.parent import handle
 
-pytestmark = pytest.mark.usefixtures("database")
+pytestmark = [pytest.mark.usefixtures("database"), pytest.mark.real_clock]
 loops, start = event_loops.loops, event_loops.start  # fixtures
 
 

@@ -12,7 +12,7 @@ from app.broker.celery_app import celery_app
 from workers.event_loop.parent import pool
 from workers.event_loop.wire import Kind
 
-pytestmark = pytest.mark.usefixtures("database")
+pytestmark = [pytest.mark.usefixtures("database"), pytest.mark.real_clock]
 
 
 def wait_for_starts(loops, count):

@@ -16,7 +16,7 @@ from sqlalchemy import select, update
 from support import executor
 from support.firing import fire
 
-from app import db, errors
+from app import clock, db, errors
 from app.broker.celery_app import celery_app
 from app.enums import Reason, RunState
 from app.models import Run, Task
@@ -150,7 +150,7 @@ def test_a_claim_that_postgresql_executes_after_its_connection_was_lost_is_undon
 
 def test_only_a_claim_that_is_suddenly_slow_is_repeated(monkeypatch):
     monkeypatch.setattr(claims, "_last_duration", 0.0)
-    answers = [attempts.Claim(set(), None, time.monotonic() - seconds) for seconds in (0, 60, 60, 60, 0)]
+    answers = [attempts.Claim(set(), None, clock.monotonic() - seconds) for seconds in (0, 60, 60, 60, 0)]
     assert [attempts.is_outdated(answer) for answer in answers] == [False, True, False, False, False]
 
 
@@ -162,6 +162,7 @@ def test_an_error_is_recorded_with_its_traceback_and_reported_to_flower(message,
     assert "Traceback" in run.error["traceback"]
 
 
+@pytest.mark.real_clock
 def test_a_target_that_exceeds_its_timeout_is_interrupted(queue, execute):
     message = queue(timeout=timedelta(seconds=1))
     assert execute(message, lambda: time.sleep(20)).seconds < 10

@@ -254,7 +254,7 @@ def call(client, register):
     """A function that changes the task of a finished call, and returns how the output of the run describes the call."""
     task = register(target="http.request", kwargs={"url": "https://example.com/old", "method": "POST"})
     result = {"status": 200, "headers": {}, "body": "done"}
-    slot = datetime.now(UTC)
+    slot = db.ping()
     run = past_run(slot, target="http.request", task_id=UUID(task["id"]), result=result, fired_at=slot)
     add([run])
 

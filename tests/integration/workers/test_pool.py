@@ -13,6 +13,8 @@ from support.stores import poll
 
 from workers.celery_internals import pool_internals
 
+pytestmark = pytest.mark.real_clock
+
 
 class Harness:
     """A pool and its event loop, which the tests run step by step."""

@@ -17,7 +17,7 @@ from app.models import Attempt
 from workers.event_loop import resources, wire
 from workers.targets import shell
 
-pytestmark = pytest.mark.usefixtures("database")
+pytestmark = [pytest.mark.usefixtures("database"), pytest.mark.real_clock]
 
 AT_MOST_ONCE = RETRY | {"max_attempts": 1, "max_lost": 0}
 

@@ -16,6 +16,8 @@ from workers import cancellation
 from workers.attempt import coroutines
 from workers.pool import time_limits
 
+pytestmark = pytest.mark.real_clock
+
 LONG = 20
 """Seconds after which a target ends by itself, so that a lost signal fails its test."""
 

@@ -5,20 +5,8 @@ import time
 from datetime import UTC, datetime, timedelta
 
 from app import clock, db, shards
-from app.broker import publisher
-from app.dispatch import batching, sweep
-from app.monitoring import incidents
-from app.monitoring.statistics import rollups
-from app.obstacles import survey
-from app.runs.attempts import claims
-from beat import status
 from punctual.celery.reporting import sender
 from support import database_clock
-from workers.node import sweeper
-from workers.pool import execution, jobs
-
-READERS = (batching, claims, execution, incidents, jobs, publisher, rollups, sender, status, survey, sweep, sweeper)
-"""The modules whose decisions depend on `time.monotonic`. Sockets and libraries keep the real clock."""
 
 UPTIME = 1_000.0
 """The monotonic clock at the start."""
@@ -26,7 +14,8 @@ UPTIME = 1_000.0
 
 def install():
     """Let each shard read its time from a table, which a `Clock` sets."""
-    _execute_in_all("CREATE SCHEMA test_clock; CREATE TABLE test_clock.moment AS SELECT now() AS value")
+    _execute_in_all("CREATE SCHEMA IF NOT EXISTS test_clock; DROP TABLE IF EXISTS test_clock.moment")
+    _execute_in_all("CREATE TABLE test_clock.moment AS SELECT pg_catalog.now() AS value")
     database_clock.replace("(SELECT value FROM test_clock.moment)")
 
 
@@ -37,7 +26,7 @@ def _execute_in_all(statement, *values):
 
 
 class Clock:
-    """Starts in the future, so that stamps of the real clock, such as defaults of columns, are in the past."""
+    """Starts in the future, so that stamps of the real clock are in the past."""
 
     def __init__(self, monkeypatch, start=None):
         tomorrow = datetime.now(UTC) + timedelta(days=1)
@@ -47,11 +36,7 @@ class Clock:
         monkeypatch.setattr(clock, "now", self.now)
         monkeypatch.setattr(clock, "monotonic", self.monotonic)
         monkeypatch.setattr(clock, "sleep", lambda _seconds: None)
-        for module in READERS:
-            monkeypatch.setattr(module, "time", _TimeModule(self))
-        monkeypatch.setattr(claims, "_last_duration", 0.0)
-        # this cache expires by the monotonic clock, so it must not pass from one test to another
-        monkeypatch.setattr(batching._Cached, "last", (batching.Throughput(durations={}, processes={}), -math.inf))
+        monkeypatch.setattr(sender, "time", _TimeModule(self))  # the client package cannot import `app.clock`
 
     def now(self):
         return self.start + self.elapsed

@@ -7,7 +7,6 @@ from contextlib import ExitStack, closing, contextmanager
 import pytest
 
 from app import db, shards
-from app.broker.apps import app_queues
 from beat.chores.shard_chores import FirstCanary
 from support import tables
 from support.callers import signed_in
@@ -29,7 +28,6 @@ def start_system(app, redis_client, start=None):
     clear_caches()
     with ExitStack() as stack:
         monkeypatch = stack.enter_context(pytest.MonkeyPatch.context())
-        monkeypatch.setattr(app_queues, "_cache", {})
         monkeypatch.setattr(FirstCanary, "slot", FirstCanary.slot)
         swallowed = stack.enter_context(_swallowed_errors())
         clock = Clock(monkeypatch, start)
