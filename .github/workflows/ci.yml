@@ -48,7 +48,7 @@ jobs:
   # Runs with the newest and with the oldest supported servers. RabbitMQ is installed from Debian, because the tests
   # call rabbitmqctl, which must run on the same machine.
   tests:
-    name: Levels quick and ci, ${{ matrix.part }}, ${{ matrix.stores }} stores
+    name: Full level, part ${{ matrix.part }}, ${{ matrix.stores }} stores
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     permissions:
@@ -56,7 +56,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [stacks, others]
+        part: [1/4, 2/4, 3/4, 4/4, services]
         stores: [newest, oldest]
         include:
           - {stores: newest, python: 3.13-trixie, postgres: "17", redis: "7"}
@@ -89,10 +89,11 @@ jobs:
           apt-get -qq install -y --no-install-recommends nodejs npm postgresql rabbitmq-server redis-server
           rabbitmq-server -detached
           ln -s /usr/share/miniconda/bin/conda /usr/local/bin/conda
-      - run: .ci/run --part "$PART"
+      - if: matrix.part != 'services'
+        run: .ci/run --full --part "$PART"
       - name: Integration tests on the services above
-        if: matrix.part == 'others'
-        run: .ci/run tests/integration -m "quick or slow or rabbitmq"
+        if: matrix.part == 'services'
+        run: .ci/run tests/integration -m "quick or thorough or slow or rabbitmq"
 
   # Homebrew provides PostgreSQL and Redis, as on a user's Mac. Most other tests need Linux.
   macos:

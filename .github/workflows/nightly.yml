@@ -24,8 +24,8 @@ jobs:
           - {tests: matrix, celery: pinned}
           - {tests: fuzzing, celery: pinned}
           - {tests: previous_release, celery: pinned}
-          - {tests: quick or slow, celery: newest}
-          - {tests: quick or slow, celery: lowest}
+          - {tests: quick or thorough or slow, celery: newest}
+          - {tests: quick or thorough or slow, celery: lowest}
           - {tests: promise, celery: newest}
           - {tests: processes, celery: newest}
     container:
@@ -66,7 +66,7 @@ jobs:
       fail-fast: false
       matrix:
         python: ["3.14", "3.15"]
-        tests: [quick or slow, processes]
+        tests: [quick or thorough or slow, processes]
     container:
       image: python:${{ matrix.python }}-trixie
       options: --shm-size=1g --init  # without an init process, killed programs stay as zombies
@@ -108,7 +108,7 @@ jobs:
           apt-get -qq install -y --no-install-recommends nodejs npm postgresql rabbitmq-server redis-server
           rabbitmq-server -detached
           ln -s /usr/share/miniconda/bin/conda /usr/local/bin/conda
-      - run: COVERAGE_FILE="$PWD/.data/coverage" .ci/run
+      - run: COVERAGE_FILE="$PWD/.data/coverage" .ci/run --full
 
   benchmarks:
     name: Each benchmark at a tiny size
