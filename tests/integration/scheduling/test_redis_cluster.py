@@ -38,10 +38,13 @@ def connect(cluster, configure, monkeypatch):
     for node in cluster.nodes:
         node.empty()
     with ExitStack() as opened:
+        # Also close the client of an app's rate limits. The garbage collector may reach its socket first, and warn.
+        original = clients.connect
+        monkeypatch.setattr(clients, "connect", lambda **options: opened.enter_context(original(**options)))
 
         def as_user(process, hosts=f"127.0.0.1:{cluster.nodes[0].port}"):
             configure(REDIS_URL=f"redis://punctual_{process}:secret@{hosts}/0")
-            return opened.enter_context(clients.connect())
+            return clients.connect()
 
         yield as_user
 
