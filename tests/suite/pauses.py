@@ -14,7 +14,7 @@ MAX_INTERVAL = 1.0
 """Seconds between two pauses, at most."""
 
 PROGRAMS = ("python", "postgres", "redis", "valkey", "chrom")
-"""The programs to pause. Others may run below `su`, which stops for good if its child stops."""
+"""The programs to pause. Others may run below `su`, which stays stopped after its child is resumed."""
 
 
 @contextmanager

@@ -52,7 +52,7 @@ def running(command, **options):
 
 
 def run(phase, variables, folder, arguments):
-    """Run a phase and return its reports. If pytest fails without a failed test, a further report says so."""
+    """Run a phase and return its reports. If pytest fails without a failed test, add a failure for the phase."""
     report_file = folder / f"{phase.name}.jsonl"
     report_file.write_bytes(b"")
     env = os.environ | {"TEST_SERVERS": json.dumps(variables), reports.VARIABLE: str(report_file)}
