@@ -145,6 +145,10 @@ def keeping():
     with socket.create_server(("127.0.0.1", 0)) as listening:
         threading.Thread(target=serve, daemon=True).start()
         yield listening.getsockname()[1], requests
+        # `close` leaves the thread in `accept`. After a pause of the process, the kernel would restart that call on
+        # the same descriptor, and take a connection from the server of a later test.
+        with suppress(OSError):
+            listening.shutdown(socket.SHUT_RDWR)
 
 
 @pytest.fixture
