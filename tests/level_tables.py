@@ -95,6 +95,7 @@ GATE = {
     "test_workers": ["*"],
     "test_stopping": ["*"],
     "test_executors": ["*"],
+    "test_django_targets": ["*"],
     "test_programs": ["*"],
     "test_shards": ["*"],
     "test_two_paths": ["*rabbitmq*"],

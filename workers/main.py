@@ -34,6 +34,7 @@ from app.notifications.transports import channel_urls
 from app.process import deadline
 from app.shards import availability
 from app.telemetry import logs, metrics, metrics_server, tracing
+from punctual.execution import django_connections
 from workers import cancellation, task_modules
 from workers.apps import report_inbox
 from workers.apps.app_claims import AppClaims
@@ -185,6 +186,7 @@ def _prepare_to_fork(sender: Any, **_: Any) -> None:
     machine.allow_many_files()
     db.limit_connections(lookups=MAIN_CONNECTIONS)
     db.prepare_fork()
+    django_connections.close_all(with_pools=True)  # a task module may have queried at its import
     forks.prepare(celery_app)
     with contextlib.suppress(OSError):
         billiard.util.get_pdeathsig()  # imports a parser for C, which each pool process would otherwise load for itself

@@ -8,6 +8,8 @@ from typing import Any
 
 from celery import Celery, Task
 
+from punctual.execution import django_connections
+
 NOT_AWAITED = (
     "The task returned a coroutine, which was never executed. Await it with `asyncio.run` in the task or in the"
     " `__call__` of its class."
@@ -32,7 +34,10 @@ def _awaiting(task: Any, function: Callable[..., Any]) -> Callable[..., Any]:
     def call(*args: Any, **kwargs: Any) -> Any:
         result = function(*args, **kwargs)
         is_for_caller = task.request.called_directly or _is_in_loop()  # `await task()` must still work
-        return asyncio.run(result) if inspect.iscoroutine(result) and not is_for_caller else result
+        if is_for_caller or not inspect.iscoroutine(result):
+            return result
+        with django_connections.Checks():  # Celery's own cleanup misses the thread of the asynchronous ORM
+            return asyncio.run(result)
 
     call.__signature__ = inspect.signature(function, follow_wrapped=False)  # type: ignore[attr-defined]
     return call

@@ -23,6 +23,7 @@ import punctual
 from app.messages import Message, RunReference
 from app.telemetry import logs, tracing
 from punctual import context
+from punctual.execution import django_connections
 from workers.attempt import output
 from workers.celery_internals import task_stack
 
@@ -71,6 +72,7 @@ def enter(task: Any, message: Message, worker: str) -> Iterator[Callable[[Any], 
             tracing.attempt(reference, message.target),
             punctual.running(run),
             output.Output(reference),
+            django_connections.Checks(),
         ):
             if signals.task_prerun.receivers:
                 signals.task_prerun.send(sender=task, task=task, **_fields(request))
@@ -88,6 +90,7 @@ def enter(task: Any, message: Message, worker: str) -> Iterator[Callable[[Any], 
         task_stack.pop(task, request)
         deadline.reset(earlier_deadline)
         logs.context.reset(fields)
+        django_connections.close_old()
 
 
 def prepare(task: Any, message: Message) -> Callable[[], Coroutine[Any, Any, Any]] | None:

@@ -8,7 +8,8 @@ from typing import Any
 from celery import Task
 
 from app.messages import COMMAND
-from workers.attempt import coroutines
+from punctual.execution import django_connections
+from workers.attempt import coroutines, run_context
 
 
 class TargetTask(Task):  # type: ignore[misc]
@@ -19,7 +20,13 @@ class TargetTask(Task):  # type: ignore[misc]
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
         if self.request.called_directly:
             return super().__call__(*args, **kwargs)
-        return coroutines.finish(self.run(*args, **kwargs))
+        if self.request.is_eager or run_context.current() is not None:  # the surrounding call cleans up
+            return coroutines.finish(self.run(*args, **kwargs))
+        try:
+            with django_connections.Checks():
+                return coroutines.finish(self.run(*args, **kwargs))
+        finally:
+            django_connections.close_old()
 
 
 PLAIN_CALLS = (Task.__call__, TargetTask.__call__)

@@ -19,6 +19,7 @@ from app.broker.celery_app import celery_app
 from app.dispatch.places import Place
 from app.enums import Reason
 from app.messages import COMMAND, Message
+from punctual.execution import django_connections
 from workers.attempt import coroutines, outcomes, output, run_context, task_class
 from workers.attempt.outcomes import Outcome
 from workers.cancellation import STOP_TIMEOUT, Cancelled
@@ -179,8 +180,11 @@ class Execution:
         """Call the target. Its hooks run in the same thread, because they may close connections of that thread."""
         message, function = self.message, task_class.function(task)
         tracking.current.set(self.programs)
-        with run_context.enter(task, message, worker) as returned:
-            return returned(thread.call(lambda: coroutines.finish(function(*message.args, **message.kwargs))))
+        try:
+            with run_context.enter(task, message, worker) as returned:
+                return returned(thread.call(lambda: coroutines.finish(function(*message.args, **message.kwargs))))
+        finally:
+            django_connections.close_all()  # no later run uses this thread
 
     def _time_out_after(self, seconds: float) -> None:
         deadline = asyncio.get_running_loop().time() + seconds

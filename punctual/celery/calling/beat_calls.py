@@ -5,7 +5,6 @@ The call goes through Celery's `Scheduler.apply_entry`, because Sentry's monitor
 
 import base64
 import contextlib
-import sys
 from collections.abc import Callable
 from contextvars import ContextVar
 from dataclasses import dataclass, field
@@ -22,6 +21,7 @@ from punctual.celery.calling.sending import Step
 from punctual.celery.reporting import reports
 from punctual.celery.reporting.reports import HEADER
 from punctual.converters import routes
+from punctual.execution import django_connections
 from punctual.types import Json
 
 LOCK_ERRORS = frozenset({"AlreadyQueued", "DuplicateTaskError"})
@@ -73,7 +73,7 @@ def send(app: Celery, fields: Json, apply: Callable[[Celery, Json], BaseExceptio
         error = exc
     finally:
         _call.reset(token)
-        _close_databases()
+        django_connections.close_all()  # they would go stale
     if call.published:  # the run executes, even if the app has raised afterwards
         is_rerouted = any(queue != fields["queue"] for queue in call.queues)
         return {"kind": Step.SENT, "is_rerouted": is_rerouted} | _describe(app, call, call.published)
@@ -162,10 +162,3 @@ def _describe(app: Celery, call: _Call, published: Json) -> Json:
         if len(message) <= sending.MAX_MESSAGE:
             description["message"] = message
     return description
-
-
-def _close_databases() -> None:
-    """Close Django's connections of this thread, because they would go stale."""
-    if database := sys.modules.get("django.db"):
-        with contextlib.suppress(Exception):  # each database raises other errors
-            database.connections.close_all()
