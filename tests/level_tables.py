@@ -96,6 +96,7 @@ GATE = {
     "test_stopping": ["*"],
     "test_executors": ["*"],
     "test_django_targets": ["*"],
+    "test_used_process": ["*"],
     "test_programs": ["*"],
     "test_shards": ["*"],
     "test_two_paths": ["*rabbitmq*"],

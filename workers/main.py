@@ -39,10 +39,10 @@ from workers import cancellation, task_modules
 from workers.apps import report_inbox
 from workers.apps.app_claims import AppClaims
 from workers.apps.deferred_calls import DeferredCallRouter, DeferredCalls
-from workers.attempt import child_processes, output
+from workers.attempt import child_processes, isolation, output
 from workers.attempt.task_class import TargetTask
 from workers.attempt.write_queue import WriteQueue
-from workers.celery_internals import forks
+from workers.celery_internals import forks, pool_internals
 from workers.event_loop import process
 from workers.event_loop.parent.consumer import AsyncRuns
 from workers.event_loop.parent.pool import loops
@@ -188,6 +188,7 @@ def _prepare_to_fork(sender: Any, **_: Any) -> None:
     db.prepare_fork()
     django_connections.close_all(with_pools=True)  # a task module may have queried at its import
     forks.prepare(celery_app)
+    pool_internals.before_first_job(partial(isolation.install, task_modules.is_users_file))
     with contextlib.suppress(OSError):
         billiard.util.get_pdeathsig()  # imports a parser for C, which each pool process would otherwise load for itself
     gc.collect()

@@ -9,7 +9,7 @@ from celery import Task
 
 from app.messages import COMMAND
 from punctual.execution import django_connections
-from workers.attempt import coroutines, run_context
+from workers.attempt import coroutines, isolation, run_context
 
 
 class TargetTask(Task):  # type: ignore[misc]
@@ -23,7 +23,7 @@ class TargetTask(Task):  # type: ignore[misc]
         if self.request.is_eager or run_context.current() is not None:  # the surrounding call cleans up
             return coroutines.finish(self.run(*args, **kwargs))
         try:
-            with django_connections.Checks():
+            with isolation.of(self.name), django_connections.Checks():
                 return coroutines.finish(self.run(*args, **kwargs))
         finally:
             django_connections.close_old()

@@ -12,11 +12,13 @@ import select
 import threading
 import time
 import weakref
+from collections.abc import Callable
 from typing import Any
 
 import billiard.pool
 import psutil
 from celery import signals
+from celery.concurrency import asynpool
 
 from app.telemetry import outages
 
@@ -34,6 +36,17 @@ log = logging.getLogger(__name__)
 def attach_job(request: Any, job: Any) -> None:
     """Let Celery find the job of a request, to terminate or cancel it."""
     request._apply_result = weakref.ref(job)
+
+
+def before_first_job(prepare: Callable[[], None]) -> None:
+    """Call a function in each pool process, after `worker_process_init` and after billiard has set its handlers."""
+    report_ready = asynpool.Worker.on_loop_start
+
+    def on_loop_start(process: Any, pid: int) -> None:
+        prepare()
+        report_ready(process, pid)
+
+    asynpool.Worker.on_loop_start = on_loop_start
 
 
 def pids(pool: Any) -> list[int]:

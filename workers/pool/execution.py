@@ -19,7 +19,7 @@ from app.dispatch import batching
 from app.messages import Message
 from app.process import failpoints
 from app.runs import attempts
-from workers.attempt import coroutines, outcomes, output, run_context, task_class
+from workers.attempt import coroutines, isolation, outcomes, output, run_context, task_class
 from workers.attempt.outcomes import EndedAttempt, Outcome
 from workers.pool import batch_progress, recorder, time_limits
 from workers.pool.batch_progress import EndedRun
@@ -41,7 +41,7 @@ class MessageResult(NamedTuple):
     error: str | None
     """The type of the last exception, or None if all runs succeeded."""
     is_spent: bool = False
-    """Whether the process must be replaced, because a target was interrupted: see `workers.cancellation`."""
+    """Whether the process must be replaced: see `workers.cancellation` and `workers.attempt.isolation`."""
     processor_seconds: float | None = None
     """The processor time of all calls, with their threads and programs."""
 
@@ -158,7 +158,11 @@ class Execution:
 
         result, programs, timeout = None, tracking.Programs(message.reference), message.timeout.total_seconds()
         try:
-            with programs.in_whole_process(), run_context.enter(task, message, self.worker) as handle_result:
+            with (
+                isolation.of(message.target),
+                programs.in_whole_process(),
+                run_context.enter(task, message, self.worker) as handle_result,
+            ):
                 result = handle_result(time_limits.call(target, message.id, timeout, programs.ask))
             return outcomes.success(result)
         except BaseException as exc:
@@ -166,6 +170,7 @@ class Execution:
                 raise
             return outcomes.failed(exc)  # also SystemExit, which does not end a worker
         finally:
+            self.is_spent |= isolation.is_spent()
             if programs.kill_at is not None:
                 self.is_spent = True
                 with contextlib.suppress(OSError):  # the target has used up all descriptors
