@@ -8,6 +8,7 @@ import os
 import re
 import signal
 import socket
+import sys
 import time
 from collections import deque
 from collections.abc import Mapping
@@ -18,6 +19,7 @@ from functools import partial
 from typing import Any
 from zoneinfo import ZoneInfo
 
+from billiard import pool
 from celery.exceptions import Reject, SoftTimeLimitExceeded
 
 from punctual import context, exceptions
@@ -26,6 +28,7 @@ from punctual.celery.claiming import claims
 from punctual.celery.reporting import capture, reports
 from punctual.celery.reporting.reports import HEADER, IS_DEFERRED, OUTPUT_HEADER
 from punctual.celery.spawning import Channels
+from punctual.execution import endings
 from punctual.execution.output import MAX_LINE_LENGTH
 from punctual.types import Json
 
@@ -71,6 +74,7 @@ class _Execution:
     """The task in Punctual that keeps the next message of this call, such as a distant retry."""
     is_interrupted: bool = False
     """Whether the task was interrupted because the run is cancelled. This happens once, so that it can clean up."""
+    has_timed_out: bool = False
     has_ended: bool = False
     """Threads of the task may still print after its end."""
 
@@ -109,6 +113,8 @@ class Executions:
             signal.signal(interruptions.SIGNAL, self._cancel)
         if os.getpid() != self.main_process:  # other pools execute several tasks in one process
             interruptions.mark_programs(interruptions.attempt_of(reference))
+            if signal.getsignal(pool.SIG_SOFT_TIMEOUT) is pool.soft_timeout_sighandler:
+                signal.signal(pool.SIG_SOFT_TIMEOUT, _time_out)
         self._capture_output()
         capture.watch_states(task.backend, _note_state)
         current = context.running(_current_run(reference))
@@ -165,6 +171,10 @@ class Executions:
         for stream, line in execution.unfinished.items():
             self._put_text(execution, stream, line)
         execution.current.__exit__(None, None, None)
+        if state is None and endings.is_clean_exit(sys.exc_info()[1]):
+            state, retval = "SUCCESS", None
+        if execution.has_timed_out and state in {"SUCCESS", "IGNORED"}:
+            self._put_text(execution, "warning", f"{endings.TIMEOUT_WARNING}\n")
         if state is not None:  # otherwise the process is ending, and the main process reports the end
             self._report_end(execution, task, state, retval)
 
@@ -265,6 +275,13 @@ class Executions:
                 raise
             return exc.errno not in {errno.ENOBUFS, errno.EAGAIN}
         return True
+
+
+def _time_out(*signal_and_frame: Any) -> None:
+    """Note the soft time limit before Celery raises it, because the task may catch the exception."""
+    if execution := _execution.get():
+        execution.has_timed_out = True
+    pool.soft_timeout_sighandler(*signal_and_frame)
 
 
 def _note_state(task_id: str, state: str, result: Any) -> None:

@@ -2,6 +2,7 @@
 
 import re
 import signal
+import sys
 import time
 from contextlib import contextmanager, suppress
 from uuid import UUID
@@ -81,6 +82,28 @@ def test_a_long_line_is_kept_whole(stack, executor):
     line = " ".join(map(str, range(3000)))
     run = ended(stack, create(stack, executor, "print", line))
     assert stack.api.get(f"/runs/{run['id']}/output").text == f"{line}\n"
+
+
+@EVERYWHERE
+def test_the_exit_code_of_a_function_decides_its_outcome(stack, executor):
+    tasks = [create(stack, executor, "exit", code, retry={"max_lost": 0}) for code in (0, None, 3, "")]
+    assert [ended(stack, task)["state"] for task in tasks] == ["succeeded", "succeeded", "failed", "failed"]
+
+
+@EVERYWHERE
+def test_the_output_says_that_a_function_has_swallowed_its_timeout(stack, executor):
+    run = ended(stack, create(stack, executor, "ignore errors", timeout=2))
+    assert (run["state"], run["result"]) == ("succeeded", "partly")
+    assert "hit its timeout" in stack.api.get(f"/runs/{run['id']}/output").text
+
+
+def test_a_python_script_that_hangs_has_its_printed_lines(stack):
+    argv = [sys.executable, "-c", "import time; print('step 1'); time.sleep(300)"]
+    task = stack.create(target="shell.run", args=[argv], schedule={"type": "now"})
+    [run] = poll(lambda: stack.runs(task))
+    poll(lambda: stack.api.get(f"/runs/{run['id']}/output").text == "step 1\n", within=30)
+    stack.api.post(f"/runs/{run['id']}/cancel").raise_for_status()
+    assert ended(stack, task)["state"] == "cancelled"
 
 
 @EVERYWHERE

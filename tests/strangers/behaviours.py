@@ -7,6 +7,7 @@ import os
 import random
 import signal
 import subprocess
+import sys
 import threading
 import time
 from concurrent.futures import ProcessPoolExecutor
@@ -95,7 +96,15 @@ def work_busily(marker):
         subprocess.run(f"sleep 300 | grep {marker} & sleep {random.random() / 5:.3f}", shell=True, check=False)
 
 
+def ignore_errors(_):
+    with suppress(Exception):
+        while True:
+            time.sleep(0.01)
+    return "partly"
+
+
 LONGER = {
+    "ignore errors": ignore_errors,
     "pipeline": run_pipeline,
     "processes": use_processes,
     "job in a process": wait_for_process,
@@ -113,6 +122,8 @@ def behave(behaviour, value=None, *, is_wrapped=False):
         raise Busier("later", after=0.1)
     if behaviour == "crash" and attempt <= value:
         os.kill(os.getpid(), signal.SIGKILL)
+    if behaviour == "exit":
+        sys.exit(value)
     if behaviour == "print":
         print(value)
     if behaviour == "job":
@@ -127,6 +138,10 @@ def behave(behaviour, value=None, *, is_wrapped=False):
 
 
 async def behave_async(behaviour, value=None, *, is_wrapped=False):
+    if behaviour == "ignore errors":
+        with suppress(asyncio.CancelledError):
+            await asyncio.Event().wait()
+        return "partly"
     if behaviour == "work":
         while True:
             log.info("row")

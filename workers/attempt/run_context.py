@@ -14,6 +14,7 @@ from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import Any, cast
 from zoneinfo import ZoneInfo
 
+from billiard.common import terminate_handler_fired
 from billiard.einfo import ExceptionInfo
 from celery import Task, signals, states
 from celery.app.task import Context
@@ -23,7 +24,7 @@ import punctual
 from app.messages import Message, RunReference
 from app.telemetry import logs, tracing
 from punctual import context
-from punctual.execution import django_connections
+from punctual.execution import django_connections, endings
 from workers.attempt import output
 from workers.celery_internals import task_stack
 
@@ -41,7 +42,9 @@ log = logging.getLogger(__name__)
 
 
 @contextmanager
-def enter(task: Any, message: Message, worker: str) -> Iterator[Callable[[Any], Any]]:
+def enter(
+    task: Any, message: Message, worker: str, has_timed_out: Callable[[], bool] = lambda: False
+) -> Iterator[Callable[[Any], Any]]:
     """Surround the call of a target for a run.
 
     The target finds its run in `punctual.current_run`, Celery's `self.request`, log lines and traces. Celery's hooks
@@ -79,12 +82,14 @@ def enter(task: Any, message: Message, worker: str) -> Iterator[Callable[[Any], 
             try:
                 task.before_start(request.id, request.args, request.kwargs)
                 yield partial(_add_result, results)
-            except Ignore:  # as in connected apps, the run succeeds
-                results.append(None)
             except BaseException as exc:
-                state = states.RETRY if isinstance(exc, Retry) else states.FAILURE
-                _notify(task, request, state, exc, ExceptionInfo() if _has_failure_hooks(task) else None)
-                raise
+                if not _is_success(exc):
+                    state = states.RETRY if isinstance(exc, Retry) else states.FAILURE
+                    _notify(task, request, state, exc, ExceptionInfo() if _has_failure_hooks(task) else None)
+                    raise
+                results.append(None)
+            if has_timed_out():
+                output.warn(endings.TIMEOUT_WARNING)
             _notify(task, request, states.SUCCESS, results[0], None)
     finally:
         task_stack.pop(task, request)
@@ -118,6 +123,11 @@ def _is_customized(task: Any) -> bool:
 
 def _has_own(task: Any, hooks: Iterable[str]) -> bool:
     return any(getattr(getattr(task, name), "__func__", None) is not getattr(Task, name) for name in hooks)
+
+
+def _is_success(exc: BaseException) -> bool:
+    """Return whether an exception ends a run without an error. A script may also exit cleanly while it is killed."""
+    return isinstance(exc, Ignore) or (endings.is_clean_exit(exc) and not terminate_handler_fired())
 
 
 def _add_result(results: list[Any], result: Any) -> Any:

@@ -172,7 +172,7 @@ class Execution:
         if task_class.needs_thread(task):
             self.thread = RunThread()
             return await self.thread.execute(partial(self._execute_in_thread, self.thread, task, worker))
-        with run_context.enter(task, message, worker) as returned:
+        with run_context.enter(task, message, worker, self._has_timed_out) as returned:
             result = task_class.function(task)(*message.args, **message.kwargs)
             return returned(await result if inspect.isawaitable(result) else result)
 
@@ -181,10 +181,13 @@ class Execution:
         message, function = self.message, task_class.function(task)
         tracking.current.set(self.programs)
         try:
-            with run_context.enter(task, message, worker) as returned:
+            with run_context.enter(task, message, worker, self._has_timed_out) as returned:
                 return returned(thread.call(lambda: coroutines.finish(function(*message.args, **message.kwargs))))
         finally:
             django_connections.close_all()  # no later run uses this thread
+
+    def _has_timed_out(self) -> bool:
+        return self.interrupt_reason == Reason.TIMEOUT
 
     def _time_out_after(self, seconds: float) -> None:
         deadline = asyncio.get_running_loop().time() + seconds

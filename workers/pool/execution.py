@@ -161,7 +161,7 @@ class Execution:
             with (
                 isolation.of(message.target),
                 programs.in_whole_process(),
-                run_context.enter(task, message, self.worker) as handle_result,
+                run_context.enter(task, message, self.worker, time_limits.has_timed_out) as handle_result,
             ):
                 result = handle_result(time_limits.call(target, message.id, timeout, programs.ask))
             return outcomes.success(result)

@@ -30,6 +30,7 @@ class _Current:
     run: UUID | None = None
     postponed: type[SoftTimeLimitExceeded] | None = None
     postponements = 0
+    raised: type[SoftTimeLimitExceeded] | None = None
     on_interrupt: Callable[[], object]
 
 
@@ -43,7 +44,7 @@ def call(
     # each time, because the last target may have changed the handlers
     signal.signal(signal.SIGALRM, _time_out)
     signal.signal(cancellation.SIGNAL, _cancel)
-    _Current.postponed = None
+    _Current.postponed = _Current.raised = None
     _Current.postponements = 0
     _Current.on_interrupt = on_interrupt
     _Current.run = run
@@ -53,6 +54,11 @@ def call(
     finally:
         _Current.run = None
         signal.setitimer(signal.ITIMER_REAL, 0)
+
+
+def has_timed_out() -> bool:
+    """Return whether the latest call got the exception of its timeout."""
+    return _Current.raised is SoftTimeLimitExceeded
 
 
 def _time_out(_signum: int, frame: FrameType | None) -> None:
@@ -68,6 +74,7 @@ def _cancel(_signum: int, frame: FrameType | None) -> None:
 def _raise(error: type[SoftTimeLimitExceeded], frame: FrameType | None) -> None:
     """Raise now, or a moment later if a finalizer or the target's own event loop would drop the exception."""
     if coroutines.can_raise(frame) or _Current.postponements >= MAX_POSTPONEMENTS:
+        _Current.raised = error
         _Current.run = None
         signal.setitimer(signal.ITIMER_REAL, 0)  # the exception may cut the `finally` of `call` short
         try:

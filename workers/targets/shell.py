@@ -23,6 +23,9 @@ MAX_MESSAGE = 2000
 TIMEOUT_MARGIN = 1.0
 """Seconds before the timeout at which the wait for leftovers ends, so that it does not fail a finished program."""
 
+DEFAULT_VARIABLES = {"PATH": os.defpath, "PYTHONUNBUFFERED": "1"}
+"""Python buffers its output to a pipe, so a script that is stopped would lose its last lines."""
+
 INHERITED_VARIABLES = ("PATH", "HOME", "LOGNAME", "LANG", "LC_ALL", "TZ", "TMPDIR")
 """The only variables of the worker's environment that a program gets, because others hold secrets."""
 
@@ -133,9 +136,7 @@ async def _supervise(argv: list[str], env: dict[str, str], cwd: str | None) -> d
 
 def _environment(variables: dict[str, str]) -> dict[str, str]:
     return (
-        {"PATH": os.defpath}
-        | {name: os.environ[name] for name in INHERITED_VARIABLES if name in os.environ}
-        | variables
+        DEFAULT_VARIABLES | {name: os.environ[name] for name in INHERITED_VARIABLES if name in os.environ} | variables
     )
 
 
