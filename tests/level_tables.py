@@ -97,6 +97,7 @@ GATE = {
     "test_executors": ["*"],
     "test_django_targets": ["*"],
     "test_used_process": ["*"],
+    "test_stop_signal": ["*"],
     "test_programs": ["*"],
     "test_shards": ["*"],
     "test_two_paths": ["*rabbitmq*"],

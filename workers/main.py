@@ -4,6 +4,7 @@ from workers import early_drain  # noqa: F401 - first, because the other imports
 
 # isort: split
 
+import atexit
 import contextlib
 import gc
 import importlib
@@ -39,7 +40,7 @@ from workers import cancellation, task_modules
 from workers.apps import report_inbox
 from workers.apps.app_claims import AppClaims
 from workers.apps.deferred_calls import DeferredCallRouter, DeferredCalls
-from workers.attempt import child_processes, isolation, output
+from workers.attempt import child_processes, isolation, output, stop_signal
 from workers.attempt.task_class import TargetTask
 from workers.attempt.write_queue import WriteQueue
 from workers.celery_internals import forks, pool_internals
@@ -131,7 +132,9 @@ def _make_name_unique(instance: Any, **_: Any) -> None:
 
 @signals.celeryd_init.connect  # type: ignore[untyped-decorator]
 def _watch_deadline(**_: Any) -> None:
-    deadline.watch()
+    stop_signal.prepare()
+    deadline.watch(stop_signal.announce)
+    atexit.register(stop_signal.end_grace)  # a worker that is stopped during its start ends its pool only at its exit
 
 
 @signals.celeryd_init.connect  # type: ignore[untyped-decorator]
@@ -188,7 +191,7 @@ def _prepare_to_fork(sender: Any, **_: Any) -> None:
     db.prepare_fork()
     django_connections.close_all(with_pools=True)  # a task module may have queried at its import
     forks.prepare(celery_app)
-    pool_internals.before_first_job(partial(isolation.install, task_modules.is_users_file))
+    pool_internals.before_first_job(_prepare_for_targets)
     with contextlib.suppress(OSError):
         billiard.util.get_pdeathsig()  # imports a parser for C, which each pool process would otherwise load for itself
     gc.collect()
@@ -209,9 +212,15 @@ def _start_pool_process(**_: Any) -> None:
     output.install(is_pool_process=True, pass_on=record_output)
 
 
+def _prepare_for_targets() -> None:
+    stop_signal.shield_pool_process()
+    isolation.install(task_modules.is_users_file)
+
+
 @signals.worker_process_shutdown.connect  # type: ignore[untyped-decorator]
 def _stop_pool_process(**_: Any) -> None:
     tracing.stop()
+    stop_signal.unshield_pool_process()
 
 
 @signals.worker_ready.connect  # type: ignore[untyped-decorator]

@@ -15,6 +15,7 @@ import sys
 import threading
 import time
 import traceback
+from collections.abc import Callable
 
 from app import settings
 
@@ -29,20 +30,21 @@ REPORT_BEFORE = 1.0
 log = logging.getLogger(__name__)
 
 
-def watch() -> None:
-    """Start a thread that enforces the deadline after the next stop signal.
+def watch(on_signal: Callable[[int], None] = lambda _: None) -> None:
+    """Start a thread that passes the next stop signal to `on_signal`, and then enforces the deadline.
 
     Call this function in the main thread, and again after a fork.
     """
     read_end, write_end = os.pipe()
     os.set_blocking(write_end, False)
     signal.set_wakeup_fd(write_end, warn_on_full_buffer=False)
-    threading.Thread(target=_wait_for_signal, args=(read_end,), name="deadline", daemon=True).start()
+    threading.Thread(target=_wait_for_signal, args=(read_end, on_signal), name="deadline", daemon=True).start()
 
 
-def _wait_for_signal(signals: int) -> None:
-    while os.read(signals, 1)[0] not in STOP_SIGNALS:
+def _wait_for_signal(signals: int, on_signal: Callable[[int], None]) -> None:
+    while (number := os.read(signals, 1)[0]) not in STOP_SIGNALS:
         pass
+    on_signal(number)
     enforce(settings.load().PUNCTUAL_SHUTDOWN_GRACE + FORCE_AFTER)
 
 

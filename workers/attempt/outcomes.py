@@ -14,11 +14,12 @@ from app import redaction, secrets
 from app.enums import Reason, RunState
 from app.messages import Message, RunKey, RunReference
 from app.runs import attempts
-from app.runs.attempts import Failure
+from app.runs.attempts import Failure, failures
 from app.telemetry import metrics
 from punctual import exceptions
 from punctual.celery.reporting import reports
 from punctual.execution import results
+from workers import programs
 from workers.attempt import output, tracebacks
 from workers.cancellation import Cancelled
 from workers.programs import NoRoom
@@ -58,6 +59,10 @@ class Outcome(NamedTuple):
     def had_no_room(self) -> bool:
         """Whether the target could not start: see NoRoom."""
         return self.reason == Reason.LOST and self.error is not None and self.error["type"] == NoRoom.__name__
+
+
+INTERRUPTED = Outcome(reason=Reason.LOST, error=failures.REQUEUED_ERROR, retry_after=programs.GRACE)
+"""The outcome of an attempt whose program was ended by the worker's stop signal."""
 
 
 class EndedAttempt(NamedTuple):
@@ -129,7 +134,7 @@ def _ending(ended: EndedAttempt, worker: str) -> attempts.Success | Failure:
         retry_after=outcome.retry_after,
         started_at=started_at,
         worker=worker,
-        is_requeued=outcome.had_no_room,
+        is_requeued=outcome.had_no_room or outcome == INTERRUPTED,
         is_unstarted=outcome.had_no_room,
     )
 

@@ -29,7 +29,7 @@ from app.dispatch.places import LoopPlaces
 from app.enums import Reason
 from app.messages import LineKey
 from app.telemetry import metrics, tracing
-from workers.attempt import child_processes, outcomes, output
+from workers.attempt import child_processes, outcomes, output, stop_signal
 from workers.attempt.outcomes import EndedAttempt
 from workers.attempt.writer import Writer
 from workers.celery_internals import task_stack
@@ -243,10 +243,9 @@ def main(
 ) -> None:
     """Run an event loop process. Called in the new process after the fork."""
     other_end.close()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        # The main process decides when this one ends. With SIG_IGN, programs that targets start would ignore the
-        # signals too.
-        signal.signal(number, lambda *_: None)
+    # The main process decides when this one ends. With SIG_IGN, the programs of targets would ignore the signals too.
+    signal.signal(signal.SIGTERM, stop_signal.note)
+    signal.signal(signal.SIGINT, lambda *_: None)
     machine.allow_many_files()
     faulthandler.register(signal.SIGUSR1, file=sys.stderr, all_threads=False)
     gc.set_threshold(GC_THRESHOLD)

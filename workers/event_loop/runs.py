@@ -20,7 +20,7 @@ from app.dispatch.places import Place
 from app.enums import Reason
 from app.messages import COMMAND, Message
 from punctual.execution import django_connections
-from workers.attempt import coroutines, outcomes, output, run_context, task_class
+from workers.attempt import coroutines, outcomes, output, run_context, stop_signal, task_class
 from workers.attempt.outcomes import Outcome
 from workers.cancellation import STOP_TIMEOUT, Cancelled
 from workers.event_loop import threads, wire
@@ -128,6 +128,7 @@ class Execution:
     """Why this process cancelled the target. The exception does not show it, because targets raise TimeoutError too."""
     has_ended: bool = False
     is_abandoned: bool = False
+    has_failed_by_sigterm: bool = False
     outcome: Outcome = _NO_OUTCOME
 
     def __str__(self) -> str:
@@ -215,10 +216,21 @@ class Execution:
             self.is_abandoned = not self.task.done()
             self.outcome = self._outcome(self.task)
             self.task = None  # it has the exception, whose traceback has this object
-            if self.interrupt_reason is None:
-                self.ended(self)
-            else:
+            if self.interrupt_reason is not None:
                 _after_pause(self._end_programs)
+            elif self.has_failed_by_sigterm:
+                # the main process may get the signal after the program
+                delay = 0 if stop_signal.is_stopping() else stop_signal.MAX_SKEW
+                asyncio.get_running_loop().call_later(delay, self._end_after_sigterm)
+            else:
+                self.ended(self)
+
+    def _end_after_sigterm(self) -> None:
+        if stop_signal.is_stopping():
+            self.outcome = outcomes.INTERRUPTED
+            _after_pause(self._end_programs)
+        else:
+            self.ended(self)
 
     def _ask_programs(self, since: float) -> None:
         if self.programs and self.programs.has_started_any:
@@ -249,7 +261,10 @@ class Execution:
                 return outcomes.success(task.result())
         except BaseException as exc:  # noqa: BLE001 - the task was cancelled, or the result has code that fails
             return self._failure(exc)
-        return self._failure(exception)
+        outcome = self._failure(exception)
+        has_programs = self.programs is not None and self.programs.has_started_any
+        self.has_failed_by_sigterm = stop_signal.may_have_caused(exception, outcome, has_programs=has_programs)
+        return outcome
 
     def _failure(self, raised: BaseException) -> Outcome:
         if self.interrupt_reason and self.message.target == COMMAND:  # the same error as for a command in the pool

@@ -17,6 +17,7 @@ from celery.worker import state
 from app import db, errors, settings
 from app.process import deadline
 from app.runs import attempts
+from workers.attempt import stop_signal
 from workers.celery_internals import pool_internals
 from workers.event_loop.parent.pool import loops
 from workers.pool import requests
@@ -51,6 +52,7 @@ class GracePeriod(threading.Thread):
         while (is_alive := pool_internals.is_alive(self.processes) or loops.count > 0) and time.monotonic() < self.end:
             self._wait(POLL_INTERVAL)
         ended_at = time.monotonic()
+        stop_signal.end_grace()
         if not is_alive:
             self._wait(CLEANUP_TIMEOUT)  # the main thread may still read the results of the last runs
         # only runs in pool processes, because `loops.stop` requeues the asynchronous runs

@@ -19,7 +19,7 @@ from app.dispatch import batching
 from app.messages import Message
 from app.process import failpoints
 from app.runs import attempts
-from workers.attempt import coroutines, isolation, outcomes, output, run_context, task_class
+from workers.attempt import coroutines, isolation, outcomes, output, run_context, stop_signal, task_class
 from workers.attempt.outcomes import EndedAttempt, Outcome
 from workers.pool import batch_progress, recorder, time_limits
 from workers.pool.batch_progress import EndedRun
@@ -168,10 +168,21 @@ class Execution:
         except BaseException as exc:
             if terminate_handler_fired():  # the process is being stopped
                 raise
-            return outcomes.failed(exc)  # also SystemExit, which does not end a worker
+            return _failure(exc, programs)  # also SystemExit, which does not end a worker
         finally:
             self.is_spent |= isolation.is_spent()
             if programs.kill_at is not None:
                 self.is_spent = True
                 with contextlib.suppress(OSError):  # the target has used up all descriptors
                     programs.end()
+
+
+def _failure(exc: BaseException, programs: tracking.Programs) -> Outcome:
+    """Return the outcome of a target that raised an exception, perhaps only because its worker is being stopped."""
+    outcome = outcomes.failed(exc)
+    if programs.kill_at is None and stop_signal.may_have_caused(exc, outcome, has_programs=programs.has_started_any):
+        stop_signal.wait_for_main_process()
+        if stop_signal.is_stopping():
+            programs.ask()  # any others would run beside the next attempt
+            return outcomes.INTERRUPTED
+    return outcome

@@ -33,6 +33,10 @@ INHERITED_VARIABLES = ("PATH", "HOME", "LOGNAME", "LANG", "LC_ALL", "TZ", "TMPDI
 class ProgramFailed(RuntimeError):
     """The program could not be started, or ended with a code other than 0."""
 
+    def __init__(self, *args: object, returncode: int | None = None) -> None:
+        super().__init__(*args)
+        self.returncode = returncode
+
 
 class ProgramLost(ProgramFailed, outcomes.ProcessLost):
     """The reaper of the program was killed."""
@@ -125,7 +129,7 @@ async def _supervise(argv: list[str], env: dict[str, str], cwd: str | None) -> d
         )
     if code != 0:
         line, ending = stderr.last_line() or stdout.last_line(), f"{argv[0]} {_ending(code)}"
-        raise ProgramFailed(f"{line} ({ending})" if line else ending)
+        raise ProgramFailed(f"{line} ({ending})" if line else ending, returncode=code)
     result: dict[str, Any] = {"code": code}
     result["stdout"], result["stdout_truncated"] = stdout.excerpt.finish()
     result["stderr"], result["stderr_truncated"] = stderr.excerpt.finish()

@@ -1,0 +1,103 @@
+"""SIGTERM to all processes of a worker, as Heroku and systemd's default send it.
+
+The processes that execute runs leave the stop to the main process, so functions get their grace period. Programs cannot
+be shielded. If an attempt fails because the signal has ended its program, it counts as interrupted by the shutdown.
+"""
+
+import enum
+import math
+import mmap
+import signal
+import time
+from types import FrameType
+from typing import Any
+
+from app.enums import Reason
+from workers import programs
+from workers.attempt.outcomes import Outcome
+
+MAX_SKEW = 1.0
+"""Seconds by which the main process may get the signal later than another process."""
+
+POLL_INTERVAL = 0.01
+
+EXIT_CODES = (-signal.SIGTERM, 128 + signal.SIGTERM)
+"""The codes of a program that SIGTERM has ended, and of its shell."""
+
+
+class _Phase(enum.IntEnum):
+    WORKING = 0
+    GRACE = 1
+    ENDING = 2
+
+
+class _Process:
+    phase = mmap.mmap(-1, 1)
+    """The worker's phase, in memory that its processes share."""
+    signalled_at = -math.inf
+    end: Any
+    """Billiard's handler, which ends a pool process."""
+
+
+def prepare() -> None:
+    """Give this worker its own memory before it forks. Several workers may be forks of one process."""
+    _Process.phase = mmap.mmap(-1, 1)
+
+
+def announce(number: int) -> None:
+    """Publish the stop signal that the main process has got. SIGQUIT allows no grace period."""
+    if _Process.phase[0] == _Phase.WORKING:
+        _Process.phase[0] = _Phase.ENDING if number == signal.SIGQUIT else _Phase.GRACE
+
+
+def end_grace() -> None:
+    """Let SIGTERM end pool processes again."""
+    _Process.phase[0] = _Phase.ENDING
+
+
+def note(*_: object) -> None:
+    """Handle SIGTERM in a process that continues."""
+    _Process.signalled_at = time.monotonic()
+
+
+def shield_pool_process() -> None:
+    """Keep this process alive during the grace period. With SIG_IGN, its programs would ignore the signal too."""
+    _Process.end = signal.signal(signal.SIGTERM, _note_or_end)
+
+
+def unshield_pool_process() -> None:
+    """Restore billiard's handler in a process that is ending, because it waits for SIGTERM from its pool."""
+    if signal.getsignal(signal.SIGTERM) is _note_or_end:
+        signal.signal(signal.SIGTERM, _Process.end)
+
+
+def _note_or_end(number: int, frame: FrameType | None) -> None:
+    """Handle SIGTERM in a pool process. Outside the grace period, the signal is meant for this process alone."""
+    wait_for_main_process()
+    if _Process.phase[0] == _Phase.GRACE:
+        note()
+    else:
+        _Process.end(number, frame)
+
+
+def wait_for_main_process() -> None:
+    """Wait a moment for the main process to get the signal too, because processes are signalled in any order."""
+    end = time.monotonic() + MAX_SKEW
+    while _Process.phase[0] == _Phase.WORKING and time.monotonic() < end:
+        time.sleep(POLL_INTERVAL)
+
+
+def may_have_caused(exc: BaseException, outcome: Outcome, *, has_programs: bool) -> bool:
+    """Return whether SIGTERM to a program explains a failure."""
+    if outcome.reason != Reason.ERROR or outcome.retry_after == math.inf:
+        return False
+    # as in `subprocess.CalledProcessError`, which a target may have wrapped
+    codes = [vars(each).get("returncode") for each in (exc, exc.__context__) if each is not None]
+    if any(code in EXIT_CODES for code in codes):
+        return True
+    # programs such as pg_dump catch the signal, and exit with an ordinary error
+    return (has_programs or any(codes)) and time.monotonic() < _Process.signalled_at + programs.GRACE
+
+
+def is_stopping() -> bool:
+    return _Process.phase[0] != _Phase.WORKING
