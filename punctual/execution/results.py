@@ -1,26 +1,39 @@
 """The result of a target as JSON, the same in Punctual's workers and in connected apps."""
 
 import json
-from collections.abc import Callable
-from datetime import date, time
-from decimal import Decimal
 from typing import Any
-from uuid import UUID
+
+from punctual.execution import json_forms
+from punctual.execution.json_forms import to_text
+
+__all__ = ["MAX_RESULT", "encode", "start", "to_text", "truncate"]
 
 MAX_RESULT = 64 * 1024
 """Bytes of JSON that are kept of a result."""
 
+_ENCODER = json.JSONEncoder(allow_nan=False, default=json_forms.standard_text)
+
 
 def encode(value: Any) -> str:
-    """Return any value as JSON in ASCII. A value without a form in JSON becomes its `repr`."""
+    """Return any value as JSON in ASCII. Each part without a form in JSON becomes text."""
     try:
-        try:
-            return _ENCODER.encode(value)
-        except ValueError:  # JSON has no NaN and no infinity, so only these numbers become text
-            text = json.dumps(value, default=_convert)
-            return json.dumps(json.loads(text, parse_constant=lambda name: str(float(name))))
-    except Exception:  # noqa: BLE001 - targets may return anything, such as a dict whose keys are tuples
-        return json.dumps(to_text(value, repr))
+        return _ENCODER.encode(value)
+    except Exception:  # noqa: BLE001 - targets may return anything
+        return _convert_and_encode(value, array_room=MAX_RESULT // len("0, "))
+
+
+def _convert_and_encode(value: Any, *, array_room: int) -> str:
+    converter = json_forms.Converter(array_room)
+    try:
+        text = json.dumps(value, default=converter.convert)
+        if "NaN" in text or "Infinity" in text:  # JSON has neither, so these numbers become text
+            text = json.dumps(json.loads(text, parse_constant=lambda name: str(float(name))))
+    except Exception:  # noqa: BLE001 - `default` is not called for keys, cycles and huge integers
+        converter = json_forms.Converter(array_room)
+        text = json.dumps(converter.convert(value))
+    if len(text) > MAX_RESULT and converter.has_large_array:  # the rest may fit beside the summary of the array
+        return _convert_and_encode(value, array_room=0)
+    return text
 
 
 def truncate(text: str) -> str:
@@ -36,20 +49,3 @@ def start(text: str, room: int) -> str:
     while (size := len(json.dumps(beginning))) > room:
         beginning = beginning[: len(beginning) * room // size]
     return beginning
-
-
-def to_text(value: object, convert: Callable[[object], str]) -> str:
-    """Convert a value to text, even if its own conversion fails."""
-    try:
-        return convert(value)
-    except Exception:  # noqa: BLE001 - a target's own code
-        return f"<{type(value).__name__}, which cannot be converted to text>"
-
-
-def _convert(value: object) -> str:
-    if isinstance(value, date | time):
-        return value.isoformat()
-    return str(value) if isinstance(value, Decimal | UUID) else to_text(value, repr)
-
-
-_ENCODER = json.JSONEncoder(allow_nan=False, default=_convert)

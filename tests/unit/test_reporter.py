@@ -106,7 +106,7 @@ class Unprintable(Exception):
 
 @pytest.mark.parametrize(
     ("value", "result"),
-    [({"a": [1]}, {"a": [1]}), ({(2026, 1): 5}, "{(2026, 1): 5}"), ([{1}], ["{1}"])],
+    [({"a": [1]}, {"a": [1]}), ({(2026, 1): 5}, {"[2026, 1]": 5}), ([{1}], [[1]])],
 )
 def test_a_task_that_returns_anything_has_succeeded(reporter, task, value, result):
     reporter.executions.started(task)

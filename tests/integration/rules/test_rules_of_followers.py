@@ -1,12 +1,16 @@
 """Followers beside outages, pauses and their own policies."""
 
 from itertools import pairwise
+from pathlib import Path
 
+import numpy as np
 import pytest
 from sqlalchemy import update
 from support.chains import after
 
+import punctual
 from app import db
+from app.broker.celery_app import celery_app
 from app.models import Task
 
 EVERY_MINUTE = {"type": "interval", "every": 60}
@@ -230,3 +234,18 @@ def test_an_outcome_that_is_left_out_at_the_end_of_a_pause_opens_an_incident(sys
     resume(system, load, **{"from": "last"})
     assert outcomes(system, load) == ["running", "overlap"]
     assert [incident["kind"] for incident in system.get("/incidents", open=1)["items"]] == ["missed"]
+
+
+@celery_app.task(name="test.export_or_load")
+def export_or_load():
+    if cause := punctual.current_run().caused_by:
+        return repr([cause.result["file"], cause.result["rows"]])
+    return {"file": Path("/a"), "rows": np.int64(6), (1, 2): float("nan")}
+
+
+def test_a_follower_gets_paths_and_numpy_numbers_as_data(system):
+    system.add_worker(targets=(export_or_load,))
+    system.create(name="export", target="test.export_or_load")
+    load = system.create(target="test.export_or_load", schedule=after("export"))
+    [run] = system.ended(load)
+    assert run["result"] == "['/a', 6]"

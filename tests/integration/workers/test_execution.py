@@ -320,7 +320,7 @@ def test_exceptions_of_targets_can_be_pickled():
         ("a\0b\ud800", "a\N{SYMBOL FOR NULL}b?"),
         ({"k\0": ["\0"]}, {"k\N{SYMBOL FOR NULL}": ["\N{SYMBOL FOR NULL}"]}),
         (float("nan"), "nan"),
-        ({1, 2}, "{1, 2}"),
+        ({1, 2}, [1, 2]),
         (b"bytes", "b'bytes'"),
     ],
 )
