@@ -3,6 +3,7 @@
 import os
 import re
 import socket
+import time
 from collections.abc import Callable
 from typing import Any
 
@@ -10,7 +11,7 @@ import pycurl
 
 from app.outgoing import compression, route, safe_http
 from app.outgoing.exchange import Request, RequestFailed, Response, Unanswered
-from app.outgoing.hosts import IDLE_TIMEOUT, Host
+from app.outgoing.hosts import IDLE_TIMEOUT, MAX_CONNECTION_AGE, Host
 from app.outgoing.streams import Stream
 
 MAX_BODY = 1024 * 1024
@@ -94,6 +95,8 @@ class Handle:
         self.is_http2: bool | None = None
         """Whether the request was sent with HTTP/2. It is None before that, and if HTTP/2 was not offered."""
         self.refusal: Exception | None = None
+        self.connected_at: float | None = None
+        """When the request opened its connection, unless it reused one."""
         self.sent = self.received = 0
         self.offers_http2, self.stream, self.has_status = offers_http2, None, False
         host.start_timing(self)
@@ -132,6 +135,7 @@ class Handle:
         else:
             curl.setopt(pycurl.HTTP_VERSION, pycurl.CURL_HTTP_VERSION_1_1)
         curl.setopt(pycurl.MAXAGE_CONN, IDLE_TIMEOUT)
+        curl.setopt(pycurl.MAXLIFETIME_CONN, MAX_CONNECTION_AGE)  # covers a busy HTTP/2 connection since libcurl 8.22
         curl.setopt(pycurl.TCP_KEEPALIVE, 1)
         curl.setopt(pycurl.TCP_KEEPIDLE, KEEPALIVE_INTERVAL)
         curl.setopt(pycurl.TCP_KEEPINTVL, KEEPALIVE_INTERVAL)
@@ -160,6 +164,7 @@ class Handle:
         """
         if not self._is_permitted(peer.addr[0]):
             return pycurl.SOCKET_BAD
+        self.connected_at = time.monotonic()
         return _Descriptor(socket.socket(peer.family, peer.socktype, peer.protocol).detach())
 
     def before_request(self, address: str, *other_ends: Any) -> int:

@@ -1,6 +1,7 @@
 """The state of each host that a client calls: its time to answer, its version of HTTP, and its unused connections."""
 
 import asyncio
+import heapq
 import math
 import time
 from collections import deque
@@ -9,6 +10,9 @@ from collections.abc import Callable
 IDLE_TIMEOUT = 3
 """Seconds for which an idle connection is reused. Most servers close idle connections after 5 s or more, and a request
 that arrives at that moment is lost."""
+
+MAX_CONNECTION_AGE = 60
+"""Seconds after which a connection gets no further call, because only a new one follows a changed DNS record."""
 
 HTTP1_TIME = 60.0
 """Seconds for which a host is not offered HTTP/2 after it has declined it, or after a call has failed with it."""
@@ -33,6 +37,8 @@ class Host:
         """Is set when the version of HTTP is known, or when the other calls must no longer wait for it."""
         self.idle: deque[float] = deque()
         """When each unused connection was last used. It is an estimate, because libcurl owns the connections."""
+        self.opened: list[float] = []
+        """A heap of the times at which the reusable connections were opened."""
         self.turns: deque[asyncio.Future[None]] = deque()
         """The calls that wait for a connection."""
 
@@ -58,14 +64,26 @@ class Host:
 
     def take_connection(self) -> bool:
         """Reserve an unused connection. Return False if there is none."""
+        while self.idle and self._forget_expired():
+            self.idle.popleft()
         if self.idle and self.idle.pop() > time.monotonic() - IDLE_TIMEOUT:
             return True
         self.idle.clear()  # the others are older
         return False
 
-    def release_connection(self) -> None:
-        if not self.wake():
+    def release_connection(self, opened_at: float | None = None) -> None:
+        """Offer a connection to the next call. Pass `opened_at` after the first call of a connection."""
+        if opened_at is not None:
+            heapq.heappush(self.opened, opened_at)
+        if not self._forget_expired() and not self.wake():
             self.idle.append(time.monotonic())
+
+    def _forget_expired(self) -> bool:
+        """Forget one connection that is too old, so that its replacement is paced. Return False if there is none."""
+        if not self.opened or self.opened[0] > time.monotonic() - MAX_CONNECTION_AGE:
+            return False
+        heapq.heappop(self.opened)
+        return True
 
     def wake(self) -> bool:
         """Let the next waiting call start. Return False if there is none."""

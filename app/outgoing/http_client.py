@@ -107,7 +107,7 @@ class Client:
                 )
                 response = await self._transfer(handle)
             if is_encrypted and not handle.is_http2 and _leaves_connection(request, response):
-                host.release_connection()
+                host.release_connection(handle.connected_at)
             is_reusable = len(self._idle) < MAX_CONNECTIONS and len(request.content or b"") <= MAX_IDLE_BODY
         finally:
             self.hosts.leave(host, handle)

@@ -17,18 +17,24 @@ class Host:
 
     Over HTTP/2, each request gets the next entry of `script`: an error code, "close", or "ignore". Then 200 follows.
     "exclude" sends a GOAWAY that excludes the request. "include" sends one that includes it, and then refuses it.
+    With both versions, "hold" delays the answer until `answer_held`.
     """
 
     def __init__(self, *, answer_after=0, closes=False, script=()):
         self.answer_after, self.closes, self.script = answer_after, closes, list(script)
         self.connections, self.requests = 0, []
         self.may_answer = asyncio.Event()
-        self.writers = []
+        self.writers, self.held = [], []
+
+    def answer_held(self):
+        for writer, answer in self.held:
+            writer.write(answer)
 
     async def serve(self, reader, writer):
         self.connections += 1
         self.writers.append(writer)
-        is_http2 = writer.get_extra_info("ssl_object").selected_alpn_protocol() == "h2"
+        tls = writer.get_extra_info("ssl_object")
+        is_http2 = tls is not None and tls.selected_alpn_protocol() == "h2"
         with suppress(asyncio.IncompleteReadError, OSError):
             await (self._serve_http2 if is_http2 else self._serve_http1)(reader, writer)
         self.writers.remove(writer)
@@ -38,6 +44,10 @@ class Host:
         while True:
             await reader.readuntil(b"\r\n\r\n")
             self.requests.append("HTTP/1.1")
+            if self.script[:1] == ["hold"]:
+                del self.script[0]
+                self.held.append((writer, b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"))
+                continue
             if len(self.requests) >= self.answer_after:
                 self.may_answer.set()
             await self.may_answer.wait()
@@ -60,6 +70,8 @@ class Host:
                 return
             if step == "answer":
                 writer.write(_frame(HEADERS, END_STREAM_AND_HEADERS, stream, STATUS_200))
+            elif step == "hold":
+                self.held.append((writer, _frame(HEADERS, END_STREAM_AND_HEADERS, stream, STATUS_200)))
             elif step == "exclude":
                 writer.write(_frame(GOAWAY, 0, 0, struct.pack("!II", max(0, stream - 2), 0)))
             elif step == "include":
