@@ -178,9 +178,9 @@ def test_a_worker_without_any_answer_names_its_key_prefix_once(caplog):
 
 
 def log(reporter, message, argument):
-    OutputHandler(reporter.executions.printed).handle(
-        logging.makeLogRecord({"name": "shop", "msg": message, "args": (argument,)})
-    )
+    logger = logging.RootLogger(logging.INFO)
+    logger.addHandler(OutputHandler(reporter.executions.printed))
+    logger.info(message, argument)
 
 
 def test_a_task_may_log_a_message_with_wrong_arguments(reporter, task, capsys):
@@ -196,6 +196,7 @@ def test_a_time_limit_interrupts_a_task_that_logs(reporter, task):
         def __str__(self):
             raise SoftTimeLimitExceeded
 
+    reporter.executions.started(task)
     with pytest.raises(SoftTimeLimitExceeded):
         log(reporter, "%s", Slow())
 

@@ -7,7 +7,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from celery.exceptions import SoftTimeLimitExceeded
+from celery.utils.log import LoggingProxy
+
+from punctual import context
+from punctual.execution import log_copy
 
 Printed = Callable[[str, str], None]
 """Receives the name of a stream or log level, and a text."""
@@ -23,37 +26,56 @@ def install(printed: Printed) -> None:
         _copy_output(printed, sys.stderr, "stderr")
 
 
-class OutputHandler(logging.Handler):
+class OutputHandler(log_copy.LogCopy):
     """Adds what a task logs to its output."""
 
     def __init__(self, printed: Printed) -> None:
         super().__init__()
         self.printed = printed
 
-    def emit(self, record: logging.LogRecord) -> None:
-        if record.name.startswith("celery."):  # these contain results and the output of tasks
-            return
-        try:
-            text = self.format(record)
-        except SoftTimeLimitExceeded:
-            raise
-        except Exception:  # noqa: BLE001 - logging must not raise
-            self.handleError(record)
-        else:
-            self.printed(record.levelname.lower(), f"{text}\n")  # may interrupt the task
+    def wants(self, record: logging.LogRecord) -> bool:
+        # Celery's records contain results and the output of tasks
+        return _is_in_run() and not record.name.startswith("celery.")
+
+    def write(self, level: str, text: str) -> None:
+        self.printed(level, text)
+
+
+def _is_in_run() -> bool:
+    try:
+        context.current_run()
+    except RuntimeError:
+        return False
+    return True
 
 
 def _copy_output(printed: Printed, file: Any, stream: str) -> None:
     """Also add what is written to this file to the output of the run. The file itself stays in place.
 
-    Progress is only for Punctual, so it is not written to the file.
+    Progress is only for Punctual, so it is not written to the file. If Celery redirects the file into the log, the
+    output gets only the text that the log shows.
     """
     write = file.write
 
+    def add(text: str) -> None:
+        if not log_copy.postpone(partial(printed, stream, text)):
+            printed(stream, text)
+
     def copy(data: str | bytes) -> Any:
         text = data.decode(errors="replace") if isinstance(data, bytes) else str(data)  # click writes bytes
-        printed(stream, text)
-        return None if text.startswith("::progress ") else write(data)
+        if text.startswith("::progress "):
+            printed(stream, text)
+            return None
+        message = text.rstrip("\n")
+        if not (isinstance(file, LoggingProxy) and message.strip() and _is_in_run()):
+            add(text)
+            return write(data)
+        with log_copy.collect(file.logger) as logged:
+            size = write(data)
+        if logged or file.logger.filters:  # otherwise it is below the worker's log level, which does not hide prints
+            text = "".join(logged) + text.removeprefix(message)
+        add(text)
+        return size
 
     with contextlib.suppress(AttributeError):  # the app has replaced the file by an object that cannot be changed
         file.write = copy
