@@ -57,6 +57,11 @@ def configure() -> None:
         logging.getLogger(name).setLevel(max(logging.WARNING, root.level))
 
 
+def is_own(handler: logging.Handler) -> bool:
+    """Return whether `configure` has made this handler, and no project has given it a filter or formatter."""
+    return not handler.filters and _mask in getattr(handler.formatter, "processors", ())
+
+
 def _mask(_logger: Any, _method: str, line: Any) -> str:
     return secrets.mask(line)
 

@@ -21,6 +21,8 @@ from app import db, errors, secrets
 from app.messages import RunReference
 from app.runs import output
 from app.runs.output import Part
+from app.telemetry import logs
+from punctual.execution import log_copy
 from punctual.execution.output import MAX_LINE_LENGTH, Parts, ProcessMemory, clean, last_state
 from workers.attempt.output_memory import SharedMemory, own_page
 
@@ -239,16 +241,22 @@ def _redirect(file: TextIO, stream: str) -> None:
     file.write = capture  # type: ignore[method-assign]
 
 
-class _LogCapture(logging.Handler):
-    """Adds log entries of a target to the output of its run."""
+class _LogCapture(log_copy.LogCopy):
+    """Adds log entries of a target to the output of its run, without the values that the project's handlers hide."""
 
-    def emit(self, record: logging.LogRecord) -> None:
-        current = _current.get()
-        if current is not None:
-            try:
-                current.write(record.levelname.lower(), f"{self.format(record)}\n")
-            except Exception:  # noqa: BLE001 - logging must not raise
-                self.handleError(record)
+    def wants(self, _record: logging.LogRecord) -> bool:
+        return _current.get() is not None
+
+    def write(self, level: str, text: str) -> None:
+        if current := _current.get():
+            current.write(level, text)
+
+    def select(self, handlers: list[logging.Handler], record: logging.LogRecord) -> list[logging.Handler]:
+        """Leave out the worker's own handler, because LOG_LEVEL and LOG_FORMAT do not apply to the output."""
+        added = [handler for handler in handlers if not logs.is_own(handler)]
+        if added == handlers:  # the project has replaced the worker's log
+            return handlers
+        return [handler for handler in added if not log_copy.is_for_other_records(handler, record)]
 
 
 def _is_replaceable(line: str) -> bool:

@@ -2,6 +2,7 @@
 
 import asyncio
 import concurrent.futures
+import io
 import logging
 import multiprocessing
 import os
@@ -25,11 +26,18 @@ from support.stores import poll
 from app import db, models, queries
 from app.broker.celery_app import celery_app
 from app.messages import RunReference
+from app.telemetry import logs
 from workers.attempt import output, output_memory
 from workers.targets import http
 
 pytestmark = pytest.mark.usefixtures("database")
 LINES = 20
+
+
+@pytest.fixture(autouse=True)
+def info_level(caplog):
+    """Let pytest's handlers accept INFO, because a forked process treats them as the handlers of a project."""
+    caplog.set_level(logging.INFO)
 
 
 @celery_app.task(name="test.chatty")
@@ -87,6 +95,7 @@ def in_pool_process():
     def call(run, function):
         def execute():
             db.discard_connections()
+            logs.configure()
             output.install(is_pool_process=True)
             with output.Output(run):
                 function()
@@ -133,6 +142,29 @@ def test_all_ways_to_print_and_log_are_captured_with_their_stream_and_time(in_po
     assert [lines[3].text, lines[-2].text] == ["cannot divide", "ZeroDivisionError: division by zero"]
     assert (lines[-1].stream, lines[-1].text) == ("stdout", "no end")
     assert 0.15 < (lines[3].at - lines[0].at).total_seconds() < 10
+
+
+@pytest.mark.parametrize(
+    ("level", "lines"), [("INFO", ["paid", "card ***"]), ("WARNING", ["card ***"]), ("ERROR", ["paid", "card ***"])]
+)
+def test_the_output_hides_the_values_that_a_handler_of_the_project_hides(in_pool_process, level, lines):
+    class Masking(logging.Formatter):
+        def format(self, record):
+            return super().format(record).replace("4111", "***")
+
+    def target():
+        handler = logging.StreamHandler(io.StringIO())
+        handler.setLevel(level)
+        handler.setFormatter(Masking())
+        handler.addFilter(lambda record: record.name != "wire")
+        logging.getLogger().addHandler(handler)
+        logging.getLogger("shop").info("paid")
+        logging.getLogger("wire").error("body")
+        logging.getLogger("shop").error("card %d", 4111)
+
+    run = reference()
+    assert in_pool_process(run, target) == 0
+    assert [line.text for line in stored(run).lines] == lines
 
 
 def test_a_killed_process_keeps_what_it_printed(in_pool_process):
