@@ -104,6 +104,17 @@ def test_a_module_that_a_run_imports_keeps_the_handler_of_its_own_logger(stack, 
     assert file.read_text() == "logged\n"
 
 
+def test_a_console_handler_does_not_echo_a_value_that_another_handler_masks(stack, script):
+    script("sys.stdout.close()")
+    code = """
+masking = logging.FileHandler(file)
+masking.format = lambda record: record.getMessage().replace("hunter22", "***")
+log.handlers = [logging.StreamHandler(), masking]
+log.info("password hunter22")
+"""
+    assert stack.api.get(f"/runs/{script(code)['id']}/output").text == "password ***\n"
+
+
 def test_a_script_that_changes_the_directory_at_its_import_has_it_in_every_run(script, tmp_path):
     (tmp_path / "export.py").write_text("import os; os.chdir(os.path.dirname(__file__))")
     runs = [script("sys.path.insert(0, folder); import export; result = os.getcwd()") for _ in range(2)]

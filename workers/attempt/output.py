@@ -11,6 +11,7 @@ import threading
 import time
 from collections.abc import Callable
 from contextvars import ContextVar
+from functools import partial
 from types import SimpleNamespace
 from typing import TextIO
 from uuid import UUID
@@ -204,7 +205,7 @@ def install(*, is_pool_process: bool, pass_on: Callable[[list[Part]], None] | No
     root = logging.getLogger()
     # the handlers of the worker's own log keep their level and write to the original streams
     for handler in root.handlers:
-        handler.setLevel(root.level)
+        handler.setLevel(max(handler.level, root.level))
         if isinstance(handler, logging.StreamHandler):
             handler.setStream(SimpleNamespace(write=handler.stream.write, flush=handler.stream.flush))
     root.setLevel(min(root.level, logging.INFO))
@@ -236,7 +237,11 @@ def _redirect(file: TextIO, stream: str) -> None:
 
     def capture(text: str) -> int:
         current = _current.get()
-        return len(text) if current is not None and current.write(stream, text) else write(secrets.mask(text))
+        if current is None or current.has_ended or os.getpid() != _Process.pid:
+            return write(secrets.mask(text))
+        if log_copy.postpone(partial(current.write, stream, text)) or current.write(stream, text):
+            return len(text)
+        return write(secrets.mask(text))  # the run has just ended
 
     file.write = capture  # type: ignore[method-assign]
 
