@@ -136,6 +136,7 @@ GATE = {
     "test_pages_sign_in": ["*"],
     "test_rights_between_tasks": ["*"],
     "test_marked_secret": ["*"],
+    "test_project_logging": ["*"],
     "test_planted_secrets": ["*"],
     "test_permissions": ["*"],
     "test_permissions_postgresql": ["*"],

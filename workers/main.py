@@ -40,7 +40,7 @@ from workers import cancellation, task_modules
 from workers.apps import report_inbox
 from workers.apps.app_claims import AppClaims
 from workers.apps.deferred_calls import DeferredCallRouter, DeferredCalls
-from workers.attempt import child_processes, isolation, output, stop_signal
+from workers.attempt import child_processes, isolation, output, replaced_handlers, stop_signal
 from workers.attempt.task_class import TargetTask
 from workers.attempt.write_queue import WriteQueue
 from workers.celery_internals import forks, pool_internals
@@ -97,6 +97,7 @@ if shards.others():
 
 @signals.setup_logging.connect  # type: ignore[untyped-decorator]
 def _configure_logging(**_: Any) -> None:
+    replaced_handlers.remember()
     logs.configure()
 
 

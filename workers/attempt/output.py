@@ -25,6 +25,7 @@ from app.runs.output import Part
 from app.telemetry import logs
 from punctual.execution import log_copy
 from punctual.execution.output import MAX_LINE_LENGTH, Parts, ProcessMemory, clean, last_state
+from workers.attempt import replaced_handlers
 from workers.attempt.output_memory import SharedMemory, own_page
 
 SAVE_INTERVAL = 0.8
@@ -209,6 +210,7 @@ def install(*, is_pool_process: bool, pass_on: Callable[[list[Part]], None] | No
         if isinstance(handler, logging.StreamHandler):
             handler.setStream(SimpleNamespace(write=handler.stream.write, flush=handler.stream.flush))
     root.setLevel(min(root.level, logging.INFO))
+    root.handlers[:0] = replaced_handlers.stand_ins  # first, so that a filter that rewrites also masks the worker's log
     root.addHandler(_LogCapture())
     _let_interruptions_pass()
     _redirect(sys.stdout, "stdout")

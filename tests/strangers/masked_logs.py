@@ -1,0 +1,25 @@
+"""A project that configures its root logger at import, as Django's LOGGING does."""
+
+import logging
+
+from celery import shared_task
+
+
+class Masking(logging.Formatter):
+    def format(self, record):
+        return super().format(record).replace("hunter22", "***")
+
+
+handler = logging.StreamHandler()
+handler.setFormatter(Masking())
+handler.addFilter(lambda record: "card" not in record.getMessage())
+logging.basicConfig(level="INFO", handlers=[handler], force=True)
+
+
+def sign_in():
+    logging.getLogger("shop").info("password hunter22")
+    logging.getLogger("shop").info("card 4111")
+
+
+plain = shared_task(name="masked.plain")(sign_in)
+threaded = shared_task(name="masked.threaded", threaded=True)(sign_in)
