@@ -17,8 +17,7 @@ from typing import Any
 
 from prometheus_client import Counter, Histogram, values
 
-FOLDER = "PROMETHEUS_MULTIPROC_DIR"
-"""The environment variable by which prometheus_client finds the files."""
+from app.telemetry import metric_files
 
 PREFIX = "punctual-metrics-"
 LOCK = "lock"
@@ -78,8 +77,8 @@ class _Process:
     folder = _make_folder()
 
     @classmethod
-    def file_name(cls) -> str:
-        return cls.name or str(os.getpid())
+    def location(cls) -> tuple[Path, str]:
+        return cls.folder, cls.name or str(os.getpid())
 
 
 def reuse_name(name: str) -> None:
@@ -93,7 +92,6 @@ def reuse_name(name: str) -> None:
 def use_new_folder() -> None:
     """Separate the metrics of this forked process and its children from those of its parent."""
     _Process.owner, _Process.folder = os.getpid(), _make_folder()
-    os.environ[FOLDER] = str(_Process.folder)
 
 
 def folder() -> Path:
@@ -112,9 +110,8 @@ def _remove_folder() -> None:
         shutil.rmtree(_Process.folder, ignore_errors=True)
 
 
-# Never keep an inherited value: it is the folder of the program that started this process.
-os.environ[FOLDER] = str(_Process.folder)
-values.ValueClass = values.MultiProcessValue(_Process.file_name)  # type: ignore[no-untyped-call]
+metric_files.Value.locate = _Process.location
+values.ValueClass = metric_files.Value
 
 # Runs. The process that changes a run's state counts it after its commit.
 RUNS_FIRED = Counter("punctual_runs_fired", "Runs that were recorded to be executed.", ["trigger"])
@@ -175,12 +172,8 @@ def add_measurements(histogram: Histogram, measurements: Sequence[float]) -> Non
 
 def _locks() -> list[Any]:
     """Return the lock that all values of prometheus_client share, and the lock of each metric."""
-    cells = values.ValueClass.inc.__closure__ or ()
-    lock_type = type(CHORE._lock)  # noqa: SLF001
-    shared = [cell.cell_contents for cell in cells if isinstance(cell.cell_contents, lock_type)]
-    assert len(shared) == 1, "this version of prometheus_client keeps its lock in another place"
     metrics = [item for item in globals().values() if isinstance(item, Counter | Histogram) and hasattr(item, "_lock")]
-    return [metric._lock for metric in metrics] + shared  # noqa: SLF001
+    return [metric._lock for metric in metrics] + [metric_files.lock]  # noqa: SLF001
 
 
 _LOCKS = _locks()
