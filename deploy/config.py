@@ -115,7 +115,9 @@ def save(data: Path, plan: Callable[[Mapping[str, str]], Changes]) -> Settings:
     def checked_plan(stored: Mapping[str, str]) -> Changes:
         try:
             changes = plan(stored)
-            results.append(_check({name: value for name, value in {**stored, **changes}.items() if value is not None}))
+            changed = {name: value for name, value in {**stored, **changes}.items() if value is not None}
+            results.append(_check(changed))
+            _check_use_of_key(stored, changed)
         except StartError as exc:
             raise StartError(f"{exc}. Nothing was changed") from None
         return changes
@@ -124,6 +126,17 @@ def save(data: Path, plan: Callable[[Mapping[str, str]], Changes]) -> Settings:
     data_folder.prepare(data, ())
     settings_file.change(data, checked_plan)  # again, because another command may have written meanwhile
     return results[-1]
+
+
+def _check_use_of_key(before: Mapping[str, str], after: Mapping[str, str]) -> None:
+    """Refuse to turn the key for sessions into a secret for tasks or back, because a receiver could forge sessions."""
+    name = settings.PREFERRED_NAMES["SECRET_KEY"]
+    stays = embedded_stores.is_set(name, before) and embedded_stores.is_set(name, after)
+    if stays and settings.is_task_secret(name, before) != settings.is_task_secret(name, after):
+        raise StartError(
+            f"{name}: either signs sessions, or holds the task secret KEY."
+            " Give the secret another name, or unset this setting too"
+        )
 
 
 def _advise(data: Path, names: Iterable[str]) -> None:

@@ -117,7 +117,7 @@ def fetch_programs(data: Path, servers: Collection[str], *, yes: bool) -> None:
 
 def is_set(name: str, environ: Mapping[str, str]) -> bool:
     """Return whether a setting is given, directly or as a file."""
-    names = (name, settings.PREFERRED_NAMES.get(name, name))
+    names = settings.variables_of(name, environ)
     return any(environ.get(each) or environ.get(f"{each}_FILE") for each in names)
 
 

@@ -158,7 +158,7 @@ def _prepare_database(data: Path, config: Configuration, processes: Processes) -
         upgrade.back_up_if_outdated(url.get_secret_value(), data, start_report.step, shard)
     start_report.step("migrating the database")
     log = data_folder.start_log(processes.logs / "release.log")
-    migrate(processes.lines["release"], without_task_secrets(config.env), Path.cwd(), log=log)
+    migrate(processes.lines["release"], processes.environment("release", config), Path.cwd(), log=log)
     local_shards.split(data, config.env)
 
 

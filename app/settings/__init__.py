@@ -27,15 +27,19 @@ from app.settings.formats import (
     mail_server,
 )
 from app.settings.hints import command_hint, config_hint
-from app.settings.model import SECRET_LENGTH, Settings, load
+from app.settings.model import SECRET_LENGTH, Settings, load, start_environment
 from app.settings.variables import (
     CHANNEL_PREFIX,
     CLIENT_VARIABLES,
+    DEFAULT_PREFIX,
     PREFERRED_NAMES,
     TASK_SECRET_PREFIX,
     URLS_ADVICE,
+    as_defaults,
+    is_task_secret,
     read_setting,
     split_urls,
+    variables_of,
     without_task_secrets,
 )
 
@@ -47,6 +51,7 @@ __all__ = [
     "CHANNEL_PREFIX",
     "CLIENT_VARIABLES",
     "DATABASE_SCHEMES",
+    "DEFAULT_PREFIX",
     "EMAIL_PATTERN",
     "EXTERNAL_TARGET_PATTERN",
     "FAIL_POINT_PATTERN",
@@ -68,11 +73,15 @@ __all__ = [
     "MailServer",
     "Settings",
     "app_queue",
+    "as_defaults",
     "command_hint",
     "config_hint",
+    "is_task_secret",
     "load",
     "mail_server",
     "read_setting",
     "split_urls",
+    "start_environment",
+    "variables_of",
     "without_task_secrets",
 ]

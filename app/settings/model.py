@@ -17,6 +17,8 @@ from app.settings.fields import Fields
 SECRET_LENGTH = 32
 """Minimum length of secrets that give full access."""
 
+_start_environment: dict[str, str] = {}
+
 
 class AnnouncedQueues(NamedTuple):
     known: frozenset[str] = frozenset()
@@ -330,7 +332,8 @@ class Settings(Fields):
         if unknown:
             raise ValueError(f"{unknown[0]}: unknown setting")
         values: dict[str, Any] = {name: variables.read_setting(name, environ) for name in cls.model_fields}
-        values["PUNCTUAL_SECRET_NAME"] = variables.read_prefixed(variables.TASK_SECRET_PREFIX, environ)
+        secrets = {name: value for name, value in environ.items() if variables.is_task_secret(name, environ)}
+        values["PUNCTUAL_SECRET_NAME"] = variables.read_prefixed(variables.TASK_SECRET_PREFIX, secrets)
         channels = variables.read_prefixed(variables.CHANNEL_PREFIX, environ)
         values["PUNCTUAL_CHANNEL_NAME"] = {name.lower(): url for name, url in channels.items()}
         try:
@@ -338,7 +341,7 @@ class Settings(Fields):
         except ValidationError as exc:
             # `from None`, because the original exception would print the value, which may be a secret
             name, colon, sentence = _error_message(exc).partition(":")
-            raise ValueError(old_settings.name_in_use(name, environ) + colon + sentence) from None
+            raise ValueError(variables.name_in_use(name, environ) + colon + sentence) from None
 
 
 def _secret_texts(*secrets: SecretStr | None) -> tuple[str, ...]:
@@ -368,4 +371,11 @@ def load() -> Settings:
     except ValueError as exc:
         sys.exit(f"punctual: {exc}")
     sys.stderr.writelines(f"punctual: warning: {warning}\n" for warning in old_settings.warnings(os.environ))
+    _start_environment.clear()
+    _start_environment.update(os.environ)
     return config
+
+
+def start_environment() -> Mapping[str, str]:
+    """Return the variables from which `load` read the settings. The user's code may have changed `os.environ` since."""
+    return _start_environment or os.environ

@@ -6,8 +6,16 @@ from collections.abc import Mapping
 from app.settings import formats, old_settings
 from punctual.text import text_files
 
-PREFERRED_NAMES = {name: f"PUNCTUAL_{name}" for name in ("DATABASE_URL", "DATABASE_READ_URL", "REDIS_URL")}
+PREFERRED_NAMES = {
+    name: f"PUNCTUAL_{name}" for name in ("DATABASE_URL", "DATABASE_READ_URL", "REDIS_URL", "SECRET_KEY")
+}
 """Names that win over these settings, which another app in the same environment may have set for itself."""
+
+DEFAULT_PREFIX = "_PUNCTUAL_DEFAULT_"
+"""Start of the names under which `punctual server` and the Compose files provide values, such as the broker's URL.
+
+Under the common names, they would reach the user's code and win over its `.env`.
+"""
 
 TASK_SECRET_PREFIX = "PUNCTUAL_SECRET_"  # noqa: S105 - the start of a name
 """Start of the names of the settings with the values of these secrets."""
@@ -29,7 +37,30 @@ CLIENT_VARIABLES = frozenset(
 
 def without_task_secrets(env: Mapping[str, str]) -> dict[str, str]:
     """Return the settings without the secrets that tasks can use, because only workers need these."""
-    return {name: value for name, value in env.items() if not name.startswith(TASK_SECRET_PREFIX)}
+    return {name: value for name, value in env.items() if not is_task_secret(name, env)}
+
+
+def is_task_secret(variable: str, environ: Mapping[str, str]) -> bool:
+    """Return whether a variable holds a secret for tasks.
+
+    PUNCTUAL_SECRET_KEY does so only if PUNCTUAL_SECRETS lists a secret named KEY. Otherwise it signs sessions.
+    """
+    if variable.removesuffix("_FILE") != PREFERRED_NAMES["SECRET_KEY"]:
+        return variable.startswith(TASK_SECRET_PREFIX)
+    try:
+        listed = _read_variable("PUNCTUAL_SECRETS", environ) or ""
+    except ValueError:  # `Settings.read` reports it
+        return True
+    return any(entry.strip().startswith("KEY@") for entry in listed.split(","))
+
+
+def as_defaults(values: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables that provide these settings without occupying a common name."""
+    variables = {}
+    for name, value in values.items():
+        prefix = "" if name.startswith("PUNCTUAL_") else DEFAULT_PREFIX
+        variables[prefix + name] = value
+    return variables
 
 
 def read_prefixed(prefix: str, environ: Mapping[str, str]) -> dict[str, str]:
@@ -38,15 +69,31 @@ def read_prefixed(prefix: str, environ: Mapping[str, str]) -> dict[str, str]:
     return {name.removeprefix(prefix): value for name in names if (value := read_setting(name, environ))}
 
 
+def name_in_use(name: str, environ: Mapping[str, str]) -> str:
+    """Return the name under which the user has given a setting, or else its usual name."""
+    for variable in variables_of(name, environ):
+        if environ.get(variable) or environ.get(f"{variable}_FILE"):
+            return variable.removeprefix(DEFAULT_PREFIX)
+    return name
+
+
+def variables_of(name: str, environ: Mapping[str, str]) -> list[str]:
+    """Return the variables that can give a setting, without `_FILE`. The first one with a value wins."""
+    others = [old_settings.name_in_use(name, environ), DEFAULT_PREFIX + name]
+    preferred = PREFERRED_NAMES.get(name)
+    if preferred is None or is_task_secret(preferred, environ):
+        return others
+    if name == "DATABASE_READ_URL" and _read_variable(PREFERRED_NAMES["DATABASE_URL"], environ):
+        return [preferred]  # the common name has the replica of another app
+    return [preferred, *others]
+
+
 def read_setting(name: str, environ: Mapping[str, str]) -> str | None:
     """Return the text of a setting, from its preferred name if that is set. A database's URL names our driver."""
-    if name not in PREFERRED_NAMES:
-        return _read_variable(old_settings.name_in_use(name, environ), environ)
-    url = _read_variable(PREFERRED_NAMES[name], environ)
-    is_other_replica = name == "DATABASE_READ_URL" and _read_variable(PREFERRED_NAMES["DATABASE_URL"], environ)
-    if url is None and not is_other_replica:
-        url = _read_variable(name, environ)
-    return url and _with_driver(url)
+    for variable in variables_of(name, environ):
+        if text := _read_variable(variable, environ):
+            return _with_driver(text) if name.startswith("DATABASE_") else text
+    return None
 
 
 def split_urls(text: str | None) -> list[str]:

@@ -14,7 +14,7 @@ import psutil
 import psycopg
 
 from app import clock
-from app.settings import Settings
+from app.settings import Settings, as_defaults
 from deploy import embedded_stores, locations
 from deploy.doctor import machine
 from deploy.doctor.findings import Finding, Level, ok, problem, skipped, warning
@@ -67,7 +67,7 @@ def _add_embedded_urls(data: Path) -> set[str]:
     never_started = dict.fromkeys(embedded_stores.REDIS_DATABASES, "redis://embedded")
     urls = never_started | embedded_stores.redis_urls(data) | {"DATABASE_URL": embedded_postgres.database_url(data)}
     missing = {name: url for name, url in urls.items() if not embedded_stores.is_set(name, os.environ)}
-    os.environ.update(missing)
+    os.environ.update(as_defaults(missing))
     if "DATABASE_URL" in missing and not embedded_stores.is_set("PUNCTUAL_SHARD_URLS", os.environ):
         with suppress(psycopg.Error):  # the server is stopped, or the check of the database reports it
             os.environ.update(embedded_postgres.shard_setting(missing["DATABASE_URL"]))

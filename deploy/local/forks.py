@@ -117,7 +117,8 @@ def restart_interpreter(data: Path) -> None:
     marks = {supervisor.DATA_VARIABLE: str(data.resolve()), "PYTHONUNBUFFERED": "1"}
     marks[supervisor.SERVER_VARIABLE] = str(os.getpid())
     if not marks.items() <= os.environ.items():
-        stored = settings.without_task_secrets(settings_file.in_effect(data))
+        in_file = settings_file.in_effect(data)
+        stored = {name: value for name, value in in_file.items() if not name.startswith(settings.TASK_SECRET_PREFIX)}
         marks[STORED_VARIABLE] = " ".join(stored)
         # this early, because modules compose their messages at their import
         marks[hints.INVOCATION_VARIABLE] = json.dumps(asdict(invocation.in_any_shell(data)))

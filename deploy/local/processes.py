@@ -1,18 +1,22 @@
 """The web, beat, worker and Flower processes of a server: their commands and settings, and how they are started."""
 
 import math
+import re
 import socket
 from collections.abc import Collection, Mapping
 from functools import partial
 from pathlib import Path
 
-from app.settings import without_task_secrets
+from app.settings import DEFAULT_PREFIX, without_task_secrets
 from deploy import launcher
 from deploy.local import data_folder, forks, supervisor
 from deploy.local.settings.configuration import Configuration
 from deploy.local.supervisor import Program, SupervisedProcess
 
 COMMANDS = ("web", "beat", "worker", "flower")
+
+COMMON_NAMES = {"web": ("PORT",), "flower": ("FLOWER_PORT", "FLOWER_BASIC_AUTH")}
+"""The generated values that gunicorn and Flower read under their common names."""
 
 BACKLOG = 2048
 """Connections that may wait for web. This is gunicorn's default."""
@@ -51,9 +55,18 @@ class Processes:
                     programs.append(self._program(name, config, {"PUNCTUAL_SHARD": str(shard)}))
         return programs
 
+    def environment(self, command: str, config: Configuration) -> dict[str, str]:
+        """Return the variables of a command. A line of the Procfile also gets the generated values that it names."""
+        env = dict(config.env)
+        in_line = re.findall(r"\$\{?(\w+)", self.lines[command])
+        for name in (*COMMON_NAMES.get(command, ()), *in_line):
+            if not env.get(name) and DEFAULT_PREFIX + name in env:
+                env[name] = env[DEFAULT_PREFIX + name]
+        return env if command == "worker" else without_task_secrets(env)
+
     def _program(self, name: str, config: Configuration, own_env: Mapping[str, str]) -> Program:
         command = name.partition(".")[0]
-        env = {**config.env, **own_env}
+        env = {**self.environment(command, config), **own_env}
         descriptors: tuple[int, ...] = ()
         if command in {"worker", "flower"}:
             # The modules were checked before. A process that is restarted later must not end over a new mistake.
@@ -68,7 +81,7 @@ class Processes:
             name=name,
             argv=shell(self.lines[command]),
             cwd=Path.cwd(),
-            env=env if command == "worker" else without_task_secrets(env),
+            env=env,
             log=data_folder.start_log(self.logs / f"{name}.log"),
             descriptors=descriptors,
         )

@@ -48,7 +48,8 @@ def unset_secret(data: Path, name: str) -> int:
     def plan(stored: Mapping[str, str]) -> Changes:
         present = steps.entries(SECRETS, stored)
         others = [entry for entry in present if not entry.startswith(f"{name}@")]
-        if others == present and not embedded_stores.is_set(setting, stored):
+        has_value = embedded_stores.is_set(setting, stored) and settings.is_task_secret(setting, stored)
+        if others == present and not has_value:
             raise StartError(f"there is no secret {name} in {settings_file.path(data)}")
         return config.replacing(stored, {SECRETS: ",".join(others) or None, setting: None})
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from app.settings import Settings, mail_server
+from app.settings import Settings, mail_server, without_task_secrets
 
 ROOT = Path(__file__).parent.parent.parent
 REQUIRED = {
@@ -213,3 +213,27 @@ def test_a_repeated_pattern_allows_more_queues_but_a_wider_one_does_not():
     config = Settings.read(REQUIRED | {"PUNCTUAL_EXTERNAL_TARGETS": targets, "PUNCTUAL_QUEUE_PREFIX": "q."})
     assert config.allowed_queues("shop.slow") == ["slow"]
     assert config.allowed_queues("shop.sell") == ["app:default", "mail"]
+
+
+def test_the_secret_key_with_prefix_wins_and_is_no_secret_for_tasks(tmp_path):
+    (tmp_path / "key").write_text(LONG_SECRET)
+    for own in ({"PUNCTUAL_SECRET_KEY": LONG_SECRET}, {"PUNCTUAL_SECRET_KEY_FILE": str(tmp_path / "key")}):
+        config = Settings.read(without_task_secrets(REQUIRED | {"SECRET_KEY": "short"} | own))
+        assert (config.secret_keys, config.PUNCTUAL_SECRET_NAME) == ((LONG_SECRET,), {})
+
+
+def test_an_error_names_the_variable_with_prefix():
+    with pytest.raises(ValueError, match=r"^PUNCTUAL_SECRET_KEY: must have at least"):
+        Settings.read(REQUIRED | {"SECRET_KEY": LONG_SECRET, "PUNCTUAL_SECRET_KEY": "short"})
+
+
+def test_a_task_secret_named_key_never_signs_sessions():
+    env = REQUIRED | {"PUNCTUAL_SECRETS": "A@shell, KEY@shell", "PUNCTUAL_SECRET_KEY": LONG_SECRET}
+    config = Settings.read(env)
+    assert (config.secret_keys, list(config.PUNCTUAL_SECRET_NAME)) == ((), ["KEY"])
+    assert "PUNCTUAL_SECRET_KEY" not in without_task_secrets(env)
+
+
+def test_a_provided_default_yields_to_the_common_name():
+    config = Settings.read(REQUIRED | {"_PUNCTUAL_DEFAULT_PORT": "1", "_PUNCTUAL_DEFAULT_REDIS_URL": "redis://other"})
+    assert (config.PORT, config.REDIS_URL.get_secret_value()) == (1, REQUIRED["REDIS_URL"])

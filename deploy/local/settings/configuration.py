@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from app.settings import PREFERRED_NAMES, PUBLIC_URL_PATTERN, Settings, read_setting
+from app.settings import PREFERRED_NAMES, PUBLIC_URL_PATTERN, Settings, as_defaults, read_setting
 from deploy import embedded_stores
 from deploy.local import data_folder, supervisor
 from deploy.local.address import ServerAddress
@@ -71,7 +71,8 @@ class Sources:
         defaults = dict(SERVICE_DEFAULTS) if self.is_service else {}
         if previous:
             defaults |= {"PORT": str(previous.settings.PORT), "FLOWER_PORT": str(previous.settings.FLOWER_PORT)}
-        env = environment(self.data, _missing(self.embedded_urls, given), given | _missing(defaults, given))
+        given |= as_defaults(_missing(defaults, given))
+        env = environment(self.data, _missing(self.embedded_urls, given), given)
         address = _server_address(env)
         env |= default_public_url(_settings(env), address)
         return Configuration(env=env, settings=_settings(env), address=address, read_at=read_at)
@@ -91,7 +92,7 @@ def _missing(defaults: Mapping[str, str], env: Mapping[str, str]) -> dict[str, s
 
 def environment(data: Path, urls: Mapping[str, str], given: Mapping[str, str] = os.environ) -> dict[str, str]:
     """Return the settings of all processes, with generated values for missing ones. May raise StartError."""
-    env = dict(given) | dict(urls)
+    env = dict(given) | as_defaults(urls)
     env |= {PREFERRED_NAMES[name]: url for name, url in urls.items() if name in PREFERRED_NAMES}
     env |= {"PATH": f"{Path(sys.executable).parent}{os.pathsep}{env.get('PATH', os.defpath)}"}
     env |= {supervisor.DATA_VARIABLE: str(data), "PYTHONUNBUFFERED": "1"}
@@ -107,7 +108,7 @@ def environment(data: Path, urls: Mapping[str, str], given: Mapping[str, str] = 
     }
     for name, make in generators.items():
         if not embedded_stores.is_set(name, env):
-            env[name] = make()
+            env |= as_defaults({name: make()})
     return env
 
 
@@ -131,12 +132,13 @@ def check_ports(settings: Settings) -> None:
 def _server_address(env: Mapping[str, str]) -> ServerAddress:
     settings = _settings(env)
     assert settings.PUNCTUAL_ADMIN_KEY is not None
+    flower_login = env.get("FLOWER_BASIC_AUTH") or read_setting("FLOWER_BASIC_AUTH", env) or ""
     return ServerAddress(
         host=WILDCARD_ADDRESSES.get(settings.HOST, settings.HOST),
         port=settings.PORT,
         flower_port=settings.FLOWER_PORT,
         admin_key=settings.PUNCTUAL_ADMIN_KEY.get_secret_value(),
-        flower_login=env["FLOWER_BASIC_AUTH"] if settings.PUNCTUAL_SERVER_FLOWER else "",
+        flower_login=flower_login if settings.PUNCTUAL_SERVER_FLOWER else "",
         secret_keys=settings.secret_keys,
     )
 
