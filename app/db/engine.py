@@ -17,7 +17,7 @@ from sqlalchemy.exc import DisconnectionError, InterfaceError, OperationalError
 from sqlalchemy.exc import TimeoutError as PoolTimeout
 
 from app import errors, settings
-from app.db import connections, shards
+from app.db import connections, libpq_variables, shards
 from app.db.guard import WAIT_LIMIT, TransactionGuard, watch_once
 from app.db.idle_connections import IdleConnections
 from app.process import liveness
@@ -238,6 +238,7 @@ def make_engine(
 def _parameters(from_url: Mapping[str, Any], server: str) -> dict[str, Any]:
     """Return libpq's parameters. The URL wins, except for the kind of server and the name that a restore looks for."""
     return {
+        **libpq_variables.start_parameters(from_url),
         **CONNECT_ARGS,
         **from_url,
         "application_name": CONNECT_ARGS["application_name"],

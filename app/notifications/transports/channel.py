@@ -4,7 +4,6 @@ Its URL is a secret. So errors are composed here from statuses and codes, never 
 """
 
 import json
-import os
 import subprocess
 import sys
 from http import HTTPStatus
@@ -115,7 +114,7 @@ def _run_program(order: dict[str, Any]) -> Any:
 def _environment() -> dict[str, str]:
     """Return an environment with the proxy and the authorities of all other outgoing requests."""
     config = settings.load()
-    env = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
+    env = {name: value for name, value in settings.start_environment().items() if not name.lower().endswith("_proxy")}
     if config.PUNCTUAL_HTTP_PROXY:
         env |= dict.fromkeys(("http_proxy", "https_proxy"), config.PUNCTUAL_HTTP_PROXY.get_secret_value())
         env["no_proxy"] = ",".join(domain.lstrip("*.").lower() for domain in config.PUNCTUAL_HTTP_NO_PROXY)
