@@ -9,6 +9,7 @@ import contextlib
 import gc
 import importlib
 import logging
+import os
 import signal
 import sys
 import time
@@ -50,7 +51,7 @@ from workers.event_loop.parent.pool import loops
 from workers.node import announcements, housekeeping
 from workers.node.drain import drain
 from workers.node.receiving.consumer import RunConsumer
-from workers.pool import requests, sizing
+from workers.pool import recycling, requests, sizing
 from workers.pool.intake import intake
 from workers.pool.recorder import record_output, recorder
 
@@ -80,6 +81,8 @@ celery_app.conf.update(
     # for Celery calls from other apps; messages of runs request no result
     result_backend="rpc://",
     task_ignore_result=False,
+    worker_max_tasks_per_child=settings.load().PUNCTUAL_WORKER_MAX_TASKS_PER_CHILD,
+    worker_max_memory_per_child=settings.load().PUNCTUAL_WORKER_MAX_MEMORY_PER_CHILD,
 )
 
 # Celery warns about running tasks after a lost connection, but app/broker/celery_app.py already configures this.
@@ -117,6 +120,24 @@ def _load_task_modules(**_: Any) -> None:
 def _warn_about_task_modules(**_: Any) -> None:
     for warning in task_modules.warnings():
         logging.getLogger(__name__).warning("%s", warning)
+
+
+@signals.worker_ready.connect  # type: ignore[untyped-decorator]
+def _restart_with_own_variables(**_: Any) -> None:
+    """Keep a project's `.env` from configuring the new worker when Celery executes itself again after SIGHUP."""
+    restart = signal.getsignal(signal.SIGHUP)
+    if not callable(restart):
+        return
+
+    def restore_variables() -> None:
+        os.environ.clear()
+        os.environ.update(settings.start_environment())
+
+    def on_signal(number: int, frame: Any) -> None:
+        restart(number, frame)
+        atexit.register(restore_variables)  # after Celery's function, so that it runs before it
+
+    signal.signal(signal.SIGHUP, on_signal)
 
 
 @signals.worker_ready.connect  # type: ignore[untyped-decorator]
@@ -176,6 +197,11 @@ def _autoscale(sender: Any, **_: Any) -> None:
         least, most = config.PUNCTUAL_WORKER_MIN_PROCESSES, config.PUNCTUAL_WORKER_MAX_PROCESSES
         options["autoscale"] = max(least, most or sizing.BASE_PROCESSES), least
     options["max_processes"] = loops.max_commands = most
+
+
+@signals.worker_init.connect  # type: ignore[untyped-decorator]
+def _recycle_processes(sender: Any, **_: Any) -> None:
+    recycling.install(sender)
 
 
 @signals.worker_init.connect  # type: ignore[untyped-decorator]

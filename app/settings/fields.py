@@ -48,7 +48,7 @@ class Fields(BaseModel):
     and for the service."""
 
     SECRET_KEY: SecretStr | None = None
-    """Signs sessions. It needs at least 32 characters."""
+    """Signs sessions. It needs at least 32 characters. `PUNCTUAL_SECRET_KEY` wins over it."""
     SECRET_KEY_FALLBACK: SecretStr | None = None
     """A second key that is accepted while you [replace the key](docs/guides/operating/rotating-secrets.md#two-keys)."""
     PUNCTUAL_ADMIN_KEY: SecretStr | None = None
@@ -177,6 +177,12 @@ class Fields(BaseModel):
     """The pool processes of an idle worker. See [autoscaling](docs/guides/operating/operations.md#autoscaling)."""
     PUNCTUAL_WORKER_MAX_PROCESSES: Annotated[int, Field(ge=1, le=256)] | None = None
     """The most pool processes of a worker, and also the most commands that it runs at once."""
+    PUNCTUAL_WORKER_MAX_TASKS_PER_CHILD: Annotated[int, Field(ge=1)] | None = None
+    """The runs after which a pool process is [replaced](docs/guides/operating/operations.md#memory-leaks). It covers
+    plain functions, but not threaded or `async def` ones."""
+    PUNCTUAL_WORKER_MAX_MEMORY_PER_CHILD: Annotated[int, Field(ge=1)] | None = None
+    """The resident memory in KiB above which a pool process is replaced after its run. It covers plain functions, but
+    not threaded or `async def` ones."""
     PUNCTUAL_LOST_AFTER: Annotated[float, Field(ge=3, le=3600)] = 30.0
     """Seconds without a heartbeat after which a long-running attempt is [lost](docs/explanation/crashes.md)."""
     PUNCTUAL_AUTOSCALE_COOLDOWN: Annotated[float, Field(gt=0)] = 30.0

@@ -1,0 +1,78 @@
+"""Replaces a pool process after a maximum of calls, or above a maximum of memory.
+
+Celery's own mechanism counts a batch as one task, and may send a claimed run to a process that is already ending.
+"""
+
+import os
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from billiard.compat import mem_rss
+from celery.app import trace
+from celery.concurrency import prefork
+
+from app import messages
+from workers.celery_internals import pool_internals
+
+MIN_BATCHED_CALLS = 5
+"""If a process ends after fewer calls, the rest of its batch is executed singly. Otherwise each new process would
+claim and requeue nearly all of these runs again."""
+
+
+@dataclass
+class Usage:
+    """The use of this pool process. Each one inherits the maximums from its worker."""
+
+    max_calls: int | None = None
+    max_memory: int | None = None
+    """In KiB."""
+    calls: int = 0
+    is_at_maximum: bool = False
+
+    @property
+    def is_short_lived(self) -> bool:
+        return self.is_at_maximum and self.calls < MIN_BATCHED_CALLS
+
+    def add_call(self) -> None:
+        self.calls += 1
+        if self.max_calls and self.calls >= self.max_calls:
+            self.is_at_maximum = True
+        if self.max_memory and mem_rss() > self.max_memory:
+            self.is_at_maximum = True
+
+
+usage = Usage()
+
+
+def install(worker: Any) -> None:
+    """Take over the maximums that Celery has read from the command line or the settings."""
+    usage.max_calls, usage.max_memory = worker.max_tasks_per_child, worker.max_memory_per_child
+    if usage.max_calls or usage.max_memory:
+        worker.max_tasks_per_child = worker.max_memory_per_child = None
+        # `--pool` may name a subclass
+        worker.pool_cls = type("TaskPool", (RecyclingPool, worker.pool_cls), {})
+
+
+class RecyclingPool(prefork.TaskPool):  # type: ignore[misc]
+    """Also counts ordinary Celery calls. `workers.pool.execution` counts the runs."""
+
+    def apply_async(self, target: Callable[..., Any], args: Sequence[Any] = (), **options: Any) -> Any:
+        is_call = target in {trace.fast_trace_task, trace.trace_task_ret}
+        if not is_call or args[0].startswith(messages.SYSTEM_PREFIX):
+            return super().apply_async(target, args, **options)
+        callback = options.pop("callback")
+
+        def on_result(answer: tuple[Any, int, bool]) -> None:
+            result, pid, is_at_maximum = answer
+            if is_at_maximum:
+                pool_internals.replace(self, pid)
+            callback(result)
+
+        return super().apply_async(_call, (target, args), callback=on_result, **options)
+
+
+def _call(target: Callable[..., Any], args: Sequence[Any]) -> tuple[Any, int, bool]:
+    result = target(*args)
+    usage.add_call()
+    return result, os.getpid(), usage.is_at_maximum
