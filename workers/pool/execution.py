@@ -21,7 +21,7 @@ from app.process import failpoints
 from app.runs import attempts
 from workers.attempt import coroutines, isolation, outcomes, output, run_context, stop_signal, task_class
 from workers.attempt.outcomes import EndedAttempt, Outcome
-from workers.pool import batch_progress, recorder, time_limits
+from workers.pool import batch_progress, recorder, recycling, time_limits
 from workers.pool.batch_progress import EndedRun
 from workers.pool.jobs import Job
 from workers.programs import tracking
@@ -41,7 +41,7 @@ class MessageResult(NamedTuple):
     error: str | None
     """The type of the last exception, or None if all runs succeeded."""
     is_spent: bool = False
-    """Whether the process must be replaced: see `workers.cancellation` and `workers.attempt.isolation`."""
+    """Whether the process must be replaced: see `workers.cancellation`, `isolation` and `recycling`."""
     processor_seconds: float | None = None
     """The processor time of all calls, with their threads and programs."""
 
@@ -52,7 +52,7 @@ def execute(job: Job, worker: str, record: Callable[..., None] = recorder.record
     started = execution.run()
     seconds = execution.own_seconds()
     if unstarted := job.references[started:]:
-        may_be_slow = seconds > batching.MAX_DURATION
+        may_be_slow = seconds > batching.MAX_DURATION or recycling.usage.is_short_lived
         requeue = partial(attempts.requeue_unstarted, job.claim_id, unstarted, may_be_slow=may_be_slow)
         count = db.retry_while_unavailable(requeue)
         log.info("message %s: requeued %d runs that were not started in time", job.batch.id, count)
@@ -101,6 +101,8 @@ class Execution:
                 self.record(waits=False)
                 recorded_at = clock.monotonic()
             is_stored = self._run(position, message)
+            recycling.usage.add_call()
+            self.is_spent |= recycling.usage.is_at_maximum
         return len(self.job.batch.messages)
 
     def own_seconds(self) -> float:
