@@ -34,6 +34,8 @@ x-settings: &settings
   PUNCTUAL_LOST_AFTER: ${PUNCTUAL_LOST_AFTER:-}
   PUNCTUAL_WORKER_MIN_PROCESSES: ${PUNCTUAL_WORKER_MIN_PROCESSES:-}
   PUNCTUAL_WORKER_MAX_PROCESSES: ${PUNCTUAL_WORKER_MAX_PROCESSES:-}
+  PUNCTUAL_WORKER_MAX_TASKS_PER_CHILD: ${PUNCTUAL_WORKER_MAX_TASKS_PER_CHILD:-}
+  PUNCTUAL_WORKER_MAX_MEMORY_PER_CHILD: ${PUNCTUAL_WORKER_MAX_MEMORY_PER_CHILD:-}
   PUNCTUAL_AUTOSCALE_COOLDOWN: ${PUNCTUAL_AUTOSCALE_COOLDOWN:-${PUNCTUAL_AUTOSCALE_QUIET:-}}
   PUNCTUAL_RETENTION_DAYS: ${PUNCTUAL_RETENTION_DAYS:-${PUNCTUAL_KEEP_RUNS_DAYS:-}}
   PUNCTUAL_AUDIT_RETENTION_DAYS: ${PUNCTUAL_AUDIT_RETENTION_DAYS:-}
@@ -185,9 +187,10 @@ services:
       resources: {limits: {memory: 4G, pids: 500}}
     environment: !override
       <<: [*settings, *notify]
-      DATABASE_URL: postgresql+psycopg://${WORKER_USER:-punctual_worker}:${WORKER_PASSWORD:?set it in .env}@postgres:5432/punctual
-      REDIS_URL: redis://punctual_worker:${WORKER_PASSWORD:?set it in .env}@redis:6379/0
-      BROKER_URL: amqp://${WORKER_USER:-punctual_worker}:${WORKER_PASSWORD:?set it in .env}@rabbitmq:5672/
+      # The prefix leaves the common names, such as DATABASE_URL, to your functions. If you set those here, they win.
+      _PUNCTUAL_DEFAULT_DATABASE_URL: postgresql+psycopg://${WORKER_USER:-punctual_worker}:${WORKER_PASSWORD:?set it in .env}@postgres:5432/punctual
+      _PUNCTUAL_DEFAULT_REDIS_URL: redis://punctual_worker:${WORKER_PASSWORD:?set it in .env}@redis:6379/0
+      _PUNCTUAL_DEFAULT_BROKER_URL: amqp://${WORKER_USER:-punctual_worker}:${WORKER_PASSWORD:?set it in .env}@rabbitmq:5672/
       PUNCTUAL_METRICS_PORT: 9540
 
   flower:
@@ -197,9 +200,9 @@ services:
       resources: {limits: {cpus: "1", memory: 512M, pids: 100}}
     environment: !override
       <<: *settings
-      DATABASE_URL: postgresql+psycopg://postgres:5432/punctual  # Flower uses neither PostgreSQL nor Redis
-      REDIS_URL: redis://redis:6379/0
-      BROKER_URL: amqp://punctual_flower:${FLOWER_BROKER_PASSWORD:?set it in .env}@rabbitmq:5672/
+      _PUNCTUAL_DEFAULT_DATABASE_URL: postgresql+psycopg://postgres:5432/punctual  # Flower uses neither PostgreSQL nor Redis
+      _PUNCTUAL_DEFAULT_REDIS_URL: redis://redis:6379/0
+      _PUNCTUAL_DEFAULT_BROKER_URL: amqp://punctual_flower:${FLOWER_BROKER_PASSWORD:?set it in .env}@rabbitmq:5672/
       FLOWER_BASIC_AUTH: admin:${FLOWER_PASSWORD:?set it in .env}
     healthcheck:
       test: [CMD, python, -c, "import urllib.request as r; r.urlopen('http://127.0.0.1:5555/healthcheck', timeout=4)"]

@@ -9,10 +9,11 @@ x-punctual: &punctual
   init: true
   restart: unless-stopped
   environment: &settings
-    DATABASE_URL_FILE: /secrets/database_url
-    REDIS_URL_FILE: /secrets/redis_url
-    BROKER_URL_FILE: /secrets/broker_url
-    SECRET_KEY_FILE: /secrets/secret_key
+    # The prefix leaves the common names, such as DATABASE_URL, to your functions. If you set those here, they win.
+    _PUNCTUAL_DEFAULT_DATABASE_URL_FILE: /secrets/database_url
+    _PUNCTUAL_DEFAULT_REDIS_URL_FILE: /secrets/redis_url
+    _PUNCTUAL_DEFAULT_BROKER_URL_FILE: /secrets/broker_url
+    _PUNCTUAL_DEFAULT_SECRET_KEY_FILE: /secrets/secret_key
     PUNCTUAL_ADMIN_KEY_FILE: /secrets/admin_key
     PUNCTUAL_EXTERNAL_TARGETS: ${PUNCTUAL_EXTERNAL_TARGETS:-}
     PUNCTUAL_QUEUE_PREFIX: ${PUNCTUAL_QUEUE_PREFIX:-}

@@ -268,7 +268,7 @@ def test_the_health_check_of_the_worker_works_with_the_workers_own_user(stack, s
 def test_flower_works_with_its_own_user_and_needs_no_database(stack, stores, brokers):
     port = free_port()
     env = {
-        name: composition.PRODUCTION["services"]["flower"]["environment"][name]
+        name: composition.PRODUCTION["services"]["flower"]["environment"][f"_PUNCTUAL_DEFAULT_{name}"]
         for name in ("DATABASE_URL", "REDIS_URL")
     }
     env["BROKER_URL"] = brokers["flower"]

@@ -12,7 +12,7 @@ import yaml
 from support import composition
 from support.stores import ROOT
 
-from app.settings import Settings, old_settings
+from app.settings import DEFAULT_PREFIX, Settings, old_settings
 
 PROCFILE = dict(re.findall(r"^(\w+): (.+)$", (ROOT / "Procfile").read_text(), re.MULTILINE))
 COMPOSE = composition.PRODUCTION
@@ -54,6 +54,10 @@ def pins(name):
     return dict(re.findall(r"^([\w.-]+)==(\S+)", text, re.MULTILINE))
 
 
+def settings_of(service):
+    return {name.removeprefix(DEFAULT_PREFIX): value for name, value in service["environment"].items()}
+
+
 def without_options(command):
     return [word for word in shlex.split(command) if not re.match(r"--[\w-]+=", word)]
 
@@ -77,6 +81,7 @@ def test_the_documented_file_adds_targets_to_the_workers(tmp_path):
         assert "worker" in worker["command"]
         assert f"./my_tasks.py:{folder}/my_tasks.py:ro" in composition.mounts(worker)
         assert worker["environment"]["PUNCTUAL_TASK_MODULES"] == "my_tasks"
+        assert not [name for name in worker["environment"] if name.startswith((*FILES, "SECRET_KEY"))]
 
 
 @pytest.mark.parametrize("name", OWN_SERVICES)
@@ -91,7 +96,7 @@ def test_each_process_of_the_procfile_has_a_container():
 
 @pytest.mark.parametrize("name", OWN_SERVICES)
 def test_containers_get_only_existing_settings(name):
-    assert OWN_SERVICES[name]["environment"].keys() - SETTINGS_OF_FLOWER <= {
+    assert settings_of(OWN_SERVICES[name]).keys() - SETTINGS_OF_FLOWER <= {
         *Settings.model_fields,
         *old_settings.REMOVED,
     }
@@ -114,7 +119,7 @@ def test_a_container_starts_only_after_its_dependencies_are_ready(name):
 
 
 def test_each_process_has_its_own_users_and_password():
-    logins = {name: logins_of(service["environment"]) for name, service in OWN_SERVICES.items()}
+    logins = {name: logins_of(settings_of(service)) for name, service in OWN_SERVICES.items()}
     expected = {
         name: {("punctual_" + name.rstrip("12"), name.rstrip("12").upper() + "_PASSWORD")}
         for name in ("web1", "web2", "beat", "worker")
@@ -134,7 +139,7 @@ def logins_of(environment):
 @pytest.mark.parametrize("setting", USER_PATTERNS)
 def test_each_user_is_created_by_the_permission_file_of_its_server(setting):
     urls = [
-        service["environment"].get(setting, "") for service in (*OWN_SERVICES.values(), COMPOSE["services"]["backup"])
+        settings_of(service).get(setting, "") for service in (*OWN_SERVICES.values(), COMPOSE["services"]["backup"])
     ]
     users = {user for url in urls for user, _ in LOGIN.findall(url)}
     assert users == set(USER_PATTERNS[setting].findall(permissions(FILES[setting])))
@@ -144,9 +149,9 @@ def test_the_user_of_a_process_can_be_changed_while_its_password_is_replaced():
     for name in ("WEB", "BEAT", "WORKER"):
         process = OWN_SERVICES.get(name.lower()) or OWN_SERVICES[f"{name.lower()}1"]
         user = f"//${{{name}_USER:-punctual_{name.lower()}}}:"
-        assert user in process["environment"]["DATABASE_URL"]
-        assert user in process["environment"]["BROKER_URL"]
-        assert user not in process["environment"]["REDIS_URL"]  # users of Redis can have two passwords
+        assert user in settings_of(process)["DATABASE_URL"]
+        assert user in settings_of(process)["BROKER_URL"]
+        assert user not in settings_of(process)["REDIS_URL"]  # users of Redis can have two passwords
 
 
 RABBITMQCTL = """#!/bin/sh
