@@ -4,6 +4,7 @@ import json
 import os
 import pty
 import re
+import shlex
 import shutil
 import signal
 import subprocess
@@ -462,3 +463,73 @@ def test_the_service_runs_without_a_broken_module_until_watch_reloads_its_correc
         poll(lambda: all(each["closed_at"] for each in incidents()), within=WITHIN)
         server.process.terminate()
         assert server.process.wait(WITHIN) == 0
+
+
+PROJECT_VALUES = {
+    "DATABASE_URL": "sqlite:///shop.db",
+    "REDIS_URL": "redis://127.0.0.1:1/5",
+    "BROKER_URL": "redis://127.0.0.1:1/6",
+    "CELERY_BROKER_URL": "redis://127.0.0.1:1/7",
+    "SECRET_KEY": "short",
+    "LOG_FORMAT": "%(message)s",
+    "FLOWER_PORT": "1",
+    "FLOWER_BASIC_AUTH": "shop:shop",
+    "PROMETHEUS_MULTIPROC_DIR": "missing-folder",
+    "PGHOSTADDR": "127.0.0.1",
+    "PGSSLMODE": "verify-full",
+}
+
+PROJECT = """
+import dotenv, subprocess
+
+NAMES = dotenv.dotenv_values(".env").keys()
+assert not NAMES & os.environ.keys(), sorted(NAMES & os.environ.keys())
+dotenv.load_dotenv(".env", override=True)
+
+def variables():
+    return subprocess.check_output(["printenv", *NAMES], text=True).splitlines()
+
+shared_task(name="in_pool")(variables)
+shared_task(name="in_thread", threaded=True)(variables)
+
+@shared_task(name="pid")
+def pid():
+    return os.getpid()
+
+@shared_task(name="parent")
+def parent():
+    return os.getppid()
+
+@shared_task(name="on_loop")
+async def on_loop():
+    return variables()
+"""
+
+
+def test_a_project_and_the_server_each_keep_their_own_variables_also_in_recycled_processes(stopped):
+    (stopped.folder / ".env").write_text("".join(f"{name}={value}\n" for name, value in PROJECT_VALUES.items()))
+    stopped.write("first", PROJECT)
+    with stopped.started() as server:
+        assert "cannot be imported" not in server.output()
+        assert "cannot be imported" not in server.call("doctor")[1]
+        server.set(PUNCTUAL_WORKER_MAX_TASKS_PER_CHILD="1")
+        server.reload()
+        assert len({server.ended(server.create("pid"))["result"] for _ in range(3)}) == 3
+        for target in ("in_pool", "in_thread", "on_loop"):
+            assert server.ended(server.create(target))["result"] == list(PROJECT_VALUES.values())
+
+
+@pytest.mark.slow
+def test_a_worker_that_restarts_after_sighup_ignores_the_projects_variables(stopped):
+    (stopped.folder / ".env").write_text("".join(f"{name}={value}\n" for name, value in PROJECT_VALUES.items()))
+    stopped.write("first", PROJECT)
+    lines = [f"{name}: {shlex.join(launcher.argv(name))}" for name in ("release", "web", "beat")]
+    lines.append("worker: celery -A workers.main:celery_app worker")
+    (stopped.folder / "Procfile").write_text("\n".join(lines))
+    stopped.set(PYTHONPATH=str(ROOT))
+    with stopped.started("--procfile", "Procfile") as server:
+        pid = server.ended(server.create("parent"))["result"]
+        names = server.workers().keys()
+        os.kill(pid, signal.SIGHUP)
+        poll(lambda: server.workers().keys() - names, within=WITHIN)
+        assert server.ended(server.create("parent"))["result"] == pid  # the supervisor did not have to step in
