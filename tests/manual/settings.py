@@ -25,8 +25,9 @@ punctual config set PUNCTUAL_SHELL=on PUNCTUAL_TASK_MODULES=reports,cleanup
 
 `PUNCTUAL_URL` and `PUNCTUAL_KEY` belong to [the command line](guides/cli.md).
 
-If another app shares the environment, use `PUNCTUAL_DATABASE_URL`, `PUNCTUAL_DATABASE_READ_URL` and
-`PUNCTUAL_REDIS_URL`. They win over the names without the prefix. Punctual ignores Celery's variables, such as
+If another app shares the environment, use `PUNCTUAL_DATABASE_URL`, `PUNCTUAL_DATABASE_READ_URL`, `PUNCTUAL_REDIS_URL`
+and `PUNCTUAL_SECRET_KEY`. They win over the names without the prefix, which then
+[belong to your project](guides/install.md#your-projects-variables). Punctual ignores Celery's variables, such as
 `CELERY_BROKER_URL`, and leaves them to your targets.
 """
 
