@@ -18,6 +18,7 @@ from manual.reader import Reader
 PROGRAMS = {
     "punctual": f'exec "{sys.executable}" -P -m punctual.cli "$@"',
     "celery": f'exec "{sys.executable}" -m celery "$@"',
+    "flask": f'exec "{sys.executable}" -P -m flask "$@"',
     "python": f'exec "{sys.executable}" "$@"',
 }
 """The script of each command."""

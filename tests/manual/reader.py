@@ -6,6 +6,7 @@ Each `console` block is typed into a shell. A comment in the line above a block 
     <!-- append: NAME -->    add the block to this file
     <!-- terminal: NAME -->  start the block in another terminal, and wait for the output that it shows
     <!-- shows: NAME -->     wait until that terminal has printed the block
+    <!-- source: PATH -->    only read it; test_docs.py compares it with this file of the repository
     <!-- not run: WHY -->    leave it out
     <!-- stop: NAME -->      press Ctrl-C in that terminal; it stands alone
 
@@ -117,7 +118,7 @@ class Reader:
                 for command, shown in COMMAND.findall(code):
                     self.type(command, shown)
             else:
-                assert action == "not run", f"say in a comment what to do with this block:\n{code}"
+                assert action in {"not run", "source"}, f"say in a comment what to do with this block:\n{code}"
 
     def type(self, command, shown):
         deadline = time.monotonic() + TIMEOUT

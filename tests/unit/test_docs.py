@@ -40,6 +40,13 @@ def test_celery_page_shows_the_tested_apps():
     assert [name for name, source in examples if source != (ROOT / name).read_text()] == []
 
 
+def test_guides_show_the_current_files_of_the_examples():
+    text = "".join(page.read_text() for page in PAGES)
+    shown = re.findall(r"<!-- source: (\S+) -->\n```\w+\n(.*?)```", text, re.DOTALL)
+    assert len(shown) == text.count("<!-- source: ") > 0
+    assert [name for name, source in shown if source != (ROOT / name).read_text()] == []
+
+
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
 def test_documentation_names_existing_metrics(page):
     text = page.read_text()
