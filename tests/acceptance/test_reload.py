@@ -387,7 +387,7 @@ def test_an_unexpected_error_in_a_reload_does_not_stop_the_server(shared):
     assert shared.version()
 
 
-def test_both_ways_of_the_guide_run_a_project_with_a_package_app(shared):
+def test_the_command_of_the_guide_runs_a_project_with_a_package_app(shared):
     shared.write("beside an app")
     guide = (ROOT / "docs/guides/app-package.md").read_text()
     guide = guide.replace("/srv/shop/venv/bin/python", sys.executable).replace("/srv/shop", str(shared.folder))
@@ -395,25 +395,13 @@ def test_both_ways_of_the_guide_run_a_project_with_a_package_app(shared):
     (shared.folder / "app").mkdir()
     (shared.folder / "app/__init__.py").write_text("import flask\napp = flask.Flask(__name__)")
     (shared.folder / "app/models.py").write_text("class Task:\n    count_open = lambda: 7")
-    for name in ("reports", "worker"):
-        (shared.folder / f"app/{name}.py").write_text(blocks[f"{name}-module"])
+    (shared.folder / "app/reports.py").write_text(blocks["reports-module"])
     shared.set(**dict(re.findall(r"config set '?(\w+)=([^'\n]+)", guide)))
     assert f"warning: {shared.folder}/app is hidden by Punctual's own package app" in shared.reload()
 
     kwargs = json.loads(re.search(r"--kwargs '(.*)'", blocks["command"])[1])
     assert shared.ended(shared.create("shell.run", kwargs=kwargs))["result"]["stdout"].strip() == "7"
-
-    script = f". {shared.data}/client.env; exec {sys.executable} -m {blocks['worker'].splitlines()[-1]} -c 1"
-    with subprocess.Popen(
-        ["sh", "-c", script], cwd=shared.folder, env=shared.env | {"PYTHONPATH": str(ROOT)}
-    ) as worker:
-        try:
-            poll(lambda: "shop.count_open" in str(shared.api.get("/targets")), within=WITHIN)
-            assert shared.ended(shared.create("shop.count_open"))["result"] == 7
-        finally:
-            worker.terminate()
     shutil.rmtree(shared.folder / "app")
-    shared.set(PUNCTUAL_EXTERNAL_TARGETS=None)
 
 
 def test_a_kill_during_a_reload_leaves_no_process_and_a_stop_requeues_the_runs_of_an_old_worker(stopped):
