@@ -141,8 +141,8 @@ GATE = {
     "test_permissions": ["*"],
     "test_permissions_postgresql": ["*"],
     "test_permissions_redis": ["*"],
-    # the guides for Django and Flask
-    "test_framework_guides": ["*"],
+    # a project in our worker, with its own .env and database
+    "test_framework_guides": ["*django*"],
     # the wheel, a browser, and the test runner
     "test_package": ["test_the_wheel_*"],
     "test_pages_flows_in_browser": ["test_a_daily_post_*"],
