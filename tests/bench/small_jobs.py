@@ -1,0 +1,21 @@
+"""Functions with almost no work of their own, so that the cost of a run shows."""
+
+import logging
+
+from celery import shared_task
+
+
+@shared_task(name="bench.empty")
+def empty():
+    pass
+
+
+@shared_task(name="bench.logging")
+def log():
+    print("printed")
+    logging.getLogger("shop").info("logged")
+
+
+@shared_task(name="bench.failing")
+def fail():
+    raise ValueError("failed")
