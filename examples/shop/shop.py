@@ -19,7 +19,8 @@ web = Flask(__name__)
 def index():
     """Show the schedules of this shop."""
     with punctual.Client() as client:
-        return {task["name"]: task["next_run_at"] for task in client.tasks(label="owner:shop")}
+        tasks = client.tasks(label="owner:shop")
+        return {task["name"]: task["next_run_at"] for task in tasks}
 
 
 @punctual.schedule(timedelta(seconds=10), labels={"team": "sales"})

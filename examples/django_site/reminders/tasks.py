@@ -12,7 +12,9 @@ from reminders.models import Notification, Reminder
 @shared_task(name="reminders.clean_up")
 def clean_up():
     """Delete notifications that are over 30 days old."""
-    Notification.objects.filter(created_at__lt=timezone.now() - timedelta(days=30)).delete()
+    Notification.objects.filter(
+        created_at__lt=timezone.now() - timedelta(days=30)
+    ).delete()
 
 
 @shared_task(name="reminders.send")
@@ -29,5 +31,7 @@ def send(reminder_id):
 @shared_task(name="reminders.send_overdue")
 def send_overdue():
     """Send reminders that could not be scheduled."""
-    for reminder in Reminder.objects.filter(due_at__lt=timezone.now() - timedelta(minutes=5)):
+    for reminder in Reminder.objects.filter(
+        due_at__lt=timezone.now() - timedelta(minutes=5)
+    ):
         send(reminder.pk)

@@ -13,7 +13,8 @@ def create_app(**config):
     app.config.update(
         SECRET_KEY=os.environ.get("SECRET_KEY"),
         SQLALCHEMY_DATABASE_URI=os.environ.get("DATABASE_URL"),
-        SQLALCHEMY_ENGINE_OPTIONS={"pool_pre_ping": True},  # replaces connections that the database has closed
+        # replaces connections that the database has closed
+        SQLALCHEMY_ENGINE_OPTIONS={"pool_pre_ping": True},
     )
     app.config.update(config)
     db.init_app(app)

@@ -10,7 +10,8 @@ db = SQLAlchemy()
 class Reminder(db.Model):
     """A pending reminder. Sending or cancelling it deletes the row."""
 
-    __table_args__ = ({"sqlite_autoincrement": True},)  # never reuse an ID, because a task may still refer to it
+    # never reuse an ID, because a task may still refer to it
+    __table_args__ = ({"sqlite_autoincrement": True},)
 
     id: Mapped[int] = mapped_column(primary_key=True)
     user_id: Mapped[str]
@@ -24,4 +25,6 @@ class Notification(db.Model):
     id: Mapped[int] = mapped_column(primary_key=True)
     user_id: Mapped[str] = mapped_column(index=True)
     text: Mapped[str]
-    created_at: Mapped[datetime] = mapped_column(DateTime(timezone=True), server_default=func.now(), index=True)
+    created_at: Mapped[datetime] = mapped_column(
+        DateTime(timezone=True), server_default=func.now(), index=True
+    )

@@ -19,17 +19,23 @@ def remind(user_id, text, due_at):
         with punctual.Client() as client:
             client.put_task(f"reminder/{reminder_id}", task)
     except PunctualError:
-        current_app.logger.exception("cannot schedule reminder %s, it will be sent late", reminder_id)
+        current_app.logger.exception(
+            "cannot schedule reminder %s, it will be sent late", reminder_id
+        )
     return reminder_id
 
 
 def cancel(user_id, reminder_id):
-    deleted = db.session.execute(db.delete(Reminder).filter_by(id=reminder_id, user_id=user_id)).rowcount
+    deleted = db.session.execute(
+        db.delete(Reminder).filter_by(id=reminder_id, user_id=user_id)
+    ).rowcount
     db.session.commit()
     if deleted:
         try:
             with punctual.Client() as client:
                 client.delete_task(f"reminder/{reminder_id}")
         except PunctualError as error:
-            current_app.logger.warning("cannot delete the task of cancelled reminder %s: %s", reminder_id, error)
+            current_app.logger.warning(
+                "cannot delete the task of cancelled reminder %s: %s", reminder_id, error
+            )
     return bool(deleted)

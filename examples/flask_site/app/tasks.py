@@ -19,7 +19,9 @@ def clean_up():
 def send(reminder_id):
     """Notify the user, unless the reminder was cancelled or already sent."""
     delete = db.delete(Reminder).filter_by(id=reminder_id)
-    reminder = db.session.execute(delete.returning(Reminder.user_id, Reminder.text)).first()
+    reminder = db.session.execute(
+        delete.returning(Reminder.user_id, Reminder.text)
+    ).first()
     if reminder is not None:
         db.session.add(Notification(user_id=reminder.user_id, text=reminder.text))
     db.session.commit()
@@ -30,5 +32,7 @@ def send(reminder_id):
 def send_overdue():
     """Send reminders that could not be scheduled."""
     cutoff = datetime.now(UTC) - timedelta(minutes=5)
-    for reminder_id in db.session.scalars(db.select(Reminder.id).where(Reminder.due_at < cutoff)).all():
+    for reminder_id in db.session.scalars(
+        db.select(Reminder.id).where(Reminder.due_at < cutoff)
+    ).all():
         send(reminder_id)

@@ -12,7 +12,7 @@ blueprint = Blueprint("reminders", __name__)
 
 
 def current_user_id():
-    """Treat each session as a user. A real project returns the ID of the signed-in user."""
+    """Treat each session as a user. A real project returns the signed-in user's ID."""
     return session.setdefault("user_id", uuid4().hex)
 
 
@@ -20,7 +20,9 @@ def current_user_id():
 def create_reminder():
     match request.json:
         case {"text": str(text), "seconds": int(seconds)} if 0 <= seconds <= MAX_SECONDS:
-            reminder_id = scheduling.remind(current_user_id(), text, datetime.now(UTC) + timedelta(seconds=seconds))
+            reminder_id = scheduling.remind(
+                current_user_id(), text, datetime.now(UTC) + timedelta(seconds=seconds)
+            )
             return {"id": reminder_id}, 201
     return abort(400, f"Send 'text', and 'seconds' between 0 and {MAX_SECONDS}.")
 
@@ -34,5 +36,9 @@ def cancel_reminder(reminder_id):
 
 @blueprint.get("/notifications")
 def list_notifications():
-    query = db.select(Notification.text).filter_by(user_id=current_user_id()).order_by(Notification.id)
+    query = (
+        db.select(Notification.text)
+        .filter_by(user_id=current_user_id())
+        .order_by(Notification.id)
+    )
     return list(db.session.scalars(query))

@@ -14,5 +14,10 @@ class AppContextTask(Task):
             return self.run(*args, **kwargs)
 
 
-celery = Celery("reminders", broker=os.environ["PUNCTUAL_BROKER_URL"], task_cls=AppContextTask, include=["app.tasks"])
+celery = Celery(
+    "reminders",
+    broker=os.environ["PUNCTUAL_BROKER_URL"],
+    task_cls=AppContextTask,
+    include=["app.tasks"],
+)
 punctual.celery.connect(celery)

@@ -24,7 +24,9 @@ def test_a_repeated_run_notifies_once(client):
 
 def test_a_cancelled_reminder_is_not_sent(client):
     with punctual.testing.recording() as recorded:
-        reminder_id = client.post("/reminders", json={"text": "Tea", "seconds": 180}).json["id"]
+        reminder_id = client.post(
+            "/reminders", json={"text": "Tea", "seconds": 180}
+        ).json["id"]
         client.delete(f"/reminders/{reminder_id}")
     assert list(recorded.tasks()) == []
     tasks.send(reminder_id)
