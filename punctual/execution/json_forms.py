@@ -136,7 +136,7 @@ def _unwrap(value: Any) -> Any:  # noqa: PLR0911 - one return for each kind
         return _unless_hidden(value, json.loads(json.dumps(value)))
     if issubclass(kind, timedelta):
         return value.total_seconds()
-    if kind.__module__ in {"ipaddress", "zoneinfo"}:
+    if kind.__module__ in {"ipaddress", "zoneinfo"} or _is_instance(value, "django.utils.functional", "Promise"):
         return str(value)
     if _is_instance(value, "django.db.models", "QuerySet"):  # its `repr` would query the database
         rows = vars(value).get("_result_cache")

@@ -16,7 +16,7 @@ import numpy as np
 import pydantic
 import pytest
 from django.db.models import QuerySet
-from django.utils.functional import SimpleLazyObject
+from django.utils.functional import SimpleLazyObject, lazystr
 
 from punctual.celery.reporting import reports
 from workers.attempt import outcomes
@@ -144,3 +144,7 @@ def test_lazy_values_are_not_evaluated():
     lazy = [rows, SimpleLazyObject(pytest.fail), QuerySet()]
     assert received(Export(lazy))["file"][2] == "<QuerySet, which was not evaluated>"
     assert list(rows) == [1]
+
+
+def test_a_lazy_translation_is_text_without_quotes():
+    assert received([lazystr("hello")]) == ["hello"]
