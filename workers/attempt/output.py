@@ -23,7 +23,7 @@ from app.messages import RunReference
 from app.runs import output
 from app.runs.output import Part
 from app.telemetry import logs
-from punctual.execution import log_copy
+from punctual.execution import log_copy, log_handlers
 from punctual.execution.output import MAX_LINE_LENGTH, Parts, ProcessMemory, clean, last_state
 from workers.attempt import replaced_handlers
 from workers.attempt.output_memory import SharedMemory, own_page
@@ -239,11 +239,17 @@ def _redirect(file: TextIO, stream: str) -> None:
 
     def capture(text: str) -> int:
         current = _current.get()
-        if current is None or current.has_ended or os.getpid() != _Process.pid:
+        if current is None:
             return write(secrets.mask(text))
-        if log_copy.postpone(partial(current.write, stream, text)) or current.write(stream, text):
-            return len(text)
-        return write(secrets.mask(text))  # the run has just ended
+        if log_handlers.current() is None:
+            add(current, text)
+        else:
+            log_copy.postpone(partial(add, current, text))
+        return len(text)
+
+    def add(current: Output, text: str) -> None:
+        if not current.write(stream, text):
+            write(secrets.mask(text))
 
     file.write = capture  # type: ignore[method-assign]
 
@@ -261,8 +267,8 @@ class _LogCapture(log_copy.LogCopy):
     def select(self, handlers: list[logging.Handler], record: logging.LogRecord) -> list[logging.Handler]:
         """Leave out the worker's own handler, because LOG_LEVEL and LOG_FORMAT do not apply to the output."""
         added = [handler for handler in handlers if not logs.is_own(handler)]
-        if added == handlers:  # the project has replaced the worker's log
-            return handlers
+        if not added or added == handlers:  # the project has no handler, or has replaced the worker's log
+            return added
         return [handler for handler in added if not log_copy.is_for_other_records(handler, record)]
 
 

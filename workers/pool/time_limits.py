@@ -5,6 +5,7 @@ would break a database connection. So the signals here only have an effect while
 because the timer starts with the target, and the signal that cancels a run is sent again each second.
 """
 
+import _signal  # type: ignore[import-not-found]
 import signal
 from collections.abc import Callable
 from types import FrameType
@@ -41,9 +42,10 @@ def call(
 
     `on_interrupt` is called just before that.
     """
-    # each time, because the last target may have changed the handlers
-    signal.signal(signal.SIGALRM, _time_out)
-    signal.signal(cancellation.SIGNAL, _cancel)
+    # Each time, because the last target may have changed the handlers. `signal.signal` would also try to convert the
+    # previous handler to an enum, which takes a tenth of a short call.
+    _signal.signal(signal.SIGALRM, _time_out)
+    _signal.signal(cancellation.SIGNAL, _cancel)
     _Current.postponed = _Current.raised = None
     _Current.postponements = 0
     _Current.on_interrupt = on_interrupt
