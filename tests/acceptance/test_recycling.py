@@ -78,3 +78,4 @@ def test_a_process_is_replaced_only_above_its_maximum_of_memory(stack, start_wor
     start_worker("--concurrency=1", PUNCTUAL_WORKER_MAX_MEMORY_PER_CHILD=str(250 * 1024))
     assert max(burst(stack, tmp_path / "small", 3)) == 3
     assert max(burst(stack, tmp_path / "large", 3, megabytes=250)) == 1
+    assert "exceeds its memory maximum after leak" in stack.tail("worker", lines=1000)

@@ -101,7 +101,7 @@ class Execution:
                 self.record(waits=False)
                 recorded_at = clock.monotonic()
             is_stored = self._run(position, message)
-            recycling.usage.add_call()
+            recycling.usage.add_call(message.target)
             self.is_spent |= recycling.usage.is_at_maximum
         return len(self.job.batch.messages)
 

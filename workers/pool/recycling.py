@@ -3,6 +3,7 @@
 Celery's own mechanism counts a batch as one task, and may send a claimed run to a process that is already ending.
 """
 
+import logging
 import os
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -19,6 +20,8 @@ MIN_BATCHED_CALLS = 5
 """If a process ends after fewer calls, the rest of its batch is executed singly. Otherwise each new process would
 claim and requeue nearly all of these runs again."""
 
+log = logging.getLogger(__name__)
+
 
 @dataclass
 class Usage:
@@ -34,11 +37,12 @@ class Usage:
     def is_short_lived(self) -> bool:
         return self.is_at_maximum and self.calls < MIN_BATCHED_CALLS
 
-    def add_call(self) -> None:
+    def add_call(self, target: str) -> None:
         self.calls += 1
         if self.max_calls and self.calls >= self.max_calls:
             self.is_at_maximum = True
-        if self.max_memory and mem_rss() > self.max_memory:
+        if self.max_memory and (memory := mem_rss()) > self.max_memory:
+            log.warning("pool process exceeds its memory maximum after %s, replacing it: %d KiB", target, memory)
             self.is_at_maximum = True
 
 
@@ -74,5 +78,5 @@ class RecyclingPool(prefork.TaskPool):  # type: ignore[misc]
 
 def _call(target: Callable[..., Any], args: Sequence[Any]) -> tuple[Any, int, bool]:
     result = target(*args)
-    usage.add_call()
+    usage.add_call(args[0])
     return result, os.getpid(), usage.is_at_maximum
