@@ -90,6 +90,11 @@ def test_the_exit_code_of_a_function_decides_its_outcome(stack, executor):
     assert [ended(stack, task)["state"] for task in tasks] == ["succeeded", "succeeded", "failed", "failed"]
 
 
+@pytest.mark.parametrize("executor", ["pool", "other"])
+def test_an_exit_from_a_signal_handler_is_no_success(stack, executor):
+    assert ended(stack, create(stack, executor, "exit at signal", retry={"max_lost": 0}))["state"] == "failed"
+
+
 @EVERYWHERE
 def test_the_output_says_that_a_function_has_swallowed_its_timeout(stack, executor):
     run = ended(stack, create(stack, executor, "ignore errors", timeout=2))

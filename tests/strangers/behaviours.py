@@ -103,7 +103,30 @@ def ignore_errors(_):
     return "partly"
 
 
+def run_unchecked(file):
+    return os.system(f"sh {JOB} {file}")
+
+
+def check_late(file):
+    status = run_unchecked(file)
+    time.sleep(2.5)
+    assert status == 0
+
+
+def exit_at_signal(file):
+    previous = signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
+    try:
+        if file is None:
+            signal.raise_signal(signal.SIGTERM)
+        log_until(file)
+    finally:
+        signal.signal(signal.SIGTERM, previous)
+
+
 LONGER = {
+    "unchecked": run_unchecked,
+    "check_late": check_late,
+    "exit at signal": exit_at_signal,
     "ignore errors": ignore_errors,
     "pipeline": run_pipeline,
     "processes": use_processes,

@@ -25,8 +25,9 @@ from app.messages import Message, RunReference
 from app.telemetry import logs, tracing
 from punctual import context
 from punctual.execution import django_connections, endings
-from workers.attempt import output
+from workers.attempt import output, stop_signal
 from workers.celery_internals import task_stack
+from workers.programs import tracking
 
 NOT_YET_RUN = (CoroutineType, GeneratorType, AsyncGeneratorType)
 
@@ -90,6 +91,8 @@ def enter(
                 results.append(None)
             if has_timed_out():
                 output.warn(endings.TIMEOUT_WARNING)
+            if stop_signal.has_reached(tracking.current.get()):
+                output.warn(stop_signal.WARNING)
             _notify(task, request, states.SUCCESS, results[0], None)
     finally:
         task_stack.pop(task, request)

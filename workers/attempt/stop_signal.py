@@ -13,8 +13,10 @@ from types import FrameType
 from typing import Any
 
 from app.enums import Reason
+from punctual.execution import endings
 from workers import programs
 from workers.attempt.outcomes import Outcome
+from workers.programs import tracking
 
 MAX_SKEW = 1.0
 """Seconds by which the main process may get the signal later than another process."""
@@ -23,6 +25,8 @@ POLL_INTERVAL = 0.01
 
 EXIT_CODES = (-signal.SIGTERM, 128 + signal.SIGTERM)
 """The codes of a program that SIGTERM has ended, and of its shell."""
+
+WARNING = "SIGTERM reached all processes of the worker, so a subprocess of this run may have ended early."
 
 
 class _Phase(enum.IntEnum):
@@ -87,16 +91,23 @@ def wait_for_main_process() -> None:
         time.sleep(POLL_INTERVAL)
 
 
-def may_have_caused(exc: BaseException, outcome: Outcome, *, has_programs: bool) -> bool:
-    """Return whether SIGTERM to a program explains a failure."""
+def may_have_caused(exc: BaseException, outcome: Outcome, started: tracking.Programs | None) -> bool:
+    """Return whether SIGTERM explains the failure of an attempt that has started these programs."""
     if outcome.reason != Reason.ERROR or outcome.retry_after == math.inf:
         return False
+    if endings.is_exit_by_signal(exc) or has_reached(started):
+        return True
     # as in `subprocess.CalledProcessError`, which a target may have wrapped
     codes = [vars(each).get("returncode") for each in (exc, exc.__context__) if each is not None]
     if any(code in EXIT_CODES for code in codes):
         return True
-    # programs such as pg_dump catch the signal, and exit with an ordinary error
-    return (has_programs or any(codes)) and time.monotonic() < _Process.signalled_at + programs.GRACE
+    # commands such as pg_dump catch the signal, and exit with an ordinary error
+    return any(codes) and time.monotonic() < _Process.signalled_at + programs.GRACE
+
+
+def has_reached(started: tracking.Programs | None) -> bool:
+    """Return whether the signal may have ended a subprocess of a function, which may notice that at any later time."""
+    return started is not None and started.first_start < _Process.signalled_at
 
 
 def is_stopping() -> bool:

@@ -262,8 +262,7 @@ class Execution:
         except BaseException as exc:  # noqa: BLE001 - the task was cancelled, or the result has code that fails
             return self._failure(exc)
         outcome = self._failure(exception)
-        has_programs = self.programs is not None and self.programs.has_started_any
-        self.has_failed_by_sigterm = stop_signal.may_have_caused(exception, outcome, has_programs=has_programs)
+        self.has_failed_by_sigterm = stop_signal.may_have_caused(exception, outcome, self.programs)
         return outcome
 
     def _failure(self, raised: BaseException) -> Outcome:

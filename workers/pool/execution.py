@@ -182,7 +182,7 @@ class Execution:
 def _failure(exc: BaseException, programs: tracking.Programs) -> Outcome:
     """Return the outcome of a target that raised an exception, perhaps only because its worker is being stopped."""
     outcome = outcomes.failed(exc)
-    if programs.kill_at is None and stop_signal.may_have_caused(exc, outcome, has_programs=programs.has_started_any):
+    if programs.kill_at is None and stop_signal.may_have_caused(exc, outcome, programs):
         stop_signal.wait_for_main_process()
         if stop_signal.is_stopping():
             programs.ask()  # any others would run beside the next attempt

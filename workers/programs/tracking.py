@@ -53,8 +53,8 @@ class Programs:
 
     def __init__(self, reference: RunReference) -> None:
         self.mark = mark_of(os.getpid(), reference.run, reference.attempt)
-        self.has_started_any = False
-        """Whether the attempt was seen to start a program or to fork."""
+        self.first_start = math.inf
+        """When the attempt was first seen to start a program or to fork, on the monotonic clock."""
         self.known: set[psutil.Process] = set()
         """The programs that were seen, on systems without marks."""
         self.asked: set[psutil.Process] = set()
@@ -62,6 +62,13 @@ class Programs:
         """Set when the programs are first asked to end."""
         self.give_up_at = math.inf
         """When to stop waiting for a killed program that hangs in the kernel."""
+
+    @property
+    def has_started_any(self) -> bool:
+        return self.first_start < math.inf
+
+    def note_start(self) -> None:
+        self.first_start = min(self.first_start, time.monotonic())
 
     @contextlib.contextmanager
     def in_whole_process(self) -> Iterator[None]:
@@ -118,6 +125,19 @@ def install() -> None:
         log.warning("cannot mark programs, because RLIMIT_LOCKS is restricted: one may outlive its attempt")
     _track_subprocess()
     _track_multiprocessing()
+    _track_system()
+
+
+def _track_system() -> None:
+    system = os.system
+
+    @wraps(system)
+    def noted_system(command: Any) -> int:
+        _note_fork()
+        return system(command)
+
+    noted_system.__module__ = "os"  # so that pickle finds it, as for `Pool.map(os.system, commands)`
+    os.system = noted_system
 
 
 def _track_subprocess() -> None:
@@ -127,7 +147,7 @@ def _track_subprocess() -> None:
     def start_marked(self: "subprocess.Popen[Any]", *args: Any, **kwargs: Any) -> None:
         owner = current.get()
         if owner is not None:
-            owner.has_started_any = True
+            owner.note_start()
         if not program_marks.ARE_AVAILABLE:
             start(self, *args, **kwargs)
             if owner is not None:
@@ -157,7 +177,7 @@ def _track_multiprocessing() -> None:
         owner = current.get()
         mark = owner.mark if owner else _Process.mark
         if owner is not None:
-            owner.has_started_any = True
+            owner.note_start()
         if not program_marks.ARE_AVAILABLE:
             start(self)
             if owner is not None and self.pid is not None:
@@ -208,7 +228,7 @@ def _mark_process(mark: int) -> None:
 
 def _note_fork() -> None:
     if owner := current.get():
-        owner.has_started_any = True
+        owner.note_start()
 
 
 def _mark_fork() -> None:
