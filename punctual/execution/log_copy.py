@@ -79,8 +79,8 @@ def collect(logger: logging.Logger) -> Iterator[list[str]]:
 
 
 def is_for_other_records(handler: logging.Handler, record: logging.LogRecord) -> bool:
-    """Return whether a handler skips a record only because it serves errors, another logger or another mode."""
-    if handler.level >= logging.ERROR and record.levelno < handler.level:
+    """Return whether a handler skips a record only because it serves higher levels, another logger or another mode."""
+    if record.levelno < handler.level:
         return True
     return _only_routes(handler) and not logging.Filterer.filter(handler, record)  # these filters have no state
 

@@ -10,14 +10,20 @@ class Masking(logging.Formatter):
         return super().format(record).replace("hunter22", "***")
 
 
+class MaskingHandler(logging.StreamHandler):
+    def format(self, record):
+        return super().format(record).replace("swordfish", "***")
+
+
 handler = logging.StreamHandler()
+handler.setLevel("WARNING")
 handler.setFormatter(Masking())
 handler.addFilter(lambda record: "card" not in record.getMessage())
-logging.basicConfig(level="INFO", handlers=[handler], force=True)
+logging.basicConfig(level="INFO", handlers=[handler, MaskingHandler()], force=True)
 
 
 def sign_in():
-    logging.getLogger("shop").info("password hunter22")
+    logging.getLogger("shop").info("password hunter22 swordfish")
     logging.getLogger("shop").info("card 4111")
 
 

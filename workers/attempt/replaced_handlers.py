@@ -1,6 +1,9 @@
 """The root handlers of a project. The worker's log replaces them, as in Celery, but their masking still applies."""
 
 import logging
+import sys
+from collections.abc import Iterable
+from typing import Any
 
 from celery.exceptions import SoftTimeLimitExceeded
 
@@ -13,8 +16,15 @@ class _StandIn(logging.Handler):
     """Filters and formats the records of runs like another handler, for `log_copy` to observe. It writes nothing."""
 
     def __init__(self, original: logging.Handler) -> None:
-        super().__init__(original.level)
-        self.filters, self.formatter = original.filters, original.formatter
+        super().__init__()
+        self.original = original
+        self.filters = original.filters
+
+    def filter(self, record: logging.LogRecord) -> Any:
+        return self.original.filter(record)
+
+    def format(self, record: logging.LogRecord) -> str:
+        return self.original.format(record)
 
     def handle(self, record: logging.LogRecord) -> bool:
         if logs.context.get() is None:  # not a record of a run
@@ -24,14 +34,23 @@ class _StandIn(logging.Handler):
                 self.format(verdict if isinstance(verdict, logging.LogRecord) else record)
         except SoftTimeLimitExceeded:
             raise
-        except Exception:  # noqa: BLE001 - a filter that needs a web request must not fail the run
+        except Exception as exc:  # noqa: BLE001 - a filter that needs a web request must not fail the run
+            sys.stderr.write(f"A log line is hidden, because your filter or formatter raised {type(exc).__name__}.\n")
             return False
         return bool(verdict)
 
 
 def remember() -> None:
-    """Make a stand-in for each root handler that may hide values. Call this before the handlers are replaced."""
-    for handler in logging.getLogger().handlers:
-        has_own_formatter = handler.formatter is not None and type(handler.formatter) is not logging.Formatter
-        if (handler.filters or has_own_formatter) and not logs.is_own(handler):
-            stand_ins.append(_StandIn(handler))
+    """Keep the masking of the root handlers. Call this before they are replaced."""
+    stand_ins.extend(make_stand_ins(logging.getLogger().handlers))
+
+
+def make_stand_ins(handlers: Iterable[logging.Handler]) -> list[logging.Handler]:
+    return [_StandIn(handler) for handler in handlers if _may_hide(handler) and not logs.is_own(handler)]
+
+
+def _may_hide(handler: logging.Handler) -> bool:
+    if handler.formatter is not None and type(handler.formatter) is not logging.Formatter:
+        return True
+    kind = type(handler)
+    return bool(handler.filters) or (kind.format, kind.filter) != (logging.Handler.format, logging.Handler.filter)

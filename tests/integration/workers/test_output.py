@@ -144,10 +144,8 @@ def test_all_ways_to_print_and_log_are_captured_with_their_stream_and_time(in_po
     assert 0.15 < (lines[3].at - lines[0].at).total_seconds() < 10
 
 
-@pytest.mark.parametrize(
-    ("level", "lines"), [("INFO", ["paid", "card ***"]), ("WARNING", ["card ***"]), ("ERROR", ["paid", "card ***"])]
-)
-def test_the_output_hides_the_values_that_a_handler_of_the_project_hides(in_pool_process, level, lines):
+@pytest.mark.parametrize("level", ["INFO", "WARNING", "ERROR"])
+def test_the_output_hides_the_values_that_a_handler_of_the_project_hides(in_pool_process, level):
     class Masking(logging.Formatter):
         def format(self, record):
             return super().format(record).replace("4111", "***")
@@ -164,7 +162,7 @@ def test_the_output_hides_the_values_that_a_handler_of_the_project_hides(in_pool
 
     run = reference()
     assert in_pool_process(run, target) == 0
-    assert [line.text for line in stored(run).lines] == lines
+    assert [line.text for line in stored(run).lines] == ["paid", "card ***"]
 
 
 def test_a_killed_process_keeps_what_it_printed(in_pool_process):
