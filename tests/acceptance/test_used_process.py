@@ -13,6 +13,8 @@ UNDONE = {
     "deleted directory": "os.mkdir(f'{folder}/a'); os.chdir(f'{folder}/a'); os.rmdir(f'{folder}/a')",
     "streams": "sys.stdout = sys.stderr = open(file, 'w'); sys.stdin = io.StringIO('yes')",
     "closed replacement": "with open(file, 'w') as sys.stdout: pass",
+    "built-in exit": "exit(0)",
+    "replaced method": "sys.stdout.write = len",
     "no stream": "sys.stdout = None",
     "wrapped buffer": "sys.stdout = io.TextIOWrapper(sys.stdout.buffer, encoding='utf-8')",
     "reopened descriptor": "sys.stdout = os.fdopen(1, 'w', 1)",
@@ -102,6 +104,25 @@ def test_a_module_that_a_run_imports_keeps_the_handler_of_its_own_logger(stack, 
     neighbour(stack)
     script("sys.stdout.close()")
     assert file.read_text() == "logged\n"
+
+
+@pytest.mark.parametrize(("logger", "in_file"), [("shop", "***\n"), ("", "")])
+def test_the_masking_of_a_project_that_is_set_up_in_a_run_serves_all_targets(stack, script, file, logger, in_file):
+    code = f"""
+import logging
+class Masking(logging.Formatter):
+    def format(self, record):
+        return super().format(record).replace("logged", "***")
+handler = logging.FileHandler("{file}")
+handler.setFormatter(Masking())
+logging.getLogger("{logger}").handlers = [handler]
+"""
+    file.with_name("project_setup.py").write_text(code)
+    script("sys.stdout.close()")
+    script("sys.path.insert(0, folder); import project_setup")
+    output = stack.api.get(f"/runs/{run(stack, 'neighbour')['id']}/output").text
+    script("sys.stdout.close()")
+    assert (output, file.read_text()) == ("printed\ncomplained\n***\n", in_file)
 
 
 def test_a_console_handler_does_not_echo_a_value_that_another_handler_masks(stack, script):

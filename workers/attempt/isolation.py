@@ -5,12 +5,14 @@ SIGTERM handler are switched when another target follows. Module globals stay, b
 """
 
 import contextlib
+import inspect
 import os
 import signal
 import sys
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from punctual.execution import log_handlers
 from workers.attempt.log_setups import LogSetups
 
 DESCRIPTORS = (1, 2)
@@ -31,9 +33,10 @@ class Isolation:
         self.is_in_call = False
         self.is_spent = False
         """Whether a change cannot be undone, so that the process must be replaced."""
-        self.log_setups = LogSetups()
+        self.log_setups = LogSetups(self._has_imported_project)
         self.descriptors = {number: os.dup(number) for number in DESCRIPTORS}
         self.sigterm_handlers = {"": signal.getsignal(signal.SIGTERM)}
+        self.writers: list[tuple[Any, Any]] = [(stream, stream.write) for stream in (sys.stdout, sys.stderr)]
         self.wrappers: list[object] = []
 
     @contextlib.contextmanager
@@ -50,6 +53,8 @@ class Isolation:
             self.is_in_call = False
             if (sys.stdin, sys.stdout, sys.stderr) != streams:
                 self._restore_streams(streams)
+            if _is_closed(sys.stdin):  # by the built-in `exit`
+                sys.stdin = open(os.devnull, encoding="utf-8")  # noqa: SIM115, PTH123 - it stays open
             if _is_closed(sys.stdout) or _is_closed(sys.stderr):
                 self.is_spent = True
             if _directory() != directory:
@@ -59,6 +64,9 @@ class Isolation:
         self.log_setups.switch(self.target, target)
         for number, original in self.descriptors.items():
             os.dup2(original, number)
+        for stream, write in self.writers:
+            if getattr(stream.write, "__module__", None) != log_handlers.__name__:  # it wraps streams only once
+                stream.write = write
         handler = self.sigterm_handlers.get(target) or self.sigterm_handlers[""]
         self.sigterm_handlers[self.target] = signal.signal(signal.SIGTERM, handler)
         self.target = target
@@ -78,8 +86,13 @@ class Isolation:
         except OSError:
             self.is_spent = True
         # A script may change the directory at its import. Only a new process repeats that for the next run.
-        for module in list(sys.modules.values())[module_count:]:
-            self.is_spent |= self.is_users_file(getattr(module, "__file__", None) or "")
+        self.is_spent |= self._has_imported_project(module_count)
+
+    def _has_imported_project(self, module_count: int) -> bool:
+        """Return whether a module of the user was imported since the process had this number of modules."""
+        # not `getattr`, which would execute the code of lazy modules
+        files = [inspect.getattr_static(each, "__file__", None) for each in list(sys.modules.values())[module_count:]]
+        return any(isinstance(file, str) and self.is_users_file(file) for file in files)
 
 
 def install(is_users_file: Callable[[str], bool]) -> None:

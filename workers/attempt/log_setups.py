@@ -6,18 +6,24 @@ shared, because they may hide secrets.
 
 import logging
 import sys
+from collections.abc import Callable
 from typing import Any
+
+from workers.attempt import replaced_handlers
 
 Setup = dict[tuple[Any, str], Any]
 """Values by object and attribute name, as far as they differ from DEFAULTS."""
 
 DEFAULTS = {"handlers": [], "level": logging.NOTSET, "propagate": True, "disabled": False}
 
+ROOT_HANDLERS = logging.root, "handlers"
+
 
 class LogSetups:
     """The configuration that all targets start with, and the changes of each."""
 
-    def __init__(self) -> None:
+    def __init__(self, has_imported_project: Callable[[int], bool]) -> None:
+        self.has_imported_project = has_imported_project
         self.handlers = [handler for logger in _loggers() for handler in logger.handlers]
         self.shared = self._read()
         self.changes: dict[str, Setup] = {}
@@ -25,32 +31,40 @@ class LogSetups:
 
     def switch(self, previous: str, target: str) -> None:
         """Undo and store the changes of the previous target, and apply those of the next one."""
-        self.changes[previous] = self._find_changes()
+        self.changes[previous] = self._find_changes(self.changes.get(previous, {}))
         self.module_count = len(sys.modules)
         for key in self.changes[previous]:
             _write(*key, _value(self.shared, key))
         for key, value in self.changes.get(target, {}).items():
             _write(*key, value)
 
-    def _find_changes(self) -> Setup:
+    def _find_changes(self, earlier: Setup) -> Setup:
         setup = self._read()
         if setup == self.shared:
             return {}
         imported = set(list(sys.modules)[self.module_count :])
+        # A module configures logging only for the target that imports it first, but all targets may rely on that.
+        is_project_setup = self.has_imported_project(self.module_count)
         changes = {}
         for key in setup.keys() | self.shared.keys():
             owner, value = key[0], _value(setup, key)
             if value == _value(self.shared, key):
                 continue
-            if isinstance(owner, logging.Logger) and owner.name in imported and not owner.disabled:
-                self.shared[key] = value  # a module sets up its own logger only for the target that imports it first
+            is_named = isinstance(owner, logging.Logger) and owner is not logging.root and not owner.disabled
+            is_earlier_change = key in earlier and earlier[key] == value
+            if is_named and not is_earlier_change and (is_project_setup or owner.name in imported):
+                self.shared[key] = value
             else:
                 changes[key] = value
+        if is_project_setup:
+            known = [*self.shared[ROOT_HANDLERS], *earlier.get(ROOT_HANDLERS, ())]
+            added = [handler for handler in logging.root.handlers if handler not in known]
+            self.shared[ROOT_HANDLERS][:0] = replaced_handlers.make_stand_ins(added)
         return changes
 
     def _read(self) -> Setup:
         manager = logging.root.manager
-        setup: Setup = {(manager, "disable"): manager.disable}
+        setup: Setup = {(manager, "disable"): manager.disable, ROOT_HANDLERS: []}
         for logger in _loggers():
             if logger.handlers:
                 setup[logger, "handlers"] = list(logger.handlers)
