@@ -3,15 +3,20 @@
 The library's own class takes the folder from PROMETHEUS_MULTIPROC_DIR, which belongs to the user's code.
 """
 
+import os
 import threading
 from collections.abc import Callable
+from functools import cache
 from pathlib import Path
 from typing import Any, ClassVar
 
+from prometheus_client import values
 from prometheus_client.mmap_dict import MmapedDict, mmap_key
 
 lock = threading.Lock()
 """Guards all files of this process."""
+
+_library_class: Callable[[], Any] = cache(values.MultiProcessValue)
 
 
 class Value:
@@ -28,6 +33,11 @@ class Value:
     def __init__(self, kind: str, *identity: Any, multiprocess_mode: str = "") -> None:
         self.kind = f"gauge_{multiprocess_mode}" if kind == "gauge" else kind
         self.key = mmap_key(*identity)
+        self.in_project: Any = None
+        """The same value in the project's folder, if it is a metric of a project that collects its own."""
+        project_folder = os.environ.get("PROMETHEUS_MULTIPROC_DIR")
+        if project_folder and not identity[0].startswith("punctual_") and os.access(project_folder, os.W_OK):
+            self.in_project = _library_class()(kind, *identity, multiprocess_mode=multiprocess_mode)
         Value._all.append(self)
         self.get()  # adds the key, so that a scrape shows 0
 
@@ -36,10 +46,14 @@ class Value:
             file = self._file()
             value, _ = file.read_value(self.key)
             file.write_value(self.key, value + amount, 0.0)
+        if self.in_project:
+            self.in_project.inc(amount)
 
     def set(self, value: float, timestamp: float | None = None) -> None:
         with lock:
             self._file().write_value(self.key, value, timestamp or 0.0)
+        if self.in_project:
+            self.in_project.set(value, timestamp)
 
     def get(self) -> float:
         with lock:
