@@ -30,6 +30,9 @@ MAX_SMALL_ARRAY = 1000
 PLAIN_REPR_PACKAGES = {"builtins", "collections", "enum", "pathlib", "posix", "numpy", "django"}
 """Packages whose containers, enums and paths hide nothing in their `repr`."""
 
+TEXT_MODULES = {"ipaddress", "zoneinfo", "pydantic.networks"}
+"""Modules whose objects are stored as their `str`."""
+
 _MAPPINGS = (dict, MappingProxyType, UserDict, ChainMap)
 _SEQUENCES: tuple[type, ...] = (list, tuple, deque, UserList, type({}.keys()), type({}.values()), type({}.items()))
 
@@ -136,7 +139,7 @@ def _unwrap(value: Any) -> Any:  # noqa: PLR0911 - one return for each kind
         return _unless_hidden(value, json.loads(json.dumps(value)))
     if issubclass(kind, timedelta):
         return value.total_seconds()
-    if kind.__module__ in {"ipaddress", "zoneinfo"} or _is_instance(value, "django.utils.functional", "Promise"):
+    if kind.__module__ in TEXT_MODULES or _is_instance(value, "django.utils.functional", "Promise"):
         return str(value)
     if _is_instance(value, "django.db.models", "QuerySet"):  # its `repr` would query the database
         rows = vars(value).get("_result_cache")

@@ -148,3 +148,7 @@ def test_lazy_values_are_not_evaluated():
 
 def test_a_lazy_translation_is_text_without_quotes():
     assert received([lazystr("hello")]) == ["hello"]
+
+
+def test_a_url_of_pydantic_is_text():
+    assert received([pydantic.HttpUrl("https://example.com/a")]) == ["https://example.com/a"]
