@@ -1,4 +1,4 @@
-"""What a run finds in a pool process that other runs have used."""
+"""The state of a pool process that other runs have used."""
 
 import pytest
 from kombu import Queue
