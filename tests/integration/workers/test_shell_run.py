@@ -223,7 +223,7 @@ def test_a_program_gets_only_few_variables_of_the_workers_environment(monkeypatc
     names = {line.partition("=")[0] for line in output.splitlines()}
     run = {"PUNCTUAL_TASK", "PUNCTUAL_RUN", "PUNCTUAL_SCHEDULED_FOR", "PUNCTUAL_ATTEMPT", "RUN_ID"}
     run |= {"PUNCTUAL_PLANNED_FOR"}
-    assert names <= {*shell.INHERITED_VARIABLES, *run, "MINE"}
+    assert names <= {*shell.INHERITED_VARIABLES, *run, "MINE", "PYTHONUNBUFFERED"}
     assert {"PATH", *run, "MINE"} <= names
     assert "secret" not in output
     assert "LANG=C.UTF-8\n" in output
