@@ -17,7 +17,7 @@ ONCE = {"max_lost": 0, "max_attempts": 1}
 
 
 class Script(Job):
-    """A command that runs a line of shell code before the job, and exits with an error at its end."""
+    """A command that runs a line of shell code as its SIGTERM handler, and fails after the job."""
 
     def __init__(self, stack, file, trap):
         self.file = file

@@ -1,4 +1,4 @@
-"""Functions with almost no work of their own, so that the cost of a run shows."""
+"""Nearly empty functions, so that the overhead of a run shows."""
 
 import logging
 

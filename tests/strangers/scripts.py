@@ -1,4 +1,4 @@
-"""A target that executes any code, and another one that reports the state of its process."""
+"""Two targets: `script` executes any code, and `neighbour` reports the state of its process."""
 
 import gc
 import logging
