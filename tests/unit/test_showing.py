@@ -9,6 +9,7 @@ from support.stores import ROOT
 
 from app import errors
 from app.monitoring.statistics import rollups
+from web.ui.fields import argument_types
 from web.ui import charts, filters, form_values, overview, timelines
 
 
@@ -81,7 +82,8 @@ def test_an_unknown_icon_raises_an_error():
     ],
 )
 def test_a_formatted_argument_is_parsed_to_the_same_value(value, annotation):
-    assert form_values.parse_argument(form_values.format_argument(value, annotation), annotation) == value
+    type_ = argument_types.of_parameter({"name": "x", "annotation": annotation, "default": None})
+    assert type_.parse(type_.format(value)) == value
 
 
 @pytest.mark.parametrize(
@@ -89,7 +91,7 @@ def test_a_formatted_argument_is_parsed_to_the_same_value(value, annotation):
     [(5, "str"), ("", "str"), (" ", None), (None, "str | None"), ("PURGE", "Literal['GET']"), ("true", "bool")],
 )
 def test_a_value_that_no_text_can_express_is_formatted_as_an_empty_text(value, annotation):
-    assert form_values.format_argument(value, annotation) == ""
+    assert argument_types.of_parameter({"name": "x", "annotation": annotation, "default": None}).format(value) == ""
 
 
 def test_a_field_shows_whole_seconds():

@@ -1,7 +1,6 @@
 """Conversion between text in form fields and API values: filters, JSON, arguments, local times."""
 
 import json
-import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
@@ -12,20 +11,10 @@ from zoneinfo import ZoneInfo
 import marshmallow as ma
 from werkzeug.datastructures import MultiDict
 
-from app import errors, json_values, schemas
+from app import errors, schemas
 from app.schedules import timezones
 from punctual.text import blanks
 from web.ui.rendering import lines
-
-JSON_TYPES: dict[str, tuple[tuple[type, ...], str]] = {
-    "int": ((int,), "a whole number"),
-    "float": ((int, float), "a number"),
-    "bool": ((bool,), "true or false"),
-    "list": ((list,), 'a JSON array, such as [1, "two"]'),
-    "dict": ((dict,), 'a JSON object, such as {"name": "value"}'),
-    "None": ((type(None),), "null"),
-}
-"""The values that an annotation permits, and their description."""
 
 MAX_SELECTED = 200
 """Maximum number of selected rows that one action changes."""
@@ -86,66 +75,6 @@ def parse_json(text: str, field: str) -> Any:
         ) from exc
     except (ValueError, RecursionError) as exc:
         raise errors.Invalid(errors={field: [f"Must be JSON: {exc}."]}) from exc
-
-
-def choices(annotation: str | None) -> list[str]:
-    """Return the texts that a field offers for a parameter with this annotation, or an empty list for any text."""
-    if annotation == "bool":
-        return ["true", "false"]
-    return re.findall(r"'([^']*)'", annotation) if annotation and annotation.startswith("Literal['") else []
-
-
-def parse_argument(text: str, annotation: str | None) -> Any:
-    """Parse an argument as JSON. Return the text itself if the target expects a string or the text is not JSON."""
-    if _is_text(annotation):
-        return text
-    try:
-        return json.loads(text)
-    except (ValueError, RecursionError):
-        return text
-
-
-def checked_argument(name: str, text: str, annotation: str | None) -> Any:
-    """Parse an argument. Raise Invalid for broken JSON, or if its annotation names other types."""
-    try:
-        if not _is_text(annotation) and re.match(r'\s*(\[|"|\{(?!\{))', text):
-            parse_json(text, name)
-    except errors.Invalid as exc:
-        raise errors.Invalid(errors={"kwargs": exc.errors}) from exc
-    value = parse_argument(text, annotation)
-    kinds = [part.strip() for part in re.sub(r"\[.{0,200}\]", "", annotation or "Any").split("|")]
-    if set(kinds) <= JSON_TYPES.keys() and not any(type(value) in JSON_TYPES[kind][0] for kind in kinds):
-        raise errors.Invalid(errors={"kwargs": {name: [f"Must be {type_hint(annotation)}."]}})
-    return value
-
-
-def type_hint(annotation: str | None) -> str:
-    """Describe the values of a parameter, or return an empty string if any text is right."""
-    return JSON_TYPES.get(re.split(r"[\[ ]", annotation or "")[0], ((), ""))[1]
-
-
-def _stands_for(text: str, value: Any, annotation: str | None) -> bool:
-    try:
-        return json_values.is_equal(checked_argument("", text, annotation), value)
-    except errors.Invalid:
-        return False
-
-
-def format_argument(value_: Any, annotation: str | None) -> str:
-    """Return the text that `parse_argument` parses to this argument, or an empty string if no single line does."""
-    plain = value_ if isinstance(value_, str) else json.dumps(value_, ensure_ascii=False)
-    candidates = [
-        text for text in (plain, json.dumps(value_, ensure_ascii=False)) if _stands_for(text, value_, annotation)
-    ]
-    text = candidates[0] if candidates else ""
-    fits = text.strip() and text.splitlines() == [text]  # browsers drop line breaks
-    offered = choices(annotation)
-    return text if fits and (not offered or text in offered) else ""
-
-
-def _is_text(annotation: str | None) -> bool:
-    kinds = {part.strip() for part in (annotation or "").split("|")} - {"None"}
-    return (bool(kinds) and kinds <= {"str", "Optional[str]"}) or (annotation != "bool" and bool(choices(annotation)))
 
 
 def labels(texts: Iterable[str]) -> dict[str, str]:

@@ -10,7 +10,7 @@ from app.models import Task
 from app.schedules import timezones
 from app.schemas.signatures import Parameter
 from web.ui import form_values, rendering
-from web.ui.fields import calls, periods, pickers, plain
+from web.ui.fields import argument_types, calls, periods, pickers, plain
 from web.ui.tasks import wording
 from web.ui.tasks.forms import INCIDENT_KINDS, UNITS, TaskForm
 
@@ -42,12 +42,8 @@ def from_call(
     settings: Mapping[str, Any] | None = None,
 ) -> TaskForm:
     """Return a form with the values of a call. `settings` has the data of its other fields."""
-    annotations = {each["name"]: each["annotation"] for each in parameters}
-    own_field_texts = {
-        name: form_values.format_argument(value, annotations[name])
-        for name, value in kwargs.items()
-        if name in annotations
-    }
+    types = {each["name"]: argument_types.of_parameter(each) for each in parameters}
+    own_field_texts = {name: types[name].format(value) for name, value in kwargs.items() if name in types}
     others = {name: value for name, value in kwargs.items() if not own_field_texts.get(name)}
     data = {
         **(settings or {}),

@@ -8,11 +8,10 @@ from app import queries
 from app.models import Target
 from app.schemas import signatures
 from app.schemas.signatures import Parameter
-from web.ui import form_values
+from web.ui.fields import argument_types
 from web.ui.rendering import blp
 
-blp.add_app_template_filter(form_values.choices)
-blp.add_app_template_filter(form_values.type_hint)
+blp.add_app_template_filter(argument_types.of_parameter, "argument_type")
 
 
 def of_target(session: Session, name: str) -> list[Parameter]:

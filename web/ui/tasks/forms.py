@@ -25,7 +25,7 @@ from app.schedules import timezones
 from app.schemas.signatures import Parameter
 from app.tasks import columns
 from web.ui import form_values
-from web.ui.fields import bodies, calls, periods, pickers, plain
+from web.ui.fields import argument_types, bodies, calls, periods, pickers, plain
 from web.ui.form_values import parse_number
 from web.ui.rendering import flat
 from web.ui.tasks import wording
@@ -335,7 +335,7 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
         if not isinstance(others, dict):
             raise errors.Invalid(errors={"kwargs": ["Must be an object."]})
         by_field = {
-            each["name"]: form_values.checked_argument(each["name"], text, each["annotation"])
+            each["name"]: argument_types.of_parameter(each).parse(text)
             for each in self.parameters
             if (text := self.typed(each["name"])).strip()
         }

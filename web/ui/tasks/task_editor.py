@@ -26,8 +26,8 @@ from app.tasks import extra_runs, lifecycle
 from app.tasks.calendars import calendars
 from app.tasks.checks import arguments, losses, near_misses
 from web.access import auth
-from web.ui import form_values, once, rendering
-from web.ui.fields import calls, curl, preview, stored, target_parameters
+from web.ui import once, rendering
+from web.ui.fields import argument_types, calls, curl, preview, stored, target_parameters
 from web.ui.rendering import PART, blp, page, redirect
 from web.ui.tasks import forms, wording
 
@@ -223,7 +223,7 @@ def _show(session: Session, form: forms.TaskForm, effect: Effect | None = None, 
     channels = sorted({*nodes.channels(session), *(form.notify_channels.data or ())})
     form.notify_channels.choices = [(name, name) for name in channels]
     first_parameters = [
-        each for each in form.parameters if each["default"] is None or form_values.choices(each["annotation"])
+        each for each in form.parameters if each["default"] is None or argument_types.of_parameter(each).choices
     ]
     now, config, names = db.now(session), settings.load(), [each.target.name for each in offered]
     schedule = preview.schedule(session, form, now)
