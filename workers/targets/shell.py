@@ -1,6 +1,7 @@
 """`shell.run` runs a program. Workers only import and offer it if `PUNCTUAL_SHELL` is on."""
 
 import codecs
+import errno
 import os
 import signal
 import sys
@@ -28,6 +29,16 @@ DEFAULT_VARIABLES = {"PATH": os.defpath, "PYTHONUNBUFFERED": "1"}
 
 INHERITED_VARIABLES = ("PATH", "HOME", "LOGNAME", "LANG", "LC_ALL", "TZ", "TMPDIR")
 """The only variables of the worker's environment that a program gets, because others hold secrets."""
+
+SIGPIPE_CODES = (-signal.SIGPIPE, 128 + signal.SIGPIPE)
+"""The codes of a program that SIGPIPE has ended, and of a shell that reports this."""
+
+SIGPIPE_ADVICE = (
+    "SIGPIPE ends a program if the next one in its pipeline stops reading early, as `head` and `grep -q` do."
+    " If that is intended, read the rest too: `… | { head -1; cat >/dev/null; }`."
+)
+
+BASH_ADVICE = "Install bash on the worker, and check PATH. Or write `sh -c '…'`, without “Run in a shell” in the form."
 
 
 class ProgramFailed(RuntimeError):
@@ -117,7 +128,10 @@ async def _supervise(argv: list[str], env: dict[str, str], cwd: str | None) -> d
     except ConnectionError:  # the reaper was killed before it had started the program
         code, killed = programs.Ending(None)
     except OSError as exc:
-        raise ProgramFailed(f"cannot start {argv[0]}: {exc}") from None
+        message = f"cannot start {argv[0]}: {exc}"
+        if argv[0] == "bash" and str(exc) == os.strerror(errno.ENOENT):
+            message += f". {BASH_ADVICE}"
+        raise ProgramFailed(message) from None
     finally:
         backlog.flush()
     if code is None:
@@ -129,7 +143,10 @@ async def _supervise(argv: list[str], env: dict[str, str], cwd: str | None) -> d
         )
     if code != 0:
         line, ending = stderr.last_line() or stdout.last_line(), f"{argv[0]} {_ending(code)}"
-        raise ProgramFailed(f"{line} ({ending})" if line else ending, returncode=code)
+        message = f"{line} ({ending})" if line else ending
+        if code in SIGPIPE_CODES:
+            message += f". {SIGPIPE_ADVICE}"
+        raise ProgramFailed(message, returncode=code)
     result: dict[str, Any] = {"code": code}
     result["stdout"], result["stdout_truncated"] = stdout.excerpt.finish()
     result["stderr"], result["stderr_truncated"] = stderr.excerpt.finish()

@@ -1,5 +1,6 @@
 """The fields of "Call a URL" and "Run a command", and the arguments that they stand for."""
 
+import hashlib
 import json
 import re
 import shlex
@@ -19,6 +20,12 @@ TARGETS = {"url": REQUEST, "command": COMMAND}
 METHODS = ("GET", "POST", "PUT", "PATCH", "DELETE", "HEAD", "OPTIONS")
 REQUEST_TIMEOUT = 30
 """The default timeout of `http.request` in seconds."""
+
+BASH = ["bash", "-o", "pipefail", "-c"]
+"""The shell of a new script. Without `pipefail`, a pipeline succeeds if its last program does."""
+
+SH = ["sh", "-c"]
+"""The shell that a stored script keeps while its text is unchanged."""
 
 FIELDS = {
     "url": {"url": "url", "method": "method", "headers": "headers", "json": "body", "body": "body", "expect": "expect"},
@@ -92,9 +99,18 @@ def _request_texts(kwargs: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
+def sh_digest(argv: object) -> str:
+    """Return the text by which a form recognizes a stored script of `sh`. It is empty for other commands."""
+    if not isinstance(argv, list) or argv[:-1] != SH:
+        return ""
+    return hashlib.sha256(json.dumps(argv).encode()).hexdigest()
+
+
 def _command(texts: Texts) -> dict[str, Any]:
+    is_stored = texts.get("sh_digest") == sh_digest([*SH, texts["command"]])
+    shell = SH if is_stored and not texts.get("use_bash") else BASH
     try:
-        argv = _argv(texts["command"], in_shell=bool(texts["in_shell"]))
+        argv = _argv(texts["command"], shell, in_shell=bool(texts["in_shell"]))
     except ValueError as exc:
         raise errors.Invalid(errors={"command": [f"{exc}."]}) from exc
     return {"argv": argv, "env": _pairs(texts["env"], "=", "env", "LANG=C"), "cwd": texts["cwd"]}
@@ -106,7 +122,7 @@ def _expansion(command: str) -> re.Match[str] | None:
     return re.search(r"\$[\w({]\w*|`", active)
 
 
-def _argv(text: str, *, in_shell: bool) -> list[str]:
+def _argv(text: str, shell: list[str], *, in_shell: bool) -> list[str]:
     if not text:
         raise ValueError("Enter the command, such as df -h")
     if in_shell:
@@ -115,7 +131,7 @@ def _argv(text: str, *, in_shell: bool) -> list[str]:
                 'A shell would execute the text of a placeholder. Use "$PUNCTUAL_TASK", "$PUNCTUAL_RUN" or'
                 ' "$PUNCTUAL_SCHEDULED_FOR", or put the placeholder into a variable'
             )
-        return ["sh", "-c", text]
+        return [*shell, text]
     text = text.replace("\\\n", "")
     argv = shlex.split(text)
     if syntax := _SHELL_SYNTAX.search(_QUOTED.sub("_", text)) or _expansion(text):
@@ -125,10 +141,11 @@ def _argv(text: str, *, in_shell: bool) -> list[str]:
 
 def _command_texts(kwargs: Mapping[str, Any]) -> dict[str, Any]:
     *start, last = kwargs["argv"]
-    in_shell = start == ["sh", "-c"]
+    in_shell = start == SH or (start == BASH and not placeholders.PLACEHOLDER.search(last))
     return {
         "command": last if in_shell else shlex.join(kwargs["argv"]),
         "in_shell": in_shell,
+        "sh_digest": sh_digest(kwargs["argv"]),
         "env": "\n".join(f"{name}={value}" for name, value in (kwargs.get("env") or {}).items()),
         "cwd": kwargs.get("cwd") or "",
     }

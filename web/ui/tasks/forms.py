@@ -96,6 +96,8 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
     expect = StringField("Expected status")
     command = TextAreaField("Command")
     in_shell = BooleanField("Run in a shell, for pipes, wildcards and variables")
+    use_bash = BooleanField("Switch from sh to bash with pipefail. A changed command always switches")
+    sh_digest = HiddenField()
     env = TextAreaField("Variables, one per line")
     cwd = StringField("Folder")
     target = StringField("Target")
@@ -256,7 +258,10 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
                 raise errors.Invalid(errors={"target": ["Choose the target to call."]})
             args = form_values.parse_json(self.text("args") or "[]", "args")
             return {"target": self.text("target"), "args": args, "kwargs": self.arguments()}
-        texts = {field.name: self.text(field.name) for field in self} | {"in_shell": self.in_shell.data}
+        texts = {field.name: self.text(field.name) for field in self}
+        texts |= {"in_shell": self.in_shell.data, "use_bash": self.use_bash.data}
+        if self.task and not texts["sh_digest"]:  # the form was opened before an upgrade
+            texts["sh_digest"] = calls.sh_digest(self.task.kwargs.get("argv"))
         kwargs = calls.arguments(self.card, texts | {"body": self.exact_text("body")})
         seconds = parse_number(self.text("timeout"), calls.REQUEST_TIMEOUT)
         if self.card == "url" and seconds != calls.REQUEST_TIMEOUT:

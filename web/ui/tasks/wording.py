@@ -21,7 +21,7 @@ from app.tasks.system.problems import Problem
 from punctual import CurrentRun
 from web.ui import filters, rendering
 from web.ui.fields import plain
-from web.ui.fields.calls import REQUEST, REQUEST_TIMEOUT
+from web.ui.fields.calls import BASH, REQUEST, REQUEST_TIMEOUT, SH
 from web.ui.rendering import blp
 
 OVERLAPS = {"skip": "Skip", "queue": "Wait", "cancel": "Cancel the previous run", "allow": "Start anyway"}
@@ -67,7 +67,7 @@ def call_line(task: TaskLike) -> str:
         address = re.split("[?#]", redaction.without_passwords(str(arguments.get("url", ""))).split("://", 1)[-1])[0]
         return f"{arguments.get('method', 'GET')} {_TOKEN.sub('…', address)}"
     if task.target == COMMAND and isinstance(argv := arguments.get("argv"), list):
-        return redaction.without_secrets(str(argv[-1]) if argv[:-1] == ["sh", "-c"] else shlex.join(map(str, argv)))
+        return redaction.without_secrets(str(argv[-1]) if argv[:-1] in (SH, BASH) else shlex.join(map(str, argv)))
     return str(task.target)
 
 

@@ -89,11 +89,11 @@ def create(console: Console, /, *, replace: bool, dry_run: bool, **options: Any)
     """Create a task that calls a --target, a --url, or the program after two dashes.
 
     No shell interprets the program's arguments, but placeholders such as {{task}} are replaced. For pipes and
-    variables, use `-- sh -c '…'`.
+    variables, use `-- bash -o pipefail -c '…'`.
     """
     fields = task_options.with_call(_with_predecessor(console, task_options.task(options)), options)
     if len(options["command"]) == 1 and " " in options["command"][0]:
-        console.say("warning: The command is one word with spaces. Remove its quotes, or write `-- sh -c '…'`.")
+        console.say("warning: The command is one word with spaces. Remove its quotes, or write `-- bash -o pipefail -c '…'`.")
     if replace:
         if dry_run or not isinstance(fields.get("name"), str):
             raise click.UsageError("--replace requires a name and cannot be combined with --dry-run.")
