@@ -18,8 +18,6 @@ Texts = Mapping[str, Any]
 REQUEST = "http.request"
 TARGETS = {"url": REQUEST, "command": COMMAND}
 METHODS = ("GET", "POST", "PUT", "PATCH", "DELETE", "HEAD", "OPTIONS")
-REQUEST_TIMEOUT = 30
-"""The default timeout of `http.request` in seconds."""
 
 BASH = ["bash", "-o", "pipefail", "-c"]
 """The shell of a new script. Without `pipefail`, a pipeline succeeds if its last program does."""

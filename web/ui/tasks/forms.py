@@ -19,11 +19,12 @@ from wtforms import (
 
 from app import errors
 from app.enums import IncidentKind
-from app.messages import MAX_TIMEOUT
 from app.models import Task
 from app.schedules import timezones
 from app.schemas.signatures import Parameter
 from app.tasks import columns
+from punctual import _time_limits
+from punctual.text import durations
 from web.ui import form_values
 from web.ui.fields import argument_types, bodies, calls, periods, pickers, plain
 from web.ui.form_values import parse_number
@@ -263,9 +264,8 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
         if self.task and not texts["sh_digest"]:  # the form was opened before an upgrade
             texts["sh_digest"] = calls.sh_digest(self.task.kwargs.get("argv"))
         kwargs = calls.arguments(self.card, texts | {"body": self.exact_text("body")})
-        seconds = parse_number(self.text("timeout"), calls.REQUEST_TIMEOUT)
-        if self.card == "url" and seconds != calls.REQUEST_TIMEOUT:
-            kwargs["timeout"] = seconds
+        if self.card == "url" and self.text("timeout"):
+            kwargs = _time_limits.request_arguments(kwargs, self._time_limit())
         return {"target": calls.TARGETS[self.card], "args": [], "kwargs": kwargs}
 
     def _labels(self) -> dict[str, str]:
@@ -277,10 +277,19 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
         )
 
     def _timeout(self) -> Any:
-        """Return the task's timeout. That of a request must end first, because its error is more precise."""
-        seconds = parse_number(self.text("timeout"), DEFAULT_TIMEOUT)
-        is_for_request = self.card == "url" and self.text("timeout") and isinstance(seconds, int | float)
-        return min(seconds + 5, MAX_TIMEOUT.total_seconds()) if is_for_request else seconds
+        if self.card == "url" and self.text("timeout"):
+            return _time_limits.task_timeout(self._time_limit())
+        return parse_number(self.text("timeout"), DEFAULT_TIMEOUT)
+
+    def _time_limit(self) -> float:
+        """Return the seconds of the typed time limit. May raise Invalid."""
+        typed = parse_number(self.text("timeout"), None)
+        if isinstance(typed, int | float):
+            return typed
+        try:
+            return durations.parse(typed)
+        except ValueError as exc:
+            raise errors.Invalid(errors={"timeout": [str(exc)]}) from exc
 
     def schedule(self) -> dict[str, Any]:  # noqa: PLR0911 - one for each type
         """Return the schedule as JSON for the API's schema. May raise Invalid."""
@@ -365,7 +374,7 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
 
     def _default_text(self, name: str) -> str:
         if name == "timeout":
-            return str(calls.REQUEST_TIMEOUT if self.card == "url" else DEFAULT_TIMEOUT)
+            return str(_time_limits.REQUEST_TIMEOUT if self.card == "url" else DEFAULT_TIMEOUT)
         if name == "catchup_window" and self.text("kind") not in {"now", "once"}:
             return str(plain.FIELDS[name].to_form(columns.DEFAULT_WINDOW))
         return str(self[name].default or "")

@@ -18,10 +18,10 @@ from app.queries import TaskHealth
 from app.settings import load as load_settings
 from app.tasks import manual
 from app.tasks.system.problems import Problem
-from punctual import CurrentRun
+from punctual import CurrentRun, _time_limits
 from web.ui import filters, rendering
 from web.ui.fields import plain
-from web.ui.fields.calls import BASH, REQUEST, REQUEST_TIMEOUT, SH
+from web.ui.fields.calls import BASH, REQUEST, SH
 from web.ui.rendering import blp
 
 OVERLAPS = {"skip": "Skip", "queue": "Wait", "cancel": "Cancel the previous run", "allow": "Start anyway"}
@@ -149,7 +149,7 @@ def describe(schedule: Mapping[str, Any], now: datetime, zone: str | None = None
 
 def time_limit(task: TaskLike) -> timedelta:
     """Return the time limit that applies first. A request has one of its own."""
-    seconds = task.kwargs.get("timeout", REQUEST_TIMEOUT) if task.target == REQUEST else None
+    seconds = task.kwargs.get("timeout", _time_limits.REQUEST_TIMEOUT) if task.target == REQUEST else None
     if isinstance(seconds, int | float) and 0 < seconds < task.timeout.total_seconds():
         return timedelta(seconds=seconds)
     return task.timeout

@@ -5,6 +5,7 @@ from typing import Any, TypeVar
 
 import click
 
+from punctual import _time_limits
 from punctual.cli import param_types
 from punctual.cli.commands.tasks import schedule_options
 from punctual.cli.commands.tasks.field_help import FIELD_HELP
@@ -46,6 +47,11 @@ HELP_SECTIONS = {
 
 ATTEMPTS_HELP = "Attempts of a run, including the first. 3 retries a failed run twice. New tasks have `1`."
 
+TIMEOUT_ADVICE = "For a URL, it sets the request's timeout instead of 30 s, and the task gets 5 s more."
+
+TIMEOUT_POSITION = 6
+"""The index of `timeout` among the positional arguments of `http.request`."""
+
 
 def _field_option(field: str, *, advice: str = "", **attributes: Any) -> Callable[[Function], Function]:
     """Return the option for a field of a task, with the description from the field's schema."""
@@ -61,7 +67,7 @@ def add_all(function: Function) -> Function:
             _field_option("kwargs", type=param_types.OBJECT, metavar="JSON"),
             _field_option("description"),
             click.option("--attempts", type=click.IntRange(min=1), metavar="N", help=ATTEMPTS_HELP),
-            _field_option("timeout", type=param_types.DURATION, metavar="DURATION"),
+            _field_option("timeout", type=param_types.DURATION, metavar="DURATION", advice=TIMEOUT_ADVICE),
             _field_option("overlap", type=click.Choice(["skip", "allow", "queue", "cancel"])),
             schedule_options.add_all,
             _field_option("args", type=param_types.ARRAY, metavar="JSON"),
@@ -165,6 +171,22 @@ def _with_argument(fields: Json, source: str, target: str, name: str, value: Any
     return fields | {"target": target, "kwargs": kwargs | {name: value}}
 
 
+def with_time_limit(fields: Json, options: Json, present: Mapping[str, Any]) -> Json:
+    """Apply --timeout to the request of a task that calls a URL, unless the command gives either timeout itself."""
+    seconds, whole = options["timeout"], {**present, **fields}
+    if seconds is None or whole.get("target") != "http.request" or "timeout" in dict(options["fields"]):
+        return fields
+    args, kwargs = whole.get("args", []), whole.get("kwargs", {})
+    if not isinstance(args, list) or not isinstance(kwargs, dict):  # the server rejects them
+        return fields
+    if "timeout" in fields.get("kwargs", {}) or len(fields.get("args", [])) > TIMEOUT_POSITION:
+        return fields
+    fields = fields | {"timeout": _time_limits.task_timeout(seconds)}
+    if len(args) > TIMEOUT_POSITION:
+        return fields | {"args": [*args[:TIMEOUT_POSITION], seconds]}
+    return fields | {"kwargs": _time_limits.request_arguments(kwargs, seconds)}
+
+
 def _with_new_url(present: Mapping[str, Any], changes: Json, url: str) -> Json:
     """Add the URL to the changes of a task, with the other arguments that it has or gets."""
     if changes.get("target", present["target"]) != "http.request":
@@ -177,7 +199,9 @@ def _with_new_url(present: Mapping[str, Any], changes: Json, url: str) -> Json:
 
 def needs_present(options: Json) -> bool:
     """Return whether a change builds on the present definition of the task."""
-    return _changes_part(options) or bool(options["starts_at"]) or schedule_options.needs_present(options)
+    if options["starts_at"] or options["timeout"]:
+        return True
+    return _changes_part(options) or schedule_options.needs_present(options)
 
 
 def _changes_part(options: Json) -> bool:
@@ -188,7 +212,8 @@ def copies_present(options: Json, changes: Json, present: Mapping[str, Any]) -> 
     """Return whether the changes contain values of the present task, so that they need its version."""
     schedule = changes.get("schedule")
     has_new_type = isinstance(schedule, dict) and schedule.get("type") != present["schedule"]["type"]
-    return has_new_type or _changes_part(options)
+    copies_request = bool(options["timeout"]) and present["target"] == "http.request"
+    return has_new_type or copies_request or _changes_part(options)
 
 
 def change(options: Json, present: Mapping[str, Any] | None) -> Json:
@@ -201,6 +226,7 @@ def change(options: Json, present: Mapping[str, Any] | None) -> Json:
         changes = _fields(options, file_fields, schedule_options.new(options), present or {})
     if present and (options["labels"] or options["removed_labels"]):
         changes["labels"] = _changed_labels(options, present["labels"])
+    changes = with_time_limit(changes, options, present or {})
     if present and options["url"]:
         changes = _with_new_url(present, changes, options["url"])
     if not changes:

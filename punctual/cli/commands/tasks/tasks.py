@@ -92,6 +92,7 @@ def create(console: Console, /, *, replace: bool, dry_run: bool, **options: Any)
     variables, use `-- bash -o pipefail -c '…'`.
     """
     fields = task_options.with_call(_with_predecessor(console, task_options.task(options)), options)
+    fields = task_options.with_time_limit(fields, options, {})
     if len(options["command"]) == 1 and " " in options["command"][0]:
         console.say("warning: The command is one word with spaces. Remove its quotes, or write `-- bash -o pipefail -c '…'`.")
     if replace:

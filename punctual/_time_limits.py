@@ -1,0 +1,26 @@
+"""The time limit of a task that calls a URL. The form and the command line turn it into two timeouts here."""
+
+from punctual.types import Json
+
+REQUEST_TIMEOUT = 30
+"""The default timeout of `http.request` in seconds."""
+
+MARGIN = 5
+"""Seconds by which the request's timeout precedes the task's, because the request's error is more precise."""
+
+MAX_TIMEOUT = 86_400
+
+
+def request_arguments(kwargs: Json, seconds: float) -> Json:
+    """Return the arguments of `http.request` for this time limit. They omit a timeout that is the default."""
+    arguments = kwargs | {"timeout": seconds}
+    if seconds == REQUEST_TIMEOUT:
+        del arguments["timeout"]
+    return arguments
+
+
+def task_timeout(seconds: float) -> float:
+    """Return the task's timeout for this time limit. An invalid limit stays, so that the server rejects it."""
+    if not 0 < seconds <= MAX_TIMEOUT:
+        return seconds
+    return min(seconds + MARGIN, MAX_TIMEOUT)
