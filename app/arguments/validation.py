@@ -48,9 +48,11 @@ def _sending_errors(arguments: Arguments) -> Errors:
     except ValueError as exc:
         yield "method", str(exc)
     headers, content = arguments.get("headers") or {}, request_content(arguments.get("json"), arguments.get("body"))
+    headers = safe_http.sent_headers(headers)
     if b"{{" in content:  # only a run knows the length
         headers = {name: value for name, value in headers.items() if name.lower() != "content-length"}
     try:
+        safe_http.omitted_headers(arguments.get("headers") or {})
         safe_http.check_headers(without_length(headers, content))
     except ValueError as exc:
         yield "headers", str(exc)
@@ -91,6 +93,8 @@ def request_errors(arguments: Arguments) -> Errors:
         yield "expect", "expect must be an array of statuses, such as [200, 404]."
     if isinstance(timeout, bool) or not isinstance(timeout, int | float) or not 0 < timeout <= MAX_TIMEOUT:
         yield "timeout", f"timeout must be a number of seconds above 0 and at most {MAX_TIMEOUT}."
+    if isinstance(headers, dict):
+        headers = safe_http.sent_headers(headers)
     if headers is not None and not _is_object_of_strings(headers):
         yield "headers", 'headers must be an object of strings, such as {"Accept": "text/html"}.'
     elif reserved := [name for name in headers or () if RESERVED_HEADERS.fullmatch(name)]:

@@ -6,7 +6,7 @@ import ipaddress
 import json
 import re
 import socket
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from functools import lru_cache
 
 import httpx
@@ -128,6 +128,21 @@ def request_headers(run: str, headers: Mapping[str, str], *, is_json: bool) -> d
     tracing.inject(all_headers)
     all_headers["Idempotency-Key"] = run
     return all_headers
+
+
+def sent_headers(headers: Mapping[str, str | None], omitted: Collection[str] = ()) -> dict[str, str]:
+    """Return the headers that have a value, except those whose lower-case names are in `omitted`."""
+    return {name: value for name, value in headers.items() if value is not None and name.lower() not in omitted}
+
+
+def omitted_headers(headers: Mapping[str, str | None]) -> set[str]:
+    """Return the lower-case names of the headers that are null. Raise ValueError if one cannot be omitted."""
+    names = tuple(name for name, value in headers.items() if value is None)
+    _check_names(names)
+    omitted = {name.lower() for name in names}
+    if "host" in omitted:
+        raise ValueError("headers cannot omit Host, because HTTP requires it.")
+    return omitted
 
 
 def signature_headers(run: str, content: bytes, keys: tuple[bytes, ...]) -> dict[str, str]:

@@ -68,7 +68,7 @@ def _with_cause(error: Exception, cause: str | None) -> Exception:
 class Call:
     """A call of `request` for a run, or for the id of a Celery call. Only `send` has effects."""
 
-    __slots__ = ("expect", "id", "request", "timeout", "url", "warnings")
+    __slots__ = ("expect", "id", "omitted", "request", "timeout", "url", "warnings")
 
     def __init__(
         self,
@@ -76,7 +76,7 @@ class Call:
         /,
         url: str,
         method: str = "GET",
-        headers: dict[str, str] | None = None,
+        headers: dict[str, str | None] | None = None,
         json: Any = None,
         body: str | None = None,
         expect: list[int] | None = None,
@@ -85,15 +85,19 @@ class Call:
         given = {"url": url, "headers": headers, "json": json, "body": body}
         for _, problem in validation.request_errors({**given, "method": method, "expect": expect, "timeout": timeout}):
             raise ValueError(problem)
-        headers, content = headers or {}, validation.request_content(json, body)
+        self.omitted = safe_http.omitted_headers(headers or {})
+        sent = given["headers"] = safe_http.sent_headers(headers or {})
+        content = validation.request_content(json, body)
         self.warnings: list[str] = []
-        if isinstance(run, CurrentRun) and (b"{{" in content or "{{" in url or "{{" in "".join(headers.values())):
-            url, headers, json, body = placeholders.fill("http.request", given, run, self.warnings.append).values()
+        if isinstance(run, CurrentRun) and (b"{{" in content or "{{" in url or "{{" in "".join(sent.values())):
+            url, sent, json, body = placeholders.fill("http.request", given, run, self.warnings.append).values()
             content = validation.request_content(json, body)
         self.id, about = (run.id, _about(run)) if isinstance(run, CurrentRun) else (run, {})
-        headers = safe_http.with_defaults(validation.without_length(headers, content), about) if headers else about
-        headers = safe_http.request_headers(self.id, headers, is_json=json is not None)
-        self.request = exchange.Request.build(method.upper(), url, headers, content)
+        sent = safe_http.with_defaults(validation.without_length(sent, content), about) if sent else about
+        sent = safe_http.request_headers(self.id, sent, is_json=json is not None)
+        if self.omitted:
+            sent = safe_http.sent_headers(sent, self.omitted)
+        self.request = exchange.Request.build(method.upper(), url, sent, content)
         self.url, self.expect, self.timeout = url, expect, timeout
 
     def __str__(self) -> str:
@@ -105,7 +109,8 @@ class Call:
             output.warn(warning)
         config, sent = settings.load(), self.request
         if keys := config.webhook_keys:
-            sent = sent.with_headers(safe_http.signature_headers(self.id, sent.content or b"", keys))
+            signature = safe_http.signature_headers(self.id, sent.content or b"", keys)
+            sent = sent.with_headers(safe_http.sent_headers(signature, self.omitted))
         try:
             response = await http_client.shared_client().perform(
                 sent,
@@ -140,7 +145,7 @@ async def request(
     self: Any,
     url: str,
     method: Literal["GET", "POST", "PUT", "PATCH", "DELETE", "HEAD", "OPTIONS"] = "GET",
-    headers: dict[str, str] | None = None,
+    headers: dict[str, str | None] | None = None,
     json: Any = None,
     body: str | None = None,
     expect: list[int] | None = None,

@@ -83,6 +83,11 @@ def _request(texts: Texts) -> dict[str, Any]:
     } | bodies.arguments(texts["body_format"], body)
 
 
+def header_lines(headers: Mapping[str, str | None]) -> str:
+    """Return the text of the field. An omitted header is `-Name`, because `Name:` and `Name: null` send a value."""
+    return "\n".join(f"-{name}" if value is None else f"{name}: {value}" for name, value in headers.items())
+
+
 def _request_texts(kwargs: Mapping[str, Any]) -> dict[str, Any]:
     content, text = kwargs.get("json"), kwargs.get("body") or ""
     if (body_format := bodies.text_format(text)) is None:
@@ -90,7 +95,7 @@ def _request_texts(kwargs: Mapping[str, Any]) -> dict[str, Any]:
     return {
         "url": kwargs["url"],
         "method": kwargs.get("method", "GET"),
-        "headers": "\n".join(f"{name}: {value}" for name, value in (kwargs.get("headers") or {}).items()),
+        "headers": header_lines(kwargs.get("headers") or {}),
         "body_format": body_format if text else "json",
         "body": text.replace("\r\n", "\n") if content is None else json.dumps(content, indent=2, ensure_ascii=False),
         "expect": ", ".join(map(str, kwargs.get("expect") or ())),
@@ -149,14 +154,16 @@ def _command_texts(kwargs: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-def _pairs(text: str, separator: str, field: str, example: str) -> dict[str, str]:
-    pairs: dict[str, str] = {}
+def _pairs(text: str, separator: str, field: str, example: str) -> dict[str, str | None]:
+    pairs: dict[str, str | None] = {}
     for number, line in enumerate(text.split("\n"), 1):
         name, found, value = (part.strip() for part in line.partition(separator))
-        if line.strip() and not (name and found):
+        if field == "headers" and not found and re.fullmatch(r"-\S+", name):
+            name = name.removeprefix("-")
+        elif line.strip() and not (name and found):
             raise errors.Invalid(errors={field: [f"Line {number} must look like {example}"]})
         if name in pairs:
             raise errors.Invalid(errors={field: [f"Line {number} repeats {name}. Join the values on one line."]})
         if name:
-            pairs[name] = value
+            pairs[name] = value if found else None
     return pairs

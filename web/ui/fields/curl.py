@@ -22,6 +22,7 @@ _COMMAND = re.compile(r"\s*(\$ )?(/usr/bin/)?curl(\.exe)?\s")
 _URL = re.compile(r"(?:([A-Za-z][\w+.-]*)://)?(?:([^/?#]*)@)?([^/?#]*)([^?#]*)(?:\?([^#]*))?(?:#.*)?", re.DOTALL)
 _GLOB = re.compile(r"\\([\[\]{}])|(\[\]|\[[0-9A-Fa-f.]*:[0-9A-Fa-f:.]*\])|\{([^\[\]{},\\]+)\}|[\[\]{}]")
 """An escaped bracket, brackets that are no range, a list of one item, or any other bracket."""
+_ADDED_HEADERS = re.compile(r"user-agent|accept-encoding|idempotency-key|(punctual|webhook)-[\w-]+", re.IGNORECASE)
 _SECRET = re.compile(r"\{\{(?:url:|json:)?secret\.\w*(?:\}\})?")
 
 
@@ -50,13 +51,13 @@ def _fields(options: Sequence[Option]) -> dict[str, str]:
     if "user" in last:
         credentials = _credentials(last["user"])
     headers = _headers(options, body, credentials)
-    body_format, body_text = bodies.exact_texts(_literal(body or ""), headers)
+    body_format, body_text = bodies.exact_texts(_literal(body or ""), safe_http.sent_headers(headers))
     if body_format is None:
         raise Refused("its body mixes line ends, which this form cannot hold. Create the task with the API")
     return {
         "url": _literal(url),
         "method": _method(last, has_body=body is not None),
-        "headers": _literal("\n".join(f"{name}: {value}" for name, value in headers.items())),
+        "headers": _literal(calls.header_lines(headers)),
         "body_format": body_format,
         "body": body_text,
     } | _settings(last)
@@ -173,18 +174,16 @@ def _method(last: dict[str, str], *, has_body: bool) -> str:
     return method
 
 
-def _headers(options: Sequence[Option], body: str | None, credentials: bytes | None) -> dict[str, str]:
+def _headers(options: Sequence[Option], body: str | None, credentials: bytes | None) -> dict[str, str | None]:
     """Return the headers. Those of `-H` replace those that other options imply."""
     given = _given_headers(_values(options, "header"))
     names = {name.lower() for name in given}
     implied = _implied_headers(options, body, credentials)
     merged = given | {name: value for name, value in implied.items() if name.lower() not in names}
-    if any(name.lower() == "user-agent" and value is None for name, value in merged.items()):
-        raise Refused("it removes the header User-Agent, which a task always sends. Give it a value")
-    headers = {name: value for name, value in merged.items() if value is not None}
-    headers = validation.without_length(headers, (body or "").encode())
+    headers = validation.without_length(safe_http.sent_headers(merged), (body or "").encode())
     _check_headers(headers)
-    return headers
+    omitted = [name for name, value in merged.items() if value is None and _ADDED_HEADERS.fullmatch(name)]
+    return {**headers, **dict.fromkeys(omitted)}
 
 
 def _given_headers(lines: Sequence[str]) -> dict[str, str | None]:

@@ -125,7 +125,7 @@ def _request_text(arguments: Mapping[str, Any]) -> str:
             headers["Content-Type"] = "application/json"
     head = [
         f"{arguments.get('method', 'GET')} {arguments['url']}",
-        *(f"{key}: {text}" for key, text in headers.items()),
+        *(f"(without {key})" if text is None else f"{key}: {text}" for key, text in headers.items()),
     ]
     return "\n".join([*head, "", body]).rstrip()
 
