@@ -11,6 +11,7 @@ import os
 import select
 import socket
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack, chdir, contextmanager, suppress
 from enum import Enum, StrEnum, auto
@@ -18,6 +19,7 @@ from pathlib import Path
 
 from deploy.local import data_folder, supervisor
 from deploy.local.supervisor import data_files
+from punctual.cli import prompts
 
 RESTART_SETTINGS = (
     *("HOST", "PORT", "FLOWER_PORT", "DATABASE_URL", "REDIS_URL", "BROKER_URL"),
@@ -55,7 +57,7 @@ def reload(data: Path, *, yes: bool = False) -> Outcome:
     On a terminal, ask before tasks break. The server does not wait meanwhile, so an open question delays no deploy.
     """
     printed: set[str] = set()
-    if not yes and os.isatty(0) and sys.stdout.isatty():
+    if not yes and prompts.may_ask():
         outcome = _request(data, Request.RELOAD_UNLESS_TASKS_BREAK, printed)
         if outcome is not Outcome.BREAKS_TASKS:
             return outcome
@@ -71,8 +73,13 @@ def check(data: Path) -> Outcome:
 
 
 def _confirm() -> bool:
+    print(f"Without an answer, the reload continues after {prompts.TIMEOUT} s.")
     try:
-        return input("Reload anyway? [y/N] ").strip().lower() in {"y", "yes"}
+        print("Reload anyway? [y/N] ", end="", flush=True)
+        return prompts.read_line(time.monotonic() + prompts.TIMEOUT).lower() in {"y", "yes"}
+    except TimeoutError:
+        print()
+        return True
     except (EOFError, KeyboardInterrupt):
         print()
         return False

@@ -1,11 +1,13 @@
 """Input with several meanings. A terminal asks, and a script gets the first meaning with a warning."""
 
 import sys
+import time
 from collections.abc import Sequence
 from typing import NamedTuple
 
 import click
 
+from punctual.cli import prompts
 from punctual.cli.errors import CliError, clean
 
 NEVER_ASKS = "punctual.never_asks"
@@ -30,22 +32,38 @@ def option() -> click.Option:
 
 def choose(ctx: click.Context, typed: str, meanings: Sequence[Meaning]) -> str:
     """Return the value of one meaning. The first must be that of earlier releases, because scripts rely on it."""
+    if _may_ask(ctx):
+        try:
+            chosen = _ask(typed, meanings)
+        except TimeoutError:
+            click.echo(err=True)
+            ctx.meta[NEVER_ASKS] = True  # a further question would only wait again
+        else:
+            if chosen.is_mistake:
+                raise CliError(f"Nothing was changed. Repeat the command with {chosen.spelling}.")
+            return chosen.value
     first, *others = meanings
-    if not _may_ask(ctx):
-        advice = " ".join(f"For {other.words}, write {other.spelling}." for other in others)
-        click.echo(clean(f"warning: {typed} is read as {first.words}, like {first.spelling}. {advice}"), err=True)
-        return first.value
+    advice = " ".join(f"For {other.words}, write {other.spelling}." for other in others)
+    click.echo(clean(f"warning: {typed} is read as {first.words}, like {first.spelling}. {advice}"), err=True)
+    return first.value
+
+
+def _ask(typed: str, meanings: Sequence[Meaning]) -> Meaning:
+    by_number = {str(number): meaning for number, meaning in enumerate(meanings, 1)}
     click.echo(clean(f"{typed} can mean:"), err=True)
-    for number, meaning in enumerate(meanings, 1):
+    for number, meaning in by_number.items():
         click.echo(clean(f"  {number}  {meaning.words}: {meaning.spelling}"), err=True)
-    answer: int = click.prompt("Which number do you mean", type=click.IntRange(1, len(meanings)), err=True)
-    chosen = meanings[answer - 1]
-    if chosen.is_mistake:
-        raise CliError(f"Nothing was changed. Repeat the command with {chosen.spelling}.")
-    return chosen.value
+    click.echo(f"Without an answer, the command continues with 1 after {prompts.TIMEOUT} s.", err=True)
+    deadline = time.monotonic() + prompts.TIMEOUT
+    while True:
+        click.echo("Which number do you mean: ", nl=False, err=True)
+        answer = prompts.read_line(deadline)
+        if answer in by_number:
+            return by_number[answer]
+        click.echo(f"Enter a number from 1 to {len(meanings)}.", err=True)
 
 
 def _may_ask(ctx: click.Context) -> bool:
     if ctx.meta.get(NEVER_ASKS):
         return False
-    return all(stream is not None and stream.isatty() for stream in (sys.stdin, sys.stdout, sys.stderr))
+    return prompts.may_ask() and sys.stderr is not None and sys.stderr.isatty()

@@ -9,6 +9,8 @@ import pytest
 from support import terminals
 from support.callers import KEY
 
+from punctual.cli import prompts
+
 CREATE = ("tasks", "create", "--name", "pay", "--target", "debug.echo")
 IN_UTC = ("--timezone", "UTC")
 START = "2090-01-08T09:00:00.000Z"
@@ -25,11 +27,12 @@ def answering(url, monkeypatch):
     for name, value in {"PUNCTUAL_URL": url, "PUNCTUAL_KEY": KEY, "NO_COLOR": "1"}.items():
         monkeypatch.setenv(name, value)
     monkeypatch.delenv("PUNCTUAL_KEY_FILE", raising=False)
+    monkeypatch.delenv("CI", raising=False)
 
-    def call(answer, *words, code=0):
+    def call(answer, *words, code=0, end="\n\x04"):
         keyboard, device = pty.openpty()
         with os.fdopen(keyboard, "wb", 0) as keys, os.fdopen(device) as stdin, monkeypatch.context() as patch:
-            keys.write(f"{answer}\n\x04".encode())  # the end of the input aborts a further question
+            keys.write(f"{answer}{end}".encode())  # the end of the input aborts a further question
             patch.setattr(sys, "stdin", stdin)
             exit_code, text = terminals.call(words, 200)
         assert exit_code == code, text
@@ -143,3 +146,19 @@ def test_the_day_of_a_slot_is_the_day_of_its_task(punctual, ask, stored, monkeyp
 def test_a_terminal_shows_a_new_schedule_in_words(answering):
     assert "In words  Every day at 07:00" in answering("", *CREATE, "--cron", "0 7 * * *")
     assert "In words  Every day at 08:00" in answering("", "tasks", "change", "pay", "--cron", "0 8 * * *")
+
+
+@pytest.mark.parametrize("typed", ["", "2", "wrong\n"])
+def test_an_unanswered_question_continues_as_in_a_script(answering, stored, monkeypatch, typed):
+    monkeypatch.setattr(prompts, "TIMEOUT", 0.1)
+    text = answering(typed, *CREATE, "--at", "1830", "--ends-at", day(3), end="")
+    assert text.count("continues with 1 after 0.1 s") == 1
+    assert "is read as 1830 seconds" in text
+    assert delay(stored()) == pytest.approx(1830, abs=60)
+
+
+def test_ci_skips_the_question_about_a_time_but_not_that_before_a_deletion(answering, stored, monkeypatch):
+    monkeypatch.setenv("CI", "true")
+    assert "is read as 1830 seconds" in answering("2", *CREATE, "--at", "1830")
+    answering("n", "tasks", "delete", "--target", "debug.echo", code=1)
+    assert stored()["state"] == "active"
