@@ -270,6 +270,23 @@ def test_a_form_is_filled_in_again_after_the_sign_in(visit, task):
     expect(page.get_by_text("*/7 * * * *").or_(page.get_by_text("7 minutes")).first).to_be_visible()
 
 
+def test_the_next_user_of_a_tab_does_not_get_the_draft(visit, make_key):
+    page = visit()
+    page.goto("/tasks/new")
+    page.get_by_label("Method").select_option("POST")
+    page.locator("#headers").fill("Authorization: a-typed-token")
+    page.context.clear_cookies()
+    page.get_by_role("button", name="Create task").click()
+    page.get_by_label("Your API key").fill(make_key("editor")["key"])
+    page.get_by_role("button", name="Sign in").click()
+    page.wait_for_url(re.compile(r":\d+/tasks/new$"))
+    expect(page.locator("#headers")).to_have_value("")
+    assert "a-typed-token" not in page.evaluate("JSON.stringify(sessionStorage)")
+    page.go_back()
+    page.go_back()
+    expect(page.locator("#headers")).to_have_value("")
+
+
 def test_the_navigation_is_a_menu_on_a_phone(visit):
     page = visit(390)
     expect(page.get_by_role("link", name="Runs", exact=True)).to_be_hidden()

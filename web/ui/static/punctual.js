@@ -254,13 +254,27 @@ function watchFilters() {
   });
 }
 
+/* The ID of the key or person that this page was made for. */
+const actor = document.documentElement.dataset.actor;
+
+/* Back can show a page as it was left. Load it again if another person has signed in since, to drop its input. */
+addEventListener("pageshow", (event) => {
+  if (!actor) return;
+  try {
+    if (event.persisted && sessionStorage.getItem("actor") !== actor) location.replace(location.pathname + location.search);
+    else sessionStorage.setItem("actor", actor);
+  } catch {
+    // the storage is full or turned off
+  }
+});
+
 /* Keep the fields of a form in this tab while it is sent. If the session has ended, they are filled in again after the
-   sign-in, and the reader sends the form once more. */
+   sign-in, and the reader sends the form once more. Only their author gets them, because they may contain secrets. */
 function keepForm(form) {
   const number = [...document.forms].indexOf(form);
   if (form.getAttribute("method") !== "post") return;
   try {
-    sessionStorage.setItem("sent", JSON.stringify([location.pathname, number, [...new FormData(form)]]));
+    sessionStorage.setItem("sent", JSON.stringify([location.pathname, number, [...new FormData(form)], actor]));
   } catch {
     // the storage is full or turned off, which must not skip a confirmation
   }
@@ -282,7 +296,8 @@ function unfold(field) {
 }
 
 function restoreForm() {
-  const [path, number, fields] = takeStored("sent") || [];
+  const [path, number, fields, author] = takeStored("sent") || [];
+  if (!actor || author !== actor) return;
   const form = document.forms[number];
   if (!form || path !== location.pathname || !document.querySelector(".unsaved")) return;
   fields.forEach(([name, value]) => typed.set(name, value));
