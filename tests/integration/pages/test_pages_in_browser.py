@@ -213,6 +213,47 @@ def test_a_page_that_is_still_loading_asks_before_it_deletes(visit, task):
     expect(page.get_by_text("Task deleted.")).to_be_visible()
 
 
+@contextmanager
+def still_loading(page, path, before):
+    """Open a page, and hold back its rest from the first `before` until the block ends."""
+
+    def stall(route):
+        response = route.fetch()
+        body = response.text().replace(before, f'<script src="/late.js"></script>{before}', 1)
+        route.fulfill(response=response, body=body)
+
+    held = []
+    page.route("**/late.js", lambda route: held.append(route))  # noqa: PLW0108 - Playwright needs a function
+    page.route(f"**{path}", stall, times=1)
+    page.goto(path, wait_until="commit")
+    page.locator("script[src='/late.js']").wait_for(state="attached")
+    yield
+    poll(lambda: page.evaluate("document.readyState") == "loading" and held)
+    held[0].abort()
+    page.wait_for_load_state()
+
+
+@pytest.mark.parametrize("before", ["<tbody", "</tbody"])
+def test_select_all_ticks_every_row_of_a_page_that_is_still_loading(visit, register, before):
+    register()
+    register()
+    page = visit()
+    with still_loading(page, "/tasks", before):
+        page.get_by_label("Select all on this page").press("Space")
+    expect(page.locator("[name=task]:checked")).to_have_count(2)
+
+
+def test_copy_works_on_a_page_that_is_still_loading(visit, run):
+    page = visit()
+    page.context.grant_permissions(["clipboard-read", "clipboard-write"])
+    with still_loading(page, f"/runs/{run['id']}", "</main>"):
+        button = page.locator("[data-copy]:visible").first
+        button.press("Enter")
+        text = page.locator(f"#{button.get_attribute('data-copy')}").inner_text()
+        poll(lambda: page.evaluate("navigator.clipboard.readText()") == text)
+    expect(page.get_by_text("Copied.")).to_be_visible()
+
+
 def test_a_browser_without_storage_asks_before_it_deletes(visit, task):
     page = visit()
     errors = []

@@ -79,8 +79,20 @@ function updateTimes() {
   document.querySelectorAll("time[datetime]").forEach(updateTime);
 }
 
+/* "Select all" also applies to the rows that arrive after the click. The parser reports each element by itself. */
+function tickLateRows(changes) {
+  const name = document.querySelector("[data-all]:checked")?.dataset.all;
+  if (!name) return;
+  for (const node of changes.flatMap((change) => [...change.addedNodes])) {
+    if (node.type === "checkbox" && node.name === name) node.checked = true;
+  }
+}
+
 /* A browser draws a page while it still arrives. Shorten the times before that, or the columns of tables would jump. */
-const arrivals = new MutationObserver(updateTimes);
+const arrivals = new MutationObserver((changes) => {
+  updateTimes();
+  tickLateRows(changes);
+});
 arrivals.observe(document.documentElement, {childList: true, characterData: true, subtree: true});
 
 /* Fetch a block of the page and update it, unless it has not changed or a later request was sent. */
@@ -351,7 +363,7 @@ async function copy(button) {
     getSelection().selectAllChildren(source);
     document.execCommand("copy");
   }
-  showMessage("Copied.");
+  whenComplete("said", () => showMessage("Copied."));
 }
 
 function download(button) {
@@ -415,6 +427,20 @@ function openLinkedSheet() {
   if (!sheet.matches(":popover-open")) sheet.showPopover();
 }
 
+function switchTheme() {
+  const theme = document.documentElement.dataset.bsTheme === "dark" ? "light" : "dark";
+  document.documentElement.dataset.bsTheme = theme;
+  document.cookie = `theme=${theme}; path=/; max-age=31536000; samesite=lax`;
+}
+
+/* Call `step` at once if the whole element with this ID has arrived, otherwise at the end of the page. */
+function whenComplete(id, step) {
+  let node = document.getElementById(id);
+  while (node && !node.nextSibling) node = node.parentNode;
+  if (node || document.readyState !== "loading") step();
+  else document.addEventListener("DOMContentLoaded", step);
+}
+
 function asksForPassword() {
   return Boolean(document.querySelector("main [type=password]"));
 }
@@ -430,9 +456,28 @@ document.addEventListener("submit", (event) => {
   sendOnce(event);
 });
 
+document.addEventListener("beforetoggle", placeMenu, true);
+document.addEventListener("keydown", handleShortcut);
+document.addEventListener("click", (event) => {
+  const button = event.target.closest("[data-copy], [data-download]");
+  if (button) whenComplete(button.dataset.copy || button.dataset.download, () => (button.dataset.copy ? copy : download)(button));
+  if (event.target.closest("#theme")) switchTheme();
+  if (event.target.id === "fresh") refresh("live", location.href);
+  const isPlain = !event.target.closest("a, td:has(input)") && !String(getSelection());
+  if (isPlain) event.target.closest("tr.opens")?.querySelector("a").click();
+});
+document.addEventListener("change", (event) => {
+  const matching = document.querySelector("[name=matching]");
+  if (matching && event.target.type === "checkbox" && !event.target.checked) matching.checked = false;
+  const name = event.target.dataset.all;
+  if (!name) return;
+  document.querySelectorAll(`input[name="${name}"]`).forEach((box) => { box.checked = event.target.checked; });
+});
+
 document.addEventListener("DOMContentLoaded", openLinkedSheet);
 document.addEventListener("DOMContentLoaded", () => {
   document.getElementById("zone").textContent = zone;
+  tickLateRows(arrivals.takeRecords());
   arrivals.disconnect();
   updateTimes();
   setInterval(updateTimes, SECOND);
@@ -443,25 +488,4 @@ document.addEventListener("DOMContentLoaded", () => {
   takeStored("held");  // renewal.js leaves it behind if the renewal fails
   document.querySelectorAll(".ending").forEach((log) => { log.scrollTop = log.scrollHeight; });
   document.querySelectorAll(".said:not(.lasting)").forEach((line) => setTimeout(() => line.remove(), MESSAGE_DURATION));
-  document.getElementById("theme")?.addEventListener("click", () => {
-    const theme = document.documentElement.dataset.bsTheme === "dark" ? "light" : "dark";
-    document.documentElement.dataset.bsTheme = theme;
-    document.cookie = `theme=${theme}; path=/; max-age=31536000; samesite=lax`;
-  });
-  document.addEventListener("beforetoggle", placeMenu, true);
-  document.addEventListener("keydown", handleShortcut);
-  document.addEventListener("click", (event) => {
-    const button = event.target.closest("[data-copy], [data-download]");
-    if (button) (button.dataset.copy ? copy : download)(button);
-    if (event.target.id === "fresh") refresh("live", location.href);
-    const isPlain = !event.target.closest("a, td:has(input)") && !String(getSelection());
-    if (isPlain) event.target.closest("tr.opens")?.querySelector("a").click();
-  });
-  document.addEventListener("change", (event) => {
-    const matching = document.querySelector("[name=matching]");
-    if (matching && event.target.type === "checkbox" && !event.target.checked) matching.checked = false;
-    const name = event.target.dataset.all;
-    if (!name) return;
-    document.querySelectorAll(`input[name="${name}"]`).forEach((box) => { box.checked = event.target.checked; });
-  });
 });
