@@ -94,7 +94,12 @@ def _empty_form(target: str) -> forms.TaskForm:
     zone = rendering.zone()
     next_hour = f"{(clock.now() + timedelta(hours=1)).astimezone(zone):%Y-%m-%dT%H}:00"
     card = next(({"what": what} for what, name in calls.TARGETS.items() if name == target), {"target": target})
-    return forms.TaskForm(data={"timezone": zone.key, "at": next_hour, "starts": next_hour} | card)
+    form = forms.TaskForm(data={"timezone": zone.key, "at": next_hour, "starts": next_hour} | card)
+    if actor := auth.actor():  # a restricted key can save only tasks that it would see
+        form.labels.data = "\n".join(f"{key}: {value}" for key, value in actor.labels.items())
+        if actor.queues and DEFAULT_QUEUE not in actor.queues:
+            form.queue.data = actor.queues[0]
+    return form
 
 
 def _save(task_id: UUID | None) -> flask.Response:
