@@ -15,6 +15,7 @@ from punctual.cli.console import Console, Group, View, limited, pass_console
 from punctual.cli.errors import CliError, clean
 from punctual.cli.terminal import run_views, screen
 from punctual.client import ENDED
+from punctual.text import masks
 from punctual.types import Json, Run, RunState
 
 Function = TypeVar("Function", bound=Callable[..., Any])
@@ -49,6 +50,11 @@ class Unsuccessful(CliError):
     """The run that the command waited for has not succeeded."""
 
     exit_code = 3
+
+
+def _masked(run: Run) -> Json:
+    """Mask the secrets in a run's own arguments, because the output of a script often goes to a log."""
+    return {name: masks.mask_thoroughly(value) if name in {"args", "kwargs"} else value for name, value in run.items()}
 
 
 def wait_option(function: Function) -> Function:
@@ -99,7 +105,7 @@ def show(console: Console, /, run: str, wait: float | None) -> None:
     """Show one run with its attempts."""
     run = console.api.run_id(run)
     if wait is None:
-        console.one(console.api.get_run(run), run_views.show)
+        console.one(_masked(console.api.get_run(run)), run_views.show)
     else:
         print_outcome(console, run, wait, run_views.show)
 
@@ -176,7 +182,7 @@ def retry(console: Console, /, run: str | None, task: str | None, yes: bool, **o
     run = run and console.api.run_id(run)
     if run and options["dry_run"]:
         found = console.api.get_run(run)
-        items = [found] if found["state"] in {"failed", "skipped"} else []
+        items = [_masked(found)] if found["state"] in {"failed", "skipped"} else []
         _print_dry_run(console, {"runs": len(items), "more": False, "items": items})
         return
     if run:
@@ -216,7 +222,7 @@ def print_outcome(console: Console, /, run: str, wait: float, for_people: View) 
     """Print a run once it has ended. Raise Unsuccessful unless it succeeded within `wait` seconds."""
     with _leaving_run(console, run):
         ended_run = console.api.wait_for_run(run, wait)
-    console.one(ended_run, for_people)
+    console.one(_masked(ended_run), for_people)
     _require_success(console, ended_run)
 
 
@@ -227,7 +233,7 @@ def follow_to_end(console: Console, /, run: str) -> None:
             click.echo(clean(line.expandtabs()), err=console.as_json)
     ended_run = console.api.get_run(run)
     if console.as_json or console.is_for_people:
-        console.one(ended_run, partial(run_views.outcome, has_output=False))
+        console.one(_masked(ended_run), partial(run_views.outcome, has_output=False))
     _require_success(console, ended_run)
 
 
