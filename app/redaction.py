@@ -4,12 +4,9 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from punctual.text.masks import MASK as MASK
-from punctual.text.masks import SECRET as SECRET
-from punctual.text.masks import mask as mask
-from punctual.text.masks import mask_thoroughly as mask_thoroughly
-from punctual.text.masks import without_passwords as without_passwords
-from punctual.text.masks import without_secrets as without_secrets
+from punctual.text.masks import MASK, SECRET, mask, mask_thoroughly, without_passwords, without_secrets
+
+__all__ = ["MASK", "SECRET", "mask", "mask_thoroughly", "without_passwords", "without_secrets"]
 
 MASKED_MESSAGE = f"{MASK} hides a secret. Replace it with the actual value."
 

@@ -9,8 +9,8 @@ from support.stores import ROOT
 
 from app import errors
 from app.monitoring.statistics import rollups
-from web.ui.fields import argument_types
 from web.ui import charts, filters, form_values, overview, timelines
+from web.ui.fields import argument_types
 
 
 @pytest.mark.parametrize(

@@ -60,7 +60,7 @@ class Variant:
             return value in self.literals
         if not self.items:
             return True
-        items = value.values() if isinstance(value, dict) else value
+        items: Any = value.values() if isinstance(value, dict) else value
         return all(_permits(self.items, item) for item in items)
 
     def example(self) -> Any:

@@ -94,7 +94,9 @@ def create(console: Console, /, *, replace: bool, dry_run: bool, **options: Any)
     fields = task_options.with_call(_with_predecessor(console, task_options.task(options)), options)
     fields = task_options.with_time_limit(fields, options, {})
     if len(options["command"]) == 1 and " " in options["command"][0]:
-        console.say("warning: The command is one word with spaces. Remove its quotes, or write `-- bash -o pipefail -c '…'`.")
+        console.say(
+            "warning: The command is one word with spaces. Remove its quotes, or write `-- bash -o pipefail -c '…'`."
+        )
     if replace:
         if dry_run or not isinstance(fields.get("name"), str):
             raise click.UsageError("--replace requires a name and cannot be combined with --dry-run.")
