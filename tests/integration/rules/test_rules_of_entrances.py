@@ -1,0 +1,238 @@
+"""The same tasks, entered by form, command line, REST and task file, do the same and get the same warnings."""
+
+import json
+import shlex
+from dataclasses import dataclass, field
+
+import pytest
+import yaml
+from support import receivers
+from support.browsing import add_node, form_values_of
+
+from app.broker.celery_app import celery_app
+from app.monitoring import releases
+from workers.targets import http, shell
+
+WAYS = ("form", "cli", "rest", "file")
+YEARLY = {"type": "cron", "expression": "0 0 1 1 *", "timezone": "UTC"}
+BASH = ["bash", "-o", "pipefail", "-c"]
+OMITTED = {"Idempotency-Key": None, "user-agent": None, "Origin": "null"}
+
+
+@pytest.fixture
+def system_settings():
+    return {"PUNCTUAL_HTTP_ALLOW_PRIVATE": "on", "PUNCTUAL_SHELL": "on"}
+
+
+@pytest.fixture(autouse=True)
+def _targets(system):
+    @celery_app.task(name="cleanup", shared=False, lazy=False)
+    def cleanup(*, days=30, really_delete=False, zone="north"):
+        return repr((days, really_delete, zone))
+
+    system.worker.stop()
+    system.add_worker(targets=(cleanup, http.request, shell.run))
+    yield
+    celery_app.tasks.unregister("cleanup")
+
+
+@pytest.fixture(scope="module")
+def receiver():
+    with receivers.echo() as server:
+        yield server
+
+
+@dataclass
+class Row:
+    """One task for each entrance. RECEIVER stands for the address of the test's server."""
+
+    form: dict
+    cli: str
+    fields: dict
+    """For REST and the task file."""
+    effect: str
+    """A part of the text that `effect_of` returns."""
+    warnings: list = field(default_factory=list)
+    """A part of each warning."""
+
+
+def function(typed, kwargs, effect, *warnings):
+    form = {"what": "celery", "target": "cleanup"} | {f"kw-{name}": text for name, text in typed.items()}
+    cli = f"--target cleanup --kwargs '{json.dumps(kwargs)}'"
+    return Row(form, cli, {"target": "cleanup", "kwargs": kwargs}, effect, warnings)
+
+
+def command(argv, effect, *warnings):
+    typed = {"command": argv[-1], "in_shell": "y"} if argv[:-1] == BASH else {"command": shlex.join(argv)}
+    fields = {"target": "shell.run", "kwargs": {"argv": argv}}
+    return Row({"what": "command"} | typed, f"-- {shlex.join(argv)}", fields, effect, warnings)
+
+
+def post(typed, kwargs, effect, *warnings):
+    kwargs = {"method": "POST"} | kwargs
+    form = {"url": "RECEIVER", "method": "POST"} | typed
+    fields = {"target": "http.request", "kwargs": {"url": "RECEIVER"} | kwargs}
+    return Row(form, f"--url RECEIVER --kwargs '{json.dumps(kwargs)}'", fields, effect, warnings)
+
+
+ROWS = {
+    "typed arguments": function(
+        {"days": "7", "really_delete": "False", "zone": "10115"},
+        {"days": 7, "really_delete": False, "zone": "10115"},
+        "(7, False, '10115')",
+    ),
+    "words without a shell": command(["printf", "%s,", "a b", "$HOME"], "succeeded: a b,$HOME,"),
+    "pipeline": command([*BASH, "echo dump | tr a-z A-Z"], "succeeded: DUMP"),
+    "broken pipeline": command([*BASH, "false | cat"], "failed: bash ended with code 1"),
+    "SIGPIPE": command([*BASH, "yes | head -1"], "code 141). SIGPIPE ends a program"),
+    "remedy for SIGPIPE": command([*BASH, "seq 100000 | { head -1; cat >/dev/null; }"], "succeeded: 1"),
+    "misspelt placeholder": command(["echo", "{{ task }}"], "succeeded: {{ task }}", "{{ task }}"),
+    "JSON body": post({"body": '{"all": false}'}, {"json": {"all": False}}, '{"all":false}'),
+    "body without a type": post({"body": "a=1", "body_format": "text"}, {"body": "a=1"}, "a=1", "no Content-Type"),
+    "omitted headers": post(
+        {"headers": "-Idempotency-Key\r\n-user-agent\r\nOrigin: null"},
+        {"headers": OMITTED},
+        "[Accept-Encoding: identity, Content-Length: 0, Origin: null]",
+    ),
+    "time limit of a URL": Row(
+        {"url": "RECEIVER", "timeout": "10m"},
+        "--url RECEIVER --timeout 10m",
+        {"target": "http.request", "kwargs": {"url": "RECEIVER", "timeout": 600}, "timeout": 605},
+        "Idempotency-Key: RUN",
+    ),
+}
+
+
+@pytest.fixture
+def submit(browser):
+    """Return a function that opens a page and sends its form with changes. It returns the new task or run's path."""
+
+    def call(page, action=None, **typed):
+        response = browser.post(action or page, data=form_values_of(browser.get(page).text) | {"save": "yes"} | typed)
+        assert response.status_code == 303, response.text
+        return response.headers["Location"]
+
+    return call
+
+
+@pytest.fixture
+def enter(system, browser, submit, punctual, receiver, tmp_path):
+    """Return a function that creates a task with the name of its entrance, and returns the warnings."""
+
+    def call(way, row):
+        text = json.dumps([row.form, row.cli, row.fields | {"name": way, "schedule": YEARLY}])
+        form, cli, fields = json.loads(text.replace("RECEIVER", f"http://127.0.0.1:{receiver.server_port}/"))
+        if way == "rest":
+            return system.create(**fields).get("warnings", [])
+        if way == "form":
+            submit("/tasks/new", name=way, kind="cron", expression=YEARLY["expression"], **form)
+            with browser.session_transaction() as session:
+                return [text for kind, text in session["_flashes"] if kind == "lasting"]
+        if way == "cli":
+            result = punctual("tasks", "create", "--name", way, "--cron", YEARLY["expression"], *shlex.split(cli))
+        else:
+            (tmp_path / "tasks.yaml").write_text(yaml.safe_dump(fields))
+            result = punctual("apply", str(tmp_path / "tasks.yaml"), "--owner", "shop")
+        lines = [line for line in result.stderr.splitlines() if line.startswith("warning: ")]
+        return [line.removeprefix("warning: ").removeprefix(f"{way}: ") for line in lines]
+
+    return call
+
+
+def effect_of(system, receiver, task):
+    """Run a task, and describe its error, its result or the request that has arrived."""
+    system.post(f"/tasks/{task['id']}/run")
+    [run] = system.ended(task)
+    if run["error"]:
+        return f"{run['state']}: {run['error']['message']}"
+    if task["target"] == "http.request":
+        path, headers, body = receiver.seen.pop()
+        lines = sorted(f"{name}: {text}" for name, text in headers.items() if not name.startswith(("Punctual", "Host")))
+        return f"{path} [{', '.join(lines)}] {body}".replace(run["id"], "RUN")
+    result = run["result"]["stdout"] if task["target"] == "shell.run" else run["result"]
+    return f"{run['state']}: {result}"
+
+
+@pytest.mark.parametrize("row", ROWS.values(), ids=ROWS)
+def test_each_entrance_gives_the_same_call_and_the_same_warnings(system, enter, receiver, row):
+    seen = {}
+    for way in WAYS:
+        warnings = enter(way, row)
+        task = system.get(f"/tasks/by-name/{way}")
+        seen[way] = {name: task[name] for name in ("args", "kwargs", "timeout", "retry", "schedule")}
+        seen[way] |= {"warnings": warnings, "effect": effect_of(system, receiver, task)}
+    for way in WAYS:
+        assert seen[way] == seen["rest"], way
+    assert row.effect in seen["rest"]["effect"]
+    for part, warning in zip(row.warnings, seen["rest"]["warnings"], strict=True):
+        assert part in warning
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("start", [["sh", "-c"], ["/bin/sh", "-c"], BASH])
+def test_a_stored_command_keeps_its_shell_in_an_edit_a_copy_and_a_run(system, submit, start):
+    argv = [*start, "date\nfalse | cat"]
+    task = system.create(target="shell.run", kwargs={"argv": argv}, schedule=YEARLY)
+    page = f"/tasks/{task['id']}"
+    for addresses in ([page, f"{page}/run"], [f"/tasks/new?like={task['id']}"], [f"{page}/edit"]):
+        assert system.get(submit(*addresses, cwd="/"))["kwargs"] == {"argv": argv, "cwd": "/"}
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("typed", [{"command": "df | cat"}, {"command": "df", "use_bash": "y"}])
+def test_a_new_text_or_a_tick_switches_a_stored_command_to_bash(system, submit, typed):
+    task = system.create(target="shell.run", kwargs={"argv": ["sh", "-c", "df"]}, schedule=YEARLY)
+    assert system.get(submit(f"/tasks/{task['id']}/edit", **typed))["kwargs"] == {"argv": [*BASH, typed["command"]]}
+
+
+@pytest.mark.thorough
+def test_a_missing_bash_is_explained_but_not_blamed_for_a_missing_folder(system, tmp_path):
+    for more, is_blamed in (({"env": {"PATH": str(tmp_path)}}, True), ({"cwd": str(tmp_path / "gone")}, False)):
+        [run] = system.ended(system.create(target="shell.run", kwargs={"argv": [*BASH, "true"]} | more))
+        assert ("Install bash" in run["error"]["message"]) == is_blamed
+
+
+@pytest.mark.thorough
+def test_a_changed_time_limit_means_the_same_in_the_form_and_on_the_command_line(system, enter, submit, ask):
+    for way in ("form", "cli"):
+        enter(way, ROWS["omitted headers"])
+    page = f"/tasks/{system.get('/tasks/by-name/form')['id']}/edit"
+    for text, timeouts in {"2m": (120, 125), "1d": (86_400, 86_400), "30": (None, 35)}.items():
+        for task in (system.get(submit(page, timeout=text)), ask("tasks", "change", "cli", "--timeout", text)):
+            assert (task["kwargs"].get("timeout"), task["timeout"]) == timeouts
+            assert task["kwargs"]["headers"] == OMITTED
+    task = ask("tasks", "change", "cli", "--timeout", "1m", "--kwargs", json.dumps(task["kwargs"] | {"timeout": 7}))
+    assert (task["kwargs"]["timeout"], task["timeout"]) == (7, 60)
+    task = ask("tasks", "change", "cli", "--timeout", "1m", "--url", task["kwargs"]["url"])
+    assert (task["kwargs"]["timeout"], task["timeout"]) == (60, 65)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(("export", "load"), [("export", "import"), ("export --yaml", "apply --owner shop")])
+def test_an_omitted_header_survives_an_export(*, system, enter, punctual, tmp_path, export, load):
+    enter("rest", ROWS["omitted headers"])
+    file = tmp_path / ("tasks.yaml" if "yaml" in export else "tasks.jsonl")
+    file.write_text(punctual(*export.split()).stdout)
+    system.call("DELETE", "/tasks/by-name/rest")
+    punctual(*load.split(), str(file))
+    assert system.get("/tasks/by-name/rest")["kwargs"]["headers"] == OMITTED
+
+
+@pytest.mark.thorough
+def test_a_header_cannot_be_omitted_if_http_or_an_old_worker_needs_it(system, enter):
+    enter("rest", ROWS["JSON body"])
+    task = system.get("/tasks/by-name/rest")
+    path, url = f"/api/v1/tasks/{task['id']}", task["kwargs"]["url"]
+    for name in ("Host", "content-length", "no name"):
+        assert system.client.patch(path, json={"kwargs": {"url": url, "headers": {name: None}}}).status_code == 422
+    add_node("worker", processes=1, release=releases.PREVIOUS)
+    for call in ({"kwargs": {"url": url, "headers": OMITTED}}, {"args": [url, "POST", OMITTED], "kwargs": {}}):
+        assert "Finish the upgrade" in system.client.patch(path, json=call).text
+        assert "Finish the upgrade" in system.client.post(f"{path}/run", json=call).text
+
+
+@pytest.mark.thorough
+def test_the_form_of_a_restricted_editor_has_the_labels_and_the_queue_of_the_key(visitor):
+    editor = visitor("editor", labels={"team": "hr", "site": "rome"}, queues=["payroll"])
+    shown = form_values_of(editor.get("/tasks/new?target=cleanup").text)
+    assert editor.post("/tasks/new", data=shown | {"save": "yes"}).status_code == 303
