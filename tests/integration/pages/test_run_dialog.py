@@ -17,6 +17,7 @@ PARAMETERS = [
     {"name": "shop", "kind": "keyword_only", "annotation": "str", "default": None},
     {"name": "days", "kind": "keyword_only", "annotation": "int", "default": "1"},
     {"name": "token", "kind": "keyword_only", "annotation": "str", "default": "''"},
+    {"name": "force", "kind": "keyword_only", "annotation": None, "default": "False"},
 ]
 
 
@@ -68,8 +69,17 @@ def test_a_retry_shows_the_arguments_of_its_run_and_drops_an_emptied_one(client,
 def test_wrong_values_and_fields_of_an_earlier_target_start_no_run(client, browser, send, register):
     address = f"/tasks/{register(target='rebuild', kwargs={'shop': 'paris'})['id']}"
     shown = form_values_of(browser.get(address).text)
-    for typed in ({"kw-days": "many"}, {"kw-shop": ""}):
+    for typed in ({"kw-days": "many"}, {"kw-shop": ""}, {"kw-force": "no"}):
         assert send(f"{address}/run", **shown | typed).status_code == 422
     client.patch(f"/api/v1{address}", json={"target": "debug.echo"})
     assert send(f"{address}/run", **shown).status_code == 422
     assert client.get("/api/v1/runs").json["items"] == []
+
+
+@pytest.mark.thorough
+def test_a_stored_value_of_another_type_stays_and_is_not_shown_as_the_default(client, browser, send, register):
+    address = f"/tasks/{register(target='rebuild', kwargs={'shop': 'paris', 'force': 'False'})['id']}"
+    text = browser.get(address).text
+    assert '<option value="">See “Arguments as JSON”' in text
+    assert kwargs_of(client, send(f"{address}/run", **form_values_of(text)))["force"] == "False"
+    assert kwargs_of(client, send(f"{address}/run", **form_values_of(text) | {"kw-force": "False"}))["force"] is False

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
 import flask
@@ -362,6 +363,15 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
     def typed(self, name: str) -> str:
         """Return the text in the field of an argument."""
         return str(self.typed_arguments.get(self.argument_field(name), ""))
+
+    def is_in_json(self, name: str) -> bool:
+        """Return whether the JSON fields give this argument, so that its empty field does not mean the default."""
+        positional = [each["name"] for each in self.parameters if each["kind"] != "keyword_only"]
+        with suppress(errors.Invalid, TypeError):  # saving reports these
+            args = form_values.parse_json(self.text("args") or "[]", "args")
+            kwargs = form_values.parse_json(self.exact_text("kwargs").strip() or "{}", "kwargs")
+            return name in kwargs or name in positional[: len(args)]
+        return False
 
     def has_value(self, name: str) -> bool:
         """Return whether a field differs from its default."""
