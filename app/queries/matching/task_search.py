@@ -28,6 +28,9 @@ _TEXT: ColumnElement[str] = literal_column(
                 WHEN tasks.kwargs #>> '{argv,0}' IN ('sh', '/bin/sh', 'bash', '/bin/bash')
                     AND tasks.kwargs #>> '{argv,1}' = '-c'
                 THEN split_part(split_part(tasks.kwargs #>> '{argv,2}', ' ', 1), '=', 1)
+                WHEN tasks.kwargs #>> '{argv,0}' = 'bash' AND tasks.kwargs #>> '{argv,1}' = '-o'
+                    AND tasks.kwargs #>> '{argv,3}' = '-c'
+                THEN concat('bash ', split_part(split_part(tasks.kwargs #>> '{argv,4}', ' ', 1), '=', 1))
                 ELSE coalesce(tasks.kwargs #>> '{argv,0}', tasks.args #>> '{0,0}')
             END
         END

@@ -43,6 +43,7 @@ def names(session, **filters):
         ({"target": "http.request", "kwargs": {"url": "https://u:p@Shop.test/a"}}, "shop.test request"),
         ({"target": "http.request", "args": ["https://crm.test?a"]}, "crm.test"),
         ({"target": "shell.run", "kwargs": {"argv": ["sh", "-c", "rsync -a"]}}, "rsync"),
+        ({"target": "shell.run", "kwargs": {"argv": ["bash", "-o", "pipefail", "-c", "rsync -a"]}}, "bash rsync"),
         ({"target": "shell.run", "kwargs": {"argv": ["/opt/dump"]}}, "/opt/dump"),
         ({"target": "shell.run", "args": [["vacuumdb"]]}, "vacuumdb"),
     ],
