@@ -52,7 +52,7 @@ class CurrentRun:
     caused_by: Cause | None = None
     """For a task with the schedule `after`, the run of its predecessor. None if the task was run by hand."""
     planned_for: datetime = _SLOT
-    """The time of the schedule before a calendar moved it. By default it equals `scheduled_for`."""
+    """The time of the schedule without jitter, and before a calendar moved it. The default is `scheduled_for`."""
 
     def __post_init__(self) -> None:
         if self.planned_for is _SLOT:

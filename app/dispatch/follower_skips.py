@@ -6,7 +6,7 @@ from datetime import datetime
 
 from app.dispatch import planning, positions
 from app.models import TaskLike
-from app.schedules import Timetable, history, policies
+from app.schedules import Timetable, policies
 
 
 def skipped_by(task: TaskLike, slot: datetime, planned_for: datetime | None) -> str | None:
@@ -29,21 +29,13 @@ def move(task: TaskLike, now: datetime, coming: Mapping[datetime, datetime | Non
     for key, name in (task.skips or {}).items():
         slot = datetime.fromisoformat(key)
         original = remembered.origins.get(slot) or coming.get(slot) or (table.nominal(slot) if table else slot)
-        # A run that has not moved has no `planned_for`, and its slot differs from the original time by the jitter.
-        unmoved = _with_jitter(table, original) if table else original
-        slot = slots.get(original) or slots.get(unmoved, slot)
+        slot = slots.get(original, slot)
         skips[policies.skip_key(slot)] = name
-        origins |= dict.fromkeys({slot, unmoved} - {original}, original)
+        if slot != original:
+            origins[slot] = original
     positions.set_skips(task, skips)
     if origins != remembered.origins:
         positions.remember(task, replace(remembered, position=now, origins=origins))
-
-
-def _with_jitter(table: Timetable, original: datetime) -> datetime:
-    """Return the slot that an original time has while no calendar moves it."""
-    plain = replace(table, calendar=None, history=history.EMPTY, starts_at=original, ends_at=None)
-    slot = plain.next_after(original - planning.MICROSECOND)
-    return slot if slot and plain.nominal(slot) == original else original
 
 
 def _by_original(task: TaskLike) -> dict[datetime, str]:

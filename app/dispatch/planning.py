@@ -240,10 +240,18 @@ def plan(task: TaskLike, now: datetime, limit: float, *, has_only_waited: bool =
         due = policies.keep_late([first, *later], now, policy)
     else:
         due, next_slot = due_slots(slots, first, window, policy, now)
-    if slots.calendar is not None:
-        due = [each._replace(planned_for=slots.planned_for(each.slot)) for each in due]
+    # a slot that was due at the last edit may have a jitter that the edit has removed
+    if slots.calendar is not None or slots.jitter or first <= task.updated_at:
+        due = _with_planned_times(slots, due)
     due = policies.apply_expires(policies.apply_skips(due, task.skips), task.expires, now)
     return Plan(task, due, next_slot, next_slot is None and replanning.may_get_slots(slots, now))
+
+
+def _with_planned_times(table: schedules.Timetable, due: list[policies.DueSlot]) -> list[policies.DueSlot]:
+    slots = [each.slot for each in due]
+    # after an outage, millions of slots may lie between the first one and the others
+    planned = table.planned_times(slots[:1]) | table.planned_times(slots[1:])
+    return [each._replace(planned_for=planned.get(each.slot)) for each in due]
 
 
 def may_get_slots(task: TaskLike, now: datetime) -> bool:

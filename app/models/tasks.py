@@ -249,7 +249,7 @@ class Run(Base):
     scheduled_for: Mapped[datetime]
     """The slot."""
     planned_for: Mapped[datetime | None]
-    """The original time, if a calendar has moved the slot. Null means the slot."""
+    """The original time, if jitter or a calendar has moved the slot. Null means the slot."""
     task_name: Mapped[str]
     target: Mapped[str]
     queue: Mapped[str]

@@ -76,26 +76,41 @@ class Timetable:
         return [original for _, original in moves]
 
     def planned_for(self, slot: datetime) -> datetime | None:
-        """Return the latest original time of a slot that nobody skips, or None if that time has not moved."""
+        """Return the latest original time of a slot that nobody skips, or None if it equals the slot."""
         return self.planned_times([slot]).get(slot)
 
     def planned_times(self, slots: Sequence[datetime]) -> dict[datetime, datetime]:
-        """Return `planned_for` of those slots that have one. This reads all slots between the first and the last."""
-        if not slots or self.open_slots is None or not self.open_slots.schedule.moves_slots:
+        """Return the original times of the slots that jitter or a calendar has moved.
+
+        This reads all slots between the first and the last.
+        """
+        if not slots:
             return {}
-        moves = self.open_slots.moves(min(slots) - self.jitter - _TICK)
-        last = max(slots)
+        first, last = min(slots), max(slots)
+        latest = self._latest_originals(first - self._max_delay(), last)
+        if not latest or min(latest) > first:  # the task had a longer jitter when this slot was set
+            latest = self._latest_originals(first - MAX_JITTER, first) | latest
+        nominals, planned = list(latest), {}
+        for slot in slots:
+            position = bisect_right(nominals, slot)
+            if not position:
+                continue
+            nominal = nominals[position - 1]
+            if slot - nominal < MAX_JITTER and latest[nominal] != slot:
+                planned[slot] = latest[nominal]
+        return planned
+
+    def _latest_originals(self, first: datetime, last: datetime) -> dict[datetime, datetime]:
+        """Map each nominal slot from `first` to `last` to its latest original time that nobody skips."""
+        if self.open_slots and self.open_slots.schedule.moves_slots:
+            moves = self.open_slots.moves(first - _TICK)
+        else:
+            moves = ((slot, slot) for slot in self._without_jitter(first - _TICK))
         latest: dict[datetime, datetime] = {}
         for nominal, original in itertools.takewhile(lambda move: move[0] <= last, moves):
             if nominal not in latest or original not in self.history.skips:
                 latest[nominal] = original
-        nominals, planned = list(latest), {}
-        for slot in slots:
-            position = bisect_right(nominals, slot)
-            nominal = nominals[position - 1] if position else slot
-            if slot - nominal <= self.jitter and latest.get(nominal, nominal) != nominal:
-                planned[slot] = latest[nominal]
-        return planned
+        return latest
 
     def slot_of(self, original: datetime) -> datetime | None:
         """Return the slot of an original time, or None if it has none."""
@@ -142,8 +157,11 @@ class Timetable:
     def _nominal(self, since: datetime) -> Iterator[datetime]:
         if self.starts_at is not None:
             since = max(since, max(self.starts_at, timezones.MIN_TIME) - _TICK)
-        slots = self.open_slots.after(since) if self.open_slots else self._without_calendar(since)
+        slots = self._without_jitter(since)
         return slots if self.limit == math.inf else self._limited(slots)
+
+    def _without_jitter(self, since: datetime) -> Iterator[datetime]:
+        return self.open_slots.after(since) if self.open_slots else self._without_calendar(since)
 
     def _without_calendar(self, since: datetime) -> Iterator[datetime]:
         slots = plain_slots.nominal_slots(self.schedule, since)

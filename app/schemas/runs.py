@@ -46,7 +46,7 @@ class RunSchema(RowSchema):
     scheduled_for = Time(metadata={"description": "Its slot: the time at which it was due."})
     planned_for = Time(
         metadata={
-            "description": "The time of its schedule before a calendar moved it, or else `scheduled_for`. A follower"
+            "description": "The time of its schedule without jitter, and before a calendar moved it. A follower"
             " has that of its predecessor's run."
         }
     )

@@ -132,7 +132,7 @@ def _unfired(task: Task) -> dict[str, str]:
 def _slots_of_chain(
     session: Session, task: Task, earlier: Sequence[Task], now: datetime, limit: int
 ) -> dict[datetime, datetime | None]:
-    """Return the coming slots of a follower, each with its original time if a calendar has moved it."""
+    """Return the coming slots of a follower, each with its original time if jitter or a calendar has moved it."""
     if not earlier or earlier[-1].predecessor_id or task.state == TaskState.COMPLETED:
         return {}
     if any(each.schedule.get("on") == "failed" for each in (task, *earlier)):

@@ -174,8 +174,8 @@ def slots_without_runs(session: Session, now: datetime, task: Task, since: datet
 
 
 def planned_times(task: Task, now: datetime, past_slots: Sequence[datetime]) -> dict[datetime, datetime]:
-    """Return the original times of the past slots that the calendar of a task moves."""
-    if task.calendar_days is None:
+    """Return the original times of the past slots that the calendar or the jitter of a task moves."""
+    if task.calendar_days is None and not task.jitter:
         return {}
     return _past_timetable(task, now).planned_times(past_slots)
 
@@ -202,7 +202,7 @@ def _find_moved_runs(session: Session, task: Task, planned: Mapping[datetime, da
         return {}
     since, until = min(planned) - history.KEEP, max(planned) + history.KEEP
     originals = sorted(planned.values())
-    # the slot of a run that has not moved includes its jitter
+    # up to 0.6.0, a run that only its jitter had moved got no `planned_for`
     moved = {time: slot for slot, time in planned.items() if not time <= slot <= time + task.jitter}
     has_stayed = Run.planned_for.is_(None) & Run.scheduled_for.between(originals[0], originals[-1] + task.jitter)
     recorded = (

@@ -28,7 +28,7 @@ def index():
 def count_orders():
     """Count the orders since the last run."""
     run = punctual.current_run()
-    print(f"counting orders until {run.scheduled_for:%H:%M:%S}")
+    print(f"counting orders until {run.planned_for:%H:%M:%S}")
     return {"orders": 3}
 
 

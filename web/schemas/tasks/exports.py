@@ -27,7 +27,7 @@ class ExportedOutcomeSchema(Schema):
 
     slot = Time(required=True, metadata={"description": "The slot of the predecessor's run."})
     due_at = Time(required=True, metadata={"description": "When that run ended."})
-    planned_for = Time(metadata={"description": "The original time, if a calendar has moved the slot."})
+    planned_for = Time(metadata={"description": "The original time, if jitter or a calendar has moved the slot."})
     skipped_by = Text(1, 1000, metadata={"description": "The key or person that has skipped the slot."})
     caused_by = fields.Nested(ExportedCauseSchema, required=True, metadata={"description": "The predecessor's run."})
 
