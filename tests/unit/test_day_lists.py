@@ -230,3 +230,36 @@ def test_a_long_list_reads_a_repeated_line_once_and_keeps_the_numbers_of_others(
     found = day_lists.read("2027-12-27 to 2027-12-29\nNote\n" * 10_000 + "End", TODAY)
     assert len(found.days) == 3
     assert found.warnings[0].endswith("line 2 “Note”, line 20001 “End”.")
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        *("2027-07-04 July 4th", "2027-07-05,July 4th (observed)", "2027-05-01 May 1st"),
+        *("2027-11-11 Armistice 1918", "2027-03-31 Q1 close", "2027-03-11 Eid Day 2", "2027-06-01 25th anniversary"),
+        "Sr. No,Date,Holiday\n1,2027-01-26,Republic Day\n2,2027-03-22,Holi",
+        "date,country,name\n2027-12-24,US,Eve\n2027-12-31,US,Eve",
+    ],
+)
+def test_ordinary_names_and_columns_cause_no_warning(text):
+    assert day_lists.read(text, TODAY).warnings == []
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        *("2027-12-24 to Dec 31st", "2027-12-24 Closed for 3 days", "2027-07-01 until July 4th"),
+        *("2027-07-01 - July 4th", "2027-12-24 and 27th too", "23rd, 24th December 2027", "2027-12-24 Friday 31"),
+        "date,state\n2027-12-24,BY\n2027-12-31,",
+        "date,days\n2027-12-20,3\n2027-12-27,3",
+    ],
+)
+def test_numbers_and_columns_that_may_change_the_days_cause_a_warning(text):
+    assert day_lists.read(text, TODAY).warnings
+
+
+@pytest.mark.parametrize(("starts", "ends"), [(11, 11), (11, 12), (12, 11)])
+def test_midnights_of_new_zealand_in_utc_give_the_local_days(starts, ends):
+    text = ics(f"DTSTART:20271226T{starts}0000Z\nDTEND:20271229T{ends}0000Z")
+    assert read(text) == BREAK
+    assert "New Zealand" in day_lists.read(text, TODAY).warnings[0]

@@ -30,7 +30,8 @@ _LABEL = re.compile(
 _QUALIFIER = re.compile(r"state|region|province|jurisdiction|country|land|zone|site|location|type|kind|categ|status")
 _CLOSED_FLAG = re.compile(r"(is ?)?(holiday|closed|day ?off|off ?day)\??|是否放假")
 _OPEN_FLAG = re.compile(r"(is ?)?(open|(work|working|business) ?day)\??")
-_NUMBERING = re.compile(r"|id|no\.?|nr\.?|number|index")
+_NUMBERING = re.compile(r"|(\w+ )?id|((s|sr|sl|serial)[./]? ?)?(n|no|nr|number)\.?|(lfd\.? ?)?nr\.?|s[rl]\.?|index")
+_DURATION = re.compile(r"days|duration|length|tage|dauer")
 _TIME = re.compile(r"\d{1,2}:\d\d(:\d\d)?( ?[ap]m)?")
 _MAX_EXAMPLES = 3
 _MAX_COLUMNS = 50
@@ -81,6 +82,8 @@ def choose(names: Sequence[str], rows: Sequence[list[str]], find: Finder, found:
         if column in dated and any(map(find, cells)):
             found.warn("Further columns with dates were left out", quoted(names[column]))
         elif not _assign(columns, column, names[column], cells):
+            if len(cells) >= len(values[columns.start]) and _is_constant(names[column], cells):
+                continue
             examples = list(dict.fromkeys(cells))
             shown = ", ".join(map(quoted, examples[:_MAX_EXAMPLES])) + (", …" if examples[_MAX_EXAMPLES:] else "")
             unread.append(f"{quoted(names[column])} ({shown})")
@@ -156,6 +159,16 @@ def _is_label(name: str, values: set[str]) -> bool:
     if not _LABEL.search(name) or _QUALIFIER.search(name) or re.match("is ?holiday", name):
         return False
     return not values & NO and any(value[1:] for value in values - YES)
+
+
+def _is_constant(name: str, cells: Sequence[str]) -> bool:
+    """Return whether a column has one value, which neither makes ranges of the days nor marks them as working days."""
+    value = cells[0].lower()
+    if any(cell.lower() != value for cell in cells):
+        return False
+    if _DURATION.search(name):
+        return value == "1"
+    return value in NO or labels.doubt(value) is None
 
 
 def _is_redundant(name: str, values: set[str]) -> bool:

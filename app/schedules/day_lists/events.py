@@ -159,6 +159,8 @@ def _warn_of_doubts(event: Any, name: str, place: str, found: FoundDays) -> None
     kinds += str(event.get("DESCRIPTION", "")).split()[:1]
     if doubt := labels.doubt(name, " ".join(kinds)):
         found.warn(doubt, place)
+    if any(_is_earliest_midnight(event[bound].dt) for bound in ("DTSTART", "DTEND") if bound in event):
+        found.warn("11:00 UTC was read as the next midnight, as in New Zealand's summer", place)
     if "EXRULE" in event or any("RANGE" in value.params for value in _values(event, "RECURRENCE-ID")):
         found.warn("Changes to several repetitions at once were not read", place)
 
@@ -173,11 +175,22 @@ def _covered_days(event: Any, start: date) -> tuple[date, date] | None:
     if not isinstance(end, datetime):
         end = datetime.combine(end, time(), start.tzinfo)
     if end - start >= _SHORTEST_DAY:  # some programs write local midnights in UTC
-        first = (start + _HALF_DAY).date()
-        return first, max(first, (end - _HALF_DAY).date())
+        first = _day_of_midnight(start)
+        return first, max(first, _day_of_midnight(end) - _DAY)
     is_flagged = any(str(event.get(name, "")).upper() == "TRUE" for name in _ALL_DAY_FLAGS)
     is_midnight = end == start and start.time() == time()
     return (start.date(), start.date()) if is_flagged or is_midnight else None
+
+
+def _day_of_midnight(instant: datetime) -> date:
+    """Return the day whose start a time stands for."""
+    if _is_earliest_midnight(instant):
+        return instant.date() + _DAY
+    return (instant + _HALF_DAY).date()
+
+
+def _is_earliest_midnight(value: date) -> bool:
+    return isinstance(value, datetime) and value.tzname() == "UTC" and value.time() == _EARLIEST_MIDNIGHT
 
 
 def _repetitions(rule: Any, start: date, place: str, found: FoundDays) -> list[date]:

@@ -16,8 +16,14 @@ _WEEKDAY_NAMES = (
 _WEEKDAYS = {name[:length] for names in _WEEKDAY_NAMES for name in names.split() for length in (2, 3, 4, None)}
 _WEEKDAYS.add("thurs")
 _YEARS = re.compile(r"(?<!\d)20\d\d([-/](20)?[2-9]\d)?(?!\d)")
-_ORDINAL = re.compile(r"^\W*(1st|2nd|3rd|1er|[123]\.) ?(?=[^\W\d]{3})")
-_DAY_OF_MONTH = re.compile(r"\b(\d{1,2})(?:st|nd|rd|th|er|\.)? (?:of |de )?(\w+)")
+_NUMBER = re.compile(r"(?<!\w)(?<!\bday )(\d\d?(?!\d)|\d{5})")
+"""A number that may be a further day or a duration, unlike those in `Q1`, `Day 2` and `Armistice 1918`."""
+_ORDINAL = re.compile(r"^\W*(1st|2nd|3rd|1er|[123]\.) ?(?=[^\W\d]{3})|\d\d?(st|nd|rd|th|e) (?=day|anniv|birthday)")
+_DAYS_OF_MONTHS = (
+    re.compile(r"\b(?P<day>\d\d?)(?:st|nd|rd|th|er|\.)? (?:of |de )?(?P<month>\w+)"),
+    re.compile(r"\b(?P<month>\w+)\.? (?P<day>\d\d?)(?:st|nd|rd|th)?\b"),
+)
+_FOURTH_OF_JULY = re.compile(r"(^\W*|\()(july 4th|4th of july)")
 _STAMP = re.compile(
     r"\b(updated|exported|printed|created|generated|published|revised|issued|modified|^as of|^stand)( on| at)?\W*$",
     re.IGNORECASE,
@@ -75,15 +81,17 @@ def names_list(label: str) -> bool:
 
 
 def has_unread_digits(label: str, day: date) -> bool:
-    """Return whether a label has numbers, unless they repeat its date or start a name such as `2nd day off`."""
+    """Return whether a label has numbers that may mean further days."""
     if not any(map(str.isdigit, label)):
         return False
-    for match in _DAY_OF_MONTH.finditer(label[:MAX_NAME]):
-        if (int(match[1]), written_dates.MONTHS.get(match[2].lower())) == (day.day, day.month):
-            label = label.replace(match[0], "", 1)
-    if written_dates.resembles_date(label):
-        return True
-    return any(map(str.isdigit, _ORDINAL.sub("", label).replace(str(day.year), "")))
+    label = label.lower()
+    if abs(day - date(day.year, 7, 4)).days <= 1:  # the holiday keeps its name when it is observed on another day
+        label = _FOURTH_OF_JULY.sub("", label)
+    for pattern in _DAYS_OF_MONTHS:
+        for match in pattern.finditer(label[:MAX_NAME]):
+            if (int(match["day"]), written_dates.MONTHS.get(match["month"])) == (day.day, day.month):
+                label = label.replace(match[0], "", 1)
+    return written_dates.resembles_date(label) or _NUMBER.search(_ORDINAL.sub("", label)) is not None
 
 
 def doubt(label: str, description: str = "") -> str | None:
