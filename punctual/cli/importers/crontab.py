@@ -13,6 +13,7 @@ from datetime import datetime
 
 from cronsim import CronSim, CronSimError
 
+from punctual.cli.importers import shell_variables
 from punctual.converters.drafts import LENIENT_SETTINGS, Conversion, Unconvertible, zones
 from punctual.text import weekdays
 from punctual.types import Json
@@ -55,6 +56,7 @@ _SHELL_WORDS = {
     "umask",
     ".",
 }
+_UNSET_NOTE = "${} is not set above this line, and shell.run does not pass it on from the worker's environment"
 _SYSTEM_PATHS = ("/etc/crontab", "/etc/cron.d/")
 _START = datetime(2000, 1, 1)  # noqa: DTZ001 - a wall-clock time, from which the first match of a line is searched
 
@@ -71,6 +73,8 @@ class _State:
     env: dict[str, str] = field(default_factory=dict)
     comment: str | None = None
     users: set[str] = field(default_factory=set)
+    unset_variables: set[str] = field(default_factory=set)
+    """The variables that commands use without a setting. Each is noted once."""
     has_relative_path: bool = False
     """Whether a command without HOME has a relative path. This is noted once."""
 
@@ -117,6 +121,10 @@ def _convert_line(state: _State, line: str, place: str, conversion: Conversion, 
     command = fields["kwargs"]["argv"][2]
     for difference in _differences(command, state.shell):
         conversion.note(place, difference)
+    for name in shell_variables.find_unset(command, state.shell, state.env):
+        if name not in state.unset_variables:
+            state.unset_variables.add(name)
+            conversion.note(place, _UNSET_NOTE.format(name))
     if not system and (word := _possible_user(command)) and word not in state.users:
         state.users.add(word)
         conversion.note(place, f"{word!r} is taken as the command; if it is a user, import the file with --system")
