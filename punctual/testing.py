@@ -117,7 +117,8 @@ class _Memory:
         if self._named(fields.get("name")) not in (None, old):
             raise _Refusal(HTTPStatus.CONFLICT, "Another task has this name. Choose a different one.")
         new = {"id": str(uuid4()), "state": "active", "note": None, "created_at": datetime.now(UTC).isoformat()}
-        task: Json = DEFAULTS | ({name: old[name] for name in KEPT} if old else new) | fields
+        kept = {name: old[name] for name in KEPT} if old else new
+        task: Json = DEFAULTS | kept | fields | {"id": kept["id"]}
         task["name"] = task.get("name") or f"{task['target']}-{task['id']}"
         task["version"] = old.get("version", 0) + (task != old)
         self.tasks[task["id"]] = task

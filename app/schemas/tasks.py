@@ -9,7 +9,7 @@ from marshmallow import fields
 
 from app import models, queries, schedules
 from app.enums import DisabledReason, Health, Overlap, SentBy, TaskState
-from app.schemas import meanings, message_headers
+from app.schemas import meanings, message_headers, read_only
 from app.schemas.fields import (
     Choice,
     Integer,
@@ -317,6 +317,16 @@ class TaskSchema(SizedSchema):
         dump_only=True,
         metadata={"description": "Grows with each change. It is also the `ETag`, for changes with `If-Match`."},
     )
+
+    @ma.pre_load
+    def _drop_read_only(self, data: Any, **_: Any) -> Any:
+        return read_only.drop(data, self, TaskSchema)
+
+    @ma.post_load(pass_original=True)
+    def _keep_id_and_state(self, data: Fields, sent: Fields, **_: Any) -> Fields:
+        if kept := {name: sent[name] for name in ("id", "state") if name in sent and name not in data}:
+            data[read_only.KEY] = kept
+        return data
 
     @ma.validates_schema(skip_on_field_errors=True)
     def _check_bounds(self, data: Fields, **_: Any) -> None:

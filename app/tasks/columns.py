@@ -15,7 +15,8 @@ from app.dispatch import planning, positions
 from app.enums import IncidentKind, TaskState
 from app.messages import DEFAULT_QUEUE
 from app.models import Task, TaskLike
-from app.tasks import chains, manual, queues, upcoming
+from app.schemas import read_only
+from app.tasks import chains, manual, queues, sent_back, upcoming
 from app.tasks.calendars import calendars
 from app.tasks.one_time import is_one_time
 from punctual.text import wording
@@ -40,6 +41,7 @@ NOTIFY_DEFAULTS: Fields = {
 
 def new(session: Session, now: datetime, fields: Fields) -> Task:
     """Return the columns of a new task, including its first slot. May raise Invalid or Forbidden."""
+    sent_back.check_new(session, fields)
     task = build(session, now, fields)
     calendars.attach(session, task)
     set_next_slot(task, now)
@@ -157,7 +159,7 @@ def _window(schedule: Fields, window: timedelta | None) -> timedelta | None:
 
 def from_fields(fields: Fields, now: datetime) -> dict[str, Any]:
     """Translate the fields of the API into columns."""
-    nested = {"id", "catchup", "retry", "schedule"}
+    nested = {"id", "catchup", "retry", "schedule", read_only.KEY}
     columns = {name: value for name, value in fields.items() if name not in nested}
     if "schedule" in fields:
         columns["schedule"] = schedules.dump(upcoming.parse(fields["schedule"], now))

@@ -23,7 +23,7 @@ from app.messages import SYSTEM_PREFIX, resource_of
 from app.models import SourceEntry, Task
 from app.runs import expiry, transitions
 from app.runs.apps import resends
-from app.tasks import chains, columns, upcoming
+from app.tasks import chains, columns, sent_back, upcoming
 from app.tasks.calendars import calendars, retiming
 from app.tasks.checks import arguments
 from app.tasks.history import versions
@@ -50,6 +50,8 @@ def create(session: Session, now: datetime, fields: Fields) -> Task:
     session.add(task)
     _record_created(session, now, [task])
     chains.link_one(session, task)
+    if sent_back.is_paused(fields):
+        pause_all(session, now, [task], None)
     return task
 
 
@@ -74,6 +76,9 @@ def create_many(session: Session, now: datetime, items: Sequence[Fields]) -> lis
     insert_all(session, now, dict(enumerate(created)), _chosen_names(items))
     if problems := chains.link(session, created):
         raise errors.Invalid(errors={"items": problems})
+    for index, fields in enumerate(items):
+        if sent_back.is_paused(fields):
+            created[index] = pause(session, now, created[index].id, None)
     return created
 
 
@@ -105,11 +110,13 @@ def change(
     Raise NotFound, PreconditionFailed, Forbidden, Invalid, or Conflict if another task has the name.
     """
     task = lock(session, task_id, version)
+    fields = sent_back.check_change(fields, task)
     fields = arguments.restore_secrets(fields, task)
     _check_change(session, task, fields)
     fields = {**fields, **actors.imposed_limit(session, fields.get("limit", task.limit))}
     changed = columns.merge(task, fields, now)
-    if fields.keys() & TIMING_FIELDS:
+    affects_timing = _affects_timing(task, fields, changed)
+    if affects_timing:
         _record_due(session, now, task)
     if "predecessor_id" in changed:
         chains.unlink(session, task)
@@ -118,7 +125,7 @@ def change(
     # a one-time task that has fired must not run again. After `restore --hold`, it may be paused instead of completed
     has_fired = was_completed or (task.state == TaskState.PAUSED and task.next_run_at is None)
     has_run_once = has_fired and keeps_schedule and is_one_time(task.schedule)
-    must_retime = fields.keys() & TIMING_FIELDS and not has_run_once
+    must_retime = affects_timing and not has_run_once
     since = _start_of_unfired(session, now, task) if must_retime and keeps_schedule else None
     left = None if keeps_schedule else retiming.leave_schedule(task, now)
     previous_destination, previous_jitter = _destination(task), task.jitter
@@ -153,6 +160,13 @@ def change(
     if (task.name, models.timezone_of(task)) != passed_on:
         chains.pass_on(session, task)
     return task
+
+
+def _affects_timing(task: Task, fields: Fields, changed: Fields) -> bool:
+    names = fields.keys() & TIMING_FIELDS
+    if sent_back.has_state(fields):  # a task that was read has all these fields, even if no slot is left
+        return any(changed[name] != getattr(task, name) for name in names)
+    return bool(names)
 
 
 def _check_change(session: Session, task: Task, fields: Fields) -> None:

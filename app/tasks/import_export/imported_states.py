@@ -18,7 +18,7 @@ from app.models import Task
 from app.monitoring import nodes, releases
 from app.schedules import history, policies
 from app.schedules.calendars import working_days
-from app.tasks import chains, columns, lifecycle, manual
+from app.tasks import chains, columns, lifecycle, manual, sent_back
 from app.tasks.calendars import calendars
 from app.tasks.checks import arguments
 from app.tasks.import_export import outcomes
@@ -53,6 +53,7 @@ def create(session: Session, now: datetime, items: Mapping[int, Fields]) -> Crea
     for index, item in items.items():
         try:
             outcomes.check(now, item)
+            sent_back.check_new(session, item)
             tasks[index] = _new(session, now, item, ids.get(index))
         except errors.Invalid as exc:
             problems[index] = exc.errors

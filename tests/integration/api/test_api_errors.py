@@ -136,10 +136,7 @@ BAD_FIELDS = [
     ("timeout", {"timeout": 86_401}),
     ("timeout", {"timeout": None}),
     ("colour", {"colour": "red"}),
-    ("id", {"id": NOBODY}),
     ("state", {"state": "paused"}),
-    ("next_run_at", {"next_run_at": None}),
-    ("version", {"version": 1}),
 ]
 
 

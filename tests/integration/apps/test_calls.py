@@ -100,7 +100,7 @@ def test_an_id_takes_precedence_over_a_name_that_looks_like_it(task):
         ("create_task", {"idempotency_key": ""}, ValueError, "idempotency_key: "),
         ("create_task", {"idempotency_key": 5}, ValueError, "idempotency_key: Must be a string."),
         ("create_task", {"kwargs": {"x": b"raw"}}, TypeError, "must be JSON"),
-        ("change_task", {"task": "hourly", "state": "paused"}, ValueError, "state: Unknown field."),
+        ("change_task", {"task": "hourly", "state": "paused"}, ValueError, "state: The task is active."),
         ("change_task", {"priority": 1}, ValueError, "task: Missing data for required field."),
         ("pause_task", {"task": "nope"}, LookupError, "There is no such task."),
         ("pause_task", {"task": "hourly", "note": 5}, ValueError, "note: Must be a string."),
