@@ -36,6 +36,7 @@ NULLABLE_TIME = {"type": ["string", "null"], "format": "date-time"}
 ZONE = {"type": ["string", "null"], "default": "UTC", "description": "An IANA time zone.", "examples": ["Europe/Paris"]}
 PREDECESSOR = {"type": "string", "minLength": 1, "description": "The name or ID of a task. Responses have its name."}
 OUTCOME = {
+    "type": ["string", "null"],
     "enum": [*schedules.OUTCOMES, None],
     "default": "succeeded",
     "description": "How a run of that task must end. `ended` means `succeeded` or `failed`.",
@@ -50,6 +51,7 @@ SECONDS_AHEAD = {
 CALENDAR_FIELDS = {
     "calendar": {"type": ["string", "null"], "description": "The name of a calendar with the working days."},
     "on_closed": {
+        "type": ["string", "null"],
         "enum": [*map(str, OnClosed), None],
         "default": "skip",
         "description": "Whether a slot on a closed day is left out, or moves to the next or previous working day.",
@@ -70,44 +72,50 @@ ALSO = {
 }
 
 
-def text_field(example: str) -> dict[str, Any]:
-    """A text that must not be empty."""
-    return {"type": "string", "minLength": 1, "examples": [example]}
+def text_field(description: str, example: str) -> dict[str, Any]:
+    """Describe a text that must not be empty."""
+    return {"type": "string", "minLength": 1, "description": description, "examples": [example]}
 
 
 def schedule_type(name: str, *required: str, **fields: Any) -> dict[str, Any]:
     """Describe one type of schedule."""
     return {
-        "title": name,
         "type": "object",
-        "properties": {"type": {"const": name}, **fields},
+        "properties": {"type": {"type": "string", "enum": [name], "description": "The schedule type."}, **fields},
         "required": ["type", *required],
         "additionalProperties": False,
     }
 
 
-SCHEDULE = {
-    "oneOf": [
-        schedule_type("now", at=NULLABLE_TIME),
-        schedule_type("once", "at", at=TIME),
-        schedule_type("once", "in", **{"in": SECONDS_AHEAD}),
-        schedule_type(
-            "cron", "expression", expression=text_field("0 9 * * MON-FRI"), also=ALSO, timezone=ZONE, **CALENDAR_FIELDS
-        ),
-        schedule_type("after", "task", task=PREDECESSOR, on=OUTCOME),
-        schedule_type("manual"),
-        schedule_type("interval", "every", every={"type": "number", "minimum": 1}, anchor=NULLABLE_TIME),
-        schedule_type(
-            "rrule",
-            "rule",
-            "starts",
-            rule=text_field("FREQ=MONTHLY;BYDAY=-1FR"),
-            starts=TIME,
-            timezone=ZONE,
-            **CALENDAR_FIELDS,
-        ),
-    ],
-}
+SCHEDULES = [
+    schedule_type("now", at=NULLABLE_TIME | {"description": "The slot. By default, the time of the request."}),
+    schedule_type("once", at=TIME | {"description": "The slot. Give either `at` or `in`."}, **{"in": SECONDS_AHEAD}),
+    schedule_type(
+        "cron",
+        "expression",
+        expression=text_field("A cron expression.", "0 9 * * MON-FRI"),
+        also=ALSO,
+        timezone=ZONE,
+        **CALENDAR_FIELDS,
+    ),
+    schedule_type("after", "task", task=PREDECESSOR, on=OUTCOME),
+    schedule_type("manual"),
+    schedule_type(
+        "interval",
+        "every",
+        every={"type": "number", "minimum": 1, "description": "Seconds between two slots."},
+        anchor=NULLABLE_TIME | {"description": "The time from which the intervals count."},
+    ),
+    schedule_type(
+        "rrule",
+        "rule",
+        "starts",
+        rule=text_field("A recurrence rule of RFC 5545.", "FREQ=MONTHLY;BYDAY=-1FR"),
+        starts=TIME | {"description": "The start of the rule."},
+        timezone=ZONE,
+        **CALENDAR_FIELDS,
+    ),
+]
 """Schedules as JSON Schema, because `app.schedules` parses them, not marshmallow."""
 
 assets = flask.Blueprint("docs", __name__)
@@ -122,7 +130,7 @@ class Api(flask_smorest.Api):  # type: ignore[misc]
         pass
 
     def _openapi_json(self) -> flask.Response:
-        document = openapi_clients.separate(self.spec.to_dict())
+        document = openapi_clients.adapt(self.spec.to_dict())
         return flask.Response(flask.json.dumps(document, indent=2, sort_keys=False), mimetype="application/json")
 
 
@@ -131,9 +139,22 @@ def register(app: flask.Flask) -> Api:
     app.config.update(CONFIG)
     api = Api(app, spec_kwargs={"marshmallow_plugin": MarshmallowPlugin(schema_name_resolver=_name)})
     api.spec.components.security_scheme("key", {"type": "http", "scheme": "bearer"})
-    api.spec.components.schema("Schedule", SCHEDULE)
+    _register_schedules(api)
     app.register_blueprint(assets)
     return api
+
+
+def _register_schedules(api: Api) -> None:
+    """Add a named schema for each schedule type, and `Schedule`, which chooses one by its `type`."""
+    references = {}
+    for schema in SCHEDULES:
+        [kind] = schema["properties"]["type"]["enum"]
+        name = f"{kind.title()}Schedule"
+        api.spec.components.schema(name, schema)
+        references[kind] = openapi_clients.PREFIX + name
+    variants = [{"$ref": reference} for reference in references.values()]
+    discriminator = {"propertyName": "type", "mapping": references}
+    api.spec.components.schema("Schedule", {"oneOf": variants, "discriminator": discriminator})
 
 
 @assets.get("/api/docs/assets/<path:name>")

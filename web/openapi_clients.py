@@ -1,9 +1,7 @@
-"""Separates requests from responses in the OpenAPI document, so that generated clients have the right types.
-
-One marshmallow schema describes both. But a request may omit a field with a default, and a response always has it.
-"""
+"""Adapts the OpenAPI document of the marshmallow schemas to the generators of clients."""
 
 import json
+from collections.abc import Iterator
 from typing import Any
 
 Json = dict[str, Any]
@@ -15,53 +13,115 @@ OPTIONAL = {
     ("Cancelled", "items"),
     ("DoneMany", "items"),
     ("DoneMany", "total"),
+    ("DryRunResult", "warnings"),
+    ("EditedCalendar", "affected_tasks"),
+    ("Imported", "calendars"),
+    ("Imported", "links"),
     ("Imported", "warnings"),
+    ("PreviewResult", "closed_days"),
     ("Readiness", "canaries"),
     ("Retried", "items"),
+    ("RunDetail", "args"),
+    ("RunDetail", "kwargs"),
     ("SavedTask", "warnings"),
+    ("TaskPage", "last_runs"),
 }
 """The schemas and names of fields that only some responses have."""
 
+INPUT_RULES = ("default", "readOnly", "pattern", "minLength", "maxLength", "minimum", "maximum", "maxProperties")
+"""The keywords that responses do not have. Clients would reject a system task, for example, for its reserved name."""
 
-def separate(original: Json) -> Json:
-    """Return a copy of the document in which requests and responses have their own schemas."""
+
+def adapt(original: Json) -> Json:
+    """Return a copy of the document from which generators make working clients."""
     document: Json = json.loads(json.dumps(original))
     schemas = document["components"]["schemas"]
     operations = [each for path in document["paths"].values() for each in path.values() if isinstance(each, dict)]
-    responses = [document["components"]["responses"], *(operation["responses"] for operation in operations)]
-    in_requests = _objects([operation.get("requestBody") for operation in operations], schemas)
-    names = {name: f"{name}Response" if name in in_requests else name for name in sorted(_objects(responses, schemas))}
+    _separate_responses(document, operations)
+    roots = list(schemas.values())
     for operation in operations:
-        if "requestBody" in operation:
-            operation["requestBody"] = _inline(operation["requestBody"], schemas)
-    for name, response_name in names.items():
-        schema = schemas[response_name] = _rename(schemas[name], names)
-        schema["required"] = [field for field in schema["properties"] if (name, field) not in OPTIONAL]
-    for response in responses:
-        response.update(_rename(response, names))
+        _widen_first_response(operation["responses"], schemas)
+        roots += [parameter["schema"] for parameter in operation.get("parameters", ())]
+    for root in roots:
+        for schema in _walk(root):
+            _describe_default(schema)
+            _unwrap_reference(schema)
     return document
 
 
+def _separate_responses(document: Json, operations: list[Json]) -> None:
+    """Give responses their own schemas, because they always have the fields that a request may omit."""
+    schemas = document["components"]["schemas"]
+    responses = [document["components"]["responses"], *(operation["responses"] for operation in operations)]
+    in_requests = _objects([operation.get("requestBody") for operation in operations], schemas)
+    names = {name: f"{name}Response" if name in in_requests else name for name in sorted(_objects(responses, schemas))}
+    for name, response_name in names.items():
+        schema = schemas[response_name] = _rename(schemas[name], names)
+        schema["required"] = [field for field in schema["properties"] if (name, field) not in OPTIONAL]
+        for part in _walk(schema):
+            for keyword in INPUT_RULES:
+                part.pop(keyword, None)
+    for response in responses:
+        response.update(_rename(response, names))
+
+
+def _widen_first_response(responses: Json, schemas: Json) -> None:
+    """Let the schema of status 200 also fit status 201, because some clients parse both with the first schema."""
+    if not responses.keys() >= {"200", "201"}:
+        return
+    content = responses["200"]["content"]["application/json"]
+    first_name = _reference(content["schema"])
+    created_name = _reference(responses["201"]["content"]["application/json"]["schema"])
+    first, created = schemas[first_name], schemas[created_name]
+    if first["required"] == created["required"]:
+        return
+    name = f"{created_name}Or{first_name}"
+    schemas[name] = {
+        "type": "object",
+        "description": f"The fields of {created_name} with status 201, and those of {first_name} with status 200.",
+        "properties": created["properties"] | first["properties"],
+        "additionalProperties": False,
+    }
+    content["schema"] = {"$ref": PREFIX + name}
+
+
+def _describe_default(schema: Json) -> None:
+    """Move a default into the description, because clients would send it, also in a PATCH."""
+    default = schema.pop("default", None)
+    if default is not None:
+        sentence = f"Default: `{json.dumps(default)}`."
+        schema["description"] = f"{schema.get('description', '')} {sentence}".strip()
+
+
+def _unwrap_reference(schema: Json) -> None:
+    """Replace `allOf` by its only reference, because generators would merge the variants of a schedule."""
+    if "allOf" in schema:
+        [reference] = schema.pop("allOf")
+        del schema["type"], schema["additionalProperties"]
+        schema.update(reference)
+
+
+def _walk(schema: Any) -> Iterator[Json]:
+    """Yield a schema and the schemas inside it, without following references."""
+    if not isinstance(schema, dict):
+        return
+    yield schema
+    parts = [schema.get("items"), schema.get("additionalProperties"), *schema.get("properties", {}).values()]
+    for part in [*parts, *schema.get("anyOf", ()), *schema.get("oneOf", ())]:
+        yield from _walk(part)
+
+
 def _objects(node: Any, schemas: Json) -> set[str]:
-    """Return the names of all schemas of objects that a part of the document uses."""
+    """Return the names of the object schemas that a part of the document uses, except for schedules."""
     if name := _reference(node):
-        return _objects(schemas[name], schemas) | ({name} if "properties" in schemas[name] else set())
+        if "properties" not in schemas[name]:
+            return set()
+        return {name} | _objects(schemas[name], schemas)
     if isinstance(node, dict):
         node = list(node.values())
     if not isinstance(node, list):
         return set()
     return {name for child in node for name in _objects(child, schemas)}
-
-
-def _inline(node: Any, schemas: Json) -> Any:
-    """Replace references by their content, because generators require the fields with defaults of a named schema."""
-    if isinstance(node, list):
-        return [_inline(child, schemas) for child in node]
-    if not isinstance(node, dict):
-        return node
-    if name := _reference(node):
-        node = schemas[name] | {key: value for key, value in node.items() if key != "$ref"}
-    return {key: _inline(child, schemas) for key, child in node.items() if not _is_read_only(child)}
 
 
 def _rename(node: Any, names: dict[str, str]) -> Any:
@@ -77,7 +137,3 @@ def _rename(node: Any, names: dict[str, str]) -> Any:
 def _reference(node: Any) -> str:
     reference = str(node.get("$ref", "")) if isinstance(node, dict) else ""
     return reference.removeprefix(PREFIX) if reference.startswith(PREFIX) else ""
-
-
-def _is_read_only(node: Any) -> bool:
-    return isinstance(node, dict) and node.get("readOnly") is True

@@ -43,7 +43,7 @@ jobs:
       - name: Install the servers that the tests start
         run: |
           apt-get -qq update
-          apt-get -qq install -y --no-install-recommends nodejs npm postgresql rabbitmq-server redis-server
+          apt-get -qq install -y --no-install-recommends default-jre-headless nodejs npm postgresql rabbitmq-server redis-server
           rabbitmq-server -detached
           ln -s /usr/share/miniconda/bin/conda /usr/local/bin/conda
       - if: matrix.celery == 'newest'
@@ -82,7 +82,7 @@ jobs:
       - name: Install the servers that the tests start
         run: |
           apt-get -qq update
-          apt-get -qq install -y --no-install-recommends nodejs npm postgresql rabbitmq-server redis-server
+          apt-get -qq install -y --no-install-recommends default-jre-headless nodejs npm postgresql rabbitmq-server redis-server
           rabbitmq-server -detached
           ln -s /usr/share/miniconda/bin/conda /usr/local/bin/conda
       - run: .ci/run -m "$TESTS"
@@ -105,7 +105,7 @@ jobs:
       - name: Install the servers that the tests start
         run: |
           apt-get -qq update
-          apt-get -qq install -y --no-install-recommends nodejs npm postgresql rabbitmq-server redis-server
+          apt-get -qq install -y --no-install-recommends default-jre-headless nodejs npm postgresql rabbitmq-server redis-server
           rabbitmq-server -detached
           ln -s /usr/share/miniconda/bin/conda /usr/local/bin/conda
       - run: COVERAGE_FILE="$PWD/.data/coverage" .ci/run --full

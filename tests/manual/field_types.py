@@ -23,9 +23,7 @@ KINDS = {"task": schemas.TaskSchema, "calendar": calendars.NewCalendarSchema, "l
 
 def module():
     fields = dict(_walk(tasks.ImportedTaskSchema())) | dict(_walk(calendars.ImportedCalendarSchema()))
-    schedule = {
-        f"schedule.{name}": field for kind in openapi.SCHEDULE["oneOf"] for name, field in kind["properties"].items()
-    }
+    schedule = {f"schedule.{name}": field for kind in openapi.SCHEDULES for name, field in kind["properties"].items()}
     texts = [path for path, field in fields.items() if _is_text(field)]
     texts += [path for path, field in schedule.items() if _is_text_in_json_schema(field)]
     durations = [path for path, field in fields.items() if isinstance(field, strict.Seconds)]
@@ -58,7 +56,7 @@ def _is_text(field):
 
 def _is_text_in_json_schema(field):
     field = field.get("items", field)
-    return "string" in field.get("type", ()) or isinstance(field.get("enum", [field.get("const")])[0], str)
+    return "string" in field.get("type", ())
 
 
 def _default(field):

@@ -66,12 +66,12 @@ def test_openapi_document_describes_the_fields_of_a_task(document):
     assert task["required"] == ["schedule", "target"]
     assert task["additionalProperties"] is False
     priority = task["properties"]["priority"]
-    assert "9 is the highest" in priority.pop("description")
-    assert priority == {"type": "integer", "default": 5, "minimum": 0, "maximum": 9}
+    assert re.search("9 is the highest.* Default: `5`", priority.pop("description"))
+    assert priority == {"type": "integer", "minimum": 0, "maximum": 9}
     assert task["properties"]["state"]["readOnly"] is True
     assert "required" not in change
     assert not [name for name, field in change["properties"].items() if "default" in field]
-    assert {kind["title"] for kind in schemas["Schedule"]["oneOf"]} == {
+    assert schemas["Schedule"]["discriminator"]["mapping"].keys() == {
         "now",
         "once",
         "cron",
@@ -80,6 +80,18 @@ def test_openapi_document_describes_the_fields_of_a_task(document):
         "after",
         "manual",
     }
+
+
+def test_openapi_schemas_have_no_defaults_that_a_generated_client_would_send(document):
+    for name, schema in document["components"]["schemas"].items():
+        assert not any("default" in field for field in schema.get("properties", {}).values()), name
+
+
+def test_openapi_responses_require_no_field_that_may_be_absent(document):
+    for name, schema in document["components"]["schemas"].items():
+        for field in schema.get("required", ()):
+            description = schema["properties"][field]["description"]
+            assert not re.search("[Aa]bsent|Only with", description), f"add {name}.{field} to OPTIONAL"
 
 
 def test_every_field_and_query_parameter_of_the_api_has_a_description(document):

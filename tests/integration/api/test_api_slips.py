@@ -90,14 +90,17 @@ def objects(client, register):
 def routes(client, objects):
     """Every route that is not a GET, with a request that would succeed."""
     found = []
-    for path, operations in client.get(f"{BASE}/openapi.json").json["paths"].items():
+    document = client.get(f"{BASE}/openapi.json").json
+    for path, operations in document["paths"].items():
         for method in sorted(operations.keys() - {"get", "parameters"}):
             name, operation = f"{method.upper()} {path.removeprefix(BASE)}", operations[method]
             query = [each["name"] for each in operation.get("parameters", ()) if each["in"] == "query"]
             fields, body = [], None
             if "requestBody" in operation:
-                schema = operation["requestBody"]["content"]["application/json"]["schema"]
-                fields, body = list(schema["properties"]), BODIES.get(name, {})
+                reference = operation["requestBody"]["content"]["application/json"]["schema"]["$ref"]
+                schema = document["components"]["schemas"][reference.rpartition("/")[2]]
+                fields = [key for key, field in schema["properties"].items() if not field.get("readOnly")]
+                body = BODIES.get(name, {})
                 assert body.keys() >= set(schema.get("required", ())), f"add {name} to BODIES"
             is_about_task = not any(kind in path for kind in ("/limits/", "/calendars/", "/sources/"))
             address = path.format(**objects | ({} if is_about_task else {"name": "mail"}))
