@@ -237,7 +237,7 @@ def test_a_long_list_reads_a_repeated_line_once_and_keeps_the_numbers_of_others(
     [
         *("2027-07-04 July 4th", "2027-07-05,July 4th (observed)", "2027-05-01 May 1st"),
         *("2027-11-11 Armistice 1918", "2027-03-31 Q1 close", "2027-03-11 Eid Day 2", "2027-06-01 25th anniversary"),
-        "Sr. No,Date,Holiday\n1,2027-01-26,Republic Day\n2,2027-03-22,Holi",
+        "Sr. No,Date,Holiday\n1,2027-01-26,Republic Day\n2.0,2027-03-22,Holi",
         "date,country,name\n2027-12-24,US,Eve\n2027-12-31,US,Eve",
     ],
 )

@@ -173,8 +173,9 @@ def _is_constant(name: str, cells: Sequence[str]) -> bool:
 
 def _is_redundant(name: str, values: set[str]) -> bool:
     """Return whether a column only numbers the rows, or repeats the year or weekday of their dates."""
-    if all(map(str.isdigit, values)):
-        return bool(_NUMBERING.fullmatch(name)) or all(map(labels.is_title, values))
+    numbers = [value.removesuffix(".0").removesuffix(".") for value in values]
+    if all(map(str.isdigit, numbers)):
+        return bool(_NUMBERING.fullmatch(name)) or all(map(labels.is_title, numbers))
     if _QUALIFIER.search(name):  # SA and MO are also states
         return False
     return name == "星期" or all(value.rstrip(".").isalpha() and not labels.has_words(value) for value in values)
