@@ -2,14 +2,44 @@
 
 import inspect
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
+
+from punctual.execution import unwrapping
 
 
 def describe_task(task: Any) -> tuple[str, list[dict[str, Any]] | None]:
     """Describe the arguments that Celery accepts for a task. The parameters are None if it does not check them."""
     function = getattr(task, "_orig_run", task.run)  # Celery wraps the function of a task with `autoretry_for`
     signature, parameters = describe(function)
-    return signature, None if task.typing is False else parameters
+    if task.typing is False:
+        return signature, None
+    if parameters and parameters[-1]["kind"] == "var_keyword" and hasattr(function, "__wrapped__"):
+        with suppress(Exception):  # annotations and defaults run the target's own code
+            inner, is_certain = unwrapping.unwrap(function)
+            # nested, because a server rejects arguments that do not fit the outer parameters
+            parameters[-1]["wrapped"] = {
+                "parameters": [_parameter(each) for each in inner],
+                "is_certain": is_certain and not _has_own_call(task),
+            }
+    return signature, parameters
+
+
+def find_wrapped(parameters: object) -> dict[str, Any] | None:
+    """Return the `parameters` behind the decorators of a described task, with `is_certain`. None if it has none."""
+    match parameters:
+        case [*_, {"wrapped": {"parameters": list(), "is_certain": bool()} as wrapped}]:
+            return dict(wrapped)
+    return None
+
+
+def _has_own_call(task: Any) -> bool:
+    """Return whether the class of a task can change its arguments before the function gets them."""
+    for base in type(task).__mro__:
+        is_known = base.__module__.startswith(("celery.", "workers.attempt."))
+        if not is_known and vars(base).keys() & {"__call__", "before_start"}:
+            return True
+    return False
 
 
 def time_limit(task: Any) -> float | None:
