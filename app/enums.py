@@ -84,6 +84,8 @@ class ObstacleKind(StrEnum):
     SECRET = "secret"  # noqa: S105 - the name of a kind
     COMMANDS_OFF = "commands_off"
     PRIVATE_ADDRESS = "private_address"
+    PLACEHOLDER = "placeholder"
+    MISSING_FILE = "missing_file"
     PREDECESSOR_FAILING = "predecessor_failing"
     PREDECESSOR_PAUSED = "predecessor_paused"
     PREDECESSOR_DELETED = "predecessor_deleted"

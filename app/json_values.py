@@ -3,7 +3,7 @@
 import json
 import re
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
@@ -62,3 +62,12 @@ def seconds_number(value: timedelta) -> float:
 def format_time(value: datetime) -> str:
     """Format a time as RFC 3339 in UTC with milliseconds, as in all responses."""
     return f"{value.astimezone(UTC):%Y-%m-%dT%H:%M:%S}.{value.microsecond // 1000:03}Z"
+
+
+def texts(value: Any) -> Iterator[str]:
+    """Yield all strings in a value, except the keys of objects."""
+    if isinstance(value, str):
+        yield value
+    elif isinstance(value, dict | list):
+        for inner in value.values() if isinstance(value, dict) else value:
+            yield from texts(inner)

@@ -14,6 +14,10 @@ class Obstacle:
     message: str
     remedy: str
 
+    @property
+    def text(self) -> str:
+        return f"{self.message} {self.remedy}"
+
 
 def no_worker(queue: str) -> Obstacle:
     remedy = f"Start `punctual worker -Q {queue}`, or move its tasks to another queue."

@@ -32,7 +32,7 @@ class _Findings(NamedTuple):
     """The obstacles of one shard."""
 
     messages: Collection[str] = ()
-    """The messages of all present causes."""
+    """The messages of all causes that active tasks have."""
     certain: Collection[Any] = ()
     """The rows of `obstacles.by_cause` that no waiting check may change, for each value of `notify`."""
 
@@ -56,12 +56,13 @@ def create() -> list[Message]:
 
 
 def _read(session: Session) -> _Findings:
-    messages = session.scalars(select(TaskObstacle.message).where(_IS_NOTIFIABLE).distinct()).all()
+    db.set_time_limit(session, db.BULK_LIMIT)
+    present = obstacles.OF_ACTIVE_TASKS.with_only_columns(TaskObstacle.message).where(_IS_NOTIFIABLE)
+    messages = session.scalars(present.distinct()).all()
     survey = session.get(Survey, 1) if messages else None
     if survey is None:
         return _Findings(messages)
     is_unchecked = select(UncheckedTask.task_id).where(UncheckedTask.task_id == Task.id).exists()
-    db.set_time_limit(session, db.BULK_LIMIT)
     query = obstacles.OF_ACTIVE_TASKS.add_columns(Task.notify)
     query = query.where(_IS_NOTIFIABLE, Task.queue.in_(surveys.settled_queues(survey)), ~is_unchecked)
     return _Findings(messages, session.execute(obstacles.by_cause(query, "notify")).all())
@@ -130,5 +131,7 @@ def _describe(cause: Cause) -> dict[str, Any]:
     }
 
 
-# A queue without a worker may have scaled to zero, and a predecessor has incidents of its own.
-_IS_NOTIFIABLE = (TaskObstacle.kind != ObstacleKind.NO_WORKER) & TaskObstacle.predecessor_queue.is_(None)
+# A queue without a worker may have scaled to zero, and a file may exist only at the time of the run.
+_SILENT_KINDS = (ObstacleKind.NO_WORKER, ObstacleKind.MISSING_FILE)
+# A predecessor has incidents of its own.
+_IS_NOTIFIABLE = TaskObstacle.kind.not_in(_SILENT_KINDS) & TaskObstacle.predecessor_queue.is_(None)

@@ -16,6 +16,7 @@ from app import db, settings
 from app.models import Node, StoredOffer, Target
 from app.monitoring import nodes
 from app.schemas.signatures import Parameter
+from punctual.execution.signatures import find_wrapped
 
 UNKNOWN = "unknown"
 """The digest for a worker that announces no offer, such as that of an app that is not connected."""
@@ -45,6 +46,8 @@ class Offer:
     """Whether a target that is not listed is known to be missing. An app may share its queue with unconnected ones."""
     former_targets: Collection[str] = ()
     """The targets that an incomplete offer would list if it had them, because they were announced before."""
+    files: Mapping[str, str] = field(default_factory=dict)
+    """Where the worker looks for programs: see `app.obstacles.files`."""
 
     def to_json(self) -> dict[str, Any]:
         return dict(vars(self))
@@ -53,6 +56,10 @@ class Offer:
     def from_json(cls, content: Mapping[str, Any]) -> Self:
         """Read an offer, without the fields that a later release has added."""
         return cls(**{each.name: content[each.name] for each in fields(cls) if each.name in content})
+
+
+FITTING = Offer(is_complete=False)
+"""Stands in for an unknown offer. It fits every task."""
 
 
 def describe_targets(rows: Iterable[Mapping[str, Any]]) -> dict[str, list[Parameter] | None]:
@@ -68,7 +75,11 @@ def describe_targets(rows: Iterable[Mapping[str, Any]]) -> dict[str, list[Parame
 
 def _describe_parameter(parameter: Parameter) -> Parameter:
     default = None if parameter["default"] is None else "..."
-    return {"name": str(parameter["name"]), "kind": str(parameter["kind"]), "default": default}
+    described: dict[str, Any] = {"name": str(parameter["name"]), "kind": str(parameter["kind"]), "default": default}
+    if wrapped := find_wrapped([parameter]):
+        inner = [_describe_parameter(each) for each in wrapped["parameters"]]
+        described["wrapped"] = {"parameters": inner, "is_certain": wrapped["is_certain"]}
+    return described
 
 
 def store(session: Session, content: Mapping[str, Any], app_queues: Sequence[str] = ()) -> str:
@@ -84,7 +95,7 @@ def store(session: Session, content: Mapping[str, Any], app_queues: Sequence[str
 
 def load(session: Session, digests: Collection[str]) -> dict[str, Offer]:
     """Return the offers with these digests. An unknown one fits every task."""
-    found = dict.fromkeys(digests, Offer(is_complete=False))
+    found = dict.fromkeys(digests, FITTING)
     for row in session.scalars(select(StoredOffer).where(StoredOffer.digest.in_(digests))):
         offer = Offer.from_json(row.content)
         if row.app_queues:

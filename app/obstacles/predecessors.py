@@ -1,6 +1,7 @@
 """The obstacles of followers whose predecessor is failing, paused or deleted."""
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime
 from typing import Any, NamedTuple
 from uuid import UUID
@@ -9,8 +10,9 @@ from sqlalchemy import select, text
 from sqlalchemy.orm import Session
 
 from app import db, errors, shards
+from app.access import actors
 from app.enums import Health, ObstacleKind, TaskState
-from app.models import Survey, TaskObstacle
+from app.models import Survey, Task, TaskObstacle
 from app.monitoring.obstacle import Obstacle
 from app.obstacles import survey as surveys
 from app.queries.health import STATUS
@@ -30,6 +32,9 @@ class Trouble(NamedTuple):
     status: str
     queue: str
     labels: Mapping[str, str]
+
+    def blocks(self, *, needs_success: bool) -> bool:
+        return needs_success or self.status != Health.FAILING
 
     @property
     def obstacle(self) -> Obstacle:
@@ -55,7 +60,7 @@ def update_remote(shard: int) -> int:
     if not chosen:
         return 0
     try:
-        troubles = availability.attempt(shard, lambda: db.run_in_transaction(lambda its: _find_troubles(its, chosen)))
+        troubles = _find_remote_troubles(shard, chosen)
     except errors.Unavailable:  # the last findings stay
         return 0
     with db.transaction() as session:
@@ -64,6 +69,32 @@ def update_remote(shard: int) -> int:
         # read again, because another beat may have checked a new follower meanwhile
         unchecked = set(session.scalars(_FOLLOWED)) - chosen
         return _replace(session, db.now(session), troubles, unchecked=unchecked)
+
+
+def of_tasks(session: Session, tasks: Sequence[Task]) -> dict[UUID, Obstacle]:
+    """Return the obstacles of active followers, as far as the session's actor may see them. Store nothing."""
+    followers = [
+        (task, task.predecessor_id) for task in tasks if task.predecessor_id and task.state == TaskState.ACTIVE
+    ]
+    followed = {predecessor_id for _, predecessor_id in followers}
+    troubles = _find_troubles(session, followed)
+    for shard in shards.others():
+        if chosen := {task_id for task_id in followed if layout.of_task(task_id) == shard}:
+            with suppress(errors.Unavailable):
+                troubles |= _find_remote_troubles(shard, chosen)
+    actor = actors.current(session)
+    found = {}
+    for task, predecessor_id in followers:
+        trouble = troubles.get(predecessor_id)
+        if trouble is None or (actor and not actor.can_see(trouble.queue, trouble.labels)):
+            continue
+        if trouble.blocks(needs_success=task.schedule.get("on", "succeeded") == "succeeded"):
+            found[task.id] = trouble.obstacle
+    return found
+
+
+def _find_remote_troubles(shard: int, ids: Collection[UUID]) -> dict[UUID, Trouble | None]:
+    return availability.attempt(shard, lambda: db.run_in_transaction(lambda its: _find_troubles(its, ids)))
 
 
 def _find_troubles(session: Session, ids: Collection[UUID]) -> dict[UUID, Trouble | None]:
@@ -87,7 +118,7 @@ def _replace(
         trouble = troubles[follower.predecessor_id]
         if trouble is None:  # each key that sees the follower may know that
             trouble = Trouble(follower.predecessor, TaskState.DELETED, follower.queue, follower.labels)
-        if trouble.status != Health.FAILING or follower.needs_success:
+        if trouble.blocks(needs_success=follower.needs_success):
             access = {"predecessor_queue": trouble.queue, "predecessor_labels": trouble.labels}
             wanted[follower.id] = {"task_id": follower.id, **vars(trouble.obstacle), **access}
     ended = [(task_id, row["kind"]) for task_id, row in stored.items() if row != wanted.get(task_id)]

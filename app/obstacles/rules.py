@@ -1,27 +1,47 @@
-"""Decides whether workers can execute the call of a task. Neither settings nor the database affect that."""
+"""Decides whether a task can run. Saving, resuming, reloading and the health of tasks all use `judge`."""
 
-from collections.abc import Iterator, Mapping, Sequence
+import re
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from fnmatch import fnmatchcase
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from app import secrets
-from app.arguments import placeholders
-from app.enums import ObstacleKind
+from app import json_values, secrets, settings
+from app.arguments import causes, placeholders, validation
+from app.enums import ObstacleKind, SentBy
 from app.messages import COMMAND, HTTP_REQUEST
 from app.monitoring import obstacle
 from app.monitoring.obstacle import Obstacle
+from app.obstacles import files
 from app.obstacles.offers import Offer
 from app.outgoing import route, safe_http
 from app.schemas import signatures
 from app.settings.formats import BUILT_IN_TARGET_PATTERN
-from app.tasks import manual
-from app.tasks.checks import arguments
+from punctual.celery.calling import sending
+from punctual.execution.signatures import find_wrapped
 
 MAX_MESSAGE_LENGTH = 500
 
+UNKNOWN_CHANNEL = "unknown_channel"
+
+UNFIT_PREFIX = "The arguments do not fit: "
+
+ALWAYS_COMPLETE = {"http.request", "shell.run"}
+"""The targets whose required arguments even a manual task must have, because its URL or program describes the task."""
+
+
+_CAUSE = re.compile(rf"\{{\{{(url:|json:)?{causes.PATTERN}\}}\}}")
+
 COMMANDS_OFF = Obstacle(
-    kind=ObstacleKind.COMMANDS_OFF, message="The workers do not allow commands.", remedy=arguments.SHELL_ADVICE
+    kind=ObstacleKind.COMMANDS_OFF,
+    message="The workers do not allow commands.",
+    remedy=f"Commands need PUNCTUAL_SHELL=on for the workers. {settings.config_hint('PUNCTUAL_SHELL=on')}",
+)
+
+NO_PREDECESSOR = Obstacle(
+    kind=ObstacleKind.PLACEHOLDER,
+    message="Only a task with the schedule after has values for {{caused_by.…}}, so each run will fail.",
+    remedy="Remove the placeholder, or change the schedule.",
 )
 
 PRIVATE_ADDRESS = Obstacle(
@@ -44,19 +64,67 @@ class Call(NamedTuple):
     sent_by: str
     message_headers: Mapping[str, Any]
     call_id: str | None
+    notify: Mapping[str, Any] | None = None
+
+
+class Risk(Obstacle):
+    """A finding with which runs may still succeed. It is a warning, and never affects the health of its task."""
+
+
+def judge(call: Call, offers: Sequence[Offer], channels: Collection[str] | None = None) -> list[Obstacle]:
+    """Return the obstacles and risks of a call, given the offers for its queue and the channels, if they are known."""
+    return [*_of_workers(call, offers), *_of_placeholders(call), *_of_channels(call, channels)]
 
 
 def find(call: Call, offers: Sequence[Offer]) -> list[Obstacle]:
-    """Return the obstacles of a call, given the offers for its queue. One offer that fits is enough."""
+    """Return only the obstacles of a call."""
+    return _without_risks(judge(call, offers))
+
+
+def is_only_shown(sent_by: str, message_headers: Mapping[str, Any]) -> bool:
+    """Return whether a task's call is only for display, because the app's own scheduler makes it."""
+    return sent_by == SentBy.APP and bool(sending.find_scheduler_queue(message_headers))
+
+
+def _without_risks(findings: list[Obstacle]) -> list[Obstacle]:
+    return [each for each in findings if not isinstance(each, Risk)]
+
+
+def _is_manual(call: Call) -> bool:
+    return call.schedule.get("type") == "manual"
+
+
+def _of_placeholders(call: Call) -> Iterator[Obstacle]:
+    texts = json_values.texts(placeholders.by_name(call.target, call.args, call.kwargs))
+    if call.schedule.get("type") != "after" and any(map(_CAUSE.search, texts)):
+        # each run of a manual task may bring its own arguments
+        yield Risk(**vars(NO_PREDECESSOR)) if _is_manual(call) else NO_PREDECESSOR
+
+
+def _of_channels(call: Call, channels: Collection[str] | None) -> Iterator[Risk]:
+    if channels is None or not call.notify or call.notify.get("on") == []:
+        return
+    for name in call.notify.get("channels", ()):
+        if name not in channels:
+            yield Risk(
+                kind=UNKNOWN_CHANNEL,
+                message=f"The channel {name} is not set, so notifications to it fail.",
+                remedy="Set the channel again, or choose other contacts.",
+            )
+
+
+def _of_workers(call: Call, offers: Sequence[Offer]) -> list[Obstacle]:
+    """Return the findings for the offer that fits best, because one fitting worker is enough."""
     if not offers:
         return [obstacle.no_worker(call.queue)]
     # a deferred call keeps its original message
-    if call.call_id or arguments.is_only_shown(call.sent_by, call.message_headers):
+    if call.call_id or is_only_shown(call.sent_by, call.message_headers):
         return []
     with_target = [offer for offer in offers if not _lacks_target(offer, call.target)]
     if not with_target:
         return [_missing_target(call, offers)]
-    return min((list(_against(call, offer)) for offer in with_target), key=len)
+    by_offer = [list(_against(call, offer)) for offer in with_target]
+    return min(by_offer, key=lambda found: (len(_without_risks(found)), len(found)))
 
 
 def _lacks_target(offer: Offer, target: str) -> bool:
@@ -105,19 +173,46 @@ def _against(call: Call, offer: Offer) -> Iterator[Obstacle]:
         yield from _refused_secret(call.target, by_name, offer)
         if not offer.allows_private and _has_private_address(by_name.get("url")):
             yield PRIVATE_ADDRESS
+        if call.target == COMMAND:
+            yield from _missing_file(call, by_name, offer)
 
 
 def _unfit_arguments(call: Call, offer: Offer) -> Iterator[Obstacle]:
     parameters = offer.targets[call.target]
     if parameters is None:
         return
-    may_omit = manual.is_manual(call.schedule) and call.target not in arguments.ALWAYS_COMPLETE
+    may_omit = _is_manual(call) and call.target not in ALWAYS_COMPLETE
     problems = signatures.find_errors(call.target, parameters, call.args, call.kwargs, may_omit=may_omit)
-    if problems:
+    is_certain = True
+    if not problems and (wrapped := find_wrapped(parameters)):
+        is_certain = wrapped["is_certain"]
+        args = call.args if is_certain else ()  # an unknown decorator may insert arguments anywhere
+        may_omit = may_omit or not is_certain
+        problems = signatures.find_errors(call.target, wrapped["parameters"], args, call.kwargs, may_omit=may_omit)
+    if problems and is_certain:
         yield Obstacle(
             kind=ObstacleKind.ARGUMENTS,
-            message=f"The arguments do not fit: {signatures.describe(problems)}"[:MAX_MESSAGE_LENGTH],
+            message=f"{UNFIT_PREFIX}{signatures.describe(problems)}"[:MAX_MESSAGE_LENGTH],
             remedy="Edit the arguments of the task, or let the function accept them again.",
+        )
+    elif problems:
+        yield Risk(
+            kind=ObstacleKind.ARGUMENTS,
+            message=signatures.describe(problems)[:MAX_MESSAGE_LENGTH],
+            remedy="Edit the arguments of the task, unless a decorator of the function takes them.",
+        )
+
+
+def _missing_file(call: Call, by_name: Mapping[str, Any], offer: Offer) -> Iterator[Obstacle]:
+    if not offer.files or any(validation.program_errors(by_name)):
+        return
+    if problem := files.find_problem(by_name, offer.files):
+        # an upstream task may create the file, and a manual run may name another one
+        finding = Risk if call.schedule.get("type") in {"after", "manual"} else Obstacle
+        yield finding(
+            kind=ObstacleKind.MISSING_FILE,
+            message=problem[:MAX_MESSAGE_LENGTH],
+            remedy="Correct the command, or provide the file before the next run.",
         )
 
 

@@ -81,10 +81,15 @@ def delete_ended(session: Session, _now: datetime) -> int:
     return db.execute(session, _DELETE_ENDED, {"limit": 10 * BATCH}).rowcount
 
 
-def judge_stored(session: Session, given: Sequence[Offer]) -> list[Cause]:
-    """Return the obstacles that this shard's active tasks would have with these offers, and store nothing.
+def recheck_files(session: Session) -> int:
+    """Mark a batch of the tasks that lack a file as changed, because nothing announces a new file."""
+    return db.execute(session, _RECHECK, {"kind": str(ObstacleKind.MISSING_FILE), "limit": BATCH}).rowcount
 
-    It leaves out the tasks of queues without an offer.
+
+def judge_stored(session: Session, given: Sequence[Offer], channels: Collection[str] | None = None) -> list[Cause]:
+    """Return the obstacles and risks that this shard's active tasks would have with these offers, and store nothing.
+
+    A queue without an offer is assumed to have a fitting worker.
     """
     tasks: dict[Obstacle, list[Example]] = defaultdict(list)
     query = _CALLS.where(Task.state == TaskState.ACTIVE).order_by(Task.name).limit(BATCH)
@@ -93,7 +98,7 @@ def judge_stored(session: Session, given: Sequence[Offer]) -> list[Cause]:
         last_name = calls[-1].name
         for call in calls:
             serving = [offer for offer in given if offer.queues is None or call.queue in offer.queues]
-            for obstacle in rules.find(call, serving) if serving else ():
+            for obstacle in rules.judge(call, serving or [offers.FITTING], channels):
                 tasks[obstacle].append(Example(call.id, call.name))
     causes = [Cause(obstacle=key, count=len(each), examples=each[:MAX_EXAMPLES]) for key, each in tasks.items()]
     return sorted(causes, key=lambda cause: (-cause.count, cause.obstacle.message))
@@ -197,6 +202,10 @@ _TAKE_CHANGED = text("""
     RETURNING task_id
 """)
 _POSTPONE = text("INSERT INTO unchecked_tasks SELECT unnest(CAST(:ids AS uuid[])), gen_random_uuid()")
+_RECHECK = text("""
+    INSERT INTO unchecked_tasks SELECT task_id, gen_random_uuid() AS change FROM obstacles
+    WHERE kind = :kind ORDER BY change LIMIT :limit
+""")
 _REMOVE = text("""
     DELETE FROM obstacles USING unnest(CAST(:ids AS uuid[]), CAST(:kinds AS text[])) AS ended (task_id, kind)
     WHERE obstacles.task_id = ended.task_id AND obstacles.kind = ended.kind

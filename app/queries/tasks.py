@@ -32,6 +32,7 @@ from app.queries import obstacles, pagination
 from app.queries.health import HEALTH_TABLE, STATUS, TaskHealth, from_row
 from app.queries.matching import letter_case, task_search, task_terms
 from app.queries.pagination import Order, Page
+from punctual.execution import signatures
 
 MAX_SORTED = 1_000
 """Maximum number of incidents whose tasks are sorted by urgency."""
@@ -270,4 +271,13 @@ def has_tasks(session: Session) -> bool:
 def targets(session: Session) -> list[TargetDetail]:
     """Return all targets that workers have offered, by name."""
     rows = session.execute(select(Target, _AVAILABLE).order_by(Target.name))
-    return [TargetDetail(target=target, available=available) for target, available in rows]
+    return [TargetDetail(target=_unwrapped(target), available=available) for target, available in rows]
+
+
+def _unwrapped(target: Target) -> Target:
+    """Return an unsaved copy with the parameters behind the target's decorators, if it has any."""
+    wrapped = signatures.find_wrapped(target.parameters)
+    if wrapped is None:
+        return target
+    values = {column.name: getattr(target, column.name) for column in Target.__table__.columns}
+    return Target(**values | {"parameters": wrapped["parameters"]})

@@ -5,7 +5,7 @@ from app.broker import publisher
 from app.dispatch import publishing
 from app.monitoring import bursts
 from app.notifications import obstacle_notices
-from app.obstacles import predecessors, survey
+from app.obstacles import files, predecessors, survey
 from beat.chores.turns import Chore, ChoreThread, TurnResult
 
 START_DELAY = 15.0
@@ -19,6 +19,7 @@ class ObstacleChores(ChoreThread):
     def __init__(self, publisher: publisher.Publisher) -> None:
         start = clock.monotonic() + START_DELAY
         chores = [
+            Chore(name="recheck_files", interval=30, step=recheck_files, next_at=start),
             Chore(name="find_obstacles", interval=5, step=self.find_obstacles, max_share=0.5, next_at=start),
             Chore(name="check_predecessors", interval=10, step=check_predecessors, next_at=start),
             Chore(name="notify_obstacles", interval=30, step=self.notify_obstacles, next_at=start),
@@ -53,6 +54,14 @@ def find_obstacles() -> TurnResult:
         if not has_more:
             checked += predecessors.update_local(session, now, state)
     return TurnResult(checked, more=has_more)
+
+
+def recheck_files() -> TurnResult:
+    """Let `find_obstacles` look again for missing programs and directories."""
+    if not files.are_shared():
+        return TurnResult()
+    with db.transaction() as session:
+        return TurnResult(survey.recheck_files(session))
 
 
 def check_predecessors() -> TurnResult:

@@ -202,6 +202,7 @@ BEGIN
             ('punctual_web', 'rollups', 'SELECT, INSERT, UPDATE (open, computed_at)'),
             ('punctual_web', 'incidents', 'SELECT, INSERT, UPDATE (run_id, note, cause, occurrences, reopened,'
                 ' last_seen_at, last_slot, closed_at, resolution, notify_pending, changed_at)'),
+            ('punctual_web', 'offers', 'SELECT'),
             ('punctual_web', 'obstacles', 'SELECT'),
             ('punctual_web', 'durations', 'SELECT'),
             ('punctual_web', 'forecasts', 'SELECT'),

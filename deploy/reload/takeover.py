@@ -48,7 +48,7 @@ class Reloader:
         old = [process for process in self.processes.all if not process.is_leaving]
         try:
             config, modules = self._check(requests.report)
-            breaks_tasks = self._check_tasks(modules, request, requests.report)
+            breaks_tasks = self._check_tasks(config, modules, request, requests.report)
             if breaks_tasks and request is not control.Request.RELOAD:
                 text = "a reload would break tasks. The server runs as before."
                 requests.finish(text, succeeded=False, breaks_tasks=True)
@@ -93,14 +93,18 @@ class Reloader:
         return config, modules
 
     def _check_tasks(
-        self, modules: module_check.Result, request: control.Request, report: Callable[[str], None]
+        self,
+        config: Configuration,
+        modules: module_check.Result,
+        request: control.Request,
+        report: Callable[[str], None],
     ) -> bool:
         """Report the tasks that could not run after the reload. Return whether any of them can run now."""
         from deploy.reload import task_check  # noqa: PLC0415 - its imports read the settings
 
         pids = [worker.pid for worker in of_command(self.processes.all, "worker")]
         try:
-            found = task_check.compare(self.config.settings, modules.offer, pids)
+            found = task_check.compare(self.config.settings, modules.offer, pids, config.settings.PUNCTUAL_CHANNEL_NAME)
         except Exception as exc:  # no stored task may keep a correction from being deployed
             problem = task_check.describe_failure(exc)
             if request is control.Request.CHECK:

@@ -17,7 +17,7 @@ from app import errors
 from app.messages import DEFAULT_QUEUE
 from app.models import Node, Task
 from app.monitoring.obstacle import Obstacle
-from app.obstacles import offers, survey
+from app.obstacles import offers, rules, survey
 from app.obstacles.offers import Offer
 from app.queries import obstacles
 from app.queries.obstacles import Cause
@@ -41,19 +41,30 @@ def check_present(settings: Settings, ignored_workers: Collection[str]) -> list[
     for url in settings.database_urls:
         with database.reading(url) as session:
             present = [offer for name, offer in offers.of_workers(session).items() if name not in ignored_workers]
-            causes += survey.judge_stored(session, present)
+            causes += survey.judge_stored(session, present, settings.PUNCTUAL_CHANNEL_NAME)
     return _describe(causes, "cannot run")
 
 
-def compare(settings: Settings, offer: Mapping[str, Any], replaced_pids: Collection[int | None]) -> Comparison:
-    """Judge the tasks as if a worker with this offer had replaced some of this machine. May raise Unavailable."""
+def compare(
+    settings: Settings,
+    offer: Mapping[str, Any],
+    replaced_pids: Collection[int | None],
+    channels: Collection[str] | None = None,
+) -> Comparison:
+    """Judge the tasks as if a worker with this offer had replaced some of this machine. May raise Unavailable.
+
+    `settings` are the present ones, and `channels` are the channels after the reload.
+    """
     new, remaining = [], []
     for url in settings.database_urls:
         with database.reading(url) as session:
             present = offers.of_workers(session)
-            causes = survey.judge_stored(session, _replace(session, present, Offer.from_json(offer), replaced_pids))
+            coming = _replace(session, present, Offer.from_json(offer), replaced_pids)
+            causes = survey.judge_stored(session, coming, channels)
+            if not causes:
+                continue
             # not the stored obstacles, because they may still describe the code before the previous reload
-            before = survey.judge_stored(session, list(present.values())) if causes else []
+            before = survey.judge_stored(session, list(present.values()), settings.PUNCTUAL_CHANNEL_NAME)
         counts = {cause.obstacle: cause.count for cause in before}
         for cause in causes:
             if cause.count > counts.get(cause.obstacle, 0):
@@ -91,6 +102,12 @@ def _queues_of_targets(session: Session, patterns: Collection[str]) -> set[str]:
     return queues
 
 
+def _consequence(finding: Obstacle, of_obstacle: str) -> str:
+    if finding.kind == rules.UNKNOWN_CHANNEL:
+        return "would lose notifications"
+    return "may fail" if isinstance(finding, rules.Risk) else of_obstacle
+
+
 def _describe(causes: Iterable[Cause], consequence: str) -> list[str]:
     merged: dict[Obstacle, Cause] = {}
     for cause in causes:
@@ -101,7 +118,7 @@ def _describe(causes: Iterable[Cause], consequence: str) -> list[str]:
         names = ", ".join(json.dumps(example.name, ensure_ascii=False) for example in cause.examples)
         if rest := cause.count - len(cause.examples):
             names += f" and {rest:,} more"
-        line = f"{tasks} {consequence}: {names}. {cause.obstacle.message} {cause.obstacle.remedy}"
+        line = f"{tasks} {_consequence(cause.obstacle, consequence)}: {names}. {cause.obstacle.text}"
         lines.append(output.clean(" ".join(line.splitlines())))  # the name of an argument must not control the terminal
     if len(merged) > MAX_CAUSES:
         lines.append(f"further tasks {consequence}. These are the first {MAX_CAUSES} of {len(merged):,} causes.")

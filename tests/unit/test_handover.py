@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from app.arguments import causes, placeholders
-from app.tasks.checks import near_misses
+from app.tasks.checks import advice as task_advice
 from punctual import context
 from punctual.execution import results
 
@@ -130,13 +130,13 @@ def test_a_function_that_reads_whole_parts_or_asks_for_the_excerpt_gets_no_warni
     ],
 )
 def test_saving_a_placeholder_that_may_be_an_excerpt_warns(written, warns):
-    warnings = near_misses.warnings("shell.run", [], {"argv": ["echo", f"{{{{{written}}}}}"]}, {"type": "after"})
+    warnings = task_advice.warnings("shell.run", [], {"argv": ["echo", f"{{{{{written}}}}}"]}, {"type": "after"})
     assert [f"{{{{{written}:whole}}}}" in each for each in warnings] == [True] * warns
 
 
 def test_saving_a_misspelt_suffix_warns():
     kwargs = {"argv": ["echo", "{{caused_by.result.stdout:hole}}"]}
-    [warning] = near_misses.warnings("shell.run", [], kwargs, {"type": "after"})
+    [warning] = task_advice.warnings("shell.run", [], kwargs, {"type": "after"})
     assert "{{caused_by.result.stdout:whole}}" in warning
 
 
@@ -156,10 +156,10 @@ def test_saving_a_misspelt_suffix_warns():
     ],
 )
 def test_a_misspelt_placeholder_gets_a_warning(written, meant):
-    warnings = near_misses.warnings("shell.run", [], {"argv": ["echo", f"{{{{{written}}}}}"]}, {"type": "after"})
+    warnings = task_advice.warnings("shell.run", [], {"argv": ["echo", f"{{{{{written}}}}}"]}, {"type": "after"})
     assert warnings == [f"{{{{{written}}}}} is sent as text. For the placeholder, write {{{{{meant}}}}}."]
 
 
 def test_other_braces_get_no_warning():
     kwargs = {"argv": ["echo", "{{caused_by.result.id}} {{.Names}} {{ user.name }} {{created_by}}"]}
-    assert near_misses.warnings("shell.run", [], kwargs, {"type": "after"}) == []
+    assert task_advice.warnings("shell.run", [], kwargs, {"type": "after"}) == []

@@ -7,7 +7,7 @@ import pytest
 
 from app.arguments import placeholders, shifts
 from app.db import placeholder_texts
-from app.tasks.checks import near_misses
+from app.tasks.checks import advice as task_advice
 from punctual import CurrentRun
 
 SLOT = datetime(2025, 3, 31, 0, 30, tzinfo=ZoneInfo("Europe/Berlin"))
@@ -21,7 +21,7 @@ def sent(text):
 
 def warnings(body, content_type="text/plain"):
     kwargs = {"body": body, "headers": {"Content-Type": content_type}}
-    return " ".join(near_misses.warnings("http.request", [], kwargs, {"type": "after"}))
+    return " ".join(task_advice.warnings("http.request", [], kwargs, {"type": "after"}))
 
 
 @pytest.mark.parametrize(

@@ -7,15 +7,14 @@ from sqlalchemy.orm import Session
 
 from app import errors, redaction, settings, shards
 from app.arguments import placeholders, validation
-from app.enums import SentBy
 from app.json_values import is_equal
 from app.models import Task
 from app.monitoring import nodes, releases
+from app.obstacles import rules
 from app.runs import limits
 from app.schemas import signatures
 from app.tasks import manual
 from app.tasks.checks import message_options
-from punctual.celery.calling import sending
 
 Fields = Mapping[str, Any]
 
@@ -27,10 +26,7 @@ UNKNOWN_TARGET_ADVICE = (
     f" Your own functions need PUNCTUAL_TASK_MODULES. {settings.config_hint('PUNCTUAL_TASK_MODULES=MODULE')}"
 )
 
-SHELL_ADVICE = f"Commands need PUNCTUAL_SHELL=on for the workers. {settings.config_hint('PUNCTUAL_SHELL=on')}"
-
-ALWAYS_COMPLETE = {"http.request", "shell.run"}
-"""The targets whose required arguments even a manual task must have, because its URL or program describes the task."""
+SHELL_ADVICE = rules.COMMANDS_OFF.remedy
 
 
 def fields_to_check(fields: Fields, task: Task | None = None) -> Fields:
@@ -126,7 +122,7 @@ def find_errors(session: Session, calls: Sequence[Fields]) -> Mapping[int, Mappi
     upgrade_errors = {features: nodes.upgrade_errors(session, features) for features in used_features}
     problems = {}
     for index, call in enumerate(calls):
-        is_shown = is_only_shown(call["sent_by"], call["message_headers"])
+        is_shown = rules.is_only_shown(call["sent_by"], call["message_headers"])
         problem = {} if is_shown else _call_errors(parameters_by_target, call)
         problem = {**problem, **message_options.find_errors(call)}
         if call["limit"] in unknown_limits:
@@ -137,11 +133,6 @@ def find_errors(session: Session, calls: Sequence[Fields]) -> Mapping[int, Mappi
         if problem:
             problems[index] = problem
     return problems
-
-
-def is_only_shown(sent_by: str, message_headers: Fields) -> bool:
-    """Return whether a task's call is only for display, because the app's own scheduler makes it."""
-    return sent_by == SentBy.APP and bool(sending.find_scheduler_queue(message_headers))
 
 
 def _find_parameters(session: Session, target_names: set[str]) -> dict[str, Any]:
@@ -166,7 +157,7 @@ def _call_errors(parameters_by_target: Mapping[str, Any], call: Fields) -> Mappi
     problems = {}
     if (parameters := parameters_by_target[target]) is not None:
         names = [parameter["name"] for parameter in parameters]
-        may_omit = call["may_omit"] and target not in ALWAYS_COMPLETE
+        may_omit = call["may_omit"] and target not in rules.ALWAYS_COMPLETE
         problems = signatures.find_errors(target, parameters, args, kwargs, may_omit=may_omit)
         problems = problems or validation.find_errors(target, names, args, kwargs)
     return problems or placeholders.find_errors(target, args, kwargs)

@@ -11,6 +11,18 @@ from sqlalchemy.orm import Session
 
 from app import shards
 from app.json_values import seconds_number
+from app.messages import HTTP_REQUEST
+from app.models import Task
+
+DEFAULT_TASK_TIMEOUT = 300
+
+DEFAULT_REQUEST_TIMEOUT = 30
+
+TIMEOUT_POSITION = 6
+"""The index of `timeout` among the arguments of `http.request`."""
+
+MARGIN = 5
+"""Seconds by which a task should outlast its request, because the error of the request is more precise."""
 
 
 class Options(NamedTuple):
@@ -38,4 +50,24 @@ def warnings(target: str, options: Options, timeout: timedelta, max_attempts: in
         yield (
             f"{target} declares more retries than the task allows, because retry.max_attempts is {max_attempts}."
             f" Set it to {options.max_attempts}, which retries after any exception."
+        )
+
+
+def request_warnings(task: Task) -> Iterator[str]:
+    """Yield a sentence if only one of the two timeouts of a URL call was raised."""
+    if task.target != HTTP_REQUEST:
+        return
+    given = task.kwargs.get("timeout", dict(enumerate(task.args)).get(TIMEOUT_POSITION))
+    of_task = seconds_number(task.timeout)
+    of_request: float = DEFAULT_REQUEST_TIMEOUT
+    margin: float = MARGIN
+    if isinstance(given, int | float):
+        of_request = given
+        margin = max(given, DEFAULT_REQUEST_TIMEOUT)  # the author knows both timeouts, and may leave room
+        if given > of_task:
+            yield f"The request may take {given:g} s, but the task's timeout stops it after {of_task} s. Raise timeout."
+    if of_task != DEFAULT_TASK_TIMEOUT and of_task > of_request + margin:
+        yield (
+            f"The task's timeout is {of_task} s, but the request fails after {of_request:g} s."
+            " To wait longer, set timeout in kwargs too."
         )

@@ -55,7 +55,9 @@ def restore(
     before = losses.remember(task)
     if earlier is not None:
         _change_to(session, now, task, earlier)
-    return near_misses.Saved(task, losses.warnings(before, task, now))
+    [saved] = near_misses.of_tasks(session, [task])
+    saved.warnings.extend(losses.warnings(before, task, now))
+    return saved
 
 
 def reopen(session: Session, now: datetime, task: Task, name: str) -> None:

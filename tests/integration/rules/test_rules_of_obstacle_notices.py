@@ -97,6 +97,19 @@ def test_a_cause_is_notified_again_after_its_repair_but_not_after_a_long_restart
     assert len(box.mails) == 2
 
 
+@pytest.mark.thorough
+def test_a_resumed_task_is_notified_after_the_others_of_its_cause_were_repaired(system, wait, box):
+    repaired, paused = payroll(system), payroll(system, name="bonus")
+    system.post(f"/tasks/{paused['id']}/pause")
+    deploy(system, PAY_RENAMED)
+    wait(30, 300)
+    system.patch(f"/tasks/{repaired['id']}", kwargs={"period": 1})
+    wait(30)
+    system.post(f"/tasks/{paused['id']}/resume")
+    wait(30, 30)
+    assert [subject for _, subject in subjects(box)] == ["[Punctual] bonus cannot run", "[Punctual] payroll cannot run"]
+
+
 def test_planned_states_and_short_obstacles_are_not_notified(system, wait, box):
     tasks = [
         payroll(system, name="paused"),

@@ -26,8 +26,9 @@ def local(system):
     return system
 
 
-def compare(targets):
-    return task_check.compare(settings.load(), announcements.describe_offer(targets, {}).to_json(), [os.getpid()])
+def compare(targets, channels=None):
+    offer = announcements.describe_offer(targets, {}).to_json()
+    return task_check.compare(settings.load(), offer, [os.getpid()], channels)
 
 
 @pytest.mark.parametrize("shard_count", [1, 2])
@@ -68,6 +69,15 @@ def test_the_tasks_of_an_app_break_only_if_their_pattern_is_removed(local, confi
     configure(PUNCTUAL_EXTERNAL_TARGETS="")
     [line] = compare(TARGETS).new
     assert line.startswith('1 task would break: "invoices".')
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("system_settings", [{"PUNCTUAL_CHANNEL_HR": "json://127.0.0.1:9/never-notified"}])
+def test_removing_a_channel_names_its_tasks_in_all_queues(local, system_settings):
+    local.create(name="payroll", queue="reports", schedule=YEARLY, notify={"channels": ["hr"]})
+    assert compare(TARGETS, ["hr"]) == ([], [])
+    [line] = compare(TARGETS, []).new
+    assert line.startswith('1 task would lose notifications: "payroll". The channel hr is not set')
 
 
 def test_an_unavailable_database_does_not_pass_the_check(tmp_path):

@@ -1,0 +1,70 @@
+"""Applies the rules to tasks that are being saved or resumed, without waiting for a beat's survey."""
+
+from collections import defaultdict
+from collections.abc import Collection, Sequence
+from uuid import UUID
+
+from sqlalchemy import func, select
+from sqlalchemy.orm import Session
+
+from app.enums import TaskState
+from app.models import StoredOffer, Task
+from app.monitoring import nodes
+from app.monitoring.obstacle import Obstacle
+from app.obstacles import offers, predecessors, rules
+from app.obstacles.offers import Offer
+
+MAX_SUMMARY = 10
+"""Causes that the summary of many tasks names."""
+
+
+def of_tasks(session: Session, tasks: Sequence[Task]) -> dict[UUID, list[Obstacle]]:
+    """Return the obstacles and risks of each task."""
+    found = _of_calls(session, tasks)
+    for task_id, obstacle in predecessors.of_tasks(session, tasks).items():
+        found[task_id].append(obstacle)
+    return found
+
+
+def summarize(session: Session, tasks: Sequence[Task]) -> list[str]:
+    """Return a warning for each cause. It ignores upstream tasks, because a later batch may resume them."""
+    found = _of_calls(session, tasks)
+    names = defaultdict(list)
+    for task in tasks:
+        for obstacle in found[task.id]:
+            names[obstacle].append(task.name)
+    lines = []
+    for obstacle, (first, *others) in names.items():
+        subject = f"{first} and {len(others):,} more" if others else first
+        lines.append(f"{subject}: {obstacle.text}")
+    return lines[:MAX_SUMMARY]
+
+
+def _of_calls(session: Session, tasks: Sequence[Task]) -> dict[UUID, list[Obstacle]]:
+    found: dict[UUID, list[Obstacle]] = {task.id: [] for task in tasks}
+    in_use = [task for task in tasks if task.state in {TaskState.ACTIVE, TaskState.PAUSED}]
+    if not in_use:
+        return found
+    by_queue = _read_offers(session, {task.queue for task in in_use})
+    channels = nodes.channels(session) if any(task.notify for task in in_use) else None
+    for task in in_use:
+        call = rules.Call._make(getattr(task, name) for name in rules.Call._fields)
+        found[task.id] = rules.judge(call, by_queue[task.queue], channels)
+    return found
+
+
+def _read_offers(session: Session, queues: Collection[str]) -> dict[str, list[Offer]]:
+    found = {queue: [offers.FITTING] for queue in queues}
+    # after an upgrade, the role of web lacks this permission until deploy/permissions/postgresql.sql is applied again
+    is_readable = func.has_table_privilege(StoredOffer.__tablename__, "SELECT")
+    may_read, now = session.execute(select(is_readable, func.statement_timestamp())).one()
+    served = offers.digests_by_queue(session, now) if may_read else {}
+    if not served:  # an outage of all workers is no mistake in a task
+        return found
+    loaded = offers.load(session, {digest for queue in queues for digest in served.get(queue, ())})
+    for queue in queues:
+        if queue not in served:
+            found[queue] = []
+        elif served[queue]:  # otherwise its workers are starting or draining
+            found[queue] = [loaded[digest] for digest in sorted(served[queue])]
+    return found

@@ -1,0 +1,149 @@
+"""Advice about a task that can run, but probably does not do what its author means."""
+
+import difflib
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import islice
+from typing import Any
+
+from app import json_values
+from app.arguments import causes, placeholders, shell_scripts, shifts
+from app.db import placeholder_texts
+from app.tasks.checks import pipelines
+
+MAX_WARNINGS = 10
+
+_BRACES = re.compile(r"\{\{([^{}]{1,100})\}\}")
+_OUTPUT = re.compile(r"\{\{((?:url:|json:)?caused_by\.result\.std(?:out|err))\}\}")
+_WRONG_SUFFIX = re.compile(r"\{\{((?:url:|json:)?caused_by\.result\.std(?:out|err)):(?!whole\}\})")
+_NEARLY_SHIFTED = re.compile(
+    r"(?P<encoding>url:|json:)?(?P<name>[a-z_ -]{1,20}?)\s*(?P<shift>[+-]\s*[0-9][^:]*)(?P<format>:.+)?", re.IGNORECASE
+)
+_NEARLY = re.compile(
+    r"(?P<name>task|run|attempt|(?:scheduled|planned)[-_ ]?(?:for|at))(?:[._](?:name|id))?\s*(?P<format>:.+)?"
+    r"|secrets?\s*[.:]\s*(?P<secret>\w+)",
+    re.IGNORECASE,
+)
+
+
+def warnings(target: str, args: Sequence[Any], kwargs: Mapping[str, Any], schedule: Mapping[str, Any]) -> list[str]:
+    """Return a sentence for each probable mistake in the arguments."""
+    arguments = placeholders.by_name(target, args, kwargs)
+    found = [
+        *_body_warnings(arguments.get("body"), arguments.get("headers")),
+        *(warning for text in json_values.texts(arguments) for warning in _misspellings(text)),
+    ]
+    if schedule.get("type") == "after":
+        found += _excerpt_warnings(arguments)
+    if target not in placeholders.ARGUMENTS:
+        found += _unfilled_warnings(target, [list(args), dict(kwargs)])
+    if pipelines.hide_failures(arguments.get("argv")):
+        found.append(pipelines.WARNING)
+    if shell_scripts.contains_name(arguments.get("argv")):
+        found.append(f"The shell reads the name of the task as a part of its script. {shell_scripts.ADVICE}")
+    return list(islice(dict.fromkeys(found), MAX_WARNINGS))
+
+
+def _unfilled_warnings(target: str, values: list[Any]) -> Iterator[str]:
+    for text in json_values.texts(values):
+        for match in placeholders.PLACEHOLDER.finditer(text):
+            source = "its environment" if "secret." in match[1] else "punctual.current_run()"
+            yield (
+                f"{target} gets {match[0][:100]} as text, because only URL calls and commands have placeholders."
+                f" Let the function read the value from {source}."
+            )
+
+
+def _excerpt_warnings(arguments: Mapping[str, Any]) -> Iterator[str]:
+    for text in json_values.texts(arguments):
+        for name in _OUTPUT.findall(text):
+            yield (
+                f"If the output is long, {{{{{name}}}}} has only its start and its end."
+                f" To fail the run instead, write {{{{{name}{causes.WHOLE}}}}}."
+            )
+        for name in _WRONG_SUFFIX.findall(text):
+            yield f"{{{{{name}}}}} has an unknown suffix. Did you mean {{{{{name}{causes.WHOLE}}}}}?"
+
+
+def uses_planned_for(target: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bool:
+    return any("planned_for" in text.lower() for text in json_values.texts(placeholders.by_name(target, args, kwargs)))
+
+
+def notify_warnings(notify: Mapping[str, Any] | None, schedule: Mapping[str, Any]) -> Iterator[str]:
+    if notify and notify.get("after_failures", 1) > 1 and schedule.get("type") in {"now", "once"}:
+        yield "This task runs only once, so with after_failures above 1 nobody is notified of its failure."
+
+
+def _misspellings(text: str) -> Iterator[str]:
+    for match in _BRACES.finditer(text):
+        if placeholders.PLACEHOLDER.fullmatch(match[0]):
+            is_constant = re.fullmatch("(url:|json:)?(scheduled|planned)_for[^:]*:[^%]+", match[1])
+            if is_constant and match[0] != placeholder_texts.UNDERSCORE:
+                yield f"The format in {match[0]} is sent as text. Use a format such as %Y-%m-%d or %H:%M."
+        elif advice := _shift_advice(match[1].strip()):
+            yield f"{match[0]} is sent as text. {advice}"
+        elif nearly := _NEARLY.fullmatch(match[1].strip()) or _NEARLY.fullmatch(_without_typo(match[1].strip())):
+            yield f"{match[0]} is sent as text. For the placeholder, write {{{{{_corrected(nearly)}}}}}."
+        elif cause := _corrected_cause(match[1].strip()):
+            yield f"{match[0]} is sent as text. For the placeholder, write {{{{{cause}}}}}."
+
+
+def _shift_advice(text: str) -> str | None:
+    if text.partition(":")[0].lower() == "yesterday":
+        return "For the day before the slot, write {{scheduled_for-1d:%Y-%m-%d}}."
+    shifted = _NEARLY_SHIFTED.fullmatch(text)
+    if shifted is None:
+        return None
+    nearly = _NEARLY.fullmatch(shifted["name"]) or _NEARLY.fullmatch(_without_typo(shifted["name"]))
+    if nearly is None or not _corrected(nearly).endswith("_for"):
+        return None
+    shift = shifted["shift"].replace(" ", "").lower()
+    if not re.fullmatch(shifts.PATTERN, shift):
+        return shifts.ADVICE
+    corrected = f"{shifted['encoding'] or ''}{_corrected(nearly)}{shift}{shifted['format'] or ''}"
+    return f"For the placeholder, write {{{{{corrected}}}}}."
+
+
+def _corrected_cause(text: str) -> str | None:
+    encoding = next((prefix for prefix in placeholders.ENCODINGS if text.startswith(prefix)), "")
+    corrected = causes.corrected(text.removeprefix(encoding).strip())
+    return corrected and encoding + corrected
+
+
+def _without_typo(text: str) -> str:
+    word = re.split("[.:]", text)[0]
+    similar = difflib.get_close_matches(
+        word.lower(), ("task", "attempt", "scheduled_for", "planned_for", "secret"), cutoff=0.8
+    )
+    return similar[0] + text.removeprefix(word) if similar else text
+
+
+def _corrected(nearly: re.Match[str]) -> str:
+    if nearly["secret"]:
+        return f"secret.{nearly['secret']}"
+    name = nearly["name"].lower()
+    time = next((word for word in ("scheduled", "planned") if name.startswith(word)), None)
+    return f"{time}_for{nearly['format'] or ''}" if time else name
+
+
+def _body_warnings(body: object, headers: object) -> Iterator[str]:
+    if not body or not isinstance(body, str):
+        return
+    pairs = headers.items() if isinstance(headers, dict) else ()
+    content_type = next((str(value).lower() for name, value in pairs if name.lower() == "content-type"), None)
+    if content_type is None:
+        yield "The body has no Content-Type, so the receiver may ignore it. Add this header, or use json."
+        return
+    quotes = position = 0
+    for match in placeholders.PLACEHOLDER.finditer(body):
+        name = match[1]
+        quotes += re.sub(r"\\.", "", body[position : match.start()]).count('"')
+        position = match.end()
+        is_result = name.startswith("caused_by.result")
+        is_any_text = is_result or name in {"task", "caused_by.task", "caused_by.error"} or name.startswith("secret.")
+        is_json_itself = is_result and quotes % 2 == 0  # outside of a string
+        has_offset = re.fullmatch("(scheduled|planned)_for[^:]*(:.*%z.*)?", name)
+        if "x-www-form-urlencoded" in content_type and (is_any_text or has_offset):
+            yield f"In a form, a + in {{{{{name}}}}} arrives as a space. Write {{{{url:{name}}}}}."
+        elif "json" in content_type and is_any_text and not is_json_itself:
+            yield f"A quote in {{{{{name}}}}} would break the JSON. Write {{{{json:{name}}}}}."

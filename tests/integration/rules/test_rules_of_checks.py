@@ -1,0 +1,100 @@
+"""Saving, resuming and health judge a task by the same rules. Advice leaves it healthy."""
+
+import functools
+
+import pytest
+from support.obstacles import COMMAND, MONTHLY, PAY_RENAMED, deploy, obstacles_of, target
+
+from beat.chores.obstacles import find_obstacles
+
+URL = "https://example.com/"
+YESTERDAY = "{{scheduled_for-1d:%Y-%m-%d}}"
+
+
+def request(timeout=300, path="", **kwargs):
+    return {"target": "http.request", "kwargs": {"url": URL + path, **kwargs}, "timeout": timeout}
+
+
+def jittered(expression, path=YESTERDAY, jitter=3600):
+    schedule = {"type": "cron", "expression": expression, "timezone": "Asia/Tokyo"}
+    return request(path=path) | {"schedule": schedule, "jitter": jitter}
+
+
+def judge(system, **fields):
+    """Save a task, and return its warnings and its obstacles as sentences."""
+    task = system.create(**{"schedule": MONTHLY} | fields)
+    find_obstacles()
+    return task.get("warnings", []), [f"{each['message']} {each['remedy']}" for each in obstacles_of(system, task)]
+
+
+def test_advice_is_a_warning_but_no_obstacle(system):
+    deploy(system, COMMAND)
+    system.create(name="nightly", **jittered("30 23 * * *", ""))
+    for fields, words in [
+        ({"target": "shell.run", "args": [["sh", "-c", "pg_dump | gzip"]]}, "pipefail"),
+        ({"kwargs": {"day": [YESTERDAY]}}, "current_run()"),
+        ({"args": ["{{secret.BANK}}"]}, "as text"),
+        (request(600), "fails after 30 s"),
+        (request(60), "fails after 30 s"),
+        (request(600) | {"kwargs": {"url": URL, "timeout": 60}}, "fails after 60 s"),
+        (request() | {"kwargs": {"url": URL, "timeout": 600}}, "after 300 s"),
+        (jittered("30 23 * * *"), "{{planned_for-1d:%Y-%m-%d}}"),
+        (jittered("30 23 * * *", "{{url:scheduled_for:%Y-%m}}"), "midnight"),
+        (jittered("30 1 * * *", "{{scheduled_for-2h:%d}}"), "midnight"),
+        (request(path=YESTERDAY) | {"schedule": {"type": "after", "task": "nightly"}}, "midnight"),
+        (request(path="{{caused_by.run}}") | {"schedule": {"type": "manual"}}, "caused_by"),
+    ]:
+        [warning], obstacles = judge(system, **fields)
+        assert words in warning
+        assert obstacles == []
+
+
+@pytest.mark.thorough
+def test_similar_correct_tasks_get_no_warning(system):
+    deploy(system)
+    for fields in [
+        {"args": ["Dear {{name}}"]},
+        request(),
+        request(35),
+        request(10),
+        request(660) | {"kwargs": {"url": URL, "timeout": 600}},
+        request(path="{{literal:caused_by.run}}"),
+        jittered("0 23 * * *"),
+        jittered("*/5 * * * *"),
+        jittered("30 23 15 * *", "{{scheduled_for:%Y-%m}}"),
+        jittered("30 23 * * *", "{{planned_for-1d:%Y-%m-%d}}"),
+        jittered("30 23 * * *", "{{scheduled_for:%Y%m%d-%H%M}}"),
+    ]:
+        assert judge(system, **fields) == ([], []), fields
+
+
+def test_saving_warns_of_the_obstacles_that_health_then_lists(system):
+    deploy(system)
+    upstream = system.create(name="upstream", schedule=MONTHLY)
+    system.post(f"/tasks/{upstream['id']}/pause")
+    for fields in [
+        {"queue": "defualt"},
+        request(path="{{caused_by.result}}"),
+        {"schedule": {"type": "after", "task": "upstream"}},
+    ]:
+        warnings, [obstacle] = judge(system, **fields)
+        assert warnings == [obstacle]
+
+
+def logged(function):
+    @functools.wraps(function)
+    def wrapper(*args, **kwargs):
+        return function(*args, **kwargs)
+
+    return wrapper
+
+
+@pytest.mark.parametrize(("decorator", "is_certain"), [(logged, True), (functools.cache, False)])
+def test_wrong_arguments_behind_a_decorator_are_saved_with_a_warning(system, decorator, is_certain):
+    deploy(system, target("staff.pay", logged(decorator(PAY_RENAMED.run))))
+    [warning], obstacles = judge(system, target="staff.pay", kwargs={"month": 1})
+    assert "has no argument month" in warning
+    assert obstacles == ([warning] if is_certain else [])
+    assert judge(system, target="staff.pay", kwargs={"period": 1}) == ([], [])
+    [listed] = [each for each in system.get("/targets")["items"] if each["name"] == "staff.pay"]
+    assert [each["name"] for each in listed["parameters"]] == ["period"]

@@ -1,0 +1,46 @@
+"""Pipelines that hide a failure, and programs that cannot start."""
+
+import pytest
+
+from app import settings
+from app.obstacles import files
+from app.tasks.checks import pipelines
+
+
+@pytest.mark.parametrize("script", ["a|b", "a 'x' | b > \"y\"", "# it's\na |& b", 'x="$(a | b)"', "a || b | c"])
+def test_a_pipeline_hides_failures_unless_it_has_pipefail(script):
+    assert pipelines.hide_failures(["sh", "-c", script])
+    assert pipelines.hide_failures(["nice", "/bin/bash", "-lc", script])
+    assert not pipelines.hide_failures(["bash", "-o", "pipefail", "-c", script])
+    assert not pipelines.hide_failures(["bash", "-c", f"set -euo pipefail; {script}"])
+    assert not pipelines.hide_failures(["grep", "-c", script])
+
+
+@pytest.mark.parametrize(
+    "script", ["a || b", "a 'x|y' \"|\" \\|", "a # | b", "a >| b", "case $x in a|b) c;; d|e) f;; esac", "a $((1|2))"]
+)
+def test_other_bars_are_no_pipeline(script):
+    assert not pipelines.hide_failures(["sh", "-c", script])
+
+
+@pytest.mark.parametrize(
+    ("arguments", "problem"),
+    [
+        ({"argv": ["sh"]}, None),
+        ({"argv": ["./job"], "cwd": "bin"}, None),
+        ({"argv": ["job"], "env": {"PATH": "bin"}}, None),
+        ({"argv": ["./job"], "cwd": "{{task}}"}, None),
+        ({"argv": ["job"], "cwd": "bin"}, "The program job was not found."),
+        ({"argv": ["./bin"]}, "The program ./bin is not executable."),
+        ({"argv": ["sh"], "cwd": "gone"}, "The directory gone does not exist."),
+        ({"argv": ["job --password hidden"]}, "The first item of argv is not an executable program."),
+    ],
+)
+def test_a_file_is_missed_only_for_a_worker_of_the_same_server(tmp_path, monkeypatch, arguments, problem):
+    (tmp_path / "bin").mkdir()
+    (tmp_path / "bin/job").touch(0o755)
+    monkeypatch.setitem(settings.start_environment(), "PUNCTUAL", str(tmp_path))
+    worker = files.describe() | {"directory": str(tmp_path)}
+    assert files.find_problem(arguments, worker) == problem
+    assert files.find_problem(arguments, worker | {"server": "elsewhere"}) is None
+    assert files.find_problem(arguments, {}) is None
