@@ -22,7 +22,7 @@ from app.tasks.calendars import calendars
 from app.tasks.system import diagnosis
 from app.tasks.system.problems import Problem
 from web.access import auth
-from web.ui import charts, incidents, rendering
+from web.ui import charts, incidents, overview_rows, rendering
 from web.ui.filters import count
 from web.ui.rendering import blp, page
 from web.ui.system import notifications
@@ -72,6 +72,7 @@ def overview() -> flask.Response:
     *marks, end = _marks(now, period, zone)
     with auth.reading() as session:
         tasks = _tasks(session, now)
+        rows = _rows(session, system["found"], tasks.pop("problems"))
         figures = rollups.punctuality(session, now, period.mark * period.marks)
         volumes = rollups.volumes(session, marks[0], period.step, math.ceil((end - marks[0]) / period.step))
     flask.g.incidents = sum(tasks["affected"].values())
@@ -80,6 +81,7 @@ def overview() -> flask.Response:
         **system,
         **tasks,
         verdict=_verdict(system["found"], system["blocked"], tasks),
+        rows=rows,
         max_rows=MAX_ROWS,
         figures=figures,
         chart=charts.volumes(volumes, zone, partial(_runs_of, step=period.step, address=flask.url_for("ui.all_runs"))),
@@ -127,6 +129,12 @@ def _tasks(session: Session, now: datetime) -> dict[str, Any]:
     }
 
 
+def _rows(session: Session, found: Sequence[Problem], failures: Sequence[incidents.Problem]) -> overview_rows.Rows:
+    task_ids = [each.task_id for row in failures for each in row.group.incidents]
+    health = queries.health(session, task_ids) if found and task_ids else {}
+    return overview_rows.arrange(found, failures, health)
+
+
 def _affected(session: Session) -> dict[Health, int]:
     """Return the number of tasks with open incidents by their health. Tasks with missed runs count as late, even if
     they have finished."""
@@ -142,10 +150,10 @@ def _verdict(found: Sequence[Problem], blocked: int, tasks: Mapping[str, Any]) -
     sentences = []
     if outage:
         sentences.append(outage.message.removesuffix("."))
-    if blocked:
-        sentences.append(f"{count(blocked, 'task')} cannot run")
     if affected := _affected_text(tasks["affected"]):
         sentences.append(affected)
+    if blocked:
+        sentences.append(f"{count(blocked, 'task')} cannot run")
     if found and not sentences:
         sentences.append("The system needs attention")
     if not outage and (healthy := _healthy_text(tasks["counts"], tasks["affected"], blocked)):

@@ -1,9 +1,12 @@
 """Saving, resuming and health judge a task by the same rules. Advice leaves it healthy."""
 
 import functools
+from types import SimpleNamespace
+from uuid import UUID
 
 import pytest
-from support.obstacles import COMMAND, MONTHLY, PAY_RENAMED, deploy, obstacles_of, target
+from support.notifying import fail
+from support.obstacles import COMMAND, MONTHLY, PAY, PAY_RENAMED, deploy, obstacles_of, payroll, target
 
 from beat.chores.obstacles import find_obstacles
 
@@ -98,3 +101,18 @@ def test_wrong_arguments_behind_a_decorator_are_saved_with_a_warning(system, dec
     assert judge(system, target="staff.pay", kwargs={"period": 1}) == ([], [])
     [listed] = [each for each in system.get("/targets")["items"] if each["name"] == "staff.pay"]
     assert [each["name"] for each in listed["parameters"]] == ["period"]
+
+
+@pytest.mark.thorough
+def test_the_overview_lists_failures_first_and_each_problem_once(system, browser):
+    deploy(system, PAY)
+    payroll(system)
+    deploy(system, PAY_RENAMED)
+    failing = system.create(name="fails-today", schedule=MONTHLY, **request(path="{{caused_by.run}}"))
+    fail(SimpleNamespace(id=UUID(failing["id"])))
+    find_obstacles()
+    card = browser.get("/").text.partition('<h2 id="health">')[2].partition("</section>")[0]
+    assert card.startswith("1 task is failing")
+    assert card.count(">fails-today<") == card.count("Remove the placeholder") == 1
+    assert card.index(">fails-today<") < card.index(">payroll<")
+    assert ">staff.pay has no argument month." in browser.get("/tasks").text

@@ -15,6 +15,7 @@ from werkzeug.datastructures import MultiDict
 from app import clock, db, errors, queries
 from app.enums import Health
 from app.models import Task
+from app.obstacles import rules
 from app.queries import Page, obstacles
 from app.schemas.fields import Choice, Text
 from app.tasks.skips import running_slots
@@ -98,6 +99,7 @@ def all_tasks() -> flask.Response:
     labels = [set(task.labels.items()) for task in task_page.items]
     return page(
         "tasks",
+        unfit_prefix=rules.UNFIT_PREFIX,
         tasks=task_page,
         statuses=statuses,
         outages=outages,
