@@ -48,7 +48,8 @@ def _of_calls(session: Session, tasks: Sequence[Task]) -> dict[UUID, list[Obstac
     by_queue = _read_offers(session, {task.queue for task in in_use})
     channels = nodes.channels(session) if any(task.notify for task in in_use) else None
     for task in in_use:
-        call = rules.Call._make(getattr(task, name) for name in rules.Call._fields)
+        # a task of `create_many` is a plain object, which may lack `call_id`
+        call = rules.Call._make(getattr(task, name, None) for name in rules.Call._fields)
         found[task.id] = rules.judge(call, by_queue[task.queue], channels)
     return found
 

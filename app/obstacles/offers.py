@@ -117,7 +117,7 @@ def digests_by_queue(session: Session, now: datetime) -> dict[str, set[str]]:
     """Return the present offers of each served queue. A queue has none while its workers start or drain."""
     found: dict[str, set[str]] = {queue: set() for queue in nodes.served_queues(session)}
     for worker in _ready_workers(session, now):
-        for queue in found.keys() & worker.details["queues"]:
+        for queue in found.keys() & worker.details.get("queues", ()):
             found[queue].add(_digest_of(worker))
     if app_queues := found.keys() & settings.load().external_queues:
         announced = _digests_of_apps(session, now)

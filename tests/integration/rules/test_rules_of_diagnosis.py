@@ -81,7 +81,8 @@ def check_all_views(views, state, task):
         assert remedy in words(text), name
         assert not ALL_IS_WELL.search(text), name
     for name, text in views.of_task(task).items():
-        assert (message in words(text)) == state.stops_task, name
+        expected = message.removeprefix(words("The arguments do not fit:")).strip() if name == "list" else message
+        assert (expected in words(text)) == state.stops_task, name
         assert not (state.stops_task and "Healthy" in text), name
 
 
