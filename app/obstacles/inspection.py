@@ -7,6 +7,7 @@ from uuid import UUID
 from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
+from app import settings
 from app.enums import TaskState
 from app.models import StoredOffer, Task
 from app.monitoring import nodes
@@ -47,11 +48,21 @@ def _of_calls(session: Session, tasks: Sequence[Task]) -> dict[UUID, list[Obstac
         return found
     by_queue = _read_offers(session, {task.queue for task in in_use})
     channels = nodes.channels(session) if any(task.notify for task in in_use) else None
+    call_ids = _read_call_ids(session, in_use)
     for task in in_use:
-        # a task of `create_many` is a plain object, which may lack `call_id`
-        call = rules.Call._make(getattr(task, name, None) for name in rules.Call._fields)
+        columns = {name: getattr(task, name) for name in rules.Call._fields if name != "call_id"}
+        call = rules.Call(**columns, call_id=call_ids.get(task.id))
         found[task.id] = rules.judge(call, by_queue[task.queue], channels)
     return found
+
+
+def _read_call_ids(session: Session, tasks: Sequence[Task]) -> dict[UUID, str | None]:
+    """Read the column in one query, because it is not loaded with a task. Only the tasks of apps have a value."""
+    app_queues = settings.load().external_queues
+    ids = [task.id for task in tasks if task.queue in app_queues]
+    if not ids:
+        return {}
+    return dict(session.execute(select(Task.id, Task.call_id).where(Task.id.in_(ids))).all())
 
 
 def _read_offers(session: Session, queues: Collection[str]) -> dict[str, list[Offer]]:
@@ -59,9 +70,11 @@ def _read_offers(session: Session, queues: Collection[str]) -> dict[str, list[Of
     # after an upgrade, the role of web lacks this permission until deploy/permissions/postgresql.sql is applied again
     is_readable = func.has_table_privilege(StoredOffer.__tablename__, "SELECT")
     may_read, now = session.execute(select(is_readable, func.statement_timestamp())).one()
-    served = offers.digests_by_queue(session, now) if may_read else {}
-    if not served:  # an outage of all workers is no mistake in a task
+    if not may_read:
         return found
+    served = offers.digests_by_queue(session, now)
+    if served.keys() <= settings.load().external_queues:  # an outage of all workers is no mistake in a task
+        queues = served.keys() & queues
     loaded = offers.load(session, {digest for queue in queues for digest in served.get(queue, ())})
     for queue in queues:
         if queue not in served:
