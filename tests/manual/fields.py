@@ -21,7 +21,7 @@ fields are the same in the REST API, the Python client, YAML files and `punctual
 ```yaml
 - name: nightly-report
   target: http.request
-  kwargs: {method: POST, url: "https://example.com/report"}
+  kwargs: {method: POST, url: "https://example.com/report", timeout: 590}
   schedule: {type: cron, expression: "0 9 * * MON-FRI", timezone: Europe/Paris}
   timeout: 10m
   retry: {max_attempts: 3}
