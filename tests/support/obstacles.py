@@ -7,7 +7,11 @@ Each of the two fails if it takes over a minute.
 """
 
 import math
+import shutil
+import tempfile
+import weakref
 from collections.abc import Callable
+from pathlib import Path
 from typing import NamedTuple
 
 from celery import Celery
@@ -111,6 +115,21 @@ def _commands_off(system, _configure):
     return Case(task, "The workers do not allow commands.", lambda: deploy(system, COMMAND))
 
 
+def _placeholder(system, _configure):
+    task = payroll(system, target="http.request", kwargs={"url": "https://example.com/{{caused_by.run}}"})
+    message = "Only a task with the schedule after has values for {{caused_by.…}}, so each run will fail."
+    return Case(task, message, lambda: system.patch(f"/tasks/{task['id']}", kwargs={"url": "https://example.com/"}))
+
+
+def _missing_file(system, configure):
+    folder = Path(tempfile.mkdtemp())
+    weakref.finalize(system, shutil.rmtree, folder)
+    configure(PUNCTUAL=str(folder))
+    deploy(system, COMMAND)
+    task = payroll(system, target="shell.run", kwargs={"argv": [f"{folder}/pay"]})
+    return Case(task, f"The program {folder}/pay was not found.", lambda: (folder / "pay").touch(0o755))
+
+
 def _chain(system):
     first = system.create(shard=0, name="timesheets", target="debug.fail", schedule=MONTHLY)
     return first, payroll(system, shard=1, target="debug.echo", schedule={"type": "after", "task": "timesheets"})
@@ -176,6 +195,8 @@ _ARRANGEMENTS = {
         {"PUNCTUAL_HTTP_ALLOW_PRIVATE": "on"},
         {"PUNCTUAL_HTTP_ALLOW_PRIVATE": "off"},
     ),
+    "placeholder": _placeholder,
+    "missing_file": _missing_file,
     "predecessor_failing": _predecessor_failing,
     "predecessor_paused": _predecessor_paused,
     "predecessor_deleted": _predecessor_deleted,

@@ -20,7 +20,7 @@ from app.messages import DEFAULT_QUEUE
 from app.models import Target
 from app.monitoring import bottlenecks, nodes
 from app.monitoring.bottlenecks import Capacity
-from app.obstacles import offers
+from app.obstacles import files, offers
 from punctual.execution import signatures
 from workers.attempt import outcomes, shortages, task_class
 from workers.event_loop.parent.pool import loops
@@ -114,6 +114,7 @@ def _offer(rows: Iterable[Mapping[str, Any]], module_problems: Mapping[str, str]
         secrets_with_values=sorted(config.PUNCTUAL_SECRET_NAME),
         allows_private=config.PUNCTUAL_HTTP_ALLOW_PRIVATE,
         external_targets=[pattern for pattern, _ in config.PUNCTUAL_EXTERNAL_TARGETS],
+        files=files.describe(),
     )
 
 

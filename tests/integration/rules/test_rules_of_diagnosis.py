@@ -49,6 +49,8 @@ STATES = [
     State("arguments", "warning tasks"),
     State("secret", "warning tasks"),
     State("private_address", "warning tasks"),
+    State("placeholder", "warning tasks"),
+    State("missing_file", "warning tasks"),
     State("predecessor_failing", "warning tasks"),
     State("predecessor_paused", "warning tasks"),
     State("predecessor_deleted", "warning tasks"),
