@@ -1,5 +1,6 @@
 """Check the target and arguments of a task against the targets that workers offer, and its limit and channels."""
 
+import shlex
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -21,12 +22,17 @@ Fields = Mapping[str, Any]
 DEFAULTS: Fields = {"target": None, "args": [], "kwargs": {}, "limit": None, **message_options.DEFAULTS}
 """The fields to check, and their values if a client omits them."""
 
-UNKNOWN_TARGET_ADVICE = (
-    "GET /targets lists the available targets. A task of another Celery app must be named in PUNCTUAL_EXTERNAL_TARGETS."
-    f" Your own functions need PUNCTUAL_TASK_MODULES. {settings.config_hint('PUNCTUAL_TASK_MODULES=MODULE')}"
-)
-
 SHELL_ADVICE = rules.COMMANDS_OFF.remedy
+
+
+def unknown_target_advice() -> str:
+    """Return how to add a target. The line to paste keeps the present modules, which a reload may change."""
+    modules = ",".join([*settings.load().PUNCTUAL_TASK_MODULES, "MODULE"])
+    hint = settings.config_hint(shlex.quote(f"PUNCTUAL_TASK_MODULES={modules}"))
+    return (
+        "GET /targets lists the available targets. A task of another Celery app must be named in"
+        f" PUNCTUAL_EXTERNAL_TARGETS. Your own functions need PUNCTUAL_TASK_MODULES. {hint}"
+    )
 
 
 def fields_to_check(fields: Fields, task: Task | None = None) -> Fields:
@@ -152,7 +158,7 @@ def _call_errors(parameters_by_target: Mapping[str, Any], call: Fields) -> Mappi
     if target not in parameters_by_target:
         if settings.load().external_queue(target):
             return {}  # its app is not connected, so only that app knows its targets
-        advice = SHELL_ADVICE if target == "shell.run" else UNKNOWN_TARGET_ADVICE
+        advice = SHELL_ADVICE if target == "shell.run" else unknown_target_advice()
         return {"target": [f"Unknown target {target!r}. {advice}"]}
     problems = {}
     if (parameters := parameters_by_target[target]) is not None:

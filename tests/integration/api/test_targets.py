@@ -115,7 +115,7 @@ def test_a_task_can_be_created_while_no_worker_offers_its_known_target(offered, 
 def test_an_unknown_target_is_rejected(offered, client):
     body = {"target": "billing.refund", "schedule": HOURLY}
     assert refused(client.post(URL, json=body)) == {
-        "target": [f"Unknown target 'billing.refund'. {arguments.UNKNOWN_TARGET_ADVICE}"]
+        "target": [f"Unknown target 'billing.refund'. {arguments.unknown_target_advice()}"]
     }
 
 
@@ -231,3 +231,9 @@ def test_an_older_worker_keeps_a_target_available_without_restoring_its_old_desc
     announcements.announce_targets([charge], describes=False)
     assert "cents" in listed(client)["signature"]
     assert listed(client)["available"]
+
+
+def test_the_advice_for_an_unknown_target_keeps_the_present_modules(client, configure):
+    configure(PUNCTUAL_TASK_MODULES="jobs,reports")
+    response = client.post("/api/v1/tasks", json={"target": "gone", "schedule": {"type": "now"}})
+    assert "PUNCTUAL_TASK_MODULES=jobs,reports,MODULE " in response.text

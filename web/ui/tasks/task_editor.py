@@ -223,7 +223,7 @@ def _show(session: Session, form: forms.TaskForm, effect: Effect | None = None, 
     if form.target.errors:
         similar = difflib.get_close_matches(form.text("target"), [each.target.name for each in offered], cutoff=0.4)
         hint = f"Did you mean {' or '.join(similar)}?" if similar else "Choose one from the list."
-        form.target.errors = [each.replace(arguments.UNKNOWN_TARGET_ADVICE, hint) for each in form.target.errors]
+        form.target.errors = [each.replace(arguments.unknown_target_advice(), hint) for each in form.target.errors]
     form.parameters = target_parameters.named(target)
     channels = sorted({*nodes.channels(session), *(form.notify_channels.data or ())})
     form.notify_channels.choices = [(name, name) for name in channels]
