@@ -131,6 +131,8 @@ class ChangedTasks(TypedDict):
     """Only for a dry run: the number of tasks, including the rest."""
     items: NotRequired[list[dict[str, Any]]]
     """Only for a dry run: `id`, `name` and `note` of each task."""
+    warnings: NotRequired[list[str]]
+    """Only after resuming: the reasons why some of the tasks may not work."""
 
 
 class ChangedRuns(TypedDict):

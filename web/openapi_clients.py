@@ -12,6 +12,7 @@ OPTIONAL = {
     ("Backfilled", "slots"),
     ("Cancelled", "items"),
     ("DoneMany", "items"),
+    ("DoneMany", "warnings"),
     ("DoneMany", "total"),
     ("DryRunResult", "warnings"),
     ("EditedCalendar", "affected_tasks"),

@@ -12,6 +12,7 @@ from sqlalchemy.orm import Session
 from app import clock, db, models, queries
 from app.enums import TaskState
 from app.models import Task
+from app.obstacles import inspection
 from app.tasks import chains, lifecycle
 from app.tasks.pauses import stops
 
@@ -33,6 +34,7 @@ class BulkResult:
 
     tasks: int
     more: bool
+    warnings: Sequence[str] = ()
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -109,10 +111,10 @@ def resume(
     deadline = clock.monotonic() + TIME_LIMIT
     for count in range(0, len(tasks), RESUME_STEP):
         if clock.monotonic() > deadline:  # skipping the slots of a long pause takes long
-            return BulkResult(tasks=count, more=True)
+            return BulkResult(tasks=count, more=True, warnings=inspection.summarize(session, tasks[:count]))
         step = tasks[count : count + RESUME_STEP]
         lifecycle.resume_all(session, now, step, since, enables=enables)
-    return BulkResult(tasks=len(tasks), more=more)
+    return BulkResult(tasks=len(tasks), more=more, warnings=inspection.summarize(session, tasks))
 
 
 def delete(session: Session, now: datetime, filters: Fields, *, dry_run: bool = False) -> BulkResult:

@@ -87,6 +87,15 @@ class DoneManySchema(Schema):
     more = fields.Boolean(metadata={"description": "Whether more tasks match. Repeat the request for these."})
     total = fields.Integer(metadata={"description": f"Number of tasks including those beyond this call. {ONLY_DRY}"})
     items = fields.List(fields.Nested(AffectedTaskSchema), metadata={"description": ONLY_DRY})
+    warnings = fields.List(
+        fields.String(), metadata={"description": "Why resumed tasks may not work. Absent if no reason is known."}
+    )
+
+    @ma.post_dump
+    def _omit_empty(self, data: dict[str, Any], **_: Any) -> dict[str, Any]:
+        if not data.get("warnings"):
+            data.pop("warnings", None)
+        return data
 
 
 class RunFilterSchema(ActionSchema):

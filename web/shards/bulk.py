@@ -57,7 +57,11 @@ def change_tasks(step: Step[bulk.BulkResult], *, is_dry: bool = False) -> bulk.B
     if is_dry:
         return in_one(routes.EVERYWHERE, step)
     results = in_each(step)
-    return bulk.BulkResult(tasks=sum(each.tasks for each in results), more=any(each.more for each in results))
+    return bulk.BulkResult(
+        tasks=sum(each.tasks for each in results),
+        more=any(each.more for each in results),
+        warnings=[warning for each in results for warning in each.warnings],
+    )
 
 
 def change_runs(step: Step[RunsResult], *, is_dry: bool = False) -> RunsResult:

@@ -1,6 +1,7 @@
 """Each way to save a task warns of a doubtful schedule, and of the contacts that it removes."""
 
 import json
+import re
 
 import pytest
 from support.browsing import add_node
@@ -121,3 +122,19 @@ def test_a_new_task_takes_parts_and_rejects_unknown_ones(punctual, ask):
 )
 def test_an_expression_of_another_scheduler_gets_fitting_advice(punctual, expression, advice):
     assert advice in punctual("preview", expression, code=1).stderr
+
+
+@pytest.mark.thorough
+def test_each_way_to_resume_a_task_warns_of_its_obstacle(punctual, register, browser, send):
+    task = register(name="pay", target="http.request", kwargs={"url": "https://example.com/{{caused_by.run}}"})
+    for words in (["pay"], ["--note", "audit", "--yes"]):
+        punctual("tasks", "pause", "pay", "--note", "audit")
+        assert "each run will fail" in punctual("tasks", "resume", *words).stderr
+    selection = re.search(r'action="([^"]+)" id="selection"', browser.get("/tasks").text)[1]
+    for address, fields in [
+        (f"/tasks/{task['id']}/resume", {}),
+        ("/tasks/resume-all?note=audit", {}),
+        (selection, {"action": "resume", "task": task["id"]}),
+    ]:
+        punctual("tasks", "pause", "pay", "--note", "audit")
+        assert "each run will fail" in send(address, **fields).text + browser.get("/tasks").text, address

@@ -215,9 +215,9 @@ def pause(query: Fields, fields: Fields, task_id: UUID) -> tuple[models.Task, di
 @blp.view("POST", "/tasks/<uuid:task_id>/resume")
 @blp.arguments(web_schemas.IfMatchSchema, location="headers")
 @blp.arguments(schemas.ResumeSchema, required=False)
-@blp.response(200, schemas.TaskSchema, headers=ETAG)
+@blp.response(200, task_schemas.SavedTaskSchema, headers=ETAG)
 @blp.error_responses(404, 409, 412, 428)
-def resume(query: Fields, fields: Fields, task_id: UUID) -> tuple[models.Task, dict[str, str]]:
+def resume(query: Fields, fields: Fields, task_id: UUID) -> tuple[near_misses.Saved, dict[str, str]]:
     """Resume a paused task.
 
     If its app has disabled it, only the pause ends, and `state` stays `paused`.
@@ -227,7 +227,8 @@ def resume(query: Fields, fields: Fields, task_id: UUID) -> tuple[models.Task, d
         task = lifecycle.resume(
             session, db.now(session), task_id, fields["since"], version=query["version"], keep_pause=keep_pause
         )
-    return task, tag(task)
+        [saved] = near_misses.of_tasks(session, [task])
+    return saved, tag(task)
 
 
 @blp.view("POST", "/tasks/<uuid:task_id>/skip")

@@ -81,6 +81,7 @@ def _repeat(step: Step) -> tuple[int, bool]:
                 raise
             return total, True  # the earlier batches are committed
         total += result.tasks
+        task_actions.flash_warnings(result.warnings)
         if not result.more or clock.monotonic() > end:
             return total, result.more
 

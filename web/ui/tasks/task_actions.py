@@ -11,12 +11,15 @@ from sqlalchemy.orm import Session
 
 from app import db, errors, queries, schemas, shards
 from app.enums import Role
+from app.obstacles import inspection
 from app.tasks import chains, extra_runs, lifecycle
 from web.access import auth
 from web.shards import routes
 from web.ui import filters, form_values, once, rendering
 from web.ui.rendering import blp, page, redirect_back, safe_address
 from web.ui.tasks import pauses, task_list
+
+MAX_WARNINGS = 3
 
 Act = Callable[[Session, datetime, UUID], bool]
 """Applies an action to a task. Returns False if the task is already in the wanted state."""
@@ -60,7 +63,16 @@ def _resume(versions: Mapping[UUID, int], session: Session, now: datetime, task_
     if not task.has_pause:
         raise errors.Conflict(f"{task.name} has no pause, but its entry is disabled.")
     lifecycle.resume_all(session, now, [task], resume_from())
+    flash_warnings(inspection.summarize(session, [task]))
     return True
+
+
+def flash_warnings(warnings: Sequence[str]) -> None:
+    """Show the first warnings of a request. The session cookie has no room for more."""
+    shown = flask.g.setdefault("shown_warnings", [])
+    for warning in warnings[: MAX_WARNINGS - len(shown)]:
+        shown.append(warning)
+        flask.flash(warning[:300], "lasting")
 
 
 def resume_from() -> lifecycle.Since | None:

@@ -16,6 +16,7 @@ from app.monitoring.statistics import durations
 from app.notifications import contacts, deliveries
 from app.sources import health as source_health
 from app.tasks import chains, extra_runs, lifecycle, upcoming
+from app.tasks.checks import near_misses
 from app.tasks.system import diagnosis
 from web.access import auth
 from web.ui import charts, filters, form_values, once, rendering
@@ -132,6 +133,8 @@ def resume_task(task_id: UUID) -> flask.Response:
     since = task_actions.resume_from()
     with auth.transaction() as session:
         task = lifecycle.resume(session, db.now(session), task_id, since)
+        [saved] = near_misses.of_tasks(session, [task])
+    task_actions.flash_warnings(saved.warnings)
     if task.disabled_reason:
         return redirect_back(f"{task.name} stays paused until its app enables it. {task.note}", _address(task_id))
     return redirect_back(f"{task.name} resumed.", _address(task_id))

@@ -91,7 +91,7 @@ def _apply_to_one(console: Console, action: str, task: str, extra: Json) -> None
         if action == "resume" and changed_task.get("disabled_reason"):
             console.say(f"warning: the task stays paused until its app enables it. {changed_task['note']}")
             title = "No pause is left on task"
-        console.one(changed_task, console.changed_task(title))
+        console.saved(changed_task, console.changed_task(title))
 
 
 def _show_dry_run(console: Console, action: str, task: str | None, body: Json) -> None:
@@ -140,6 +140,8 @@ def _apply_to_all(console: Console, action: str, body: Json) -> int:
         while True:
             response: Json = console.api.post(f"/tasks/bulk/{action}", body)
             total += int(response["tasks"])
+            for warning in response.get("warnings", ()):
+                console.say(f"warning: {warning}")
             if not response["more"] or not response["tasks"]:
                 return total
     except PunctualError:
