@@ -61,7 +61,7 @@ def _look(arguments: Mapping[str, Any], worker: Mapping[str, str]) -> str | None
     search_path = (arguments.get("env") or {}).get("PATH", worker["path"])
     directory = Path(worker["directory"], cwd)
     if cwd and "{{" not in cwd and not directory.is_dir():
-        return f"The directory {cwd} does not exist."
+        return f"Directory not found: {cwd}."
     folders = [""] if "/" in program else search_path.split(os.pathsep)
     candidates = [directory / folder / program for folder in folders]
     if any("{{" in str(each) or shutil.which(each) for each in candidates):  # only a run can fill a placeholder
@@ -69,5 +69,5 @@ def _look(arguments: Mapping[str, Any], worker: Mapping[str, str]) -> str | None
     if "=" in program or " " in program:  # probably a whole command line, which may contain a password
         return "The first item of argv is not an executable program."
     if any(each.exists() for each in candidates):
-        return f"The program {program} is not executable."
-    return f"The program {program} was not found."
+        return f"Program not executable: {program}."
+    return f"Program not found: {program}."

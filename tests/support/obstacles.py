@@ -127,7 +127,7 @@ def _missing_file(system, configure):
     configure(PUNCTUAL=str(folder))
     deploy(system, COMMAND)
     task = payroll(system, target="shell.run", kwargs={"argv": [f"{folder}/pay"]})
-    return Case(task, f"The program {folder}/pay was not found.", lambda: (folder / "pay").touch(0o755))
+    return Case(task, f"Program not found: {folder}/pay.", lambda: (folder / "pay").touch(0o755))
 
 
 def _chain(system):

@@ -30,9 +30,9 @@ def test_other_bars_are_no_pipeline(script):
         ({"argv": ["./job"], "cwd": "bin"}, None),
         ({"argv": ["job"], "env": {"PATH": "bin"}}, None),
         ({"argv": ["./job"], "cwd": "{{task}}"}, None),
-        ({"argv": ["job"], "cwd": "bin"}, "The program job was not found."),
-        ({"argv": ["./bin"]}, "The program ./bin is not executable."),
-        ({"argv": ["sh"], "cwd": "gone"}, "The directory gone does not exist."),
+        ({"argv": ["job"], "cwd": "bin"}, "Program not found: job."),
+        ({"argv": ["./bin"]}, "Program not executable: ./bin."),
+        ({"argv": ["sh"], "cwd": "gone"}, "Directory not found: gone."),
         ({"argv": ["job --password hidden"]}, "The first item of argv is not an executable program."),
     ],
 )
