@@ -51,8 +51,10 @@ def find_problem(arguments: Mapping[str, Any], worker: Mapping[str, str]) -> str
 
 def _server() -> str | None:
     """Identify a server by its host and its data folder, which `deploy.local.supervisor` gives to its processes."""
-    data = settings.start_environment().get("PUNCTUAL")
-    return f"{socket.gethostname()}:{data}" if data else None
+    environment = settings.start_environment()
+    if "_PUNCTUAL_SERVER" not in environment:
+        return None
+    return f"{socket.gethostname()}:{environment.get('PUNCTUAL')}"
 
 
 def _look(arguments: Mapping[str, Any], worker: Mapping[str, str]) -> str | None:

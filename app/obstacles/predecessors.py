@@ -77,7 +77,7 @@ def of_tasks(session: Session, tasks: Sequence[Task]) -> dict[UUID, Obstacle]:
         (task, task.predecessor_id) for task in tasks if task.predecessor_id and task.state == TaskState.ACTIVE
     ]
     followed = {predecessor_id for _, predecessor_id in followers}
-    troubles = _find_troubles(session, followed)
+    troubles = _find_troubles(session, {each for each in followed if layout.of_task(each) not in shards.others()})
     for shard in shards.others():
         if chosen := {task_id for task_id in followed if layout.of_task(task_id) == shard}:
             with suppress(errors.Unavailable):

@@ -124,7 +124,7 @@ def _placeholder(system, _configure):
 def _missing_file(system, configure):
     folder = Path(tempfile.mkdtemp())
     weakref.finalize(system, shutil.rmtree, folder)
-    configure(PUNCTUAL=str(folder))
+    configure(_PUNCTUAL_SERVER="test")
     deploy(system, COMMAND)
     task = payroll(system, target="shell.run", kwargs={"argv": [f"{folder}/pay"]})
     return Case(task, f"Program not found: {folder}/pay.", lambda: (folder / "pay").touch(0o755))

@@ -5,6 +5,7 @@ import pytest
 from app import settings
 from app.obstacles import files
 from app.tasks.checks import pipelines
+from deploy.local import supervisor
 
 
 @pytest.mark.parametrize("script", ["a|b", "a 'x' | b > \"y\"", "# it's\na |& b", 'x="$(a | b)"', "a || b | c"])
@@ -39,7 +40,7 @@ def test_other_bars_are_no_pipeline(script):
 def test_a_file_is_missed_only_for_a_worker_of_the_same_server(tmp_path, monkeypatch, arguments, problem):
     (tmp_path / "bin").mkdir()
     (tmp_path / "bin/job").touch(0o755)
-    monkeypatch.setitem(settings.start_environment(), "PUNCTUAL", str(tmp_path))
+    monkeypatch.setitem(settings.start_environment(), supervisor.SERVER_VARIABLE, "test")
     worker = files.describe() | {"directory": str(tmp_path)}
     assert files.find_problem(arguments, worker) == problem
     assert files.find_problem(arguments, worker | {"server": "elsewhere"}) is None

@@ -83,7 +83,7 @@ def prepare(client, example):
         client.put(f"/api/v1/calendars/{name}", json={})
     for name in named("limit", example):
         client.put(f"/api/v1/limits/{name}", json={"concurrency": 1})
-    for name in named("after|task", example):
+    for name in named("--after|task", example):
         client.post("/api/v1/tasks", json=UPSTREAM | {"name": name})
 
 
