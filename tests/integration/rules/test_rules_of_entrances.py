@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 
 import pytest
 import yaml
+from pydantic import validate_call
 from support import receivers
 from support.browsing import add_node, form_values_of
 
@@ -14,7 +15,7 @@ from app.monitoring import releases
 from workers.targets import http, shell
 
 WAYS = ("form", "cli", "rest", "file")
-YEARLY = {"type": "cron", "expression": "0 0 1 1 *", "timezone": "UTC"}
+YEARLY = {"type": "cron", "expression": "30 23 1 7 *", "timezone": "UTC"}
 BASH = ["bash", "-o", "pipefail", "-c"]
 OMITTED = {"Idempotency-Key": None, "user-agent": None, "Origin": "null"}
 
@@ -30,10 +31,12 @@ def _targets(system):
     def cleanup(*, days=30, really_delete=False, zone="north"):
         return repr((days, really_delete, zone))
 
+    validated = celery_app.task(name="validated", shared=False, lazy=False)(validate_call(cleanup.run))
     system.worker.stop()
-    system.add_worker(targets=(cleanup, http.request, shell.run))
+    system.add_worker(targets=(cleanup, validated, http.request, shell.run))
     yield
     celery_app.tasks.unregister("cleanup")
+    celery_app.tasks.unregister("validated")
 
 
 @pytest.fixture(scope="module")
@@ -56,10 +59,10 @@ class Row:
     """A part of each warning."""
 
 
-def function(typed, kwargs, effect, *warnings):
-    form = {"what": "celery", "target": "cleanup"} | {f"kw-{name}": text for name, text in typed.items()}
-    cli = f"--target cleanup --kwargs '{json.dumps(kwargs)}'"
-    return Row(form, cli, {"target": "cleanup", "kwargs": kwargs}, effect, warnings)
+def function(typed, kwargs, effect, *warnings, target="cleanup"):
+    form = {"what": "celery", "target": target} | {f"kw-{name}": text for name, text in typed.items()}
+    cli = f"--target {target} --kwargs '{json.dumps(kwargs)}'"
+    return Row(form, cli, {"target": target, "kwargs": kwargs}, effect, warnings)
 
 
 def command(argv, effect, *warnings):
@@ -80,6 +83,24 @@ ROWS = {
         {"days": "7", "really_delete": "False", "zone": "10115"},
         {"days": 7, "really_delete": False, "zone": "10115"},
         "(7, False, '10115')",
+    ),
+    "decorated function": function({"days": "7"}, {"days": 7}, "(7, False, 'north')", target="validated"),
+    "placeholder for a function": function({"zone": "{{task}}"}, {"zone": "{{task}}"}, "'{{task}}'", "as text"),
+    "pipeline in sh": command(["sh", "-c", "false | cat"], "succeeded", "pipefail"),
+    "result without an upstream task": command(["echo", "{{caused_by.result}}"], "failed", "caused_by"),
+    "jitter past midnight": Row(
+        {"what": "command", "command": "true {{scheduled_for-1d:%d}}", "jitter": "1h"},
+        "--set jitter=3600 -- true {{scheduled_for-1d:%d}}",
+        {"target": "shell.run", "kwargs": {"argv": ["true", "{{scheduled_for-1d:%d}}"]}, "jitter": 3600},
+        "succeeded",
+        ["planned_for"],
+    ),
+    "only the task's timeout": Row(
+        {"what": "celery", "target": "http.request", "kw-url": "RECEIVER", "timeout": "10m"},
+        "--url RECEIVER --set timeout=600",
+        {"target": "http.request", "kwargs": {"url": "RECEIVER"}, "timeout": 600},
+        "Idempotency-Key: RUN",
+        ["fails after 30 s"],
     ),
     "words without a shell": command(["printf", "%s,", "a b", "$HOME"], "succeeded: a b,$HOME,"),
     "pipeline": command([*BASH, "echo dump | tr a-z A-Z"], "succeeded: DUMP"),
