@@ -14,20 +14,20 @@ ADVICE = 'Write "$PUNCTUAL_TASK" in the script instead of {{task}}.'
 
 def contains_name(argv: object) -> bool:
     """Whether the script of a shell contains the name of the task. Its arguments may, because they stay text."""
-    return any("{{task}}" in script or "{{json:task}}" in script for script in _scripts(argv))
+    return any("{{task}}" in script or "{{json:task}}" in script for script in scripts(argv))
 
 
 def check_causes(argv: object) -> None:
     """Raise ValueError if the run of a predecessor would choose the program, or add code to a script."""
     program = map(str, argv[:1] if isinstance(argv, list) else ())
-    if any(re.search(r"\{\{(url:|json:)?caused_by\.", code) for code in (*program, *_scripts(argv))):
+    if any(re.search(r"\{\{(url:|json:)?caused_by\.", code) for code in (*program, *scripts(argv))):
         raise ValueError(
             "A value of caused_by would be executed here. Put the placeholder into a variable of env, and write"
             ' "$VARIABLE" in the script.'
         )
 
 
-def _scripts(argv: object) -> Iterator[str]:
+def scripts(argv: object) -> Iterator[str]:
     is_shell = awaits_script = False
     previous = ""
     for word in map(str, argv if isinstance(argv, list) else ()):

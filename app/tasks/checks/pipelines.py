@@ -24,7 +24,7 @@ def hide_failures(argv: object) -> bool:
     """Return whether a command passes a pipeline to a shell that ignores its earlier exit codes."""
     if re.search("pipe_?fail|pipestatus", str(argv), re.IGNORECASE):
         return False
-    for script in shell_scripts._scripts(argv):  # noqa: SLF001 - the only parser of a shell's options
+    for script in shell_scripts.scripts(argv):
         code = _ALTERNATIVES.sub("", _TEXT.sub(_keep_commands, script))
         if _PIPE.search(code):
             return True

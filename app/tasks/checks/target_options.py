@@ -13,16 +13,12 @@ from app import shards
 from app.json_values import seconds_number
 from app.messages import HTTP_REQUEST
 from app.models import Task
+from punctual import _time_limits
 
 DEFAULT_TASK_TIMEOUT = 300
 
-DEFAULT_REQUEST_TIMEOUT = 30
-
 TIMEOUT_POSITION = 6
 """The index of `timeout` among the arguments of `http.request`."""
-
-MARGIN = 5
-"""Seconds by which a task should outlast its request, because the error of the request is more precise."""
 
 
 class Options(NamedTuple):
@@ -59,11 +55,11 @@ def request_warnings(task: Task) -> Iterator[str]:
         return
     given = task.kwargs.get("timeout", dict(enumerate(task.args)).get(TIMEOUT_POSITION))
     of_task = seconds_number(task.timeout)
-    of_request: float = DEFAULT_REQUEST_TIMEOUT
-    margin: float = MARGIN
+    of_request: float = _time_limits.REQUEST_TIMEOUT
+    margin: float = _time_limits.MARGIN
     if isinstance(given, int | float):
         of_request = given
-        margin = max(given, DEFAULT_REQUEST_TIMEOUT)  # the author knows both timeouts, and may leave room
+        margin = max(given, _time_limits.REQUEST_TIMEOUT)  # the author knows both timeouts, and may leave room
         if given > of_task:
             yield f"The request may take {given:g} s, but the task's timeout stops it after {of_task} s. Raise timeout."
     if of_task != DEFAULT_TASK_TIMEOUT and of_task > of_request + margin:
