@@ -90,7 +90,7 @@ def _misspellings(text: str) -> Iterator[str]:
 
 def _shift_advice(text: str) -> str | None:
     if text.partition(":")[0].lower() == "yesterday":
-        return "For the day before the slot, write {{scheduled_for-1d:%Y-%m-%d}}."
+        return "For the day before the slot, write {{planned_for-1d:%Y-%m-%d}}."
     shifted = _NEARLY_SHIFTED.fullmatch(text)
     if shifted is None:
         return None
