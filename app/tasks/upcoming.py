@@ -53,6 +53,8 @@ class Preview:
     slots: list[datetime]
     warnings: list[str]
     closed_days: list[ClosedDay] = field(default_factory=list)
+    planned_for: datetime | None = None
+    """The original time of the first slot, if a calendar has moved it."""
 
 
 def preview(
@@ -91,7 +93,8 @@ def preview(
     if calendar is None:
         return result
     closed = _closed_days(timetable, calendar, max(now, starts_at or now), next_slots[-1])
-    return replace(result, warnings=warnings + calendar_warnings.urgent(calendar, now), closed_days=closed)
+    warnings = warnings + calendar_warnings.urgent(calendar, now)
+    return replace(result, warnings=warnings, closed_days=closed, planned_for=timetable.planned_for(next_slots[0]))
 
 
 def _closed_days(table: schedules.Timetable, calendar: Calendar, since: datetime, until: datetime) -> list[ClosedDay]:

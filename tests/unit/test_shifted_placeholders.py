@@ -46,7 +46,7 @@ def test_a_shift_counts_in_the_zone_of_the_task(text, value):
         ("{{scheduled_for-1M:%m}}", "-1mo"),
         ("{{scheduled_for-1}}", "one unit"),
         ("{{ scheduled_at - 1D:%Y-%m }}", "write {{scheduled_for-1d:%Y-%m}}."),
-        ("{{yesterday}}", "write {{scheduled_for-1d:%Y-%m-%d}}."),
+        ("{{yesterday}}", "write {{planned_for-1d:%Y-%m-%d}}."),
     ],
 )
 def test_an_unclear_shift_stays_text_with_advice(text, advice):

@@ -246,6 +246,14 @@ def test_the_preview_has_the_schedule_in_words_its_slots_and_warnings(send, brow
     assert "problem" in never
 
 
+def test_the_preview_of_a_moved_slot_has_its_planned_date(browser, client):
+    client.put("/api/v1/calendars/office", json={"weekend": ["SAT", "SUN"]})
+    fields = {"what": "url", "url": "https://example.com/{{planned_for:%d}}-{{scheduled_for:%d}}"}
+    fields |= {"kind": "cron", "expression": "0 9 * * SAT", "starts_at": "2090-01-04T00:00"}
+    fields |= {"calendar": "office", "on_closed": "next", "csrf_token": token(browser.get("/tasks/new").text)}
+    assert "example.com/07-09" in browser.post("/tasks/new", data=FORM | fields, headers={"X-Part": "preview"}).text
+
+
 def test_the_preview_of_an_edit_shows_added_and_removed_slots(browser, send, register):
     task = register(schedule={"type": "cron", "expression": "0 9 * * *"})
     address = f"/tasks/{task['id']}/edit"

@@ -132,7 +132,7 @@ def _argv(text: str, shell: list[str], *, in_shell: bool) -> list[str]:
         if placeholders.PLACEHOLDER.search(text):
             raise ValueError(
                 'A shell would execute the text of a placeholder. Use "$PUNCTUAL_TASK", "$PUNCTUAL_RUN" or'
-                ' "$PUNCTUAL_SCHEDULED_FOR", or put the placeholder into a variable'
+                ' "$PUNCTUAL_PLANNED_FOR", or put the placeholder into a variable'
             )
         return [*shell, text]
     text = text.replace("\\\n", "")

@@ -42,6 +42,7 @@ class SchedulePreview:
     problems: list[str]
     closed_days: Sequence[tuple[str, str, str | None]] = ()
     """The first days that a calendar closes, each with the reason and the day to which it moves."""
+    planned_for: datetime | None = None
 
 
 def schedule(session: Session, form: forms.TaskForm, now: datetime) -> SchedulePreview:
@@ -68,6 +69,7 @@ def schedule(session: Session, form: forms.TaskForm, now: datetime) -> ScheduleP
         removed=removed,
         problems=[],
         closed_days=_closed_days(plan.closed_days, zone),
+        planned_for=plan.planned_for,
     )
 
 
@@ -138,7 +140,7 @@ class CallPreview:
     problems: Sequence[str] = ()
 
 
-def call(form: forms.TaskForm, slot: datetime) -> CallPreview:
+def call(form: forms.TaskForm, slot: datetime, planned_for: datetime | None = None) -> CallPreview:
     """Describe the first call. An empty form has no problems, because nothing was typed yet."""
     if not form.text("target" if form.card == "celery" else form.card):
         return CallPreview()
@@ -149,6 +151,8 @@ def call(form: forms.TaskForm, slot: datetime) -> CallPreview:
         name = wording.suggested_name(draft)
         local_slot = slot.astimezone(form_values.time_zone(form.text("timezone") or "UTC"))
         run = CurrentRun(id="RUN-ID", task_id="", task_name=form.text("name") or name, scheduled_for=local_slot)
+        if planned_for:
+            run = replace(run, planned_for=planned_for.astimezone(local_slot.tzinfo))
         json_values.check_json(vars(draft))
         return CallPreview(text=wording.call_text(draft, run, is_masked=False), name=name)
     except errors.Invalid as exc:
