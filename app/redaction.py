@@ -1,5 +1,6 @@
 """Masks in the fields of tasks. The rule for secrets is in `punctual.text.masks`, which the command line shares."""
 
+import json
 import re
 from collections.abc import Mapping
 from typing import Any
@@ -14,6 +15,9 @@ FIELDS = ("args", "kwargs", "message_headers")
 """The fields of a task that may contain secrets."""
 
 MASKED_JSON_KEY = re.compile(r'"([^"]*+)"\s*+:\s*+"\*\*\*"')
+
+_STAND_IN = "stand-in-for-a-mask"
+_WORD = re.compile(r'[^\s"?&]+')
 
 
 def mask_arguments(fields: Mapping[str, Any]) -> dict[str, Any]:
@@ -30,3 +34,22 @@ def contains_mask(value: Any, name: str = "") -> bool:
     if name == "body" and isinstance(value, str):  # after an edit, it may no longer be JSON
         return any(SECRET.search(key) for key in MASKED_JSON_KEY.findall(value))
     return bool(value == MASK and SECRET.search(name))
+
+
+def contains_inner_mask(value: Any) -> bool:
+    """Return whether a text or a command line has a mask where `mask_thoroughly` would hide a secret."""
+    if MASK not in str(value):
+        return False
+    filled = json.loads(json.dumps(value).replace(MASK, _STAND_IN))
+    shown = json.dumps(mask_thoroughly(filled))
+    unchanged = set(_WORD.findall(shown)).intersection(_WORD.findall(json.dumps(value)))
+    if not any(MASK in word for word in unchanged):  # the stars are part of a longer secret
+        return False
+    return shown.count(_STAND_IN) < json.dumps(mask(filled)).count(_STAND_IN)
+
+
+def loses_secret(sent: Any, stored: Any) -> bool:
+    """Return whether a mask would take the place of a secret inside of a stored text or command line."""
+    if not contains_inner_mask(sent) or contains_inner_mask(stored):
+        return False
+    return bool(mask_thoroughly(stored) != mask(stored))

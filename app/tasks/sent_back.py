@@ -47,11 +47,14 @@ def check_new(session: Session, fields: Fields) -> None:
         return
     state = _state(fields, TaskState.ACTIVE)
     hidden = _hidden_arguments(fields)
-    if state == TaskState.ACTIVE and not hidden:
+    masked = [name for name in redaction.FIELDS if redaction.contains_inner_mask(fields.get(name))]
+    if state == TaskState.ACTIVE and not hidden and not masked:
         return
     original = _find_original(session, fields[read_only.KEY].get("id"))
     if hidden and original and original.is_deferred:
         raise errors.Invalid(errors={name: [redaction.MASKED_MESSAGE] for name in hidden})
+    if lost := [name for name in masked if not redaction.contains_inner_mask(getattr(original, name, None))]:
+        raise errors.Invalid(errors={name: [redaction.MASKED_MESSAGE] for name in lost})
     if state != TaskState.ACTIVE and (original is None or original.state != state):
         raise errors.Invalid(errors={"state": [NEW_STATE_ERROR]})
 
@@ -73,7 +76,7 @@ def _find_original(session: Session, sent_id: Any) -> Any:
     except ValueError:
         return None
     query = select(Task.state, Task.call.is_not(None).label("is_deferred")).where(Task.id == task_id)
-    return session.execute(query).first()
+    return session.execute(query.add_columns(Task.args, Task.kwargs, Task.message_headers)).first()
 
 
 def _has_masked_webhook(fields: Fields) -> bool:

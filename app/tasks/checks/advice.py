@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Any
 
-from app import json_values
+from app import json_values, redaction
 from app.arguments import causes, placeholders, shell_scripts, shifts
 from app.db import placeholder_texts
 from app.tasks.checks import pipelines
@@ -37,6 +37,8 @@ def warnings(target: str, args: Sequence[Any], kwargs: Mapping[str, Any], schedu
         found += _excerpt_warnings(arguments)
     if target not in placeholders.ARGUMENTS:
         found += _unfilled_warnings(target, [list(args), dict(kwargs)])
+    if redaction.contains_inner_mask([list(args), dict(kwargs)]):
+        found.append(f"An argument has {redaction.MASK} in the place of a secret. Replace it with the actual value.")
     if pipelines.hide_failures(arguments.get("argv")):
         found.append(pipelines.WARNING)
     if shell_scripts.contains_name(arguments.get("argv")):

@@ -90,7 +90,7 @@ def _new_channels(fields: Fields, task: Task | None) -> list[str]:
 
 
 def restore_secrets(fields: Fields, task: Task) -> dict[str, Any]:
-    """Replace masks that a client sent back with the stored secrets."""
+    """Replace masks that a client sent back with the stored secrets. Raise Invalid if one has no match."""
     restored = dict(fields)
     for name in ("kwargs", "message_headers"):
         if fields.get(name):
@@ -98,6 +98,9 @@ def restore_secrets(fields: Fields, task: Task) -> dict[str, Any]:
     if fields.get("args"):
         by_position = _restore_value(dict(enumerate(fields["args"])), dict(enumerate(task.args)))
         restored["args"] = list(by_position.values())
+    given = [name for name in redaction.FIELDS if name in restored]
+    if lost := [name for name in given if redaction.loses_secret(restored[name], getattr(task, name))]:
+        raise errors.Invalid(errors={name: [redaction.MASKED_MESSAGE] for name in lost})
     return restored
 
 

@@ -81,3 +81,23 @@ def test_the_recording_client_gives_a_copy_its_own_id():
     task = client.create_task({"target": "debug.echo", "schedule": {"type": "manual"}})
     client.create_task(task | {"name": "copy"})
     assert len({each["id"] for each in client.tasks()}) == 2
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("words", ["https://{}@example.com/old", "--password={} old", "--token {} old"])
+def test_a_mask_inside_of_a_text_does_not_replace_its_secret(client, register, words):
+    task = register(args=[words.format("first-secret").split()])
+    masked = {"args": [words.format("***").replace("old", "new").split()]}
+    answers = [change(client, method, task | masked) for method in ("PUT", "PATCH")]
+    answers += [copy(client, way, task | masked) for way in ("POST", "PUT", "bulk")]
+    answers.append(client.post(f"{TASKS}/{task['id']}/run", json=masked))
+    assert [answer.status_code for answer in answers] == [422] * 6
+    assert all("hides a secret" in answer.text for answer in answers)
+
+
+def test_a_new_task_may_have_stars_inside_of_a_text(client, register):
+    assert "warnings" not in register(args=["*** done ***", "s/token=.*/token=***/", "--password=re***al"])
+    task = register(args=["--password=***"])
+    assert "***" in task["warnings"][0]
+    assert change(client, "PATCH", task | {"args": ["--password=***", "new"]}).status_code == 200
+    assert copy(client, "POST", task).status_code == 201
