@@ -59,6 +59,14 @@ def check_new(session: Session, fields: Fields) -> None:
         raise errors.Invalid(errors={"state": [NEW_STATE_ERROR]})
 
 
+def warnings(sent: Fields, fields: Fields) -> list[str]:
+    """Name the ignored values of a change, unless it is a whole task. `fields` were loaded from the request `sent`."""
+    ignored = sorted(name for name in sent.keys() - fields.keys() - {"id", "state"} if sent[name] is not None)
+    if not ignored or {"target", "schedule"} <= sent.keys():
+        return []
+    return [f"These fields are read-only, and were ignored: {', '.join(ignored)}."]
+
+
 def _state(fields: Fields, default: str) -> Any:
     return fields.get(read_only.KEY, {}).get("state", default)
 

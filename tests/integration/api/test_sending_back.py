@@ -101,3 +101,9 @@ def test_a_new_task_may_have_stars_inside_of_a_text(client, register):
     assert "***" in task["warnings"][0]
     assert change(client, "PATCH", task | {"args": ["--password=***", "new"]}).status_code == 200
     assert copy(client, "POST", task).status_code == 201
+
+
+def test_a_patch_of_only_read_only_fields_gets_a_warning(client, task):
+    [warning] = client.patch(f"{TASKS}/{task['id']}", json={"note": "Ask Ann"}).json["warnings"]
+    assert warning == "These fields are read-only, and were ignored: note."
+    assert "warnings" not in client.patch(f"{TASKS}/{task['id']}", json={"priority": 1, "disabled_reason": None}).json

@@ -9,7 +9,7 @@ import flask
 
 from app import db, models, queries, schemas
 from app.forecast import dry_run
-from app.tasks import extra_runs, lifecycle, skips
+from app.tasks import extra_runs, lifecycle, sent_back, skips
 from app.tasks import upcoming as task_upcoming
 from app.tasks.checks import losses, near_misses
 from app.tasks.import_export import definitions
@@ -175,6 +175,7 @@ def _change(
         task = lifecycle.change(session, now, task_id, fields, version=query["version"])
         [saved] = near_misses.of_tasks(session, [task])
         saved.warnings.extend(losses.warnings(before, task, now, fields))
+    saved.warnings.extend(sent_back.warnings(flask.request.get_json(silent=True) or {}, fields))
     return saved, tag(task)
 
 
