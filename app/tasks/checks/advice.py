@@ -13,6 +13,10 @@ from app.tasks.checks import pipelines
 
 MAX_WARNINGS = 10
 
+_ADDED_HEADERS = re.compile(
+    r"user-agent|accept(-encoding)?|content-type|idempotency-key|trace(parent|state)|baggage|(punctual|webhook)-[\w-]+",
+    re.IGNORECASE,
+)
 _BRACES = re.compile(r"\{\{([^{}]{1,100})\}\}")
 _OUTPUT = re.compile(r"\{\{((?:url:|json:)?caused_by\.result\.std(?:out|err))\}\}")
 _WRONG_SUFFIX = re.compile(r"\{\{((?:url:|json:)?caused_by\.result\.std(?:out|err)):(?!whole\}\})")
@@ -30,6 +34,7 @@ def warnings(target: str, args: Sequence[Any], kwargs: Mapping[str, Any], schedu
     """Return a sentence for each probable mistake in the arguments."""
     arguments = placeholders.by_name(target, args, kwargs)
     found = [
+        *_header_warnings(arguments.get("headers")),
         *_body_warnings(arguments.get("body"), arguments.get("headers")),
         *(warning for text in json_values.texts(arguments) for warning in _misspellings(text)),
     ]
@@ -126,6 +131,14 @@ def _corrected(nearly: re.Match[str]) -> str:
     name = nearly["name"].lower()
     time = next((word for word in ("scheduled", "planned") if name.startswith(word)), None)
     return f"{time}_for{nearly['format'] or ''}" if time else name
+
+
+def _header_warnings(headers: object) -> Iterator[str]:
+    """Find a null that omits nothing. YAML reads a forgotten value as null."""
+    pairs = headers.items() if isinstance(headers, dict) else ()
+    for name, value in pairs:
+        if value is None and not _ADDED_HEADERS.fullmatch(name):
+            yield f"The header {name[:100]} has no value, so it is not sent. Give it a value, or remove it."
 
 
 def _body_warnings(body: object, headers: object) -> Iterator[str]:

@@ -37,6 +37,7 @@ def test_advice_is_a_warning_but_no_obstacle(system):
         ({"target": "shell.run", "args": [["sh", "-c", "pg_dump | gzip"]]}, "pipefail"),
         ({"kwargs": {"day": [YESTERDAY]}}, "current_run()"),
         ({"args": ["{{secret.BANK}}"]}, "as text"),
+        (request(headers={"Authorization": None}), "Authorization has no value"),
         (request(600), "fails after 30 s"),
         (request(60), "fails after 30 s"),
         (request(600) | {"kwargs": {"url": URL, "timeout": 60}}, "fails after 60 s"),
@@ -58,6 +59,7 @@ def test_similar_correct_tasks_get_no_warning(system):
     for fields in [
         {"args": ["Dear {{name}}"]},
         request(),
+        request(headers={"Idempotency-Key": None, "content-type": None, "traceparent": None}, json={}),
         request(35),
         request(10),
         request(660) | {"kwargs": {"url": URL, "timeout": 600}},
