@@ -54,7 +54,7 @@ def read(wrapper: Any) -> Forwarding:
     args = definition.args.vararg.arg if definition.args.vararg else None
     kwargs = definition.args.kwarg.arg
     parents = {child: node for node in ast.walk(definition) for child in ast.iter_child_nodes(node)}
-    result = Forwarding()
+    result = Forwarding(is_certain=not any(_takes_another_path(node, names, kwargs) for node in parents))
     calls = []
     for node, parent in parents.items():
         if not isinstance(node, ast.Name):
@@ -99,6 +99,16 @@ def _parse(code: CodeType) -> ast.FunctionDef | ast.AsyncFunctionDef | None:
     if isinstance(definition, ast.FunctionDef | ast.AsyncFunctionDef) and definition.name == code.co_name:
         return definition
     return None
+
+
+def _takes_another_path(node: ast.AST, names: set[str], kwargs: str) -> bool:
+    """Return whether a node passes `**kwargs` to a helper, which may call the function with further arguments."""
+    if not isinstance(node, ast.Call):
+        return False
+    called = ast.unparse(node.func)
+    if called in names or called.rpartition(".")[2] in READERS:
+        return False
+    return any(each.arg is None and ast.unparse(each.value) == kwargs for each in node.keywords)
 
 
 def _only_reads(use: ast.AST) -> bool:

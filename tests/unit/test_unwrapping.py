@@ -70,6 +70,26 @@ def updating(function):
     return wrapper
 
 
+def delegating(function):
+    @functools.wraps(function)
+    def wrapper(*args, **kwargs):
+        if "db" in kwargs:
+            return function(*args, **kwargs)
+        return functools.partial(function, db=1)(*args, **kwargs)
+
+    return wrapper
+
+
+def repeating(function):
+    @functools.wraps(function)
+    def wrapper(*args, **kwargs):
+        if "db" not in kwargs:
+            return [wrapper(*args, db=each, **kwargs) for each in (1, 2)]
+        return function(*args, **kwargs)
+
+    return wrapper
+
+
 class Injecting(Task):
     def __call__(self, *args, **kwargs):
         return self.run(1, *args, **kwargs)
@@ -120,7 +140,13 @@ def test_a_decorated_call_has_an_obstacle_exactly_if_it_fails(function, options)
 
 @pytest.mark.parametrize(
     ("function", "options"),
-    [(updating(stored), {}), (passing()(stored), {"base": Injecting}), (validate_call(aliased), {})],
+    [
+        (updating(stored), {}),
+        (delegating(stored), {}),
+        (repeating(stored), {}),
+        (passing()(stored), {"base": Injecting}),
+        (validate_call(aliased), {}),
+    ],
 )
 def test_arguments_that_change_in_an_unknown_way_cause_no_false_alarm(function, options):
     task = register(function, options)
