@@ -280,4 +280,7 @@ def _unwrapped(target: Target) -> Target:
     if wrapped is None:
         return target
     values = {column.name: getattr(target, column.name) for column in Target.__table__.columns}
-    return Target(**values | {"parameters": wrapped["parameters"]})
+    parameters = wrapped["parameters"]
+    if not wrapped["is_certain"]:  # a decorator may supply any of them
+        parameters = [each | {"default": each["default"] or "..."} for each in parameters]
+    return Target(**values | {"parameters": parameters})

@@ -103,6 +103,8 @@ def test_wrong_arguments_behind_a_decorator_are_saved_with_a_warning(system, dec
     assert judge(system, target="staff.pay", kwargs={"period": 1}) == ([], [])
     [listed] = [each for each in system.get("/targets")["items"] if each["name"] == "staff.pay"]
     assert [each["name"] for each in listed["parameters"]] == ["period"]
+    is_required = listed["parameters"][0]["default"] is None
+    assert is_required == is_certain
 
 
 @pytest.mark.thorough

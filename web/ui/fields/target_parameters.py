@@ -8,7 +8,6 @@ from app import queries
 from app.models import Target
 from app.schemas import signatures
 from app.schemas.signatures import Parameter
-from punctual.execution.signatures import find_wrapped
 from web.ui.fields import argument_types
 from web.ui.rendering import blp
 
@@ -25,7 +24,4 @@ def find_target(offered: Sequence[queries.TargetDetail], name: str) -> Target | 
 
 def named(target: Target | None) -> list[Parameter]:
     parameters = target.parameters if target else None
-    wrapped = find_wrapped(parameters)
-    if wrapped and wrapped["is_certain"]:  # otherwise the decorator may supply some of them
-        parameters = wrapped["parameters"]
     return [each for each in parameters or [] if each["kind"] in signatures.NAMED]
