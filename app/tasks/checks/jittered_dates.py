@@ -2,8 +2,10 @@
 
 import functools
 import re
+from collections.abc import Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, time, timedelta
+from uuid import UUID
 from zoneinfo import ZoneInfo
 
 from sqlalchemy.orm import Session
@@ -24,15 +26,25 @@ _FORMATTED = re.compile(rf"\{{\{{(?:url:|json:)?(scheduled_for(?:{shifts.PATTERN
 _TIME_OF_DAY = re.compile("%[HIMSfp]")
 
 
-def warnings(session: Session, task: Task, now: datetime) -> list[str]:
-    """Return a warning about the first such placeholder. A downstream task has the slots of its chain."""
+def of_tasks(session: Session, tasks: Sequence[Task], now: datetime) -> dict[UUID, list[str]]:
+    """Return the warnings of the tasks with such placeholders. A downstream task has the slots of its chain."""
+    candidates = [task for task in tasks if (task.jitter or task.predecessor_id) and _find_dates(task)]
+    followers = [task for task in candidates if task.predecessor_id]
+    first_tasks: dict[UUID | None, Task] = {}
+    for task in chains.with_predecessors(session, followers) if followers else ():
+        first_tasks[task.id] = first_tasks.get(task.predecessor_id, task)
+    return {task.id: _warnings(_find_dates(task), first_tasks.get(task.id, task), now) for task in candidates}
+
+
+def _find_dates(task: Task) -> list[re.Match[str]]:
     dates = []
     for text in json_values.texts(placeholders.by_name(task.target, task.args, task.kwargs)):
         dates += [match for match in _FORMATTED.finditer(text) if not _TIME_OF_DAY.search(match[2])]
-    first = task
-    if dates and chains.is_follower(task.schedule):
-        first = [task, *chains.predecessors(session, task)][-1]
-    if not dates or not first.jitter:
+    return dates
+
+
+def _warnings(dates: Sequence[re.Match[str]], first: Task, now: datetime) -> list[str]:
+    if not first.jitter:
         return []
     since = max(now, first.starts_at or now).replace(second=0, microsecond=0)
     with suppress(errors.Invalid, OverflowError):  # a task with an unreadable or slow schedule can still be changed

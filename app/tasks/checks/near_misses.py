@@ -24,6 +24,7 @@ def of_tasks(session: Session, tasks: Sequence[Task]) -> list[Saved]:
     findings = inspection.of_tasks(session, tasks)
     options = target_options.read(session, (task.target for task in tasks))
     now = clock.now()
+    date_warnings = jittered_dates.of_tasks(session, tasks, now)
     saved = []
     for task in tasks:
         found = [finding.text for finding in findings[task.id]]
@@ -31,7 +32,7 @@ def of_tasks(session: Session, tasks: Sequence[Task]) -> list[Saved]:
         found += target_options.request_warnings(task)
         found += advice.warnings(task.target, task.args, task.kwargs, task.schedule)
         found += advice.notify_warnings(task.notify, task.schedule)
-        found += jittered_dates.warnings(session, task, now)
+        found += date_warnings.get(task.id, ())
         is_aware = advice.uses_planned_for(task.target, task.args, task.kwargs)
         found += schedule_warnings.of_task(session, task, now, uses_planned_for=is_aware)
         saved.append(Saved(task, found))

@@ -120,3 +120,13 @@ def test_the_overview_lists_failures_first_and_each_problem_once(system, browser
     assert card.count(">fails-today<") == card.count("Remove the placeholder") == 1
     assert card.index(">fails-today<") < card.index(">payroll<")
     assert ">staff.pay has no argument month." in browser.get("/tasks").text
+
+
+@pytest.mark.thorough
+def test_a_bulk_of_downstream_tasks_reads_their_chains_once(system, statements):
+    system.create(name="nightly", **jittered("30 23 * * *", ""))
+    item = request(path=YESTERDAY) | {"schedule": {"type": "after", "task": "nightly"}}
+    with statements() as seen:
+        saved = system.post("/tasks/bulk", items=[item] * 50)["items"]
+    assert all("midnight" in each["warnings"][0] for each in saved)
+    assert len(seen) < 50
