@@ -4,8 +4,9 @@ import os
 import shutil
 import socket
 import threading
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +16,7 @@ LOOKUP_TIMEOUT = 2.0
 """Seconds to wait for the file system, because a lost network drive can block for ever."""
 
 _blocked_lookups: list[threading.Thread] = []
+_results: ContextVar[dict[str, str | None]] = ContextVar("file_lookups")
 
 
 def describe() -> dict[str, str]:
@@ -30,8 +32,26 @@ def are_shared() -> bool:
     return _server() is not None
 
 
+@contextmanager
+def caching() -> Iterator[None]:
+    """Look for each file only once in this block, because many tasks share their program."""
+    token = _results.set({})
+    try:
+        yield
+    finally:
+        _results.reset(token)
+
+
 def find_problem(arguments: Mapping[str, Any], worker: Mapping[str, str]) -> str | None:
     """Return why a worker cannot start a command, or None if no reason is known."""
+    results = _results.get({})
+    key = repr((arguments["argv"][0], arguments.get("cwd"), (arguments.get("env") or {}).get("PATH"), worker))
+    if key not in results:
+        results[key] = _look_in_thread(arguments, worker)
+    return results[key]
+
+
+def _look_in_thread(arguments: Mapping[str, Any], worker: Mapping[str, str]) -> str | None:
     if not worker or worker["server"] != _server() or any(each.is_alive() for each in _blocked_lookups):
         return None
     problem = None

@@ -12,7 +12,7 @@ from app.enums import TaskState
 from app.models import StoredOffer, Task
 from app.monitoring import nodes
 from app.monitoring.obstacle import Obstacle
-from app.obstacles import offers, predecessors, rules
+from app.obstacles import files, offers, predecessors, rules
 from app.obstacles.offers import Offer
 
 MAX_SUMMARY = 10
@@ -41,6 +41,7 @@ def summarize(session: Session, tasks: Sequence[Task]) -> list[str]:
     return lines[:MAX_SUMMARY]
 
 
+@files.caching()
 def _of_calls(session: Session, tasks: Sequence[Task]) -> dict[UUID, list[Obstacle]]:
     found: dict[UUID, list[Obstacle]] = {task.id: [] for task in tasks}
     in_use = [task for task in tasks if task.state in {TaskState.ACTIVE, TaskState.PAUSED}]

@@ -14,7 +14,7 @@ from app import clock, db, models
 from app.enums import ObstacleKind, TaskState
 from app.models import Survey, Task, TaskObstacle
 from app.monitoring.obstacle import Obstacle
-from app.obstacles import offers, rules
+from app.obstacles import files, offers, rules
 from app.obstacles.offers import Offer
 from app.queries.obstacles import MAX_EXAMPLES, Cause, Example
 
@@ -145,6 +145,7 @@ def _next_stale(session: Session, survey: Survey) -> list[UUID]:
     return stale
 
 
+@files.caching()
 def _check(session: Session, now: datetime, survey: Survey, ids: Sequence[UUID], *, are_changed: bool) -> list[UUID]:
     """Replace the obstacles of these tasks, keeping the age of those that stay. Return the postponed tasks."""
     loaded = offers.load(session, {digest for digests in survey.offers.values() for digest in digests})

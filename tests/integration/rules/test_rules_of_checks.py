@@ -1,7 +1,9 @@
 """Saving, resuming and health judge a task by the same rules. Advice leaves it healthy."""
 
 import functools
+import shutil
 from types import SimpleNamespace
+from unittest import mock
 from uuid import UUID
 
 import pytest
@@ -130,3 +132,16 @@ def test_a_bulk_of_downstream_tasks_reads_their_chains_once(system, statements):
         saved = system.post("/tasks/bulk", items=[item] * 50)["items"]
     assert all("midnight" in each["warnings"][0] for each in saved)
     assert len(seen) < 50
+
+
+@pytest.mark.thorough
+def test_a_bulk_looks_for_each_program_once(system, configure, tmp_path):
+    configure(_PUNCTUAL_SERVER="test")
+    deploy(system, COMMAND)
+    items = [{"target": "shell.run", "args": [[f"{tmp_path}/pay", each]], "schedule": MONTHLY} for each in "abcdef"]
+    with mock.patch("shutil.which", wraps=shutil.which) as which:
+        saved = system.post("/tasks/bulk", items=items)["items"]
+    assert all("Program not found" in each["warnings"][0] for each in saved)
+    assert which.call_count == 1
+    (tmp_path / "pay").touch(0o755)
+    assert "warnings" not in system.create(**items[0])
