@@ -69,6 +69,10 @@ class Client(redis.Redis):
             if isinstance(exc, ClusterCrossSlotError) or str(exc).startswith("CROSSSLOT"):
                 log.info("Redis has several shards behind a proxy, so each hash slot gets its own call from now on")
                 self.is_sharding_proxy = True
+            # After a failover, the address leads to the new primary, but the old one may keep its connections.
+            # Redis 6 wraps this error of a script in another one.
+            if isinstance(exc, redis.ReadOnlyError) or "-READONLY" in str(exc):
+                self.connection_pool.disconnect(inuse_connections=False)
             raise
 
     def call_each(self, script: Any, calls: Sequence[ScriptCall]) -> list[Any]:
