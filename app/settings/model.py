@@ -328,6 +328,7 @@ class Settings(Fields):
     @classmethod
     def read(cls, environ: Mapping[str, str]) -> Self:
         """Read the settings from a mapping. Raise ValueError with one line that names the setting."""
+        environ = {name: value for name, value in environ.items() if not _is_service_link(name, value)}
         unknown = [name for name in environ if name.startswith("PUNCTUAL_") and not _is_known(name)]
         if unknown:
             raise ValueError(f"{unknown[0]}: unknown setting")
@@ -346,6 +347,15 @@ class Settings(Fields):
 
 def _secret_texts(*secrets: SecretStr | None) -> tuple[str, ...]:
     return tuple(secret.get_secret_value() for secret in secrets if secret is not None)
+
+
+def _is_service_link(name: str, value: str) -> bool:
+    """Return whether Kubernetes has set this variable for a Service, such as `punctual` or `punctual-metrics`."""
+    if name.startswith((variables.TASK_SECRET_PREFIX, variables.CHANNEL_PREFIX)):
+        return False
+    if re.fullmatch(r"PUNCTUAL_(\w+_)?(SERVICE_HOST|SERVICE_PORT\w*|PORT_\d+_(TCP|UDP|SCTP)\w*)", name):
+        return True
+    return name.endswith("_PORT") and value.startswith(("tcp://", "udp://", "sctp://"))
 
 
 def _is_known(name: str) -> bool:

@@ -237,3 +237,13 @@ def test_a_task_secret_named_key_never_signs_sessions():
 def test_a_provided_default_yields_to_the_common_name():
     config = Settings.read(REQUIRED | {"_PUNCTUAL_DEFAULT_PORT": "1", "_PUNCTUAL_DEFAULT_REDIS_URL": "redis://other"})
     assert (config.PORT, config.REDIS_URL.get_secret_value()) == (1, REQUIRED["REDIS_URL"])
+
+
+@pytest.mark.parametrize("service", ["PUNCTUAL", "PUNCTUAL_WEB", "PUNCTUAL_METRICS"])
+def test_the_variables_that_kubernetes_sets_for_a_service_are_ignored(service):
+    links = {"SERVICE_HOST": "10.0.0.1", "SERVICE_PORT": "80", "SERVICE_PORT_HTTP": "80", "PORT_80_TCP_PROTO": "tcp"}
+    links |= {"PORT": "tcp://10.0.0.1:80", "PORT_80_TCP": "tcp://10.0.0.1:80"}
+    env = {f"{service}_{name}": value for name, value in links.items()}
+    assert Settings.read(REQUIRED | env) == Settings.read(REQUIRED)
+    with pytest.raises(ValueError, match="PUNCTUAL_PORT: unknown setting"):
+        Settings.read(REQUIRED | env | {"PUNCTUAL_PORT": "8000"})
