@@ -3,8 +3,8 @@
 --
 --   psql --no-psqlrc --dbname "$ADMIN_URL" --file deploy/permissions/postgresql.sql
 --
--- Apply it before the first migration, which punctual_owner runs, and after each migration. It can be repeated at any
--- time, and revokes rights that it does not list. Passwords come from the environment: OWNER_PASSWORD, WEB_PASSWORD,
+-- Apply it with ROLES_ONLY=on before a migration, which punctual_owner runs, and without it afterwards. It can be
+-- repeated, and revokes rights that it does not list. Passwords come from the environment: OWNER_PASSWORD, WEB_PASSWORD,
 -- BEAT_PASSWORD, WORKER_PASSWORD and BACKUP_PASSWORD. A role keeps its password if the variable is not set. While a
 -- password is being replaced, set WEB_PASSWORD_SECOND, BEAT_PASSWORD_SECOND or WORKER_PASSWORD_SECOND: a second role
 -- with the same rights, such as punctual_web_second, can log in as long as its password is set.
@@ -163,6 +163,14 @@ ALTER DEFAULT PRIVILEGES FOR ROLE punctual_owner REVOKE ALL ON TABLES FROM PUBLI
 ALTER DEFAULT PRIVILEGES FOR ROLE punctual_owner REVOKE ALL ON SEQUENCES FROM PUBLIC;
 ALTER DEFAULT PRIVILEGES FOR ROLE punctual_owner REVOKE ALL ON FUNCTIONS FROM PUBLIC;
 
+-- Before a migration, the rights below may name columns that do not exist yet. The running release keeps its own.
+\set roles_only off
+\getenv roles_only ROLES_ONLY
+\if :roles_only
+COMMIT;
+\quit
+\endif
+
 -- A backup may read everything, including partitions that beats create before this file is applied again. The objects
 -- of extensions belong to the provider, and stay as they are.
 SELECT
@@ -179,6 +187,8 @@ ALTER DEFAULT PRIVILEGES FOR ROLE punctual_owner IN SCHEMA :"schema" GRANT SELEC
 -- keep recent rows. The arguments and slot of a run never change. A process that writes to the audit log cannot seal
 -- entries, and the beat, which seals them, can change nothing else in them. A worker may count the tasks of a key,
 -- because other apps can delete tasks, but it sees nothing else of keys. Missing tables are skipped.
+-- app/db/rights.py reads the three lists below: a process that lacks one of its rights is not ready. Keep a right for
+-- one release after its last use, because the previous release runs during an upgrade.
 DO $$
 DECLARE
     table_right record;
@@ -186,6 +196,8 @@ DECLARE
 BEGIN
     FOR table_right IN
         SELECT * FROM (VALUES
+            ('punctual_web', 'punctual_version', 'SELECT'),
+            ('punctual_web', 'shard_membership', 'SELECT'),
             ('punctual_web', 'tasks', 'SELECT, INSERT, UPDATE'),
             ('punctual_web', 'task_terms', 'SELECT'),
             ('punctual_web', 'task_versions', 'SELECT, INSERT, DELETE'),
@@ -216,6 +228,9 @@ BEGIN
             ('punctual_web', 'audit', 'SELECT, INSERT (at, actor, actor_name, via, address, action, subject,'
                 ' subject_id, subject_name, before, after)'),
 
+            ('punctual_beat', 'punctual_version', 'SELECT'),
+            ('punctual_beat', 'shard_membership', 'SELECT'),
+            ('punctual_beat', 'followed_tasks', 'SELECT'),
             ('punctual_beat', 'tasks', 'SELECT, INSERT, UPDATE (state, note, auto_pause_reason, next_run_at,'
                 ' last_run_at, run_count, updated_at, version, synced_version, resumes_at, calendar_version,'
                 ' calendar_fired_until, maintenance, skips, slot_history, resumed_at, disabled_reason, is_also_paused)'),
@@ -250,6 +265,8 @@ BEGIN
             ('punctual_beat', 'forecasts', 'SELECT, INSERT, UPDATE'),
             ('punctual_beat', 'audit', 'SELECT, UPDATE (position, previous, hash)'),
 
+            ('punctual_worker', 'punctual_version', 'SELECT'),
+            ('punctual_worker', 'shard_membership', 'SELECT'),
             ('punctual_worker', 'tasks', 'SELECT, INSERT, UPDATE'),
             ('punctual_worker', 'task_terms', 'SELECT'),
             ('punctual_worker', 'task_versions', 'SELECT (task_id, version), INSERT, DELETE'),
@@ -286,22 +303,23 @@ BEGIN
             EXECUTE format('GRANT %s ON %I TO %I', table_right.rights, table_right.table_name, table_right.role);
         END IF;
     END LOOP;
-    -- Each process checks which shard this is. A shard's beats also update its copies, and deliver outcomes.
-    IF to_regclass('shard_membership') IS NOT NULL THEN
-        GRANT SELECT ON shard_membership TO punctual_web, punctual_beat, punctual_worker;
-        GRANT SELECT ON followed_tasks TO punctual_beat;
-        IF has_database_privilege('punctual_owner', current_database(), 'CREATE')
-            AND to_regrole('punctual_link') IS NOT NULL
-        THEN
-            GRANT INSERT ON followed_tasks TO punctual_web, punctual_worker;
-            GRANT SELECT, UPDATE ON followed_tasks TO punctual_web;
-            GRANT INSERT, DELETE ON followed_tasks TO punctual_beat;
-            GRANT SELECT, DELETE ON outgoing_outcomes TO punctual_beat;
-            GRANT INSERT ON due_followers TO punctual_beat;
-            GRANT INSERT, UPDATE, DELETE ON limits, calendars TO punctual_beat;
-            GRANT UPDATE (schedule, inherited_timezone) ON tasks TO punctual_beat;
-        END IF;
-    END IF;
+    -- A shard's beats also update its copies, and deliver outcomes.
+    FOR table_right IN
+        SELECT * FROM (VALUES
+            ('punctual_web', 'followed_tasks', 'SELECT, INSERT, UPDATE'),
+            ('punctual_beat', 'followed_tasks', 'INSERT, DELETE'),
+            ('punctual_beat', 'outgoing_outcomes', 'SELECT, DELETE'),
+            ('punctual_beat', 'due_followers', 'INSERT'),
+            ('punctual_beat', 'limits', 'INSERT, UPDATE, DELETE'),
+            ('punctual_beat', 'calendars', 'INSERT, UPDATE, DELETE'),
+            ('punctual_beat', 'tasks', 'UPDATE (schedule, inherited_timezone)'),
+            ('punctual_worker', 'followed_tasks', 'INSERT')
+        ) AS shard_rights (role, table_name, rights)
+        WHERE to_regclass('shard_membership') IS NOT NULL AND to_regrole('punctual_link') IS NOT NULL
+            AND has_database_privilege('punctual_owner', current_database(), 'CREATE')
+    LOOP
+        EXECUTE format('GRANT %s ON %I TO %I', table_right.rights, table_right.table_name, table_right.role);
+    END LOOP;
     -- A process may read in all shards what it may read in this one.
     FOR table_right IN
         SELECT relname AS table_name, role
@@ -312,20 +330,23 @@ BEGIN
         EXECUTE format('GRANT USAGE ON SCHEMA punctual_everywhere TO %I', table_right.role);
         EXECUTE format('GRANT SELECT ON punctual_everywhere.%I TO %I', table_right.table_name, table_right.role);
     END LOOP;
-    -- /readyz reads the revision
-    IF to_regclass('punctual_version') IS NOT NULL THEN
-        GRANT SELECT ON punctual_version TO punctual_web;
-    END IF;
     -- With these functions, a beat creates the partitions of the coming months, deletes expired data and corrects row
     -- counts. It cannot create or delete anything else.
     FOR maintenance_function IN
-        SELECT oid::regprocedure AS name FROM pg_proc
-        WHERE pronamespace = current_schema()::regnamespace
-            AND proname IN ('make_partition', 'detach_month', 'drop_month', 'delete_runs',
-                'delete_task_rows', 'delete_keys', 'delete_audit_entries', 'recount_tables')
+        SELECT oid::regprocedure AS name, role FROM (VALUES
+            ('punctual_beat', 'make_partition', 'EXECUTE'),
+            ('punctual_beat', 'detach_month', 'EXECUTE'),
+            ('punctual_beat', 'drop_month', 'EXECUTE'),
+            ('punctual_beat', 'delete_runs', 'EXECUTE'),
+            ('punctual_beat', 'delete_task_rows', 'EXECUTE'),
+            ('punctual_beat', 'delete_keys', 'EXECUTE'),
+            ('punctual_beat', 'delete_audit_entries', 'EXECUTE'),
+            ('punctual_beat', 'recount_tables', 'EXECUTE')
+        ) AS function_rights (role, function_name, rights)
+        JOIN pg_proc ON proname = function_name AND pronamespace = current_schema()::regnamespace
     LOOP
         EXECUTE format('REVOKE ALL ON FUNCTION %s FROM PUBLIC, punctual_web, punctual_worker', maintenance_function.name);
-        EXECUTE format('GRANT EXECUTE ON FUNCTION %s TO punctual_beat', maintenance_function.name);
+        EXECUTE format('GRANT EXECUTE ON FUNCTION %s TO %I', maintenance_function.name, maintenance_function.role);
     END LOOP;
 END
 $$;

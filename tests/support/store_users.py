@@ -30,6 +30,11 @@ NEXT_MONTH = (datetime.now(UTC).date().replace(day=1) + timedelta(days=32)).repl
 REFUSALS = re.compile(r"permission denied|NOPERM|no permissions|ACCESS_REFUSED|access to \S+ .*refused", re.IGNORECASE)
 
 
+def with_own_users(text):
+    """Return the text of a permissions file with this test run's user names."""
+    return re.sub(r"punctual_(?!version)", PREFIX, text)
+
+
 def password(user):
     return PASSWORDS[{"flower": "FLOWER_BROKER_PASSWORD"}.get(user, f"{user.upper()}_PASSWORD")]
 

@@ -83,7 +83,7 @@ def test_permissions_mention_only_existing_columns():
         columns = {
             column for group in re.findall(r"\((.*?)\)", granted, re.DOTALL) for column in re.findall(r"\w+", group)
         }
-        assert columns - set(models.Base.metadata.tables[table].columns.keys()) == set(), table
+        assert not columns or columns - set(models.Base.metadata.tables[table].columns.keys()) == set(), table
 
 
 def test_importing_the_exceptions_for_targets_does_not_import_the_command_line():

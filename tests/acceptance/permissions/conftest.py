@@ -25,6 +25,7 @@ from support.store_users import (
     run_simultaneously,
     serving,
     urls_for,
+    with_own_users,
 )
 from support.stores import DATABASE, GIVEN, need, new_database
 
@@ -36,7 +37,7 @@ def files(tmp_path_factory):
     """The permission files, with the user names of this session."""
     folder = tmp_path_factory.mktemp("permissions")
     for path in FILES.iterdir():
-        (folder / path.name).write_text(path.read_text().replace("punctual_", PREFIX))
+        (folder / path.name).write_text(with_own_users(path.read_text()))
     return folder
 
 

@@ -52,8 +52,7 @@ def permissions(file):
 def test_permissions_cover_every_table_and_every_column_of_runs_that_changes():
     text = re.sub(r"'\s+'", "", permissions("postgresql.sql"))
     rights = re.findall(r"\('punctual_\w+', '(\w+)', '([^']+)'\)", text)
-    of_shards = re.findall(r"GRANT [A-Z, ]+ ON (\w+) TO punctual_", text)
-    assert models.Base.metadata.tables.keys() <= {table for table, _ in rights}.union(of_shards)
+    assert models.Base.metadata.tables.keys() <= {table for table, _ in rights}
     changed = {
         column
         for table, granted in rights
