@@ -19,12 +19,14 @@ from redbeat.schedulers import REDBEAT_REDIS_KEY
 from app import clock, db, errors, settings, shards
 from app.broker import publisher
 from app.dispatch import firing, outbox, publishing, wakeup
+from app.monitoring import readiness
 from app.process import liveness
 from app.process.routine import Routine
 from app.redis import clients
 from app.runs import limits
 from app.shards import availability
 from app.telemetry import metrics, metrics_server, outages, tracing
+from app.telemetry.probes import Probes
 from beat import pacing
 from beat.chores.obstacles import ObstacleChores
 from beat.chores.repairs import Repairs
@@ -65,6 +67,9 @@ log = logging.getLogger(__name__)
 class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
     """One beat process. Celery's service calls `tick` until it is stopped, then `close`."""
 
+    is_waiting = False
+    """Whether this beat still waits for the database, without threads and buckets."""
+
     def __init__(self, app: Any, lazy: bool = False, **kwargs: Any) -> None:  # noqa: FBT001, FBT002 - Celery's own
         availability.exit_on_contradiction()
         # RedBeat's get_redis uses this client. Behind Sentinels it would otherwise make a new one for each call.
@@ -75,9 +80,24 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
         self.create_parts(client, Leases(client, settings.load().PUNCTUAL_BUCKETS), publisher.Publisher())
         self.watchdog = Watchdog(self.node)
         if not lazy:
-            self._start_threads()
-            metrics_server.serve("beat", self.node.gauges)
+            db.engines()  # before a second thread can create them at the same time
+            self.readiness = readiness.Readiness("beat")
+            self.is_waiting = True
+            probes = Probes(loop_age=self.node.tick_age, problems=self._problems)
+            metrics_server.serve("beat", probes, self.node.gauges)
+            self._try_to_start()
             tracing.start("beat")
+
+    def _try_to_start(self) -> None:
+        if not self.readiness.must_wait():
+            self._start_threads()
+            self.is_waiting = False
+
+    def _problems(self) -> readiness.Problems:
+        problems = self.readiness.problems()
+        if self.is_waiting and not problems:
+            return {"process": ["the beat is starting"]}
+        return problems
 
     def _start_threads(self) -> None:
         rescue = Rescue(publisher.Publisher())
@@ -100,7 +120,6 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
         ]
         if ping_url := settings.load().PUNCTUAL_PING_URL:
             self.threads.append(Pinger(ping_url.get_secret_value()))
-        db.engines()  # before a second thread can create them at the same time
         for thread in self.threads:
             thread.start()
         for watched in (threading.current_thread(), *own_chores):
@@ -131,6 +150,11 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
 
         Return 0, so that Celery calls the next tick at once, because this one has already waited.
         """
+        if self.is_waiting:  # not in the constructor, during which Celery cannot stop a beat
+            clock.sleep(readiness.START_INTERVAL)
+            self._try_to_start()
+            self.node.record_tick()
+            return 0.0
         is_alone = len(self.leases.held_buckets()) == self.leases.buckets
         deadline = clock.monotonic() + (MAX_TICK_ALONE if is_alone else MAX_TICK)
         liveness.mark("tick")
@@ -178,6 +202,8 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
 
     def close(self) -> None:
         """Stop, and release every lease at once, so that other beats need not wait until it expires."""
+        if self.is_waiting:
+            return
         self.watchdog.stopping.set()  # from here on, only the supervisor's timeout ends a beat that hangs
         self.watchdog.join(timeout=1)
         for thread in self.threads:

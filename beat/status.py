@@ -61,6 +61,10 @@ class BeatStatus:
         """Note the end of a tick, successful or not."""
         self.ticked_at = clock.monotonic()
 
+    def tick_age(self) -> float:
+        """Return the seconds since the end of the last tick."""
+        return clock.monotonic() - self.ticked_at
+
     def quarantine(self, member: str, bucket: int) -> None:
         """Remember an entry that does not belong to a task. Its name may hold any character, so it is stored as a
         literal."""
@@ -69,7 +73,7 @@ class BeatStatus:
     def health(self) -> dict[str, Any]:
         """Return role, buckets and the age of the last tick."""
         buckets = sorted(self.leases.held_buckets())
-        age = round(clock.monotonic() - self.ticked_at, 3)
+        age = round(self.tick_age(), 3)
         return {"role": "leader" if buckets else "standby", "buckets": buckets, "last_tick_age": age}
 
     def gauges(self) -> Iterable[Metric]:
@@ -77,7 +81,7 @@ class BeatStatus:
         yield metrics_server.gauge(
             "punctual_beat_buckets", "Buckets that this beat holds.", len(self.leases.held_buckets())
         )
-        age = clock.monotonic() - self.ticked_at
+        age = self.tick_age()
         yield metrics_server.gauge(
             "punctual_beat_last_tick_age_seconds", "Since the end of this beat's last tick.", age
         )

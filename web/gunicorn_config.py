@@ -97,6 +97,7 @@ def on_starting(_server: Any) -> None:
     """Run in the parent process before it forks."""
     availability.exit_on_contradiction()
     import_module("web.main").app  # noqa: B018 - creates the app, so that the processes share 80 MB
+    import_module("web.api.system.health").own_readiness()
     gc.collect()
     gc.freeze()  # the garbage collector would copy memory that the processes share
     deadline.watch()

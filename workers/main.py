@@ -36,6 +36,7 @@ from app.notifications.transports import channel_urls
 from app.process import deadline
 from app.shards import availability
 from app.telemetry import logs, metrics, metrics_server, tracing
+from app.telemetry.probes import Probes
 from punctual.execution import django_connections
 from workers import cancellation, task_modules
 from workers.apps import report_inbox
@@ -48,7 +49,7 @@ from workers.celery_internals import forks, pool_internals
 from workers.event_loop import process
 from workers.event_loop.parent.consumer import AsyncRuns
 from workers.event_loop.parent.pool import loops
-from workers.node import announcements, housekeeping
+from workers.node import announcements, housekeeping, readiness
 from workers.node.drain import drain
 from workers.node.receiving.consumer import RunConsumer
 from workers.pool import recycling, requests, sizing
@@ -205,7 +206,12 @@ def _recycle_processes(sender: Any, **_: Any) -> None:
 
 
 @signals.worker_init.connect  # type: ignore[untyped-decorator]
-def _declare_queues(**_: Any) -> None:
+def _wait_for_stores(sender: Any, **_: Any) -> None:
+    """Serve the probes first, because a worker that waits for a store is alive."""
+    progress = sender.progress = readiness.WorkerState(sender)
+    probes = Probes(loop_age=progress.loop_age, problems=progress.problems)
+    progress.port = metrics_server.serve("worker", probes, partial(_gauges, sender))
+    progress.wait_for_database()
     declare_queues()
 
 
@@ -256,13 +262,18 @@ def _start(sender: Any, **_: Any) -> None:
     _threads.extend(housekeeping.routines(sender))
     for thread in _threads:
         thread.start()
-    metrics_server.serve("worker", partial(_gauges, sender))
+    progress = sender.controller.progress
+    progress.has_started = True
+    if progress.port:
+        metrics_server.log_port(progress.port)  # again, because the server has started before Celery's logging
     tracing.start("worker")
 
 
-def _gauges(consumer: Any) -> Iterable[Metric]:
+def _gauges(worker: Any) -> Iterable[Metric]:
     """Return gauges of this worker's processes and messages."""
-    pool = consumer.pool
+    if not worker.progress.has_started:
+        return
+    pool = worker.pool
     yield metrics_server.gauge(
         "punctual_worker_processes", "Processes of this worker.", getattr(pool, "num_processes", 0)
     )

@@ -125,18 +125,31 @@ def mismatch(execute: Execute, number: str) -> str | None:
     return f"the schema differs from revision {number}: {listed}. See docs/upgrading.md" if found else None
 
 
+def pending_migration(execute: Execute) -> str | None:
+    """Return a sentence if the revision is older than this release's. Return None also if the user may not read it."""
+    head = max(recorded())
+    [(_, may_read)] = execute(_FIND_STATE)
+    if not may_read:
+        return None
+    number = revision(execute)
+    if number is None or number < head:
+        return f"the database is not migrated to revision {head}. Run `alembic upgrade head`"
+    return None
+
+
 def problem(execute: Execute) -> str | None:
     """Return why this release cannot use the database, or None. A newer revision supports the release before it."""
+    if pending := pending_migration(execute):
+        return pending
     head = max(recorded())
     message = mismatch(execute, head)
     if message is None:
         return None
     # read after the objects, so that a migration that commits in between counts as newer
     [(is_migrating, may_read)] = execute(_FIND_STATE)
-    number = revision(execute) if may_read else head
-    if number is None or number < head:
-        return f"the database is not migrated to revision {head}. Run `alembic upgrade head`"
-    return None if number > head or (is_migrating and may_read) else message
+    if may_read and (is_migrating or revision(execute) != head):
+        return None
+    return message
 
 
 def _comparable(definition: str | None) -> str | None:

@@ -142,8 +142,11 @@ class Fields(BaseModel):
     """The file that a beat writes for [health checks](docs/guides/operating/monitoring.md#health). Give each beat its
     own. A file with other content is never replaced."""
     PUNCTUAL_METRICS_PORT: Annotated[int, Field(ge=0, le=65526)] = 0
-    """The port for [`/metrics`](docs/guides/operating/monitoring.md#metrics) of beats and workers. Each takes the first
-    free one of ten ports from this one. 0 turns it off."""
+    """The port for [`/healthz`, `/readyz` and `/metrics`](docs/guides/operating/monitoring.md) of beats and workers.
+    Each takes the first free one of ten ports from this one. 0 turns it off."""
+    PUNCTUAL_WAIT_FOR_DATABASE: bool = False
+    """Whether a starting beat or worker takes no work until the database is migrated and its user has all rights. The
+    Kubernetes manifests and the Helm chart turn it on."""
     PUNCTUAL_MAX_BODY: Annotated[int, Field(ge=1024)] = 64 * 1024
     """The maximum bytes of a request body, except in bulk requests."""
     PUNCTUAL_RATE_LIMIT_PER_KEY: Annotated[int, Field(ge=0)] = 6_000

@@ -2,16 +2,22 @@
 
 import contextlib
 import logging
+import os
+import socket
+import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
+from wsgiref.simple_server import WSGIRequestHandler, make_server
+from wsgiref.types import WSGIApplication
 
 import psutil
-from prometheus_client import CollectorRegistry, generate_latest, multiprocess, start_http_server
+from prometheus_client import CollectorRegistry, generate_latest, make_wsgi_app, multiprocess
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
-from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4
+from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4, ThreadingWSGIServer
 
 from app import settings
 from app.telemetry import metrics, old_metrics
+from app.telemetry.probes import Probes
 
 CONTENT_TYPE = CONTENT_TYPE_PLAIN_0_0_4
 
@@ -57,20 +63,42 @@ def text(registry: CollectorRegistry) -> bytes:
     return generate_latest(registry)
 
 
-def serve(kind: str, *reads: Callable[[], Iterable[Metric]]) -> int | None:
-    """Serve the metrics from a background thread if a port is set. Return the port that is used."""
+def serve(kind: str, probes: Probes, *reads: Callable[[], Iterable[Metric]]) -> int | None:
+    """Serve the metrics and probes from a background thread if a port is set. Return the port that is used."""
     config = settings.load()
     first_port = config.PUNCTUAL_METRICS_PORT
     if not first_port:
         return None
-    all_metrics = registry(kind, *reads)
+    application = probes.wrap(make_wsgi_app(registry(kind, *reads)))
     for port in range(first_port, first_port + PORTS):
         with contextlib.suppress(OSError):
-            start_http_server(port, addr=config.HOST, registry=all_metrics)
-            log.info("serving metrics on port %d", port)
+            _listen(config.HOST, port, application)
+            log_port(port)
             return port
     log.error("not serving metrics: no port from %d to %d is free", first_port, first_port + PORTS - 1)
     return None
+
+
+def log_port(port: int) -> None:
+    log.info("serving metrics on port %d", port)
+
+
+class _QuietHandler(WSGIRequestHandler):
+    def log_message(self, *_args: Any) -> None:
+        """Log no requests."""
+
+
+def _listen(host: str, port: int, application: WSGIApplication) -> None:
+    """Start the server's thread. Prometheus's `start_http_server` would answer every path with the metrics."""
+    family, *_, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)[0]
+
+    class Server(ThreadingWSGIServer):
+        address_family = family
+
+    server = make_server(str(address[0]), port, application, Server, _QuietHandler)
+    # A child that outlives this process must not keep the port from its successor.
+    os.register_at_fork(after_in_child=server.socket.close)
+    threading.Thread(target=server.serve_forever, name="metrics", daemon=True).start()
 
 
 def _info(kind: str) -> Iterable[Metric]:

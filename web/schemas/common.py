@@ -279,6 +279,10 @@ class ReadinessQuerySchema(Schema):
     """Options of the readiness check."""
 
     store = Choice(("database", "redis", "broker"), metadata={"description": "Check only this one."})
+    process = YesNo(
+        load_default=False,
+        metadata={"description": "Accept an outage of Redis or the broker once this process has logged in to them."},
+    )
     deep = YesNo(load_default=False, metadata={"description": "Also check the canary of every queue."})
 
 

@@ -31,9 +31,20 @@ class ProcessChecks:
         self.consumer = consumer
         self.busy_at = self.searched_at = 0.0
         self.next_check: Any = None
+        self.turned_at = time.monotonic()
+        self.is_in_loop = False
+        """Celery leaves its event loop to reconnect, and to wait for the last runs at a stop."""
+
+    def age(self) -> float:
+        """Return the seconds since the last turn of the event loop, or 0 outside of it."""
+        if not self.is_in_loop:
+            return 0.0
+        return time.monotonic() - self.turned_at
 
     def start(self) -> None:
         """Schedule the next check. Call this after each connect, because Celery then has cleared its timers."""
+        self.turned_at = time.monotonic()  # first, because the thread of a probe reads both
+        self.is_in_loop = True
         if self.next_check is not None:
             self.next_check.cancel()
         self.next_check = self.consumer.hub.call_later(IDLE_INTERVAL if self._is_idle() else BUSY_INTERVAL, self._check)

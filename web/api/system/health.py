@@ -2,17 +2,16 @@
 
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from functools import partial
+from functools import cache, partial
 from typing import Any, NamedTuple, TypeVar
 
 from sqlalchemy.orm import Session
 
 from app import db, errors, shards
 from app.broker import celery_app
-from app.db import schema
 from app.enums import NodeKind
 from app.models import Node
-from app.monitoring import nodes
+from app.monitoring import nodes, readiness
 from app.redis import clients
 from app.shards import availability, sessions
 from app.tasks.system import canary
@@ -52,24 +51,44 @@ def process() -> dict[str, str]:
 @blp.response(200, common.ReadinessSchema)
 @blp.error_responses(503)
 def stores(query: dict[str, Any]) -> dict[str, Any]:
-    """Report whether the databases and the broker answer, and the schema matches its revision.
+    """Report whether the databases and the broker answer, the schema fits, and the database user has its rights.
 
     With `deep`, also check the canary of every queue, that the beats hold buckets, and that workers record outcomes.
     """
-    checked = list(SERVICES)
-    if "store" in query:
-        checked = [query["store"]]
-    outages = unavailable()
-    _require_services(checked, outages)
-    if "store" not in query:
-        _require_all_shards(outages)
-    if "database" in checked:
-        _require_schema()
+    if query["process"]:
+        _require_ready_process()
+        checked = ["database"]
+    else:
+        checked = _require_stores(query.get("store"))
     ready: dict[str, Any] = {"status": "ready", "stores": dict.fromkeys(checked, "ready")}
     if query["deep"]:
         _require_beats_and_workers()
         ready["canaries"] = _canaries()
     return ready
+
+
+@cache
+def own_readiness() -> readiness.Readiness:
+    """Return the readiness of this web. gunicorn's parent creates it, so that all its processes share it."""
+    return readiness.Readiness("web")
+
+
+def _require_ready_process() -> None:
+    problems = process_problems()
+    if problems:
+        raise errors.Unavailable(f"Not ready: {', '.join(problems)}.", errors=problems)
+
+
+def _require_stores(store: str | None) -> list[str]:
+    """Check one store or all of them, and return their names."""
+    checked = [store] if store else list(SERVICES)
+    outages = unavailable()
+    _require_services(checked, outages)
+    if not store:
+        _require_all_shards(outages)
+    if "database" in checked:
+        _require_schema()
+    return checked
 
 
 def _require_services(checked: Sequence[str], outages: Outages) -> None:
@@ -88,7 +107,7 @@ def _require_all_shards(outages: Outages) -> None:
 def _require_schema() -> None:
     problem = schema_problem()
     if problem:
-        message = "The schema of the database does not fit this release."
+        message = "The schema or the rights of the database do not fit this release."
         raise errors.Unavailable(message, errors={"database": [problem]})
 
 
@@ -139,7 +158,7 @@ def _find_unavailable() -> Outages:
 
 def _find_schema_problem() -> str | None:
     down = unavailable().shards
-    problems = _in_each(lambda session: schema.problem(session.connection().exec_driver_sql), left_out=down)
+    problems = _in_each(partial(readiness.database_problem, process="web"), left_out=down)
     for problem in problems:
         if problem:
             return problem
@@ -183,6 +202,7 @@ def is_available(ping: Callable[[], object]) -> bool:
 
 
 unavailable = Cached(compute=_find_unavailable, ttl=CACHE_TTL)
+process_problems = Cached(compute=lambda: own_readiness().problems(), ttl=CACHE_TTL)
 schema_problem = Cached(compute=_find_schema_problem, ttl=CACHE_TTL)
 only_sweep_fires = Cached(compute=_find_only_sweep_fires, ttl=CACHE_TTL)
 stalled_workers = Cached(compute=_count_stalled_workers, ttl=CACHE_TTL)

@@ -246,12 +246,14 @@ class RunConsumer(Consumer):  # type: ignore[misc]
     def on_close(self) -> None:
         """Celery's hook for a lost connection or a stop. Celery then forgets the messages that no process has started,
         so first let the processes acknowledge the runs that they were sent."""
+        self.process_checks.is_in_loop = False
         pool_internals.wait_for_acknowledgements(self.pool._pool)  # noqa: SLF001 - billiard's pool inside Celery's
         self.handover.close()
         super().on_close()
 
     def close(self) -> None:
         """Stop consuming and return unstarted messages. Celery calls this first when the worker stops."""
+        self.process_checks.is_in_loop = False
         if state.should_terminate:  # a cold shutdown, in which everything has ended already
             return
         if self.task_consumer is not None:
