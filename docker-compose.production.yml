@@ -31,6 +31,7 @@ x-settings: &settings
   PUNCTUAL_ASYNC_MIN_PROCESSES: ${PUNCTUAL_ASYNC_MIN_PROCESSES:-}
   PUNCTUAL_ASYNC_RUNS: ${PUNCTUAL_ASYNC_RUNS:-}
   PUNCTUAL_ASYNC_RUNS_PER_HOST: ${PUNCTUAL_ASYNC_RUNS_PER_HOST:-}
+  PUNCTUAL_WAIT_FOR_DATABASE: ${PUNCTUAL_WAIT_FOR_DATABASE:-}
   PUNCTUAL_LOST_AFTER: ${PUNCTUAL_LOST_AFTER:-}
   PUNCTUAL_WORKER_MIN_PROCESSES: ${PUNCTUAL_WORKER_MIN_PROCESSES:-}
   PUNCTUAL_WORKER_MAX_PROCESSES: ${PUNCTUAL_WORKER_MAX_PROCESSES:-}
@@ -105,10 +106,9 @@ x-web: &web
     PUNCTUAL_OIDC_SESSION_MINUTES: ${PUNCTUAL_OIDC_SESSION_MINUTES:-}
     PUNCTUAL_PUBLIC_URL: ${PUNCTUAL_PUBLIC_URL:-${PUNCTUAL_PAGE_URL:-}}
   healthcheck:
-    # the image has no curl
-    test: [CMD, python, -c, "import urllib.request as r; r.urlopen('http://127.0.0.1:8000/healthz', timeout=4)"]
+    test: [CMD, python, -m, deploy.compose.probe, "http://127.0.0.1:8000/readyz?process=1"]
     interval: 10s
-    timeout: 5s
+    timeout: 10s
     retries: 3
     start_period: 30s
 
@@ -163,22 +163,6 @@ services:
       BROKER_URL: amqp://${BEAT_USER:-punctual_beat}:${BEAT_PASSWORD:?set it in .env}@rabbitmq:5672/
       PUNCTUAL_HEALTH_PATH: /tmp/beat.json
       PUNCTUAL_METRICS_PORT: 9540
-    healthcheck:
-      # a beat is healthy while it ticks, even without buckets
-      test:
-        - CMD
-        - python
-        - -c
-        - |
-          import json, os, sys, time
-          path = os.environ["PUNCTUAL_HEALTH_PATH"]
-          with open(path) as file:
-              age = json.load(file)["last_tick_age"]
-          sys.exit(max(age, time.time() - os.path.getmtime(path)) > 10)
-      interval: 10s
-      timeout: 5s
-      retries: 3
-      start_period: 30s
 
   worker:
     <<: *punctual
@@ -205,7 +189,7 @@ services:
       _PUNCTUAL_DEFAULT_BROKER_URL: amqp://punctual_flower:${FLOWER_BROKER_PASSWORD:?set it in .env}@rabbitmq:5672/
       FLOWER_BASIC_AUTH: admin:${FLOWER_PASSWORD:?set it in .env}
     healthcheck:
-      test: [CMD, python, -c, "import urllib.request as r; r.urlopen('http://127.0.0.1:5555/healthcheck', timeout=4)"]
+      test: [CMD, python, -m, deploy.compose.probe, "http://127.0.0.1:5555/healthcheck"]
       interval: 30s
       timeout: 5s
       retries: 3
@@ -254,7 +238,7 @@ services:
       retries: 3
       start_period: 10m
 
-  # postgresql.sql runs twice: before the migration to create the owner, and after it to grant rights on new tables.
+  # postgresql.sql runs twice: before the migration to create the roles, and after it to grant their rights.
   postgres-roles: &postgres-permissions
     <<: *closed
     image: postgres:17
@@ -263,7 +247,8 @@ services:
     deploy: *small
     command: >-
       psql --no-psqlrc --quiet --dbname=postgresql://punctual@postgres/punctual --file=/permissions/postgresql.sql
-    environment:
+    environment: &postgres-passwords
+      ROLES_ONLY: "on"
       PGPASSWORD: ${POSTGRES_PASSWORD:?set it in .env}
       OWNER_PASSWORD: ${OWNER_PASSWORD:?set it in .env}
       WEB_PASSWORD: ${WEB_PASSWORD:?set it in .env}
@@ -277,6 +262,7 @@ services:
 
   postgres-permissions:
     <<: *postgres-permissions
+    environment: {<<: *postgres-passwords, ROLES_ONLY: "off"}
     depends_on:
       release: {condition: service_completed_successfully}
 

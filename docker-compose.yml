@@ -15,6 +15,7 @@ x-punctual: &punctual
     _PUNCTUAL_DEFAULT_BROKER_URL_FILE: /secrets/broker_url
     _PUNCTUAL_DEFAULT_SECRET_KEY_FILE: /secrets/secret_key
     PUNCTUAL_ADMIN_KEY_FILE: /secrets/admin_key
+    PUNCTUAL_METRICS_PORT: 9540
     PUNCTUAL_EXTERNAL_TARGETS: ${PUNCTUAL_EXTERNAL_TARGETS:-}
     PUNCTUAL_QUEUE_PREFIX: ${PUNCTUAL_QUEUE_PREFIX:-}
     PUNCTUAL_HTTP_ALLOW_PRIVATE: ${PUNCTUAL_HTTP_ALLOW_PRIVATE:-}
@@ -30,17 +31,27 @@ x-punctual: &punctual
     redis: {condition: service_healthy}
     rabbitmq: {condition: service_healthy}
 
+# Healthy means ready: see docs/guides/operating/monitoring.md. A deploy waits for it before it stops the old container.
+x-ready: &ready
+  test: [CMD-SHELL, "python -m deploy.compose.probe http://127.0.0.1:$$PUNCTUAL_METRICS_PORT/readyz"]
+  interval: 10s
+  timeout: 10s
+  retries: 3
+  start_period: 90s
+
 services:
   web:
     <<: *punctual
     command: gunicorn --config python:web.gunicorn_config web.main:app
     ports: ["127.0.0.1:${PORT:-8000}:8000"]
+    healthcheck: {<<: *ready, test: [CMD, python, -m, deploy.compose.probe, "http://127.0.0.1:8000/readyz?process=1"]}
 
   beat:
     <<: *punctual
     command: celery -A beat.main:celery_app beat
     deploy: {replicas: 2}
     env_file: [{path: channels.env, required: false}]  # see docs/guides/notifications.md
+    healthcheck: *ready
 
   worker:
     <<: *punctual
@@ -49,21 +60,7 @@ services:
     env_file:
       - {path: secrets.env, required: false}  # PUNCTUAL_SECRET_NAME, see docs/guides/operating/security.md
       - {path: channels.env, required: false}
-    healthcheck:  # a deploy waits for it before it drains the old worker
-      test:
-        - CMD
-        - python
-        - -c
-        - |
-          import socket, sys
-          from app.broker.celery_app import celery_app
-          names = "celery-*@" + socket.gethostname()
-          answers = celery_app.control.inspect(timeout=5, limit=1, pattern=names, matcher="glob").ping() or {}
-          sys.exit(not any("ok" in answer for answer in answers.values()))
-      interval: 30s
-      timeout: 60s  # its imports are slow on a busy machine
-      retries: 3
-      start_period: 30s
+    healthcheck: *ready
 
   flower:
     <<: *punctual

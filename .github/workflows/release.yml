@@ -29,6 +29,7 @@ jobs:
       - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8  # v5.0.0
         with:
           persist-credentials: false
+          fetch-depth: 0  # the previous release is in the history
       - run: script/test --yes -s tests/acceptance/test_first_minutes.py -k "compose or composition or server"
 
   # Pushes the image without a tag, so that nobody gets it before it is scanned.

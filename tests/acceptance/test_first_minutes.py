@@ -25,6 +25,7 @@ from support.tabs import new_context
 
 from app.settings import Settings
 from deploy.local import supervisor
+from drill import previous_release
 
 FREQUENT = {
     "name": "frequent",
@@ -260,6 +261,37 @@ def test_the_compose_file_for_production_works_through_its_gateway(compose):
     with client("https://localhost:8443", key, verify=context) as api:
         poll(lambda: any(each["name"] == "debug.echo" for each in api.get("/targets").json()["items"]), within=60)
         assert_survives(compose, api)
+
+
+@pytest.mark.compose
+@pytest.mark.timeout(1800)  # it builds the images of two releases
+def test_production_compose_upgrades_from_the_previous_release_by_the_guide(compose):
+    options = {"cwd": compose.folder, "env": compose.env}
+    shell(
+        f"git checkout --quiet {previous_release.previous()}",
+        block("env", "docs/guides/operating/production.md"),
+        **options,
+    )
+    compose("build")
+    compose("up", "--detach", "--wait")
+    key = re.search(r"^PUNCTUAL_ADMIN_KEY=(.+)$", (compose.folder / ".env").read_text(), re.MULTILINE)[1]
+    context = ssl.create_default_context(cadata=compose("exec", "-T", "gateway", "cat", "/tls/fullchain.pem"))
+    services = ("web1", "web2", "beat", "worker")
+    old = compose("ps", "--quiet", *services).split()
+    with client("https://localhost:8443", key, verify=context) as api:
+        every = {"schedule": {"type": "interval", "every": 5}}
+        task = api.post("/tasks", json=FREQUENT | every).raise_for_status().json()
+        shell("git checkout --quiet -", block("compose-upgrade", "docs/upgrading.md"), **options)
+        time.sleep(20)
+        runs = api.get(f"/tasks/{task['id']}/runs", params={"limit": 200}).raise_for_status().json()["items"][2:]
+    assert set(compose("ps", "--quiet", *services).split()).isdisjoint(old)
+    assert compose("ps", "--format={{.Health}}", *services).split() == ["healthy"] * len(old)
+    assert {(run["state"], run["attempt"]) for run in runs} == {("succeeded", 1)}
+    slots = [datetime.fromisoformat(run["scheduled_for"]) for run in runs]
+    assert slots[0] - slots[-1] == timedelta(seconds=5 * (len(slots) - 1))
+    worst = max(datetime.fromisoformat(run["started_at"]) - slot for run, slot in zip(runs, slots, strict=True))
+    print(f"upgrade: {len(runs)} runs, worst delay {worst.total_seconds():.1f} s")
+    assert worst <= timedelta(seconds=10)
 
 
 HELD_JOB = """

@@ -1,6 +1,7 @@
 """A complete system in which each process has its own users: everything works, and RabbitMQ rejects everything else."""
 
 import signal
+import subprocess
 import sys
 from urllib.parse import urlsplit
 
@@ -259,10 +260,19 @@ def test_a_key_can_create_a_task_and_an_app_can_delete_it(stack, stores, brokers
     assert find_refusals(stack, stores) == []
 
 
-def test_the_health_check_of_the_worker_works_with_the_workers_own_user(stack, stores):
-    probe = composition.PRODUCTION["services"]["worker"]["healthcheck"]["test"]
-    assert probe[:2] == ["CMD", "python"]
-    run(sys.executable, *probe[2:], **stores["worker"])
+def test_the_health_check_of_compose_passes_for_beats_and_workers_with_their_own_users(stack):
+    _, line = composition.PRODUCTION["services"]["worker"]["healthcheck"]["test"]
+    argv = ["sh", "-c", line.replace("$$", "$")]
+    for port in range(stack.metrics_port, stack.metrics_port + 3):
+        env = stack.env | {"PUNCTUAL_METRICS_PORT": str(port), "http_proxy": "http://127.0.0.1:1"}
+        poll(lambda env=env: subprocess.call(argv, env=env) == 0, within=30, every=0.5)
+    assert subprocess.call(argv, env=stack.env | {"PUNCTUAL_METRICS_PORT": str(free_port())}) == 1
+
+
+def test_a_worker_answers_a_ping_with_its_own_user(stack, stores):
+    ping = "inspect(timeout=60, limit=1, pattern='celery-*', matcher='glob').ping()"
+    code = f"from app.broker.celery_app import celery_app; print(celery_app.control.{ping})"
+    assert "pong" in run(sys.executable, "-c", code, **stores["worker"])
 
 
 def test_flower_works_with_its_own_user_and_needs_no_database(stack, stores, brokers):
