@@ -18,6 +18,7 @@ KUBERNETES = ROOT / "deploy/kubernetes"
 OVERLAYS = ("small", "production", "shards")
 KUSTOMIZE = shutil.which("kustomize") or fetched(programs.conda, "kustomize=5") / "kustomize"
 CUSTOM_KINDS = yaml.safe_load((Path(__file__).parent / "custom_kinds.yaml").read_text())
+TYPES = {"int": "integer", "str": "string", "bool": "boolean"}
 PROCESSES = ("web", "beat", "worker", "flower")
 
 for_each_overlay = pytest.mark.parametrize("overlay", OVERLAYS)
@@ -26,7 +27,7 @@ for_each_overlay = pytest.mark.parametrize("overlay", OVERLAYS)
 def build(folder):
     """Return the objects of a kustomization, without the hashes in generated names."""
     text = subprocess.check_output([KUSTOMIZE, "build", folder], text=True)
-    return list(yaml.safe_load_all(re.sub(r"(punctual-\w+)-[2456789bcdfghkmt]{10}\b", r"\1", text)))
+    return list(yaml.safe_load_all(re.sub(r"(punctual-[\w-]+)-[2456789bcdfghkmt]{10}\b", r"\1", text)))
 
 
 BUILT = {name: build(KUBERNETES / "overlays" / name) for name in OVERLAYS}
@@ -39,6 +40,18 @@ def copy_overlay(overlay, folder, *, gateway):
     file = folder / "kubernetes/overlays" / overlay / "kustomization.yaml"
     file.write_text(file.read_text() + ("components: [../../gateway]\n" if gateway else ""))
     return file.parent
+
+
+def schema_of(fields_):
+    """Return the JSON Schema for the fields of a custom kind."""
+    if fields_ == "any":
+        return {}
+    if isinstance(fields_, str):
+        return {"type": TYPES[fields_]}
+    if isinstance(fields_, list):
+        return {"type": "array", "items": schema_of(fields_[0])}
+    properties = {name: schema_of(each) for name, each in fields_.items()}
+    return {"type": "object", "properties": properties, "additionalProperties": False}
 
 
 def find(overlay, kind, name):

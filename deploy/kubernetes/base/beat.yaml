@@ -58,31 +58,23 @@ spec:
             - {name: PUNCTUAL_NOTIFY_WEBHOOK_FILE, value: /run/secrets/punctual/PUNCTUAL_NOTIFY_WEBHOOK}
             - {name: PUNCTUAL_NOTIFY_SECRET_FILE, value: /run/secrets/punctual/PUNCTUAL_NOTIFY_SECRET}
             - {name: PUNCTUAL_SMTP_URL_FILE, value: /run/secrets/punctual/PUNCTUAL_SMTP_URL}
+            - {name: PUNCTUAL_WAIT_FOR_DATABASE, value: "on"}  # the release job runs at the same time
           ports:
             - {name: metrics, containerPort: 9540}
           startupProbe:
-            exec: &fresh
-              # a beat without buckets is healthy too, but not a beat that has stopped ticking
-              command:
-                - python
-                - -c
-                - |
-                  import json, os, sys, time
-                  path = os.environ["PUNCTUAL_HEALTH_PATH"]
-                  with open(path) as file:
-                      age = json.load(file)["last_tick_age"]
-                  sys.exit(max(age, time.time() - os.path.getmtime(path)) > 10)
+            httpGet: {path: /healthz, port: metrics}
             periodSeconds: 2
             timeoutSeconds: 5
-            failureThreshold: 30
+            failureThreshold: 60
           livenessProbe:
-            exec: *fresh
+            httpGet: {path: /healthz, port: metrics}
             periodSeconds: 10
-            timeoutSeconds: 5
+            timeoutSeconds: 10
+            failureThreshold: 6
           readinessProbe:
-            exec: *fresh
+            httpGet: {path: /readyz, port: metrics}
             periodSeconds: 10
-            timeoutSeconds: 5
+            timeoutSeconds: 10
           resources:
             requests: {cpu: 250m, memory: 256Mi}
             limits: {memory: 512Mi}

@@ -54,7 +54,7 @@ spec:
             httpGet: {path: /healthcheck, port: http}
             periodSeconds: 2
             timeoutSeconds: 5
-            failureThreshold: 30
+            failureThreshold: 60
           livenessProbe:
             httpGet: {path: /healthcheck, port: http}
             periodSeconds: 30

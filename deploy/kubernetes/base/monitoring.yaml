@@ -33,7 +33,8 @@ metadata:
   name: punctual-worker
 spec:
   selector:
-    matchLabels: {app.kubernetes.io/name: punctual, app.kubernetes.io/component: worker}
+    matchLabels: {app.kubernetes.io/name: punctual}
+    matchExpressions: [{key: app.kubernetes.io/component, operator: In, values: [worker, queue-worker]}]
   podMetricsEndpoints:
     - port: metrics
       path: /metrics

@@ -27,7 +27,7 @@ metadata:
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: punctual}
-    matchExpressions: [{key: app.kubernetes.io/component, operator: In, values: [web, beat, worker]}]
+    matchExpressions: [{key: app.kubernetes.io/component, operator: In, values: [web, beat, worker, queue-worker]}]
   policyTypes: [Egress]
   egress:
     - to:
@@ -52,7 +52,7 @@ spec:
   # beats send notifications themselves while no worker is running
   podSelector:
     matchLabels: {app.kubernetes.io/name: punctual}
-    matchExpressions: [{key: app.kubernetes.io/component, operator: In, values: [beat, worker]}]
+    matchExpressions: [{key: app.kubernetes.io/component, operator: In, values: [beat, worker, queue-worker]}]
   policyTypes: [Egress]
   egress:
     - to:
@@ -138,7 +138,7 @@ metadata:
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: punctual}
-    matchExpressions: [{key: app.kubernetes.io/component, operator: In, values: [beat, worker]}]
+    matchExpressions: [{key: app.kubernetes.io/component, operator: In, values: [beat, worker, queue-worker]}]
   policyTypes: [Ingress]
   ingress:
     - from:
@@ -158,7 +158,7 @@ spec:
     - from:
         - podSelector:
             matchLabels: {app.kubernetes.io/name: punctual}
-            matchExpressions: [{key: app.kubernetes.io/component, operator: In, values: [web, beat, worker, release]}]
+            matchExpressions: [{key: app.kubernetes.io/component, operator: In, values: [web, beat, worker, release, queue-worker]}]
       ports: [{port: 5432}]
     - from:
         - podSelector:
@@ -190,7 +190,7 @@ spec:
     - from:
         - podSelector:
             matchLabels: {app.kubernetes.io/name: punctual}
-            matchExpressions: [{key: app.kubernetes.io/component, operator: In, values: [web, beat, worker, flower]}]
+            matchExpressions: [{key: app.kubernetes.io/component, operator: In, values: [web, beat, worker, flower, queue-worker]}]
         - namespaceSelector:
             matchLabels: {kubernetes.io/metadata.name: keda}
       ports: [{port: 5672}]
@@ -227,7 +227,7 @@ spec:
     - from:
         - podSelector:
             matchLabels: {app.kubernetes.io/name: punctual}
-            matchExpressions: [{key: app.kubernetes.io/component, operator: In, values: [web, beat, worker, redis]}]
+            matchExpressions: [{key: app.kubernetes.io/component, operator: In, values: [web, beat, worker, redis, queue-worker]}]
       ports: [{port: 6379}, {port: 26379}]
   egress:
     - to:

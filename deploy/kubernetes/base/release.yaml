@@ -1,5 +1,5 @@
-# Jobs that a release runs before its pods roll: one creates database users, migrates, and grants rights, the other one
-# sets the broker's users. Both can be repeated. A job's image cannot be changed, so an upgrade deletes the jobs first.
+# The jobs of a release: one creates database users, migrates, and grants rights, the other one sets the broker's users.
+# Both can be repeated. New pods wait for them, and old pods keep working meanwhile.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -15,7 +15,7 @@ metadata:
 spec:
   backoffLimit: 20  # PostgreSQL may need minutes on a new cluster
   activeDeadlineSeconds: 3600
-  ttlSecondsAfterFinished: 3600
+  ttlSecondsAfterFinished: 60  # a job's image cannot be changed, so it must be gone before the next apply
   template:
     metadata:
       labels: {app.kubernetes.io/name: punctual, app.kubernetes.io/component: release}
@@ -34,6 +34,7 @@ spec:
         - &permissions
           name: roles
           image: postgres:17
+          env: [{name: ROLES_ONLY, value: "on"}]
           # postgresql.yaml sets passwords and connection limits, except for second users: see managed.roles there.
           command:
             - sh
@@ -83,12 +84,13 @@ spec:
       containers:
         - <<: *permissions
           name: permissions
+          env: [{name: ROLES_ONLY, value: "off"}]
       volumes:
         - name: tmp
           emptyDir: {sizeLimit: 64Mi}
         - name: permissions
           configMap:
-            name: punctual-permissions
+            name: punctual-database-permissions
             items: [{key: postgresql.sql, path: postgresql.sql}]
         - name: secrets
           secret: {secretName: punctual-release, defaultMode: 0440}
@@ -173,7 +175,7 @@ spec:
           emptyDir: {medium: Memory, sizeLimit: 64Mi}
         - name: permissions
           configMap:
-            name: punctual-permissions
+            name: punctual-broker-permissions
             items: [{key: rabbitmq.sh, path: rabbitmq.sh}]
         - name: passwords
           secret: {secretName: punctual-rabbitmq-passwords, defaultMode: 0440}

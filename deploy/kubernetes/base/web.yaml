@@ -62,13 +62,13 @@ spec:
             httpGet: {path: /healthz, port: http}
             periodSeconds: 2
             timeoutSeconds: 2
-            failureThreshold: 30
+            failureThreshold: 60
           livenessProbe:
             httpGet: {path: /healthz, port: http}
             periodSeconds: 10
             timeoutSeconds: 5
           readinessProbe:
-            httpGet: {path: "/readyz?store=database", port: http}
+            httpGet: {path: "/readyz?process=1", port: http}
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 4  # a database failover takes seconds and must not remove every web pod

@@ -1,5 +1,4 @@
-# Workers of the queue `default`. For another queue copy the Deployment, ScaledObject and PodDisruptionBudget under
-# another name, change -Q in the command, and add the queue to QUEUES in release.yaml.
+# Workers of the queue `default`. For another queue, use the component `queue`.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -65,34 +64,28 @@ spec:
             - {name: PUNCTUAL_NOTIFY_SECRET_FILE, value: /run/secrets/punctual/PUNCTUAL_NOTIFY_SECRET}
             - {name: PUNCTUAL_SMTP_URL_FILE, value: /run/secrets/punctual/PUNCTUAL_SMTP_URL}
             - {name: PUNCTUAL_WEBHOOK_SECRET_FILE, value: /run/secrets/punctual/PUNCTUAL_WEBHOOK_SECRET}
+            - {name: PUNCTUAL_WAIT_FOR_DATABASE, value: "on"}  # the release job runs at the same time
           ports:
             - {name: metrics, containerPort: 9540}
-          # The main process answers these without the broker: an unavailable broker must not end the runs.
+          # A hung worker cannot finish its runs, so a failed probe does not wait for the pod's grace period.
           startupProbe:
-            httpGet: {path: /metrics, port: metrics}
+            httpGet: {path: /healthz, port: metrics}
             periodSeconds: 2
             timeoutSeconds: 5
             failureThreshold: 60
+            terminationGracePeriodSeconds: 30
           livenessProbe:
-            httpGet: {path: /metrics, port: metrics}
-            periodSeconds: 30
+            httpGet: {path: /healthz, port: metrics}
+            periodSeconds: 10
             timeoutSeconds: 10
-          # This probe uses the broker: a new worker that cannot be reached must not replace an old one.
+            failureThreshold: 6
+            terminationGracePeriodSeconds: 30
           readinessProbe:
-            exec:
-              command:
-                - python
-                - -c
-                - |
-                  import socket, sys
-                  from app.broker.celery_app import celery_app
-                  names = "celery-*@" + socket.gethostname()
-                  answers = celery_app.control.inspect(timeout=5, limit=1, pattern=names, matcher="glob").ping() or {}
-                  sys.exit(not any("ok" in answer for answer in answers.values()))
-            periodSeconds: 60
-            timeoutSeconds: 20
+            httpGet: {path: /readyz, port: metrics}
+            periodSeconds: 10
+            timeoutSeconds: 10
           resources:
-            requests: {cpu: "2", memory: 1Gi}
+            requests: {cpu: "2", memory: 1Gi, ephemeral-storage: 1Gi}
             # by default, exceeding it ends all runs of the pod: see singleProcessOOMKill in kubernetes.md
             limits: {memory: 2Gi}
           securityContext:
@@ -106,7 +99,7 @@ spec:
             - {name: postgresql-ca, mountPath: /run/secrets/postgresql, readOnly: true}
       volumes:
         - name: tmp
-          emptyDir: {sizeLimit: 1Gi}
+          emptyDir: {}  # above a sizeLimit, Kubernetes would evict the pod with all its runs
         - name: shm
           emptyDir: {medium: Memory, sizeLimit: 64Mi}
         - name: secrets

@@ -1,4 +1,4 @@
-# A second shard, see docs/guides/operating/kubernetes.md. Use it in an overlay on top of yours, as overlays/shards
+# A second shard, see docs/guides/operating/kustomize.md. Use it in an overlay on top of yours, as overlays/shards
 # does, because shard 1 is a copy of shard 0 without the patches of the overlay that lists this component.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
@@ -42,6 +42,7 @@ patches:
   - target: {kind: CronJob, name: punctual-split}
     patch: |
       - {op: replace, path: /spec/jobTemplate/spec/backoffLimit, value: 3}
+      - {op: replace, path: /spec/jobTemplate/spec/ttlSecondsAfterFinished, value: 3600}
       - {op: remove, path: /spec/jobTemplate/spec/activeDeadlineSeconds}
       - op: replace
         path: /spec/jobTemplate/spec/template/spec/initContainers/1/command
@@ -61,7 +62,7 @@ patches:
         path: /spec/selector
         value:
           matchLabels: {app.kubernetes.io/name: punctual}
-          matchExpressions: [{key: app.kubernetes.io/component, operator: In, values: [worker, worker-shard1]}]
+          matchExpressions: [{key: app.kubernetes.io/component, operator: In, values: [worker, queue-worker, worker-shard1]}]
   # The network treats the pods of shard 1 like those of shard 0, and the two clusters can read each other.
   - target: {kind: NetworkPolicy, name: processes-to-stores|worker-to-the-world|metrics}
     patch: |

@@ -15,6 +15,7 @@ from support import composition
 from support.manifests import (
     BUILT,
     CUSTOM_KINDS,
+    KUSTOMIZE,
     OVERLAYS,
     PROCESSES,
     ROOT,
@@ -25,6 +26,7 @@ from support.manifests import (
     for_each_overlay,
     make_secrets,
     own_containers,
+    schema_of,
     secret,
     secret_keys,
     secrets,
@@ -33,7 +35,6 @@ from support.manifests import (
 
 from app.settings import Settings
 
-TYPES = {"int": "integer", "str": "string", "bool": "boolean"}
 PROCFILE = dict(re.findall(r"^(\w+): (.+)$", (ROOT / "Procfile").read_text(), re.MULTILINE))
 VERSIONS = ("1.30", "1.37")
 """Kubernetes versions: the oldest supported one, and the newest for which a schema is available."""
@@ -54,6 +55,7 @@ def test_the_component_drain_signals_the_worker_and_waits_for_its_end(tmp_path):
     pod = pods["punctual-worker"]["spec"]["template"]["spec"]
     [worker] = pod["containers"]
     assert pod["terminationGracePeriodSeconds"] > 24 * 3600
+    assert worker["livenessProbe"]["terminationGracePeriodSeconds"] < 60, "a hung worker cannot drain"
     annotations = pods["punctual-worker"]["spec"]["template"]["metadata"]["annotations"]
     assert annotations["cluster-autoscaler.kubernetes.io/safe-to-evict"] == "false"
     pid_file, done = tmp_path / "pid", tmp_path / "done"
@@ -70,11 +72,55 @@ def test_the_component_drain_signals_the_worker_and_waits_for_its_end(tmp_path):
     assert done.exists()
 
 
+def test_the_component_queue_adds_workers_that_only_their_own_budget_selects(tmp_path):
+    file = copy_overlay("small", tmp_path, gateway=False) / "kustomization.yaml"
+    file.write_text(file.read_text() + "components: [../../queue]\n")
+    objects = build(file.parent)
+    deployment, budget = (each for each in objects if each not in BUILT["small"])
+    pod = deployment["spec"]["template"]
+    assert pod["spec"]["containers"][0]["command"][-1] == "--queues=reports"
+    labels = pod["metadata"]["labels"]
+    budgets = [each for each in objects if each["kind"] == "PodDisruptionBudget"]
+    assert [each for each in budgets if each["spec"]["selector"]["matchLabels"].items() <= labels.items()] == [budget]
+    for part in walk(objects):  # the network and Prometheus treat them as workers
+        if "worker" in part.get("values", ()):
+            assert labels["app.kubernetes.io/component"] in part["values"]
+
+
+@pytest.mark.parametrize(
+    ("path", "old", "new"),
+    [
+        ("kubernetes/overlays/small/kustomization.yaml", "newTag: ", "newTag: next-"),
+        ("permissions/postgresql.sql", "BEGIN;", "BEGIN ;"),
+        ("permissions/rabbitmq.sh", "\n", "\n\n"),
+    ],
+)
+def test_with_unique_jobs_a_changed_job_has_another_name(tmp_path, path, old, new):
+    file = copy_overlay("small", tmp_path, gateway=False) / "kustomization.yaml"
+    file.write_text(file.read_text() + "components: [../../unique-jobs]\n")
+
+    def jobs():
+        objects = yaml.safe_load_all(subprocess.check_output([KUSTOMIZE, "build", file.parent]))
+        return {each["metadata"]["name"]: each["spec"] for each in objects if each["kind"] == "Job"}
+
+    before = jobs()
+    (tmp_path / path).write_text((tmp_path / path).read_text().replace(old, new))
+    after = jobs()
+    assert after != before
+    assert all(after[name] == before[name] for name in after.keys() & before.keys())
+
+
+def test_temporary_files_of_a_run_cannot_evict_its_worker():
+    pod, container = own_containers("small")["worker"]
+    assert {"name": "tmp", "emptyDir": {}} in pod["volumes"]
+    assert "ephemeral-storage" in container["resources"]["requests"].keys() - container["resources"]["limits"].keys()
+
+
 def test_the_gateway_api_replaces_ingress_nginx_and_hides_the_metrics(tmp_path):
     objects = build(copy_overlay("small", tmp_path, gateway=True))
     assert "nginx" not in str(objects)
     [route] = [each["spec"] for each in objects if each["kind"] == "HTTPRoute"]
-    jsonschema.validate(route, _schema(CUSTOM_KINDS["HTTPRoute"]["spec"]))
+    jsonschema.validate(route, schema_of(CUSTOM_KINDS["HTTPRoute"]["spec"]))
     [port] = find("small", "Service", "punctual-web")["spec"]["ports"]
     backends = {rule["matches"][0]["path"]["value"]: rule.get("backendRefs") for rule in route["rules"]}
     assert backends == {"/metrics": None, "/": [{"name": "punctual-web", "port": port["port"]}]}
@@ -108,18 +154,7 @@ def test_each_custom_resource_has_only_known_fields(overlay):
     for each in custom_resources:
         custom_kind = CUSTOM_KINDS[each["kind"]]
         assert each["apiVersion"] == custom_kind["apiVersion"]
-        jsonschema.validate(each["spec"], _schema(custom_kind["spec"]))
-
-
-def _schema(fields_):
-    if fields_ == "any":
-        return {}
-    if isinstance(fields_, str):
-        return {"type": TYPES[fields_]}
-    if isinstance(fields_, list):
-        return {"type": "array", "items": _schema(fields_[0])}
-    properties = {name: _schema(each) for name, each in fields_.items()}
-    return {"type": "object", "properties": properties, "additionalProperties": False}
+        jsonschema.validate(each["spec"], schema_of(custom_kind["spec"]))
 
 
 @for_each_overlay
@@ -172,7 +207,7 @@ def _file(pod, container, path):
 
 def test_each_secret_in_the_manifests_is_created_or_documented():
     secrets_ = {name: secret(name) for name in secrets()}
-    page = (ROOT / "docs/guides/operating/kubernetes.md").read_text()
+    page = (ROOT / "docs/guides/operating/kustomize.md").read_text()
     for overlay in OVERLAYS:
         for name, key in secret_keys(overlay):
             if name in secrets_:
@@ -218,7 +253,7 @@ def test_each_probe_uses_an_endpoint_that_needs_no_key(process):
             <= auth.PUBLIC.keys()
         )
     else:
-        assert paths == {"beat": set(), "worker": {"/metrics"}, "flower": {"/healthcheck"}}[process]
+        assert paths == ({"/healthcheck"} if process == "flower" else {"/healthz", "/readyz"})
 
 
 @for_each_overlay
@@ -236,11 +271,9 @@ def test_each_container_port_is_the_port_of_the_process(overlay):
 @for_each_overlay
 def test_the_probes_are_those_of_the_compose_file(overlay):
     compose = composition.PRODUCTION["services"]
-    _, beat = own_containers(overlay)["beat"]
-    probes = [beat[name]["exec"]["command"] for name in ("startupProbe", "livenessProbe", "readinessProbe")]
-    assert [["CMD", *probe] for probe in probes] == [compose["beat"]["healthcheck"]["test"]] * 3
-    _, worker = own_containers(overlay)["worker"]
-    assert ["CMD", *worker["readinessProbe"]["exec"]["command"]] == compose["worker"]["healthcheck"]["test"]
+    for process, service in {"web": "web1", "beat": "beat", "worker": "worker"}.items():
+        _, container = own_containers(overlay)[process]
+        assert compose[service]["healthcheck"]["test"][-1].endswith(container["readinessProbe"]["httpGet"]["path"])
 
 
 @for_each_overlay

@@ -1,4 +1,4 @@
-# The overlay `production` with two shards. Split the database first: see docs/guides/operating/kubernetes.md.
+# The overlay `production` with two shards. Split the database first: see docs/guides/operating/kustomize.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:
@@ -7,7 +7,7 @@ resources:
 components: [../../shards]
 # for the split: `docker build --target backup`, of the same release as the image in the other overlay
 images:
-  - {name: punctual-backup, newName: ghcr.io/example/punctual-backup, newTag: 0.6.0}
+  - {name: punctual-backup, newName: ghcr.io/example/punctual-backup, newTag: 0.7.0.dev0}
 patches:
   # Each cluster also gets connections from the beats and workers of the other shard, and from that shard's links.
   - target: {kind: Cluster}

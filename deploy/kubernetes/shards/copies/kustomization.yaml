@@ -5,10 +5,12 @@ kind: Component
 resources: [objects.yaml]
 patches:
   - target: {kind: Deployment, name: punctual-(web|beat|worker)}
-    patch: |
+    patch: &shard-urls |
       - op: add
         path: /spec/template/spec/containers/0/env/-
         value: {name: PUNCTUAL_SHARD_URLS_FILE, value: /run/secrets/punctual/PUNCTUAL_SHARD_URLS}
+  - target: {kind: Deployment, labelSelector: app.kubernetes.io/component=queue-worker}
+    patch: *shard-urls
   # the forecast covers both shards, so each scales for half of it
   - target: {kind: ScaledObject, name: punctual-worker}
     patch: |
