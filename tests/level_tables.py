@@ -34,6 +34,7 @@ THOROUGH = {
     "test_import_calls": [],
     "test_import_changes": [],
     "test_import_regenerated": [],
+    "test_helm_chart": [],
     "test_kubernetes": [],
     "test_kubernetes_apply": [],
     "test_kubernetes_redis": [],
@@ -141,6 +142,7 @@ GATE = {
     "test_permissions": ["*"],
     "test_permissions_postgresql": ["*"],
     "test_permissions_redis": ["*"],
+    "test_release_job": ["test_the_release_job_*", "test_new_processes_*", "test_a_process_with_a_wrong_*"],
     # a project in our worker, with its own .env and database
     "test_framework_guides": ["*django*"],
     # the wheel, a browser, and the test runner
