@@ -35,6 +35,7 @@ PURPOSES = {
     "campaign": ("release", "the other events under load, such as cut links, failovers and new passwords"),
     "matrix": ("release", "fetches other versions of the servers or of Celery"),
     "fuzzing": ("release", "sends random requests"),
+    "node": ("release", "installs Punctual on a real Kubernetes node"),
     "compose": ("release", "needs Docker Compose"),
 }
 """The level and the meaning of each marker. A test with several has the highest level, and one with none is quick."""

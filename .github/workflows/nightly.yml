@@ -147,4 +147,26 @@ jobs:
       - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8  # v5.0.0
         with:
           persist-credentials: false
+          fetch-depth: 0  # the previous release is in the history
       - run: script/test --yes tests/acceptance/test_first_minutes.py
+
+  # The runner has cgroup v2, so kind replaces the tests' own node.
+  chart:
+    name: The Helm chart on a node
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    permissions:
+      contents: read
+    env:
+      DRILL: "1"
+      TEST_KUBECONFIG: /tmp/kind.kubeconfig
+      TEST_IMAGE: punctual:nightly
+    steps:
+      - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8  # v5.0.0
+        with:
+          persist-credentials: false
+      - run: |
+          docker build --tag "$TEST_IMAGE" .
+          kind create cluster --kubeconfig "$TEST_KUBECONFIG"
+          kind load docker-image "$TEST_IMAGE"
+      - run: script/test --yes -m node -k TestChart -s

@@ -16,8 +16,8 @@ WITH_STACKS = (
 )
 """The folders and files whose tests start Punctual's processes."""
 
-ALONE = ("tests/acceptance/test_limits_in_cluster.py",)
-"""The files that require a rate of calls, which needs spare CPU time. Their tests have the level `full`."""
+ALONE = ("tests/acceptance/test_limits_in_cluster.py", "tests/faults/test_kubernetes_node.py")
+"""The files that require a rate of calls, which needs spare CPU time. Their tests are above the level `ci`."""
 
 MAX_CORES = 4
 """More cores are not used, because each process needs its own servers and virtual host."""

@@ -49,7 +49,8 @@ def test_the_nightly_workflow_runs_all_tests_that_ci_leaves_out():
     rows = JOBS["nightly.tests"]["strategy"]["matrix"]["include"]
     selected = {marker for row in rows for marker in row["tests"].split(" or ")}
     assert selected <= levels.PURPOSES.keys() | levels.LEVELS.keys()
-    assert left_out - selected == {"compose"}
+    assert left_out - selected == {"compose", "node"}
+    assert "-m node" in JOBS["nightly.chart"]["steps"][-1]["run"]
 
 
 def test_a_repository_with_capital_letters_gives_a_valid_name_for_the_image(tmp_path):

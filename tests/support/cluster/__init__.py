@@ -1,0 +1,1 @@
+"""A real Kubernetes node for tests, with its images and plain stores."""
