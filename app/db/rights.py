@@ -46,8 +46,10 @@ def _read_list(script: str, name: str, process: str) -> Iterator[Right]:
     end = script.index(f") AS {name} (")
     rows = script[script.rindex("(VALUES", 0, end) : end]
     rows = re.sub(r"'\s+'", "", rows)  # SQL joins a text that continues on the next line
-    for table, granted in re.findall(rf"\('punctual_{process}', '(\w+)', '([^']+)'\)", rows):
-        for privilege, columns in re.findall(r"([A-Z]+)(?: \((.*?)\))?", granted):
+    for role, table, granted in re.findall(r"\('punctual_(\w+)', '(\w+)', '([^']+)'\)", rows):
+        if role != process:
+            continue
+        for privilege, columns in re.findall(r"([A-Z]+)(?: \(([^()]*)\))?", granted):
             if not columns:
                 yield Right(privilege, table)
             for column in re.findall(r"\w+", columns):
