@@ -40,7 +40,7 @@ class Installation:
         self.password = secrets.token_hex(32)
         self.create_secret("punctual")
         cluster.kubectl("apply -f deploy/helm/trial-stores.yaml")
-        cluster.kubectl("wait --for=condition=ready --timeout=5m pod -l punctual/trial")
+        cluster.kubectl("wait --for=condition=ready --timeout=5m pod trial-postgresql trial-redis trial-rabbitmq")
         self.upgrade()
         self.workload = Workload(cluster, image, self.password)
 
