@@ -49,8 +49,13 @@ def failure_cause(error: Mapping[str, Any]) -> str | None:
     return None
 
 
-def late_run_cause(stage: str, queue: str, served: Collection[str], missing_target: str | None = None) -> str | None:
-    """Return why a run started late. `stage` is the first step that was late, `served` has the queues with workers."""
+def late_run_cause(
+    stage: str, queue: str, served: Collection[str], missing_target: str | None = None, *, is_misrouted: bool = False
+) -> str | None:
+    """Return why a run started late. `stage` is the first step that was late, `served` has the queues with workers.
+
+    A run is misrouted if the workers of another queue have its missing target.
+    """
     if stage == "stopped":
         return MISSED_CAUSE
     if stage == "fired":
@@ -60,7 +65,8 @@ def late_run_cause(stage: str, queue: str, served: Collection[str], missing_targ
     if queue not in served:
         return f"Queue {queue} has no worker"
     if missing_target:
-        return f"No worker has the target {missing_target}"
+        subject = f"No worker of queue {queue}" if is_misrouted else "No worker"
+        return f"{subject} has the target {missing_target}"
     return None if stage == "held" else f"Queue {queue} is behind"  # see HELD_NOTE
 
 

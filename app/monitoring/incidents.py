@@ -4,7 +4,7 @@ The transaction that records a failed run, a missed slot or a paused task also r
 runs and recovered tasks, so a run that succeeds on time costs nothing here.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
@@ -16,7 +16,7 @@ from sqlalchemy.orm import Session
 from app import clock, db
 from app.enums import IncidentKind, NodeKind
 from app.models import Incident, Node, Rollup
-from app.monitoring import bursts, capacities, causes, nodes, snapshots
+from app.monitoring import bursts, capacities, causes, nodes, offers, snapshots
 from app.monitoring.statistics import rollups
 from app.schedules import policies
 
@@ -135,9 +135,8 @@ def _report_late(session: Session, now: datetime, minute: datetime) -> int:
     number."""
     parameters = rollups.parameters(session, now) | {"minute": minute, "limit": MAX_LATE_TASKS}
     rows = db.execute(session, _FIND_LATE_TASKS, parameters).all()
-    served = nodes.served_queues(session) if rows else set()
+    served = offers.by_queue(session, now) if rows else {}
     shortages = capacities.shortages(session, now) if rows else {}
-    missing = {name: name for name in nodes.missing_targets(session)} if rows else {}
     beats = nodes.present(session, NodeKind.BEAT, now) if rows else []
     snapshot = snapshots.find_old(session) if rows else None
     problems = [
@@ -148,12 +147,20 @@ def _report_late(session: Session, now: datetime, minute: datetime) -> int:
             last_slot=row.last_slot,
             count=row.number,
             note=_explain_delay(row.stage, shortages.get((row.queue, row.target)), snapshot),
-            cause=causes.late_run_cause(_stage(row, beats), row.queue, served, missing.get(row.target)),
+            cause=_find_cause(row, beats, served),
         )
         for row in rows
     ]
     report(session, IncidentKind.LATE, problems)
     return len(problems)
+
+
+def _find_cause(late: Any, beats: Sequence[Node], served: Mapping[str, Sequence[offers.Offer]]) -> str | None:
+    stage = _stage(late, beats)
+    if not offers.is_missing(late.target, served.get(late.queue, ())):
+        return causes.late_run_cause(stage, late.queue, served)
+    is_misrouted = any(late.target in offer.targets for offered in served.values() for offer in offered)
+    return causes.late_run_cause(stage, late.queue, served, late.target, is_misrouted=is_misrouted)
 
 
 def _stage(late: Any, beats: Sequence[Node]) -> str:

@@ -10,10 +10,10 @@ from sqlalchemy.orm import Session
 from app import settings
 from app.enums import TaskState
 from app.models import StoredOffer, Task
-from app.monitoring import nodes
+from app.monitoring import nodes, offers
 from app.monitoring.obstacle import Obstacle
-from app.obstacles import files, offers, predecessors, rules
-from app.obstacles.offers import Offer
+from app.monitoring.offers import Offer
+from app.obstacles import files, predecessors, rules
 
 MAX_SUMMARY = 10
 """Causes that the summary of many tasks names."""
@@ -73,13 +73,12 @@ def _read_offers(session: Session, queues: Collection[str]) -> dict[str, list[Of
     may_read, now = session.execute(select(is_readable, func.statement_timestamp())).one()
     if not may_read:
         return found
-    served = offers.digests_by_queue(session, now)
+    served = offers.by_queue(session, now)
     if served.keys() <= settings.load().external_queues:  # an outage of all workers is no mistake in a task
         queues = served.keys() & queues
-    loaded = offers.load(session, {digest for queue in queues for digest in served.get(queue, ())})
     for queue in queues:
         if queue not in served:
             found[queue] = []
         elif served[queue]:  # otherwise its workers are starting or draining
-            found[queue] = [loaded[digest] for digest in sorted(served[queue])]
+            found[queue] = served[queue]
     return found

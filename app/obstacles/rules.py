@@ -2,7 +2,6 @@
 
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from fnmatch import fnmatchcase
 from typing import Any, NamedTuple
 from uuid import UUID
 
@@ -12,11 +11,10 @@ from app.enums import ObstacleKind, SentBy
 from app.messages import COMMAND, HTTP_REQUEST
 from app.monitoring import obstacle
 from app.monitoring.obstacle import Obstacle
+from app.monitoring.offers import Offer, is_missing
 from app.obstacles import files
-from app.obstacles.offers import Offer
 from app.outgoing import route, safe_http
 from app.schemas import signatures
-from app.settings.formats import BUILT_IN_TARGET_PATTERN
 from punctual.celery.calling import sending
 from punctual.execution.signatures import find_wrapped
 
@@ -120,25 +118,10 @@ def _of_workers(call: Call, offers: Sequence[Offer]) -> list[Obstacle]:
     # a deferred call keeps its original message
     if call.call_id or is_only_shown(call.sent_by, call.message_headers):
         return []
-    with_target = [offer for offer in offers if not _lacks_target(offer, call.target)]
-    if not with_target:
+    if is_missing(call.target, offers):
         return [_missing_target(call, offers)]
-    by_offer = [list(_against(call, offer)) for offer in with_target]
+    by_offer = [list(_against(call, offer)) for offer in offers if not offer.lacks(call.target)]
     return min(by_offer, key=lambda found: (len(_without_risks(found)), len(found)))
-
-
-def _lacks_target(offer: Offer, target: str) -> bool:
-    if target in offer.targets or _is_external(offer, target):
-        return False
-    return offer.is_complete or target in offer.former_targets
-
-
-def _is_external(offer: Offer, target: str) -> bool:
-    if not offer.external_targets:
-        return False
-    if BUILT_IN_TARGET_PATTERN.fullmatch(target) and (target == COMMAND or target in offer.targets):
-        return False
-    return target.startswith("celery.") or any(fnmatchcase(target, each) for each in offer.external_targets)
 
 
 def _missing_target(call: Call, offers: Sequence[Offer]) -> Obstacle:
@@ -165,7 +148,7 @@ def _missing_target(call: Call, offers: Sequence[Offer]) -> Obstacle:
 
 def _against(call: Call, offer: Offer) -> Iterator[Obstacle]:
     """Yield at most one obstacle of each kind."""
-    if call.target not in offer.targets or _is_external(offer, call.target):
+    if call.target not in offer.targets or offer.is_external(call.target):
         return
     yield from _unfit_arguments(call, offer)
     if offer.is_complete and call.target in placeholders.ARGUMENTS:

@@ -13,9 +13,10 @@ from sqlalchemy.orm import Session
 from app import clock, db, models
 from app.enums import ObstacleKind, TaskState
 from app.models import Survey, Task, TaskObstacle
+from app.monitoring import offers
 from app.monitoring.obstacle import Obstacle
-from app.obstacles import files, offers, rules
-from app.obstacles.offers import Offer
+from app.monitoring.offers import Offer
+from app.obstacles import files, rules
 from app.queries.obstacles import MAX_EXAMPLES, Cause, Example
 
 BATCH = 500

@@ -15,7 +15,7 @@ from app.db import run_conditions
 from app.enums import NodeKind, RunState, Wait
 from app.messages import CALLS_QUEUE, DEAD_LETTERS, DEFAULT_QUEUE
 from app.models import ApiKey, AuditEntry, Node, Run, Target, Task
-from app.monitoring import capacities, nodes
+from app.monitoring import capacities, nodes, offers
 from app.monitoring.bottlenecks import Capacity
 from app.queries import pagination
 from app.queries.pagination import Order, Page
@@ -101,10 +101,10 @@ def count_queues(session: Session, now: datetime, workers: Sequence[Node]) -> li
     by_queue = defaultdict(list)
     for row in session.execute(_count_runs()):
         by_queue[row.queue].append(row)
-    missing: set[str] = set()
+    served: dict[str, list[offers.Offer]] = {}
     on_loops: set[str] = set()
     if any(row.backlog for rows in by_queue.values() for row in rows):
-        missing.update(nodes.missing_targets(session))
+        served = offers.by_queue(session, now)
         on_loops.update(session.scalars(select(Target.name).where(capacities.OF_TARGET == Capacity.LOOPS)))
     queues = []
     for name in sorted({*OWN_QUEUES, *processes, *by_queue}):
@@ -112,7 +112,9 @@ def count_queues(session: Session, now: datetime, workers: Sequence[Node]) -> li
         since = min((row.since for row in rows if row.since), default=None)
         oldest = max(now - since, timedelta(0)) if since else None
         # a further worker would lack the same targets, but the first one of a queue may have all
-        startable = [row for row in rows if row.target not in missing or not processes[name]]
+        startable = [
+            row for row in rows if not (processes[name] and offers.is_missing(row.target, served.get(name, ())))
+        ]
         sent_at = min((row.sent_at for row in startable if row.sent_at), default=now)
         queues.append(
             Queue(

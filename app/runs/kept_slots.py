@@ -15,7 +15,7 @@ from app import db
 from app.db import run_conditions
 from app.enums import Catchup, Overlap, Reason
 from app.models import Run, TaskLike
-from app.monitoring import nodes
+from app.monitoring import nodes, offers
 from app.runs import expiry
 from app.schedules import policies
 
@@ -34,7 +34,10 @@ def find_keeping(session: Session, open_tasks: Sequence[TaskLike]) -> set[UUID]:
     task_ids = _may_keep(open_tasks)
     if not task_ids:
         return set()
-    parameters = db.table_values("wanted", id=task_ids) | {"unconnected_queues": nodes.unconnected_queues(session)}
+    served = offers.by_queue(session, db.now(session))
+    without_target = [task.id for task in open_tasks if offers.is_missing(task.target, served.get(task.queue, ()))]
+    parameters = db.table_values("wanted", id=task_ids)
+    parameters |= {"unconnected_queues": nodes.unconnected_queues(session), "without_target": without_target}
     return set(db.execute(session, _FIND_KEEPING, parameters).scalars())
 
 
@@ -72,14 +75,13 @@ _IS_UNDER_WAY = text(f"""
         WHEN runs.state = 'running' THEN runs.lease_until > statement_timestamp()
             OR EXISTS (SELECT FROM heartbeats WHERE worker = runs.worker AND seen_at {_IS_RECENT})
             OR runs.heartbeat_at {_IS_RECENT}
+        WHEN runs.task_id = ANY (CAST(:without_target AS uuid[])) THEN false
         WHEN runs.waits_for = 'limit' OR runs.state = 'retrying' THEN EXISTS (SELECT FROM nodes WHERE {_SERVES_QUEUE})
         ELSE EXISTS (
             SELECT FROM nodes
-            LEFT JOIN heartbeats ON heartbeats.worker = nodes.name
-            JOIN targets ON targets.name = runs.target,
+            LEFT JOIN heartbeats ON heartbeats.worker = nodes.name,
             coalesce(runs.published_at, runs.fired_at) AS sent_at
             WHERE {_SERVES_QUEUE}
-                AND last_seen_at > statement_timestamp() - {db.interval(nodes.TARGET_TTL)}
                 AND nodes.started_at < sent_at
                 AND CASE kind WHEN 'app' THEN nodes.seen_at ELSE heartbeats.seen_at END
                     > sent_at + {db.interval(CLAIM_TIME)}

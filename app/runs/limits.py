@@ -19,7 +19,7 @@ from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
 
-from sqlalchemy import delete, func, select, text, update
+from sqlalchemy import delete, func, select, text, tuple_, update
 from sqlalchemy.dialects.postgresql import insert as upsert
 from sqlalchemy.orm import Session
 
@@ -29,7 +29,7 @@ from app.db import run_conditions
 from app.enums import Action, RunState, Wait
 from app.messages import ASYNC_SUFFIX, COMMAND, HOST_PREFIX, SYSTEM_PREFIX, RunReference
 from app.models import Limit, Run
-from app.monitoring import nodes
+from app.monitoring import nodes, offers
 
 BATCH = 500
 """Maximum number of runs that start in one transaction."""
@@ -160,8 +160,7 @@ def choose_runs(session: Session, names: Collection[str]) -> tuple[Sequence[Any]
     delays = {name: _delay_if_full(limits.get(name)) for name in names if name not in with_room}
     if not with_room:
         return [], delays
-    values = db.table_values("free", limit=limits, places=places) | _served(session)
-    waiting = db.execute(session, _LOCK_WAITING, values).all()
+    waiting = _lock_waiting(session, db.table_values("free", limit=limits, places=places))
     runs = [run for run in waiting if run.has_place]
     next_starts = [
         {"limit": name, "time": next_start(limits[name], limits[name].now, started)}
@@ -184,26 +183,54 @@ def _delay_if_full(limit: Any) -> float:
     return opens_in or SHARED_END_INTERVAL
 
 
-def _served(session: Session) -> dict[str, list[str]]:
-    """Return the parameters that select runs which can start: their queues, and the targets that no worker has."""
-    if not nodes.processes(session):  # then no run can block another, and all are sent
-        return {"served": [], "missing": []}
-    return {"served": sorted(nodes.served_queues(session)), "missing": nodes.missing_targets(session)}
+def _read_served(session: Session) -> dict[str, list[offers.Offer]]:
+    """Return the queues in which runs can start, each with the offers that decide about their targets.
+
+    Without any worker the result is empty, because then no run can block another.
+    """
+    app_queues = settings.load().external_queues
+    served = offers.by_queue(session, db.now(session))
+    if served.keys() <= app_queues:
+        return {}
+    # the run of another app is always sent, so that the app reports an unknown target as a failure
+    return {queue: [] if queue in app_queues else offered for queue, offered in served.items()}
+
+
+def _lock_waiting(session: Session, free: Mapping[str, Any]) -> Sequence[Any]:
+    """Lock the first waiting runs that a worker could start. Query again without each missing target that appears."""
+    served = _read_served(session)
+    missing: list[str] = []
+    while True:
+        runs = db.execute(session, _LOCK_WAITING, {**free, "served": sorted(served), "missing": missing}).all()
+        found = {
+            f"{run.queue} {run.target}" for run in runs if offers.is_missing(run.target, served.get(run.queue, ()))
+        }
+        if not found:
+            return runs
+        missing += found
 
 
 def find_stranded(session: Session) -> list[RunReference]:
-    """Return the runs that occupy a place in a limit, although no worker has their queue or their target.
+    """Return the runs that occupy a place in a limit, although no worker of their queue can start them.
 
     Runs of other apps keep their places, because these apps execute a message without a claim.
     """
-    served, missing = _served(session).values()
-    stranded = select(Run).where(
+    unstarted = select(Run).where(
         run_conditions.in_state(RunState.PENDING, RunState.QUEUED),
         Run.limit.is_not(None) & Run.waits_for.is_(None) & Run.finished_at.is_(None),
         Run.queue.not_in(settings.load().external_queues),
-        Run.queue.not_in(served) | Run.target.in_(missing),
     )
-    return [run_conditions.reference(run) for run in session.scalars(stranded.limit(BATCH))] if served else []
+    routes = session.execute(unstarted.with_only_columns(Run.queue, Run.target).distinct()).all()
+    served = _read_served(session) if routes else {}
+    if not served:
+        return []
+    blocked = [
+        (queue, target) for queue, target in routes if queue not in served or offers.is_missing(target, served[queue])
+    ]
+    if not blocked:
+        return []
+    stranded = unstarted.where(tuple_(Run.queue, Run.target).in_(blocked))
+    return [run_conditions.reference(run) for run in session.scalars(stranded.limit(BATCH))]
 
 
 def _read_free(session: Session, names: Collection[str]) -> Sequence[Any]:
@@ -330,14 +357,14 @@ _HAS_DELAYED_RUNS = text("""
 # For each limit, this also returns one run without a place, to find out whether more runs wait.
 _LOCK_WAITING = text("""
     SELECT
-        run.id, run.scheduled_for, free."limit",
+        run.id, run.scheduled_for, run.queue, run.target, free."limit",
         row_number() OVER (PARTITION BY free."limit" ORDER BY priority DESC, scheduled_for) <= places AS has_place
     FROM unnest(CAST(:free_limit AS text[]), CAST(:free_places AS integer[])) AS free ("limit", places)
     CROSS JOIN LATERAL (
-        SELECT id, scheduled_for, priority FROM runs
+        SELECT id, scheduled_for, queue, target, priority FROM runs
         WHERE "limit" = free."limit" AND waits_for = 'limit'
             AND (queue = ANY(CAST(:served AS text[])) OR cardinality(CAST(:served AS text[])) = 0)
-            AND target <> ALL(CAST(:missing AS text[]))
+            AND queue || ' ' || target <> ALL(CAST(:missing AS text[]))
         ORDER BY priority DESC, scheduled_for
         LIMIT free.places + 1
         FOR UPDATE SKIP LOCKED

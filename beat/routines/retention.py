@@ -15,9 +15,9 @@ from sqlalchemy.orm import Session
 
 from app import db, errors, shards
 from app.access import idempotency
-from app.monitoring import clocks, incidents
+from app.monitoring import clocks, incidents, offers
 from app.monitoring.statistics import rollups
-from app.obstacles import offers, survey
+from app.obstacles import survey
 from app.process.routine import Routine
 from app.runs import archive, retention
 from app.shards import followers

@@ -16,9 +16,10 @@ from sqlalchemy.orm import Session
 from app import errors
 from app.messages import DEFAULT_QUEUE
 from app.models import Node, Task
+from app.monitoring import offers
 from app.monitoring.obstacle import Obstacle
-from app.obstacles import offers, rules, survey
-from app.obstacles.offers import Offer
+from app.monitoring.offers import Offer
+from app.obstacles import rules, survey
 from app.queries import obstacles
 from app.queries.obstacles import Cause
 from app.settings import Settings

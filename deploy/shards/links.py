@@ -29,7 +29,7 @@ SCHEMAS = ("punctual_everywhere", "punctual_links", "punctual_own")
 
 TABLES = (
     *("tasks", "task_terms", "runs", "incidents", "durations", "rollups", "audit", "saved_responses"),
-    *("nodes", "targets", "limits", "clock", "obstacles"),
+    *("nodes", "targets", "limits", "clock", "obstacles", "offers"),
 )
 """Other tables are read only in the shard of a task, or are equal in all shards."""
 
@@ -37,6 +37,7 @@ MERGED = {
     # the workers of a connected app are listed in each shard
     "nodes": "SELECT DISTINCT ON (name) * FROM ({rows}) AS rows ORDER BY name, seen_at DESC",
     "targets": "SELECT DISTINCT ON (name) * FROM ({rows}) AS rows ORDER BY name, last_seen_at DESC",
+    "offers": "SELECT DISTINCT ON (digest) * FROM ({rows}) AS rows ORDER BY digest, seen_at DESC",
     # Each shard notes its own starts and pauses, in the transaction of its runs. The latest ones hold for all.
     "limits": """
         SELECT name, (array_agg(concurrency ORDER BY shard))[1] AS concurrency,

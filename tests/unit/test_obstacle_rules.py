@@ -5,7 +5,8 @@ from uuid import uuid4
 
 import pytest
 
-from app.obstacles import offers, rules
+from app.monitoring import offers
+from app.obstacles import rules
 from punctual.execution import signatures
 
 URL = "https://bank.example.com/{{secret.BANK}}"

@@ -9,7 +9,8 @@ import pytest
 from celery import Celery, Task
 from pydantic import Field, validate_call
 
-from app.obstacles import offers, rules
+from app.monitoring import offers
+from app.obstacles import rules
 from app.schemas import signatures
 from punctual.execution.signatures import describe_task
 

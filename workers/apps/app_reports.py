@@ -23,7 +23,7 @@ from app.broker.apps import run_signatures
 from app.broker.celery_app import celery_app
 from app.enums import Reason
 from app.messages import RunReference
-from app.obstacles import offers
+from app.monitoring import offers
 from app.runs import attempts, expiry, output
 from app.runs.apps import app_claims, external, resends
 from app.runs.attempts import Verdict

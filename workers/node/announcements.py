@@ -18,9 +18,9 @@ from app.dispatch import places
 from app.enums import NodeKind
 from app.messages import DEFAULT_QUEUE
 from app.models import Target
-from app.monitoring import bottlenecks, nodes
+from app.monitoring import bottlenecks, nodes, offers
 from app.monitoring.bottlenecks import Capacity
-from app.obstacles import files, offers
+from app.obstacles import files
 from punctual.execution import signatures
 from workers.attempt import outcomes, shortages, task_class
 from workers.event_loop.parent.pool import loops

@@ -324,7 +324,7 @@ ANNOUNCING = """
 from datetime import timedelta
 from app import db, schemas
 from app.monitoring import nodes
-from app.obstacles import offers
+from app.monitoring import offers
 from app.tasks import lifecycle
 with db.transaction() as session:
     offer = offers.store(session, offers.Offer().to_json())
@@ -336,7 +336,8 @@ with db.transaction() as session:
 CHECKING = """
 from app import db
 from app.notifications import obstacle_notices
-from app.obstacles import offers, survey
+from app.monitoring import offers
+from app.obstacles import survey
 from beat.chores import obstacles
 obstacles.find_obstacles()
 obstacle_notices.create()

@@ -16,7 +16,7 @@ from support.system_problems import change_nodes
 
 from app import clock, db
 from app.models import ClockReading, Node, Run
-from app.obstacles import offers
+from app.monitoring import offers
 from beat.chores.obstacles import find_obstacles
 from deploy import embedded_stores, launcher
 from deploy.doctor import machine, servers

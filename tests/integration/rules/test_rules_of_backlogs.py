@@ -125,8 +125,9 @@ def test_the_backlog_for_autoscalers_has_only_runs_that_a_further_worker_could_s
     system.tick()
     backlog, async_backlog = count()
     assert (backlog >= 7, async_backlog) == (True, 2)
-    with db.transaction() as session:
-        session.execute(text("UPDATE targets SET last_seen_at = '2020-01-01' WHERE name = 'debug.fail'"))
+    system.worker.targets = [each for each in system.worker.targets if each.name != "debug.fail"]
+    system.worker.targets_timer.next_at = system.worker.status_timer.next_at = 0
+    system.worker.announce()
     assert count() == (backlog - 4, 2)
     system.worker.stop()
     assert count() == (backlog, 2), "a queue that has scaled to zero needs its first worker"

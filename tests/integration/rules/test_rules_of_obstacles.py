@@ -11,7 +11,8 @@ from support.system.worker import TARGETS
 from app import db, settings, shards
 from app.access.actors import Actor
 from app.enums import ObstacleKind, Role, Via
-from app.obstacles import offers, survey
+from app.monitoring import offers
+from app.obstacles import survey
 from app.queries import obstacles
 from beat.chores.obstacles import START_DELAY, check_predecessors, find_obstacles
 from deploy.local.databases import database

@@ -15,8 +15,8 @@ from app import clock, db, errors
 from app.db import run_conditions
 from app.dispatch import outbox
 from app.enums import CLAIMABLE, Reason
-from app.models import Limit, Run, Target
-from app.monitoring import nodes
+from app.models import Limit, Node, Run, Target
+from app.monitoring import nodes, offers
 from app.runs import attempts, limits
 from app.runs.attempts import claims, leases
 from beat.chores.rescue import Rescue
@@ -284,8 +284,8 @@ def test_a_run_whose_target_no_worker_has_does_not_block_a_shared_limit(create, 
     add_worker(2)
     assert do(limits.find_stranded) == []
     with db.transaction() as session:
-        long_ago = db.now(session) - timedelta(minutes=1)
-        session.merge(Target(name="debug.fail", queue="default", signature="", documentation="", last_seen_at=long_ago))
+        offer = offers.store(session, offers.Offer(targets={"debug.echo": None}).to_json())
+        session.execute(update(Node).values(details={"queues": ["default"], "processes": 2, "offer": offer}))
     assert do(limits.find_stranded) == [stranded]
     do(attempts.requeue, [stranded], states=CLAIMABLE)
     do(outbox.reserve_retries)

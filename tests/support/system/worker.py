@@ -167,7 +167,8 @@ class Worker:
         for name in self.queues:
             if message := self.broker.receive(queue_names.own(name)):
                 if messages.HEADER in message.headers:
-                    self.intake.messages.append(_Received(message))
+                    if message.headers["task"] in celery_app.tasks:  # a worker without the target drops the message
+                        self.intake.messages.append(_Received(message))
                 else:
                     self._answer(message)
                 return True
