@@ -43,8 +43,8 @@ LONG_RUN = 5.0
 MIN_COMPUTING_LOAD = 0.75
 """The load from which a target counts as computing."""
 
-OVERLOAD = 2
-"""The multiple of a pool's `max_load` up to which each target that computes gets a process."""
+RESERVED_LOAD = 2
+"""The further load that a pool accepts for short targets and higher priorities, when other targets must wait."""
 
 MIN_POOL_WITH_SPARE = 10
 """The size from which a pool keeps its last affordable process for another target or priority."""
@@ -301,6 +301,8 @@ class PoolBounds:
     """The load of all runs together, with the long ones."""
     loads: Mapping[str, float] = field(default_factory=dict)
     """The load of one run of each target, see `permitted_load`. An unknown target is assumed to compute."""
+    short_targets: Collection[str] = ()
+    """The targets whose last runs have ended within LONG_RUN."""
 
 
 class PoolPlaces(Places):
@@ -351,11 +353,14 @@ class PoolPlaces(Places):
     def _may_have_own_core(self, line: LineKey, load: float) -> bool:
         """Return whether a target and priority may use one core, even if others use all cores.
 
-        Dozens of targets that compute together would all reach their timeouts, and be repeated.
+        The total is bounded, because dozens of CPU-bound targets would otherwise all reach their timeouts together.
         """
-        if load < MIN_COMPUTING_LOAD or self.load + load <= OVERLOAD * self.bounds.max_load:
+        if load < MIN_COMPUTING_LOAD or line.priority not in self.computing_priorities:
             return True
-        return line.priority not in self.computing_priorities
+        permitted = self.bounds.max_load + self.bounds.cores
+        if line.target in self.bounds.short_targets or line.priority > min(self.computing_priorities):
+            permitted += RESERVED_LOAD
+        return self.load + load <= permitted
 
     def _is_quick(self, name: str, now: float) -> bool:  # noqa: ARG002 - a quick function needs few processes
         return False

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from uuid import UUID
 
-from app.dispatch.places import LoopPlaces, PoolBounds, PoolPlaces
+from app.dispatch.places import LONG_RUN, LoopPlaces, PoolBounds, PoolPlaces
 from app.messages import HTTP_REQUEST, LineKey, RunKey
 from workers.event_loop.demand import Demand
 from workers.pool import loads, sizing
@@ -24,6 +24,7 @@ class Run:
     limit: int | None = None
     """The concurrency of a limit, which is also its name."""
     started: float | None = None
+    ended: float | None = None
 
 
 def function(target, priority=5):
@@ -63,6 +64,7 @@ class Executor:
                 run.seconds -= STEP * speed if run.computes else STEP
                 if run.seconds <= 0:
                     admitted[run.limit] -= 1
+                    run.ended = self.now
                     self.end(run)
             self.running = [run for run in self.running if run.seconds > 0]
         return self
@@ -85,8 +87,14 @@ class Pool(Executor):
         super().__init__()
         self.cores = cores
         self.loads = loads.Loads()
+        self.short_targets = set()
         defaults = {"minimum": 2, "maximum": sizing.MAX_PROCESSES, "is_configured": False, "cores": cores}
-        self.bounds = PoolBounds(**defaults | bounds, max_load=sizing.BASE_PROCESSES, loads=self.loads.by_target)
+        self.bounds = PoolBounds(
+            **defaults | bounds,
+            max_load=max(sizing.BASE_PROCESSES, cores),
+            loads=self.loads.by_target,
+            short_targets=self.short_targets,
+        )
 
     def start_runs(self):
         for run in self.running:
@@ -96,6 +104,12 @@ class Pool(Executor):
         for line, places in self.places.assign(wanted, self.now).items():
             for _ in places:
                 self.start(line)
+
+    def end(self, run):
+        if run.ended - run.started <= LONG_RUN:
+            self.short_targets.add(run.line.target)
+        else:
+            self.short_targets.discard(run.line.target)
 
 
 class Loop(Executor):

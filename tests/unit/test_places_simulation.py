@@ -10,6 +10,7 @@ from app.monitoring import bottlenecks
 from workers.pool import sizing
 
 BOUND = 2.0
+DEFAULT_TIMEOUT = 300.0
 SEEDS = [*range(3), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(3, 20))]
 
 
@@ -96,11 +97,49 @@ def test_long_functions_that_compute_start_beside_each_other_but_keep_no_process
     assert len(pool.running) == sizing.BASE_PROCESSES
 
 
-def test_dozens_of_targets_that_compute_do_not_slow_each_other_down_beyond_their_timeout():
+def reports(priority_of=lambda _: 5):
+    return [Run(function(f"report {number}", priority_of(number)), 5, 25, computes=True) for number in range(30)]
+
+
+@pytest.mark.parametrize("cores", [2, *(pytest.param(cores, marks=pytest.mark.slow) for cores in (3, 4, 8, 32))])
+@pytest.mark.parametrize("priorities", [1, 2, 10])
+@pytest.mark.parametrize("last_time", ["unknown", "computed", "ended at once"])
+def test_thirty_reports_that_compute_end_within_the_default_timeout(cores, priorities, last_time):
+    runs = reports(lambda number: number % priorities)
+    pool = Pool(cores)
+    for run in runs:
+        if last_time == "computed":
+            pool.loads.add(run.line.target, 1.0, 0)
+        if last_time == "ended at once":
+            pool.short_targets.add(run.line.target)
+    pool.play(runs, 400)
+    assert max(run.ended - run.started for run in runs) < DEFAULT_TIMEOUT
+
+
+@pytest.mark.parametrize("cores", [2, *(pytest.param(cores, marks=pytest.mark.slow) for cores in (1, 8))])
+@pytest.mark.parametrize("load", [None, 1.0])
+@pytest.mark.parametrize("long_urgent_runs", [0, 1])
+def test_a_higher_priority_starts_beside_thirty_reports(cores, load, long_urgent_runs):
+    long = [Run(function("long", 9), 10, 3600, computes=True)] * long_urgent_runs
+    urgent = [Run(function(f"urgent {due}", 9), due, 0.01, computes=True) for due in range(5, 200, 13)]
+    pool = Pool(cores)
+    if load:
+        pool.loads.by_target.update({run.line.target: load for run in urgent})
+    pool.play(reports() + long + urgent, 200)
+    assert late(urgent) == []
+
+
+def test_a_function_that_was_short_last_time_starts_beside_thirty_reports_of_its_priority():
+    ticks = [Run(function("tick"), due, 0.01, computes=True) for due in range(200)]
+    Pool().play(reports() + ticks, 201)
+    assert late(ticks) == []
+
+
+def test_dozens_of_targets_that_compute_keep_no_process_of_functions_that_wait():
     runs = [Run(function(str(number)), 5, 10, computes=True) for number in range(70)]
     others = [*flood(1, "mail", 1), *flood(20, "mail", 1, due=20), Run(function("new", 9), 20, 0.1)]
     pool = Pool().play(runs + others, 30)
-    assert (len(pool.running), late(others)) == (2 * sizing.BASE_PROCESSES, [])
+    assert (len(pool.running), late(others)) == (sizing.BASE_PROCESSES + pool.cores, [])
 
 
 def test_a_flood_leaves_the_last_process_that_fits_into_the_memory():

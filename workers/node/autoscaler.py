@@ -20,7 +20,7 @@ from app.monitoring.bottlenecks import Capacity
 from workers.attempt import shortages
 from workers.celery_internals import pool_internals
 from workers.event_loop.parent.pool import loops
-from workers.pool import loads, requests, sizing
+from workers.pool import durations, loads, requests, sizing
 from workers.pool.intake import intake
 
 TIMEOUT_SECONDS = 0.2
@@ -175,6 +175,7 @@ class Autoscaler(autoscale.Autoscaler):  # type: ignore[misc]
             cores=self.cores,
             max_load=self.max_load,
             loads=self.loads.by_target,
+            short_targets=durations.short_targets,
         )
 
     def _forget_settled(self, busy: Iterable[Any], now: float) -> None:

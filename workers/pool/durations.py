@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 from sqlalchemy import Double, Interval, Text, func, update
 
 from app import db
+from app.dispatch import places
 from app.models import Target
 
 DECAY = 0.1
@@ -32,9 +33,16 @@ _measured: dict[str, tuple[int, float]] = {}
 _computed: dict[str, tuple[int, float, float]] = {}
 """The same for calls that have ended, and their processor time."""
 
+short_targets: set[str] = set()
+"""The targets whose last calls in this worker were short. They may start when CPU-bound targets fill the pool."""
+
 
 def add(target: str, runs: int, seconds: float, processor_seconds: float | None = None) -> None:
-    """Add the duration of some calls of a target."""
+    """Add the duration of some calls of a target. Calls without `processor_seconds` have not ended yet."""
+    if processor_seconds is not None and seconds / runs <= places.LONG_RUN:
+        short_targets.add(target)
+    else:
+        short_targets.discard(target)
     if processor_seconds is not None:
         totals = _computed.get(target, (0, 0.0, 0.0))
         _computed[target] = totals[0] + runs, totals[1] + seconds, totals[2] + processor_seconds

@@ -32,7 +32,7 @@ from workers import cancellation
 from workers.attempt import write_queue
 from workers.attempt.outcomes import EndedAttempt, Outcome
 from workers.node import announcements, autoscaler, heartbeat
-from workers.pool import batch_progress, execution, loads, requests, sizing
+from workers.pool import batch_progress, durations, execution, loads, requests, sizing
 from workers.pool.batch_progress import EndedRun
 from workers.pool.intake import intake
 from workers.pool.requests import PoolRequest
@@ -286,6 +286,17 @@ def test_memory_is_kept_for_a_new_process_while_it_computes(batched, scaler, mon
         scaler.forked_at = {os.getpid(): 0}
         scaler._measure(age)
     assert intake.bounds.affordable == affordable
+
+
+@pytest.mark.parametrize(("seconds", "is_short"), [(0.1, True), (25.0, False)])
+def test_the_last_run_of_a_target_decides_whether_the_pool_counts_it_as_short(scaler, monkeypatch, seconds, is_short):
+    monkeypatch.setattr(intake, "bounds", None)
+    monkeypatch.setattr(durations, "short_targets", set())
+    durations.add("report", 100, 10.0, 10.0)
+    durations.add("report", 1, seconds, seconds)
+    durations.collect()
+    scaler._measure(0)
+    assert ("report" in intake.bounds.short_targets) == is_short
 
 
 @pytest.mark.parametrize(("process_state", "all_start"), [("S", True), ("R", False)], ids=["sleeping", "running"])
