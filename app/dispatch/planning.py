@@ -225,7 +225,7 @@ def _coming_history(task: TaskLike) -> Hashable:
 def plan(task: TaskLike, now: datetime, limit: float, *, has_only_waited: bool = False) -> Plan:
     """Plan one due task. Raise TooSlow after `limit` seconds of processor time.
 
-    If it `has_only_waited` for a busy beat, none of its slots is missed.
+    If it `has_only_waited` for a busy beat, its catch-up window and the policy `none` skip no slot.
     """
     task = current(task, now)
     slots, first = _stored_timetable(task, now, limit), task.next_run_at

@@ -150,7 +150,12 @@ def apply_overlap(
 
 
 def keep_late(slots: Sequence[datetime], now: datetime, policy: Catchup) -> list[DueSlot]:
-    """Keep all slots that have waited for a busy beat. With `all`, late ones wait for open runs, as missed ones do."""
+    """Keep the slots that have waited for a busy beat. With `all`, late ones wait for open runs, as missed ones do.
+
+    With `latest`, the newest late slot replaces the earlier ones. Otherwise the overlap policy would run the oldest.
+    """
+    if policy == Catchup.LATEST:
+        return apply_catchup(slots, now, policy)
     on_time_from = now - START_TOLERANCE
     return [DueSlot(slot=slot, must_run=policy == Catchup.ALL and slot < on_time_from) for slot in slots]
 

@@ -1,6 +1,7 @@
 """A beat that needs over 10 s for a burst misses no slot, and other work yields to it."""
 
 from collections import Counter
+from datetime import datetime, timedelta
 from unittest import mock
 from uuid import UUID
 
@@ -57,6 +58,21 @@ def test_a_busy_beat_misses_no_slot(system, burst):
     tasks = burst()
     fire_slowly(system, TASKS)
     assert outcomes(system, tasks) == {"succeeded": TASKS}
+
+
+@pytest.mark.parametrize("overlap", ["skip", "queue", "allow", "cancel"])
+def test_a_busy_beat_runs_only_the_latest_of_several_late_slots(system, burst, overlap):
+    first_slot = system.clock.now() + timedelta(seconds=1)
+    schedule = {"type": "interval", "every": 12, "anchor": first_slot.isoformat()}
+    tasks = burst(schedule=schedule, catchup={"policy": "latest"}, overlap=overlap)
+    fire_slowly(system, TASKS - 1, seconds=5)
+    waiting = next(task for task in tasks if not system.runs(task))
+    with db.transaction() as session:
+        assert bursts.busy_since(session, db.now(session))
+        firing.record_due(session, db.now(session), [UUID(waiting["id"])])
+    [run] = system.runs(waiting)
+    delay = datetime.fromisoformat(run["scheduled_for"]) - first_slot
+    assert (round(delay.total_seconds()), run["state"], run["missed"]) == (24, "pending", 2)
 
 
 def test_a_late_slot_with_the_policy_all_waits_for_an_open_run(system, burst):
