@@ -10,12 +10,14 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from bench import catalog, chart, environment, figures, saved, scale, shapes
+from bench import catalog, chart, environment, figures, history, saved, scale, shapes
 from bench.catalog import BENCHMARKS, GROUPS
 from deploy.local import supervisor
 from deploy.local.supervisor import interrupts
 
 DEFAULT_ROUNDS = 5
+
+DEFAULT_AGED_TASKS = 100_000
 
 VARIABLES = """\
 variables:
@@ -75,6 +77,14 @@ def _parser() -> argparse.ArgumentParser:
         "--save", action="store_true", help="keep the results for `script/docs generate`; a table shows one machine"
     )
     parser.add_argument("--tiny", action="store_true", help="only check that each benchmark runs, at a tiny size")
+    parser.add_argument(
+        "--aged",
+        type=history.task_count,
+        nargs="?",
+        const=DEFAULT_AGED_TASKS,
+        metavar="TASKS",
+        help=f"measure beside so many tasks and a year of their history (default: {DEFAULT_AGED_TASKS})",
+    )
     parser.add_argument("--json", type=Path, metavar="FILE", help="write all values to this file")
     parser.add_argument("--chart", type=Path, metavar="FILE", help="draw the results of `peers` into this SVG file")
     return parser
@@ -89,6 +99,8 @@ def _options() -> argparse.Namespace:
     if unknown := set(names) - {*BENCHMARKS, *GROUPS}:
         parser.error(f"unknown benchmark {', '.join(sorted(unknown))}; --help lists the benchmarks")
     options.names = catalog.selected(names, is_tiny=scale.is_tiny())
+    if options.aged:
+        _choose_aged(parser, options)
     if options.rounds is None:
         is_short = scale.is_tiny() or names == ["headline"]
         options.rounds = 1 if is_short else DEFAULT_ROUNDS
@@ -103,12 +115,22 @@ def _options() -> argparse.Namespace:
     return options
 
 
+def _choose_aged(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None:
+    """Keep the benchmarks that can use an aged database, and pass its size on to them."""
+    if options.save:
+        parser.error("the manual's figures are measured without old runs; omit --save or --aged")
+    options.names = [name for name in options.names if name in catalog.AGED]
+    if not options.names:
+        parser.error("none of these benchmarks supports --aged; --help marks those that do")
+    os.environ[history.VARIABLE] = str(scale.pick(options.aged, tiny=history.MIN_TASKS))
+
+
 def _measure(name: str, number: int) -> Round:
     """Run a benchmark once, and log its figures or its failure."""
     started = time.monotonic()
     environment.LAST_OUTPUT.clear()
     try:
-        environment.clean()
+        history.reset()
         measured = pkgutil.resolve_name(BENCHMARKS[name].function)()
         if scale.is_tiny():
             saved.require_figures(name, measured)

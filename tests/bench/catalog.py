@@ -95,6 +95,13 @@ BENCHMARKS = {
 ON_REQUEST = {"idle-after-burst", "idle-hour", "size-10m"}
 """Benchmarks that run only if they are named, because they wait for a long time, or need very much memory."""
 
+AGED = {
+    *("soon", "steady", "steady-limits", "limit-gap", "calendar", "daily", "backlog", "backlog-batched", "retention"),
+    *("http-burst", "http-100k", "http-slow", "http-stalled", "http-steady", "http-steady-previous", "http-memory"),
+    *(name for name in BENCHMARKS if name.startswith(("burst", "peers-", "defaults-"))),
+}
+"""Benchmarks that `--aged` applies to. The others measure another program, or bring their own data."""
+
 OLD_NAMES = {
     "backlog-packed": "backlog-batched",
     "http-no-preload": "http-burst",
@@ -132,13 +139,17 @@ def selected(names: Sequence[str], *, is_tiny: bool = False) -> list[str]:
 
 def listing() -> str:
     """Return the benchmarks and groups as text for the help."""
-    lines = ["benchmarks (* runs only if it is named, or with --tiny):"]
+    lines = ["benchmarks (* runs only if it is named, or with --tiny; + supports --aged):"]
     for name, benchmark in BENCHMARKS.items():
-        label = f"{name} *" if name in ON_REQUEST else name
-        lines.append(f"  {label:<22}{benchmark.description}")
+        label = name
+        if name in ON_REQUEST:
+            label += " *"
+        if name in AGED:
+            label += " +"
+        lines.append(f"  {label:<24}{benchmark.description}")
     lines += ["", "groups:"]
     for name, members in GROUPS.items():
-        start = f"  {name:<22}"
+        start = f"  {name:<24}"
         text = ", ".join(members)
-        lines += textwrap.wrap(text, 90, initial_indent=start, subsequent_indent=" " * 24, break_on_hyphens=False)
+        lines += textwrap.wrap(text, 90, initial_indent=start, subsequent_indent=" " * 26, break_on_hyphens=False)
     return "\n".join(lines)

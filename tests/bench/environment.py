@@ -14,7 +14,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, date, datetime, timedelta
 from pathlib import Path
 from subprocess import run
 from typing import Any
@@ -27,7 +27,11 @@ from deploy import embedded_stores
 from deploy.local import supervisor
 
 ROOT = Path(__file__).parents[2]
-TABLES = "tasks, task_terms, runs, attempts, rollups, incidents, keys, audit, sources, source_entries, source_gates"
+TABLES = """
+    tasks, task_terms, task_versions, runs, attempts, output, rollups, durations, incidents, keys, audit,
+    saved_responses, sources, source_entries, source_gates, obstacles, unchecked_tasks, survey
+"""
+PARTITIONED = ("runs", "attempts", "output")
 STOCK_QUEUE = "stock"
 
 AGE_IN_MONTHS = 12
@@ -77,24 +81,37 @@ def clean(shards: int = 1) -> None:
         _purge(messages.async_queue(queue))
     client().flushdb()
     with connection() as database:
-        database.execute(f"TRUNCATE {TABLES}, obstacles, unchecked_tasks, survey")
+        database.execute(f"TRUNCATE {TABLES}")
         database.execute("DROP TABLE IF EXISTS celery_taskmeta, celery_tasksetmeta, apscheduler_jobs")
     set_age(months=AGE_IN_MONTHS)
 
 
 def set_age(*, months: int) -> None:
     """Give the empty tables the partitions of so many past months, because each slows down query plans."""
-    end = datetime.now(UTC).date().replace(day=1)
+    month = datetime.now(UTC).date()
     with connection() as database:
         for number in range(AGE_IN_MONTHS):
-            start = (end - timedelta(days=1)).replace(day=1)
-            for table in ("runs", "attempts", "output"):
-                name, bounds = f"{table}_{start:%Y_%m}", f"FROM ('{start} UTC') TO ('{end} UTC')"
-                if number < months:
-                    database.execute(f"CREATE TABLE IF NOT EXISTS {name} PARTITION OF {table} FOR VALUES {bounds}")
-                else:
-                    database.execute(f"DROP TABLE IF EXISTS {name}")
-            end = start
+            month = previous_month(month)
+            if number < months:
+                add_month(database, month)
+                continue
+            for table in PARTITIONED:
+                database.execute(f"DROP TABLE IF EXISTS {table}_{month:%Y_%m}")
+
+
+def add_month(database: psycopg.Connection[Any], month: date) -> None:
+    """Create the missing partitions of the month that begins on this day."""
+    bounds = f"FROM ('{month} UTC') TO ('{next_month(month)} UTC')"
+    for table in PARTITIONED:
+        database.execute(f"CREATE TABLE IF NOT EXISTS {table}_{month:%Y_%m} PARTITION OF {table} FOR VALUES {bounds}")
+
+
+def previous_month(day: date) -> date:
+    return (day.replace(day=1) - timedelta(days=1)).replace(day=1)
+
+
+def next_month(day: date) -> date:
+    return (day.replace(day=1) + timedelta(days=32)).replace(day=1)
 
 
 def client() -> Any:

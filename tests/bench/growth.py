@@ -1,7 +1,7 @@
 """Lists, pages and chores with 1,000,000 tasks against 100,000. Two processes measure each of them in turns.
 
-Both databases have 2,300 reminders a day, half of them in the past, so the larger one covers ten times as many days.
-With BENCH_KEEP=1 they stay on the server of DATABASE_URL, and later rounds need not fill them again.
+Both databases are aged by `bench.history`. With BENCH_KEEP=1 they stay on the server of DATABASE_URL, and the rounds of
+the next three hours need not fill them again.
 """
 
 import multiprocessing
@@ -55,6 +55,11 @@ POSTS = {
     "/api/v1/tasks/import?dry_run=1": {"items": [NEW_TASK], "owner": "shop"},
     "/api/v1/tasks/bulk/delete": {"label": "team:none"},
 }
+OFFER_TARGET = """
+    INSERT INTO targets (name, queue, signature, documentation, last_seen_at)
+    VALUES (%s, 'default', '(*args, **kwargs)', '', now())
+    ON CONFLICT (name) DO UPDATE SET last_seen_at = now()
+"""
 
 
 def growth() -> list[Figure]:
@@ -103,7 +108,8 @@ def _prepare(size: int) -> list[str]:
     if not load.scalar("SELECT count(*) FROM forecasts"):
         history.fill(size)
     with environment.connection() as connection:  # kept data must not look like the end of an outage
-        connection.execute("UPDATE targets SET last_seen_at = now(); DELETE FROM clock")
+        connection.execute("DELETE FROM clock")
+        connection.execute(OFFER_TARGET, [load.TARGET])
     forecast.store()
     return list(_cases())
 

@@ -207,7 +207,8 @@ def _delays(receiver: Receiver, slots: Sequence[datetime]) -> list[float]:
     """Return the seconds from its slot to the arrival of each call."""
     arrivals = _arrivals(receiver, slots)
     with environment.connection() as database:
-        rows = database.execute("SELECT id, scheduled_for FROM runs WHERE target = %s", [TARGET]).fetchall()
+        query = "SELECT id, scheduled_for FROM runs WHERE target = %s AND scheduled_for >= %s"
+        rows = database.execute(query, [TARGET, min(slots)]).fetchall()
     return [arrivals[str(run)] - slot.timestamp() for run, slot in rows]
 
 

@@ -17,10 +17,10 @@ from app.dispatch import wakeup
 from app.models import Task
 from app.tasks import columns, lifecycle, upcoming
 from beat import redbeat_entries
-from bench import environment, scale
+from bench import environment, history, population, scale
 from bench.environment import NotReached
 
-TARGET = "debug.echo"
+TARGET = population.TARGET
 WARM_UP = 60
 TIME_COLUMNS = ("fired_at", "published_at", "started_at", "finished_at")
 OWN_RUNS = "scheduled_for >= :since AND target = :target"
@@ -52,7 +52,28 @@ def running(
             missing=lambda: f"{beats} beats did not lead all buckets, or no worker was up",
             max_pause=0.3,
         )
+        if beats and history.requested_tasks():
+            _wait_until_adopted(has_workers=bool(workers))
         yield
+
+
+def _wait_until_adopted(*, has_workers: bool) -> None:
+    """Wait until new beats have synced and checked the tasks of an aged database, as old beats have long ago."""
+    within = 60 + history.requested_tasks() / 500
+    environment.wait(is_rebuilt, within=within, missing=lambda: "the aged tasks were not in Redis", every=0.5)
+    if has_workers:
+        environment.wait(
+            lambda: bool(scalar("SELECT stale_queues = '[]' FROM survey")),
+            within=within,
+            missing=lambda: "the aged tasks were not checked for obstacles",
+            every=0.5,
+        )
+
+
+def is_rebuilt() -> bool:
+    """Return whether a beat has marked each bucket as complete."""
+    keys = [redbeat_entries.synced_key(bucket) for bucket in range(settings.load().PUNCTUAL_BUCKETS)]
+    return bool(environment.client().exists(*keys) == len(keys))
 
 
 def register(

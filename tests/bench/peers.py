@@ -22,7 +22,7 @@ import psutil
 from sqlalchemy import make_url
 
 from app import machine
-from bench import environment, http, scale, shapes, usage
+from bench import environment, history, http, scale, shapes, usage
 from bench.environment import NotReached
 from bench.figures import Figure
 from bench.receiver import HOSTS
@@ -44,7 +44,8 @@ def compare(shape: Shape, *variants: Shape) -> list[Figure]:
     others = pg_boss(shape)
     figures = []
     for each in (shape, *variants):
-        environment.clean()
+        if each is not shape:  # pg-boss has its own tables
+            history.reset()
         figures += http.burst(each)
         figures += [replace(figure, name=figure.name.replace(shape.name, each.name)) for figure in others]
     return figures

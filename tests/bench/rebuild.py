@@ -36,9 +36,9 @@ DELAYS = """
 def size_10m() -> list[Figure]:
     name = f"{TASKS:,} tasks"
     with environment.connection() as connection:
-        population.add_template(connection)
         with population.loading(connection, "tasks"):
             population.add_tasks(connection, scale.count(TASKS), "now() + interval '3 h' + n * interval '3 s'", {})
+        connection.execute("ANALYZE tasks")
         _report("the table is filled")
         with load.running():
             start = _second() + timedelta(seconds=scale.seconds(20))

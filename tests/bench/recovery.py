@@ -38,7 +38,6 @@ def after_seven_days() -> list[Figure]:
     with load.running():
         load.warm_up()
     with environment.connection() as connection:
-        population.add_template(connection)
         population.add_tasks(
             connection, scale.count(TASKS), "date_trunc('minute', now()) - interval '7 days'", MINUTELY
         )

@@ -54,8 +54,7 @@ def split_pause() -> list[Figure]:
     tasks = scale.count(SPLIT_TASKS)
     with _servers(2) as addresses:
         with _using(addresses.urls[:1]), environment.connection() as connection:
-            population.add_template(connection)
-            population.add_tasks(connection, tasks - 1, "now() + interval '1 day' + n * interval '1 s'", {})
+            population.add_tasks(connection, tasks, "now() + interval '1 day' + n * interval '1 s'", {})
         restore.copy(*addresses.urls)
         for shard, url in enumerate(addresses.urls):
             with members.connection(shard, url) as connection:

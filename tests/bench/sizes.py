@@ -11,11 +11,10 @@ from datetime import timedelta
 
 import psutil
 
-from app import clock, settings
+from app import clock
 from app.broker.celery_app import celery_app
 from app.dispatch import wakeup
 from beat import main as _configured  # noqa: F401 - configures the Celery app of a beat
-from beat import redbeat_entries
 from beat.scheduler import PunctualScheduler
 from bench import environment, load, scale
 from bench.figures import Figure
@@ -58,10 +57,12 @@ def _rebuild(name: str, count: int) -> list[Figure]:
     """Start a beat with an empty Redis, as after FLUSHALL, and measure how it fills it."""
     client = environment.client()
     with environment.running({"beat": load.BEAT}):
-        environment.wait(_is_complete, within=60 + count / 1000, missing=lambda: "the first mirroring was not done")
+        environment.wait(load.is_rebuilt, within=60 + count / 1000, missing=lambda: "the first mirroring was not done")
         client.flushdb()
         empty, started = client.info("memory")["used_memory"], time.monotonic()
-        environment.wait(_is_complete, within=60 + count / 1000, missing=lambda: "the rebuild was not done", every=0.02)
+        environment.wait(
+            load.is_rebuilt, within=60 + count / 1000, missing=lambda: "the rebuild was not done", every=0.02
+        )
         duration = time.monotonic() - started
         resident = sum(beat.memory_info().rss for beat in psutil.Process().children() if "beat" in beat.cmdline())
         entry = (client.info("memory")["used_memory"] - empty) / count
@@ -75,7 +76,9 @@ def _rebuild(name: str, count: int) -> list[Figure]:
 def _ticks(name: str) -> list[Figure]:
     scheduler = PunctualScheduler(celery_app, lazy=True)
     try:
-        environment.wait(lambda: _tick(scheduler) > 0 and _is_complete(), within=60, missing=lambda: "it led no bucket")
+        environment.wait(
+            lambda: _tick(scheduler) > 0 and load.is_rebuilt(), within=60, missing=lambda: "it led no bucket"
+        )
         idle = [_tick(scheduler) for _ in range(TICKS)]
         busy = [_busy_tick(scheduler) for _ in range(DUE_TICKS)]
     finally:
@@ -105,9 +108,3 @@ def _busy_tick(scheduler: PunctualScheduler) -> float:
     duration = _tick(scheduler)
     load.wait_for("queued", DUE, since=slot, within=1)
     return duration
-
-
-def _is_complete() -> bool:
-    """Return whether a beat has marked each bucket as complete."""
-    keys = [redbeat_entries.synced_key(bucket) for bucket in range(settings.load().PUNCTUAL_BUCKETS)]
-    return bool(environment.client().exists(*keys) == len(keys))

@@ -4,9 +4,9 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from bench import chart, environment, figures
+from bench import chart, environment, figures, history
 from bench.__main__ import main
-from bench.catalog import BENCHMARKS, GROUPS, selected
+from bench.catalog import AGED, BENCHMARKS, GROUPS, HEADLINE, selected
 from bench.figures import STOCK, Figure, Row
 
 
@@ -95,3 +95,24 @@ def test_a_benchmark_that_fails_is_named_and_the_results_of_the_others_are_kept(
     assert [row["values"] for row in json.loads(saved.read_text())] == [[3.0, 3.0]]
     assert str(error) in output.err
     assert output.err.endswith("bench: these failed and are not in the table: round 1 of soon, round 2 of soon\n")
+
+
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        (["soon", "--aged", "5"], "give at least 200"),
+        (["--aged", "soon"], "'soon' is not a number of tasks"),
+        (["soon", "--aged", "--save"], "omit --save or --aged"),
+        (["stock-burst", "--aged"], "none of these benchmarks supports --aged"),
+    ],
+)
+def test_a_wrong_use_of_an_aged_database_is_rejected(words, message, monkeypatch, capsys):
+    monkeypatch.delenv(history.VARIABLE, raising=False)
+    monkeypatch.setattr("sys.argv", ["bench", *words])
+    with pytest.raises(SystemExit):
+        main()
+    assert message in capsys.readouterr().err
+
+
+def test_each_benchmark_that_supports_an_aged_database_exists():
+    assert {*HEADLINE, "http-burst"} <= AGED <= BENCHMARKS.keys()
