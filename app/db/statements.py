@@ -78,9 +78,14 @@ def _needs_new_plans(connection: Any, parameters: Mapping[str, Any], rows: int =
     return bool(connection.plans.renew(rows, time.monotonic()))
 
 
-def join_by_key(session: Session, *, reuses_plans: bool = False) -> None:
-    """Apply JOIN_BY_KEY for the rest of a transaction that is not one of `lookups`."""
+def join_by_key(session: Session, *, reuses_plans: bool = False, in_index_order: bool = False) -> None:
+    """Apply JOIN_BY_KEY for the rest of a transaction that is not one of `lookups`.
+
+    Use `in_index_order` to read many rows in batches. With outdated statistics, PostgreSQL would sort all for each.
+    """
     options = dict(engine.JOIN_BY_KEY)
+    if in_index_order:
+        options |= {"enable_sort": "off", "enable_bitmapscan": "off"}
     if reuses_plans:
         options["plan_cache_mode"] = "force_generic_plan"
     calls = ", ".join(f"set_config('{name}', '{value}', true)" for name, value in options.items())

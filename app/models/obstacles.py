@@ -24,7 +24,10 @@ class StoredOffer(Base):
 
 
 class TaskObstacle(Base):
-    """An obstacle of a task. It counts only while the task is active or paused."""
+    """An obstacle of a task. It counts only while the task is active or paused.
+
+    `no_worker` is derived from the task's queue. Rows of that kind come from 0.6.0, and are ignored.
+    """
 
     __tablename__ = "obstacles"
 
@@ -57,12 +60,16 @@ class Survey(Base):
     __tablename__ = "survey"
 
     id: Mapped[int] = mapped_column(SmallInteger, primary_key=True, autoincrement=False)
+    known_offers: Mapped[JSON] = mapped_column(server_default=text("'{}'::jsonb"))
+    """For each queue the digests of its offers, each with null or the timestamp since which it is absent."""
+    passes: Mapped[list[Any]] = mapped_column(server_default=text("'[]'::jsonb"))
+    """The groups of tasks that are being checked again because their offers have changed, each with its progress."""
+    unserved_queues: Mapped[list[Any]] = mapped_column(server_default=text("'[]'::jsonb"))
+    """The queues that have tasks, but had no worker at the last check. Read them with `nodes.UNSERVED_QUEUES`."""
     offers: Mapped[JSON]
-    """For each served queue the digests of its offers, each with null or the timestamp since which it is absent."""
+    """Only beats of 0.6.0 use this column and the next two."""
     stale_queues: Mapped[list[Any]]
-    """The queues whose tasks are being checked again, because their offers have changed."""
     checked_name: Mapped[str]
-    """The name of the task up to which that check has come."""
     failing_digest: Mapped[str | None]
     """Identifies the failing tasks at the last check of followers. Null if a task has changed since."""
     notified: Mapped[JSON]

@@ -184,6 +184,18 @@ class Task(Base):
         Index("ix_tasks_noted", "state", postgresql_where=text("note IS NOT NULL")),
         # for the list of tasks, newest first
         Index("ix_tasks_created", "created_at", "id"),
+        # for `app.obstacles`, which reads only the tasks that a change concerns
+        Index(
+            "ix_tasks_groups",
+            *("queue", "state", "target", "id"),
+            postgresql_where=text(f"state IN ({IN_USE_STATES}) AND NOT {SYSTEM_TARGET}"),
+        ),
+        Index(
+            "ix_tasks_channels",
+            text("(notify -> 'channels'::text)"),
+            "id",
+            postgresql_where=text("state = 'active' AND notify -> 'channels' <> '[]'"),
+        ),
         Index("ix_tasks_system", "target", postgresql_where=text(SYSTEM_TARGET)),
     )
 

@@ -15,7 +15,7 @@ from sqlalchemy.orm import Session
 
 from app import db, settings
 from app.messages import COMMAND, SYSTEM_PREFIX
-from app.models import Node, StoredOffer, Target
+from app.models import Node, StoredOffer, Survey, Target
 from app.monitoring import nodes
 from app.settings.formats import BUILT_IN_TARGET_PATTERN
 from punctual.execution.signatures import find_wrapped
@@ -175,8 +175,11 @@ def digests_by_queue(session: Session, now: datetime) -> dict[str, set[str]]:
 
 
 def delete_old(session: Session, now: datetime) -> int:
-    """Delete the offers of workers that are long gone. Return their number."""
-    return db.execute(session, delete(StoredOffer).where(StoredOffer.seen_at < now - RETENTION), {}).rowcount
+    """Delete the offers of workers that are long gone, unless they are the last of a queue. Return their number."""
+    known = session.scalar(select(Survey.known_offers)) or {}
+    in_use = [digest for digests in known.values() for digest in digests]
+    old = delete(StoredOffer).where(StoredOffer.seen_at < now - RETENTION, StoredOffer.digest.not_in(in_use))
+    return db.execute(session, old, {}).rowcount
 
 
 def _ready_workers(session: Session, now: datetime) -> list[Node]:

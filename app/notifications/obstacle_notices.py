@@ -9,7 +9,7 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Any, NamedTuple
 
-from sqlalchemy import select
+from sqlalchemy import select, tuple_
 from sqlalchemy.orm import Session
 
 from app import db, json_values, settings, shards
@@ -65,6 +65,7 @@ def _read(session: Session) -> _Findings:
     is_unchecked = select(UncheckedTask.task_id).where(UncheckedTask.task_id == Task.id).exists()
     query = obstacles.OF_ACTIVE_TASKS.add_columns(Task.notify)
     query = query.where(_IS_NOTIFIABLE, Task.queue.in_(surveys.settled_queues(survey)), ~is_unchecked)
+    query = query.where(tuple_(Task.queue, Task.state, Task.target).not_in(sorted(surveys.unfinished_groups(survey))))
     return _Findings(messages, session.execute(obstacles.by_cause(query, "notify")).all())
 
 
@@ -131,7 +132,5 @@ def _describe(cause: Cause) -> dict[str, Any]:
     }
 
 
-# A queue without a worker may have scaled to zero, and a file may exist only at the time of the run.
-_SILENT_KINDS = (ObstacleKind.NO_WORKER, ObstacleKind.MISSING_FILE)
-# A predecessor has incidents of its own.
-_IS_NOTIFIABLE = TaskObstacle.kind.not_in(_SILENT_KINDS) & TaskObstacle.predecessor_queue.is_(None)
+# A file may exist only at the time of the run, and a predecessor has incidents of its own.
+_IS_NOTIFIABLE = (TaskObstacle.kind != ObstacleKind.MISSING_FILE) & TaskObstacle.predecessor_queue.is_(None)

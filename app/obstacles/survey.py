@@ -1,6 +1,5 @@
-"""Keeps the table `obstacles` current. A task is checked when it changes, or when the offers of its queue change."""
+"""Keeps the table `obstacles` current. A task is checked when it changes, or when the offers for its target do."""
 
-from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
@@ -11,13 +10,12 @@ from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.orm import Session
 
 from app import clock, db, models
-from app.enums import ObstacleKind, TaskState
+from app.enums import ObstacleKind
 from app.models import Survey, Task, TaskObstacle
 from app.monitoring import offers
 from app.monitoring.obstacle import Obstacle
-from app.monitoring.offers import Offer
-from app.obstacles import files, rules
-from app.queries.obstacles import MAX_EXAMPLES, Cause, Example
+from app.obstacles import changes, files, rules, task_groups
+from app.obstacles.task_groups import FIRST_ID, Group
 
 BATCH = 500
 
@@ -30,7 +28,14 @@ ABSENCE_GRACE = timedelta(seconds=10)
 LASTING = timedelta(minutes=5)
 """The age from which an obstacle is notified."""
 
-EVERY_QUEUE = "*"
+MAX_GROUPS = 50
+"""Maximum number of groups in a batch. Each needs a query."""
+
+OLD_COLUMNS: Mapping[str, Any] = {"offers": {}, "stale_queues": ["*"], "checked_name": ""}
+"""The values with which a beat of 0.6.0 checks all tasks, as it must after a rollback."""
+
+Absences = dict[str, float | None]
+"""The digests of a queue's offers, each with None or the timestamp since which it is absent."""
 
 
 class Progress(NamedTuple):
@@ -38,12 +43,22 @@ class Progress(NamedTuple):
     has_more: bool
 
 
+class _Pass(NamedTuple):
+    """The ids of a group that remain to be checked. After the last id, it continues at the first, up to `until`.
+
+    So frequent changes of the offers cannot keep the later tasks from being checked.
+    """
+
+    after: UUID
+    until: UUID
+
+
 def lock(session: Session) -> Survey | None:
     """Return the state of the survey, or None if another beat is using it. Each writer of obstacles needs it."""
     survey = session.scalar(select(Survey).with_for_update(skip_locked=True))
     if survey or session.scalar(select(Survey.id)):
         return survey
-    first = insert(Survey).values(id=1, offers={}, stale_queues=[EVERY_QUEUE], checked_name="", notified={})
+    first = insert(Survey).values(id=1, notified={}, **OLD_COLUMNS)
     return session.scalar(first.on_conflict_do_nothing().returning(Survey))  # another beat may be first
 
 
@@ -51,28 +66,26 @@ def advance(session: Session, now: datetime, survey: Survey) -> Progress:
     """Check a batch of changed tasks, and a batch of the tasks whose workers have changed."""
     # before the offers are read, so that a task for a new target is not compared with earlier workers
     changed = list(session.scalars(_TAKE_CHANGED, {"limit": BATCH}))
-    _update_offers(survey, offers.digests_by_queue(session, now), now)
-    if changed or survey.stale_queues:
-        db.join_by_key(session)
-    postponed = []
+    db.join_by_key(session, in_index_order=True)
+    _take_over(survey)
+    _update_offers(session, now, survey)
     if changed:
         survey.failing_digest = None
-        postponed += _check(session, now, survey, changed, are_changed=True)
-    stale = _next_stale(session, survey)
-    if stale:
-        postponed += _check(session, now, survey, stale, are_changed=False)
+    ids = changed + _next_of_passes(session, survey)
+    postponed = _check(session, now, survey, ids) if ids else []
     if postponed:
         db.execute(session, _POSTPONE, {"ids": postponed})
-    return Progress(len(changed) + len(stale), len(changed) == BATCH or bool(postponed or survey.stale_queues))
+    return Progress(len(ids), len(changed) == BATCH or bool(postponed or survey.passes))
 
 
 def settled_queues(survey: Survey) -> list[str]:
-    """Return the queues whose tasks were checked against workers that are all still present."""
-    settled = []
-    for queue, absences in survey.offers.items():
-        if not _is_stale(survey, queue) and not any(absences.values()):
-            settled.append(queue)
-    return settled
+    """Return the queues whose workers are all still present."""
+    return [queue for queue, absences in survey.known_offers.items() if not any(absences.values())]
+
+
+def unfinished_groups(survey: Survey) -> set[Group]:
+    """Return the groups whose obstacles may still describe earlier offers."""
+    return set(_read_passes(survey))
 
 
 def delete_ended(session: Session, _now: datetime) -> int:
@@ -87,86 +100,103 @@ def recheck_files(session: Session) -> int:
     return db.execute(session, _RECHECK, {"kind": str(ObstacleKind.MISSING_FILE), "limit": BATCH}).rowcount
 
 
-def judge_stored(session: Session, given: Sequence[Offer], channels: Collection[str] | None = None) -> list[Cause]:
-    """Return the obstacles and risks that this shard's active tasks would have with these offers, and store nothing.
+def _take_over(survey: Survey) -> None:
+    """Forget the known offers if a beat of 0.6.0 has checked tasks since the last turn, because it has other rules."""
+    for name, value in OLD_COLUMNS.items():
+        if getattr(survey, name) != value:
+            setattr(survey, name, value)
+            survey.known_offers = {}
 
-    A queue without an offer is assumed to have a fitting worker.
+
+def _update_offers(session: Session, now: datetime, survey: Survey) -> None:
+    """Compare the present offers with the known ones, and begin a pass for each group that the difference concerns."""
+    present = offers.digests_by_queue(session, now)
+    used = set(task_groups.find_queues(session))
+    known = {}
+    unserved = []
+    for queue in used | present.keys():
+        before = survey.known_offers.get(queue, {})
+        after = _count_offers(before, present.get(queue), now)
+        if not after and queue not in present:
+            unserved.append(queue)
+        # A queue keeps its last offers, so that the return of an equal worker causes no check.
+        if after or before:
+            known[queue] = after or before
+    changed = {
+        queue for queue in used & known.keys() if known[queue].keys() != survey.known_offers.get(queue, {}).keys()
+    }
+    if changed:
+        old = offers.load_by_queue(session, {queue: survey.known_offers.get(queue, ()) for queue in changed})
+        new = offers.load_by_queue(session, {queue: known[queue] for queue in changed})
+        passes = _read_passes(survey)
+        for group in task_groups.find(session):
+            queue = group.queue
+            if queue in changed and (not old[queue] or changes.may_differ(group.target, old[queue], new[queue])):
+                position = passes[group].after if group in passes else FIRST_ID
+                passes[group] = _Pass(after=position, until=position)
+        _write_passes(survey, passes)
+    survey.known_offers = known
+    survey.unserved_queues = sorted(unserved)
+
+
+def _count_offers(before: Absences, present: Collection[str] | None, now: datetime) -> Absences:
+    """Return the offers of a queue that count: new ones at once, and absent ones for ABSENCE_GRACE.
+
+    `present` is None if the queue has no worker, and empty while its workers start or drain.
     """
-    tasks: dict[Obstacle, list[Example]] = defaultdict(list)
-    query = _CALLS.where(Task.state == TaskState.ACTIVE).order_by(Task.name).limit(BATCH)
-    last_name = ""
-    while calls := [rules.Call._make(row) for row in session.execute(query.where(Task.name > last_name))]:
-        last_name = calls[-1].name
-        for call in calls:
-            serving = [offer for offer in given if offer.queues is None or call.queue in offer.queues]
-            for obstacle in rules.judge(call, serving or [offers.FITTING], channels):
-                tasks[obstacle].append(Example(call.id, call.name))
-    causes = [Cause(obstacle=key, count=len(each), examples=each[:MAX_EXAMPLES]) for key, each in tasks.items()]
-    return sorted(causes, key=lambda cause: (-cause.count, cause.obstacle.message))
+    after: Absences = dict.fromkeys(present or ())
+    awaits_offer = present is not None and not present
+    for digest in before.keys() - after.keys():
+        absent_since = before[digest] or now.timestamp()
+        # `abs`, because a time in the future was recorded while the clock was wrong
+        if awaits_offer or abs(now.timestamp() - absent_since) < ABSENCE_GRACE.total_seconds():
+            after[digest] = absent_since
+    return after
 
 
-def _update_offers(survey: Survey, present: Mapping[str, set[str]], now: datetime) -> None:
-    """Accept new offers at once, and drop absent ones after ABSENCE_GRACE. Mark the affected queues as stale."""
-    updated = {}
-    changed_queues = set()
-    for queue in present.keys() | survey.offers.keys():
-        before = survey.offers.get(queue, {})
-        after: dict[str, float | None] = dict.fromkeys(present.get(queue, ()))
-        awaits_offer = queue in present and not after
-        for digest in before.keys() - after.keys():
-            absent_since = before[digest] or now.timestamp()
-            # `abs`, because a time in the future was recorded while the clock was wrong
-            if awaits_offer or abs(now.timestamp() - absent_since) < ABSENCE_GRACE.total_seconds():
-                after[digest] = absent_since
-        if after:
-            updated[queue] = after
-        if after.keys() != before.keys():
-            changed_queues.add(queue)
-    survey.offers = updated
-    if changed_queues:
-        survey.stale_queues = sorted(changed_queues.union(survey.stale_queues))
-        survey.checked_name = ""
+def _next_of_passes(session: Session, survey: Survey) -> list[UUID]:
+    """Return the next batch of the passes. They take turns, so that a large group does not delay a small one."""
+    passes = _read_passes(survey)
+    found: list[UUID] = []
+    for group in list(passes)[:MAX_GROUPS]:
+        limit = BATCH - len(found)
+        if not limit:
+            break
+        after, until = passes.pop(group)
+        ids = session.scalars(group.restrict(select(Task.id), after).limit(limit)).all()
+        found += ids
+        is_last_part = after < until
+        if len(ids) == limit and not (is_last_part and ids[-1] >= until):
+            passes[group] = _Pass(ids[-1], until)
+        elif not is_last_part and until != FIRST_ID:
+            passes[group] = _Pass(FIRST_ID, until)
+    _write_passes(survey, passes)
+    return found
 
 
-def _is_stale(survey: Survey, queue: str) -> bool:
-    return queue in survey.stale_queues or EVERY_QUEUE in survey.stale_queues
+def _read_passes(survey: Survey) -> dict[Group, _Pass]:
+    return {Group(*group): _Pass(UUID(after), UUID(until)) for *group, after, until in survey.passes}
 
 
-def _next_stale(session: Session, survey: Survey) -> list[UUID]:
-    """Move on by one batch of names. A task that is renamed meanwhile is checked as a changed one."""
-    if not survey.stale_queues:
-        return []
-    query = select(Task.id, Task.name, Task.queue).where(models.is_in_use(Task), Task.name > survey.checked_name)
-    rows = session.execute(query.order_by(Task.name).limit(BATCH)).all()
-    stale = [row.id for row in rows if _is_stale(survey, row.queue)]
-    if len(rows) == BATCH:
-        survey.checked_name = rows[-1].name
-    else:
-        survey.stale_queues = []
-    return stale
+def _write_passes(survey: Survey, passes: Mapping[Group, _Pass]) -> None:
+    survey.passes = [[*group, str(after), str(until)] for group, (after, until) in passes.items()]
 
 
 @files.caching()
-def _check(session: Session, now: datetime, survey: Survey, ids: Sequence[UUID], *, are_changed: bool) -> list[UUID]:
+def _check(session: Session, now: datetime, survey: Survey, ids: Sequence[UUID]) -> list[UUID]:
     """Replace the obstacles of these tasks, keeping the age of those that stay. Return the postponed tasks."""
-    loaded = offers.load(session, {digest for digests in survey.offers.values() for digest in digests})
-    by_queue = {queue: [loaded[digest] for digest in sorted(digests)] for queue, digests in survey.offers.items()}
+    by_queue = offers.load_by_queue(session, survey.known_offers)
     found: set[tuple[UUID, Obstacle]] = set()
-    rows = iter(db.execute(session, _CALLS.where(Task.id == _ANY_ID), {"ids": ids}).all())
+    rows = iter(db.execute(session, CALLS.where(Task.id == _ANY_ID), {"ids": ids}).all())
     deadline = clock.monotonic() + MAX_BATCH_SECONDS
     for row in rows:
         call = rules.Call._make(row)
-        found.update((call.id, obstacle) for obstacle in rules.find(call, by_queue.get(call.queue, ())))
+        for obstacle in rules.find(call, by_queue.get(call.queue, [offers.FITTING])):
+            found.add((call.id, obstacle))
         if clock.monotonic() >= deadline:
             break
     postponed = [row.id for row in rows]
     stored = _stored(session, list(set(ids).difference(postponed)))
-    if not are_changed:
-        # Nothing shows a repair while a queue has no worker. If the obstacle ended now, it would be notified twice.
-        unserved = {task_id for task_id, obstacle in found if obstacle.kind == ObstacleKind.NO_WORKER}
-        for (task_id, obstacle), since in stored.items():
-            if task_id in unserved and obstacle.kind != ObstacleKind.NO_WORKER and now - since >= LASTING:
-                found.add((task_id, obstacle))
     remove(session, [(task_id, obstacle.kind) for task_id, obstacle in stored.keys() - found])
     add(session, [{"task_id": task_id, "since": now, **vars(obstacle)} for task_id, obstacle in found - stored.keys()])
     return postponed
@@ -193,7 +223,7 @@ def _stored(session: Session, ids: Sequence[UUID]) -> dict[tuple[UUID, Obstacle]
 
 
 _ANY_ID = any_(bindparam("ids", type_=ARRAY(Uuid())))
-_CALLS = select(*(getattr(Task, name) for name in rules.Call._fields)).where(
+CALLS = select(*(getattr(Task, name) for name in rules.Call._fields)).where(
     models.is_in_use(Task), ~models.is_system(Task)
 )
 _STORED = select(TaskObstacle.__table__).where(
@@ -213,9 +243,10 @@ _REMOVE = text("""
     WHERE obstacles.task_id = ended.task_id AND obstacles.kind = ended.kind
 """)
 _DELETE_ENDED = text("""
-    DELETE FROM obstacles WHERE task_id = ANY (ARRAY(
-        SELECT task_id FROM obstacles
-        WHERE NOT EXISTS (SELECT FROM tasks WHERE id = task_id AND state IN ('active', 'paused'))
+    DELETE FROM obstacles WHERE ctid = ANY (ARRAY(
+        SELECT ctid FROM obstacles
+        WHERE kind = 'no_worker' -- stored by 0.6.0
+            OR NOT EXISTS (SELECT FROM tasks WHERE id = task_id AND state IN ('active', 'paused') OFFSET 0)
         LIMIT :limit
     ))
 """)

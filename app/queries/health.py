@@ -9,10 +9,11 @@ from uuid import UUID
 from sqlalchemy import Row, column, text
 from sqlalchemy.orm import Session
 
-from app import db, shards
+from app import db, models, shards
 from app.access import actors
 from app.enums import Health
-from app.monitoring.obstacle import Obstacle
+from app.monitoring import nodes
+from app.monitoring.obstacle import Obstacle, no_worker
 
 STATUS = """
     CASE
@@ -73,8 +74,10 @@ def from_row(session: Session, row: Row[*tuple[Any, ...]]) -> TaskHealth:
     for kind, message, remedy, predecessor_queue, predecessor_labels in row.obstacles or ():
         if actor is None or predecessor_queue is None or actor.can_see(predecessor_queue, predecessor_labels):
             obstacles.append(Obstacle(kind=kind, message=message, remedy=remedy))
+    if row.unserved_queue is not None:
+        obstacles.append(no_worker(row.unserved_queue))
     values = {name: getattr(row, name) for name in _FIELDS}
-    values["obstacles"] = obstacles
+    values["obstacles"] = sorted(obstacles, key=lambda obstacle: obstacle.kind)
     return TaskHealth(**values)
 
 
@@ -87,11 +90,9 @@ _HEALTH = text(f"""
         tasks.id,
         {STATUS} AS status,
         (
-            SELECT json_agg(
-                json_build_array(kind, message, remedy, predecessor_queue, predecessor_labels) ORDER BY kind
-            )
+            SELECT json_agg(json_build_array(kind, message, remedy, predecessor_queue, predecessor_labels))
             FROM obstacles
-            WHERE task_id = tasks.id AND tasks.state IN ('active', 'paused')
+            WHERE task_id = tasks.id AND kind <> 'no_worker' AND tasks.state IN ('active', 'paused')
         ) AS obstacles,
         tasks.state,
         tasks.labels,
@@ -120,7 +121,12 @@ _HEALTH = text(f"""
         CASE WHEN auto_pause.last_seen_at > coalesce(pause.at, '-infinity') THEN 'Punctual' ELSE pause.actor_name END
             AS paused_by,
         CASE WHEN auto_pause.last_seen_at > pause.at THEN NULL ELSE pause.actor END AS paused_by_id,
-        greatest(pause.at, auto_pause.last_seen_at) AS paused_at
+        greatest(pause.at, auto_pause.last_seen_at) AS paused_at,
+        CASE
+            WHEN tasks.state IN ('active', 'paused') AND NOT tasks.{models.SYSTEM_TARGET}
+                AND tasks.queue IN ({nodes.UNSERVED_QUEUES})
+            THEN tasks.queue
+        END AS unserved_queue
     FROM tasks
     LEFT JOIN incidents AS failing
         ON failing.task_id = tasks.id AND failing.kind = 'failed' AND failing.closed_at IS NULL
@@ -139,5 +145,5 @@ _HEALTH = text(f"""
     WHERE tasks.id = ANY (:task_ids)
 """)  # noqa: S608 - a constant
 
-HEALTH_TABLE = _HEALTH.columns(*map(column, ["id", *_FIELDS])).subquery("health")
+HEALTH_TABLE = _HEALTH.columns(*map(column, ["id", *_FIELDS, "unserved_queue"])).subquery("health")
 """The health of the tasks in the parameter `task_ids`, to join with."""

@@ -1,21 +1,43 @@
-"""The stored obstacles of active tasks, as far as the session's actor may see them. `app.obstacles` finds them."""
+"""The obstacles of active tasks, as far as the session's actor may see them.
 
+`app.obstacles` finds and stores them. Only `no_worker` is derived here, because it is a fact about a queue.
+"""
+
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from sqlalchemy import ColumnElement, Select, Text, false, func, literal_column, select, true
+from sqlalchemy import (
+    ARRAY,
+    ColumnElement,
+    Select,
+    Text,
+    Uuid,
+    false,
+    func,
+    literal,
+    literal_column,
+    null,
+    select,
+    text,
+    true,
+    union,
+)
 from sqlalchemy.dialects.postgresql import aggregate_order_by
 from sqlalchemy.orm import Session
 
-from app import shards
+from app import models, settings, shards
 from app.access import actors
-from app.enums import Health, TaskState
+from app.enums import Health, ObstacleKind, TaskState
 from app.models import Task, TaskObstacle
-from app.monitoring.obstacle import Obstacle
+from app.monitoring import nodes
+from app.monitoring.obstacle import Obstacle, no_worker
 from app.queries.bounds import AtLeast
 from app.queries.health import STATUS
+from app.queries.matching import task_terms
+from app.shards import layout
 
 MAX_EXAMPLES = 3
 
@@ -48,19 +70,37 @@ class Cause:
 
 def causes(session: Session) -> list[Cause]:
     """Return the obstacles in all shards, those with the most tasks first. Beyond MAX_READ, counts are `AtLeast`."""
-    query = by_cause(OF_ACTIVE_TASKS.where(_is_visible(session)).limit(MAX_READ))
     found: dict[Obstacle, Cause] = {}
-    for rows in shards.ask_each(session, lambda each: each.execute(query).all()):
-        is_cut = sum(row.number for row in rows) == MAX_READ
-        for cause in map(read_cause, rows):
-            merge(found, replace(cause, count=AtLeast(cause.count)) if is_cut else cause)
+    for of_shard in shards.ask_each(session, _causes_in_shard):
+        for cause in of_shard:
+            merge(found, cause)
     return sorted(found.values(), key=lambda cause: (-cause.count, cause.obstacle.message))
+
+
+def _causes_in_shard(session: Session) -> list[Cause]:
+    stored = by_cause(OF_ACTIVE_TASKS.where(_is_visible(session)).limit(MAX_READ))
+    found = _mark_cut([read_cause(row) for row in session.execute(stored)])
+    if queues := _unserved_queues(session):
+        tasks = _in_queues(session, queues).add_columns(Task.name, Task.queue, null().label("since"))
+        rows = session.execute(_summarize(tasks.limit(MAX_READ), "queue"))
+        found += _mark_cut([_with_tasks(no_worker(row.queue), row) for row in rows])
+    return found
+
+
+def _mark_cut(found: list[Cause]) -> list[Cause]:
+    if sum(cause.count for cause in found) < MAX_READ:
+        return found
+    return [replace(cause, count=AtLeast(cause.count)) for cause in found]
 
 
 def by_cause(chosen: Select[*tuple[Any, ...]], *further: str) -> Select[*tuple[Any, ...]]:
     """Group some rows of OF_ACTIVE_TASKS by their obstacle, and by further columns."""
+    return _summarize(chosen, "kind", "message", "remedy", *further)
+
+
+def _summarize(chosen: Select[*tuple[Any, ...]], *names: str) -> Select[*tuple[Any, ...]]:
     rows = chosen.subquery().c
-    keys = [rows[name] for name in ("kind", "message", "remedy", *further)]
+    keys = [rows[name] for name in names]
     return select(
         *keys,
         func.count().label("number"),
@@ -72,7 +112,10 @@ def by_cause(chosen: Select[*tuple[Any, ...]], *further: str) -> Select[*tuple[A
 
 def read_cause(row: Any) -> Cause:
     """Convert a row of `by_cause`."""
-    obstacle = Obstacle(kind=row.kind, message=row.message, remedy=row.remedy)
+    return _with_tasks(Obstacle(kind=row.kind, message=row.message, remedy=row.remedy), row)
+
+
+def _with_tasks(obstacle: Obstacle, row: Any) -> Cause:
     examples = list(map(Example, row.ids, row.names))
     return Cause(obstacle=obstacle, count=row.number, examples=examples, since=row.since)
 
@@ -87,33 +130,76 @@ def merge(found: dict[Obstacle, Cause], cause: Cause) -> None:
 def count_blocked(session: Session) -> int:
     """Return the number of tasks that have an obstacle although their status is `healthy`, up to MAX_READ."""
     # with `coalesce`, PostgreSQL expects many matches and stops at the limit
-    blocked = _blocked(session).where(func.coalesce(literal_column(STATUS, Text) == Health.HEALTHY, false()))
-    # in the order of the index, so that DISTINCT need not read all rows first
-    query = select(func.count()).select_from(blocked.order_by(TaskObstacle.task_id).limit(MAX_READ).subquery())
-    numbers = shards.ask_each(session, lambda each: each.execute(query).scalar_one())
+    is_healthy = func.coalesce(literal_column(STATUS, Text) == Health.HEALTHY, false())
+
+    def count(shard: Session) -> int:
+        blocked = _first_blocked(shard, is_healthy, MAX_READ)
+        return shard.execute(select(func.count()).select_from(blocked.subquery())).scalar_one()
+
+    numbers = shards.ask_each(session, count)
     return AtLeast(sum(numbers)) if MAX_READ in numbers else sum(numbers)
 
 
 def first_blocked(session: Session, condition: ColumnElement[bool], limit: int) -> list[UUID]:
     """Return up to `limit` tasks that cannot run and meet a condition. Repeated calls choose the same ones."""
     if shards.others():  # the condition may refer to other shards
-        query = select(Task.id).where(cannot_run(session), condition).order_by(Task.id)
-    else:
-        query = _blocked(session).where(condition).order_by(TaskObstacle.task_id)
-    return list(session.scalars(query.limit(limit)))
+        return list(
+            session.scalars(select(Task.id).where(cannot_run(session), condition).order_by(Task.id).limit(limit))
+        )
+    return list(session.scalars(_first_blocked(session, condition, limit)))
 
 
 def cannot_run(session: Session) -> ColumnElement[bool]:
     """Return the condition that a task is active and has an obstacle."""
-    ids = select(TaskObstacle.task_id).where(_is_visible(session))
-    if shards.others():  # a join would ask the other shards once for each row
-        return _IS_ACTIVE & (Task.id == func.any(func.array(ids.scalar_subquery())))
-    return _IS_ACTIVE & Task.id.in_(ids)
+    stored = select(TaskObstacle.task_id).where(IS_CURRENT, _is_visible(session))
+    stored_ids = func.array(stored.scalar_subquery())
+    # a join would ask the other shards once for each row
+    has_stored = Task.id == func.any(stored_ids) if shards.others() else Task.id.in_(stored)
+    is_unserved: ColumnElement[bool] = false()
+    unserved_ids: list[UUID] = []
+    for condition, ids in shards.ask_each(session, _find_unserved):
+        is_unserved |= condition
+        unserved_ids += ids
+    if not unserved_ids:
+        return _IS_ACTIVE & has_stored
+    if len(unserved_ids) <= task_terms.MAX_CANDIDATES:
+        return _IS_ACTIVE & (Task.id == func.any(func.array_cat(stored_ids, literal(unserved_ids, ARRAY(Uuid())))))
+    # with so many matches, a page fills soonest in the order of its list
+    return _IS_ACTIVE & func.coalesce(is_unserved | has_stored, false())
 
 
-def _blocked(session: Session) -> Select[UUID]:
-    query = select(TaskObstacle.task_id).join(Task, Task.id == TaskObstacle.task_id)
-    return query.where(_IS_ACTIVE, _is_visible(session)).distinct()
+def _find_unserved(session: Session) -> tuple[ColumnElement[bool], Sequence[UUID]]:
+    """Return the condition for this shard's tasks without a worker, and the first of them."""
+    queues = _unserved_queues(session)
+    if not queues:
+        return false(), []
+    condition = Task.queue.in_(queues) & ~models.is_system(Task)
+    if shards.others():  # each shard has its own workers
+        buckets = layout.buckets_of(shards.current(), shards.count(), settings.load().PUNCTUAL_BUCKETS)
+        condition &= Task.bucket.in_(buckets)
+    return condition, session.scalars(_in_queues(session, queues).limit(task_terms.MAX_CANDIDATES + 1)).all()
+
+
+def _first_blocked(session: Session, condition: ColumnElement[bool], limit: int) -> Select[UUID]:
+    """Return a query for one shard. Each part has the order of its index, so that it stops at the limit."""
+    stored = OF_ACTIVE_TASKS.with_only_columns(TaskObstacle.task_id).where(_is_visible(session), condition)
+    stored = stored.distinct().order_by(TaskObstacle.task_id).limit(limit)
+    queues = _unserved_queues(session)
+    if not queues:
+        return stored
+    both = union(stored, _in_queues(session, queues).where(condition).limit(limit)).subquery()
+    return select(both.c.task_id).order_by(both.c.task_id).limit(limit)
+
+
+def _unserved_queues(session: Session) -> Sequence[str]:
+    return session.scalars(_UNSERVED_QUEUES).all()
+
+
+def _in_queues(session: Session, queues: Sequence[str]) -> Select[UUID]:
+    """Return a query for the active tasks of some queues, in the order of `ix_tasks_groups`."""
+    query = select(Task.id.label("task_id")).where(models.is_in_use(Task), ~models.is_system(Task))
+    query = query.where(Task.queue.in_(queues), _IS_ACTIVE, task_terms.candidates(session).include())
+    return query.order_by(Task.queue, Task.state, Task.target, Task.id)
 
 
 def _is_visible(session: Session) -> ColumnElement[bool]:
@@ -128,5 +214,10 @@ def _is_visible(session: Session) -> ColumnElement[bool]:
 
 
 _IS_ACTIVE = Task.state == TaskState.ACTIVE
+IS_CURRENT = TaskObstacle.kind != ObstacleKind.NO_WORKER  # see `TaskObstacle`
+_UNSERVED_QUEUES = text(nodes.UNSERVED_QUEUES)
 
-OF_ACTIVE_TASKS = select(TaskObstacle, Task.name).join(Task, Task.id == TaskObstacle.task_id).where(_IS_ACTIVE)
+OF_ACTIVE_TASKS = (
+    select(TaskObstacle, Task.name).join(Task, Task.id == TaskObstacle.task_id).where(_IS_ACTIVE, IS_CURRENT)
+)
+"""The stored obstacles of active tasks."""

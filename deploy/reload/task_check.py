@@ -15,16 +15,17 @@ from sqlalchemy.orm import Session
 
 from app import errors
 from app.messages import DEFAULT_QUEUE
-from app.models import Node, Task
+from app.models import Node
 from app.monitoring import offers
 from app.monitoring.obstacle import Obstacle
 from app.monitoring.offers import Offer
-from app.obstacles import rules, survey
+from app.obstacles import preview, rules, task_groups
 from app.queries import obstacles
 from app.queries.obstacles import Cause
 from app.settings import Settings
 from deploy.local.databases import database
 from punctual.execution import output
+from punctual.text import wording
 
 MAX_CAUSES = 20
 
@@ -42,7 +43,8 @@ def check_present(settings: Settings, ignored_workers: Collection[str]) -> list[
     for url in settings.database_urls:
         with database.reading(url) as session:
             present = [offer for name, offer in offers.of_workers(session).items() if name not in ignored_workers]
-            causes += survey.judge_stored(session, present, settings.PUNCTUAL_CHANNEL_NAME)
+            setup = preview.Setup(present, settings.PUNCTUAL_CHANNEL_NAME)
+            causes += preview.compare(session, setup, setup).remaining
     return _describe(causes, "cannot run")
 
 
@@ -61,17 +63,10 @@ def compare(
         with database.reading(url) as session:
             present = offers.of_workers(session)
             coming = _replace(session, present, Offer.from_json(offer), replaced_pids)
-            causes = survey.judge_stored(session, coming, channels)
-            if not causes:
-                continue
-            # not the stored obstacles, because they may still describe the code before the previous reload
-            before = survey.judge_stored(session, list(present.values()), settings.PUNCTUAL_CHANNEL_NAME)
-        counts = {cause.obstacle: cause.count for cause in before}
-        for cause in causes:
-            if cause.count > counts.get(cause.obstacle, 0):
-                new.append(cause)
-            else:
-                remaining.append(cause)
+            before = preview.Setup(list(present.values()), settings.PUNCTUAL_CHANNEL_NAME)
+            found = preview.compare(session, before, preview.Setup(coming, channels))
+        new += found.new
+        remaining += found.remaining
     return Comparison(_describe(new, "would break"), _describe(remaining, "still cannot run"))
 
 
@@ -97,7 +92,7 @@ def _queues_of_targets(session: Session, patterns: Collection[str]) -> set[str]:
     """Return the queues whose tasks must be judged too, because these patterns no longer leave them to an app."""
     queues = set()
     if patterns:
-        for queue, target in session.execute(select(Task.queue, Task.target).distinct()):
+        for queue, _, target in task_groups.find(session):
             if any(fnmatchcase(target, pattern) for pattern in patterns):
                 queues.add(queue)
     return queues
@@ -114,8 +109,8 @@ def _describe(causes: Iterable[Cause], consequence: str) -> list[str]:
     for cause in causes:
         obstacles.merge(merged, cause)
     lines = []
-    for cause in sorted(merged.values(), key=lambda each: -each.count)[:MAX_CAUSES]:
-        tasks = "1 task" if cause.count == 1 else f"{cause.count:,} tasks"
+    for cause in sorted(merged.values(), key=lambda each: (-each.count, each.obstacle.message))[:MAX_CAUSES]:
+        tasks = wording.count(cause.count, "task")
         names = ", ".join(json.dumps(example.name, ensure_ascii=False) for example in cause.examples)
         if rest := cause.count - len(cause.examples):
             names += f" and {rest:,} more"

@@ -18,6 +18,7 @@ from celery import Celery
 from sqlalchemy import text
 
 from app import db, shards
+from beat.chores.obstacles import find_obstacles
 from support.system.worker import TARGETS
 
 MONTHLY = {"type": "interval", "every": 30 * 86_400}
@@ -60,6 +61,14 @@ def deploy(system, *targets, broken_modules=None):
         worker.broken_modules = broken_modules or {}
         worker.targets_timer.next_at = worker.status_timer.next_at = -math.inf
     system.work()
+
+
+def check(system, after=0):
+    """Let the workers announce themselves, and then a beat check the tasks. Return the number of checks."""
+    system.advance(after)
+    system.work()
+    work, has_more = find_obstacles()
+    return work + check(system) if has_more else work
 
 
 def obstacles_of(system, task):

@@ -15,7 +15,7 @@ from app import errors
 CONNECT_OPTIONS = {"connect_timeout": 3, "prepare_threshold": None}
 """Statements are not prepared, because PgBouncer shares sessions."""
 
-_LIMIT_STATEMENTS = "SET LOCAL statement_timeout = '5s'"
+_LIMIT_STATEMENTS = "SET LOCAL statement_timeout = '5s'; SET LOCAL jit = off"
 
 
 def query(database_url: SecretStr, text: str, *parameters: object) -> list[Any] | None:

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 from sqlalchemy import text, true
-from support.obstacles import CASES, MONTHLY, PAY, PAY_RENAMED, UNFIT, deploy, obstacles_of, payroll, wait_for
+from support.obstacles import CASES, MONTHLY, PAY, PAY_RENAMED, UNFIT, check, deploy, obstacles_of, payroll, wait_for
 from support.system import connected_app
 from support.system.worker import TARGETS
 
@@ -12,8 +12,9 @@ from app import db, settings, shards
 from app.access.actors import Actor
 from app.enums import ObstacleKind, Role, Via
 from app.monitoring import offers
-from app.obstacles import survey
+from app.obstacles import preview, survey
 from app.queries import obstacles
+from app.queries.matching import task_terms
 from beat.chores.obstacles import START_DELAY, check_predecessors, find_obstacles
 from deploy.local.databases import database
 from workers.node import announcements
@@ -21,14 +22,6 @@ from workers.node import announcements
 
 def blocked(system, **options):
     return sorted(task["name"] for task in system.call("GET", "/tasks?cannot_run=1", **options)["items"])
-
-
-def check(system, after=0):
-    """Let the workers announce themselves, and then a beat check the tasks. Return the number of checks."""
-    system.advance(after)
-    system.work()
-    work, has_more = find_obstacles()
-    return work + check(system) if has_more else work
 
 
 @pytest.mark.slow
@@ -182,7 +175,77 @@ def test_stored_tasks_can_be_judged_against_code_that_does_not_run_yet(system):
     payroll(system)
     coming = offers.Offer.from_json(announcements.describe_offer([PAY_RENAMED], {}).to_json())
     with database.reading(settings.load().DATABASE_URL) as session:
-        [cause] = survey.judge_stored(session, [coming])
-        assert survey.judge_stored(session, [coming, *offers.of_workers(session).values()]) == []
-        assert survey.judge_stored(session, [replace(coming, queues=["reports"])]) == []
+        present = preview.Setup(list(offers.of_workers(session).values()), None)
+        [cause] = preview.compare(session, present, present._replace(offers=[coming])).new
+        for harmless in ([coming, *present.offers], [replace(coming, queues=["reports"])]):
+            assert preview.compare(session, present, present._replace(offers=harmless)) == ([], [])
     assert (cause.obstacle.message, cause.count, blocked(system)) == (UNFIT, 1, [])
+
+
+def test_frequent_deploys_do_not_keep_the_last_tasks_from_being_checked(system, monkeypatch):
+    monkeypatch.setattr(survey, "BATCH", 2)
+    deploy(system, PAY)
+    names = [payroll(system, name=f"payroll-{number}")["name"] for number in range(7)]
+    check(system)
+    for number in range(5):
+        deploy(system, broken_modules={"staff": f"Error {number}."})
+        system.advance(11)
+        system.work()
+        find_obstacles()
+    assert blocked(system) == names
+    check(system, after=11)
+    messages = {task["health"]["obstacles"][0]["message"] for task in system.get("/tasks")["items"]}
+    assert messages == {"Error 4."}
+
+
+def test_a_task_that_was_saved_without_a_worker_is_checked_against_the_one_that_returns(system):
+    deploy(system, PAY)
+    first = payroll(system, name="first")
+    check(system)
+    system.worker.stop()
+    check(system)
+    check(system, after=8 * 86_400)
+    db.run_in_transaction(lambda session: offers.delete_old(session, db.now(session)))
+    db.run_in_transaction(lambda session: session.execute(text("UPDATE tasks SET kwargs = '{}' WHERE id = :id"), first))
+    check(system)
+    system.add_worker(targets=(*TARGETS, PAY))
+    check(system)
+    assert [each["kind"] for each in obstacles_of(system, first)] == ["arguments"]
+
+
+@pytest.mark.parametrize("shard_count", [2])
+def test_a_queue_lacks_its_worker_only_in_the_shard_without_one(system, monkeypatch):
+    tasks = [system.create(shard, name=f"in {shard}", queue="reports", schedule=MONTHLY) for shard in (0, 1)]
+    system.add_worker(queues=("reports",), shard=0)
+    system.work()
+    for shard in (0, 1):
+        with shards.on(shard):
+            find_obstacles()
+    assert [len(obstacles_of(system, task)) for task in tasks] == [0, 1]
+    for few in (task_terms.MAX_CANDIDATES, 0):
+        monkeypatch.setattr(task_terms, "MAX_CANDIDATES", few)
+        assert blocked(system) == ["in 1"]
+        assert [task["name"] for task in system.get("/tasks", cannot_run=0)["items"]] == ["in 0"]
+
+
+OLD_CHECK = """
+    UPDATE survey SET offers = '{"default": {"unknown": null}}', stale_queues = '[]';
+    DELETE FROM obstacles;
+    INSERT INTO obstacles SELECT id, 'no_worker', 'Queue default has no worker.', '', now() FROM tasks
+"""
+
+
+def test_the_findings_of_a_beat_of_the_previous_release_are_replaced(system):
+    task = system.create(
+        target="http.request", kwargs={"url": "https://example.com/{{caused_by.run}}"}, schedule=MONTHLY
+    )
+    check(system)
+    with db.transaction() as session:
+        assert session.scalar(text("SELECT stale_queues FROM survey")) == ["*"], "after a rollback, it checks all tasks"
+        session.execute(text(OLD_CHECK))
+    assert obstacles_of(system, task) == blocked(system) == db.run_in_transaction(obstacles.causes) == []
+    check(system)
+    assert [each["kind"] for each in obstacles_of(system, task)] == ["placeholder"]
+    with db.transaction() as session:
+        survey.delete_ended(session, db.now(session))
+        assert session.scalars(text("SELECT kind FROM obstacles")).all() == ["placeholder"]
