@@ -63,7 +63,7 @@ def _wait_until_adopted(*, has_workers: bool) -> None:
     environment.wait(is_rebuilt, within=within, missing=lambda: "the aged tasks were not in Redis", every=0.5)
     if has_workers:
         environment.wait(
-            lambda: bool(scalar("SELECT stale_queues = '[]' FROM survey")),
+            lambda: bool(scalar("SELECT known_offers <> '{}' AND passes = '[]' FROM survey")),
             within=within,
             missing=lambda: "the aged tasks were not checked for obstacles",
             every=0.5,

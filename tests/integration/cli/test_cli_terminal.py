@@ -78,7 +78,7 @@ def test_the_task_list_shows_health_last_result_and_relative_times(terminal, cre
 def test_a_task_with_an_obstacle_is_shown_and_selected_as_cannot_run(terminal, create):
     create("payroll")
     find_obstacles()
-    create("unchecked", "--queue", "reports")
+    create("unchecked", "--queue", "reports", "--every", "1h")
     [_, line] = terminal("tasks", "list", "--cannot-run", columns=200).splitlines()
     assert {"payroll", "cannot run", "Queue default has no worker."} <= set(re.split("  +", line))
     assert "unchecked" in terminal("tasks", "list")
