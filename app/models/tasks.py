@@ -151,6 +151,14 @@ class Task(Base):
         Index("ix_tasks_listed", "name", "created_at", postgresql_where=text("state <> 'deleted'")),
         Index("ix_tasks_deleted", "name", postgresql_where=text("state = 'deleted'")),
         # for `retention`
+        Index(
+            "ix_tasks_completed_at",
+            text("greatest(updated_at, last_run_at)"),
+            "id",
+            postgresql_where=text("state = 'completed' AND labels ->> 'owner' IS NULL"),
+        ),
+        Index("ix_tasks_deleted_at", "updated_at", "id", postgresql_where=text("state = 'deleted'")),
+        # only for the retention job of 0.6.0
         Index("ix_tasks_ended", "updated_at", postgresql_where=text("state IN ('completed', 'deleted')")),
         # for the list and the number of tasks in each state, together with `ix_tasks_due`
         Index("ix_tasks_state", "state", "created_at", "id", postgresql_where=text("state <> 'active'")),

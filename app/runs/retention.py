@@ -4,28 +4,17 @@ The rows are deleted by functions of the schema's owner, which never delete rece
 """
 
 from collections.abc import Sequence
+from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, time, timedelta
+from typing import Any
 from uuid import UUID
 
-from sqlalchemy import (
-    ARRAY,
-    DateTime,
-    Text,
-    Uuid,
-    bindparam,
-    delete,
-    func,
-    literal,
-    literal_column,
-    select,
-    text,
-    true,
-)
-from sqlalchemy.orm import Session, aliased
+from sqlalchemy import ARRAY, DateTime, Executable, Uuid, bindparam, delete, func, literal, select, text, true, tuple_
+from sqlalchemy.orm import Session
 
 from app import db, models, settings
 from app.db import revision_0014
-from app.enums import OPEN, TaskState
+from app.enums import OPEN
 from app.messages import SYSTEM_PREFIX
 from app.models import Run, Target, Task
 from app.runs import archive
@@ -53,6 +42,27 @@ TARGET_RETENTION = timedelta(days=90)
 
 TASKS_PER_BATCH, RUNS_PER_BATCH = 200, 1_000
 """A transaction deletes at most this many tasks or runs."""
+
+
+@dataclass
+class Cursor:
+    """The last row that a step has checked. Its next batch begins behind it, so rows that must stay are read once."""
+
+    time: datetime = field(default_factory=lambda: datetime.min.replace(tzinfo=UTC))
+    id: UUID = field(default_factory=lambda: UUID(int=0))
+    has_more: bool = False
+    """Whether the last batch was full."""
+
+    def fetch(self, session: Session, query: Executable, limit: int, **values: Any) -> Sequence[Any]:
+        """Return the next rows of a query that is ordered by `time` and `id`, and move behind them."""
+        db.join_by_key(session)
+        # with outdated statistics, PostgreSQL might read all rows by another index, and sort them for each batch
+        session.execute(text("SET LOCAL enable_sort = off"))
+        rows = db.execute(session, query, values | {"after": self.time, "after_id": self.id, "limit": limit}).all()
+        self.has_more = len(rows) == limit
+        if rows:
+            self.time, self.id = rows[-1].time, rows[-1].id
+        return rows
 
 
 def coming_months(now: datetime) -> list[date]:
@@ -94,7 +104,7 @@ def delete_system_runs(session: Session, now: datetime) -> int:
     return _delete_runs(session, [row.id for row in old], [row.scheduled_for for row in old])
 
 
-def delete_expired_runs(session: Session, now: datetime) -> int:
+def delete_expired_runs(session: Session, now: datetime, cursor: Cursor | None = None) -> int:
     """Delete expired runs that are not deleted together with their month. Return their number, up to RUNS_PER_BATCH.
 
     A run needs this if the retention is shorter than a month, or if its month has no partition. If months are
@@ -109,8 +119,9 @@ def delete_expired_runs(session: Session, now: datetime) -> int:
     until = now - age
     if age >= MIN_MONTH_RETENTION:
         until = until.astimezone(UTC).replace(day=1, hour=0, minute=0, second=0, microsecond=0)
-    old = db.execute(session, _FIND_OLD_RUNS, {"since": since, "until": until, "ended_before": now - age}).all()
-    ids, slots = [row.id for row in old], [row.scheduled_for for row in old]
+    cursor = cursor or Cursor()
+    old = cursor.fetch(session, _FIND_OLD_RUNS, RUNS_PER_BATCH, since=since, until=until, ended_before=now - age)
+    ids, slots = [row.id for row in old], [row.time for row in old]
     if folder and old:  # while the rows are locked, so that no retry changes them before they are deleted
         archive.write_runs(session, folder, ids, slots)
     return _delete_runs(session, ids, slots)
@@ -125,8 +136,8 @@ def expires_history(session: Session) -> bool:
     return not revision_0014.was_upgraded(session.connection().exec_driver_sql) if choice is None else choice
 
 
-def delete_completed_tasks(session: Session, now: datetime) -> int:
-    """Mark tasks as deleted that completed long ago. Return their number.
+def delete_completed_tasks(session: Session, now: datetime, cursor: Cursor | None = None) -> int:
+    """Check the next batch of tasks that completed long ago, and mark them as deleted. Return their number.
 
     This has the same effect as a deletion by a client: the runs of the tasks are kept until they expire.
     Tasks with an owner stay, because the next `punctual apply` would create and run them again. So do tasks with
@@ -134,9 +145,12 @@ def delete_completed_tasks(session: Session, now: datetime) -> int:
     """
     if not expires_history(session):
         return 0
+    cursor, until = cursor or Cursor(), now - COMPLETED_RETENTION
     db.lock(session, db.Lock.CHAINS, shared=True)  # a task may be getting a follower
-    db.join_by_key(session)
-    return len(db.execute(session, _DELETE_COMPLETED, {"now": now, "until": now - COMPLETED_RETENTION}).all())
+    ids = [row.id for row in cursor.fetch(session, _NEXT_COMPLETED, TASKS_PER_BATCH, until=until)]
+    if not ids:
+        return 0
+    return len(db.execute(session, _DELETE_COMPLETED, {"ids": ids, "now": now, "until": until}).all())
 
 
 def delete_targets(session: Session, now: datetime) -> int:
@@ -159,10 +173,14 @@ def delete_audit_entries(session: Session, _now: datetime) -> int:
     return int(session.scalar(select(func.delete_audit_entries(timedelta(days=days)))) or 0) if days else 0
 
 
-def delete_task_rows(session: Session, now: datetime) -> int:
-    """Remove the rows of deleted tasks that have expired and have no runs left. Return their number."""
+def delete_task_rows(session: Session, now: datetime, cursor: Cursor | None = None) -> int:
+    """Check the next batch of expired deleted tasks, and remove those without runs. Return their number."""
     age = max_age() or COMPLETED_RETENTION  # if runs are kept forever, only tasks without runs are removed
-    ids = db.execute(session, _FIND_OLD_TASKS, {"until": now - max(age, MIN_RUN_RETENTION)}).scalars().all()
+    cursor = cursor or Cursor()
+    expired = cursor.fetch(session, _NEXT_DELETED, TASKS_PER_BATCH, until=now - max(age, MIN_RUN_RETENTION))
+    if not expired:
+        return 0
+    ids = db.execute(session, _WITHOUT_RUNS, {"ids": [row.id for row in expired]}).scalars().all()
     return int(session.scalar(select(func.delete_task_rows(_array(ids)))) or 0) if ids else 0
 
 
@@ -200,6 +218,7 @@ _LIST_MONTHS = """
 
 # SQL statements, built once at import.
 _until = bindparam("until", type_=DateTime(timezone=True))
+_after = bindparam("after", type_=DateTime(timezone=True))
 _is_ended = Run.state.not_in(sorted(OPEN))
 
 _oldest_runs = (
@@ -218,42 +237,54 @@ _FIND_OLD_SYSTEM_RUNS = (
 )
 
 _FIND_OLD_RUNS = (
-    select(Run.id, Run.scheduled_for)
+    select(Run.id, Run.scheduled_for.label("time"))
     .where(Run.scheduled_for >= bindparam("since"), Run.scheduled_for < _until, _is_ended)
+    .where(tuple_(Run.scheduled_for, Run.id) > tuple_(_after, bindparam("after_id", type_=Uuid())))
     .where(Run.finished_at < bindparam("ended_before"))  # a new one-time task may have a slot of years ago
-    .order_by(Run.scheduled_for)
-    .limit(RUNS_PER_BATCH)
+    .order_by(Run.scheduled_for, Run.id)
+    .limit(bindparam("limit"))
     .with_for_update(skip_locked=True)
 )
 
-# PostgreSQL answers each subquery with one lookup in an index. With NOT EXISTS, it might read all recent runs instead.
+# Firing completes a task without setting `updated_at`. These conditions are those of `ix_tasks_completed_at`.
+_COMPLETED_AT = "greatest(updated_at, last_run_at)"
+_MAY_EXPIRE = "state = 'completed' AND labels ->> 'owner' IS NULL"
+
+_NEXT_TASKS = """
+    SELECT {time} AS time, id FROM tasks
+    WHERE {condition} AND ({time}, id) > (:after, :after_id) AND {time} < :until
+    ORDER BY {time}, id LIMIT :limit
+"""
+_NEXT_COMPLETED = text(_NEXT_TASKS.format(time=_COMPLETED_AT, condition=_MAY_EXPIRE))
+_NEXT_DELETED = text(_NEXT_TASKS.format(time="updated_at", condition="state = 'deleted'"))
+
+# The task is checked again under its lock, because it may have been edited meanwhile. The CASE leaves PostgreSQL only
+# the primary key, and puts the cheap checks first. Each subquery is one lookup in an index. With NOT EXISTS, PostgreSQL
+# might read all recent runs instead.
 _DELETE_COMPLETED = text(f"""
     UPDATE tasks SET state = 'deleted', updated_at = :now
-    WHERE id IN (
+    WHERE id = ANY (ARRAY(
         SELECT id FROM tasks
-        WHERE state = 'completed' AND updated_at < :until AND NOT {models.SYSTEM_TARGET}
-            AND labels ->> 'owner' IS NULL
-            AND (
+        WHERE id = ANY (CAST(:ids AS uuid[])) AND CASE
+            WHEN NOT ({_MAY_EXPIRE} AND {_COMPLETED_AT} < :until) OR {models.SYSTEM_TARGET} THEN false
+            WHEN (
                 SELECT true FROM tasks AS follower
                 WHERE follower.predecessor_id = tasks.id AND follower.state IN ('active', 'paused') LIMIT 1
-            ) IS NULL
-            AND (SELECT true FROM followed_tasks WHERE task_id = tasks.id LIMIT 1) IS NULL
-            AND (SELECT true FROM runs WHERE task_id = tasks.id AND finished_at IS NULL LIMIT 1) IS NULL
-            AND (SELECT true FROM runs WHERE task_id = tasks.id AND scheduled_for >= :until LIMIT 1) IS NULL
-        LIMIT {TASKS_PER_BATCH}
+            ) THEN false
+            WHEN (SELECT true FROM followed_tasks WHERE task_id = tasks.id LIMIT 1) THEN false
+            WHEN (SELECT true FROM runs WHERE task_id = tasks.id AND scheduled_for >= :until LIMIT 1) THEN false
+            ELSE (SELECT true FROM runs WHERE task_id = tasks.id AND finished_at IS NULL LIMIT 1) IS NULL
+        END
         FOR UPDATE SKIP LOCKED
-    )
+    ))
     RETURNING id
 """)  # noqa: S608 - constants
 
-_remaining = aliased(Run)
-_FIND_OLD_TASKS = (
-    select(Task.id)
-    .where(
-        # a literal, because PostgreSQL cannot use `ix_tasks_ended` with a parameter
-        Task.state == literal_column(f"'{TaskState.DELETED}'", Text),
-        Task.updated_at < _until,
-        ~select(_remaining.id).where(_remaining.task_id == Task.id).exists(),
-    )
-    .limit(TASKS_PER_BATCH)
-)
+# The last run is tried first, because its slot names one partition.
+_WITHOUT_RUNS = text("""
+    SELECT id FROM tasks
+    WHERE id = ANY (CAST(:ids AS uuid[])) AND coalesce(
+        (SELECT true FROM runs WHERE task_id = tasks.id AND scheduled_for = tasks.last_run_at LIMIT 1),
+        (SELECT true FROM runs WHERE task_id = tasks.id LIMIT 1)
+    ) IS NULL
+""")

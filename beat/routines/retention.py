@@ -5,15 +5,17 @@ beat at a time do this work. If that beat dies, another one archives the month a
 """
 
 import logging
+import math
 import time
 from collections.abc import Callable
 from datetime import date, datetime
+from functools import wraps
 from typing import Any
 
 import psycopg
 from sqlalchemy.orm import Session
 
-from app import db, errors, shards
+from app import clock, db, errors, shards
 from app.access import idempotency
 from app.monitoring import clocks, incidents, offers
 from app.monitoring.statistics import rollups
@@ -30,7 +32,13 @@ INTERVAL = 60.0
 """Seconds between two turns."""
 
 PRUNE_INTERVAL = 3600.0
-"""Seconds between two calls of `prune`. It runs rarely, because it checks every task."""
+"""Seconds between two calls of `prune`."""
+
+RECHECK_INTERVAL = 86_400.0
+"""Seconds after which `prune` checks the old tasks again that had to stay, for example because of a follower."""
+
+Step = Callable[[Session, datetime], object]
+"""Deletes one batch. Its result is true if another batch may follow."""
 
 log = logging.getLogger(__name__)
 
@@ -50,6 +58,8 @@ class RetentionJob(Routine):
     def __init__(self) -> None:
         super().__init__("retention", INTERVAL, self.delete_expired, log, pauses_first=True)
         self.next_prune_at = 0.0
+        self.recheck_at = -math.inf
+        self.completed_tasks, self.deleted_tasks = retention.Cursor(), retention.Cursor()
         self.renewal = outages.Outage(log)
         self.postponement = outages.Outage(log)
 
@@ -93,24 +103,7 @@ class RetentionJob(Routine):
     def prune(self) -> None:
         """Delete individual old rows, in small batches. If a step fails, the others continue."""
         has_failed = False
-        steps = (
-            retention.delete_system_runs,
-            retention.delete_expired_runs,
-            _correct_followed,
-            retention.delete_completed_tasks,
-            retention.delete_task_rows,
-            retention.delete_targets,
-            offers.delete_old,
-            survey.delete_ended,
-            retention.delete_keys,
-            retention.delete_audit_entries,
-            versions.delete_old,
-            source_retention.delete_old,
-            idempotency.delete_old,
-            incidents.delete_old,
-            rollups.delete_old,
-        )
-        for step in steps:
+        for step in self._steps():
             try:
                 while self._execute(step):
                     pass
@@ -120,7 +113,29 @@ class RetentionJob(Routine):
         if has_failed:
             metrics.CHORE_FAILURES.labels("prune").inc()
 
-    def _execute(self, step: Callable[..., Any]) -> Any:
+    def _steps(self) -> list[Step]:
+        if clock.monotonic() >= self.recheck_at:
+            self.recheck_at = clock.monotonic() + RECHECK_INTERVAL
+            self.completed_tasks, self.deleted_tasks = retention.Cursor(), retention.Cursor()
+        return [
+            _by_index(retention.delete_system_runs),
+            _from_cursor(retention.delete_expired_runs, retention.Cursor()),
+            _correct_followed,
+            _from_cursor(retention.delete_completed_tasks, self.completed_tasks),
+            _from_cursor(retention.delete_task_rows, self.deleted_tasks),
+            retention.delete_targets,
+            offers.delete_old,
+            survey.delete_ended,
+            retention.delete_keys,
+            _by_index(retention.delete_audit_entries),
+            _by_index(versions.delete_old),
+            source_retention.delete_old,
+            _by_index(idempotency.delete_old),
+            _by_index(incidents.delete_old),
+            _by_index(rollups.delete_old),
+        ]
+
+    def _execute(self, step: Step) -> object:
         now, started = self._now(), time.monotonic()
         with db.transaction() as session:
             deleted = step(session, now)
@@ -184,6 +199,29 @@ class RetentionJob(Routine):
     def _rest(self, worked: float) -> None:
         if self.stopping.wait(worked):
             raise Stopped
+
+
+def _from_cursor(delete: Callable[[Session, datetime, retention.Cursor], int], cursor: retention.Cursor) -> Step:
+    """Return a step that continues until the cursor has reached the end, even after a batch whose rows all stay."""
+
+    @wraps(delete)
+    def step(session: Session, now: datetime) -> bool:
+        cursor.has_more = False  # `delete` fetches nothing if the settings keep its rows forever
+        delete(session, now, cursor)
+        return cursor.has_more
+
+    return step
+
+
+def _by_index(delete: Step) -> Step:
+    """Return a step that reads no whole table, even if the statistics still count rows that are long deleted."""
+
+    @wraps(delete)
+    def step(session: Session, now: datetime) -> object:
+        db.join_by_key(session)
+        return delete(session, now)
+
+    return step
 
 
 def _correct_followed(session: Session, _now: datetime) -> None:

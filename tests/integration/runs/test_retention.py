@@ -342,7 +342,7 @@ def test_completed_tasks_are_deleted_without_reading_their_old_runs(analyze, cre
         session.execute(text("UPDATE tasks SET state = 'completed', next_run_at = NULL, updated_at = :at"), {"at": OLD})
         db.join_by_key(session)
         explain = text(f"EXPLAIN (ANALYZE, FORMAT JSON) {retention._DELETE_COMPLETED}")
-        [plan] = session.scalar(explain, {"now": ago(days=0), "until": ago(days=30)})
+        [plan] = session.scalar(explain, {"ids": [task.id], "now": ago(days=0), "until": ago(days=30)})
         assert session.scalar(text("SELECT state FROM tasks")) == "deleted"
     assert max(_rows_read(plan["Plan"])) < 10
 
@@ -355,7 +355,7 @@ def _rows_read(node):
 
 
 def test_a_step_that_fails_does_not_prevent_the_others(register, monkeypatch, caplog):
-    def delete_completed_tasks(session, now):
+    def delete_completed_tasks(session, now, cursor):
         raise errors.TimedOut
 
     monkeypatch.setattr(retention, "delete_completed_tasks", delete_completed_tasks)
