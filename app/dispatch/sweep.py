@@ -15,7 +15,6 @@ from uuid import UUID
 from sqlalchemy import text
 
 from app import clock, db
-from app.db import statements
 from app.dispatch import batching
 from app.messages import ASYNC_CANARY, CANARY, HTTP_REQUEST, LineKey, Message
 from app.runs import recent_months
@@ -95,8 +94,8 @@ class Search:
         """Return the lines of these queues: by priority, and then by the longest wait."""
         values = db.table_values("searched", queue=queues, after=(self.last_hosts.get(queue, "") for queue in queues))
         in_months = recent_months.ALL
-        if self.found >= statements.LARGE_BATCH:  # otherwise the check would cost more than it saves
-            in_months = recent_months.condition(self.found)
+        if self.found:  # an idle worker searches so rarely that the check would cost more than it saves
+            in_months = recent_months.cached_condition()
         self.last_hosts = {}
         lines = []
         for number, *columns in _search_statement(in_months)(values):
@@ -128,7 +127,7 @@ def claim(
         size=(share.size for share in shares.values()),
     )
     most = sum(share.places * share.size for share in shares.values())
-    statement = _claim_statement(recent_months.condition(most))
+    statement = _claim_statement(recent_months.cached_condition())
     claimed, positions = claims.execute(statement, values | {"worker": worker, "claim_id": claim_id}, most)
     taken = defaultdict(list)
     for position, message in zip(positions, claimed.runs.values(), strict=True):

@@ -98,6 +98,11 @@ def detach_month(session: Session, month: date) -> bool:
     return bool(session.scalar(select(func.detach_month(month))))
 
 
+def close_months(session: Session, _now: datetime) -> int:
+    """Let autovacuum remove the dead index entries of the months that have ended. Return the number of new ones."""
+    return int(session.scalar(select(func.close_months())) or 0)
+
+
 def delete_system_runs(session: Session, now: datetime) -> int:
     """Delete old runs of system tasks. Return their number, up to RUNS_PER_BATCH."""
     old = db.execute(session, _FIND_OLD_SYSTEM_RUNS, {"until": now - SYSTEM_RETENTION}).all()

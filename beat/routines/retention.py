@@ -118,6 +118,7 @@ class RetentionJob(Routine):
             self.recheck_at = clock.monotonic() + RECHECK_INTERVAL
             self.completed_tasks, self.deleted_tasks = retention.Cursor(), retention.Cursor()
         return [
+            retention.close_months,
             _by_index(retention.delete_system_runs),
             _from_cursor(retention.delete_expired_runs, retention.Cursor()),
             _correct_followed,

@@ -337,6 +337,7 @@ BEGIN
     FOR maintenance_function IN
         SELECT oid::regprocedure AS name, role FROM (VALUES
             ('punctual_beat', 'make_partition', 'EXECUTE'),
+            ('punctual_beat', 'close_months', 'EXECUTE'),
             ('punctual_beat', 'detach_month', 'EXECUTE'),
             ('punctual_beat', 'drop_month', 'EXECUTE'),
             ('punctual_beat', 'delete_runs', 'EXECUTE'),

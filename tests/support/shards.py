@@ -13,6 +13,7 @@ from app import db, settings, shards
 from app.broker.apps import app_queues, run_signatures
 from app.db import engine
 from app.dispatch import batching, wakeup
+from app.runs import recent_months
 from app.runs.attempts import claims
 from app.shards import availability, layout
 from deploy.shards import command
@@ -165,6 +166,7 @@ def clear_caches():
     batching._Cached.last = (batching.Throughput(durations={}, processes={}), -math.inf)
     wakeup.wakeup_sender.cache_clear()
     claims._last_duration = 0.0
+    recent_months._condition_in.cache_clear()
     availability._failed_at.clear()
     identity.cache.entries.clear()
     health.only_sweep_fires.clear()

@@ -47,6 +47,7 @@ from deploy import backup, restore
         ("web", "SELECT FROM runs_default"),
         ("web", "SELECT make_partition('runs', current_date)"),
         ("web", "SELECT recount_tables()"),
+        ("web", "SELECT close_months()"),
         ("web", "SELECT detach_month('2020-01-01')"),
         ("web", "SELECT drop_month('2020-01-01')"),
         ("web", "SELECT delete_runs('{{}}', '{{}}')"),
@@ -94,6 +95,7 @@ from deploy import backup, restore
         ("worker", "DELETE FROM incidents"),
         ("worker", "SELECT make_partition('runs', current_date)"),
         ("worker", "SELECT recount_tables()"),
+        ("worker", "SELECT close_months()"),
         ("worker", "SELECT detach_month('2020-01-01')"),
         ("worker", "SELECT drop_month('2020-01-01')"),
         ("worker", "SELECT delete_runs('{{}}', '{{}}')"),
@@ -130,6 +132,7 @@ def test_a_beat_can_read_and_drop_an_old_month(separate_databases, files, user):
             bounds = "FOR VALUES FROM ('2020-01-01') TO ('2020-02-01')"
             owner.execute(f"CREATE TABLE {table}_2020_01 PARTITION OF {table} {bounds}")
     with connect(urls[user]) as beat:
+        assert beat.execute("SELECT close_months()").fetchone() == (1,)
         assert beat.execute("SELECT detach_month('2020-01-01')").fetchone() == (True,)
         assert beat.execute("SELECT count(*) FROM runs_2020_01").fetchone() == (0,)  # reading is needed for archives
         beat.execute("SELECT drop_month('2020-01-01')")

@@ -330,7 +330,7 @@ def test_large_batches_search_past_months_only_if_they_have_open_runs(send, monk
             recent.run,
             old.run,
         }
-        assert has_old_run or session.scalar(scans) - before == 3
+        assert has_old_run or session.scalar(scans) - before <= 3
 
 
 def search_after_many_lines():
