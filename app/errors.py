@@ -14,6 +14,7 @@ PunctualError            500  internal
 ├── RateLimited          429  rate_limited
 └── Unavailable          503  unavailable   includes Retry-After
     ├── TimedOut                            names the limit and how to stay within it
+    ├── Locked                              another transaction held a lock for too long
     └── WrongClock                          PostgreSQL's clock is wrong
 
 DeliveryFailed and Undeliverable are separate: notifications raise them, and clients never see them.
@@ -118,10 +119,20 @@ class Unavailable(PunctualError):
     code = "unavailable"
     status = 503
     retry_after: ClassVar[int] = 2
+    reason: ClassVar[str] = "PostgreSQL unavailable"
+    """The cause for log lines. The message is written for clients."""
 
 
 class TimedOut(Unavailable):
     """The request exceeded its time limit and was stopped."""
+
+    reason = "a statement exceeded its time limit"
+
+
+class Locked(Unavailable):
+    """Service temporarily unavailable. Nothing was changed; try again in a few seconds."""
+
+    reason = "another transaction held a lock for too long"
 
 
 class WrongClock(Unavailable):

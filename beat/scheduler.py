@@ -166,6 +166,8 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
             self.wakeups.close()  # its node may have left the cluster
             self.wakeups = self.entries.client.pubsub(ignore_subscribe_messages=True)
             self._log_unavailable("Redis", exc)
+        except (errors.TimedOut, errors.Locked) as exc:
+            self.outage.begin("tick waits: %s", exc.reason)
         except errors.Unavailable as exc:
             self._log_unavailable(POSTGRESQL, exc)
         except Exception as exc:  # noqa: BLE001 - the next tick may succeed

@@ -309,11 +309,15 @@ def thread_engines() -> Engines:
 
 
 def unavailable(exc: Exception | None = None, message: str | None = None) -> errors.Unavailable:
-    """Count a failure to reach PostgreSQL and return the error to raise.
+    """Return the error to raise for an error of the driver. Count it, unless PostgreSQL has reported a timeout.
 
     If `exc` shows that the server has become read-only, drop the pool, because its other connections lead to the same
     server.
     """
+    if isinstance(exc, psycopg.errors.QueryCanceled):
+        return errors.TimedOut(message)
+    if isinstance(exc, psycopg.errors.LockNotAvailable):
+        return errors.Locked(message)
     if isinstance(exc, READ_ONLY_SERVER):
         shard_engines().dispose()
         thread_engines().dispose()

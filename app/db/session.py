@@ -122,7 +122,7 @@ def session_on(bind: Engine, actor: object = None) -> Iterator[Session]:
         if _was_stopped(session, exc):
             limit: TimeLimit = session.info.get("limit", DEFAULT_LIMIT)
             raise errors.TimedOut(f"This took longer than {limit.seconds:g} s and was stopped. {limit.advice}") from exc
-        raise engine.unavailable() from exc
+        raise engine.unavailable(getattr(exc, "orig", None)) from exc
     except DBAPIError as exc:
         if exc.connection_invalidated:
             raise engine.unavailable() from exc

@@ -35,8 +35,8 @@ class Outage:
             yield
         except errors.WrongClock as exc:
             self.begin("%s waits: %s", name, exc)
-        except errors.Unavailable:
-            self.begin("%s waits: PostgreSQL unavailable", name)
+        except errors.Unavailable as exc:
+            self.begin("%s waits: %s", name, exc.reason)
         except Exception as exc:  # noqa: BLE001 - the next attempt may succeed
             self.begin("%s failed with %s; retrying", name, type(exc).__name__, exc_info=True)
         else:

@@ -72,8 +72,8 @@ class RetentionJob(Routine):
             pass
         except ClockJumped as exc:
             self.outage.begin("retention job waits: %s", exc)
-        except errors.Unavailable:
-            self.outage.begin("retention job waits: PostgreSQL unavailable")
+        except errors.Unavailable as exc:
+            self.outage.begin("retention job waits: %s", exc.reason)
         except OSError as exc:
             self.outage.begin("retention job waits: cannot write the archive: %s", exc)
         except Exception as exc:  # noqa: BLE001 - the next turn may succeed
@@ -183,9 +183,7 @@ class RetentionJob(Routine):
         try:
             with db.transaction() as session:
                 return retention.detach_month(session, month)
-        except errors.Unavailable as exc:
-            if not isinstance(getattr(exc.__cause__, "orig", None), psycopg.errors.LockNotAvailable):
-                raise
+        except errors.Locked:
             return False
 
     def _drop(self, connection: psycopg.Connection[Any], month: date) -> bool:

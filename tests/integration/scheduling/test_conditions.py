@@ -9,9 +9,13 @@ from types import SimpleNamespace
 from uuid import uuid4
 
 import pytest
+from prometheus_client import REGISTRY
 from support.stores import poll
 
+from app import db
+from app.db import engine
 from app.messages import RunReference
+from app.process.routine import Routine
 from deploy.local import supervisor
 
 
@@ -66,3 +70,51 @@ def test_a_program_that_cannot_be_restarted_is_logged_once_until_it_starts(tmp_p
     poll(lambda: process.pid != first)
     supervisor.stop([process])
     assert lines == ["ended with code -9, restarting"]
+
+
+SLOW_STATEMENT = "SELECT set_config('statement_timeout', '1ms', true); SELECT pg_sleep(30)"
+
+
+def time_out_in_a_session():
+    with db.transaction() as session:
+        session.connection().exec_driver_sql(SLOW_STATEMENT)
+
+
+def time_out_in_the_driver():
+    with engine.driver_connection(db.engines().default) as connection:
+        connection.execute(SLOW_STATEMENT)
+
+
+def time_out_on_a_long_connection():
+    with db.long_connection() as connection:
+        connection.execute(SLOW_STATEMENT)
+
+
+def wait_for_a_lock():
+    with db.transaction() as holder, db.transaction() as session:
+        db.lock(holder, db.Lock.SPLIT)
+        session.connection().exec_driver_sql("SET LOCAL lock_timeout = '1ms'")
+        db.lock(session, db.Lock.SPLIT)
+
+
+@pytest.mark.parametrize(
+    ("work", "reason"),
+    [
+        (time_out_in_a_session, "a statement exceeded its time limit"),
+        (time_out_in_the_driver, "a statement exceeded its time limit"),
+        (time_out_on_a_long_connection, "a statement exceeded its time limit"),
+        (wait_for_a_lock, "another transaction held a lock for too long"),
+    ],
+)
+def test_a_timeout_is_not_logged_or_counted_as_an_outage(database, log_messages, work, reason):
+    from beat.chores.upkeep import Chore, Chores, TurnResult  # noqa: PLC0415
+    from beat.routines.retention import RetentionJob  # noqa: PLC0415
+
+    outages = REGISTRY.get_sample_value("punctual_database_unavailable_total")
+    Routine("forecaster", 1, work, logging.getLogger("beat")).turn()
+    Chores(None, TurnResult).turn(Chore(name="repair", interval=1, step=work))
+    retention = RetentionJob()
+    retention.work = work
+    retention.turn()
+    assert log_messages() == [f"{name} waits: {reason}" for name in ("forecaster", "chore repair", "retention job")]
+    assert REGISTRY.get_sample_value("punctual_database_unavailable_total") == outages
