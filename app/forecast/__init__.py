@@ -1,28 +1,31 @@
 """The forecast: the load in each minute of the next day, the runs that would start late, and why.
 
-One short transaction reads `groups` of similar tasks, and the workers. Everything else is pure and runs after it:
+`batches` of short transactions read `groups` of similar tasks. Everything else is pure and runs after them:
 `queue_model` runs a `simulation` for each of the `stages` at which runs wait, `calculation` makes an `outlook` of it,
-and `explanation` finds the causes of late periods. A beat stores the outlook every minute.
+and `explanation` finds the causes of late periods. A beat stores the outlook every minute, and a `baseline` for dry
+runs. Only a beat reads all due tasks.
 """
 
 import json
 import zlib
 from collections import defaultdict
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Any
 
 from pydantic import TypeAdapter
-from sqlalchemy import ColumnElement, select
+from sqlalchemy import select
 from sqlalchemy.dialects.postgresql import insert as upsert
 from sqlalchemy.orm import Session
 
 from app import db, settings, shards
 from app.access import actors
 from app.enums import NodeKind
-from app.forecast import agenda, calculation, groups, limits, resources
+from app.forecast import agenda, baseline, batches, calculation, limits, resources
+from app.forecast.baseline import Baseline
+from app.forecast.calculation import Workload
 from app.forecast.groups import Group
 from app.forecast.outlook import Outlook
 from app.forecast.queue_model import Pool
@@ -40,6 +43,9 @@ MICROSECOND = timedelta(microseconds=1)
 MAX_AGE = 10 * MINUTE
 """If the stored forecast starts earlier, no beat updates it, and a new one is computed for each request."""
 
+MAX_LIVE_TASKS = 2_000
+"""Due tasks up to which a dry run or a forecast of less than a day reads them all, instead of using stored results."""
+
 MAX_LIVE_AGENDA = 1_000
 """Tasks up to which the agenda is computed for each request, so that it shows a new task at once."""
 
@@ -55,46 +61,68 @@ class ForecastInput:
 
     start: datetime
     minutes: int
-    groups: Sequence[Group]
+    groups: Iterable[Group]
+    """They are iterated several times."""
     pools: Sequence[Pool]
     limits: Collection[Usage]
+    left_out: int = 0
+    """See `Reading.left_out`."""
 
-    def compute(self) -> Outlook:
-        """Compute the outlook. This takes a few seconds for 100,000 tasks, so call it outside of transactions."""
-        external = settings.load().external_queues
-        merged = resources.merge_small(self.groups)
-        spread_groups = limits.spread_runs(merged, self.limits)
-        computed = calculation.compute(spread_groups, self.pools, self.start, self.minutes, external)
-        return replace(computed, bursts=limits.bursts(merged, self.limits, self.start, self.minutes))
+    def add_up(self) -> Workload:
+        spread_groups = limits.spread_runs(resources.merge_small(self.groups), self.limits)
+        return calculation.add_up(spread_groups, self.start, self.minutes, settings.load().external_queues)
+
+    def compute(self, workload: Workload | None = None) -> Outlook:
+        """Compute the outlook. This takes a few seconds for 100,000 tasks, so call it outside of transactions.
+
+        `workload` is the result of `add_up`, if the caller has it.
+        """
+        computed = calculation.compute(workload or self.add_up(), self.pools, settings.load().external_queues)
+        bursts = limits.bursts(self.groups, self.limits, self.start, self.minutes)
+        return replace(computed, bursts=bursts, skipped_tasks=computed.skipped_tasks + self.left_out)
+
+
+def start_after(now: datetime) -> datetime:
+    """Return the next whole minute. A daily task of the current minute then counts in the last minute of the day."""
+    return (now + MINUTE - MICROSECOND).replace(second=0, microsecond=0)
+
+
+def read(
+    session: Session,
+    now: datetime,
+    minutes: int = DAY,
+    wanted: batches.Filter = batches.ALL,
+    size: int | None = None,
+) -> ForecastInput:
+    """Read one batch of the tasks that the session's actor may see, for an outlook from the next whole minute."""
+    start = start_after(now)
+    return _with_workers(session, start, minutes, batches.read_first(session, start, minutes, wanted, size=size))
 
 
 @shards.reads_everywhere
-def read(
-    session: Session, now: datetime, minutes: int = DAY, condition: ColumnElement[bool] | None = None
-) -> ForecastInput:
-    """Read the tasks that the session's actor may see, for an outlook that starts at the next whole minute.
-
-    A daily task that is due in the current minute still counts once, in the last minute of an outlook of a day.
-    """
-    start = (now + MINUTE - MICROSECOND).replace(second=0, microsecond=0)
+def _with_workers(session: Session, start: datetime, minutes: int, reading: batches.Reading) -> ForecastInput:
     return ForecastInput(
         start=start,
         minutes=minutes,
-        groups=groups.read(session, start, minutes, condition),
+        groups=reading.groups,
         pools=_pools(session),
         limits=usage(session),
+        left_out=reading.left_out,
     )
 
 
 def current(begin: Callable[[], AbstractContextManager[Session]], minutes: int = DAY) -> Outlook:
-    """Return the stored forecast, or compute one if the actor is restricted, or if the stored one is old or shorter.
+    """Return the stored forecast, or compute one if the actor is restricted, or if the stored one is old.
 
-    `begin` opens a transaction of the actor.
+    A shorter forecast is computed too, unless it has many tasks. `begin` opens a transaction of the actor.
     """
     with begin() as session:
-        if minutes == DAY and (forecast := stored(session)):
+        forecast = stored(session)
+        if forecast and minutes == DAY:
             return forecast
-        forecast_input = read(session, db.now(session), minutes)
+        forecast_input = read(session, db.now(session), minutes, size=MAX_LIVE_TASKS if forecast else None)
+    if forecast and forecast_input.left_out:
+        return forecast.shorten(forecast_input.start, minutes)
     return forecast_input.compute()
 
 
@@ -108,32 +136,64 @@ def stored(session: Session) -> Outlook | None:
     return forecast if abs(db.now(session) - forecast.start) < MAX_AGE else None
 
 
-def store() -> None:
+def stored_baseline(session: Session) -> Baseline | None:
+    """Return the stored loads of the actor's queues. None if they are old, or if the actor is restricted to labels."""
+    actor = actors.current(session)
+    if actor and actor.labels:
+        return None
+    with shards.beside(session, shards.FIRST) as first:
+        content = first.scalar(select(StoredForecast.baseline))
+    if content is None:
+        return None
+    found = baseline.decode(content)
+    if abs(db.now(session) - found.start) >= MAX_AGE:
+        return None
+    return found.for_queues(actor.queues) if actor and actor.queues is not None else found
+
+
+def store(pace: batches.Pace | None = None) -> None:
     """Compute the forecast for all tasks and store it."""
+    pace = pace or batches.Pace()
+    # Dry runs add the tasks that were created after this time. One that is being created right now may be missing
+    # or count twice, until the next forecast.
+    now = db.run_in_transaction(db.now)
+    start = start_after(now)
+    reading = batches.read_all(start, DAY, pace)
     with db.transaction() as session:
-        forecast_input = read(session, db.now(session))
-    is_large = sum(group.tasks for group in forecast_input.groups) > MAX_LIVE_AGENDA
-    save(replace(forecast_input.compute(), agenda=compute_agenda(db.transaction) if is_large else None))
+        forecast_input = _with_workers(session, start, DAY, reading)
+    workload = forecast_input.add_up()
+    forecast = forecast_input.compute(workload)
+    if reading.tasks > MAX_LIVE_AGENDA:
+        minute = now.replace(second=0, microsecond=0)
+        named = batches.read_all(minute, agenda.HOURS * 60, pace, names=agenda.MAX_NAMES)
+        forecast = replace(forecast, agenda=agenda.compute(named.groups, minute))
+    loads = None
+    if reading.tasks > MAX_LIVE_TASKS:
+        loads = Baseline(start=start, read_at=now, loads=baseline.condense(workload.loads))
+    save(forecast, loads)
 
 
 def compute_agenda(
     begin: Callable[[], AbstractContextManager[Session]],
-    condition: ColumnElement[bool] | None = None,
+    wanted: batches.Filter = batches.ALL,
     names: int = agenda.MAX_NAMES,
 ) -> agenda.Agenda:
-    """Compute the agenda of the tasks that match a condition. `begin` opens a transaction."""
+    """Compute the agenda of one batch of the due tasks. `begin` opens a transaction."""
     with begin() as session:
         start = db.now(session).replace(second=0, microsecond=0)
-        task_groups = groups.read(session, start, agenda.HOURS * 60, condition, names=names)
-    return agenda.compute(task_groups, start, names)
+        reading = batches.read_first(session, start, agenda.HOURS * 60, wanted, names=names)
+    return agenda.compute(reading.groups, start, names, reading.left_out)
 
 
-def save(forecast: Outlook) -> None:
+def save(forecast: Outlook, loads: Baseline | None = None) -> None:
     """Replace the stored forecast."""
     text = json.dumps(_STORED.dump_python(forecast, mode="json"))  # unlike pydantic, this keeps infinite waits
-    row = upsert(StoredForecast).values(id=1, content=zlib.compress(text.encode()))
+    values = {"content": zlib.compress(text.encode()), "baseline": loads.encode() if loads else None}
+    row = upsert(StoredForecast).values(id=1, **values)
     with db.transaction() as session:
-        session.execute(row.on_conflict_do_update(index_elements=["id"], set_={"content": row.excluded.content}))
+        session.execute(
+            row.on_conflict_do_update(index_elements=["id"], set_={key: row.excluded[key] for key in values})
+        )
 
 
 def _pools(session: Session) -> list[Pool]:

@@ -1,7 +1,8 @@
 """Explains the periods in which runs would start late: their causes, and the processes that they need. Pure."""
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from datetime import datetime, timedelta
 from heapq import nlargest
 from typing import NamedTuple
@@ -10,6 +11,7 @@ from app.forecast import groups, queue_model, stages
 from app.forecast.groups import Group
 from app.forecast.outlook import MINUTE, Cause, LatePeriod, Queue
 from app.forecast.queue_model import PER_MINUTE, Loads, Pool
+from app.forecast.spool import Budget
 from app.monitoring.bottlenecks import Capacity
 
 MAX_EXPLAINED = 20
@@ -27,8 +29,34 @@ MINUTES_AFTER = 10
 PeriodKey = tuple[str, range]
 """The name of a queue, and the minutes of one of its late periods."""
 
-GroupRuns = list[tuple[Group, int]]
-"""Groups, each with a number of its runs."""
+TIMEOUT_SECONDS = 10.0
+"""Seconds for finding the causes for each kind of places. Tasks beyond this limit are not named."""
+
+
+@dataclass
+class _Share:
+    """The tasks with one schedule, and their runs in a late period."""
+
+    first_group: Group
+    example: str
+    tasks: int = 0
+    runs: int = 0
+    work_seconds: float = 0.0
+
+    def add(self, group: Group, slots: int) -> None:
+        self.example = min(self.example, group.example)
+        self.tasks += group.tasks
+        self.runs += slots * group.tasks
+        self.work_seconds += slots * group.tasks * group.seconds
+
+    def to_cause(self) -> Cause:
+        return Cause(
+            schedule=self.first_group.description,
+            example=self.example,
+            tasks=self.tasks,
+            runs=self.runs,
+            work_seconds=self.work_seconds,
+        )
 
 
 class _Period(NamedTuple):
@@ -46,7 +74,7 @@ class _Period(NamedTuple):
 
 
 def explain(
-    task_groups: Mapping[Capacity, Sequence[Group]],
+    task_groups: Iterable[Group],
     loads: Loads,
     pools: Sequence[Pool],
     start: datetime,
@@ -56,8 +84,8 @@ def explain(
     worst = _find_worst(queues)
     causes: dict[PeriodKey, list[Cause]] = {}
     for capacity in Capacity:
-        keys = [period.key for period in worst if period.capacity == capacity]
-        causes |= _causes(task_groups[capacity], start, keys)
+        if keys := [period.key for period in worst if period.capacity == capacity]:
+            causes |= _causes(_needing(capacity, task_groups, pools), start, keys)
     process_counts: dict[tuple[str, str], int | None] = {}
     explained = []
     for period in worst:
@@ -84,6 +112,15 @@ def explain(
             )
         )
     return sorted(explained, key=lambda period: (period.since, period.queue))
+
+
+def _needing(capacity: Capacity, task_groups: Iterable[Group], pools: Sequence[Pool]) -> Iterator[Group]:
+    """Yield the groups whose runs need this part of the workers."""
+    served = {queue for pool in pools for queue in pool.queues}
+    for group in task_groups:
+        # a queue without a worker is late because of all its runs
+        if group.capacity == capacity or (capacity == Capacity.POOL and group.queue not in served):
+            yield group
 
 
 def _find_worst(queues: Sequence[Queue]) -> list[_Period]:
@@ -123,17 +160,17 @@ def _causes(
         for minute in _around_start(minutes):
             by_minute[queue][minute] = period
         last_minute = max(last_minute, minutes.start + MINUTES_AFTER)
-    by_schedule: dict[PeriodKey, dict[str, GroupRuns]] = {period: defaultdict(list) for period in periods}
-    for group in task_groups:
+    by_schedule: dict[PeriodKey, dict[str, _Share]] = {period: {} for period in periods}
+    for group in Budget(TIMEOUT_SECONDS).admit(task_groups):
         if group.queue not in by_minute:
             continue
         slots = groups.due(group, start, last_minute * MINUTE)
         for period, number in _count_slots(slots, by_minute[group.queue]).items():
-            by_schedule[period][group.schedule].append((group, number * group.tasks))
+            by_schedule[period].setdefault(group.schedule, _Share(group, group.example)).add(group, number)
     causes = {}
     for period, schedules in by_schedule.items():
-        largest = nlargest(MAX_CAUSES, schedules.values(), key=_work_seconds)
-        causes[period] = [_to_cause(group_runs) for group_runs in largest]
+        largest = nlargest(MAX_CAUSES, schedules.values(), key=lambda share: share.work_seconds)
+        causes[period] = [share.to_cause() for share in largest]
     return causes
 
 
@@ -145,18 +182,3 @@ def _count_slots(slots: Iterable[int], by_minute: Mapping[int, PeriodKey]) -> Co
         if period:
             counts[period] += 1
     return counts
-
-
-def _work_seconds(group_runs: GroupRuns) -> float:
-    return sum(runs * group.seconds for group, runs in group_runs)
-
-
-def _to_cause(group_runs: GroupRuns) -> Cause:
-    first_group, _ = group_runs[0]
-    return Cause(
-        schedule=first_group.description,
-        example=min(group.example for group, _ in group_runs),
-        tasks=sum(group.tasks for group, _ in group_runs),
-        runs=sum(runs for _, runs in group_runs),
-        work_seconds=_work_seconds(group_runs),
-    )

@@ -8,20 +8,23 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from typing import Any, NamedTuple
+from uuid import UUID
 
 from sqlalchemy import (
     ColumnElement,
     Integer,
-    Numeric,
     Select,
     Text,
+    Uuid,
+    any_,
     case,
     cast,
     extract,
+    false,
     func,
+    literal,
     null,
     select,
-    true,
     union_all,
 )
 from sqlalchemy.dialects.postgresql import ARRAY, JSONB, aggregate_order_by
@@ -31,10 +34,12 @@ from app import errors, messages, models, schedules, shards
 from app.dispatch import places
 from app.enums import Overlap, TaskState
 from app.forecast import followers
+from app.forecast.simulation import BIN
 from app.models import Calendar, Duration, Target, Task
 from app.monitoring import capacities
 from app.monitoring.statistics import durations
 from app.schedules.calendars import working_days
+from app.tasks import chains
 
 SECOND = timedelta(seconds=1)
 
@@ -106,33 +111,37 @@ class Group(NamedTuple):
 
 
 @shards.reads_everywhere
-def read(
-    session: Session, start: datetime, minutes: int, condition: ColumnElement[bool] | None = None, *, names: int = 0
-) -> list[Group]:
-    """Read the tasks that are due within some minutes. System tasks are left out: they hardly cause load.
+def read(session: Session, start: datetime, minutes: int, task_ids: Sequence[UUID], *, names: int = 0) -> list[Group]:
+    """Read those of some tasks that are due within the minutes. System tasks are left out: they hardly cause load.
 
     A follower counts with the schedule of the first task of its chain. With `names`, each group has up to so many
     names, and may have several resources and priorities.
     """
+    if not task_ids:
+        return []
     end = start + timedelta(minutes=minutes)
-    wanted = true() if condition is None else condition
-    own = _select(Task, start, end, Task.ends_at, Task.resumes_at, Task.skips, null()).where(wanted)
-    first, chain = aliased(Task), followers.CHAINS.c
-    following = _select(
-        first,
-        start,
-        end,
-        func.least(first.ends_at, chain.ends_at),
-        func.greatest(first.resumes_at, chain.not_before),
-        func.coalesce(first.skips, func.jsonb_build_object()).op("||")(chain.skips),
-        chain.delay,
-    )
-    following = following.join(followers.CHAINS, chain.id == Task.id).join(first, first.id == chain.first_id)
-    return _group(session, union_all(own, following.where(wanted)).subquery().c, names)
+    ids = literal(task_ids, ARRAY(Uuid))
+    parts = [_select(Task, ids, start, end, Task.ends_at, Task.resumes_at, Task.skips, null())]
+    is_following = Task.predecessor_id.is_not(None) & models.is_in_use(Task)
+    if follower_ids := session.scalars(select(Task.id).where(_by_key(ids, is_following))).all():
+        chain = followers.chains(chains.find_earlier(session, follower_ids))
+        first = aliased(Task)
+        following = _select(
+            first,
+            literal(follower_ids, ARRAY(Uuid)),
+            start,
+            end,
+            func.least(first.ends_at, chain.c.ends_at),
+            func.greatest(first.resumes_at, chain.c.not_before),
+            func.coalesce(first.skips, func.jsonb_build_object()).op("||")(chain.c.skips),
+            chain.c.delay,
+        )
+        parts.append(following.join(chain, chain.c.id == Task.id).join(first, first.id == chain.c.first_id))
+    return _group(session, union_all(*parts).subquery().c, names)
 
 
 def _select(
-    timed: Any, start: datetime, end: datetime, ends_at: Any, not_before: Any, skips: Any, delay: Any
+    timed: Any, ids: Any, start: datetime, end: datetime, ends_at: Any, not_before: Any, skips: Any, delay: Any
 ) -> Select[Any]:
     """Return a query for the fields of each task's group. `timed` is the task whose schedule gives the slots."""
     mean = durations.TARGET_MEANS
@@ -154,18 +163,30 @@ def _select(
     schedule = case((timed.calendar_name.is_(None), without_start), else_=timed.schedule)
     starts_later = func.coalesce(timed.starts_at > start, False)
     is_resuming = (timed.state == TaskState.PAUSED) & (timed.resumes_at < end) & timed.disabled_reason.is_(None)
+    is_due = ((timed.state == TaskState.ACTIVE) | is_resuming) & (timed.next_run_at < end) & ~models.is_system(Task)
+    next_slot = _seconds(timed.next_run_at, start)
+    # the one-time tasks of a bin form one group, unless their exact slot is compared with another time
+    is_plain = func.num_nonnulls(ends_at, not_before, skips, cast(delay, Integer)) == 0
+    first = case(
+        (is_cron & ~starts_later, 0),
+        ((timed.schedule["type"].as_string() == "once") & is_plain, next_slot // BIN * BIN),
+        else_=next_slot,
+    )
+    has_duration: ColumnElement[bool] = Duration.task_id == Task.id
+    if shards.others():  # which would otherwise send all their durations
+        has_duration &= Duration.task_id == any_(ids)
     return (
         select(
             Task.queue,
             Task.limit,
             capacities.OF_TARGET.label("capacity"),
             cast(schedule, Text).label("schedule"),
-            case((is_cron & ~starts_later, 0), else_=_seconds(timed.next_run_at, start)).label("first"),
+            first.label("first"),
             _seconds(ends_at, start).label("until"),
             func.least(Task.max_runs - Task.run_count, timed.max_runs - timed.run_count).label("remaining_slots"),
             case((is_cron, cast(extract("epoch", timed.jitter), Integer)), else_=0).label("jitter"),
             (Task.overlap != Overlap.ALLOW).label("skips_overlaps"),
-            cast(func.log(2, cast(func.greatest(seconds, 1), Numeric)), Integer).label("log2_seconds"),
+            cast(func.ln(func.greatest(seconds, 1)) / math.log(2), Integer).label("log2_seconds"),
             seconds.label("seconds"),
             Task.name,
             timed.calendar_name.label("calendar_name"),
@@ -178,11 +199,16 @@ def _select(
             Target.load,
         )
         .select_from(Task)
-        .outerjoin(Duration, Duration.task_id == Task.id)
+        .outerjoin(Duration, has_duration)
         .outerjoin(mean, mean.c.target == Task.target)
         .outerjoin(Target, Target.name == Task.target)
-        .where((timed.state == TaskState.ACTIVE) | is_resuming, timed.next_run_at < end, ~models.is_system(Task))
+        .where(_by_key(ids, is_due))
     )
+
+
+def _by_key(ids: Any, condition: ColumnElement[bool]) -> ColumnElement[bool]:
+    """Match those of some tasks that meet a condition. COALESCE keeps PostgreSQL from using the condition's index."""
+    return (Task.id == any_(ids)) & func.coalesce(condition, false())
 
 
 def _group(session: Session, columns: Any, names: int) -> list[Group]:
@@ -211,7 +237,7 @@ def due(group: Group, start: datetime, length: int) -> Sequence[int]:
         seconds = [second for second in seconds if second <= group.until]
     if group.not_before is not None:
         seconds = [second for second in seconds if second >= group.not_before]
-    for key in json.loads(group.skips or "{}"):
+    for key in json.loads(group.skips) if group.skips else ():
         skipped = (datetime.fromisoformat(key) - start) // SECOND
         nominal = max((second for second in seconds if skipped - group.jitter <= second <= skipped), default=None)
         seconds = [second for second in seconds if second != nominal]

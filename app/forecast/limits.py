@@ -10,24 +10,31 @@ from app.forecast.groups import Group
 from app.forecast.outlook import Burst
 from app.forecast.queue_model import Load
 from app.forecast.simulation import BIN, START_TOLERANCE
+from app.forecast.spool import Spool
 from app.runs.limits import Usage
 
 
-def spread_runs(groups: Iterable[Group], limits: Iterable[Usage]) -> list[Group]:
-    """Raise the jitter of groups with a limit to the time that the limit needs for one run of each of its tasks."""
+def spread_runs(groups: Iterable[Group], limits: Iterable[Usage]) -> Iterator[Group]:
+    """Raise the jitter of groups with a limit to the time that the limit needs for one run of each of its tasks.
+
+    This iterates the groups twice.
+    """
     by_name = {limit.name: limit for limit in limits}
     seconds_by_limit: Counter[str | None] = Counter()
     for group in groups:
         if limit := by_name.get(group.limit or ""):
             seconds_by_limit[group.limit] += math.ceil(_seconds_needed(limit, group.tasks, group.tasks * group.seconds))
-    return [group._replace(jitter=max(group.jitter, seconds_by_limit[group.limit])) for group in groups]
+    for group in groups:
+        seconds = seconds_by_limit[group.limit]
+        yield group._replace(jitter=seconds) if seconds > group.jitter else group
 
 
 def bursts(groups: Iterable[Group], limits: Iterable[Usage], start: datetime, minutes: int) -> list[Burst]:
     """Return the periods of over 10 s in which runs wait for a limit, in order of time."""
-    groups_by_limit = defaultdict(list)
+    groups_by_limit: dict[str, Spool] = defaultdict(Spool)
     for group in groups:
-        groups_by_limit[group.limit].append(group)
+        if group.limit is not None:
+            groups_by_limit[group.limit].extend([group])
     all_bursts: list[Burst] = []
     for limit in limits:
         loads, _ = calculation.load(groups_by_limit[limit.name], start, minutes)

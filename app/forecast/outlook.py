@@ -61,6 +61,18 @@ class Queue:
     def late_minutes(self) -> list[int]:
         return [minute for minute, wait in enumerate(self.longest_waits) if wait > START_TOLERANCE]
 
+    def within(self, minutes: range) -> "Queue":
+        part = slice(minutes.start, minutes.stop)
+        return replace(
+            self,
+            due_runs=self.due_runs[part],
+            work_seconds=self.work_seconds[part],
+            longest_waits=self.longest_waits[part],
+            late_runs=self.late_runs[part],
+            full={key - minutes.start: value for key, value in self.full.items() if key in minutes},
+            bottlenecks={key - minutes.start: value for key, value in self.bottlenecks.items() if key in minutes},
+        )
+
     def late_periods(self) -> Iterator[range]:
         """Yield each sequence of late minutes."""
         late_minutes = set(self.late_minutes)
@@ -125,7 +137,7 @@ class Outlook:
     unknown_share: float | None
     """The share of runs with an unknown duration, or None without runs."""
     skipped_tasks: int
-    """The number of tasks that were left out, because computing their slots took too long."""
+    """The number of tasks that were left out, because reading them or computing their slots would take too long."""
     processes: int
     queues: list[Queue]
     late_periods: list[LatePeriod]
@@ -154,13 +166,19 @@ class Outlook:
         processes = sum(queue.processes for queue in queues)
         return replace(self, queues=queues, late_periods=periods, processes=processes)
 
+    def shorten(self, start: datetime, minutes: int) -> "Outlook":
+        """Return some minutes from about `start`. Late periods that reach into them keep their whole figures."""
+        first = max(0, min((start - self.start) // timedelta(minutes=1), self.minutes - minutes))
+        since, until = self.time_of(first), self.time_of(first + minutes)
+        queues = [queue.within(range(first, first + minutes)) for queue in self.queues]
+        return replace(
+            self,
+            start=since,
+            minutes=minutes,
+            queues=[queue for queue in queues if queue.runs],
+            late_periods=[each for each in self.late_periods if each.since < until and each.until > since],
+            bursts=[each for each in self.bursts if each.since < until and each.until > since],
+        )
+
     def time_of(self, minute: int) -> datetime:
         return self.start + minute * timedelta(minutes=1)
-
-    @property
-    def late_minutes(self) -> set[datetime]:
-        times = set()
-        for queue in self.queues:
-            for minute in queue.late_minutes:
-                times.add(self.time_of(minute))
-        return times

@@ -43,6 +43,19 @@ class Load:
         self.work = array("d", bytes(8 * bins))
         self.seconds = self.processor_seconds = self.weighted_load = 0.0
         """Sums over all runs. The load of each has the weight of its processor time."""
+        self.unknown_runs = 0
+        """The number of runs whose duration is unknown."""
+
+    def add_bin(self, other: "Load", index: int) -> None:
+        """Add the runs that another load has in one bin."""
+        work = other.work[index]
+        self.runs[index] += other.runs[index]
+        self.work[index] += work
+        if work:
+            share = work / other.seconds
+            self.seconds += work
+            self.processor_seconds += share * other.processor_seconds
+            self.weighted_load += share * other.weighted_load
 
     def used_bins(self, bins: range) -> Iterator[int]:
         return itertools.compress(bins, self.runs[bins.start : bins.stop])

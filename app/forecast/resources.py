@@ -1,25 +1,45 @@
 """Keeps only the largest hosts and targets apart, so that thousands of small ones cost the forecast nothing. Pure."""
 
+import itertools
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Collection, Iterable, Sequence
 from heapq import nlargest
 
 from app.forecast.groups import Group
+from app.forecast.spool import Spool
 
 MAX_RESOURCES = 12
 
 MIN_SECONDS = 0.01
 """The least that a task counts toward the size of its resource."""
 
+MAX_COUNTED = 20_000
+"""The most resources whose sizes are kept. If there are more, the smaller half is forgotten."""
 
-def merge_small(groups: Sequence[Group]) -> list[Group]:
-    """Remove the resource from the groups of small resources, and merge those that are then equal."""
-    sizes: dict[str, float] = defaultdict(float)
+PART_SIZE = 20_000
+"""Consecutive groups among which equal ones are merged."""
+
+
+def merge_small(groups: Iterable[Group]) -> Iterable[Group]:
+    """Remove the resource from the groups of small resources, and merge those that are then equal.
+
+    This iterates the groups twice.
+    """
+    sizes: dict[str, float] = {}
     for group in groups:
-        sizes[group.resource] += group.tasks * max(group.seconds, MIN_SECONDS)
+        sizes[group.resource] = sizes.get(group.resource, 0.0) + group.tasks * max(group.seconds, MIN_SECONDS)
+        if len(sizes) > MAX_COUNTED:
+            sizes = {name: sizes[name] for name in nlargest(MAX_COUNTED // 2, sizes, key=sizes.__getitem__)}
     if len(sizes) <= MAX_RESOURCES:
-        return list(groups)
+        return groups
     largest = set(nlargest(MAX_RESOURCES, sizes, key=sizes.__getitem__))
+    merged, remaining = Spool(), iter(groups)
+    while part := _merge_equal(itertools.islice(remaining, PART_SIZE), largest):
+        merged.extend(part)
+    return merged
+
+
+def _merge_equal(groups: Iterable[Group], largest: Collection[str]) -> list[Group]:
     equals = defaultdict(list)
     for group in groups:
         resource = group.resource if group.resource in largest else ""

@@ -145,6 +145,8 @@ class StoredForecast(Base):
 
     id: Mapped[int] = mapped_column(SmallInteger, primary_key=True, autoincrement=False)
     content: Mapped[bytes] = mapped_column(LargeBinary)
+    baseline: Mapped[bytes | None] = mapped_column(LargeBinary)
+    """See `app.forecast.baseline`. It has its own start, because a beat of 0.6.0 replaces only `content`."""
 
     __table_args__ = (CheckConstraint("id = 1", name="one_row"),)
 

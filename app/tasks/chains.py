@@ -177,6 +177,11 @@ def with_predecessors(session: Session, tasks: Sequence[Task]) -> list[Task]:
     return [by_id[task_id] for task_id in ordered]
 
 
+def find_earlier(session: Session, task_ids: Collection[UUID]) -> list[UUID]:
+    """Return the ids of these tasks and of all tasks before them, whether the actor may see them or not."""
+    return list(_earlier(session, task_ids))
+
+
 def find_one_time(session: Session, tasks: Sequence[Task]) -> set[UUID]:
     """Return those of these followers whose chains begin with a task that has only one slot."""
     # Beats call this at the end of a pause. A follower that has run before is not worth a wait for another shard.

@@ -4,7 +4,8 @@ import logging
 from collections.abc import Callable, Collection
 from datetime import timedelta
 
-from app import clock, db, forecast
+from app import clock, db, errors, forecast
+from app.forecast import batches
 from app.monitoring import bursts
 from app.process.routine import Routine
 from app.telemetry import metrics
@@ -17,7 +18,13 @@ START_SECOND = 30
 forecast slows the scheduler down."""
 
 REST_FACTOR = 20
-"""After computing the forecast, this thread rests for at least this many times as long, for the same reason."""
+"""After computing the forecast, this thread rests for this many times as long, for the same reason."""
+
+MAX_REST = 240
+"""Seconds to which that rest is shortened, so that a large forecast is replaced before it is outdated."""
+
+MIN_REST_FACTOR = 2
+"""The rest is never shorter than this many times the work."""
 
 MAX_SKIPPED = 3
 """Forecasts in a row that are left out during a burst. Pages compute their own once the stored one is too old."""
@@ -34,6 +41,7 @@ class Forecaster(Routine):
         """Returns the buckets whose tasks this beat fires. Only the beat with the first bucket stores the forecast."""
         self.rest = 0.0
         self.skipped = 0
+        self.pace = batches.Pace()
 
     def turn(self) -> bool:
         self.rest = 0.0
@@ -41,7 +49,8 @@ class Forecaster(Routine):
             return True
         started = clock.monotonic()
         has_succeeded = super().turn()
-        self.rest = REST_FACTOR * (clock.monotonic() - started)
+        seconds = clock.monotonic() - started
+        self.rest = max(MIN_REST_FACTOR * seconds, min(REST_FACTOR * seconds, MAX_REST))
         return has_succeeded
 
     def next_pause(self) -> float:
@@ -57,5 +66,9 @@ class Forecaster(Routine):
             self.skipped += 1
             return
         self.skipped = 0
-        with metrics.measure_turn("forecast"):
-            forecast.store()
+        try:
+            with metrics.measure_turn("forecast"):
+                forecast.store(self.pace)
+        except errors.TimedOut:
+            self.pace.slow_down()
+            raise

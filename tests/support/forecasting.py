@@ -3,7 +3,7 @@
 from datetime import timedelta
 from uuid import UUID
 
-from sqlalchemy import insert
+from sqlalchemy import insert, text
 
 from app import db
 from app.models import Duration, Node
@@ -28,6 +28,24 @@ def set_duration(task, seconds, runs=8, target="debug.echo"):
         now = db.now(session)
         columns = {"target": target, "seconds": seconds, "runs": runs, "newest": now, "computed_at": now}
         session.execute(insert(Duration).values(task_id=UUID(task["id"]), **columns))
+
+
+def copy_task(task, count):
+    """Add copies of a task, until there are so many."""
+    with db.transaction() as session:
+        columns = session.scalar(
+            text("""
+                SELECT string_agg(quote_ident(attname), ', ') FROM pg_attribute
+                WHERE attrelid = to_regclass('tasks') AND attnum > 0 AND NOT attisdropped AND attgenerated = ''
+                    AND attname NOT IN ('id', 'name')
+            """)
+        )
+        copy = f"""
+            INSERT INTO tasks (id, name, {columns})
+            SELECT gen_random_uuid(), name || '-' || n, {columns} FROM tasks, generate_series(2, :count) n
+            WHERE id = :id
+        """
+        session.execute(text(copy), {"count": count, "id": task["id"]})
 
 
 NOON = {"type": "cron", "expression": "0 12 * * *"}

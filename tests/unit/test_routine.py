@@ -49,6 +49,16 @@ def test_a_routine_retries_sooner_and_logs_an_outage_once(caplog):
     assert caplog.messages == ["the check waits: PostgreSQL unavailable", "the check works again"]
 
 
+@pytest.mark.parametrize(("seconds", "rest"), [(1, 20), (60, 240), (300, 600)])
+def test_the_forecaster_rests_after_its_work_but_not_until_a_large_forecast_is_outdated(monkeypatch, seconds, rest):
+    times = [0.0]
+    monkeypatch.setattr(clock, "monotonic", lambda: times[-1])
+    routine = Forecaster(lambda: {0})
+    routine.work = lambda: times.append(seconds)
+    routine.turn()
+    assert routine.rest == rest
+
+
 def test_a_stopped_routine_ends_during_its_pause():
     routine = Routine("slow", 3600, work_with(), log, pauses_first=True)
     routine.start()

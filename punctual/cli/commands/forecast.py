@@ -50,7 +50,7 @@ def forecast(console: Console, /, **options: Any) -> None:
         console.say(f"{ratio} of the runs are counted without their duration, because it is not known yet")
     if response["skipped_tasks"]:
         tasks = wording.count(response["skipped_tasks"], "task")
-        console.say(f"the forecast leaves out {tasks} with a schedule that takes too long to compute")
+        console.say(f"the forecast leaves out at least {tasks}, because reading or computing them takes too long")
 
 
 def effect(console: Console, response: Json) -> None:

@@ -12,7 +12,7 @@ from support.firing import now
 
 import punctual as package
 from app import db
-from app.forecast import agenda, groups
+from app.forecast import agenda, batches
 from app.tasks.calendars import calendar_days
 from punctual import declarations
 from workers.apps import remote_api
@@ -145,7 +145,7 @@ def test_the_forecast_and_the_agenda_follow_calendars_and_all_expressions(regist
     register(name="twice", schedule={"type": "cron", "expression": "0 1 23 * *", "also": ["0 1,2 * * THU,FRI"]})
     start = datetime(2021, 12, 23, tzinfo=UTC)
     with db.transaction() as session:
-        by_minute = agenda.compute(groups.read(session, start, 50 * 60), start).by_minute
+        by_minute = agenda.compute(batches.read_first(session, start, 50 * 60).groups, start).by_minute
     assert {minute // 60: entry.examples for minute, entry in by_minute.items()} == {
         **{hour: ["twice"] for hour in (1, 2, 25, 26)},
         6: ["daily"],

@@ -8,7 +8,7 @@ from sqlalchemy import select, text
 from app import db, queries
 from app.access.actors import Actor
 from app.enums import Health, IncidentKind, Role, TaskState, Via
-from app.forecast import groups
+from app.forecast import batches
 from app.models import Task
 from app.monitoring import incidents, recovery
 from app.monitoring.statistics import durations
@@ -127,5 +127,5 @@ def test_the_forecast_reads_each_task_of_a_burst_only_a_few_times(analyze, field
     if analyzed == "when full":
         analyze("tasks, durations, targets")
     with db.transaction() as session:
-        rows = rows_read(session, partial(groups.read, start=db.now(session), minutes=60))
+        rows = rows_read(session, partial(batches.read_first, start=db.now(session), minutes=60))
     assert count <= rows < 10 * count

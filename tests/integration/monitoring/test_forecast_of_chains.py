@@ -7,7 +7,7 @@ import pytest
 from support.chains import TASKS, after
 
 from app import clock, db, forecast
-from app.forecast import groups
+from app.forecast import batches, groups
 from app.models import Duration
 
 HOUR = 3600
@@ -26,7 +26,8 @@ def extract(register, start):
 
 def due(start):
     with db.transaction() as session:
-        return {group.example: list(groups.due(group, start, 4 * HOUR)) for group in groups.read(session, start, 240)}
+        found = batches.read_first(session, start, 240).groups
+    return {group.example: list(groups.due(group, start, 4 * HOUR)) for group in found}
 
 
 def test_a_follower_is_expected_when_its_predecessors_usually_end(register, extract, start):

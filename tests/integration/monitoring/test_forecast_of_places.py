@@ -1,8 +1,7 @@
 """The forecast is within a quarter of the waits that the rule for places then causes."""
 
 import pytest
-from sqlalchemy import text
-from support.forecasting import NOON, add_worker_for_a_day, get_forecast, set_duration
+from support.forecasting import NOON, add_worker_for_a_day, copy_task, get_forecast, set_duration
 from support.simulated_places import Loop, Pool, Run, function, host
 
 from app import db, forecast
@@ -32,20 +31,7 @@ def add(register):
     def call(count, seconds, target="debug.echo", schedule=NOON, **fields):
         task = register(target=target, schedule=schedule, **fields)
         set_duration(task, seconds, runs=1, target=target)
-        with db.transaction() as session:
-            columns = session.scalar(
-                text("""
-                    SELECT string_agg(quote_ident(attname), ', ') FROM pg_attribute
-                    WHERE attrelid = to_regclass('tasks') AND attnum > 0 AND NOT attisdropped AND attgenerated = ''
-                        AND attname NOT IN ('id', 'name')
-                """)
-            )
-            copy = f"""
-                INSERT INTO tasks (id, name, {columns})
-                SELECT gen_random_uuid(), name || '-' || n, {columns} FROM tasks, generate_series(2, :count) n
-                WHERE id = :id
-            """
-            session.execute(text(copy), {"count": count, "id": task["id"]})
+        copy_task(task, count)
 
     return call
 

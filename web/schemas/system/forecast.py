@@ -119,7 +119,10 @@ class OutlookSchema(WithOldFields):
         description="Ratio of runs with unknown duration. They are counted with a duration of 0.",
     )
     skipped_tasks = fields.Integer(
-        metadata={"description": "Tasks that are left out because computing their slots takes too long."},
+        metadata={
+            "description": "At least so many tasks are left out, because reading them or computing their slots"
+            " takes too long."
+        },
     )
     restricted = fields.Boolean(
         metadata={

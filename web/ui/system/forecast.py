@@ -10,10 +10,10 @@ from marshmallow import fields
 from werkzeug import Response
 
 from app import forecast as forecasting
-from app import queries, schemas
+from app import schemas
+from app.forecast import batches
 from app.forecast.agenda import MAX_NAMES, Agenda
 from app.forecast.outlook import LatePeriod, Outlook
-from app.models import Task
 from app.schemas.fields import Choice, Text
 from web.access import auth
 from web.schemas.common import Labels
@@ -78,10 +78,8 @@ def week() -> Response:
 def _agenda(outlook: Outlook, chosen: Mapping[str, Any]) -> Agenda:
     if outlook.agenda and not chosen.keys() & {"label", "queue", "names"}:
         return outlook.agenda
-    condition = queries.task_filter(label=chosen.get("label", ()))
-    if "queue" in chosen:
-        condition &= Task.queue == chosen["queue"]
-    return forecasting.compute_agenda(auth.transaction, condition, MORE_NAMES if "names" in chosen else MAX_NAMES)
+    wanted = batches.Filter(label=chosen.get("label", ()), queue=chosen.get("queue"))
+    return forecasting.compute_agenda(auth.transaction, wanted, MORE_NAMES if "names" in chosen else MAX_NAMES)
 
 
 def _period(chosen: Mapping[str, Any], now: datetime) -> tuple[datetime, datetime]:
