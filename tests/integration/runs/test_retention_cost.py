@@ -17,6 +17,8 @@ pytestmark = pytest.mark.thorough
 
 STAYING = 2_000
 
+ROWS_READ = text("SELECT sum(seq_tup_read + coalesce(idx_tup_fetch, 0)) FROM pg_stat_xact_user_tables")
+
 LAST_RUNS = """
     INSERT INTO runs (id, task_id, scheduled_for, task_name, target, queue, trigger, missed, state, attempt, fired_at,
                       finished_at)
@@ -28,9 +30,9 @@ LAST_RUNS = """
 class CountingJob(beat_retention.RetentionJob):
     def _execute(self, step):
         def counted(session, now):
-            before = buffers_read(session, self.prefix)
+            before = self.counter(session)
             result = step(session, now)
-            self.buffers += buffers_read(session, self.prefix) - before
+            self.total += self.counter(session) - before
             return result
 
         return super()._execute(counted)
@@ -39,9 +41,13 @@ class CountingJob(beat_retention.RetentionJob):
         pass
 
     def count_pass(self, prefix=""):
-        self.buffers, self.prefix = 0, prefix
+        """Return the buffers that one pass reads of the relations with this prefix."""
+        return self.measure_pass(lambda session: buffers_read(session, prefix))
+
+    def measure_pass(self, counter):
+        self.total, self.counter = 0, counter
         self.prune()
-        return self.buffers
+        return self.total
 
 
 def days_ago(days):
@@ -161,7 +167,7 @@ def test_runs_that_have_ended_lately_are_read_once_while_expired_runs_are_delete
     add_tasks("backfilled", STAYING, state="'paused'", last_run_at="NULL")
     add_runs("backfilled", f"{days_ago(9)} + random() * interval '1 h'", ended=days_ago(6))
     add_tasks("expired", 1_000, state="'paused'", last_run_at=days_ago(8))
-    assert CountingJob().count_pass() < 40 * 1_000
+    assert CountingJob().measure_pass(lambda session: session.scalar(ROWS_READ)) < STAYING + 5 * 1_000
     assert count("runs") == STAYING
 
 
