@@ -12,7 +12,6 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 
 from app.forecast.queue_model import BATCH_OVERHEAD, Kind, Load, Loads
-from app.forecast.simulation import NEGLIGIBLE
 
 SUMS = ("seconds", "processor_seconds", "weighted_load")
 
@@ -58,10 +57,10 @@ def condense(loads: Loads) -> Loads:
     condensed: dict[Kind, Load] = {}
     for kind, load in loads.items():
         bins = len(load.runs)
-        small = Kind(kind.queue, 0, kind.capacity, priority=kind.priority)
+        small = Kind(kind.queue, 0, kind.capacity, priority=kind.priority, computes=kind.computes)
         for index in load.used_bins(range(bins)):
             work = load.work[index]
-            key = kind if work > NEGLIGIBLE else small
+            key = kind if work > kind.small_work else small
             if key not in condensed:
                 condensed[key] = Load(bins)
             condensed[key].add_bin(load, index)

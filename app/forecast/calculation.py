@@ -114,7 +114,7 @@ def load(task_groups: Iterable[Group], start: datetime, minutes: int) -> tuple[d
         slots = groups.due(group, start, minutes * MINUTE)
         if not slots:
             continue
-        key = Kind(group.queue, group.log2_seconds, group.capacity, group.resource, group.priority, group.computes_long)
+        key = Kind(group.queue, group.log2_seconds, group.capacity, group.resource, group.priority, group.computes)
         if key not in loads:
             loads[key] = Load(minutes * PER_MINUTE)
         count = group.tasks * len(slots)

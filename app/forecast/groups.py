@@ -37,6 +37,7 @@ from app.forecast import followers
 from app.forecast.simulation import BIN
 from app.models import Calendar, Duration, Target, Task
 from app.monitoring import capacities
+from app.monitoring.bottlenecks import Capacity
 from app.monitoring.statistics import durations
 from app.schedules.calendars import working_days
 from app.tasks import chains
@@ -98,9 +99,9 @@ class Group(NamedTuple):
     """See `Target.load`."""
 
     @property
-    def computes_long(self) -> bool:
-        """Whether further runs start beside one of these, although it needs most of a core."""
-        return self.load >= places.MIN_COMPUTING_LOAD and self.processor_seconds > places.LONG_RUN * self.load
+    def computes(self) -> bool:
+        """Whether the runs need a pool process, and most of a core."""
+        return self.capacity == Capacity.POOL and self.load >= places.MIN_COMPUTING_LOAD and self.processor_seconds > 0
 
     @property
     def description(self) -> str:

@@ -32,7 +32,12 @@ class Kind(NamedTuple):
     capacity: str = Capacity.POOL
     resource: str = ""
     priority: int = DEFAULT_PRIORITY
-    computes_long: bool = False
+    computes: bool = False
+
+    @property
+    def small_work(self) -> float:
+        """Return the seconds of work in a bin up to which these runs need not be kept apart from other kinds."""
+        return NEGLIGIBLE / 10 if self.computes else NEGLIGIBLE  # each CPU-bound target gets its own process
 
 
 class Load:
@@ -93,6 +98,8 @@ class Need(NamedTuple):
     """Returns for how long a run of this duration holds a place."""
     room: float = math.inf
     """The most places for their resource."""
+    is_reported: bool = True
+    """False for runs that only delay others here, because another stage knows their own waits better."""
 
 
 class Stage(NamedTuple):
@@ -103,6 +110,7 @@ class Stage(NamedTuple):
     supplies: Sequence[Supply]
     bottleneck: str | None = None
     """The advice, if it differs from the workers' advice for the capacity."""
+    simulation: type[Simulation] = Simulation
 
 
 @dataclass(kw_only=True)
@@ -147,8 +155,10 @@ def simulate(stages: Iterable[Stage], bins: range) -> dict[str, Waits]:
     late: dict[tuple[Kind, int], float] = defaultdict(float)
     for stage in stages:
         lines: dict[Kind, Line] = {}
-        Simulation(stage.supplies).play(_due(stage, lines, bins))
+        stage.simulation(stage.supplies).play(_due(stage, lines, bins))
         for kind, line in lines.items():
+            if kind in stage.needs and not stage.needs[kind].is_reported:
+                continue
             _note_longest(waits[kind.queue], stage, kind, line)
             for minute, runs in line.late.items():
                 late[kind, minute] = max(late[kind, minute], runs)
@@ -164,13 +174,15 @@ def _due(stage: Stage, lines: dict[Kind, Line], bins: range) -> Iterator[Due]:
     """
     by_bin = defaultdict(list)
     small: dict[Kind, Load] = defaultdict(lambda: Load(bins.stop))
-    for kind, (load, seconds, room) in stage.needs.items():
+    for kind, (load, seconds, room, _) in stage.needs.items():
         line = lines[kind] = _line(kind, room)
+        line.load = load.mean_load
         together = small[Kind(kind.queue, -1, kind.capacity, priority=kind.priority)]
+        small_work = kind.small_work
         for index in load.used_bins(bins):
             runs = load.runs[index]
             each = seconds(load.work[index] / runs)
-            if runs * each > NEGLIGIBLE:
+            if runs * each > small_work:
                 by_bin[index].append(Due(index * BIN, line, runs, each))
             elif each:  # the runs of other apps need no place
                 together.runs[index] += runs

@@ -1,7 +1,8 @@
 """Keeps only the largest hosts and targets apart, so that thousands of small ones cost the forecast nothing. Pure."""
 
 import itertools
-from collections import defaultdict
+import math
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Sequence
 from heapq import nlargest
 
@@ -9,6 +10,9 @@ from app.forecast.groups import Group
 from app.forecast.spool import Spool
 
 MAX_RESOURCES = 12
+
+MAX_COMPUTING = 100
+"""The CPU-bound targets that are kept apart too, because each gets its own process."""
 
 MIN_SECONDS = 0.01
 """The least that a task counts toward the size of its resource."""
@@ -26,13 +30,17 @@ def merge_small(groups: Iterable[Group]) -> Iterable[Group]:
     This iterates the groups twice.
     """
     sizes: dict[str, float] = {}
+    computing: Counter[str] = Counter()
     for group in groups:
+        if group.computes:
+            computing[group.resource] += math.ceil(group.tasks * group.processor_seconds)
         sizes[group.resource] = sizes.get(group.resource, 0.0) + group.tasks * max(group.seconds, MIN_SECONDS)
         if len(sizes) > MAX_COUNTED:
             sizes = {name: sizes[name] for name in nlargest(MAX_COUNTED // 2, sizes, key=sizes.__getitem__)}
     if len(sizes) <= MAX_RESOURCES:
         return groups
     largest = set(nlargest(MAX_RESOURCES, sizes, key=sizes.__getitem__))
+    largest.update(name for name, _ in computing.most_common(MAX_COMPUTING))
     merged, remaining = Spool(), iter(groups)
     while part := _merge_equal(itertools.islice(remaining, PART_SIZE), largest):
         merged.extend(part)
@@ -46,7 +54,7 @@ def _merge_equal(groups: Iterable[Group], largest: Collection[str]) -> list[Grou
         key = group._replace(
             resource=resource, tasks=0, known_durations=0, seconds=0, processor_seconds=0, load=0, example=""
         )
-        equals[key, group.computes_long].append(group)
+        equals[key, group.computes].append(group)
     return [_merge(key, parts) for (key, _), parts in equals.items()]
 
 

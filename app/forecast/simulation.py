@@ -1,6 +1,7 @@
-"""Simulates how long runs wait for one kind of places, in the order of `app.dispatch.places`. Pure.
+"""Simulates how long runs wait for one kind of places. Pure.
 
-A day may have millions of runs, so this moves numbers of equal runs instead of single ones.
+A day may have millions of runs, so this moves numbers of equal runs instead of single ones. It therefore only
+approximates the order and the reserve of `app.dispatch.places`. `processors` applies the rule itself to CPU-bound runs.
 """
 
 import heapq
@@ -65,6 +66,8 @@ class Line:
     priority: int
     room: float = math.inf
     """The most places for its resource."""
+    load: float = 1.0
+    """The share of its time in which a run needs a core."""
     longest: dict[int, float] = field(default_factory=dict)
     late: dict[int, float] = field(default_factory=dict)
     waiting: deque["Due"] = field(default_factory=deque)
@@ -304,5 +307,8 @@ class Simulation:
                 if 0 < places < math.inf:
                     if key not in flows:
                         flows[key] = _Flow(places, self.now)
-                    wait = max(wait, flows[key].add(each))
+                    wait = max(wait, flows[key].add(self._as_flow(each)))
             self._note(each, wait, each.runs if wait > START_TOLERANCE else 0)
+
+    def _as_flow(self, due: Due) -> Due:
+        return due

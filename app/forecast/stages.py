@@ -4,6 +4,7 @@ from collections.abc import Collection, Iterator, Sequence
 
 from app.dispatch import places
 from app.forecast import queue_model
+from app.forecast.processors import Cores, ProcessorSimulation
 from app.forecast.queue_model import Kind, Load, Loads, Need, Pool, Stage
 from app.forecast.simulation import Supply
 from app.messages import HOST_PREFIX
@@ -25,9 +26,9 @@ def of(loads: Loads, pools: Sequence[Pool], external: Collection[str]) -> Iterat
     # a queue without a worker has no cores
     counted = {kind: load for kind, load in own.items() if _count(pools, kind.queue, "cores")}
     needs = {kind: _need_for_start(kind, load, pools) for kind, load in counted.items()}
-    yield Stage(Capacity.POOL, needs, _processors("short_load", pools, is_shared=True), bottlenecks.PROCESSORS)
-    needs = {kind: _need_until_end(kind, load, pools) for kind, load in counted.items() if kind.computes_long}
-    yield Stage(Capacity.POOL, needs, _processors("max_load", pools, is_shared=False), bottlenecks.PROCESSORS)
+    yield Stage(Capacity.POOL, needs, _shared_processors(pools), bottlenecks.PROCESSORS)
+    needs = {kind: _need_alone(load) for kind, load in counted.items() if kind.computes}
+    yield Stage(Capacity.POOL, needs, _cores(pools), bottlenecks.PROCESSORS, ProcessorSimulation)
 
 
 def advice(queue: str, capacity: Capacity, pools: Sequence[Pool]) -> str:
@@ -55,12 +56,20 @@ def _on_loops(capacity: Capacity, needs: dict[Kind, Need], pools: Sequence[Pool]
     return Stage(capacity, needs, supplies)
 
 
-def _processors(name: str, pools: Sequence[Pool], *, is_shared: bool) -> list[Supply]:
-    """Return places for runs that compute. Each target and priority gets one, whatever the others need."""
+def _shared_processors(pools: Sequence[Pool]) -> list[Supply]:
+    """Return places for the processor time of all runs. Each target and priority gets one, whatever the others need."""
     return [
-        Supply(queues=pool.queues, minimum=count, maximum=count, reserve=1, is_shared=is_shared)
+        Supply(queues=pool.queues, minimum=count, maximum=count, reserve=1, is_shared=True)
         for pool in pools
-        if (count := pool.places.get(name))
+        if (count := pool.places.get("short_load"))
+    ]
+
+
+def _cores(pools: Sequence[Pool]) -> list[Supply]:
+    return [
+        Cores(queues=pool.queues, cores=cores, minimum=max(1, pool.places["least"]), maximum=pool.places["max_load"])
+        for pool in pools
+        if (cores := pool.places.get("cores"))
     ]
 
 
@@ -71,11 +80,14 @@ def _need_for_start(kind: Kind, load: Load, pools: Sequence[Pool]) -> Need:
         return Need(load, lambda _: CALL_OVERHEAD, room=min(cores, _count(pools, kind.queue, "event_loops") or cores))
     factor = _count(pools, kind.queue, "short_load") / cores * load.processor_share
     most = max(places.LONG_RUN * load.mean_load, CALL_OVERHEAD)
-    return Need(load, lambda duration: min(duration * factor + queue_model.BATCH_OVERHEAD, most))
+    return Need(
+        load,
+        lambda duration: min(duration * factor + queue_model.BATCH_OVERHEAD, most),
+        is_reported=not kind.computes,
+    )
 
 
-def _need_until_end(kind: Kind, load: Load, pools: Sequence[Pool]) -> Need:
-    """Return the duration of a run beside as many others as may compute together."""
-    per_core = _count(pools, kind.queue, "max_load") / _count(pools, kind.queue, "cores")
-    factor = per_core * load.processor_share
-    return Need(load, lambda duration: duration * factor)
+def _need_alone(load: Load) -> Need:
+    """Return the duration of a CPU-bound run that has a core for itself."""
+    factor = load.processor_share / load.mean_load
+    return Need(load, lambda duration: duration * factor + queue_model.BATCH_OVERHEAD)
