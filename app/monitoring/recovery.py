@@ -59,6 +59,8 @@ def close(session: Session, after: UUID | None = None) -> tuple[UUID | None, int
         "limit": BATCH,
         "unconnected_queues": nodes.unconnected_queues(session),
     }
+    # with a year of partitions, planning takes 25 times as long as executing
+    db.join_by_key(session, reuses_plans=True)
     rows = db.execute(session, _FIND_RESOLUTIONS, parameters).all()
     ended_incidents = [row for row in rows if row.resolution is not None]
     closed = 0

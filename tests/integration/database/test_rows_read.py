@@ -102,6 +102,15 @@ def test_no_query_reads_a_quarter_of_the_tasks(database, fields, monkeypatch):
     assert {name: number for name, number in rows.items() if number > TASKS / 4} == {}
 
 
+def test_the_search_for_recovered_tasks_is_not_planned_in_each_turn(database):
+    """Its plan has a scan for each month in each subquery."""
+    reuses = text("SELECT sum(generic_plans) FROM pg_prepared_statements WHERE statement ~ 'late_queues AS M'")
+    with db.transaction() as session:
+        for _ in range(10):
+            recovery.close(session)
+        assert session.scalar(reuses) > 0
+
+
 def test_closing_a_sudden_wave_of_incidents_reads_each_only_a_few_times(database, fields):
     """During a late burst, the statistics still describe a table without open incidents."""
     with db.transaction() as session:
