@@ -154,7 +154,7 @@ def stored_baseline(session: Session) -> Baseline | None:
 def store(pace: batches.Pace | None = None) -> None:
     """Compute the forecast for all tasks and store it."""
     pace = pace or batches.Pace()
-    # Dry runs add the tasks that were created after this time. One that is being created right now may be missing
+    # Dry runs add the tasks that were created after this time. A task that is being created now may be missing
     # or count twice, until the next forecast.
     now = db.run_in_transaction(db.now)
     start = start_after(now)

@@ -1,4 +1,4 @@
-"""Reads the due tasks in batches, those that are due first in the first one. A request reads one, and a beat all."""
+"""Reads the due tasks in batches, beginning with the earliest. A request reads one batch, and a beat all."""
 
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
@@ -54,7 +54,7 @@ class Pace:
 
 @dataclass(frozen=True, kw_only=True)
 class Filter:
-    """The tasks to read, among those that the actor may see."""
+    """The tasks to read. The restrictions of the actor apply too."""
 
     label: Collection[tuple[str, str]] = ()
     queue: str | None = None
