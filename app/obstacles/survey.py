@@ -115,13 +115,11 @@ def _update_offers(session: Session, now: datetime, survey: Survey) -> None:
     known = {}
     unserved = []
     for queue in used | present.keys():
-        before = survey.known_offers.get(queue, {})
-        after = _count_offers(before, present.get(queue), now)
-        if not after and queue not in present:
+        absences = _count_offers(survey.known_offers.get(queue, {}), present.get(queue, ()), now)
+        if absences:
+            known[queue] = absences
+        if queue not in present and not any(_is_in_grace(since, now) for since in absences.values()):
             unserved.append(queue)
-        # A queue keeps its last offers, so that the return of an equal worker causes no check.
-        if after or before:
-            known[queue] = after or before
     changed = {
         queue for queue in used & known.keys() if known[queue].keys() != survey.known_offers.get(queue, {}).keys()
     }
@@ -139,19 +137,22 @@ def _update_offers(session: Session, now: datetime, survey: Survey) -> None:
     survey.unserved_queues = sorted(unserved)
 
 
-def _count_offers(before: Absences, present: Collection[str] | None, now: datetime) -> Absences:
+def _count_offers(before: Absences, present: Collection[str], now: datetime) -> Absences:
     """Return the offers of a queue that count: new ones at once, and absent ones for ABSENCE_GRACE.
 
-    `present` is None if the queue has no worker, and empty while its workers start or drain.
+    A queue without a present offer keeps all of its last ones, so that the return of equal workers causes no check.
     """
-    after: Absences = dict.fromkeys(present or ())
-    awaits_offer = present is not None and not present
+    after: Absences = dict.fromkeys(present)
     for digest in before.keys() - after.keys():
         absent_since = before[digest] or now.timestamp()
-        # `abs`, because a time in the future was recorded while the clock was wrong
-        if awaits_offer or abs(now.timestamp() - absent_since) < ABSENCE_GRACE.total_seconds():
+        if not present or _is_in_grace(absent_since, now):
             after[digest] = absent_since
     return after
+
+
+def _is_in_grace(absent_since: float | None, now: datetime) -> bool:
+    # `abs`, because a time in the future was recorded while the clock was wrong
+    return absent_since is None or abs(now.timestamp() - absent_since) < ABSENCE_GRACE.total_seconds()
 
 
 def _next_of_passes(session: Session, survey: Survey) -> list[UUID]:

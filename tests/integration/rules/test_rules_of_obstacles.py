@@ -213,6 +213,21 @@ def test_a_task_that_was_saved_without_a_worker_is_checked_against_the_one_that_
     assert [each["kind"] for each in obstacles_of(system, first)] == ["arguments"]
 
 
+def test_different_workers_that_stop_one_after_the_other_leave_no_unknown_target(system):
+    first = system.add_worker(targets=(*TARGETS, PAY))
+    task = payroll(system)
+    check(system)
+    first.stop()
+    check(system)
+    system.worker.stop()
+    for _ in range(3):
+        check(system, after=5)
+    assert [each["kind"] for each in obstacles_of(system, task)] == ["no_worker"]
+    system.add_worker()
+    check(system)
+    assert [each["kind"] for each in obstacles_of(system, task)] == ["unknown_target"]
+
+
 @pytest.mark.parametrize("shard_count", [2])
 def test_a_queue_lacks_its_worker_only_in_the_shard_without_one(system, monkeypatch):
     tasks = [system.create(shard, name=f"in {shard}", queue="reports", schedule=MONTHLY) for shard in (0, 1)]
