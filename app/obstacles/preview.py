@@ -129,6 +129,7 @@ class _Comparison:
                     affected.append(_WithChannels(as_json))
                 elif unknown:
                     suspects.append(_WithChannels(as_json))
+        unsurveyed = []
         for group in task_groups.find(self.session):
             after = self.coming.serving(group.queue)
             if group.state != TaskState.ACTIVE or not after:
@@ -136,8 +137,14 @@ class _Comparison:
             if changes.may_break(group.target, self.before(group.queue), after):
                 affected.append(group)
             elif not self.is_surveyed(group, after):
-                suspects.append(group)
-        return affected, suspects
+                unsurveyed.append(group)
+        return affected, [*suspects, *sorted(unsurveyed, key=self.rank)]
+
+    def rank(self, group: task_groups.Group) -> tuple[bool, bool]:
+        """Order groups by how likely a finding is, so that harmless changes do not use up MAX_SUSPECTS first."""
+        after = self.coming.serving(group.queue)
+        may_break = changes.may_break(group.target, self.surveyed.get(group.queue, ()), after)
+        return not offers.is_missing(group.target, after), not may_break
 
     def is_surveyed(self, group: task_groups.Group, after: Sequence[Offer]) -> bool:
         """Return whether the stored obstacles of a group also hold with these offers."""

@@ -91,6 +91,24 @@ def test_a_reload_counts_all_tasks_that_it_breaks_but_only_some_that_are_broken(
     assert ([f"{cause.count:,}" for cause in found.remaining], rows < 200) == (["100+"], True)
 
 
+@pytest.mark.parametrize("deployed", [(), (PAY_RENAMED,)], ids=["removed", "renamed"])
+def test_a_start_names_a_broken_task_behind_many_of_a_harmless_change(system, monkeypatch, deployed):
+    def transfer(month, currency="EUR"):
+        return month, currency
+
+    monkeypatch.setattr(preview, "MAX_SUSPECTS", 2)
+    deploy(system, PAY, target("bank.pay", PAY.run))
+    for number in range(3):
+        payroll(system, name=f"transfer {number}", target="bank.pay")
+    payroll(system)
+    check(system)
+    deploy(system, *deployed, target("bank.pay", transfer))
+    with db.transaction() as session:
+        present = preview.Setup(list(offers.of_workers(session).values()), [])
+        [cause] = preview.compare(session, present, present).remaining
+    assert [example.name for example in cause.examples] == ["payroll"]
+
+
 def test_the_absence_of_a_worker_checks_no_task_and_its_return_needs_no_beat(crowded, monkeypatch, analyze):
     monkeypatch.setattr(obstacles, "MAX_READ", 100)
     monkeypatch.setattr(task_terms, "MAX_CANDIDATES", 100)
