@@ -189,11 +189,13 @@ def _read_served(session: Session) -> dict[str, list[offers.Offer]]:
     Without any worker the result is empty, because then no run can block another.
     """
     app_queues = settings.load().external_queues
-    served = offers.by_queue(session, db.now(session))
-    if served.keys() <= app_queues:
+    digests = offers.digests_by_queue(session, db.now(session))
+    if digests.keys() <= app_queues:
         return {}
     # the run of another app is always sent, so that the app reports an unknown target as a failure
-    return {queue: [] if queue in app_queues else offered for queue, offered in served.items()}
+    for queue in digests.keys() & app_queues:
+        digests[queue].clear()
+    return offers.load_by_queue(session, digests)
 
 
 def _lock_waiting(session: Session, free: Mapping[str, Any]) -> Sequence[Any]:

@@ -1,10 +1,14 @@
 """A task whose target only the workers of another queue have. Each part of the system must see that it cannot run."""
 
 import pytest
+from sqlalchemy import event
 from support.obstacles import PAY, obstacles_of, payroll
+from support.system import connected_app
 from support.system.worker import TARGETS
 
 from app import db, queries, shards
+from app.models import StoredOffer
+from app.runs import limits
 from app.shards import sessions
 
 EVERY_SECOND = {"type": "interval", "every": 1}
@@ -32,6 +36,19 @@ def test_misrouted_tasks_do_not_block_their_limit(system):
     assert set(states(system, misrouted)) == {"pending"}
     system.add_worker(targets=(*TARGETS, PAY))
     system.run_until(lambda: "queued" in states(system, misrouted), within=10)
+
+
+@pytest.mark.parametrize("system_settings", [connected_app.SETTINGS])
+def test_the_turns_of_a_limit_do_not_load_the_offers_of_apps(system, system_settings):
+    system.add_app()
+    system.call("PUT", "/limits/crm", json={"concurrency": 1})
+    db.run_in_transaction(lambda session: limits.choose_runs(session, ["crm"]))
+    loaded = []
+    with db.transaction() as session:
+        event.listen(session, "loaded_as_persistent", lambda _session, row: loaded.append(type(row)))
+        limits.choose_runs(session, ["crm"])
+    assert loaded
+    assert StoredOffer not in loaded
 
 
 @pytest.mark.thorough
