@@ -78,7 +78,7 @@ IS_CALL = "{url} <> '' AND n / 20 % 2 = 1"
 
 COLUMNS = {
     "name": "CASE kind WHEN 'daily' THEN 'daily-' ELSE 'reminder-' END || n",
-    "description": "CASE WHEN n % 7 = 0 THEN 'Renewal' ELSE '' END",
+    "description": "CASE WHEN n = 150 THEN 'Final notice' WHEN n % 7 = 0 THEN 'Renewal' ELSE '' END",
     "labels": f"""jsonb_build_object(
         'customer', (n / {CUSTOMER_TASKS})::text, 'region', (n % 100)::text, 'team', (n % 10)::text
     )""",
@@ -162,7 +162,7 @@ ENDED = {
     "reason": "CASE draw WHEN 0 THEN 'error' END",
     "result": "CASE WHEN draw > 0 THEN jsonb_build_object('status', 200) END",
     "error": """CASE draw
-        WHEN 0 THEN jsonb_build_object('type', 'ValueError', 'message', 'no account', 'traceback', NULL)
+        WHEN 0 THEN jsonb_build_object('type', 'OSError', 'message', 'crm cannot be resolved', 'traceback', NULL)
     END""",
     "finished_at": "slot + interval '70 ms'",
 }
@@ -210,8 +210,9 @@ def fill(
         with ThreadPoolExecutor(1) as thread:  # the search terms take about as long as the runs
             terms = thread.submit(history_rows.add_terms)
             _add_runs(connection, now)
-            history_rows.add(connection, now)
         terms.result()
+        _add_unvacuumed_runs(connection)  # alone, because another snapshot would keep more index entries alive
+        history_rows.add(connection, now)
         if analyze:
             connection.execute("ANALYZE")
 
@@ -244,6 +245,9 @@ def _add_runs(connection: Connection, now: datetime) -> None:
     with population.loading(connection, "runs"):
         connection.execute(PLANNED_RUNS.format(now=sql.quote(now), unvacuumed=sql.quote(UNVACUUMED)))
         connection.execute(_insert("runs", FIRED | STARTED | ENDED, "planned_runs WHERE NOT is_unvacuumed"))
+
+
+def _add_unvacuumed_runs(connection: Connection) -> None:
     connection.execute(f"""
         CREATE TEMP TABLE unvacuumed AS
         SELECT *, to_char(slot, '"runs_"YYYY_MM') AS month,

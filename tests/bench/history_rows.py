@@ -40,8 +40,8 @@ ROWS = {
     "incidents": """
         INSERT INTO incidents (id, task_id, task_name, kind, run_id, scheduled_for, cause, occurrences, opened_at,
             last_seen_at, last_slot, changed_at, notify_pending, notified, closed_at, resolution)
-        SELECT md5(id::text)::uuid, task_id, name, 'failed', id, slot, 'ValueError: no account', 1, slot, slot, slot,
-            slot, false, 'nothing', CASE WHEN NOT is_open THEN slot + interval '4 min' END,
+        SELECT md5(id::text)::uuid, task_id, name, 'failed', id, slot, 'crm cannot be resolved', 1, slot, slot,
+            slot, slot, false, 'nothing', CASE WHEN NOT is_open THEN slot + interval '4 min' END,
             CASE WHEN NOT is_open THEN 'dismissed' END
         FROM (
             SELECT *, row_number() OVER (ORDER BY name LIKE 'daily-%', slot DESC) <= {open_incidents}
