@@ -13,7 +13,7 @@ from sqlalchemy.orm import Session
 from app import db, errors, models, shards
 from app.access import actors
 from app.db import run_conditions
-from app.enums import RunState
+from app.enums import OPEN, RunState
 from app.models import Attempt, Incident, Run, Task
 from app.queries import pagination
 from app.queries.matching import letter_case, task_terms
@@ -23,6 +23,9 @@ from app.queries.tasks import find_task
 
 ERROR_SHOWN = 200
 """Characters of an error message in the history of a task."""
+
+MAX_SORTED = 1_000
+"""Up to so many open runs are sorted for a list. With more, a page fills sooner if runs are read newest first."""
 
 NEWEST_SLOT = Order(column=Run.scheduled_for, ascending=False, parse=pagination.parse_time)
 
@@ -67,13 +70,25 @@ def _looks_up_tasks(session: Session, filters: Mapping[str, Any]) -> bool:
 
 def _page(session: Session, *, limit: int, after: str | None, **filters: Any) -> Page[Run]:
     query = matching_runs(**filters)
-    if filters.get("task_id") is None and (candidates := task_terms.candidates(session)).are_few:
+    states = {filters.get("state"), *filters.get("states", ())} - {None}
+    if _are_few_and_open(session, states):
+        # No index has this order. After a burst, the statistics still promise many open runs, so PostgreSQL would read
+        # the whole history by slot in the hope of an early match.
+        query = query.order_by(func.coalesce(Run.scheduled_for, Run.scheduled_for).desc())
+    elif filters.get("task_id") is None and (candidates := task_terms.candidates(session)).are_few:
         # other states are rare, so their own indexes are quicker than a search in the long history of a task
-        is_frequent = {filters.get("state"), *filters.get("states", ())} <= {None, RunState.SUCCEEDED}
+        is_frequent = states <= {RunState.SUCCEEDED}
         if is_frequent or _have_few_runs(session, candidates):
             ids = _first_ids(pagination.following(query, NEWEST_SLOT, Run.id, after), candidates, limit + 1)
             query = query.where(Run.id == func.any(func.array(ids.scalar_subquery())))
     return pagination.page(session, query, NEWEST_SLOT, Run.id, limit, after)
+
+
+def _are_few_and_open(session: Session, states: set[Any]) -> bool:
+    if not states or not states.issubset(OPEN):
+        return False
+    in_index = select(Run.state).where(run_conditions.in_state(*states)).order_by(Run.state)
+    return db.execute(session, in_index.offset(MAX_SORTED).limit(1), {}).first() is None
 
 
 def _have_few_runs(session: Session, candidates: task_terms.Candidates) -> bool:
