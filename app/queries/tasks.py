@@ -23,7 +23,7 @@ from sqlalchemy import (
 from sqlalchemy.dialects.postgresql import distinct_on
 from sqlalchemy.orm import Session, aliased
 
-from app import errors, models, settings
+from app import db, errors, models, settings
 from app.enums import Health, IncidentKind, TaskState
 from app.messages import SYSTEM_PREFIX
 from app.models import Incident, Target, Task
@@ -170,6 +170,8 @@ def tasks(  # noqa: PLR0913 - one for each option
     if health:
         query = query.where(_frequent(literal(str(health)) == HEALTH))
         query = query.where(Task.state == USUAL_STATE[health] if health in USUAL_STATE else HAS_INCIDENT)
+    if state == TaskState.PAUSED or health == Health.PAUSED:
+        query = query.where(_among_paused(session))
     if cannot_run is not None:
         is_blocked = obstacles.cannot_run(session)
         query = query.where(is_blocked if cannot_run else ~is_blocked)
@@ -184,6 +186,17 @@ def tasks(  # noqa: PLR0913 - one for each option
             query = query.where(Task.id == func.any(func.array_cat(func.array(first_ids), _WITH_INCIDENTS)))
         query = query.where(HEALTH != Health.FINISHED)
     return pagination.page(session, query, ORDERS[order], Task.id, limit, after)
+
+
+def _among_paused(session: Session) -> ColumnElement[bool]:
+    """Return a condition that all paused tasks meet, and that lets PostgreSQL look them up if they are few.
+
+    After a maintenance, the statistics still promise many, so it would read all tasks in the order of the list.
+    """
+    paused = select(Task.id).where(Task.state == TaskState.PAUSED).order_by(Task.created_at).correlate(None)
+    if db.execute(session, paused.offset(task_terms.MAX_CANDIDATES).limit(1), {}).first():
+        return true()
+    return Task.id == func.any(func.array(paused.scalar_subquery()))
 
 
 def tasks_with_problems(session: Session, limit: int, blocked: Collection[UUID] = (), **filters: Any) -> list[Task]:
