@@ -11,6 +11,7 @@ from sqlalchemy.orm import Session
 from app import errors, models, schedules
 from app.enums import Overlap, TaskState
 from app.models import Task
+from app.obstacles import task_groups
 from app.tasks import chains, manual, ownership, upcoming
 from app.tasks.pauses import stops
 
@@ -38,6 +39,9 @@ def lock_prefixed(session: Session, items: Sequence[Fields]) -> dict[str, list[T
     for name in by_name:
         names_by_length[len(name)].append(name)
     query = select(Task).where(
+        # `ix_tasks_groups` needs these two conditions to skip the tasks of other targets
+        Task.queue.in_(task_groups.find_queues(session)),
+        ~models.is_system(Task),
         Task.target.in_({item["target"] for item in items}),
         or_(*(func.right(Task.name, length).in_(names) for length, names in names_by_length.items())),
         Task.call_id.is_(None),
