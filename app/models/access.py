@@ -93,6 +93,8 @@ class AuditEntry(Base):
         Index("ix_audit_actor", "actor", "id"),
         Index("ix_audit_at", "at"),
         Index("ix_audit_deletions", "id", postgresql_where=text("action = 'delete'")),
+        Index("ix_audit_rare_actions", "action", "id", postgresql_where=text("action <> 'create'")),
+        Index("ix_audit_rare_subjects", "subject", "id", postgresql_where=text("subject <> 'task'")),
     )
 
 
