@@ -34,17 +34,18 @@ TURNS = scale.pick(5, tiny=1)
 TASK_FILTERS = (
     *("", "state=paused", "state=completed", "state=deleted", "note=migration"),
     *(f"health={health}" for health in ("failing", "late", "healthy", "paused", "finished")),
-    *("label=customer:77", "label=region:7", "label=team:7", "label=team:none"),
-    *("target=debug.sleep", "target=debug.echo", "q=minder-77123", "q=reminder", "q=no-such-task"),
-    *("search=77123+reminder", "search=renewal", "search=no-such-task"),
+    *("label=customer:7", "label=region:7", "label=team:7", "label=team:none"),
+    *("target=debug.sleep", "target=debug.echo", "q=final+notice", "q=reminder", "q=no-such-task"),
+    *("search=final+reminder", "search=renewal", "search=no-such-task"),
 )
 LISTS = (
     *(f"/tasks?{each}" for each in TASK_FILTERS),
     *("/runs", "/runs?state=failed", "/runs?state=skipped", "/incidents", "/forecast", "/cluster"),
 )
 PAGES = ("/", "/tasks?order=newest", "/tasks?order=next", "/runs?q=no-such-task", "/forecast?label=team:7")
+ADDRESSES = (*(f"/api/v1{each}" for each in LISTS), *LISTS, *PAGES)
 KEYS: dict[str, dict[str, Any]] = {
-    "customer": {"labels": {"customer": "77"}},
+    "customer": {"labels": {"customer": "7"}},
     "team": {"labels": {"team": "7"}},
     "queue": {"labels": {}, "queues": ["rare"]},
 }
@@ -123,8 +124,7 @@ def _time(name: str) -> float:
 @cache
 def _cases() -> dict[str, Callable[[], object]]:
     admin = _requester(os.environ["PUNCTUAL_ADMIN_KEY"])
-    addresses = (*(f"/api/v1{each}" for each in LISTS), *LISTS, *PAGES)
-    cases: dict[str, Callable[[], object]] = {address: partial(admin, address) for address in addresses}
+    cases: dict[str, Callable[[], object]] = {address: partial(admin, address) for address in ADDRESSES}
     cases |= {f"POST {address}": partial(admin, address, body) for address, body in POSTS.items()}
     for name, restrictions in KEYS.items():
         with db.transaction() as session:

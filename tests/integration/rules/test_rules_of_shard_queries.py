@@ -11,6 +11,7 @@ from sqlalchemy import Engine, event, text
 from support.browsing import token
 from support.callers import KEY, signed_in
 from support.chains import after
+from support.routes import address_of, all_routes, sign_in
 from support.shards import key_for
 from support.stores import ROOT
 
@@ -39,14 +40,6 @@ def _patient_lists(monkeypatch):
     monkeypatch.setattr(lists, "FIRST_LIMIT", 60)
 
 
-def sign_in(app, key):
-    """Return a client for both the API and the pages."""
-    client = signed_in(app, key)
-    answer = client.post("/sign-in", data={"csrf_token": token(client.get("/sign-in").text), "key": key})
-    assert answer.status_code == 303
-    return client
-
-
 def populate(system, app):
     """Give each shard tasks that have everything in common with those of the other one. Return their restricted key."""
     system.call("PUT", "/calendars/office", json={"weekend": []})
@@ -69,12 +62,9 @@ def populate(system, app):
 
 def requests_about(app, subject):
     """Yield the method and the address of each route whose arguments are in `subject`."""
-    adapter = app.url_map.bind("localhost")
-    for rule in app.url_map.iter_rules():
-        if auth.RULES[rule.endpoint] and rule.arguments <= subject.keys():
-            for method in sorted(rule.methods - {"HEAD", "OPTIONS"}):
-                values = {name: subject[name] for name in rule.arguments}
-                yield method, adapter.build(rule.endpoint, values, method=method)
+    for method, rule in all_routes(app):
+        if auth.RULES[rule.endpoint] and (address := address_of(rule, subject)):
+            yield method, address
 
 
 @contextmanager

@@ -25,12 +25,19 @@ def start_system(app, redis_client, start=None):
     for connection in _each_shard():
         tables.empty(connection, keep=["shard_membership"])
     redis_client.flushdb()
+    with open_system(app, start) as system:
+        yield system
+
+
+@contextmanager
+def open_system(app, start=None, kind_of_clock=Clock):
+    """Like `start_system`, but on the stores as they are."""
     clear_caches()
     with ExitStack() as stack:
         monkeypatch = stack.enter_context(pytest.MonkeyPatch.context())
         monkeypatch.setattr(FirstCanary, "slot", FirstCanary.slot)
         swallowed = stack.enter_context(_swallowed_errors())
-        clock = Clock(monkeypatch, start)
+        clock = kind_of_clock(monkeypatch, start)
         broker = stack.enter_context(closing(Broker(monkeypatch)))
         yield stack.enter_context(closing(System(signed_in(app), clock, broker)))
     assert not swallowed, swallowed[0]

@@ -57,9 +57,9 @@ class Worker:
     event_loops = 0
 
     def __init__(
-        self, broker, name, queues=(messages.DEFAULT_QUEUE, messages.CALLS_QUEUE), processes=4, shard=0, targets=TARGETS
+        self, broker, name, queues=(messages.DEFAULT_QUEUE, messages.CALLS_QUEUE), processes=4, shard=0, targets=None
     ):
-        self.targets = targets
+        self.targets = TARGETS if targets is None else targets
         self.broken_modules = {}
         self.offer = None
         self.shard = shard
