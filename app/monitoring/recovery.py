@@ -169,7 +169,8 @@ _FIND_RESOLUTIONS = text(f"""
         END AS resolution
     FROM incidents
     JOIN tasks ON tasks.id = incidents.task_id
-    WHERE incidents.closed_at IS NULL AND incidents.id > :after
+    -- With a range of ids, PostgreSQL might read the primary key, and so all closed incidents. `coalesce` hides it.
+    WHERE incidents.id = ANY (ARRAY(SELECT id FROM incidents WHERE closed_at IS NULL AND coalesce(id > :after, false)))
     ORDER BY incidents.id
     LIMIT :limit
 """).bindparams(  # noqa: S608 - constants

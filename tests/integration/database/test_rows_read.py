@@ -125,6 +125,19 @@ def test_closing_a_sudden_wave_of_incidents_reads_each_only_a_few_times(database
     assert rows < 20 * recovery.BATCH
 
 
+def test_the_check_of_open_incidents_reads_no_closed_ones(database, fields):
+    """After a wave, the statistics still describe a table of open incidents."""
+    with db.transaction() as session:
+        session.execute(text("TRUNCATE incidents"))
+        created = lifecycle.create_many(session, db.now(session), [fields() for _ in range(500)])
+        incidents.report(session, IncidentKind.FAILED, [incidents.Problem(task_id=task.id) for task in created])
+        session.execute(text("ANALYZE incidents"))
+        session.execute(text("UPDATE incidents SET closed_at = now(), resolution = 'dismissed'"))
+        rows = rows_read(session, recovery.close)
+        session.rollback()
+    assert rows < 100
+
+
 @pytest.mark.parametrize("analyzed", ["never", "when empty", "when full"])
 def test_the_forecast_reads_each_task_of_a_burst_only_a_few_times(analyze, fields, analyzed):
     count = 2_000
