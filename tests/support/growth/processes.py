@@ -73,7 +73,7 @@ def _turn(meter, thread):
 
 
 def do_due_work(meter, system, name, url):
-    """Let each chore find work. `name` tells the tasks of two calls apart, and `url` receives the calls."""
+    """Let each chore find work. `name` is a prefix for names, and `url` receives the calls."""
     app = system.add_app()
     _create_tasks(system, name, url)
     system.advance(4)
