@@ -31,7 +31,7 @@ MAX_ADDED = 60
 
 PARTIAL = (
     "The effect counts only {:,} of the other due tasks, so more runs may be late than it shows. With more tasks, a dry"
-    " run needs a current forecast of a beat, and a key that is not restricted to labels."
+    " run needs a key that is not restricted to labels, and a current forecast. Beats store one about every minute."
 )
 NEW_TASKS = "The effect leaves out some of the tasks that were created since the last forecast. Try again in a minute."
 

@@ -141,7 +141,7 @@ def _missing_target(call: Call, offers: Sequence[Offer]) -> Obstacle:
     return Obstacle(
         kind=ObstacleKind.UNKNOWN_TARGET,
         message=f"{missing}.",
-        remedy="If it was renamed, edit the task or roll back."
+        remedy="If it was renamed, edit the task or roll back. If another queue has it, move the task there."
         " Otherwise add its module to PUNCTUAL_TASK_MODULES and run `punctual reload`.",
     )
 

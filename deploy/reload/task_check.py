@@ -29,6 +29,8 @@ from punctual.text import wording
 
 MAX_CAUSES = 20
 
+BREAKS = "would break"
+
 
 class Comparison(NamedTuple):
     """A line for each cause that would keep tasks from running after a reload."""
@@ -67,7 +69,7 @@ def compare(
             found = preview.compare(session, before, preview.Setup(coming, channels))
         new += found.new
         remaining += found.remaining
-    return Comparison(_describe(new, "would break"), _describe(remaining, "still cannot run"))
+    return Comparison(_describe(new, BREAKS), _describe(remaining, "still cannot run"))
 
 
 def describe_failure(exc: Exception) -> str:
@@ -100,7 +102,7 @@ def _queues_of_targets(session: Session, patterns: Collection[str]) -> set[str]:
 
 def _consequence(finding: Obstacle, of_obstacle: str) -> str:
     if finding.kind == rules.UNKNOWN_CHANNEL:
-        return "would lose notifications"
+        return "would lose notifications" if of_obstacle == BREAKS else "cannot send all notifications"
     return "may fail" if isinstance(finding, rules.Risk) else of_obstacle
 
 

@@ -73,11 +73,15 @@ def test_the_tasks_of_an_app_break_only_if_their_pattern_is_removed(local, confi
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("system_settings", [{"PUNCTUAL_CHANNEL_HR": "json://127.0.0.1:9/never-notified"}])
-def test_removing_a_channel_names_its_tasks_in_all_queues(local, system_settings):
+def test_removing_a_channel_names_its_tasks_in_all_queues(local, system_settings, configure):
     local.create(name="payroll", queue="reports", schedule=YEARLY, notify={"channels": ["hr"]})
     assert compare(TARGETS, ["hr"]) == ([], [])
     [line] = compare(TARGETS, []).new
     assert line.startswith('1 task would lose notifications: "payroll". The channel hr is not set')
+    configure(PUNCTUAL_CHANNEL_HR="")
+    new, [remaining] = compare(TARGETS, [])
+    assert not new
+    assert remaining.startswith('1 task cannot send all notifications: "payroll".')
 
 
 def test_an_unavailable_database_does_not_pass_the_check(tmp_path):
