@@ -83,7 +83,8 @@ def _parser() -> argparse.ArgumentParser:
         nargs="?",
         const=DEFAULT_AGED_TASKS,
         metavar="TASKS",
-        help=f"measure beside so many tasks and a year of their history (default: {DEFAULT_AGED_TASKS})",
+        help="measure beside so many tasks and a year of their history"
+        f" ({history.MIN_TASKS} or more; default: {DEFAULT_AGED_TASKS})",
     )
     parser.add_argument("--json", type=Path, metavar="FILE", help="write all values to this file")
     parser.add_argument("--chart", type=Path, metavar="FILE", help="draw the results of `peers` into this SVG file")
