@@ -55,9 +55,7 @@ class Cursor:
 
     def fetch(self, session: Session, query: Executable, limit: int, **values: Any) -> Sequence[Any]:
         """Return the next rows of a query that is ordered by `time` and `id`, and move behind them."""
-        db.join_by_key(session)
-        # with outdated statistics, PostgreSQL might read all rows by another index, and sort them for each batch
-        session.execute(text("SET LOCAL enable_sort = off"))
+        db.join_by_key(session, in_index_order=True)
         rows = db.execute(session, query, values | {"after": self.time, "after_id": self.id, "limit": limit}).all()
         self.has_more = len(rows) == limit
         if rows:
