@@ -15,6 +15,7 @@ from sqlalchemy import (
     Select,
     Text,
     Uuid,
+    cast,
     false,
     func,
     literal,
@@ -24,6 +25,7 @@ from sqlalchemy import (
     text,
     true,
     union,
+    union_all,
 )
 from sqlalchemy.dialects.postgresql import aggregate_order_by
 from sqlalchemy.orm import Session
@@ -79,12 +81,20 @@ def causes(session: Session) -> list[Cause]:
 
 def _causes_in_shard(session: Session) -> list[Cause]:
     stored = by_cause(OF_ACTIVE_TASKS.where(_is_visible(session)).limit(MAX_READ))
-    found = _mark_cut([read_cause(row) for row in session.execute(stored)])
-    if queues := _unserved_queues(session):
-        tasks = _in_queues(session, queues).add_columns(Task.name, Task.queue, null().label("since"))
-        rows = session.execute(_summarize(tasks.limit(MAX_READ), "queue"))
-        found += _mark_cut([_with_tasks(no_worker(row.queue), row) for row in rows])
-    return found
+    tasks = _in_queues(session, func.array(_UNSERVED_QUEUES.scalar_subquery())).add_columns(
+        Task.name,
+        literal(str(ObstacleKind.NO_WORKER)).label("kind"),
+        Task.queue.label("message"),  # until `no_worker` words it
+        literal("").label("remedy"),
+        cast(null(), TaskObstacle.since.type).label("since"),
+    )
+    of_tasks, of_queues = [], []
+    for cause in map(read_cause, session.execute(union_all(stored, by_cause(tasks.limit(MAX_READ))))):
+        if cause.obstacle.kind == ObstacleKind.NO_WORKER:
+            of_queues.append(replace(cause, obstacle=no_worker(cause.obstacle.message)))
+        else:
+            of_tasks.append(cause)
+    return _mark_cut(of_tasks) + _mark_cut(of_queues)
 
 
 def _mark_cut(found: list[Cause]) -> list[Cause]:
@@ -95,12 +105,8 @@ def _mark_cut(found: list[Cause]) -> list[Cause]:
 
 def by_cause(chosen: Select[*tuple[Any, ...]], *further: str) -> Select[*tuple[Any, ...]]:
     """Group some rows of OF_ACTIVE_TASKS by their obstacle, and by further columns."""
-    return _summarize(chosen, "kind", "message", "remedy", *further)
-
-
-def _summarize(chosen: Select[*tuple[Any, ...]], *names: str) -> Select[*tuple[Any, ...]]:
     rows = chosen.subquery().c
-    keys = [rows[name] for name in names]
+    keys = [rows[name] for name in ("kind", "message", "remedy", *further)]
     return select(
         *keys,
         func.count().label("number"),
@@ -112,10 +118,7 @@ def _summarize(chosen: Select[*tuple[Any, ...]], *names: str) -> Select[*tuple[A
 
 def read_cause(row: Any) -> Cause:
     """Convert a row of `by_cause`."""
-    return _with_tasks(Obstacle(kind=row.kind, message=row.message, remedy=row.remedy), row)
-
-
-def _with_tasks(obstacle: Obstacle, row: Any) -> Cause:
+    obstacle = Obstacle(kind=row.kind, message=row.message, remedy=row.remedy)
     examples = list(map(Example, row.ids, row.names))
     return Cause(obstacle=obstacle, count=row.number, examples=examples, since=row.since)
 
@@ -177,7 +180,9 @@ def _find_unserved(session: Session) -> tuple[ColumnElement[bool], Sequence[UUID
     if shards.others():  # each shard has its own workers
         buckets = layout.buckets_of(shards.current(), shards.count(), settings.load().PUNCTUAL_BUCKETS)
         condition &= Task.bucket.in_(buckets)
-    return condition, session.scalars(_in_queues(session, queues).limit(task_terms.MAX_CANDIDATES + 1)).all()
+    return condition, session.scalars(
+        _in_queues(session, literal(queues, ARRAY(Text))).limit(task_terms.MAX_CANDIDATES + 1)
+    ).all()
 
 
 def _first_blocked(session: Session, condition: ColumnElement[bool], limit: int) -> Select[UUID]:
@@ -187,7 +192,7 @@ def _first_blocked(session: Session, condition: ColumnElement[bool], limit: int)
     queues = _unserved_queues(session)
     if not queues:
         return stored
-    both = union(stored, _in_queues(session, queues).where(condition).limit(limit)).subquery()
+    both = union(stored, _in_queues(session, literal(queues, ARRAY(Text))).where(condition).limit(limit)).subquery()
     return select(both.c.task_id).order_by(both.c.task_id).limit(limit)
 
 
@@ -195,10 +200,10 @@ def _unserved_queues(session: Session) -> Sequence[str]:
     return session.scalars(_UNSERVED_QUEUES).all()
 
 
-def _in_queues(session: Session, queues: Sequence[str]) -> Select[UUID]:
-    """Return a query for the active tasks of some queues, in the order of `ix_tasks_groups`."""
+def _in_queues(session: Session, queues: ColumnElement[Any]) -> Select[UUID]:
+    """Return a query for the active tasks of an array of queues, in the order of `ix_tasks_groups`."""
     query = select(Task.id.label("task_id")).where(models.is_in_use(Task), ~models.is_system(Task))
-    query = query.where(Task.queue.in_(queues), _IS_ACTIVE, task_terms.candidates(session).include())
+    query = query.where(Task.queue == func.any(queues), _IS_ACTIVE, task_terms.candidates(session).include())
     return query.order_by(Task.queue, Task.state, Task.target, Task.id)
 
 
@@ -215,7 +220,7 @@ def _is_visible(session: Session) -> ColumnElement[bool]:
 
 _IS_ACTIVE = Task.state == TaskState.ACTIVE
 IS_CURRENT = TaskObstacle.kind != ObstacleKind.NO_WORKER  # see `TaskObstacle`
-_UNSERVED_QUEUES = text(nodes.UNSERVED_QUEUES)
+_UNSERVED_QUEUES = text(nodes.UNSERVED_QUEUES).columns(unserved=Text)
 
 OF_ACTIVE_TASKS = (
     select(TaskObstacle, Task.name).join(Task, Task.id == TaskObstacle.task_id).where(_IS_ACTIVE, IS_CURRENT)

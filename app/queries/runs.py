@@ -87,6 +87,8 @@ def _page(session: Session, *, limit: int, after: str | None, **filters: Any) ->
 def _are_few_and_open(session: Session, states: set[Any]) -> bool:
     if not states or not states.issubset(OPEN):
         return False
+    if states == {RunState.RUNNING}:  # the concurrency of the workers bounds their number
+        return True
     in_index = select(Run.state).where(run_conditions.in_state(*states)).order_by(Run.state)
     return db.execute(session, in_index.offset(MAX_SORTED).limit(1), {}).first() is None
 
