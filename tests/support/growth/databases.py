@@ -83,7 +83,7 @@ class Trial:
                 databases.execute(shard, "CLUSTER rollups USING pk_rollups")
                 databases.execute(shard, "VACUUM")
             with self._system(databases, end) as system:
-                processes.follow_across_shards(system)
+                processes.follow_across_shards(system, self.url)
                 processes.run_threads(self.meter, system)
                 processes.check_installation(self.meter, system)
                 costs["fresh statistics"] |= {f"{case} on two shards": cost for case, cost in self.meter.take().items()}

@@ -194,10 +194,12 @@ def check_installation(meter, system):
         list(servers.databases("", ""))
 
 
-def follow_across_shards(system):
+def follow_across_shards(system, url):
     system.call("PUT", "/limits/of-shards", json={"concurrency": 1})
     system.call("PUT", "/calendars/of-shards", json={"weekend": []})
     for shard in (0, 1):
         system.create(shard, name=f"first in {shard}", schedule={"type": "once", "at": system.clock.at(4)})
         system.create(shard + 1, schedule=after(f"first in {shard}"))
+        # otherwise only the incidents that happen to be left from before would decide whether `notify` has work
+        system.create(shard, target="debug.fail", notify={"webhook": f"{url}/{shard}"})
     system.run_for(12, step=STEP)
