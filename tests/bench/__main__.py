@@ -14,6 +14,7 @@ from bench import catalog, chart, environment, figures, history, saved, scale, s
 from bench.catalog import BENCHMARKS, GROUPS
 from deploy.local import supervisor
 from deploy.local.supervisor import interrupts
+from drill import cancellations
 
 DEFAULT_ROUNDS = 5
 
@@ -22,7 +23,7 @@ DEFAULT_AGED_TASKS = 100_000
 VARIABLES = """\
 variables:
   BROKER_URL, REDIS_URL  use these servers, and empty them; they must be empty at the start
-  DATABASE_URL           create a temporary database on this server
+  DATABASE_URL           create a temporary database on this server; cancelled statements are then not reported
   BENCH_CGROUP           the folder of a control group for the worker of `defaults`
   BENCH_KEEP=1           keep the databases of `growth`"""
 
@@ -45,11 +46,11 @@ def main() -> int:
     interrupts.interrupt_on_signal()
     rounds = []
     try:
-        with environment.stores():
+        with environment.stores() as server_log:
             # in turns, so that a busy minute does not affect only one benchmark
             for number in range(1, options.rounds + 1):
                 names = [name for name in options.names if number <= BENCHMARKS[name].max_rounds]
-                rounds += [_measure(name, number) for name in names]
+                rounds += [_measure(name, number, server_log) for name in names]
             _report(rounds, options)  # before the clean-up, which fails if a database has ended
     except KeyboardInterrupt:
         return 130
@@ -126,10 +127,11 @@ def _choose_aged(parser: argparse.ArgumentParser, options: argparse.Namespace) -
     os.environ[history.VARIABLE] = str(scale.pick(options.aged, tiny=history.MIN_TASKS))
 
 
-def _measure(name: str, number: int) -> Round:
+def _measure(name: str, number: int, server_log: Path | None) -> Round:
     """Run a benchmark once, and log its figures or its failure."""
     started = time.monotonic()
     environment.LAST_OUTPUT.clear()
+    log = cancellations.Log([server_log] if server_log else [])
     try:
         history.reset()
         measured = pkgutil.resolve_name(BENCHMARKS[name].function)()
@@ -139,14 +141,18 @@ def _measure(name: str, number: int) -> Round:
         if not isinstance(exc, environment.NotReached | supervisor.StartError):
             traceback.print_exc()
         failed = Round(benchmark=name, number=number, has_failed=True)
-        output = "".join(f"\n    {line}" for line in environment.LAST_OUTPUT)
-        _log(f"bench: {failed} failed: {exc}{output}")
+        _log(f"bench: {failed} failed: {exc}", *environment.LAST_OUTPUT, *cancellations.lines(log.statements()))
         return failed
+    cancelled = log.statements()
+    if server_log:
+        count = figures.Figure(name=figures.cancelled_name(name), value=len(cancelled), unit="statements")
+        measured = [*measured, count]
     done = Round(benchmark=name, number=number, measured=measured)
-    values = ", ".join(f"{figure.value:,.2f} {figure.unit}" for figure in measured)
+    title = f"{done} took {time.monotonic() - started:.0f} s:"
     if scale.is_tiny():
-        values = "works"
-    _log(f"{done} took {time.monotonic() - started:.0f} s: {values}")
+        _log(f"{title} works", *cancellations.lines(cancelled))
+    else:
+        _log(title, *figures.round_lines(measured), *cancellations.lines(cancelled))
     return done
 
 
@@ -185,8 +191,8 @@ def _figures(rounds: Sequence[Round]) -> list[figures.Figure]:
     return measured
 
 
-def _log(line: str) -> None:
-    print(line, file=sys.stderr, flush=True)
+def _log(line: str, *details: str) -> None:
+    print(line, *details, sep="\n    ", file=sys.stderr, flush=True)
 
 
 if __name__ == "__main__":

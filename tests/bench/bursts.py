@@ -3,10 +3,11 @@
 Also a backlog that a worker finds when it starts: the runs that it records per second.
 """
 
+import time
 from datetime import datetime, timedelta
 
 from app import clock
-from bench import load, scale
+from bench import load, scale, usage
 from bench.figures import Figure
 
 SYNCED_PER_SECOND = 1_000
@@ -66,19 +67,22 @@ def measure(
         if is_daily:
             load.make_daily(slot)
         load.wait_until_synced(before=slot)
-        remaining = (slot - clock.now()).total_seconds()
-        load.wait_for("succeeded", count, since=slot, within=remaining + 60 + count / 100, target=target)
+        time.sleep(max(0.0, (slot - clock.now()).total_seconds() - usage.LEAD))
+        meter = usage.Meter(usage.punctual())
+        load.wait_for("succeeded", count, since=slot, within=usage.LEAD + 60 + count / 100, target=target)
+        costs = usage.by_kind(name, meter.used())
         runs = load.delays_after_slot(slot, target)
     # a run that was claimed before the beat had recorded its sending has no such timestamp
     last = {
         column: max((run[column] for run in runs if run[column] is not None), default=None)
         for column in load.TIME_COLUMNS
     }
-    return [
+    delays = [
         Figure(name=f"{name}: last {column.removesuffix('_at')}", value=value, unit="s")
         for column, value in last.items()
         if value is not None
     ]
+    return delays + costs
 
 
 def _backlog(name: str, *, single: bool) -> list[Figure]:

@@ -20,6 +20,7 @@ BENCHMARKS = {
     "limit-gap": Benchmark("bench.lateness:limit_gap", "time from an end to the next start under a full limit"),
     "calendar": Benchmark("bench.calendars:edit", "edit of a calendar with 100,000 tasks (or TASKS), under load"),
     "stock-steady": Benchmark("bench.stock_comparison:steady", "steady on stock Celery"),
+    "steady-cost": Benchmark("bench.steady_cost:measure", "CPU time at 10 runs per second and idle; also of others"),
     "burst": Benchmark("bench.bursts:burst", "10,000 empty functions at once"),
     "stock-burst": Benchmark("bench.stock_comparison:burst", "the same on stock Celery"),
     "daily": Benchmark("bench.recurring:punctual", "10,000 empty functions with the same cron expression"),
@@ -53,7 +54,9 @@ BENCHMARKS = {
     "peers-20k": Benchmark("bench.peers:double", "the same with 20,000"),
     "peers-100k": Benchmark("bench.peers:huge", "the same with 100,000; only one round", max_rounds=1),
     "peers-https": Benchmark("bench.peers:https", "10,000 HTTPS calls, with HTTP/2 and without; needs Debian"),
-    "peers-https-50": Benchmark("bench.peers:https_50", "the same to 50 hosts"),
+    "peers-https-50": Benchmark("bench.peers:https_50", "10,000 HTTPS calls to 50 hosts"),
+    "peers-https-50-redis": Benchmark("bench.peers:redis_50", "the same, always with Redis as the broker"),
+    "peers-http2-50": Benchmark("bench.peers:http2_50", "the same with HTTP/2, and the usual broker"),
     "defaults-commands": Benchmark("bench.defaults:commands", "500 commands of 40 s, with default settings"),
     "defaults-functions": Benchmark("bench.defaults:functions", "100 functions that wait 8 s"),
     "defaults-threads": Benchmark("bench.defaults:threads", "1,000 threaded functions that wait 5 s"),
@@ -109,7 +112,7 @@ OLD_NAMES = {
     "http-tls-one-host": "peers-https",
 }
 
-HEADLINE = ("peers-https-50",)
+HEADLINE = ("peers-https-50", "peers-https-50-redis")
 """The benchmarks behind the README's figures. One round of them must end within 15 minutes on two slow cores."""
 
 GROUPS = {
@@ -117,7 +120,7 @@ GROUPS = {
     "apps": tuple(name for name in BENCHMARKS if name.startswith("app-")),
     "defaults": tuple(name for name in BENCHMARKS if name.startswith("defaults-")),
     "http": tuple(name for name in BENCHMARKS if name.startswith("http-")),
-    "peers": ("peers-instant", "peers-spread", "peers-20k", "peers-100k", "peers-https", "peers-https-50"),
+    "peers": ("peers-instant", "peers-spread", "peers-20k", "peers-100k", "peers-https", *HEADLINE, "peers-http2-50"),
     "stock": ("burst", "stock-burst", "steady", "stock-steady"),
     "schedulers": ("daily", "stock-daily", "apscheduler-daily"),
     "backlogs": ("backlog", "backlog-batched", "stock-backlog"),

@@ -54,8 +54,11 @@ class NotReached(Exception):
 
 
 @contextmanager
-def stores() -> Iterator[None]:
-    """Set the settings to separate databases, for this process and its children. May raise NotOurs."""
+def stores() -> Iterator[Path | None]:
+    """Set the settings to separate databases, for this process and its children. May raise ForeignData.
+
+    Yield the log of PostgreSQL, or None if the server was given.
+    """
     with tempfile.TemporaryDirectory(prefix="punctual-bench-") as folder:
         data = Path(folder)
         data.chmod(0o711)  # root's embedded PostgreSQL runs as another account, which must pass this folder
@@ -68,7 +71,7 @@ def stores() -> Iterator[None]:
             with _database(f"punctual_bench_{os.getpid()}"):
                 os.environ |= _stock()
                 _check_empty()
-                yield
+                yield data / "postgresql.log" if "DATABASE_URL" in urls else None
                 clean()
 
 

@@ -2,6 +2,7 @@
 
 import itertools
 import json
+import os
 import tempfile
 import time
 import urllib.request
@@ -27,9 +28,6 @@ TARGET = "http.request"
 QUICK = "/100/0"
 IN_FLIGHT = scale.count(2_000)
 STEADY = f"{lateness.PER_SECOND} HTTP calls/s for {lateness.SECONDS} s"
-
-METER_LEAD = 1.0
-"""Seconds before the slot from which processor time counts. Creating the tasks is no cost of the calls."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -120,7 +118,7 @@ def burst(shape: Shape = shapes.INSTANT) -> list[Figure]:
         first = slot_ahead(shape.count)
         slots = [first + timedelta(seconds=delay) for delay in shape.delays()]
         _fill(receiver, slots, QUICK, HOSTS[: shape.hosts], **shape.fields)
-        time.sleep(max(0.0, (first - clock.now()).total_seconds() - METER_LEAD))
+        time.sleep(max(0.0, (first - clock.now()).total_seconds() - usage.LEAD))
         meter = usage.Meter(usage.punctual())
         if clock.now() > first and not scale.is_tiny():
             raise environment.NotReached("Punctual was not ready at the slot")
@@ -231,6 +229,8 @@ def _running(shape: Shape = shapes.INSTANT) -> Iterator[Receiver]:
         env = {"SSL_CERT_FILE": receiver.certificate} if receiver.certificate else {}
         if shape.has_http2:
             env["PUNCTUAL_HTTP2"] = "on"
+        if shape.has_redis_broker:
+            env["BROKER_URL"] = os.environ["REDIS_URL"]
         with load.running(env=env):
             yield receiver
 

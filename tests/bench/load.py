@@ -175,7 +175,7 @@ def wait_for(state: str, count: int, *, since: datetime, within: float, target: 
     environment.wait(lambda: states().get(state, 0) >= count, within=within, missing=missing)
 
 
-def delays_after_slot(since: datetime, target: str = TARGET) -> list[Mapping[str, Any]]:
+def delays_after_slot(since: datetime, target: str = TARGET, *, only_started: bool = False) -> list[Mapping[str, Any]]:
     """Return for each run from `since` on the seconds from its slot to each timestamp. Raise Missing for early
     runs."""
     columns = ", ".join(f"extract(epoch FROM {column} - scheduled_for)::float AS {column}" for column in TIME_COLUMNS)
@@ -184,6 +184,8 @@ def delays_after_slot(since: datetime, target: str = TARGET) -> list[Mapping[str
         delays: list[Mapping[str, Any]] = [
             dict(row) for row in session.execute(query, {"since": since, "target": target}).mappings()
         ]
+    if only_started:
+        delays = [run for run in delays if run["started_at"] is not None]
     early = [run for run in delays if run["started_at"] < 0]
     if early:
         raise NotReached(f"{len(early)} runs started before their slot, so the figures are invalid: {early[:3]}")

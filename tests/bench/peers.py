@@ -57,7 +57,9 @@ small = partial(compare, shapes.SMALL)
 double = partial(compare, shapes.DOUBLE)
 huge = partial(compare, shapes.HUGE)
 https = partial(compare, shapes.HTTPS, shapes.HTTP2)
-https_50 = partial(compare, shapes.HTTPS_50, shapes.HTTP2_50)
+https_50 = partial(compare, shapes.HTTPS_50)
+redis_50 = partial(compare, shapes.REDIS_50)
+http2_50 = partial(compare, shapes.HTTP2_50)
 
 
 def bare(shape: Shape = shapes.INSTANT) -> list[Figure]:

@@ -12,13 +12,13 @@ import psutil
 
 from app import clock
 from bench import environment, load, scale, usage
-from bench.figures import PUNCTUAL, Figure
+from bench.figures import PREVIOUS, PUNCTUAL, Figure
 from drill import previous_release
 
 RUNS = scale.count(1_000)
 BURSTS = scale.pick(4, tiny=1)
 STATES = {"bench.empty": "succeeded", "bench.logging": "succeeded", "bench.failing": "failed"}
-QUEUES = {PUNCTUAL: "current", "the previous release": "previous"}
+QUEUES = {PUNCTUAL: "current", PREVIOUS: "previous"}
 
 
 def measure():

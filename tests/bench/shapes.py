@@ -1,4 +1,7 @@
-"""The shapes of bursts of HTTP calls that `script/bench peers` measures."""
+"""The shapes of bursts of HTTP calls that `script/bench peers` measures, and the figures of `steady-cost`.
+
+The manual reads these names too, so this module imports nothing of the product.
+"""
 
 from dataclasses import dataclass, field
 from typing import Any
@@ -22,6 +25,8 @@ class Shape:
     is_encrypted: bool = False
     has_http2: bool = False
     """Whether the receiver supports HTTP/2, and `PUNCTUAL_HTTP2` is on."""
+    has_redis_broker: bool = False
+    """Whether the Redis of the schedule is the broker too, instead of BROKER_URL."""
     remark: str = ""
 
     @property
@@ -63,3 +68,16 @@ HTTPS = Shape(is_encrypted=True, remark=" to one host")
 HTTP2 = Shape(is_encrypted=True, has_http2=True, remark=" to one host, HTTP/2")
 HTTPS_50 = Shape(is_encrypted=True, hosts=50, remark=" to 50 hosts")
 HTTP2_50 = Shape(is_encrypted=True, hosts=50, has_http2=True, remark=" to 50 hosts, HTTP/2")
+REDIS_50 = Shape(is_encrypted=True, hosts=50, has_redis_broker=True, remark=" to 50 hosts, through Redis")
+
+SINGLE_RUN_DELAY = "10 runs/s: lateness p50"
+RUN_COST_RATIO = "10 runs/s: CPU per run, against stock Celery"
+IDLE_COST_RATIO = "no runs: CPU, against the previous release"
+
+
+def run_cost_name(kind: str) -> str:
+    return f"10 runs/s: CPU per run, {kind}"
+
+
+def idle_cost_name(kind: str) -> str:
+    return f"no runs: CPU, {kind}"

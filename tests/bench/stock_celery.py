@@ -9,7 +9,7 @@ import json
 import os
 import time
 from collections.abc import Sequence
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from celery import Celery
@@ -75,6 +75,13 @@ def register(slots: Sequence[datetime], task: Any = echo, *, is_daily: bool = Fa
             pipe.hset(entry.key, "meta", meta)
             pipe.zadd(app.redbeat_conf.schedule_key, {entry.key: entry.score})
         pipe.execute()
+
+
+def register_intervals(slots: Sequence[datetime], every: int) -> None:
+    """Write an entry for each slot that is due then, and again after so many seconds."""
+    for number, slot in enumerate(slots):
+        last_run_at = slot - timedelta(seconds=every)
+        RedBeatSchedulerEntry(f"bench-{number}", echo.name, every, last_run_at=last_run_at, app=app).save()
 
 
 def _definition(entry: RedBeatSchedulerEntry) -> dict[str, Any]:

@@ -26,7 +26,7 @@ def burst_20ms() -> list[Figure]:
 def measure(count: int, name: str, task: Any, *, is_daily: bool = False) -> list[Figure]:
     """Entries due at the same instant: the start of the last one, and the time when its result was stored."""
     count = scale.count(count)
-    with _running(beats=1):
+    with running(beats=1):
         _warm_up()
         slot = bursts.minute_ahead(count) if is_daily else bursts.slot_ahead(count)
         stock_celery.register([slot] * count, task, is_daily=is_daily)
@@ -42,7 +42,7 @@ def measure(count: int, name: str, task: Any, *, is_daily: bool = False) -> list
 
 def steady() -> list[Figure]:
     """Measure a steady load at the same instants as Punctual's."""
-    with _running(beats=1):
+    with running(beats=1):
         _warm_up()
         slots = lateness.instants(bursts.slot_ahead(lateness.PER_SECOND * lateness.SECONDS))
         stock_celery.register(slots)
@@ -52,11 +52,11 @@ def steady() -> list[Figure]:
 
 def backlog() -> list[Figure]:
     """Measure the results per second of messages that a worker finds when it starts. Its start is not counted."""
-    with _running(beats=1, workers=0):
-        with _running():
+    with running(beats=1, workers=0):
+        with running():
             _warm_up()
         _send(bursts.BACKLOG)
-        with _running():
+        with running():
             _wait_for(bursts.BACKLOG, within=300)
         results = _results()
     duration = max(finished for *_, finished in results) - min(started for _, started, _ in results)
@@ -65,7 +65,7 @@ def backlog() -> list[Figure]:
 
 
 @contextmanager
-def _running(*, beats: int = 0, workers: int = 1) -> Iterator[None]:
+def running(*, beats: int = 0, workers: int = 1) -> Iterator[None]:
     """Run stock processes. Yield when the worker answers; until then beat has an empty schedule."""
     lines = {f"stock beat.{n}": BEAT for n in range(beats)} | {f"stock worker.{n}": WORKER for n in range(workers)}
     with environment.running(lines):
@@ -94,19 +94,20 @@ def _send(count: int) -> None:
             stock_celery.echo.apply_async(producer=producer)
 
 
-def _wait_for(count: int, *, within: float) -> None:
-    def stored() -> int:
-        with environment.connection() as database:
-            table = database.execute("SELECT to_regclass('celery_taskmeta')").fetchone()
-            if table is None or table[0] is None:
-                return 0
-            row = database.execute("SELECT count(*) FROM celery_taskmeta").fetchone()
-            return row[0] if row else 0
+def count_stored() -> int:
+    with environment.connection() as database:
+        table = database.execute("SELECT to_regclass('celery_taskmeta')").fetchone()
+        if table is None or table[0] is None:
+            return 0
+        row = database.execute("SELECT count(*) FROM celery_taskmeta").fetchone()
+        return row[0] if row else 0
 
+
+def _wait_for(count: int, *, within: float) -> None:
     environment.wait(
-        lambda: stored() >= count,
+        lambda: count_stored() >= count,
         within=within,
-        missing=lambda: f"{stored()} of {count} of stock's results were stored",
+        missing=lambda: f"{count_stored()} of {count} of stock's results were stored",
     )
 
 

@@ -6,12 +6,18 @@ from contextlib import contextmanager, suppress
 
 import psutil
 
-from bench import load
-from bench.figures import PUNCTUAL, Figure
+from bench import figures, load
+from bench.figures import CPU_SECONDS, PUNCTUAL, Figure
 from bench.shapes import Shape
 
 CALLERS = "calling processes"
 """Punctual's event loops with their claims and records, or the processes of a peer."""
+
+BENCHMARK = "the benchmark"
+"""This process and the receiver. They share the cores with the system, but are no cost of its work."""
+
+LEAD = 1.0
+"""Seconds before the slot of a burst from which CPU time counts. Creating the tasks is no cost of their runs."""
 
 
 class Meter:
@@ -25,11 +31,11 @@ class Meter:
         return {kind: seconds - self.before[kind] for kind, seconds in self._seconds().items()}
 
     def per_call(self, shape: Shape, system: str = PUNCTUAL) -> list[Figure]:
+        """Return the seconds of each kind, and the cost of one call."""
         used = self.used()
-        return [
-            Figure(name=f"{shape.name}: processor, {kind}", value=seconds / shape.count * 1e6, unit="µs", system=system)
-            for kind, seconds in (used | {"all": sum(used.values())}).items()
-        ]
+        total = sum(seconds for kind, seconds in used.items() if kind != BENCHMARK)
+        cost = Figure(name=shape.processor_name, value=total / shape.count * 1e6, unit="µs", system=system)
+        return [*by_kind(shape.name, used, system), cost]
 
     def _seconds(self) -> dict[str, float]:
         """Return the time of each kind. It includes unlisted child processes, also ended ones."""
@@ -46,6 +52,13 @@ class Meter:
         return seconds
 
 
+def by_kind(work: str, used: Mapping[str, float], system: str = PUNCTUAL) -> list[Figure]:
+    return [
+        Figure(name=figures.cpu_name(work, kind), value=seconds, unit=CPU_SECONDS, system=system)
+        for kind, seconds in used.items()
+    ]
+
+
 def punctual() -> dict[str, list[psutil.Process]]:
     """Return the processes of the running system. Servers on other machines are missing."""
     servers = [each for each in psutil.process_iter(["name"]) if each.info["name"] in {"beam.smp", "redis-server"}]
@@ -55,6 +68,7 @@ def punctual() -> dict[str, list[psutil.Process]]:
         "beats": _started("beat"),
         "PostgreSQL": postgresql(),
         "RabbitMQ and Redis": servers,
+        BENCHMARK: [psutil.Process()],  # with its unlisted children
     }
 
 
@@ -99,5 +113,10 @@ def worker_memory() -> Iterator[list[float]]:
         thread.join()
 
 
+def children(*words: str) -> list[psutil.Process]:
+    """Return the children of this process that have all these words in their command."""
+    return [each for each in psutil.Process().children() if set(words) <= set(each.cmdline())]
+
+
 def _started(package: str) -> list[psutil.Process]:
-    return [each for each in psutil.Process().children() if f"{package}.main:celery_app" in each.cmdline()]
+    return children(f"{package}.main:celery_app")

@@ -4,7 +4,7 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from bench import chart, environment, figures, history
+from bench import chart, environment, figures, history, usage
 from bench.__main__ import main
 from bench.catalog import AGED, BENCHMARKS, GROUPS, HEADLINE, selected
 from bench.figures import STOCK, Figure, Row
@@ -33,7 +33,7 @@ def test_a_row_has_the_values_of_all_rounds_for_a_measurement_and_a_system():
         ("stock", [9.0], 9.0),
     ]
     ours, stock = figures.table(rows).splitlines()[1:]
-    assert ours.split()[-5:] == ["2.00", "1.00", "3.00", "s", "4.5x"]
+    assert ours.split()[-5:] == ["2.00", "3.00", "1.00", "s", "4.5x"]
     assert stock.startswith("last started, stock ")
     assert stock.split()[-1] == "s"
 
@@ -43,12 +43,16 @@ def test_the_table_and_the_chart_compare_medians_with_a_peer():
         Row(name="burst", unit="s", system="punctual", values=[2.0, 3.0, 4.4]),
         Row(name="burst", unit="s", system="a & b", values=[1.5]),
     ]
-    assert figures.table(rows).endswith("burst: Punctual takes 2.00 times as long as a & b")
+    assert figures.table(rows).endswith("burst: Punctual takes 2.00 times as long as a & b, 2.93 in its worst round")
     bars = ET.fromstring(chart.draw(rows)).findall("{*}g")
     assert [(name.text, bar.get("width"), value.text) for name, bar, _, value in bars] == [
         ("a & b", "150", "1.5 s"),
         ("Punctual", "300", "3.0 s"),
     ]
+
+
+def test_the_worst_round_of_a_rate_is_the_lowest():
+    assert Row(name="x", unit="runs/s", system="any", values=[2.0, 1.0, 3.0]).worst == 1.0
 
 
 def test_each_benchmark_is_selected_once_and_a_group_selects_its_members():
@@ -69,6 +73,35 @@ def saved(monkeypatch, tmp_path):
     monkeypatch.setattr("deploy.local.supervisor.interrupts.interrupt_on_signal", lambda: None)
     monkeypatch.setattr("sys.argv", ["bench", "soon", "steady", "--rounds=2", f"--json={path}"])
     return path
+
+
+CANCELLED = """\
+2090-01-01 00:00:00.000 UTC [7] ERROR:  canceling statement due to statement timeout
+2090-01-01 00:00:00.000 UTC [8] ERROR:  division by zero
+2090-01-01 00:00:00.000 UTC [8] STATEMENT:  SELECT 1 / 0
+2090-01-01 00:00:00.000 UTC [7] STATEMENT:  SELECT *
+\tFROM runs
+"""
+
+
+def test_each_round_reports_its_own_cancelled_statements_and_cpu_seconds(saved, monkeypatch, tmp_path, capsys):
+    log = tmp_path / "postgresql.log"
+    log.write_text(CANCELLED)
+    cancellations = iter([2, 0])
+
+    def soon():
+        log.write_text(log.read_text() + CANCELLED * next(cancellations))
+        return usage.by_kind("burst", {"beats": 1.5, "PostgreSQL": 4.0})
+
+    monkeypatch.setattr("bench.lateness.soon", soon)
+    monkeypatch.setattr(environment, "stores", lambda: contextlib.nullcontext(log))
+    assert main() == 0
+    values = {row["name"]: row["values"] for row in json.loads(saved.read_text())}
+    assert values["soon: cancelled statements"] == [2, 0]
+    assert values["steady: cancelled statements"] == [0, 0]
+    output = capsys.readouterr().err
+    assert "2 cancelled by statement timeout: SELECT * FROM runs\n" in output
+    assert output.count("CPU s: beats 1.5; PostgreSQL 4.0\n") == 2
 
 
 def test_the_results_are_kept_if_the_clean_up_fails(saved, monkeypatch):

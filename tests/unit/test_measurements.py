@@ -11,7 +11,7 @@ from manual.measured import faults, pages, performance, store
 from manual.measured.lookup import Lookup
 
 from bench import __main__ as bench
-from bench import catalog, environment, saved, scale
+from bench import catalog, environment, figures, saved, scale, shapes
 from bench.figures import Figure
 from drill import __main__ as drill
 from drill import checker, runner, scenarios, shortage_faults
@@ -85,8 +85,8 @@ def test_saving_replaces_only_the_benchmarks_that_ran(run_bench, tmp_path):
 
 def test_a_saved_delay_appears_in_the_pages_with_its_machine_and_is_bold_above_the_bound(run_bench, monkeypatch):
     monkeypatch.setattr(store, "machine", lambda: {"processor": "Abacus", "cores": 7})
-    run_bench("--rounds=1", "--save", values=[12.34])
-    assert "| 10,000 empty functions | **12.3 s** |  | `burst` | 1 |" in pages.render(PERFORMANCE)
+    run_bench("--rounds=3", "--save", values=[12.34, 15.0, 1.0])
+    assert "| 10,000 empty functions | **12.3 s** | **15.0 s** |  | `burst` | 3 |  |" in pages.render(PERFORMANCE)
     assert "Measured on 7 cores (Abacus)." in pages.render(PERFORMANCE)
 
 
@@ -96,10 +96,10 @@ def test_a_result_from_another_machine_removes_all_other_rows_of_its_table(run_b
     assert "`idle` |" in pages.render(PERFORMANCE)
     monkeypatch.setattr(store, "machine", lambda: {"processor": "Abacus", "cores": 7})
     run_bench("--rounds=1", "--save", values=[1.0])
-    shown_results = [name for name in store.load(store.BENCH) if pages.shown_figures(name)]
+    shown_results = [name for name in store.load(store.BENCH) if pages.shown_figures(name) and name != "steady-cost"]
     assert shown_results == ["burst", "shards", "shards-split", "size-10m"]
     assert "Abacus" not in pages.render(ROOT / "docs/guides/operating/shards.md")
-    rows = [line for line in pages.render(PERFORMANCE).splitlines() if line.startswith("| ")]
+    rows = [line for line in performance.table(Lookup()).splitlines() if line.startswith("| ")]
     assert [row.split(" | ")[0] for row in rows[2:]] == [
         "| **Bursts: time until the last start**",
         "| 10,000 empty functions",
@@ -129,6 +129,32 @@ def test_the_first_result_of_a_benchmark_replaces_the_note_in_the_readme(monkeyp
     readme = " ".join(pages.render(README).split())
     assert "On 7 cores (Abacus), 10,000 HTTPS calls" in readme
     assert "within 12.3 s" in readme
+
+
+def save_rounds(benchmark, rounds):
+    """Save rounds that each have one value for all required figures, and further figures."""
+    measured = []
+    for value, further in rounds:
+        for name, system in pages.shown_figures(benchmark):
+            measured.append(Figure(name=name, system=system, value=value, unit="s"))
+        measured += [Figure(name=name, value=each, unit="any") for name, each in further.items()]
+    saved.save(benchmark, measured, len(rounds))
+
+
+def test_the_pages_show_the_worst_round_of_a_burst_with_its_cpu_seconds_and_cancelled_statements():
+    benchmark = "peers-https-50-redis"
+    database, cancelled = figures.cpu_name(shapes.REDIS_50.name, "PostgreSQL"), figures.cancelled_name(benchmark)
+    usual = (6.0, {database: 4.0, cancelled: 0})
+    save_rounds(benchmark, [usual, (10.6, {database: 11.0, cancelled: 2}), usual])
+    assert "the median was 6.0 s and the worst round 10.6 s" in " ".join(pages.render(README).split())
+    page = pages.render(PERFORMANCE)
+    assert f"| 6.0 s | **10.6 s** | pg-boss: 6.0 s | `{benchmark}` | 3 | 2 |" in page
+    assert "| Redis 2 | 10.6 | 10.6 |  |  |  | 11.0 |  |  | 2 |" in page
+
+
+def test_the_cost_of_a_single_run_is_shown_beside_stock_celery():
+    save_rounds("steady-cost", [(1.0, {}), (3.0, {})])
+    assert "| stock Celery | 2.0 s | 2.0 s | 2.0 s | 2.0 s | 3.0 s | 2.0 s |" in pages.render(PERFORMANCE)
 
 
 def test_a_long_benchmark_has_only_its_own_number_of_rounds(run_bench, monkeypatch):
@@ -172,6 +198,8 @@ def test_a_tiny_run_fails_if_it_lacks_a_figure_of_the_manual(run_bench, capsys):
 
 
 def test_the_headline_measures_exactly_the_benchmarks_of_the_readme():
+    for benchmark in catalog.HEADLINE:
+        save_rounds(benchmark, [(1.0, {})])
     lookup = Lookup()
     performance.headline(lookup)
     assert set(lookup.used) == set(catalog.HEADLINE)

@@ -7,7 +7,7 @@ import re
 
 from manual import markdown
 from manual.markdown import ROOT
-from manual.measured import faults, performance, sizes
+from manual.measured import costs, faults, performance, sizes
 from manual.measured.lookup import Lookup
 
 PART = re.compile(r"^(<!-- measured: (?P<name>[^\n]+) -->)\n.*?^(<!-- end -->)$", re.MULTILINE | re.DOTALL)
@@ -23,6 +23,8 @@ PAGES = (
 BENCHMARK_PARTS = {
     "headline": performance.headline,
     "performance": performance.table,
+    "rounds": costs.rounds,
+    "single run": costs.single_run,
     "ten million": sizes.ten_million,
     "shards": sizes.shards,
     "split": sizes.split,

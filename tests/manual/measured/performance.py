@@ -9,6 +9,8 @@ from manual import markdown
 PEER = "pg-boss"
 PEER_NAMES = {PEER: PEER, STOCK: "stock Celery", APSCHEDULER: APSCHEDULER}
 
+HEADINGS = ("work", "Punctual", "worst round", "compared with", "benchmark", "rounds", "cancelled statements")
+
 FUNCTIONS = "burst of 10,000: last started"
 DAILY = "10,000 daily tasks: last started"
 
@@ -44,7 +46,8 @@ def _cost(title, benchmark, shape, peer_shape):
 SECTIONS = {
     "Bursts: time until the last start": (
         _burst("10,000 HTTPS calls to 50 hosts", "peers-https-50", shapes.HTTPS_50, shapes.HTTPS_50),
-        _burst("the same with `PUNCTUAL_HTTP2=on`", "peers-https-50", shapes.HTTP2_50, shapes.HTTPS_50),
+        _burst("the same with Redis as the broker", "peers-https-50-redis", shapes.REDIS_50, shapes.REDIS_50),
+        _burst("the same with RabbitMQ and `PUNCTUAL_HTTP2=on`", "peers-http2-50", shapes.HTTP2_50, shapes.HTTP2_50),
         _burst("10,000 HTTP calls to one host", "peers-instant", shapes.INSTANT, shapes.INSTANT),
         _burst("the same under a limit that is never reached", "peers-instant", shapes.LIMITED, shapes.INSTANT),
         _burst("100,000 HTTP calls to one host", "peers-100k", shapes.HUGE, shapes.HUGE),
@@ -81,7 +84,7 @@ SECTIONS = {
     ),
     "Processor time and memory": (
         _cost("one HTTPS call of a burst", "peers-https-50", shapes.HTTPS_50, shapes.HTTPS_50),
-        _cost("the same with `PUNCTUAL_HTTP2=on`", "peers-https-50", shapes.HTTP2_50, shapes.HTTPS_50),
+        _cost("the same with `PUNCTUAL_HTTP2=on`", "peers-http2-50", shapes.HTTP2_50, shapes.HTTP2_50),
         _cost("one HTTP call of a burst", "peers-instant", shapes.INSTANT, shapes.INSTANT),
         Row(
             "the worker with the 100 functions",
@@ -102,13 +105,19 @@ SECTIONS = {
 
 
 def headline(saved):
-    with_http2 = saved.text("peers-https-50", shapes.HTTP2_50.arrival_name)
-    by_default = saved.text("peers-https-50", shapes.HTTPS_50.arrival_name)
-    peer = saved.text("peers-https-50", shapes.HTTPS_50.arrival_name, PEER)
-    return markdown.wrap(
-        f"On {saved.machine()}, 10,000 HTTPS calls that were due at once reached their 50 hosts within {by_default}."
-        f" They took {with_http2} with the optional HTTP/2, and {peer} with the job queue {PEER}."
-    )
+    benchmark, name = "peers-https-50", shapes.HTTPS_50.arrival_name
+    median, worst = saved.text(benchmark, name), saved.worst(benchmark, name)
+    peer_median, peer_worst = saved.text(benchmark, name, PEER), saved.worst(benchmark, name, PEER)
+    sentences = [
+        f"On {saved.machine()}, 10,000 HTTPS calls that were due at once reached their 50 hosts within {median}.",
+        f"That is the median of {saved.rounds(benchmark)} rounds with RabbitMQ, and the worst round took {worst}.",
+    ]
+    benchmark, name = "peers-https-50-redis", shapes.REDIS_50.arrival_name
+    if saved.has(benchmark):
+        median, worst = saved.text(benchmark, name), saved.worst(benchmark, name)
+        sentences.append(f"With Redis as the broker, the median was {median} and the worst round {worst}.")
+    sentences.append(f"The job queue {PEER} took {peer_median}, and {peer_worst} in its worst round.")
+    return markdown.wrap(" ".join(sentences))
 
 
 def table(saved):
@@ -121,15 +130,20 @@ def table(saved):
             if saved.has(row.benchmark):
                 measured.append(cells)
         if measured:
-            lines.append([f"**{heading}**", "", "", "", ""])
+            lines.append([f"**{heading}**", *[""] * (len(HEADINGS) - 1)])
             lines += measured
-    return markdown.table(["work", "Punctual", "compared with", "benchmark", "rounds"], lines)
+    return markdown.table(HEADINGS, lines)
 
 
 def _cells(saved, row):
     show = saved.delay if row.is_delay else saved.text
     result = show(row.benchmark, row.figure)
-    return [row.title, result, _comparison(saved, row), f"`{row.benchmark}`", str(saved.rounds(row.benchmark))]
+    rounds = saved.rounds(row.benchmark)
+    worst = ""
+    if rounds > 1:
+        worst = saved.worst(row.benchmark, row.figure, is_delay=row.is_delay)
+    comparison = _comparison(saved, row)
+    return [row.title, result, worst, comparison, f"`{row.benchmark}`", str(rounds), saved.cancelled(row.benchmark)]
 
 
 def _comparison(saved, row):
