@@ -33,8 +33,6 @@ class Bound:
 
     worst: float | None = None
     """Seconds of lateness of any slot."""
-    p99: float | None = None
-    """Seconds of lateness of 99 % of the slots that were due during a hit."""
     max_after_repair: float | None = None
     """Seconds from the repair to the last start of a slot that waited for it."""
     restarts: bool = True
@@ -54,8 +52,6 @@ class Bound:
         words = []
         if self.worst is not None:
             words.append(f"late ≤ {self.worst:g} s")
-        if self.p99 is not None:
-            words.append(f"p99 ≤ {self.p99:g} s")
         if self.max_after_repair is not None:
             words.append(f"≤ {self.max_after_repair:g} s after the repair")
         if self.no_failed_requests:

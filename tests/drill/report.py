@@ -57,8 +57,6 @@ def _cells(result: Result) -> tuple[str, ...]:
         verdict.counts[Violation.PHANTOM],
     )
     worst = f"{verdict.worst:.1f} s"
-    if result.bound.p99 is not None:
-        worst += f", p99 {result.p99:.2f} s"
     if any(hit.spared for hit in result.hits_done):
         worst += f", other shards {result.worst_spared:.1f} s"
     return (result.fault, hits, *map(str, numbers), worst, f"{result.after_repair:.1f} s", *end)
@@ -71,7 +69,7 @@ def write(results: Sequence[Result], path: Path) -> None:
 
 def summary(result: Result) -> dict[str, Any]:
     """Return the figures that the manual shows for a fault."""
-    limits = {"worst": result.bound.worst, "p99": result.bound.p99, "after_repair": result.bound.max_after_repair}
+    limits = {"worst": result.bound.worst, "after_repair": result.bound.max_after_repair}
     figures: dict[str, Any] = {
         "bound": {kind: limit for kind, limit in limits.items() if limit is not None},
         "passed": result.is_passed,
@@ -88,7 +86,6 @@ def summary(result: Result) -> dict[str, Any]:
         "doubled": verdict.doubled,
         "repeated": verdict.retried,
         "worst": round(verdict.worst, 3),
-        "p99": round(result.p99, 3),
         "after_repair": round(result.after_repair, 3),
     }
 

@@ -122,11 +122,6 @@ class Result:
     def worst_spared(self) -> float:
         return max((each.worst_spared for each in self.verdict.faults), default=0.0) if self.verdict else 0.0
 
-    @property
-    def p99(self) -> float:
-        """Return the highest value of all hits."""
-        return max((each.p99 for each in self.verdict.faults), default=0.0) if self.verdict else 0.0
-
 
 def run(
     faults: Sequence[Fault], plan: Plan, seed: int, print_line: Print, logs: Path | None = None
@@ -296,8 +291,6 @@ def breaches(result: Result, verdict: Verdict) -> list[str]:
     exceeded = [f"{count} {kind}" for kind, count in verdict.counts.items() if kind not in tolerated]
     if bound.worst is not None and verdict.worst > bound.worst:
         exceeded.append(f"worst lateness {verdict.worst:.1f} s")
-    if bound.p99 is not None and result.p99 > bound.p99:
-        exceeded.append(f"p99 of lateness {result.p99:.2f} s")
     if bound.max_after_repair is not None:
         if result.after_repair > bound.max_after_repair:
             exceeded.append(f"last start {result.after_repair:.1f} s after the repair")

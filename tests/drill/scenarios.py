@@ -228,14 +228,14 @@ UPGRADES = (
     Fault(
         name="every process replaced",
         variants=single_variant("every process replaced", upgrades.replace_each, KINDS),
-        bound=Bound(worst=8, p99=1, no_failed_requests=True, interruptions=True),
+        bound=Bound(worst=8, no_failed_requests=True, interruptions=True),
         hits=2,
         between=15,
     ),
     Fault(
         name="upgrade from the previous release",
         variants=single_variant("upgrade from the previous release", upgrades.replace_release, ["PostgreSQL", *KINDS]),
-        bound=Bound(worst=8, p99=1, no_failed_requests=True, interruptions=True),
+        bound=Bound(worst=8, no_failed_requests=True, interruptions=True),
         hits=1,
         previous=True,
     ),

@@ -61,9 +61,7 @@ def attack_with_app(request):
 
 
 def relax(bound):
-    slower = {
-        name: 3 * value for name in ("worst", "p99", "max_after_repair") if (value := getattr(bound, name)) is not None
-    }
+    slower = {name: 3 * value for name in ("worst", "max_after_repair") if (value := getattr(bound, name)) is not None}
     return replace(bound, **slower)
 
 

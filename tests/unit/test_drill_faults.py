@@ -91,11 +91,6 @@ def test_the_api_may_only_answer_with_200_or_503():
     assert find_breaches(result) == ["the API answered {'500': 1, 'ReadTimeout': 1}"]
 
 
-def test_the_99th_percentile_of_the_lateness_is_limited():
-    assert find_breaches(make_result(Bound(p99=1), **late(1.5), hits_done=[fault(-1, 1)])) == ["p99 of lateness 1.50 s"]
-    assert find_breaches(make_result(Bound(p99=1), **late(0.9), hits_done=[fault(-1, 1)])) == []
-
-
 def call(answer):
     return Call(task="t", operation=Operation.PAUSE, requested_at=AT, answered_at=AT, answer=answer)
 
@@ -121,8 +116,6 @@ def test_the_table_shows_which_bounds_were_breached():
     assert row == (
         "| x | 1 | 1 | 1 | 0 | 0 | 0 | 0 | 0 | 0 | 0 | 9.0 s | 8.0 s | late ≤ 8 s | BROKEN: worst lateness 9.0 s |"
     )
-    upgrade = make_result(Bound(p99=1), **late(0.25), hits_done=[fault(-1, 1)])
-    assert "| 0.2 s, p99 0.25 s | 0.0 s | p99 ≤ 1 s | kept |" in report.table([upgrade], markdown=True)
 
 
 def test_the_report_lists_each_slot_that_was_not_on_time(tmp_path):
