@@ -8,14 +8,15 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any
 
+from drill import cancellations
 from drill.checker import CheckedSlot, Outcome, Verdict
 from drill.expected_slots import Requirement
-from drill.runner import Result
+from drill.runner import MAX_LATENESS, Result
 from drill.violations import Violation
 
 COLUMNS = (
     "fault", "hits", "slots", "on time", "late", "skipped", "repeated", "lost", "doubled", "early", "phantom",
-    "worst lateness", "last start after the repair", "bound", "verdict",
+    "worst lateness", "median hit", "last start after the repair", "cancelled statements", "bound", "verdict",
 )  # fmt: skip
 ACCEPTABLE = frozenset({Outcome.ON_TIME, Outcome.LIMITED, Outcome.SKIPPED, Outcome.OPEN, Outcome.CANCELLED})
 
@@ -33,18 +34,30 @@ def table(results: Sequence[Result], *, markdown: bool = False) -> str:
 
 
 def line(result: Result) -> str:
-    """Return one fault's result as a line."""
+    """Return one fault's result as a line, followed by its CPU time and its cancelled statements."""
     cells = ", ".join(f"{name} {cell}" for name, cell in zip(COLUMNS, _cells(result), strict=True))
     growth = [f"{name} {early:.0f} early on, {late:.0f} at the end" for name, (early, late) in result.growth.items()]
-    return "; ".join([cells, *growth])
+    lines = ["; ".join([cells, *growth])]
+    for title, seconds in (
+        ("in all", result.cpu_in_all),
+        (f"in the {MAX_LATENESS:g} s from the slot with the worst lateness", result.cpu_at_worst),
+    ):
+        if seconds:
+            parts = ", ".join(f"{name} {value:.1f}" for name, value in seconds.items())
+            lines.append(f"CPU seconds {title}: {sum(seconds.values()):.1f} ({parts})")
+    return "\n    ".join(lines + cancellations.lines(result.cancelled))
 
 
 def _cells(result: Result) -> tuple[str, ...]:
-    end = (str(result.bound), "kept" if result.is_passed else f"BROKEN: {'; '.join(result.broken)}")
+    end = (
+        str(len(result.cancelled)),
+        str(result.bound),
+        "kept" if result.is_passed else f"BROKEN: {'; '.join(result.broken)}",
+    )
     hits = str(len(result.hits_done))
     verdict = result.verdict
     if verdict is None:
-        return (result.fault, hits, *["?"] * 11, *end)
+        return (result.fault, hits, *["?"] * 12, *end)
     numbers = (
         verdict.slots,
         verdict.on_time,
@@ -59,7 +72,8 @@ def _cells(result: Result) -> tuple[str, ...]:
     worst = f"{verdict.worst:.1f} s"
     if any(hit.spared for hit in result.hits_done):
         worst += f", other shards {result.worst_spared:.1f} s"
-    return (result.fault, hits, *map(str, numbers), worst, f"{result.after_repair:.1f} s", *end)
+    delays = (worst, f"{result.median_hit:.1f} s", f"{result.after_repair:.1f} s")
+    return (result.fault, hits, *map(str, numbers), *delays, *end)
 
 
 def write(results: Sequence[Result], path: Path) -> None:
@@ -75,6 +89,9 @@ def summary(result: Result) -> dict[str, Any]:
         "passed": result.is_passed,
         "broken": [_without_message(text) for text in result.broken],
         "hits": len(result.hits_done),
+        "cancelled_statements": len(result.cancelled),
+        "cpu_in_all": result.cpu_in_all,
+        "cpu_at_worst": result.cpu_at_worst,
     }
     verdict = result.verdict
     if verdict is None:
@@ -86,6 +103,7 @@ def summary(result: Result) -> dict[str, Any]:
         "doubled": verdict.doubled,
         "repeated": verdict.retried,
         "worst": round(verdict.worst, 3),
+        "median_hit": round(result.median_hit, 3),
         "after_repair": round(result.after_repair, 3),
     }
 
@@ -108,6 +126,8 @@ def _details(result: Result) -> dict[str, Any]:
         "answers": result.answers,
         "growth": result.growth,
         "restarts": result.restarts,
+        "cancelled_statements": result.cancelled,
+        "cpu": [asdict(reading) for reading in result.cpu],
         "waited_for": sorted(result.waited_for),
     }
     if verdict is None:

@@ -1,6 +1,7 @@
 """Injects faults under load and checks the outcome of every slot."""
 
 import random
+import statistics
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
@@ -9,7 +10,18 @@ from datetime import UTC, datetime, timedelta
 from http import HTTPStatus
 from pathlib import Path
 
-from drill import checker, expected_slots, followers, recorder, resource_usage, run_records, shard_needs, stack
+from drill import (
+    cancellations,
+    checker,
+    cpu_time,
+    expected_slots,
+    followers,
+    recorder,
+    resource_usage,
+    run_records,
+    shard_needs,
+    stack,
+)
 from drill.app_client import AppClient
 from drill.checker import CheckedSlot, Outcome, Verdict
 from drill.expected_slots import Requirement
@@ -106,6 +118,9 @@ class Result:
     """Descriptions of the bounds that were exceeded."""
     waited_for: set[Key] = field(default_factory=set)
     """Slots without an end after TIMEOUT_SECONDS."""
+    cancelled: list[str] = field(default_factory=list)
+    """The statements that PostgreSQL has cancelled."""
+    cpu: Sequence[cpu_time.Reading] = ()
     calls: Sequence[Call] = ()
     rows: Sequence[Row] = ()
     starts: Sequence[Start] = ()
@@ -117,6 +132,27 @@ class Result:
     @property
     def after_repair(self) -> float:
         return max((each.after_repair for each in self.verdict.faults), default=0.0) if self.verdict else 0.0
+
+    @property
+    def median_hit(self) -> float:
+        """Return the median of each hit's worst lateness."""
+        if not self.verdict or not self.verdict.faults:
+            return 0.0
+        return statistics.median(each.worst for each in self.verdict.faults)
+
+    @property
+    def cpu_in_all(self) -> dict[str, float]:
+        if not self.cpu:
+            return {}
+        return cpu_time.used(self.cpu, self.cpu[0].at, self.cpu[-1].at)
+
+    @property
+    def cpu_at_worst(self) -> dict[str, float]:
+        """Return the CPU seconds in the MAX_LATENESS seconds from the slot that started latest."""
+        if not self.cpu or not self.verdict or not self.verdict.checked_slots:
+            return {}
+        due = max(self.verdict.checked_slots, key=lambda each: each.lateness or 0.0).slot.due
+        return cpu_time.used(self.cpu, due, due + timedelta(seconds=MAX_LATENESS))
 
     @property
     def worst_spared(self) -> float:
@@ -158,10 +194,12 @@ def run_fault(current: Stack, fault: Fault, plan: Plan, rng: random.Random, prin
     result = Result(fault=fault.name, bound=fault.bound)
     path = current.folder / f"witness.{time.monotonic_ns()}.jsonl"
     earlier_ends = current.ends()
+    server_log = cancellations.Log(current.database_logs())
     with (
         recorder.running(path) as start_recorder,
         stack.ApiMonitor(current) as api_monitor,
         resource_usage.ResourceMonitor(stack=current) as resource_monitor,
+        cpu_time.Monitor(current.links.values(), start_recorder.pid) as cpu_monitor,
         ExitStack() as until_checked,
     ):
         app = AppClient(current.broker_url) if current.has_app else None
@@ -193,6 +231,8 @@ def run_fault(current: Stack, fault: Fault, plan: Plan, rng: random.Random, prin
             start_recorder.stop_delaying()
             workload.close()
     result.answers = api_monitor.answers
+    result.cpu = cpu_monitor.readings
+    result.cancelled = server_log.statements()
     result.growth = resource_usage.growth(resource_monitor.readings)
     if result.verdict is not None:
         result.broken += breaches(result, result.verdict)

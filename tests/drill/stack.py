@@ -292,6 +292,10 @@ class Stack:
                 return len(status["buckets"])
         return 0
 
+    def database_logs(self) -> list[Path]:
+        """Return the logs of all PostgreSQL servers."""
+        return [*self.folder.glob("postgresql.log"), *self.folder.glob("*/postgresql.log")]
+
     def copy_logs(self, target: Path) -> None:
         """Copy the logs of processes and servers, because they are deleted with the stack."""
         target.mkdir(parents=True, exist_ok=True)

@@ -28,6 +28,8 @@ class Link:
         """The number of chunks that clients have sent."""
         self.silent_from: int | None = None
         """The number of the request, counted from 1, at which the link falls silent."""
+        self.cpu_seconds = 0.0
+        """The CPU time that forwarding has taken."""
         self._flowing = threading.Event()
         self._flowing.set()
         self._lock = threading.Lock()
@@ -125,6 +127,7 @@ class Link:
         return store
 
     def _pump(self, source: socket.socket, sink: socket.socket, on_chunk: Callable[[], None] = lambda: None) -> None:
+        counted = 0.0
         with contextlib.suppress(OSError):
             while data := source.recv(CHUNK):
                 on_chunk()
@@ -132,6 +135,9 @@ class Link:
                 if self.delay:
                     time.sleep(self.delay)
                 sink.sendall(data)
+                used = time.thread_time()
+                self.cpu_seconds += used - counted  # without the lock, because a lost update hardly changes the sum
+                counted = used
         with self._lock:
             self._sockets -= {source, sink}
         for each in (source, sink):

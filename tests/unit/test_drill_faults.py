@@ -2,12 +2,14 @@
 
 import json
 import random
+import subprocess
+import sys
 from datetime import UTC, datetime, timedelta
 
 import pytest
 
 from drill import __main__ as drill
-from drill import checker, report, resource_usage, runner, scenarios
+from drill import checker, cpu_time, report, resource_usage, runner, scenarios
 from drill.expected_slots import Requirement, Slot
 from drill.faults import Bound
 from drill.history import Answer, Call, Operation
@@ -114,8 +116,35 @@ def test_the_table_shows_which_bounds_were_breached():
     header, _, row = report.table([result], markdown=True).splitlines()
     assert header.startswith("| fault | hits | slots |")
     assert row == (
-        "| x | 1 | 1 | 1 | 0 | 0 | 0 | 0 | 0 | 0 | 0 | 9.0 s | 8.0 s | late ≤ 8 s | BROKEN: worst lateness 9.0 s |"
+        "| x | 1 | 1 | 1 | 0 | 0 | 0 | 0 | 0 | 0 | 0 | 9.0 s | 9.0 s | 8.0 s | 0 | late ≤ 8 s |"
+        " BROKEN: worst lateness 9.0 s |"
     )
+
+
+def test_the_line_shows_the_cpu_seconds_after_the_latest_slot_and_the_cancelled_statements():
+    readings = [
+        cpu_time.Reading(AT + timedelta(seconds=second), {"worker.1": second / 2, "proxies": second / 10})
+        for second in range(30)
+    ]
+    result = make_result(Bound(), **late(9, due=5), cpu=readings, cancelled=["statement timeout: SELECT 1"] * 2)
+    assert [line.strip() for line in report.line(result).splitlines()[1:]] == [
+        "CPU seconds in all: 17.4 (worker.1 14.5, proxies 2.9)",
+        "CPU seconds in the 10 s from the slot with the worst lateness: 6.0 (worker.1 5.0, proxies 1.0)",
+        "2 cancelled by statement timeout: SELECT 1",
+    ]
+
+
+def test_a_process_keeps_its_cpu_seconds_under_the_name_of_its_log_after_it_is_killed(tmp_path):
+    program = "import os, time\nwhile time.process_time() < 0.3: pass\nos.close(2)\ntime.sleep(300)"
+    with (
+        (tmp_path / "worker.7.log").open("w") as log,
+        subprocess.Popen([sys.executable, "-c", program], stdout=log, stderr=subprocess.PIPE) as process,
+    ):
+        process.stderr.read()
+        with cpu_time.Monitor(links=[], recorder_pid=0) as monitor:
+            process.kill()
+            process.wait()
+    assert monitor.readings[-1].seconds["worker.7"] > 0.2
 
 
 def test_the_report_lists_each_slot_that_was_not_on_time(tmp_path):

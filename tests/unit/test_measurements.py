@@ -245,6 +245,13 @@ def test_a_saved_fault_replaces_its_row_and_shows_its_missed_bound(run_drill):
     assert "`script/drill --seed 3 --full --save`" in page
 
 
+def test_a_fault_is_shown_with_its_cpu_seconds_and_cancelled_statements():
+    seconds = {"worker.1": 2.0, "worker.2": 3.0, "rabbitmq": 1.0, "proxies": 0.5}
+    result = {"hits": 3, "worst": 9.0, "median_hit": 4.0, "cpu_at_worst": seconds, "cancelled_statements": 2}
+    store.save(store.DRILL, "flood", result | {"machine": store.machine()})
+    assert "| flood | 3 | 9.0 s | 4.0 s | 5.0 | 0.0 | 0.0 | 0.0 | 0.5 | 0.0 | 0.0 | 1.0 | 6.5 | 2 |" in faults.costs()
+
+
 def test_the_short_drill_is_saved_with_its_command(run_drill):
     run_drill(runner.Result(fault="leader killed", bound=Bound(worst=8)), "--save")
     assert "- `script/drill --seed 3 --save`" in pages.render(RELIABILITY)

@@ -39,6 +39,17 @@ EVENTS = {
 
 HEADINGS = ("fault", "event", "slots", "lost", "doubled", "repeated", "worst delay", "bound")
 
+CPU_KINDS = {
+    "workers": ("worker",),
+    "beats": ("beat",),
+    "web and app": ("web", "app"),
+    "PostgreSQL": ("postgresql",),
+    "proxies": ("proxies",),
+    "recorder": ("recorder",),
+    "workload": ("workload",),
+}
+"""The beginnings of the process names in each column. The other processes are servers too, and share a column."""
+
 
 def table():
     """Return the table, followed by its missed bounds, its machine and its commands."""
@@ -56,6 +67,30 @@ def table():
     parts.append(f"Measured on {machine}, by:")
     parts.append("\n".join(f"- `{command}`" for command in commands))
     return "\n\n".join(parts)
+
+
+def costs():
+    """Return the CPU time and the cancelled statements of each fault. Older results lack these figures."""
+    results = store.load(store.DRILL)
+    rows = []
+    for name in sorted(results, key=_order):
+        result = results[name]
+        if result.get("cpu_at_worst"):
+            delays = [_seconds(result[kind], None) for kind in ("worst", "median_hit")]
+            cells = _cpu_cells(result["cpu_at_worst"])
+            rows.append([name, str(result["hits"]), *delays, *cells, _count(result["cancelled_statements"])])
+    if not rows:
+        return "Not measured yet. Run `script/drill --save`."
+    headings = ["fault", "hits", "worst hit", "median hit", *CPU_KINDS, "other servers", "all", "cancelled statements"]
+    return markdown.table(headings, rows)
+
+
+def _cpu_cells(seconds):
+    columns = dict.fromkeys([*CPU_KINDS, "others"], 0.0)
+    for name, value in seconds.items():
+        kind = next((kind for kind, beginnings in CPU_KINDS.items() if name.startswith(beginnings)), "others")
+        columns[kind] += value
+    return [f"{value:.1f}" for value in (*columns.values(), sum(seconds.values()))]
 
 
 def _order(name):
@@ -79,7 +114,7 @@ def _delay(result):
     if "worst" not in bound:
         return f"{_seconds(result.get('after_repair'), bound.get('after_repair'))} after the repair"
     text = _seconds(result.get("worst"), bound["worst"])
-    if "p99" in bound:
+    if "p99" in bound:  # only older results have this bound
         text += f", p99 {_seconds(result.get('p99'), bound['p99'])}"
     return text
 

@@ -30,7 +30,7 @@ BENCHMARK_PARTS = {
     "split": sizes.split,
 }
 
-DRILL_PARTS = {"faults": faults.table}
+DRILL_PARTS = {"faults": faults.table, "costs of faults": faults.costs}
 
 
 def render(path):
