@@ -336,8 +336,7 @@ def statements():
         seen, thread, execute = [], threading.current_thread(), psycopg.Connection.execute
 
         def note(_connection, _cursor, statement, *_):
-            # plans are discarded by the clock, which would make the count vary
-            if threading.current_thread() is thread and statement != "DISCARD PLANS":
+            if threading.current_thread() is thread:
                 seen.append(statement)
 
         def note_prepared(connection, statement, *args, **options):

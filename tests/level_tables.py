@@ -4,6 +4,7 @@ THOROUGH = {
     "test_alerts": [],
     "test_api_slips": [],
     "test_backup": ["test_a_restored_database*"],
+    "test_cached_plans": [],
     "test_calendar_details": [],
     "test_calendar_edits": [],
     "test_calendars_api": ["test_a_calendar_is_created*"],

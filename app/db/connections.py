@@ -17,7 +17,6 @@ from psycopg.conninfo import timeout_from_conninfo
 from psycopg.pq import TransactionStatus
 
 from app.db import guard
-from app.db.plans import Plans
 from app.process import liveness
 
 Settings = Mapping[str, str]
@@ -37,8 +36,6 @@ _refusals: dict[str, set[str]] = {}
 class Connection(psycopg.Connection[Any]):
     """A connection whose settings also hold behind a pooler."""
 
-    plans: Plans | None = None
-    """None if each statement with parameters gets a new plan."""
     local_settings = ""
     """The statements with which each transaction begins behind a pooler."""
     wraps_statements = True
@@ -67,8 +64,6 @@ class Connection(psycopg.Connection[Any]):
             self.prepare_threshold, self.cursor_factory = None, _PooledCursor
         else:
             self.execute(_set(settings))
-            if settings.get("plan_cache_mode") != "force_custom_plan":
-                self.plans = Plans()
         self.autocommit = was_autocommit
 
     def require(self, find_problem: Callable[["Connection"], str | None]) -> None:

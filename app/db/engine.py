@@ -67,9 +67,17 @@ JOIN_BY_KEY = {
 A burst fills a table faster than PostgreSQL collects statistics, so it would read the whole table for each batch.
 """
 
-LOOKUP_OPTIONS = _COMMON_OPTIONS | JOIN_BY_KEY | {"plan_cache_mode": "force_generic_plan"}
-"""For statements that find all rows by their keys. They always use indexes, so PostgreSQL plans them only once per
-connection. With a year of partitions, planning takes over twice as long as executing."""
+LOOKUP_OPTIONS = {
+    **_COMMON_OPTIONS,
+    **JOIN_BY_KEY,
+    "enable_bitmapscan": "off",  # it marks no dead entry in an index, so each poll would read those of a burst again
+    "plan_cache_mode": "force_generic_plan",
+}
+"""For statements that find all rows by their keys. They always use indexes, so a connection keeps its plans until a
+table is analyzed. With a year of partitions, planning takes over twice as long as executing.
+
+The trigger `recount` analyzes a table that has outgrown its plans: see docs/explanation/decisions/throughput.md.
+"""
 
 CONNECT_ARGS: Mapping[str, Any] = {
     "connect_timeout": CONNECT_TIMEOUT,

@@ -1,6 +1,5 @@
 """Fast execution of prebuilt statements, with many rows as parameters."""
 
-import time
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import timedelta
 from typing import Any
@@ -16,9 +15,6 @@ from sqlalchemy.orm import Session
 from sqlalchemy.types import TypeEngine
 
 from app.db import engine
-
-LARGE_BATCH = 40
-"""Rows from which a bad plan costs more than planning."""
 
 
 def parameter_table(name: str, **columns: TypeEngine[Any]) -> TableValuedAlias:
@@ -40,42 +36,22 @@ def interval(duration: timedelta) -> str:
     return f"interval '{duration.total_seconds()} s'"
 
 
-def execute(
-    session: Session, statement: Executable, parameters: Mapping[str, Any], *, rows: int = 0
-) -> CursorResult[Any]:
-    """Execute a prebuilt statement without the ORM, whose overhead exceeds the round trip.
-
-    `rows` is the size of its batch, if the parameters do not list the rows.
-    """
+def execute(session: Session, statement: Executable, parameters: Mapping[str, Any]) -> CursorResult[Any]:
+    """Execute a prebuilt statement without the ORM, whose overhead exceeds the round trip."""
     session.flush()
-    connection = session.connection()
-    if _needs_new_plans(connection.connection.driver_connection, parameters, rows):
-        connection.exec_driver_sql("DISCARD PLANS")
-    return connection.execute(statement, parameters)
+    return session.connection().execute(statement, parameters)
 
 
 def poll(query: str) -> dict[str, Any]:
     """Return the one row of a statement in the driver's syntax. May raise Unavailable.
 
     Use it for statements that an idle process repeats each second. A session takes twice the processor time.
+    The statement must find its rows by an index, see LOOKUP_OPTIONS.
     """
-    pool = engine.thread_engines().default
+    pool = engine.thread_engines().lookups
     with engine.driver_connection(pool) as connection, connection.cursor(row_factory=dict_row) as cursor:
         [row] = cursor.execute(query, {}, prepare=True)
     return row
-
-
-def _needs_new_plans(connection: Any, parameters: Mapping[str, Any], rows: int = 0) -> bool:
-    """Return whether to plan a statement with many rows again.
-
-    A plan that was made for a nearly empty table compares each key with all rows. PostgreSQL keeps it until the next
-    ANALYZE, which comes too late for a burst.
-    """
-    lengths = [len(value) for value in parameters.values() if isinstance(value, list)]
-    rows = max([rows, *lengths])
-    if rows < LARGE_BATCH or getattr(connection, "plans", None) is None:  # tools also use plain connections
-        return False
-    return bool(connection.plans.renew(rows, time.monotonic()))
 
 
 def join_by_key(session: Session, *, reuses_plans: bool = False, in_index_order: bool = False) -> None:
@@ -137,17 +113,10 @@ class DriverStatement:
             self._cached = str(compiled), compiled.params
         return self._cached
 
-    def __call__(
-        self, parameters: Mapping[str, Any], session: Session | None = None, *, rows: int = 0
-    ) -> list[tuple[Any, ...]]:
-        """Execute it, in the transaction of `session` if one is given, and return its rows. May raise Unavailable.
-
-        `rows` is the size of its batch, if the parameters do not list the rows.
-        """
+    def __call__(self, parameters: Mapping[str, Any], session: Session | None = None) -> list[tuple[Any, ...]]:
+        """Execute it, in the transaction of `session` if one is given, and return its rows. May raise Unavailable."""
         if session is not None:
-            return [tuple(row) for row in execute(session, self.statement, parameters, rows=rows)]
+            return [tuple(row) for row in execute(session, self.statement, parameters)]
         text, constants = self._compiled
         with engine.driver_connection(engine.thread_engines().lookups) as connection:
-            if _needs_new_plans(connection, parameters, rows):
-                connection.execute("DISCARD PLANS")
             return connection.execute(text, {**constants, **parameters}, prepare=True, binary=True).fetchall()

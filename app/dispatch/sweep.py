@@ -126,9 +126,8 @@ def claim(
         newest=(share.newest for share in shares.values()),
         size=(share.size for share in shares.values()),
     )
-    most = sum(share.places * share.size for share in shares.values())
     statement = _claim_statement(recent_months.cached_condition())
-    claimed, positions = claims.execute(statement, values | {"worker": worker, "claim_id": claim_id}, most)
+    claimed, positions = claims.execute(statement, values | {"worker": worker, "claim_id": claim_id})
     taken = defaultdict(list)
     for position, message in zip(positions, claimed.runs.values(), strict=True):
         taken[lines[position - 1]].append(message)

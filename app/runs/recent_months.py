@@ -21,15 +21,18 @@ MARGIN = timedelta(days=1)
 CHECK_INTERVAL = 2.0
 """Seconds for which `cached_condition` reuses a check of the past months."""
 
+LARGE_BATCH = 40
+"""Rows of a statement from which `condition` saves more than it costs."""
 
-def condition(rows: int, session: Session | None = None) -> str:
-    """Return an SQL condition that all open runs meet, for a statement about so many rows.
+
+def condition(session: Session | None = None) -> str:
+    """Return an SQL condition that all open runs meet.
 
     Another transaction may open an old run right after the check. The result is the same as if it had committed just
     after the statement.
     """
     month = (clock.now().astimezone(UTC) - MARGIN).date().replace(day=1)
-    if _find_older(month)({}, session=session, rows=rows):
+    if _find_older(month)({}, session=session):
         return ALL
     # Only a literal prunes partitions before they are planned. The OR keeps PostgreSQL from scanning an index of slots.
     return f"(scheduled_for >= '{month} UTC' OR scheduled_for = 'infinity')"
@@ -45,7 +48,7 @@ def cached_condition() -> str:
 
 @lru_cache(maxsize=1)
 def _condition_in(_shard: int, _period: float) -> str:
-    return condition(rows=1)
+    return condition()
 
 
 @lru_cache(maxsize=1)

@@ -35,7 +35,7 @@ from sqlalchemy.orm import Session
 
 from app import db, errors, settings
 from app.access import audit_log
-from app.db import run_conditions, statements
+from app.db import run_conditions
 from app.enums import OPEN, WAITING, Action, Reason, RunState, Trigger, Wait
 from app.messages import RunReference, resource_of
 from app.models import Run, Task, TaskLike
@@ -278,8 +278,8 @@ def open_tasks(session: Session, task_ids: Collection[UUID]) -> set[UUID]:
     if not task_ids:
         return set()
     in_months = recent_months.ALL
-    if len(task_ids) >= statements.LARGE_BATCH:  # otherwise the check would cost more than it saves
-        in_months = recent_months.condition(len(task_ids), session)
+    if len(task_ids) >= recent_months.LARGE_BATCH:  # otherwise the check would cost more than it saves
+        in_months = recent_months.condition(session)
     statement = _open_tasks_statement(in_months)
     return set(db.execute(session, statement, db.table_values("wanted", id=task_ids)).scalars().all())
 

@@ -30,7 +30,7 @@ class Chores(ChoreThread):
     def __init__(self, publisher: publisher.Publisher, announce: Callable[[], TurnResult]) -> None:
         chores = [
             Chore(name="make_partitions", interval=3600, step=make_partitions),
-            Chore(name="recount_tables", interval=1, step=recount_tables),
+            Chore(name="recount_tables", interval=1, step=recount_tables, required_work="outgrown_tables"),
             Chore(name="watch_clock", interval=5, step=watch_clock),
             Chore(name="watch_sources", interval=5, step=watch_sources, required_work="sources"),
             Chore(name="watch_modules", interval=2, step=watch_modules, required_work="broken_modules"),
@@ -110,7 +110,7 @@ def make_partitions() -> TurnResult:
 
 
 def recount_tables() -> TurnResult:
-    """Correct PostgreSQL's row counts of `tasks` and `runs` if they would cause slow plans for a burst."""
+    """Recount the grown tables that their trigger has skipped, because autovacuum had locked them."""
     return TurnResult(db.poll("SELECT recount_tables() AS tables")["tables"])
 
 

@@ -77,6 +77,7 @@ def _chores_query() -> str:
         sources=exists().select_from(Source),
         broken_modules=module_incidents.NEEDS_UPDATE,
         unsealed_entries=exists().where(audit_log.IS_UNSEALED),
+        outgrown_tables=exists().select_from(func.outgrown_tables()),
     )
 
 

@@ -62,10 +62,10 @@ def _claim_named(parameters: Mapping[str, Any]) -> Claim:
     return execute(_CLAIM_NAMED, parameters)[0]
 
 
-def execute(statement: db.DriverStatement, parameters: Mapping[str, Any], rows: int = 0) -> tuple[Claim, list[int]]:
+def execute(statement: db.DriverStatement, parameters: Mapping[str, Any]) -> tuple[Claim, list[int]]:
     """Execute a result of `build`. Also return the `position` that it has chosen for each run."""
     monotonic = clock.monotonic()
-    claimed = statement(parameters, rows=rows)
+    claimed = statement(parameters)
     width = len(run_messages.RunRow._fields)
     at = clock.now()
     messages, positions, limit_names = {}, [], []

@@ -109,7 +109,7 @@ def test_the_search_for_work_is_planned_once_per_connection():
     db.engines().dispose()  # so that all of the following uses one new connection
     for _ in range(10):
         work.find_repairs()
-    with db.transaction() as session:
+    with db.lookups() as session:
         assert session.scalars(text(query)).all() == [0]
 
 

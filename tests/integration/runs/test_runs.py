@@ -126,7 +126,7 @@ def test_all_runs_of_a_dead_worker_are_rescued_with_few_statements(reference):
             session.connection(), "before_cursor_execute", lambda *event_arguments: seen.append(event_arguments[2])
         )
         assert executor.rescue(session) == (401, 0)
-    assert len(seen) - seen.count("DISCARD PLANS") <= 5
+    assert len(seen) <= 5
     with db.transaction() as session:
         runs = session.scalars(select(Run)).all()
         pasts = session.scalars(select(Attempt)).all()

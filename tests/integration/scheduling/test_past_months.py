@@ -45,7 +45,7 @@ def past_burst(past_month):
     """Ten thousand runs have ended, and no vacuum has followed. PostgreSQL has noted that their entries are dead."""
     execute(BURST)
     find_lines()
-    recent_months.condition(1)
+    recent_months.condition()
 
 
 def count_buffers(step, monkeypatch):

@@ -9,7 +9,6 @@ from sqlalchemy import func, select, text, update
 from support import executor
 from support.firing import copy_runs, find_lines, fire, make, now, sweep_all
 from support.run_rows import do, put, reread
-from support.stores import poll
 
 from app import db
 from app.dispatch import firing, outbox, sweep
@@ -17,7 +16,6 @@ from app.messages import CANARY
 from app.models import Run
 from app.runs import attempts, transitions
 from app.tasks import lifecycle
-from beat.chores import upkeep
 from workers.pool import jobs
 
 pytestmark = pytest.mark.usefixtures("database")
@@ -287,9 +285,7 @@ def test_the_sweep_reads_few_rows_of_a_long_backlog(send, analyze, analyzed, lim
         copy_runs(session, 5_000)
         if analyzed == "during the burst":
             analyze("runs")
-    if analyzed == "during the burst":
-        poll(lambda: upkeep.recount_tables().work)
-    elif analyzed == "after the burst":
+    if analyzed == "after the burst":
         analyze("runs")
     if limited == "the newest run":
         newest = send()

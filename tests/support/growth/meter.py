@@ -106,13 +106,17 @@ class Meter:
         if not self.calls or not (explained := EXPLAINED.search(text)):
             return
         call, plan = self.calls[-1], explained["plan"]
-        # not just the first node, because it excludes a CTE that writes and is never read
-        buffers = max((int(hit or 0) + int(read or 0) for hit, read in BUFFERS.findall(plan)), default=0)
+        buffers = count_buffers(plan)
         call.buffers += buffers
         call.has_written |= bool(WRITE.search(plan))
         key = VALUES.sub("?", " ".join(explained["statement"].split()))
         if buffers >= call.cost.statements.get(key, Execution()).buffers:
             call.cost.statements[key] = Execution(buffers, explained[0])
+
+
+def count_buffers(plan):
+    # not just the first node, because it excludes a CTE that writes and is never read
+    return max((int(hit or 0) + int(read or 0) for hit, read in BUFFERS.findall(plan)), default=0)
 
 
 def has_grown(small, large, floor=FLOOR):
@@ -130,13 +134,13 @@ def describe_growth(small, large):
         return None
     lines = [f"{small.buffers:,} buffers, then {large.buffers:,}"]
     for before, after in grown:
-        lines.append(f"  a statement with {before.buffers:,}, then {after.buffers:,}: {_shorten(after.text)}")
+        lines.append(f"  a statement with {before.buffers:,}, then {after.buffers:,}: {shorten(after.text)}")
     if not grown:
-        lines.append(f"  its costliest statement: {_shorten(max(large.statements.values()).text)}")
+        lines.append(f"  its costliest statement: {shorten(max(large.statements.values()).text)}")
     return "\n".join(lines)
 
 
-def _shorten(text):
+def shorten(text):
     statement, plan = EXPLAINED.search(text).groups()
     end_of_statement = " ".join(statement.split())[-5 * MAX_LINE_LENGTH :]
     start_of_plan = [line[:MAX_LINE_LENGTH] for line in plan.splitlines()[:MAX_LINES]]
