@@ -10,7 +10,7 @@ import math
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
-from typing import Any
+from typing import Any, NamedTuple
 from uuid import UUID
 
 from sqlalchemy import ARRAY, DateTime, Integer, SmallInteger, Uuid, any_, bindparam, select, true, tuple_, update
@@ -32,6 +32,15 @@ log = logging.getLogger(__name__)
 
 POLL_INTERVAL = 1.0
 """Seconds between two queries for changed tasks while no wake-up comes."""
+
+
+class _ChangedTask(NamedTuple):
+    id: UUID
+    bucket: int
+    target: str
+    next_run_at: datetime | None
+    state: str
+    version: int
 
 
 class Synchronizer:
@@ -117,17 +126,15 @@ def _changed_tasks(buckets: Collection[int], share: int) -> Sequence[Any]:
     """
     if not buckets:
         return []
-    with db.statement() as session:
-        return db.execute(session, _CHANGED, db.table_values("held", bucket=sorted(buckets)) | {"share": share}).all()
+    rows = _CHANGED(db.table_values("held", bucket=sorted(buckets)) | {"share": share})
+    return [_ChangedTask._make(row) for row in rows]
 
 
 def _mark_synced(rows: Sequence[Any]) -> None:
     """Store the versions that were synced. A task that changed meanwhile has another version and is synced again."""
     if not rows:
         return
-    with db.statement() as session:
-        synced_rows = db.table_values("done", id=(row.id for row in rows), version=(row.version for row in rows))
-        db.execute(session, _MARK_SYNCED, synced_rows)
+    _MARK_SYNCED(db.table_values("done", id=(row.id for row in rows), version=(row.version for row in rows)))
 
 
 def _entries_by_bucket(rows: Iterable[Any]) -> dict[int, list[Entry]]:
@@ -152,15 +159,15 @@ _REBUILD = (
 )
 _held = db.parameter_table("held", bucket=SmallInteger())
 _changed_rows = (
-    select(Task.id, Task.bucket, Task.target, Task.next_run_at, Task.state, Task.version)
+    select(*(getattr(Task, name) for name in _ChangedTask._fields))
     .where(Task.bucket == _held.c.bucket, Task.version != Task.synced_version)
     .order_by(Task.next_run_at)
     .limit(bindparam("share"))
     .lateral("changed")
 )
-_CHANGED = select(_changed_rows).select_from(_held).join(_changed_rows, true())
+_CHANGED = db.DriverStatement(select(_changed_rows).select_from(_held).join(_changed_rows, true()))
 
 _synced = db.parameter_table("done", id=Uuid(), version=Integer())
-_MARK_SYNCED = (
+_MARK_SYNCED = db.DriverStatement(
     update(Task).where(Task.id == _synced.c.id, Task.version == _synced.c.version).values(synced_version=Task.version)
 )

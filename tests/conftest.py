@@ -333,20 +333,20 @@ def statements():
 
     @contextmanager
     def collect():
-        seen, thread, execute = [], threading.current_thread(), psycopg.Connection.execute
+        seen, thread, execute = [], threading.current_thread(), psycopg.Cursor.execute
 
         def note(_connection, _cursor, statement, *_):
             if threading.current_thread() is thread:
                 seen.append(statement)
 
-        def note_prepared(connection, statement, *args, **options):
-            if options.get("prepare"):  # a `db.DriverStatement`; other calls only set up a new connection
-                note(connection, None, statement)
-            return execute(connection, statement, *args, **options)
+        def note_prepared(cursor, statement, *args, **options):
+            if options.get("prepare"):  # it bypasses SQLAlchemy; other such calls only set up a new connection
+                note(None, cursor, statement)
+            return execute(cursor, statement, *args, **options)
 
         event.listen(Engine, "before_cursor_execute", note)
         try:
-            with mock.patch.object(psycopg.Connection, "execute", note_prepared):
+            with mock.patch.object(psycopg.Cursor, "execute", note_prepared):
                 yield seen
         finally:
             event.remove(Engine, "before_cursor_execute", note)

@@ -41,6 +41,11 @@ class Connection(psycopg.Connection[Any]):
     wraps_statements = True
     """Whether a statement in autocommit mode gets a transaction for `local_settings`."""
 
+    def __init__(self, *args: Any, **options: Any) -> None:
+        super().__init__(*args, **options)
+        self.cursors: dict[str, psycopg.Cursor[Any]] = {}
+        """The cursors that `app.db.statements` reuses, by their statement."""
+
     def wait(self, *args: Any, **options: Any) -> Any:
         """Set liveness marks around each wait for the server. psycopg calls this for statements, COPY and commits."""
         liveness.mark("waiting for PostgreSQL", guard.WAIT_LIMIT)

@@ -12,7 +12,7 @@ import psycopg
 from psycopg.types.array import ListBinaryDumper
 from pydantic import SecretStr
 from pydantic_core import from_json
-from sqlalchemy import Engine, ExceptionContext, create_engine, event, make_url
+from sqlalchemy import Connection, Engine, ExceptionContext, create_engine, event, make_url
 from sqlalchemy.exc import DisconnectionError, InterfaceError, OperationalError
 from sqlalchemy.exc import TimeoutError as PoolTimeout
 
@@ -264,9 +264,14 @@ def _leave_read_only_server(context: ExceptionContext) -> None:
 
     SQLAlchemy then replaces the whole pool, and new connections go to the primary.
     """
-    options = context.connection.get_execution_options() if context.connection else {}
-    if isinstance(context.original_exception, READ_ONLY_SERVER) and not options.get("postgresql_readonly"):
+    if has_become_read_only(context.connection, context.original_exception):
         context.is_disconnect = True
+
+
+def has_become_read_only(connection: Connection | None, exc: BaseException) -> bool:
+    """Return whether an error shows a read-only server, and not just a read-only transaction."""
+    options = connection.get_execution_options() if connection else {}
+    return isinstance(exc, READ_ONLY_SERVER) and not options.get("postgresql_readonly")
 
 
 def _read_json(raw: bytes) -> Any:

@@ -6,15 +6,18 @@ from typing import Any
 
 import psycopg
 from psycopg import sql
-from psycopg.rows import dict_row
+from psycopg.rows import RowFactory, dict_row, tuple_row
 from psycopg.types.json import Jsonb
-from sqlalchemy import CursorResult, Executable, Select, TableValuedAlias, TextClause, Update, bindparam, func
+from sqlalchemy import ClauseElement, CursorResult, Executable, TableValuedAlias, bindparam, func
 from sqlalchemy.dialects.postgresql import ARRAY, JSONB
-from sqlalchemy.exc import IntegrityError
+from sqlalchemy.exc import DBAPIError, IntegrityError
 from sqlalchemy.orm import Session
 from sqlalchemy.types import TypeEngine
 
 from app.db import engine
+
+MAX_KEPT_ROWS = 4
+"""A cursor keeps its last parameters and rows in memory. So it is not reused after a statement with more rows."""
 
 
 def parameter_table(name: str, **columns: TypeEngine[Any]) -> TableValuedAlias:
@@ -49,8 +52,9 @@ def poll(query: str) -> dict[str, Any]:
     The statement must find its rows by an index, see LOOKUP_OPTIONS.
     """
     pool = engine.thread_engines().lookups
-    with engine.driver_connection(pool) as connection, connection.cursor(row_factory=dict_row) as cursor:
-        [row] = cursor.execute(query, {}, prepare=True)
+    with engine.driver_connection(pool) as connection:
+        row: dict[str, Any]
+        [row] = _fetch(connection, query, {}, dict_row)
     return row
 
 
@@ -93,13 +97,13 @@ def copy_rows(session: Session, table: Any, rows: Sequence[Mapping[str, Any]]) -
 
 
 class DriverStatement:
-    """A prebuilt statement that the driver executes in a separate transaction, without a session.
+    """A prebuilt statement that the driver executes without SQLAlchemy, by default in a separate transaction.
 
-    It must find its rows by their keys, see LOOKUP_OPTIONS. Use it for statements that workers execute for every
-    message. A session takes several times as long: see docs/explanation/decisions/throughput.md.
+    It must find its rows by their keys, see LOOKUP_OPTIONS. Use it for statements that are executed for every
+    run. SQLAlchemy takes several times as long: see docs/explanation/decisions/throughput.md.
     """
 
-    def __init__(self, statement: TextClause | Update | Select[Any, Any]) -> None:
+    def __init__(self, statement: ClauseElement) -> None:
         self.statement = statement
         self._cached: tuple[str, Mapping[str, Any]] | None = None
 
@@ -115,8 +119,42 @@ class DriverStatement:
 
     def __call__(self, parameters: Mapping[str, Any], session: Session | None = None) -> list[tuple[Any, ...]]:
         """Execute it, in the transaction of `session` if one is given, and return its rows. May raise Unavailable."""
-        if session is not None:
-            return [tuple(row) for row in execute(session, self.statement, parameters)]
         text, constants = self._compiled
+        if session is not None:
+            return _fetch_in(session, text, {**constants, **parameters})
         with engine.driver_connection(engine.thread_engines().lookups) as connection:
-            return connection.execute(text, {**constants, **parameters}, prepare=True, binary=True).fetchall()
+            return _fetch(connection, text, {**constants, **parameters})
+
+
+def _fetch_in(session: Session, text: str, parameters: Mapping[str, Any]) -> list[tuple[Any, ...]]:
+    """Execute a statement on the connection of a session, and raise the errors that the session would raise."""
+    session.flush()
+    connection = session.connection()
+    driver: Any = connection.connection.driver_connection
+    try:
+        return _fetch(driver, text, parameters)
+    except psycopg.Error as exc:
+        is_lost = driver.closed or engine.has_become_read_only(connection, exc)
+        if is_lost:
+            connection.invalidate(exc)
+            connection.engine.dispose()  # the other connections lead to the same server
+        raise DBAPIError.instance(text, None, exc, psycopg.Error, connection_invalidated=is_lost) from exc
+    except BaseException as exc:  # the answer may be unread
+        connection.invalidate(exc)
+        raise
+
+
+def _fetch(
+    connection: psycopg.Connection[Any],
+    text: str,
+    parameters: Mapping[str, Any],
+    row_factory: RowFactory[Any] = tuple_row,
+) -> list[Any]:
+    """Execute a statement with the cursor of its last execution, which has the adapters for its types already."""
+    cursors = getattr(connection, "cursors", {})  # tools also use plain connections
+    cursor = cursors.pop(text, None) or connection.cursor(row_factory=row_factory)
+    cursor.execute(text, parameters, prepare=True, binary=True)
+    rows = [] if cursor.rownumber is None else cursor.fetchall()
+    if cursor.rowcount <= MAX_KEPT_ROWS:
+        cursors[text] = cursor
+    return rows

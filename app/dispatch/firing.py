@@ -168,6 +168,8 @@ def restore_slots(session: Session, now: datetime) -> int:
     Slots that already have a run are not repeated.
     """
     future = now + clocks.TOLERANCE
+    if not db.execute(session, _HAS_FUTURE_RUNS, {"future": future}).scalar_one():
+        return 0
     early_tasks = func.array(select(Run.task_id).where(Run.scheduled_for > future).distinct().scalar_subquery())
     is_early = (Task.state == TaskState.ACTIVE) & (Task.last_run_at > future) & (Task.id == any_(early_tasks))
     tasks = session.scalars(select(Task).where(is_early).limit(BATCH).with_for_update(skip_locked=True)).all()
@@ -189,7 +191,7 @@ def _lock(session: Session, task_ids: Collection[UUID]) -> Sequence[Any]:
     """Lock the tasks that no other process has locked. Each row includes PostgreSQL's time, to save a round trip."""
     if not task_ids:
         return []
-    return [_TaskRow._make(row) for row in db.execute(session, _LOCK, {"task_ids": list(task_ids)}).all()]
+    return [_TaskRow._make(row) for row in _LOCK({"task_ids": list(task_ids)}, session)]
 
 
 def _record_due(
@@ -257,7 +259,7 @@ def find_deleted(session: Session, unlocked: Collection[UUID]) -> set[UUID]:
 
 # SQL statements, built once at import.
 _HAS_ID = Task.id == any_(bindparam("task_ids", type_=ARRAY(Uuid())))
-_LOCK = (
+_LOCK = db.DriverStatement(
     select(*COLUMNS, func.clock_timestamp().label("now"), held_tasks.IS_HELD.label("is_held"))
     .where(_HAS_ID)
     .with_for_update(skip_locked=True)
@@ -280,3 +282,4 @@ _LOCK_OVERDUE = union_all(
 # No index has both `id` and `version`. With `id` alone, PostgreSQL might read a whole index.
 _EXISTING = select(Task.id, Task.version).where(_HAS_ID)
 _SYNC_AGAIN = update(Task).where(_HAS_ID).values(synced_version=0)
+_HAS_FUTURE_RUNS = select(func.min(Run.scheduled_for).is_not(None)).where(Run.scheduled_for > bindparam("future"))

@@ -97,7 +97,7 @@ def advance(
         new_runs=(run_counts[plan.task.id] for plan in plans),
         has_ended=(plan.has_ended(run_counts[plan.task.id]) for plan in plans),
     )
-    db.execute(session, _ADVANCE, values)
+    _ADVANCE(values, session)
 
 
 def save_replanned(session: Session, tasks: Sequence[Any]) -> None:
@@ -124,7 +124,7 @@ _planned = db.parameter_table(
     new_runs=Integer(),
     has_ended=Boolean(),
 )
-_ADVANCE = (
+_ADVANCE = db.DriverStatement(
     update(Task)
     .where(Task.id == _planned.c.id)
     .values(

@@ -17,7 +17,6 @@ from sqlalchemy import (
     Boolean,
     DateTime,
     Integer,
-    Select,
     Text,
     Uuid,
     bindparam,
@@ -141,7 +140,7 @@ def record(
     if has_moved:
         values |= db.table_values("new", planned_for=(run.planned_for for run in new_runs))
     statement = _record_statement(has_moved=has_moved, replaces_skipped=replaces_skipped)
-    recorded = set(db.execute(session, statement, values | {"at": now, "starter": started_by}).scalars().all())
+    recorded = {run_id for (run_id,) in statement(values | {"at": now, "starter": started_by}, session)}
     for run in new_runs:
         if run.skipped_by and run.id in recorded:  # so rare that the INSERT of a burst does not carry the column
             is_run = (Run.id == run.id) & (Run.scheduled_for == run.slot)
@@ -281,7 +280,7 @@ def open_tasks(session: Session, task_ids: Collection[UUID]) -> set[UUID]:
     if len(task_ids) >= recent_months.LARGE_BATCH:  # otherwise the check would cost more than it saves
         in_months = recent_months.condition(session)
     statement = _open_tasks_statement(in_months)
-    return set(db.execute(session, statement, db.table_values("wanted", id=task_ids)).scalars().all())
+    return {task_id for (task_id,) in statement(db.table_values("wanted", id=task_ids), session)}
 
 
 def held_tasks(session: Session, task_ids: Collection[UUID]) -> set[UUID]:
@@ -297,7 +296,7 @@ def _json(value: Any) -> str | None:
 
 
 @cache
-def _record_statement(*, has_moved: bool, replaces_skipped: bool) -> Any:
+def _record_statement(*, has_moved: bool, replaces_skipped: bool) -> db.DriverStatement:
     """Build the INSERT of `record`. Only that for moved slots has their original times, so a burst carries less."""
     time = DateTime(timezone=True)
     new = db.parameter_table(
@@ -350,11 +349,13 @@ def _record_statement(*, has_moved: bool, replaces_skipped: bool) -> Any:
         values["planned_for"] = new.c.planned_for
     rows = select(*values.values()).join_from(new, Task, Task.id == new.c.task_id)
     statement = insert(Run).from_select(list(values), rows)
-    if not replaces_skipped:
-        return statement.on_conflict_do_nothing(constraint=_ONE_PER_SLOT).returning(Run.id)
-    replaced = {name: statement.excluded[name] for name in (*_REPLACED, "skipped_by")}
-    is_skipped = Run.state == RunState.SKIPPED
-    return statement.on_conflict_do_update(constraint=_ONE_PER_SLOT, set_=replaced, where=is_skipped).returning(Run.id)
+    if replaces_skipped:
+        replaced = {name: statement.excluded[name] for name in (*_REPLACED, "skipped_by")}
+        is_skipped = Run.state == RunState.SKIPPED
+        statement = statement.on_conflict_do_update(constraint=_ONE_PER_SLOT, set_=replaced, where=is_skipped)
+    else:
+        statement = statement.on_conflict_do_nothing(constraint=_ONE_PER_SLOT)
+    return db.DriverStatement(statement.returning(Run.id))
 
 
 _ONE_PER_SLOT = "uq_runs_task_slot"
@@ -382,7 +383,8 @@ _MARK_QUEUED = (
 
 
 @lru_cache(maxsize=2)
-def _open_tasks_statement(in_months: str) -> Select[UUID]:
+def _open_tasks_statement(in_months: str) -> db.DriverStatement:
     wanted = db.parameter_table("wanted", id=Uuid())
     open_runs = run_conditions.open_runs(Run, wanted.c.id).where(text(in_months))
-    return select(wanted.c.id).join_from(wanted, open_runs.limit(literal_column("1")).lateral("one_open"), true())
+    one_open = open_runs.limit(literal_column("1")).lateral("one_open")
+    return db.DriverStatement(select(wanted.c.id).join_from(wanted, one_open, true()))

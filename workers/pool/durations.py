@@ -75,8 +75,7 @@ def store(means: dict[str, Mean]) -> None:
         processor_time=(means[name].processor_time for name in names),
         load=(means[name].load for name in names),
     )
-    with db.lookups() as session:
-        db.execute(session, _STORE, parameters)
+    _STORE(parameters)
 
 
 def _moving_mean(old: Any, new: Any) -> Any:
@@ -86,7 +85,7 @@ def _moving_mean(old: Any, new: Any) -> Any:
 # Built once and not at each call, to save time.
 _rows = db.parameter_table("measured", target=Text(), duration=Interval(), processor_time=Double(), load=Double())
 _DECAYED = Target.duration + (_rows.c.duration - Target.duration) * DECAY
-_STORE = (
+_STORE = db.DriverStatement(
     update(Target)
     .where(Target.name == _rows.c.target)
     .values(

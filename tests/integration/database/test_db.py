@@ -14,7 +14,7 @@ import psycopg
 import pytest
 from pydantic import SecretStr
 from sqlalchemy import delete, event, text
-from sqlalchemy.exc import InternalError
+from sqlalchemy.exc import DataError, InternalError
 from support import executor
 
 from app import db, errors
@@ -148,11 +148,16 @@ def execute_directly(create):
     db.DriverStatement(delete(AuditEntry).returning(AuditEntry.id))({})
 
 
+def execute_in_session(create):
+    with db.lookups() as session:
+        db.DriverStatement(delete(AuditEntry))({}, session)
+
+
 def ping(create):
     db.ping()
 
 
-@pytest.mark.parametrize("change", [register, copy, execute_directly, ping])
+@pytest.mark.parametrize("change", [register, copy, execute_directly, execute_in_session, ping])
 def test_a_server_that_became_read_only_counts_as_unavailable_once_and_is_replaced(failed_over, create, change):
     failed_over()
     with pytest.raises(errors.Unavailable):
@@ -161,9 +166,51 @@ def test_a_server_that_became_read_only_counts_as_unavailable_once_and_is_replac
         change(create)
 
 
-def test_a_write_in_a_read_only_transaction_is_an_error_and_not_a_failover(database):
-    with pytest.raises(InternalError), replica.on_primary() as session:
-        session.execute(delete(AuditEntry))
+def through_sqlalchemy(session, statement, **parameters):
+    return session.execute(statement, parameters)
+
+
+def through_driver(session, statement, **parameters):
+    return db.DriverStatement(statement)(parameters, session)
+
+
+@pytest.mark.parametrize("execute", [through_sqlalchemy, through_driver])
+class TestErrorsInASession:
+    def test_a_write_in_a_read_only_transaction_is_an_error_and_not_a_failover(self, execute):
+        with pytest.raises(InternalError), replica.on_primary() as session:
+            execute(session, delete(AuditEntry))
+
+    @pytest.mark.parametrize(
+        ("statement", "error"),
+        [
+            ("SELECT pg_terminate_backend(pg_backend_pid()), pg_sleep(30)", errors.Unavailable),
+            ("SELECT pg_cancel_backend(pg_backend_pid()), pg_sleep(30)", errors.TimedOut),
+            ("SELECT 1 / 0", DataError),
+        ],
+    )
+    def test_an_error_rolls_back_and_names_no_parameter(self, execute, create, statement, error):
+        create()
+
+        def fail():
+            with db.lookups() as session:
+                execute(session, text("UPDATE tasks SET note = 'changed'"))
+                execute(session, text(f"{statement}, CAST(:password AS text)"), password="hunter2" * 2)
+
+        with pytest.raises(error) as raised:
+            fail()
+        assert type(raised.value) is error
+        assert "hunter2" not in f"{raised.value} {raised.value.__cause__}"
+        with db.lookups() as session:
+            assert list(execute(session, text("SELECT note FROM tasks"))) == [(None,)]
+
+
+def test_a_connection_keeps_no_large_result_in_memory():
+    numbers = db.DriverStatement(text("SELECT generate_series(1, :count)"))
+    with db.lookups() as session:
+        cursors = session.connection().connection.driver_connection.cursors
+        for count in (1, 1_000, 0, 2, 1_000):
+            assert len(numbers({"count": count}, session)) == count
+        assert all(cursor.rowcount < 1_000 for cursor in cursors.values())
 
 
 def test_after_a_failover_a_request_gets_503_and_its_repetition_succeeds(failed_over, client):

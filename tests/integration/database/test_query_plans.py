@@ -4,10 +4,12 @@ A burst fills it before statistics are collected, and autovacuum may collect the
 """
 
 import re
+from unittest import mock
 from uuid import uuid4
 
+import psycopg
 import pytest
-from sqlalchemy import event, text
+from sqlalchemy import text
 from support import executor
 from support.firing import copy_runs, fire, now
 
@@ -61,9 +63,14 @@ def add_runs(session, analyzed):
 def plan_of(session, step, position=0):
     """Execute a step. Return the plan of one of its queries that read runs, as lines."""
     seen = []
-    connection = session.connection()
-    event.listen(connection, "before_cursor_execute", lambda *event_arguments: seen.append(event_arguments[2:4]))
-    step()
+    connection, execute = session.connection(), psycopg.Cursor.execute
+
+    def note(cursor, statement, parameters=None, **options):
+        seen.append((statement, parameters))
+        return execute(cursor, statement, parameters, **options)
+
+    with mock.patch.object(psycopg.Cursor, "execute", note):
+        step()
     statement, parameters = [each for each in seen if re.search(r"(FROM|UPDATE|JOIN) runs\b", each[0])][position]
     driver = connection.connection.driver_connection
     return [row[0] for row in driver.execute(f"EXPLAIN {statement}", parameters)]

@@ -343,4 +343,4 @@ def rows_read(session):
 def execute_in(session, monkeypatch):
     """Let the statements of workers join a transaction, whose statistics a test can read."""
     call = db.DriverStatement.__call__
-    monkeypatch.setattr(db.DriverStatement, "__call__", lambda self, values, **_: call(self, values, session))
+    monkeypatch.setattr(db.DriverStatement, "__call__", lambda self, values, *_, **__: call(self, values, session))
