@@ -145,6 +145,7 @@ class Leases:
         self.name = name or uuid4().hex
         self.expiries: dict[int, float] = {}
         self.tokens: dict[int, str] = {}
+        self._share = 0
         self._acquisitions = count(1)
         self._locks = [redbeat_entries.lock_key(bucket) for bucket in range(buckets)]
         # each beat tries the buckets in a different order, so that two beats rarely compete for the same bucket
@@ -156,12 +157,20 @@ class Leases:
         usable_until = self.monotonic() + SAFETY_MARGIN
         return {bucket for bucket, expiry in tuple(self.expiries.items()) if expiry > usable_until}
 
+    def other_buckets(self) -> set[int]:
+        """Return the buckets of this shard that this beat does not hold."""
+        return set(self._order) - self.expiries.keys()
+
+    def has_share(self) -> bool:
+        """Return whether this beat held its fair share of the buckets after the last renewal."""
+        return len(self.expiries) >= self._share
+
     def renew(self) -> None:
         """Renew the leases, then acquire free buckets up to this beat's fair share, or release the surplus.
 
         Needs one round trip to Redis, and a second one if buckets are acquired or released.
         """
-        share = _fair_share(self.buckets, self._renew_held(), self.name)
+        self._share = share = _fair_share(self.buckets, self._renew_held(), self.name)
         if len(self.expiries) < share:
             self._acquire_free(share - len(self.expiries))
         elif len(self.expiries) > share:

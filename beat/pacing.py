@@ -122,3 +122,11 @@ def after_batch(size: int, next_run_at: Collection[datetime | None], seconds: fl
 def when_idle(next_at: datetime | None, now: datetime) -> Decision:
     """Decide how long to wait for the next entry, if there is one."""
     return Decision(Action.WAIT, (next_at - now).total_seconds() if next_at else float("inf"))
+
+
+def extend_rest(decision: Decision, slots: Collection[datetime | None], now: datetime) -> Decision:
+    """Extend a rest until the earliest of the next slots, so that the beat does not wake up only to read its entries."""
+    if decision.action is not Action.REST:
+        return decision
+    waiting = when_idle(min(filter(None, slots), default=None), now)
+    return waiting if waiting.delay > decision.delay else decision

@@ -45,19 +45,17 @@ from beat.routines.retention import RetentionJob
 from beat.status import BeatStatus
 from beat.watchdog import Watchdog
 
-MAX_TICK = 0.5
-"""Seconds that a tick without a burst takes at most."""
+MAINTENANCE_INTERVAL = 1.0
+"""Seconds between two calls of `_maintain`, which renews leases and syncs entries. It also interrupts a burst.
 
-MAX_TICK_ALONE = 1.0
-"""The same for a beat that holds all buckets. It need not look for leases that another beat has lost."""
+It does not run in every tick, because it costs more than firing a task. A wake-up causes the next call at once.
+"""
 
-MAX_BURST = 1.0
-"""Seconds after which a beat interrupts a burst to renew its leases and to sync changed tasks."""
+TAKEOVER_INTERVAL = 0.25
+"""The same while this beat waits for buckets that another beat must release, or whose leases must expire."""
 
-MAINTENANCE_INTERVAL = 0.1
-"""Seconds between two calls of `_maintain`, which renews leases and syncs entries. While many slots are fired one after
-the other, it does not run in every tick, because it costs more than firing a few tasks. A wake-up causes the next call
-at once."""
+ERROR_INTERVAL = 0.5
+"""Seconds from the start of a failed tick to the next tick."""
 
 POSTGRESQL = "PostgreSQL"
 
@@ -155,11 +153,10 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
             self._try_to_start()
             self.node.record_tick()
             return 0.0
-        is_alone = len(self.leases.held_buckets()) == self.leases.buckets
-        deadline = clock.monotonic() + (MAX_TICK_ALONE if is_alone else MAX_TICK)
+        retry_at = clock.monotonic() + ERROR_INTERVAL
         liveness.mark("tick")
         try:
-            self._fire_and_wait(deadline)
+            self._fire_and_wait()
         except redis.RedisError as exc:
             # the overdue sweep fires due tasks until Redis is back
             self.leases.suspend()
@@ -177,10 +174,11 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
             return 0.0
         finally:
             self.node.record_tick()
-        clock.sleep(max(0.0, deadline - clock.monotonic()))
+        self.next_maintenance_at = 0.0
+        clock.sleep(max(0.0, retry_at - clock.monotonic()))
         return 0.0
 
-    def _fire_and_wait(self, deadline: float) -> None:
+    def _fire_and_wait(self) -> None:
         """Fire due tasks, then wait for the next slot or a wake-up."""
         with metrics.TICK.time():
             if self.woken or clock.monotonic() >= self.next_maintenance_at:
@@ -188,7 +186,7 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
             decision = self._fire_due()
         self._log_available()
         if not self.woken:  # otherwise more entries must be synced first
-            self.woken = self._wait_for_wakeup(min(deadline, clock.monotonic() + decision.delay))
+            self.woken = self._wait_for_wakeup(min(self.next_maintenance_at, clock.monotonic() + decision.delay))
 
     def _maintain(self) -> None:
         """Renew leases and sync entries.
@@ -200,7 +198,8 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
             db.ping()
         self.leases.renew()
         self.woken = self.synchronizer.sync_batch(woken=self.woken)
-        self.next_maintenance_at = clock.monotonic() + MAINTENANCE_INTERVAL
+        interval = MAINTENANCE_INTERVAL if self.leases.has_share() else TAKEOVER_INTERVAL
+        self.next_maintenance_at = clock.monotonic() + interval
 
     def close(self) -> None:
         """Stop, and release every lease at once, so that other beats need not wait until it expires."""
@@ -210,7 +209,7 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
         self.watchdog.join(timeout=1)
         for thread in self.threads:
             thread.stop()
-        self.leases.release()
+        self.hand_over()
         self.publisher.close()
         for thread in self.chore_threads:
             thread.join(timeout=1.5)
@@ -219,15 +218,22 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
             self.node.leave()
         super().close()
 
+    def hand_over(self) -> None:
+        """Release all leases, and wake the holders of the other buckets, so that they acquire these at once."""
+        others = self.leases.other_buckets()
+        self.leases.release()
+        for bucket in others:
+            wakeup.wakeup_sender().send(wakeup.Wakeup(bucket=bucket))
+
     @property
     def info(self) -> str:
         return f"       . buckets -> {self.leases.buckets}"
 
     def _fire_due(self) -> pacing.Decision:
         """Fire batch after batch while a burst lasts, but not for so long that leases expire."""
-        end = clock.monotonic() + MAX_BURST
-        while (decision := self._fire_batch()).action is pacing.Action.FIRE_MORE and clock.monotonic() <= end:
-            pass
+        decision = self._fire_batch()
+        while decision.action is pacing.Action.FIRE_MORE and clock.monotonic() <= self.next_maintenance_at:
+            decision = self._fire_batch()
         return decision
 
     def _fire_batch(self) -> pacing.Decision:
@@ -249,9 +255,11 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
         has_full_bucket = max(Counter(due.tasks.values()).values()) >= per_bucket
         has_more = has_full_bucket or any(slot and slot <= now for slot in fired.next_run_at.values())
         self.node.busy.record(now, self.node.now(), has_more=has_more)
-        return pacing.after_batch(
-            len(due.tasks), fired.next_run_at.values(), clock.monotonic() - started, self.node.now()
-        )
+        seconds = clock.monotonic() - started
+        decision = pacing.after_batch(len(due.tasks), fired.next_run_at.values(), seconds, self.node.now())
+        if has_full_bucket or due.unreadable:  # further entries may be due
+            return decision
+        return pacing.extend_rest(decision, [due.next_at, *fired.next_run_at.values()], self.node.now())
 
     def _quarantine(self, unreadable: dict[str, int]) -> None:
         for member, bucket in unreadable.items():

@@ -15,6 +15,7 @@ from beat.pacing import (
     BatchSizer,
     Decision,
     after_batch,
+    extend_rest,
     when_idle,
 )
 
@@ -94,3 +95,18 @@ def test_a_slot_that_is_not_due_yet_by_the_clock_of_postgresql_is_tried_again_so
 def test_an_idle_beat_waits_for_the_next_entry():
     assert when_idle(NOW + timedelta(seconds=7), NOW) == Decision(Action.WAIT, 7.0)
     assert when_idle(None, NOW) == Decision(Action.WAIT, inf)
+
+
+@pytest.mark.parametrize(
+    ("action", "seconds", "expected"),
+    [
+        (Action.REST, [None, 7, 3], Decision(Action.WAIT, 3)),
+        (Action.REST, [None], Decision(Action.WAIT, inf)),
+        (Action.REST, [7, 0.01], Decision(Action.REST, 0.02)),
+        (Action.RETRY, [7], Decision(Action.RETRY, 0.02)),
+        (Action.FIRE_MORE, [7], Decision(Action.FIRE_MORE, 0.02)),
+    ],
+)
+def test_only_a_rest_lasts_until_the_next_slot(action, seconds, expected):
+    slots = [each and NOW + timedelta(seconds=each) for each in seconds]
+    assert extend_rest(Decision(action, 0.02), slots, NOW) == expected

@@ -138,8 +138,7 @@ def test_after_a_failed_firing_the_next_batch_is_small(beat, fields, redis_clien
         raise errors.Unavailable
 
     create(fields, schedule={"type": "now"})
-    monkeypatch.setattr(scheduler, "MAX_TICK", 0.01)
-    monkeypatch.setattr(scheduler, "MAX_TICK_ALONE", 0.01)
+    monkeypatch.setattr(scheduler, "ERROR_INTERVAL", 0.01)
     with monkeypatch.context() as patched:
         patched.setattr(scheduler.firing, "fire", fail)
         beat.tick()

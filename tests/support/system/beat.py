@@ -63,7 +63,7 @@ class Beat:
     @in_own_shard
     def stop(self):
         """Release the buckets and leave the cluster, as after SIGTERM."""
-        self.scheduler.leases.release()
+        self.scheduler.hand_over()
         self.scheduler.node.leave()
         self.close()
 
