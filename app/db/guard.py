@@ -14,6 +14,9 @@ import psycopg
 TIMEOUT_SECONDS = 6.0
 """Maximum duration of a transaction, including waits for the server. Normal transactions are far shorter."""
 
+CHECK_INTERVAL = 3.0
+"""Maximum number of seconds between two calls of the guard's `on_check`."""
+
 WAIT_LIMIT = TIMEOUT_SECONDS * 1.1 + 2
 """Seconds after which a beat's watchdog treats a wait for PostgreSQL as a hang. The guard ends the wait earlier."""
 
@@ -63,16 +66,23 @@ class TransactionGuard:
 
     def _watch(self) -> None:
         while True:
-            time.sleep(TIMEOUT_SECONDS / 10)
             self.on_check()
-            with self.lock:
-                overdue_connections = [
-                    key for key, watched in self.running.items() if watched.deadline < time.monotonic()
-                ]
-                for key in overdue_connections:
-                    watched = self.running.pop(key)
-                    watched.is_over = True
-                    _shut_down(watched.connection)
+            time.sleep(self._end_overdue())
+
+    def _end_overdue(self) -> float:
+        """Shut down the overdue connections. Return the seconds until the next check."""
+        with self.lock:
+            now = time.monotonic()
+            # a deadline that another thread sets during the pause is at least TIMEOUT_SECONDS away
+            pause = min(TIMEOUT_SECONDS, CHECK_INTERVAL)
+            for key, watched in tuple(self.running.items()):
+                if watched.deadline > now:
+                    pause = min(pause, watched.deadline - now)
+                    continue
+                del self.running[key]
+                watched.is_over = True
+                _shut_down(watched.connection)
+        return pause
 
 
 @contextlib.contextmanager

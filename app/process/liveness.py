@@ -11,7 +11,7 @@ HANG_TIMEOUT = 4.0
 """Seconds without a mark after which a thread counts as hung. Longer steps pass their own timeout to `mark`."""
 
 
-@dataclass(frozen=True, kw_only=True, eq=False)
+@dataclass(kw_only=True, eq=False, slots=True)  # not frozen, which would slow each statement down
 class Mark:
     """The step that a thread began, and the seconds within which the step must end."""
 

@@ -24,7 +24,7 @@ class ObstacleChores(ChoreThread):
             Chore(name="check_predecessors", interval=10, step=check_predecessors, next_at=start),
             Chore(name="notify_obstacles", interval=30, step=self.notify_obstacles, next_at=start),
         ]
-        super().__init__("obstacles", publisher, set, chores)
+        super().__init__("obstacles", publisher, None, chores)
         self.slow_turns = 0
 
     def find_obstacles(self) -> TurnResult:

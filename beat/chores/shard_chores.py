@@ -37,7 +37,7 @@ class ShardChores(ChoreThread):
             chores.append(Chore(name="copy_definitions", interval=2, step=copy_definitions))
         if other == shards.FIRST and settings.load().external_queues:
             chores.append(Chore(name="watch_reports", interval=1, step=watch_reports))
-        super().__init__(f"shard-{other}", publisher.Publisher(), set, chores)
+        super().__init__(f"shard-{other}", publisher.Publisher(), None, chores)
 
     def deliver_outcomes(self) -> TurnResult:
         return batch_result(followers.deliver(self.other), followers.BATCH)

@@ -57,19 +57,20 @@ class Chore:
 
 
 class ChoreThread(threading.Thread):
-    """Runs some chores in turn, with its own publisher."""
+    """Runs some chores in turn, with its own publisher. `find` is None if no chore has `required_work`."""
 
     def __init__(
-        self, name: str, publisher: publisher.Publisher, find: Callable[[], set[str]], chores: Sequence[Chore]
+        self, name: str, publisher: publisher.Publisher, find: Callable[[], set[str]] | None, chores: Sequence[Chore]
     ) -> None:
         super().__init__(name=name, daemon=True)
         self.publisher = publisher
-        self.find = find
+        self.find = find or set
+        self.started_at = clock.monotonic()
         self.stopping = threading.Event()
         self.work: set[str] = set()
         """The kinds of work that the last search found."""
         self.search = Chore(name="find_work", interval=FIND_INTERVAL, step=self.find_work)
-        self.all = [self.search, *chores]
+        self.all = [self.search, *chores] if find else list(chores)
 
     def run(self) -> None:
         """Run due chores until stopped."""
@@ -101,9 +102,17 @@ class ChoreThread(threading.Thread):
         if done.more:
             chore.next_at = now + (now - started) * (1 / chore.max_share - 1)
         elif chore.idle_interval and now > chore.worked_at + IDLE_AFTER:
-            chore.next_at = now + chore.idle_interval
+            chore.next_at = self._next_turn(now, chore.idle_interval)
         else:
-            chore.next_at = now + chore.interval
+            chore.next_at = self._next_turn(now, chore.interval)
+
+    def _next_turn(self, now: float, interval: float) -> float:
+        """Return when an interval ends, rounded down to whole seconds since the start, or to whole shorter intervals.
+
+        So the threads of a beat keep waking up together. After a pause, a turn takes twice the CPU time.
+        """
+        step = min(interval, 1.0)
+        return self.started_at + (now + interval - self.started_at) // step * step
 
     def find_work(self) -> TurnResult:
         """Find out which of the other chores have work."""

@@ -51,3 +51,12 @@ def test_a_chore_that_has_done_nothing_for_a_minute_uses_its_idle_interval(now, 
     chore = Chore(name="work", interval=5, idle_interval=15, step=lambda: TurnResult(work), worked_at=now[0] - seconds)
     Chores(None, TurnResult).turn(chore)
     assert chore.next_at == pytest.approx(now[0] + pause)
+
+
+@pytest.mark.parametrize(("interval", "next_at"), [(5, 105), (1, 101), (0.5, 100.5), (0.25, 100.5)])
+def test_chores_that_began_at_different_times_get_their_next_turns_together(now, interval, next_at):
+    chore = Chore(name="work", interval=interval, step=TurnResult)
+    thread = Chores(None, TurnResult)
+    for now[0] in (100.3, 100.4):
+        thread.turn(chore)
+        assert chore.next_at == next_at

@@ -23,7 +23,8 @@ WAIT = 0.25
 """Seconds for which messages are collected."""
 
 IDLE_WAIT, IDLE_AFTER = 1.0, 60.0
-"""Redis is polled only every IDLE_WAIT seconds if no message has arrived for IDLE_AFTER seconds."""
+"""Redis is polled only every IDLE_WAIT seconds if no message has arrived for IDLE_AFTER seconds. On RabbitMQ, the wait
+for the first message of a batch takes up to IDLE_WAIT."""
 
 HEARTBEAT = 10
 """Seconds after which the broker begins to treat a silent reader as dead, so that another one takes over."""
@@ -42,7 +43,7 @@ def connect(*, confirms: bool = True) -> Iterator[Connection]:
 
 
 def batches(connection: Connection, queue: Queue = QUEUE, size: int = BATCH) -> Iterator[list[Any]]:
-    """Yield the bodies of the oldest messages, or none after WAIT. Asking for the next batch deletes them."""
+    """Yield the bodies of the oldest messages, or none after a wait. Asking for the next batch deletes them."""
     if celery_app.is_amqp():
         return _from_rabbitmq(connection, queue, size)
     return _from_redis(connection.default_channel.client, queue.name, size)
@@ -77,8 +78,10 @@ def _from_rabbitmq(connection: Connection, queue: Queue, size: int) -> Iterator[
     channel.basic_consume(queue.name, callback=received.append)
     while True:
         connection.heartbeat_check()
-        end = time.monotonic() + WAIT
         with contextlib.suppress(TimeoutError):
+            if not received:
+                connection.drain_events(timeout=IDLE_WAIT)
+            end = time.monotonic() + WAIT
             while len(received) < size and (remaining := end - time.monotonic()) > 0:
                 connection.drain_events(timeout=remaining)
         batch, received[:] = received[:], []  # more may arrive while the caller publishes
