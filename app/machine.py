@@ -7,6 +7,7 @@ import resource
 import sys
 import time
 from collections.abc import Iterator
+from functools import lru_cache
 from pathlib import Path
 from typing import NamedTuple
 
@@ -48,7 +49,7 @@ def processors() -> int:
     for group in _groups("cpu"):
         for names in (["cpu.max"], ["cpu.cfs_quota_us", "cpu.cfs_period_us"]):
             with contextlib.suppress(OSError, ValueError):  # the other version, or `max`
-                quota, period = (int(word) for name in names for word in _words(group / name))
+                quota, period = (int(word) for name in names for word in _words(group, name))
                 if quota > 0:
                     counts.append(math.ceil(quota / period))
     return min(counts)
@@ -63,7 +64,7 @@ def processor_time() -> float:
 def processor_wait() -> float:
     """Return the seconds for which this thread has waited for a processor, or 0 if the system does not count them."""
     try:
-        return int(_words(SCHEDULER_STATISTICS)[1]) / 1e9
+        return int(_read(SCHEDULER_STATISTICS).split()[1]) / 1e9
     except (OSError, LookupError, ValueError):
         return 0.0
 
@@ -78,7 +79,7 @@ def spare_processes() -> int:
     counts = [sys.maxsize]
     for group in _groups("pids"):
         with contextlib.suppress(OSError, ValueError):  # the other version, or `max`
-            limit, used = (int(_words(group / name)[0]) for name in ("pids.max", "pids.current"))
+            limit, used = (int(_words(group, name)[0]) for name in ("pids.max", "pids.current"))
             counts.append(limit - used - min(int(limit * RESERVE_SHARE), MAX_PROCESS_RESERVE))
     return max(0, min(counts))
 
@@ -100,21 +101,37 @@ def _memories() -> Iterator[_Memory]:
     for group in _groups("memory"):
         for limit_file, usage_file, prefix in MEMORY_FILES:
             with contextlib.suppress(OSError, ValueError):  # the other version, or `max`
-                if (limit := int(_words(group / limit_file)[0])) < host.total:
+                if (limit := int(_words(group, limit_file)[0])) < host.total:
                     # the usage includes cached files, which the kernel drops before it kills a process
-                    rows = _words(group / "memory.stat")
+                    rows = _words(group, "memory.stat")
                     cached = sum(int(rows[rows.index(f"{prefix}{kind}_file") + 1]) for kind in ("inactive", "active"))
-                    yield _Memory(limit, limit - int(_words(group / usage_file)[0]) + cached)
+                    yield _Memory(limit, limit - int(_words(group, usage_file)[0]) + cached)
 
 
-def _groups(controller: str) -> Iterator[Path]:
-    """Yield the folders of this process's control group and its ancestors. In a container, only the last may exist."""
-    for line in MEMBERSHIP.read_text(encoding="utf-8").splitlines() if MEMBERSHIP.exists() else ():
+def _groups(controller: str) -> tuple[Path, ...]:
+    """Return the folders of this process's control group and its ancestors."""
+    try:
+        membership = _read(MEMBERSHIP)
+    except FileNotFoundError:
+        return ()
+    return _find_groups(GROUPS, membership, controller)
+
+
+@lru_cache(maxsize=8)  # each worker reads its limits every second
+def _find_groups(root: Path, membership: str, controller: str) -> tuple[Path, ...]:
+    folders = []
+    for line in membership.splitlines():
         _, controllers, name = line.split(":", 2)
         if not controllers or controller in controllers.split(","):
             group = Path(name.lstrip("/"))
-            yield from (GROUPS / controllers / each for each in (group, *group.parents))
+            folders += [root / controllers / each for each in (group, *group.parents)]
+    return tuple(filter(os.path.isdir, folders))  # in a container, only the last may exist
 
 
-def _words(path: Path) -> list[str]:
-    return path.read_text(encoding="ascii").split()
+def _words(folder: Path, name: str) -> list[str]:
+    return _read(f"{folder}/{name}").split()
+
+
+def _read(path: Path | str) -> str:
+    with open(path, "rb", buffering=0) as file:  # noqa: PTH123 - `Path.read_text` takes three times as long
+        return file.read().decode()
