@@ -10,7 +10,7 @@ from enum import IntEnum, unique
 from typing import TypeVar
 
 import psycopg
-from sqlalchemy import Engine, func, select
+from sqlalchemy import BigInteger, Engine, bindparam, func, select
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
 
@@ -202,9 +202,10 @@ def lock(session: Session, name: Lock, *, shared: bool = False) -> None:
 
 def try_lock(session: Session, lock: Lock) -> bool:
     """Try to take a lock until the end of this transaction. Return False if another process holds it."""
-    return bool(session.scalar(select(func.pg_try_advisory_xact_lock(lock))))
+    return bool(statements.execute(session, _TRY_LOCK, {"lock": lock}).scalar_one())
 
 
+_TRY_LOCK = select(func.pg_try_advisory_xact_lock(bindparam("lock", type_=BigInteger())))
 _NOW = select(func.clock_timestamp())
 
 

@@ -7,10 +7,11 @@ notified and closed like the incident of any other paused task.
 from datetime import datetime
 from uuid import UUID
 
-from sqlalchemy import update
+from sqlalchemy import bindparam, update
 from sqlalchemy.orm import Session
 from sqlalchemy.sql.dml import ReturningUpdate
 
+from app import db
 from app.enums import IncidentKind, TaskState
 from app.messages import CLOCK
 from app.models import Task
@@ -22,8 +23,7 @@ from app.tasks.system import system_tasks
 def update_incident(session: Session, now: datetime) -> bool:
     """Open the incident if the clock is wrong, and close it if the clock is right. Return whether something changed."""
     if not clocks.is_wrong(session, now):
-        resumed_values = {"state": TaskState.COMPLETED, "note": None, "auto_pause_reason": None, "updated_at": now}
-        return bool(session.execute(_update_state(TaskState.PAUSED).values(resumed_values)).all())
+        return bool(db.execute(session, _RESUME, {"now": now}).all())
     system_tasks.register(
         session,
         now,
@@ -43,3 +43,8 @@ def update_incident(session: Session, now: datetime) -> bool:
 def _update_state(old_state: TaskState) -> ReturningUpdate[tuple[UUID]]:
     """Return the statement that moves the system task out of this state."""
     return update(Task).where(Task.name == CLOCK, Task.target == CLOCK, Task.state == old_state).returning(Task.id)
+
+
+_RESUME = _update_state(TaskState.PAUSED).values(
+    state=TaskState.COMPLETED, note=None, auto_pause_reason=None, updated_at=bindparam("now")
+)

@@ -55,7 +55,7 @@ class _Pass(NamedTuple):
 
 def lock(session: Session) -> Survey | None:
     """Return the state of the survey, or None if another beat is using it. Each writer of obstacles needs it."""
-    survey = session.scalar(select(Survey).with_for_update(skip_locked=True))
+    survey = session.scalar(_LOCK)
     if survey or session.scalar(select(Survey.id)):
         return survey
     first = insert(Survey).values(id=1, notified={}, **OLD_COLUMNS)
@@ -233,6 +233,7 @@ def _stored(session: Session, ids: Sequence[UUID]) -> dict[tuple[UUID, Obstacle]
     return stored
 
 
+_LOCK = select(Survey).with_for_update(skip_locked=True)
 _ANY_ID = any_(bindparam("ids", type_=ARRAY(Uuid())))
 CALLS = select(*(getattr(Task, name) for name in rules.Call._fields)).where(
     models.is_in_use(Task), ~models.is_system(Task)

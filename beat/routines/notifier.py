@@ -51,7 +51,7 @@ class Notifier(Routine):
     def step(self) -> list[threading.Thread]:
         """Start to send one notification to each receiver that is not busy. Return the new threads."""
         self.senders = {receiver: thread for receiver, thread in self.senders.items() if thread.is_alive()}
-        with db.transaction() as session:
+        with db.lookups() as session:
             unclaimed = delivery_runs.unclaimed(session)
         started = []
         for receiver, message in unclaimed.items():

@@ -31,6 +31,7 @@ from sqlalchemy.orm import Session
 
 from app import db, settings
 from app.enums import RunState, TaskState
+from app.messages import SYSTEM_PREFIX
 from app.models import Duration, Run, Task
 
 TASKS_PER_CALL = 1_000
@@ -81,7 +82,7 @@ FIRST_ID = UUID(int=0)
 def update_estimates(session: Session, now: datetime, after: UUID) -> tuple[int, UUID]:
     """Update the estimates of the next tasks, in the order of their ids.
 
-    Return the number of updated estimates, and the value of `after` for the next call.
+    Return the number of updated estimates without those of system tasks, and the value of `after` for the next call.
 
     Do nothing while another beat updates estimates.
     """
@@ -103,7 +104,8 @@ def update_estimates(session: Session, now: datetime, after: UUID) -> tuple[int,
         next_after = tasks[-1].id
     else:
         next_after = FIRST_ID
-    return len(stale), next_after
+    # canaries run all the time, and would keep the chore from its idle interval
+    return sum(not row.target.startswith(SYSTEM_PREFIX) for row in stale), next_after
 
 
 def task_durations(session: Session, task_ids: Collection[UUID]) -> dict[UUID, timedelta]:
