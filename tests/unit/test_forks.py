@@ -29,7 +29,8 @@ def test_a_new_connection_takes_no_import_lock():
 
 
 FORK_WHILE_LOCKED = """
-import os, signal, threading, celery, redis
+import importlib, os, signal, threading, celery, redis, sqlalchemy
+from app import models
 from kombu.transport.redis import Channel
 from workers.celery_internals import forks
 
@@ -53,6 +54,8 @@ print("done")
         ("pool._lock", "pool.disconnect()"),
         ("vars(celery.Celery)['amqp'].lock", "app.amqp"),
         ("vars(Channel)['client'].lock", "Channel.client"),
+        ("sqlalchemy.orm.mapperlib._CONFIGURE_MUTEX", "str(sqlalchemy.select(models.Run.id))"),
+        ("(held := importlib._bootstrap._get_module_lock('importlib.readers'))", "import importlib.readers"),
     ],
 )
 def test_a_child_does_not_wait_for_a_lock_that_a_thread_held_during_the_fork(lock, use):

@@ -13,6 +13,8 @@ from typing import Any
 from celery import Celery
 from kombu.utils.objects import cached_property
 
+from app import models
+
 
 def prepare(app: Celery) -> None:
     """Keep children from waiting for a lock that a thread held during their fork. Call this before the threads start.
@@ -20,6 +22,10 @@ def prepare(app: Celery) -> None:
     The thread does not exist in the child, so it never releases the lock there.
     """
     import_for_connections(app)
+    # Otherwise the first statement does this, with a lock that a child needs to record its outcomes. The models of a
+    # project are left alone, because they may be incomplete.
+    models.Base.registry.configure()
+    importlib.import_module("importlib.readers")  # the first read of a package's data imports it
     _hold_logs_during_forks()
     _renew_property_locks()
     if pool_class := getattr(sys.modules.get("redis"), "ConnectionPool", None):  # an app may have its own `redis`
