@@ -5,7 +5,7 @@ from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from sqlalchemy import ARRAY, Uuid, any_, bindparam, select, text
+from sqlalchemy import ARRAY, Uuid, any_, bindparam, false, func, select, text
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.orm import Session
 
@@ -198,7 +198,7 @@ def _check(session: Session, now: datetime, survey: Survey, ids: Sequence[UUID])
     """Replace the obstacles of these tasks, keeping the age of those that stay. Return the postponed tasks."""
     by_queue = offers.load_by_queue(session, survey.known_offers)
     found: set[tuple[UUID, Obstacle]] = set()
-    rows = iter(db.execute(session, CALLS.where(Task.id == _ANY_ID), {"ids": ids}).all())
+    rows = iter(db.execute(session, _CALLS_BY_ID, {"ids": ids}).all())
     deadline = clock.monotonic() + MAX_BATCH_SECONDS
     for row in rows:
         call = rules.Call._make(row)
@@ -235,9 +235,11 @@ def _stored(session: Session, ids: Sequence[UUID]) -> dict[tuple[UUID, Obstacle]
 
 _LOCK = select(Survey).with_for_update(skip_locked=True)
 _ANY_ID = any_(bindparam("ids", type_=ARRAY(Uuid())))
-CALLS = select(*(getattr(Task, name) for name in rules.Call._fields)).where(
-    models.is_in_use(Task), ~models.is_system(Task)
-)
+_ALL_CALLS = select(*(getattr(Task, name) for name in rules.Call._fields))
+_IS_CHECKED = models.is_in_use(Task) & ~models.is_system(Task)
+CALLS = _ALL_CALLS.where(_IS_CHECKED)
+# COALESCE keeps PostgreSQL from reading all of `ix_tasks_groups` for each batch of an import
+_CALLS_BY_ID = _ALL_CALLS.where(Task.id == _ANY_ID, func.coalesce(_IS_CHECKED, false()))
 _STORED = select(TaskObstacle.__table__).where(
     TaskObstacle.task_id == _ANY_ID, TaskObstacle.predecessor_queue.is_(None)
 )

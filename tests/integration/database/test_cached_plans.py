@@ -29,6 +29,9 @@ MAX_ROWS_AFTERWARDS = BURST // 2
 
 NODE = re.compile(r"\(actual rows=([\d.]+) loops=(\d+)\)|Rows Removed by [\w ]+: (\d+)")
 
+FILTERED_KEYS = re.compile(r"Filter: .*\b(?:id|task_id|run_id) = ANY .*\n +Rows Removed by Filter: (\d+)")
+"""Shows that a batch has read all rows instead of looking up its keys. Its table may be far larger than here."""
+
 FILLED_TABLES = "tasks, task_terms, runs, attempts, output, incidents, durations, due_followers, unchecked_tasks"
 
 
@@ -51,7 +54,8 @@ class PlanMeter(meter.Meter):
             self.cached.add(statement)
             max_rows = self.max_cached_rows
         rows, buffers = most_rows(plan), meter.count_buffers(plan)
-        if rows > max_rows or buffers > MAX_BUFFERS:
+        filtered = max(map(int, FILTERED_KEYS.findall(plan)), default=0)
+        if rows > max_rows or buffers > MAX_BUFFERS or filtered > BURST / 2:
             self.slow[statement] = f"{rows:,} rows and {buffers:,} buffers: {meter.shorten(explained[0])}"
 
 
@@ -114,6 +118,7 @@ def turn_all_chores(system):
 def run_burst(system, size, name):
     """Execute runs in each way: on an event loop and in a pool, pulled and from messages, and after a lost worker."""
     followers = create_tasks(system, size, name)
+    turn_all_chores(system)
     system.advance(1)
     system.beat.fire()
     # a worker waits for no chore
