@@ -96,7 +96,7 @@ READ_ONLY: Mapping[str, Any] = {"postgresql_readonly": True}
 
 
 class Engines(NamedTuple):
-    """Three ways to use the connection pool of this process."""
+    """The ways to use the connection pools of this process."""
 
     default: Engine
     autocommit: Engine
@@ -105,10 +105,12 @@ class Engines(NamedTuple):
     """Transactions are read-only."""
     lookups: Engine
     """Has its own connections, see LOOKUP_OPTIONS."""
+    polls: Engine
+    """Has a single connection with LOOKUP_OPTIONS, so that each of its statements has only one plan."""
 
     def dispose(self, *, close: bool = True) -> None:
         """Drop all pooled connections. Further use opens new ones."""
-        for pool in (self.default, self.lookups):
+        for pool in (self.default, self.lookups, self.polls):
             pool.dispose(close=close)
 
 
@@ -123,7 +125,10 @@ class PoolSize(NamedTuple):
 
 USUAL_SIZE = PoolSize(5, 10)
 
-_sizes = {"default": USUAL_SIZE, "lookups": USUAL_SIZE}
+LOOKUPS_SIZE = PoolSize(4, 10)
+"""Has the usual size together with the connection for polls."""
+
+_sizes = {"default": USUAL_SIZE, "lookups": LOOKUPS_SIZE}
 _this_thread = threading.local()
 _of_other_shards: dict[int, Engines] = {}
 
@@ -132,8 +137,7 @@ _of_other_shards: dict[int, Engines] = {}
 def engines() -> Engines:
     """Create the pools at their first use. Connections must not cross a fork: call `discard_connections` in the child
     first."""
-    default, lookups = _primary(DEFAULT_OPTIONS, _sizes["default"]), _primary(LOOKUP_OPTIONS, _sizes["lookups"])
-    return _variants(default, lookups)
+    return _create_pools(_sizes["default"], _sizes["lookups"])
 
 
 def shard_engines() -> Engines:
@@ -142,8 +146,9 @@ def shard_engines() -> Engines:
     if shard == settings.load().PUNCTUAL_SHARD:
         return engines()
     if shard not in _of_other_shards:
-        default, lookups = _primary(DEFAULT_OPTIONS, USUAL_SIZE, shard), _primary(LOOKUP_OPTIONS, USUAL_SIZE, shard)
-        _of_other_shards.setdefault(shard, _variants(default, lookups))  # another thread may have been first
+        _of_other_shards.setdefault(
+            shard, _create_pools(USUAL_SIZE, LOOKUPS_SIZE, shard)
+        )  # another thread may be first
     return _of_other_shards[shard]
 
 
@@ -153,12 +158,19 @@ def leave_other_shards(*, close: bool = True) -> None:
         _of_other_shards.popitem()[1].dispose(close=close)
 
 
-def _variants(default: Engine, lookups: Engine) -> Engines:
+def _create_pools(default: PoolSize, lookups: PoolSize, shard: int | None = None) -> Engines:
+    polls = _primary(LOOKUP_OPTIONS, PoolSize(1), shard)
+    event.listen(polls, "checkout", _replace_if_read_only)
+    return _variants(_primary(DEFAULT_OPTIONS, default, shard), _primary(LOOKUP_OPTIONS, lookups, shard), polls)
+
+
+def _variants(default: Engine, lookups: Engine, polls: Engine) -> Engines:
     return Engines(
         default=default,
         autocommit=default.execution_options(isolation_level="AUTOCOMMIT"),
         read_only=default.execution_options(**READ_ONLY),
         lookups=lookups,
+        polls=polls,
     )
 
 
@@ -259,6 +271,13 @@ def _replace_if_closed(connection: connections.Connection, *_: Any) -> None:
         raise DisconnectionError  # the pool then opens another one
 
 
+def _replace_if_read_only(connection: connections.Connection, *_: Any) -> None:
+    """Leave a former primary without a failed write. The server reports these settings with its answers."""
+    for name in ("in_hot_standby", "default_transaction_read_only"):
+        if connection.info.parameter_status(name) == "on":
+            raise DisconnectionError
+
+
 def _leave_read_only_server(context: ExceptionContext) -> None:
     """Treat a connection as lost if its server has become read-only.
 
@@ -310,7 +329,7 @@ def limit_connections(lookups: int) -> None:
 def reserve_connection() -> None:
     """Reserve a connection with LOOKUP_OPTIONS for this thread, so that it never waits for other threads."""
     own = _primary(LOOKUP_OPTIONS, PoolSize(1))
-    _this_thread.engines = _variants(own, lookups=own)
+    _this_thread.engines = _variants(own, lookups=own, polls=own)
 
 
 def thread_engines() -> Engines:

@@ -45,13 +45,16 @@ def execute(session: Session, statement: Executable, parameters: Mapping[str, An
     return session.connection().execute(statement, parameters)
 
 
-def poll(query: str) -> dict[str, Any]:
+def poll(query: str, *, reads_tables: bool = False) -> dict[str, Any]:
     """Return the one row of a statement in the driver's syntax. May raise Unavailable.
 
     Use it for statements that an idle process repeats each second. A session takes twice the processor time.
-    The statement must find its rows by an index, see LOOKUP_OPTIONS.
+
+    Statements that read tables must find their rows by an index, see LOOKUP_OPTIONS. They take turns on one
+    connection, because each further connection would plan them again.
     """
-    pool = engine.thread_engines().lookups
+    engines = engine.thread_engines()
+    pool = engines.polls if reads_tables else engines.default
     with engine.driver_connection(pool) as connection:
         row: dict[str, Any]
         [row] = _fetch(connection, query, {}, dict_row)

@@ -38,7 +38,7 @@ def find_chores() -> set[str]:
 
 
 def _find(query: str) -> set[str]:
-    return {name for name, waits in db.poll(query).items() if waits}
+    return {name for name, waits in db.poll(query, reads_tables=True).items() if waits}
 
 
 @cache
@@ -84,7 +84,7 @@ def _chores_query() -> str:
 def _combine(**kinds: ColumnElement[bool]) -> str:
     """Combine the conditions with which the chores select their rows.
 
-    All values are literals, so that PostgreSQL plans the query only once per connection. Planning takes ten times as
+    All values are literals, so that PostgreSQL plans the query only after an ANALYZE. Planning takes ten times as
     long as executing it, because after a year there are 14 partitions.
     """
     query = select(*(condition.label(name) for name, condition in kinds.items()))

@@ -4,6 +4,7 @@ A burst fills it before statistics are collected, and autovacuum may collect the
 """
 
 import re
+from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 from uuid import uuid4
 
@@ -110,14 +111,21 @@ def test_runs_are_found_by_key(lookups, reference):
     assert full_scans(plan) == []
 
 
-def test_the_search_for_work_is_planned_once_per_connection():
+def test_the_search_for_work_is_planned_once_for_all_threads():
     """Every beat sends it twice a second. Planning it takes longer with each month of runs."""
-    query = "SELECT custom_plans FROM pg_prepared_statements WHERE statement LIKE '%overdue_tasks%'"
-    db.engines().dispose()  # so that all of the following uses one new connection
-    for _ in range(10):
-        work.find_repairs()
-    with db.lookups() as session:
-        assert session.scalars(text(query)).all() == [0]
+    query = "SELECT generic_plans, custom_plans FROM pg_prepared_statements WHERE statement ~ 'AS overdue_[t]asks'"
+    db.engines().dispose()
+    with ThreadPoolExecutor(3) as threads:
+        for search in [threads.submit(work.find_repairs) for _ in range(12)]:
+            search.result()
+    assert db.poll(query, reads_tables=True) == {"generic_plans": 12, "custom_plans": 0}
+
+
+def test_the_connection_for_polls_leaves_a_server_that_has_become_read_only():
+    """It never writes, so no error would show the failover."""
+    demote = "SELECT pg_backend_pid(), set_config('default_transaction_read_only', 'on', false)"
+    old = db.poll(demote, reads_tables=True)
+    assert db.poll("SELECT pg_backend_pid()", reads_tables=True)["pg_backend_pid"] != old["pg_backend_pid"]
 
 
 def test_reading_a_task_reuses_its_plan_and_changes_no_later_transaction(client, task):
