@@ -2,12 +2,19 @@
 
 import logging
 from collections.abc import Callable, Collection
-from datetime import timedelta
+from datetime import datetime, timedelta
+
+from sqlalchemy import func, select
+from sqlalchemy.orm import Session
 
 from app import clock, db, errors, forecast
+from app.db import run_conditions
+from app.enums import RunState
 from app.forecast import batches
+from app.models import Run
 from app.monitoring import bursts
 from app.process.routine import Routine
+from app.schedules import policies
 from app.telemetry import metrics
 
 INTERVAL = 60
@@ -28,6 +35,9 @@ MIN_REST_FACTOR = 2
 
 MAX_SKIPPED = 3
 """Forecasts in a row that are left out during a burst. Pages compute their own once the stored one is too old."""
+
+MANY_RUNS = 500
+"""Waiting runs of the last seconds that count as a burst. The forecast would take the CPU time that they need."""
 
 log = logging.getLogger(__name__)
 
@@ -61,7 +71,8 @@ class Forecaster(Routine):
 
     def _store(self) -> None:
         with db.transaction() as session:
-            is_in_burst = bursts.is_under_way(session, db.now(session))
+            now = db.now(session)
+            is_in_burst = bursts.is_under_way(session, now) or _has_many_waiting(session, now)
         if is_in_burst and self.skipped < MAX_SKIPPED:
             self.skipped += 1
             return
@@ -72,3 +83,11 @@ class Forecaster(Routine):
         except errors.TimedOut:
             self.pace.slow_down()
             raise
+
+
+def _has_many_waiting(session: Session, now: datetime) -> bool:
+    """Return whether many runs wait that can still start in time. `bursts` sees fired runs only once they are late."""
+    is_waiting = run_conditions.in_state(RunState.PENDING, RunState.QUEUED)
+    is_recent = Run.scheduled_for.between(now - policies.START_TOLERANCE, now)
+    runs = select(Run.id).where(is_waiting, is_recent).limit(MANY_RUNS)
+    return session.scalar(select(func.count()).select_from(runs.subquery())) == MANY_RUNS

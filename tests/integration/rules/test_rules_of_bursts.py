@@ -132,6 +132,16 @@ def test_the_forecast_waits_for_a_burst_but_not_for_ever(system, burst):
     assert db.run_in_transaction(forecast.stored) is not None
 
 
+@pytest.mark.parametrize(("seconds", "is_stored"), [(2, False), (11, True)])
+def test_the_forecast_waits_while_many_fired_runs_can_still_start_in_time(system, monkeypatch, seconds, is_stored):
+    monkeypatch.setattr(forecaster, "MANY_RUNS", TASKS)
+    system.create_all([{"target": "debug.echo", "schedule": {"type": "now"}}] * TASKS)
+    system.tick()
+    system.advance(seconds)
+    forecaster.Forecaster(lambda: {0}).turn()
+    assert (db.run_in_transaction(forecast.stored) is not None) == is_stored
+
+
 def test_the_search_for_obstacles_slows_down_in_a_burst_but_not_for_ever(system, burst, monkeypatch):
     monkeypatch.setattr(survey, "BATCH", 1)
     monkeypatch.setattr(obstacles, "MAX_SLOW_TURNS", 2)
