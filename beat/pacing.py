@@ -125,7 +125,7 @@ def when_idle(next_at: datetime | None, now: datetime) -> Decision:
 
 
 def extend_rest(decision: Decision, slots: Collection[datetime | None], now: datetime) -> Decision:
-    """Extend a rest until the earliest of the next slots, so that the beat does not wake up only to read its entries."""
+    """Extend a rest until the earliest of the next slots, which saves a wake-up just to read the entries."""
     if decision.action is not Action.REST:
         return decision
     waiting = when_idle(min(filter(None, slots), default=None), now)

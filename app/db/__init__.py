@@ -11,6 +11,7 @@ from app.db.engine import limit_connections as limit_connections
 from app.db.engine import long_connection as long_connection
 from app.db.engine import make_engine as make_engine
 from app.db.engine import reserve_connection as reserve_connection
+from app.db.engine import reserve_lookups as reserve_lookups
 from app.db.engine import shard_engines as shard_engines
 from app.db.guard import TIMEOUT_SECONDS as TIMEOUT_SECONDS
 from app.db.guard import WAIT_LIMIT as WAIT_LIMIT

@@ -69,6 +69,8 @@ class Connection(psycopg.Connection[Any]):
             self.prepare_threshold, self.cursor_factory = None, _PooledCursor
         else:
             self.execute(_set(settings))
+            if settings.get("plan_cache_mode") == "force_generic_plan":
+                self.prepare_threshold = 1  # by default, psycopg would let five equal plans go to waste
         self.autocommit = was_autocommit
 
     def require(self, find_problem: Callable[["Connection"], str | None]) -> None:

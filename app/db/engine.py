@@ -96,7 +96,7 @@ READ_ONLY: Mapping[str, Any] = {"postgresql_readonly": True}
 
 
 class Engines(NamedTuple):
-    """The ways to use the connection pools of this process."""
+    """Three ways to use the connection pool of this process."""
 
     default: Engine
     autocommit: Engine
@@ -105,12 +105,10 @@ class Engines(NamedTuple):
     """Transactions are read-only."""
     lookups: Engine
     """Has its own connections, see LOOKUP_OPTIONS."""
-    polls: Engine
-    """Has a single connection with LOOKUP_OPTIONS, so that each of its statements has only one plan."""
 
     def dispose(self, *, close: bool = True) -> None:
         """Drop all pooled connections. Further use opens new ones."""
-        for pool in (self.default, self.lookups, self.polls):
+        for pool in (self.default, self.lookups):
             pool.dispose(close=close)
 
 
@@ -125,8 +123,8 @@ class PoolSize(NamedTuple):
 
 USUAL_SIZE = PoolSize(5, 10)
 
-LOOKUPS_SIZE = PoolSize(4, 10)
-"""Has the usual size together with the connection for polls."""
+LOOKUPS_SIZE = PoolSize(2, 10)
+"""Keeps fewer, because three threads of a beat have their own: see `reserve_lookups`."""
 
 _sizes = {"default": USUAL_SIZE, "lookups": LOOKUPS_SIZE}
 _this_thread = threading.local()
@@ -137,7 +135,8 @@ _of_other_shards: dict[int, Engines] = {}
 def engines() -> Engines:
     """Create the pools at their first use. Connections must not cross a fork: call `discard_connections` in the child
     first."""
-    return _create_pools(_sizes["default"], _sizes["lookups"])
+    default, lookups = _primary(DEFAULT_OPTIONS, _sizes["default"]), _primary(LOOKUP_OPTIONS, _sizes["lookups"])
+    return _variants(default, lookups)
 
 
 def shard_engines() -> Engines:
@@ -146,9 +145,8 @@ def shard_engines() -> Engines:
     if shard == settings.load().PUNCTUAL_SHARD:
         return engines()
     if shard not in _of_other_shards:
-        _of_other_shards.setdefault(
-            shard, _create_pools(USUAL_SIZE, LOOKUPS_SIZE, shard)
-        )  # another thread may be first
+        default, lookups = _primary(DEFAULT_OPTIONS, USUAL_SIZE, shard), _primary(LOOKUP_OPTIONS, USUAL_SIZE, shard)
+        _of_other_shards.setdefault(shard, _variants(default, lookups))  # another thread may have been first
     return _of_other_shards[shard]
 
 
@@ -158,19 +156,12 @@ def leave_other_shards(*, close: bool = True) -> None:
         _of_other_shards.popitem()[1].dispose(close=close)
 
 
-def _create_pools(default: PoolSize, lookups: PoolSize, shard: int | None = None) -> Engines:
-    polls = _primary(LOOKUP_OPTIONS, PoolSize(1), shard)
-    event.listen(polls, "checkout", _replace_if_read_only)
-    return _variants(_primary(DEFAULT_OPTIONS, default, shard), _primary(LOOKUP_OPTIONS, lookups, shard), polls)
-
-
-def _variants(default: Engine, lookups: Engine, polls: Engine) -> Engines:
+def _variants(default: Engine, lookups: Engine) -> Engines:
     return Engines(
         default=default,
         autocommit=default.execution_options(isolation_level="AUTOCOMMIT"),
         read_only=default.execution_options(**READ_ONLY),
         lookups=lookups,
-        polls=polls,
     )
 
 
@@ -329,7 +320,17 @@ def limit_connections(lookups: int) -> None:
 def reserve_connection() -> None:
     """Reserve a connection with LOOKUP_OPTIONS for this thread, so that it never waits for other threads."""
     own = _primary(LOOKUP_OPTIONS, PoolSize(1))
-    _this_thread.engines = _variants(own, lookups=own, polls=own)
+    _this_thread.engines = _variants(own, lookups=own)
+
+
+def reserve_lookups() -> None:
+    """Reserve a connection for the lookups and polls of this thread. Its other transactions use the usual pool.
+
+    In a shared pool, each connection would plan the thread's statements again.
+    """
+    own = _primary(LOOKUP_OPTIONS, PoolSize(1, 1))
+    event.listen(own, "checkout", _replace_if_read_only)
+    _this_thread.engines = engines()._replace(lookups=own)
 
 
 def thread_engines() -> Engines:

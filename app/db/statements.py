@@ -49,12 +49,10 @@ def poll(query: str, *, reads_tables: bool = False) -> dict[str, Any]:
     """Return the one row of a statement in the driver's syntax. May raise Unavailable.
 
     Use it for statements that an idle process repeats each second. A session takes twice the processor time.
-
-    Statements that read tables must find their rows by an index, see LOOKUP_OPTIONS. They take turns on one
-    connection, because each further connection would plan them again.
+    A statement that reads tables must find its rows by an index, see LOOKUP_OPTIONS.
     """
     engines = engine.thread_engines()
-    pool = engines.polls if reads_tables else engines.default
+    pool = engines.lookups if reads_tables else engines.default
     with engine.driver_connection(pool) as connection:
         row: dict[str, Any]
         [row] = _fetch(connection, query, {}, dict_row)

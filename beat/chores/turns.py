@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from app import clock
+from app import clock, db
 from app.broker import publisher
 from app.process import liveness
 from app.telemetry import metrics, outages
@@ -74,6 +74,8 @@ class ChoreThread(threading.Thread):
 
     def run(self) -> None:
         """Run due chores until stopped."""
+        if self.search in self.all:
+            db.reserve_lookups()
         while not self.stopping.is_set():
             liveness.mark(self.name)
             for chore in self.all:

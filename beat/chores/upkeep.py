@@ -95,7 +95,7 @@ class Chores(ChoreThread):
 
     def learn_durations(self) -> TurnResult:
         """Update the estimated run durations of one batch of tasks. The next turn continues with the next batch."""
-        with db.transaction() as session:
+        with db.lookups() as session:
             count, self.estimated_until = durations.update_estimates(session, db.now(session), self.estimated_until)
         return TurnResult(count, more=self.estimated_until != durations.FIRST_ID)
 
@@ -140,7 +140,7 @@ def watch_modules() -> TurnResult:
 
 def keep_canaries() -> TurnResult:
     """Create a canary for each queue."""
-    with db.transaction() as session:
+    with db.lookups() as session:
         return TurnResult(canary.sync(session, db.now(session)))
 
 

@@ -111,7 +111,7 @@ def test_preparing_a_fork_tests_the_connection_and_closes_it(new_engines):
 def test_claiming_or_recording_reports_that_postgresql_is_unavailable(monkeypatch):
     """Otherwise the worker would acknowledge the message and lose the run or its result."""
     nowhere = db.make_engine(SecretStr("postgresql+psycopg://nobody@127.0.0.1:1/nothing"))
-    monkeypatch.setattr(engine, "engines", lambda: engine.Engines(nowhere, nowhere, nowhere, nowhere, nowhere))
+    monkeypatch.setattr(engine, "engines", lambda: engine.Engines(nowhere, nowhere, nowhere, nowhere))
     reference = RunReference(task=uuid4(), run=uuid4(), slot=datetime(2026, 6, 1, tzinfo=UTC), attempt=1)
     for step in (lambda: executor.claim(reference, "w@h"), lambda: executor.succeed(reference, None), db.ping):
         with pytest.raises(errors.Unavailable):

@@ -5,6 +5,7 @@ A burst fills it before statistics are collected, and autovacuum may collect the
 
 import re
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from unittest import mock
 from uuid import uuid4
 
@@ -15,6 +16,7 @@ from support import executor
 from support.firing import copy_runs, fire, now
 
 from app import db
+from app.db import engine
 from app.dispatch import outbox
 from app.runs import attempts, transitions
 from app.tasks import lifecycle
@@ -111,21 +113,14 @@ def test_runs_are_found_by_key(lookups, reference):
     assert full_scans(plan) == []
 
 
-def test_the_search_for_work_is_planned_once_for_all_threads():
+def test_the_search_for_work_is_planned_once_per_connection():
     """Every beat sends it twice a second. Planning it takes longer with each month of runs."""
-    query = "SELECT generic_plans, custom_plans FROM pg_prepared_statements WHERE statement ~ 'AS overdue_[t]asks'"
-    db.engines().dispose()
-    with ThreadPoolExecutor(3) as threads:
-        for search in [threads.submit(work.find_repairs) for _ in range(12)]:
-            search.result()
-    assert db.poll(query, reads_tables=True) == {"generic_plans": 12, "custom_plans": 0}
-
-
-def test_the_connection_for_polls_leaves_a_server_that_has_become_read_only():
-    """It never writes, so no error would show the failover."""
-    demote = "SELECT pg_backend_pid(), set_config('default_transaction_read_only', 'on', false)"
-    old = db.poll(demote, reads_tables=True)
-    assert db.poll("SELECT pg_backend_pid()", reads_tables=True)["pg_backend_pid"] != old["pg_backend_pid"]
+    query = "SELECT custom_plans FROM pg_prepared_statements WHERE statement LIKE '%overdue_tasks%'"
+    db.engines().dispose()  # so that all of the following uses one new connection
+    for _ in range(10):
+        work.find_repairs()
+    with db.lookups() as session:
+        assert session.scalars(text(query)).all() == [0]
 
 
 def test_reading_a_task_reuses_its_plan_and_changes_no_later_transaction(client, task):
@@ -137,3 +132,36 @@ def test_reading_a_task_reuses_its_plan_and_changes_no_later_transaction(client,
     with db.transaction() as session:
         assert session.scalars(text(query)).all() == [0]
         assert session.scalar(text("SHOW plan_cache_mode")) == "force_custom_plan"
+
+
+def in_thread_with_own_lookups(step):
+    def run():
+        db.reserve_lookups()
+        try:
+            return step()
+        finally:
+            engine.thread_engines().lookups.dispose()
+
+    with ThreadPoolExecutor(1) as thread:
+        return thread.submit(run).result()
+
+
+def test_a_thread_keeps_its_plan_while_others_use_all_shared_connections():
+    plans = "SELECT generic_plans, custom_plans FROM pg_prepared_statements WHERE statement ~ 'AS overdue_[t]asks'"
+
+    def search():
+        with ExitStack() as others:
+            for _ in range(engine.LOOKUPS_SIZE.kept + engine.LOOKUPS_SIZE.extra):
+                work.find_repairs()
+                others.enter_context(db.engines().lookups.connect())
+            work.find_repairs()
+        return db.poll(plans, reads_tables=True)
+
+    assert in_thread_with_own_lookups(search) == {"generic_plans": 13, "custom_plans": 0}
+
+
+def test_the_connection_of_a_thread_leaves_a_server_that_has_become_read_only():
+    """It may never write, so no error would show the failover."""
+    demote = "SELECT pg_backend_pid(), set_config('default_transaction_read_only', 'on', false)"
+    old, new = in_thread_with_own_lookups(lambda: [db.poll(demote, reads_tables=True) for _ in range(2)])
+    assert old["pg_backend_pid"] != new["pg_backend_pid"]
