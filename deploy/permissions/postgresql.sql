@@ -344,12 +344,16 @@ BEGIN
             ('punctual_beat', 'delete_task_rows', 'EXECUTE'),
             ('punctual_beat', 'delete_keys', 'EXECUTE'),
             ('punctual_beat', 'delete_audit_entries', 'EXECUTE'),
+            ('punctual_beat', 'outgrown_tables', 'EXECUTE'),
             ('punctual_beat', 'recount_tables', 'EXECUTE')
         ) AS function_rights (role, function_name, rights)
         JOIN pg_proc ON proname = function_name AND pronamespace = current_schema()::regnamespace
     LOOP
         EXECUTE format('REVOKE ALL ON FUNCTION %s FROM PUBLIC, punctual_web, punctual_worker', maintenance_function.name);
-        EXECUTE format('GRANT EXECUTE ON FUNCTION %s TO %I', maintenance_function.name, maintenance_function.role);
+        -- The trigger `recount` calls one of them as punctual_owner, although another user may have created it.
+        EXECUTE format(
+            'GRANT EXECUTE ON FUNCTION %s TO %I, punctual_owner', maintenance_function.name, maintenance_function.role
+        );
     END LOOP;
 END
 $$;

@@ -323,6 +323,19 @@ def test_each_process_can_do_its_work_on_calendars(separate_databases):
     assert execute("beat", "retiming.retime_batch(session, now)") == "1"
 
 
+@pytest.mark.parametrize("search", ["find_rescues", "find_repairs", "find_chores"])
+def test_a_beat_can_search_for_work(databases, search):
+    run(sys.executable, "-c", f"from beat.chores import work; work.{search}()", DATABASE_URL=databases["beat"])
+
+
+@pytest.mark.parametrize("fixture", ["databases", "separate_databases"], ids=["migrated by the owner", "taken over"])
+def test_the_commit_of_a_restricted_user_recounts_a_table(request, fixture):
+    urls = request.getfixturevalue(fixture)
+    with connect(urls["web"]) as web:
+        web.execute("INSERT INTO saved_responses SELECT 'r', key, '', '1', now() FROM generate_series(1, 2000) AS key")
+        assert web.execute("SELECT reltuples FROM pg_class WHERE relname = 'saved_responses'").fetchone() == (2000,)
+
+
 ANNOUNCING = """
 from datetime import timedelta
 from app import db, schemas
