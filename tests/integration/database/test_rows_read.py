@@ -9,6 +9,7 @@ from app import db, queries
 from app.access.actors import Actor
 from app.enums import Health, IncidentKind, Role, TaskState, Via
 from app.forecast import batches
+from app.messages import CANARY
 from app.models import Task
 from app.monitoring import incidents, recovery
 from app.monitoring.statistics import durations
@@ -16,6 +17,7 @@ from app.queries import task_counts
 from app.queries.matching import task_terms
 from app.tasks import bulk, lifecycle
 from app.tasks.import_export import definitions
+from app.tasks.system import canary
 
 TASKS = 10_000
 """ANALYZE reads all rows of so small a table, so plans do not depend on a sample."""
@@ -80,26 +82,40 @@ def rows_read(session, step):
     return session.scalar(ROWS_READ) - before
 
 
+def fill_tables(session, fields):
+    names = [column.name for column in Task.__table__.columns]
+    columns = ", ".join(f'"{name}"' for name in names)
+    values = ", ".join(COLUMNS.get(name, f'"{name}"') for name in names)
+    session.execute(text("TRUNCATE tasks, task_terms, runs, durations, incidents"))  # dead rows change plans
+    lifecycle.create(session, db.now(session), fields())
+    session.execute(text(f"INSERT INTO tasks ({columns}) SELECT {values} FROM tasks, generate_series(1, {TASKS}) n"))
+    session.execute(text(HISTORY))
+
+
 def test_no_query_reads_a_quarter_of_the_tasks(database, fields, monkeypatch):
     monkeypatch.setattr(task_terms, "MAX_CANDIDATES", 100)
     monkeypatch.setattr(task_counts, "MAX_COUNTED", 100)
     monkeypatch.setattr(task_counts, "MAX_CHECKED", 100)
-    names = [column.name for column in Task.__table__.columns]
-    columns = ", ".join(f'"{name}"' for name in names)
-    values = ", ".join(COLUMNS.get(name, f'"{name}"') for name in names)
     with db.transaction() as session:
-        session.execute(text("TRUNCATE tasks, task_terms, runs, durations, incidents"))  # dead rows change plans
-        lifecycle.create(session, db.now(session), fields())
-        session.execute(
-            text(f"INSERT INTO tasks ({columns}) SELECT {values} FROM tasks, generate_series(1, {TASKS}) n")
-        )
-        session.execute(text(HISTORY))
+        fill_tables(session, fields)
         rows = {name: rows_read(session, step) for name, step in STEPS.items()}
         session.info["actor"] = Actor(id="a", name="a", role=Role.VIEWER, via=Via.API, labels={"user": "400"})
         rows |= {name: rows_read(session, step) for name, step in RESTRICTED_STEPS.items()}
         session.rollback()
     assert rows["frequent label"] > 0
     assert {name: number for name, number in rows.items() if number > TASKS / 4} == {}
+
+
+def test_deleting_the_canary_of_an_unused_queue_reads_few_rows(database, fields):
+    """Its chore has generic plans, which use a partial index only if the condition is literal."""
+    with db.lookups() as session:
+        fill_tables(session, fields)
+        canary._register(session, db.now(session), CANARY, "unused")
+        later = db.now(session) + 2 * canary.DELETE_AFTER
+        rows = rows_read(session, partial(canary.sync, now=later))
+        assert canary.statuses(session, later) == []
+        session.rollback()
+    assert rows < TASKS / 100
 
 
 def test_the_search_for_recovered_tasks_is_not_planned_in_each_turn(database):
