@@ -263,7 +263,7 @@ def task_filter(  # noqa: PLR0913 - one for each filter
     if target:
         condition &= Task.target == target
     for key, value in label:  # not as one object, which would keep only the last value of a repeated key
-        condition &= Task.labels.contains({key: value})
+        condition &= _frequent(Task.labels.contains({key: value}))
     if note:
         condition &= Task.note == note
     if maintenance:
