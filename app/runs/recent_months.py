@@ -1,9 +1,10 @@
 """Lets statements about open runs leave out the partitions of past months.
 
-PostgreSQL plans each partition, and searches its index for each row. After a year, that would slow each burst.
+PostgreSQL plans each partition, and searches its index for each row. After a year, that would slow each run.
 """
 
-from datetime import UTC, date, timedelta
+from collections.abc import Iterable
+from datetime import UTC, date, datetime, time, timedelta
 from functools import lru_cache
 
 from sqlalchemy import text
@@ -31,11 +32,40 @@ def condition(session: Session | None = None) -> str:
     Another transaction may open an old run right after the check. The result is the same as if it had committed just
     after the statement.
     """
-    month = (clock.now().astimezone(UTC) - MARGIN).date().replace(day=1)
+    month = first_month()
     if _find_older(month)({}, session=session):
         return ALL
+    return since(month)
+
+
+def of_slots(slots: Iterable[datetime]) -> str:
+    """Return an SQL condition that the runs of these slots meet. It needs no query."""
+    month = first_month()
+    start = datetime.combine(month, time.min, UTC)
+    if any(slot < start for slot in slots):
+        return ALL
+    return since(month)
+
+
+def first_month() -> date:
+    """Return the first day of the recent months."""
+    return (clock.now().astimezone(UTC) - MARGIN).date().replace(day=1)
+
+
+def since(month: date) -> str:
+    """Return the SQL condition that a run belongs to this month or a later one."""
     # Only a literal prunes partitions before they are planned. The OR keeps PostgreSQL from scanning an index of slots.
     return f"(scheduled_for >= '{month} UTC' OR scheduled_for = 'infinity')"
+
+
+def open_before(month: date) -> str:
+    """Return an SQL query that has a row if a run of an earlier month is open."""
+    # Of the indexes of open runs, `ix_runs_open` has the fewest pages of dead entries, because its keys repeat.
+    return f"""
+        SELECT state FROM runs
+        WHERE state IN ({OPEN_STATES}) AND (scheduled_for < '{month} UTC' OR scheduled_for = '-infinity')
+        ORDER BY state, waits_for LIMIT 1
+    """  # noqa: S608 - constants
 
 
 def cached_condition() -> str:
@@ -53,10 +83,4 @@ def _condition_in(_shard: int, _period: float) -> str:
 
 @lru_cache(maxsize=1)
 def _find_older(month: date) -> db.DriverStatement:
-    # Of the indexes of open runs, `ix_runs_open` has the fewest pages of dead entries, because its keys repeat.
-    statement = f"""
-        SELECT state FROM runs
-        WHERE state IN ({OPEN_STATES}) AND (scheduled_for < '{month} UTC' OR scheduled_for = '-infinity')
-        ORDER BY state, waits_for LIMIT 1
-    """  # noqa: S608 - constants
-    return db.DriverStatement(text(statement))
+    return db.DriverStatement(text(open_before(month)))

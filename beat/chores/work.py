@@ -1,10 +1,11 @@
 """Finds out with one query per thread which chores have work, so that an idle system executes few queries."""
 
-from datetime import timedelta
-from functools import cache
+from collections.abc import Callable
+from datetime import date, timedelta
+from functools import cache, lru_cache, partial
 from typing import Any
 
-from sqlalchemy import ColumnElement, SQLColumnExpression, exists, func, literal_column, select, true
+from sqlalchemy import Boolean, ColumnElement, SQLColumnExpression, exists, func, literal_column, select, true
 
 from app import db
 from app.access import audit_log
@@ -13,7 +14,7 @@ from app.dispatch import firing, held_tasks, outbox
 from app.enums import Wait
 from app.models import Calendar, DueFollower, Incident, Run, Source, Task
 from app.notifications import module_incidents
-from app.runs import expiry
+from app.runs import expiry, recent_months
 from app.runs.attempts import backstop, leases
 from app.tasks.calendars import retiming
 from app.tasks.pauses import restored_runs, timed_pauses
@@ -24,12 +25,12 @@ LOOK_AHEAD = timedelta(seconds=1)
 
 def find_rescues() -> set[str]:
     """Return the kinds of work that exist now for `beat.chores.rescue`."""
-    return _find(_rescues_query(leases.expired_runs()))
+    return _find_in_runs(partial(_rescues_query, leases.expired_runs()))
 
 
 def find_repairs() -> set[str]:
     """Return the kinds of work that exist now for `beat.chores.repairs`."""
-    return _find(_repairs_query())
+    return _find_in_runs(_repairs_query)
 
 
 def find_chores() -> set[str]:
@@ -41,30 +42,50 @@ def _find(query: str) -> set[str]:
     return {name for name, waits in db.poll(query, reads_tables=True).items() if waits}
 
 
-@cache
-def _rescues_query(expired_runs: str) -> str:
+def _find_in_runs(build_query: Callable[[date | None], str]) -> set[str]:
+    """Search the recent months, and all months only if an earlier one has an open run."""
+    work = _find(build_query(recent_months.first_month()))
+    if "earlier_runs" in work:
+        return _find(build_query(None))
+    return work
+
+
+@lru_cache(maxsize=2)
+def _rescues_query(expired_runs: str, month: date | None) -> str:
+    in_months, kinds = _restrict(month)
     return _combine(
-        retries=exists().where(outbox.is_retry_due(func.statement_timestamp() + LOOK_AHEAD)),
-        lost_runs=literal_column(f"EXISTS (SELECT {expired_runs})"),
+        retries=exists().where(outbox.is_retry_due(func.statement_timestamp() + LOOK_AHEAD), in_months),
+        lost_runs=literal_column(f"EXISTS (SELECT {expired_runs} AND {in_months})"),
         gates=exists().where(held_tasks.NEEDS_WATCH),
-        overrun_runs=exists().where(backstop.IS_OVERRUN),
+        overrun_runs=exists().where(backstop.IS_OVERRUN, in_months),
+        **kinds,
     )
 
 
-@cache
-def _repairs_query() -> str:
+@lru_cache(maxsize=2)
+def _repairs_query(month: date | None) -> str:
     now = func.statement_timestamp()
+    in_months, kinds = _restrict(month)
     return _combine(
         overdue_tasks=_has_first(Task.next_run_at, firing.is_due(now - firing.OVERDUE_AFTER)),
         due_followers=_has_first(DueFollower.due_at, true()),
         ended_pauses=_has_first(Task.resumes_at, timed_pauses.IS_DUE),
-        restored_runs=exists().where(restored_runs.IS_DUE),
-        unsent_runs=exists().where(outbox.IS_UNSENT),
-        held_runs=_has_first(Run.task_id, run_conditions.waits_for(Wait.RUN)),
-        limited_runs=_has_first(Run.limit, run_conditions.waits_for(Wait.LIMIT)),
-        queued_runs=exists().where(outbox.IS_STILL_QUEUED),
-        expired_runs=_has_first(Run.expires_at, expiry.IS_EXPIRED),
+        restored_runs=exists().where(restored_runs.IS_DUE, in_months),
+        unsent_runs=exists().where(outbox.IS_UNSENT, in_months),
+        held_runs=_has_first(Run.task_id, run_conditions.waits_for(Wait.RUN) & in_months),
+        limited_runs=_has_first(Run.limit, run_conditions.waits_for(Wait.LIMIT) & in_months),
+        queued_runs=exists().where(outbox.IS_STILL_QUEUED, in_months),
+        expired_runs=_has_first(Run.expires_at, expiry.IS_EXPIRED & in_months),
+        **kinds,
     )
+
+
+def _restrict(month: date | None) -> tuple[ColumnElement[bool], dict[str, ColumnElement[bool]]]:
+    """Return the condition for the runs from this month on, and the search for earlier ones. None means all months."""
+    if month is None:
+        return true(), {}
+    has_earlier = literal_column(f"({recent_months.open_before(month)})").is_not(None)
+    return literal_column(recent_months.since(month), Boolean()), {"earlier_runs": has_earlier}
 
 
 @cache
@@ -85,7 +106,7 @@ def _combine(**kinds: ColumnElement[bool]) -> str:
     """Combine the conditions with which the chores select their rows.
 
     All values are literals, so that PostgreSQL plans the query only after an ANALYZE. Planning takes ten times as
-    long as executing it, because after a year there are 14 partitions.
+    long as executing it.
     """
     query = select(*(condition.label(name) for name, condition in kinds.items()))
     return str(query.compile(db.engines().default, compile_kwargs={"literal_binds": True}))

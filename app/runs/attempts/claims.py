@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
+from functools import lru_cache
 from typing import Any, NamedTuple
 from uuid import UUID
 
@@ -13,7 +14,7 @@ from app.db import run_conditions
 from app.enums import CLAIMABLE, RunState
 from app.messages import Message, RunKey, RunReference
 from app.models import Run
-from app.runs import limits, run_messages, slow_claims
+from app.runs import limits, recent_months, run_messages, slow_claims
 from app.runs.attempts import leases
 from punctual.celery.claiming.claims import id_range
 
@@ -59,7 +60,8 @@ def claim(keys: Sequence[RunKey], worker: str, claim_id: UUID, *, starts: bool =
 
 @db.relayed
 def _claim_named(parameters: Mapping[str, Any]) -> Claim:
-    return execute(_CLAIM_NAMED, parameters)[0]
+    statement = _named_statement(recent_months.of_slots(parameters["wanted_slot"]))
+    return execute(statement, parameters)[0]
 
 
 def execute(statement: db.DriverStatement, parameters: Mapping[str, Any]) -> tuple[Claim, list[int]]:
@@ -194,26 +196,33 @@ IS_LEFT_BEHIND = """
 """
 """For a row of `tasks`, as SQL text: the task of the `run` has moved or was deleted. The beats send or cancel it."""
 
-# SQL statements, built once at import. For the CASE, see `run_conditions.is_in_with_state`. A run that must not be
-# repeated must not wait in a batch either, so it is left to a pull if its task has just changed in that way.
-_CLAIM_NAMED = build(
-    f"""chosen AS (
-        SELECT *, true AS may_share FROM unnest(
-            {run_conditions.ATTEMPT_ARRAYS}, CAST(:wanted_sent_at AS timestamptz[]), CAST(:wanted_queue AS text[]),
-            CAST(:wanted_target AS text[])
-        ) WITH ORDINALITY AS wanted (id, slot, wanted_attempt, sent_at, wanted_queue, wanted_target, position)
-    )""",  # noqa: S608 - constants
-    starts=":starts",
-    is_claimable=f"""CASE
-        WHEN attempt <> wanted_attempt OR queue <> wanted_queue OR target <> wanted_target THEN false
-        WHEN state = 'running' THEN claim_id = :claim_id
-        WHEN expires_at < statement_timestamp() THEN false
-        WHEN state NOT IN ('pending', 'queued') OR waits_for IS NOT NULL THEN false
-        ELSE (
-            SELECT NOT {IS_LEFT_BEHIND} AND (:starts OR max_lost IS DISTINCT FROM 0) FROM tasks WHERE tasks.id = task_id
-        )
-    END""",  # noqa: S608 - constants
-)
+
+@lru_cache(maxsize=2)
+def _named_statement(in_months: str) -> db.DriverStatement:
+    # For the CASE, see `run_conditions.is_in_with_state`. A run that must not be repeated must not wait in a batch
+    # either, so it is left to a pull if its task has just changed in that way.
+    return build(
+        f"""chosen AS (
+            SELECT *, true AS may_share FROM unnest(
+                {run_conditions.ATTEMPT_ARRAYS}, CAST(:wanted_sent_at AS timestamptz[]), CAST(:wanted_queue AS text[]),
+                CAST(:wanted_target AS text[])
+            ) WITH ORDINALITY AS wanted (id, slot, wanted_attempt, sent_at, wanted_queue, wanted_target, position)
+        )""",  # noqa: S608 - constants
+        starts=":starts",
+        is_claimable=f"""{in_months} AND CASE
+            WHEN attempt <> wanted_attempt OR queue <> wanted_queue OR target <> wanted_target THEN false
+            WHEN state = 'running' THEN claim_id = :claim_id
+            WHEN expires_at < statement_timestamp() THEN false
+            WHEN state NOT IN ('pending', 'queued') OR waits_for IS NOT NULL THEN false
+            ELSE (
+                SELECT NOT {IS_LEFT_BEHIND} AND (:starts OR max_lost IS DISTINCT FROM 0)
+                FROM tasks WHERE tasks.id = task_id
+            )
+        END""",  # noqa: S608 - constants
+    )
+
+
+# SQL statements, built once at import.
 _COUNT_REPORTED_START = text(f"""
     WITH claimed AS (SELECT CAST(:limit AS text) AS "limit", CAST(:published_at AS timestamptz) AS published_at)
     {limits.COUNT_LATE_STARTS}

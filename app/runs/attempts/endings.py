@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
+from functools import lru_cache
 from typing import Any, NamedTuple
 from uuid import UUID
 
@@ -15,7 +16,7 @@ from app.enums import RunState
 from app.messages import RunReference
 from app.models import Run
 from app.monitoring.statistics import rollups
-from app.runs import events
+from app.runs import events, recent_months
 from app.runs.attempts import backstop, failures
 from app.runs.attempts.policy import Failure
 
@@ -46,7 +47,7 @@ def finish(endings: Sequence[Success | Failure]) -> dict[RunReference, RunState]
 
 @db.relayed
 def _succeed(values: Mapping[str, Any]) -> list[tuple[UUID, int]]:
-    return _SUCCEED(values)
+    return _record_successes(values)
 
 
 @db.relayed
@@ -63,7 +64,7 @@ def finish_in(session: Session, endings: Sequence[Success | Failure]) -> dict[Ru
     """
     succeeded = []
     if successes := [each for each in endings if isinstance(each, Success)]:
-        succeeded = _recorded(successes, _SUCCEED(_values(successes), session))
+        succeeded = _recorded(successes, _record_successes(_values(successes), session))
     if len(succeeded) < len(successes):
         external = {"external_queues": list(settings.load().external_queues)}
         late = _recorded(successes, db.execute(session, _SUCCEED_LATE, _values(successes) | external).all())
@@ -93,21 +94,30 @@ def _recorded(successes: Sequence[Success], rows: Sequence[Any]) -> list[RunRefe
     return [reference for reference in references if attempts.get(reference.run) == reference.attempt]
 
 
+def _record_successes(values: Mapping[str, Any], session: Session | None = None) -> list[tuple[UUID, int]]:
+    statement = _succeed_statement(recent_months.of_slots(values["wanted_slot"]))
+    return statement(values, session)
+
+
+@lru_cache(maxsize=2)
+def _succeed_statement(in_months: str) -> db.DriverStatement:
+    return db.DriverStatement(
+        update(Run)
+        .where(run_conditions.is_in_with_state(_successes, {RunState.RUNNING}), text(in_months))
+        .values(
+            state=RunState.SUCCEEDED,
+            result=cast(_successes.c.result, JSONB),
+            error=null(),
+            finished_at=func.coalesce(_successes.c.finished_at, func.statement_timestamp()),
+            **run_conditions.start_values(_successes.c.started_at),
+        )
+        .returning(Run.id, Run.attempt)
+    )
+
+
 # SQL statements, built once at import.
 _MOMENT = DateTime(timezone=True)
 _successes = run_conditions.attempts_table(started_at=_MOMENT, finished_at=_MOMENT, result=Text())
-_SUCCEED = db.DriverStatement(
-    update(Run)
-    .where(run_conditions.is_in_with_state(_successes, {RunState.RUNNING}))
-    .values(
-        state=RunState.SUCCEEDED,
-        result=cast(_successes.c.result, JSONB),
-        error=null(),
-        finished_at=func.coalesce(_successes.c.finished_at, func.statement_timestamp()),
-        **run_conditions.start_values(_successes.c.started_at),
-    )
-    .returning(Run.id, Run.attempt)
-)
 _delayed = run_conditions.attempts_table(delay=Interval())
 _CORRECT_ENDS = (
     update(Run)

@@ -74,11 +74,20 @@ def test_each_kind_of_work_is_found_for_its_chore(idle_system, kind):
     assert chores_with_work() == {kind}
 
 
+@pytest.mark.parametrize("kind", [kind for kind, sign in SIGNS.items() if "UPDATE runs" in sign])
+def test_work_in_a_past_month_is_found_too(idle_system, kind):
+    with db.transaction() as session:
+        session.execute(text("UPDATE runs SET scheduled_for = '2001-01-09'"))
+        session.execute(text(SIGNS[kind]))
+    assert chores_with_work() == {kind}
+
+
 def test_chores_wait_only_for_kinds_of_work_that_can_be_found(postbox):
     all_chores = (
         upkeep.Chores(postbox, upkeep.TurnResult).all + repairs.Repairs(postbox).all + rescue.Rescue(postbox).all
     )
-    assert {chore.required_work for chore in all_chores} == {None, *SIGNS}
+    # test_recounting.py finds the outgrown tables
+    assert {chore.required_work for chore in all_chores} == {None, "outgrown_tables", *SIGNS}
 
 
 @pytest.mark.real_clock

@@ -11,8 +11,8 @@ from support.past_runs import add, past_run
 
 from app import clock, db
 from app.dispatch import sweep
-from app.messages import LineKey
-from app.runs import recent_months, transitions
+from app.messages import LineKey, RunReference
+from app.runs import attempts, recent_months, transitions
 from beat.routines.retention import RetentionJob
 
 MONTH = "runs_2001_01"
@@ -86,6 +86,20 @@ def test_a_run_that_is_opened_in_a_past_month_overlaps_at_once_and_is_pulled_soo
         assert transitions.open_tasks(session, [task.id, *(uuid4() for _ in range(100))]) == {task.id}
     still_clock.advance(recent_months.CHECK_INTERVAL)
     assert [message.id for message in sweep_all()] == [run["id"]]
+
+
+@pytest.mark.parametrize("is_past", [False, True])
+def test_a_claim_and_its_result_search_a_past_month_only_for_a_run_of_it(past_month, create, monkeypatch, is_past):
+    run = past_run(SLOT if is_past else clock.now(), "queued", task_id=create().id)
+    add([run])
+    reference = RunReference(task=run["task_id"], run=run["id"], slot=run["scheduled_for"], attempt=1)
+    locks = text(f"SELECT mode FROM pg_locks WHERE pid = pg_backend_pid() AND relation = '{MONTH}'::regclass")
+    call = db.DriverStatement.__call__
+    with db.lookups() as session:
+        monkeypatch.setattr(db.DriverStatement, "__call__", lambda self, values, *_: call(self, values, session))
+        assert attempts.claim([reference.key], "one@host", uuid4()).runs.keys() == {run["id"]}
+        assert attempts.finish([attempts.Success(reference)]) == {reference: "succeeded"}
+        assert ("RowExclusiveLock" in session.scalars(locks).all()) == is_past
 
 
 def options(table):
