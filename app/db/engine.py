@@ -323,7 +323,8 @@ def reserve_connection() -> None:
     _this_thread.engines = _variants(own, lookups=own)
 
 
-def reserve_lookups() -> None:
+@contextmanager
+def reserve_lookups() -> Iterator[None]:
     """Reserve a connection for the lookups and polls of this thread. Its other transactions use the usual pool.
 
     In a shared pool, each connection would plan the thread's statements again.
@@ -331,6 +332,11 @@ def reserve_lookups() -> None:
     own = _primary(LOOKUP_OPTIONS, PoolSize(1, 1))
     event.listen(own, "checkout", _replace_if_read_only)
     _this_thread.engines = engines()._replace(lookups=own)
+    try:
+        yield
+    finally:
+        del _this_thread.engines
+        own.dispose()
 
 
 def thread_engines() -> Engines:

@@ -74,15 +74,14 @@ class ChoreThread(threading.Thread):
 
     def run(self) -> None:
         """Run due chores until stopped."""
-        if self.search in self.all:
-            db.reserve_lookups()
-        while not self.stopping.is_set():
-            liveness.mark(self.name)
-            for chore in self.all:
-                if clock.monotonic() >= chore.next_at and self.has_work(chore) and not self.stopping.is_set():
-                    self.turn(chore)
-            next_at = min(chore.next_at for chore in self.all if self.has_work(chore))
-            self.stopping.wait(max(0.0, next_at - clock.monotonic()))
+        with db.reserve_lookups():
+            while not self.stopping.is_set():
+                liveness.mark(self.name)
+                for chore in self.all:
+                    if clock.monotonic() >= chore.next_at and self.has_work(chore) and not self.stopping.is_set():
+                        self.turn(chore)
+                next_at = min(chore.next_at for chore in self.all if self.has_work(chore))
+                self.stopping.wait(max(0.0, next_at - clock.monotonic()))
         self.publisher.close()
 
     def stop(self) -> None:

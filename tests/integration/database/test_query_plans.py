@@ -4,7 +4,6 @@ A burst fills it before statistics are collected, and autovacuum may collect the
 """
 
 import re
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from unittest import mock
 from uuid import uuid4
@@ -134,34 +133,18 @@ def test_reading_a_task_reuses_its_plan_and_changes_no_later_transaction(client,
         assert session.scalar(text("SHOW plan_cache_mode")) == "force_custom_plan"
 
 
-def in_thread_with_own_lookups(step):
-    def run():
-        db.reserve_lookups()
-        try:
-            return step()
-        finally:
-            engine.thread_engines().lookups.dispose()
-
-    with ThreadPoolExecutor(1) as thread:
-        return thread.submit(run).result()
-
-
 def test_a_thread_keeps_its_plan_while_others_use_all_shared_connections():
     plans = "SELECT generic_plans, custom_plans FROM pg_prepared_statements WHERE statement ~ 'AS overdue_[t]asks'"
-
-    def search():
-        with ExitStack() as others:
-            for _ in range(engine.LOOKUPS_SIZE.kept + engine.LOOKUPS_SIZE.extra):
-                work.find_repairs()
-                others.enter_context(db.engines().lookups.connect())
+    with db.reserve_lookups(), ExitStack() as others:
+        for _ in range(engine.LOOKUPS_SIZE.kept + engine.LOOKUPS_SIZE.extra):
+            others.enter_context(db.engines().lookups.connect())
             work.find_repairs()
-        return db.poll(plans, reads_tables=True)
-
-    assert in_thread_with_own_lookups(search) == {"generic_plans": 13, "custom_plans": 0}
+        assert db.poll(plans, reads_tables=True) == {"generic_plans": 12, "custom_plans": 0}
 
 
 def test_the_connection_of_a_thread_leaves_a_server_that_has_become_read_only():
     """It may never write, so no error would show the failover."""
     demote = "SELECT pg_backend_pid(), set_config('default_transaction_read_only', 'on', false)"
-    old, new = in_thread_with_own_lookups(lambda: [db.poll(demote, reads_tables=True) for _ in range(2)])
+    with db.reserve_lookups():
+        old, new = [db.poll(demote, reads_tables=True) for _ in range(2)]
     assert old["pg_backend_pid"] != new["pg_backend_pid"]
