@@ -100,6 +100,9 @@ CREATE CONSTRAINT TRIGGER recount AFTER INSERT ON {{table}} DEFERRABLE INITIALLY
     EXECUTE FUNCTION recount_own_table()
 """
 
+# Writers queue up behind a trigger's lock. Behind a pooler, autocommit mode lacks the connection's own timeout.
+LIMIT_WAIT = "SET LOCAL lock_timeout = '200ms';"
+
 HAS_TRIGGER = "SELECT true FROM pg_trigger WHERE tgrelid = '{table}'::regclass AND tgname = 'recount'"
 
 
@@ -111,7 +114,7 @@ def upgrade() -> None:
     with op.get_context().autocommit_block():
         for table in TABLES:
             if not op.get_bind().exec_driver_sql(HAS_TRIGGER.format(table=table)).scalar():
-                op.execute(TRIGGER.format(table=table))
+                op.execute(LIMIT_WAIT + TRIGGER.format(table=table))
 
 
 def downgrade() -> None:

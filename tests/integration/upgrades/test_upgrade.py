@@ -16,10 +16,11 @@ from alembic.config import Config
 from releases import old_tests
 from sqlalchemy import Engine, event, make_url
 from support import database_timeouts
-from support.stores import DATABASE, ROOT, SLOWDOWN, need, new_database, poll
+from support.stores import DATABASE, ROOT, SLOWDOWN, fetched, need, new_database, poll
 
 from alembic import command
-from drill import previous_release
+from deploy import embedded_stores
+from drill import pgbouncer, previous_release
 
 LOOSE = (
     r"^CREATE (OR REPLACE )?FUNCTION\b.*",
@@ -221,6 +222,23 @@ def test_a_migration_that_waits_for_a_busy_table_does_not_block_other_transactio
             reader.rollback()
             assert job.wait(20 * SLOWDOWN) == 0
         assert schema(other) == "0999"
+
+
+@pytest.mark.slow
+def test_behind_pgbouncer_the_recount_triggers_do_not_block_writers_during_a_vacuum(empty, monkeypatch):
+    fetched(pgbouncer.program)
+    upgrade(empty, monkeypatch, "0139")
+    address = make_url(empty).set(drivername="postgresql").render_as_string(hide_password=False)
+    with (
+        embedded_stores.temporary_folder() as folder,
+        pgbouncer.running(folder, empty, "transaction") as (_, pooled),
+        closing(psycopg.connect(address)) as vacuum,
+    ):
+        vacuum.execute("LOCK TABLE tasks IN SHARE UPDATE EXCLUSIVE MODE")
+        with migrating(pooled, ROOT) as (job, lines):
+            poll(lambda: any("a table is in use" in line for line in lines), within=8)
+            vacuum.rollback()
+            assert job.wait(20 * SLOWDOWN) == 0
 
 
 def test_the_migrations_create_exactly_what_the_models_describe(migrated):
