@@ -12,6 +12,7 @@ from app.dispatch import planning, positions
 from app.enums import Overlap, Reason, Trigger
 from app.monitoring import incidents
 from app.runs import kept_slots, transitions
+from app.runs.apps import unread_reports
 from app.schedules import policies
 from app.schedules.policies import SlotDecision
 
@@ -48,7 +49,8 @@ def plan_runs(session: Session, now: datetime, plans: Sequence[planning.Plan]) -
     held_tasks = transitions.held_tasks(session, open_by_policy[Overlap.QUEUE])
     if to_cancel := open_by_policy[Overlap.CANCEL]:
         open_tasks = open_tasks - to_cancel | transitions.supersede(session, now, to_cancel)
-    keeping = kept_slots.find_keeping(session, [plan.task for plan in overlapping if plan.task.id in open_tasks])
+    still_open = [plan.task for plan in overlapping if plan.task.id in open_tasks]
+    keeping = kept_slots.find_keeping(session, still_open) | unread_reports.find_keeping(session, now, still_open)
     new = []
     for plan in plans:
         is_open = plan.task.id in open_tasks

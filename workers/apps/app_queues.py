@@ -53,6 +53,8 @@ def check(worker: str, heartbeat: Fields, sent_at: datetime | None) -> None:
         details["claims"] = True
     if sent_at and heartbeat["queues"]:  # otherwise it may hold messages that it has not seen
         details["reported_at"] = min(sent_at, now).timestamp()
+    if sent_at and now - sent_at > external.MAX_REPORT_DELAY:  # see `app.runs.apps.unread_reports`
+        details["delayed_at"] = now.timestamp()
     _observe(details, overdue, heartbeat.get("markers"), now.timestamp())
     lost = []
     with db.transaction() as session:

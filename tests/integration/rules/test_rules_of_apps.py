@@ -115,3 +115,57 @@ def test_runs_survive_a_purge_and_start_with_the_present_arguments(system, shop)
     assert shop.notes == ["new"], "the changed run keeps its place in the queue"
     assert outcomes(system.ended(*purged, changed, within=30, step=2)) == [("succeeded", 1)] * 3
     assert shop.notes == ["new", "purged", "precious"]
+
+
+def run_without_workers(system, seconds_of_run=0):
+    """Let a task for every 2 s run while the only worker is dead for 20 s. Return the task."""
+    task = send(system, "often", seconds_of_run, schedule={"type": "interval", "every": 2}, overlap="skip")
+    system.run_for(4)
+    system.worker.kill()
+    system.run_for(20, 2)
+    return task
+
+
+def skipped_since(system, task, since):
+    return [run for run in system.runs(task) if run["state"] == "skipped" and parse(run["scheduled_for"]) > since]
+
+
+@pytest.mark.thorough
+@pytest.mark.usefixtures("shop")
+@pytest.mark.parametrize("is_restarted", [True, False])
+def test_no_slot_is_skipped_while_returning_workers_read_the_reports(system, is_restarted):
+    task = run_without_workers(system)
+    assert len(skipped_since(system, task, system.clock.start)) >= 8
+    returned_at = system.clock.now()
+    backlog = system.broker.hold("punctual")
+    if is_restarted:
+        system.add_worker()
+    else:  # it was only frozen, so its reading of an old heartbeat shows the delay
+        system.worker.is_silent = False
+        system.broker.deliver("punctual", [backlog.pop(0) for _ in range(3)])
+    system.work()
+    for _ in range(8):
+        system.advance(1)
+        system.tick()
+        for app in system.apps:
+            app.step()
+        backlog += system.broker.hold("punctual")
+        system.work()
+    system.broker.deliver("punctual", backlog)
+    system.run_for(12)
+
+    assert not skipped_since(system, task, returned_at)
+    assert {run["state"] for run in system.runs(task)[:-1] if parse(run["scheduled_for"]) > returned_at} == {
+        "succeeded"
+    }
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("shop")
+def test_a_run_that_is_really_open_skips_slots_once_the_reports_are_read(system):
+    task = run_without_workers(system, 100)
+    returned_at = system.clock.now()
+    system.add_worker()
+    system.run_for(10)
+
+    assert len(skipped_since(system, task, returned_at)) >= 4

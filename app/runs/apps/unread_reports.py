@@ -1,0 +1,64 @@
+"""Keeps the slots of a connected app's tasks while returning workers read the app's reports.
+
+An open run may have ended long ago, so it is no reason for `overlap: skip` yet. The slot is held instead, and starts
+once that end is recorded. While no worker runs, slots are skipped as usual, because nothing would bound their number.
+"""
+
+from collections.abc import Sequence
+from datetime import datetime, timedelta
+from uuid import UUID
+
+from sqlalchemy import func, select
+from sqlalchemy.orm import Session
+
+from app import settings
+from app.db import run_conditions
+from app.enums import NodeKind, Overlap, Wait
+from app.models import Node, Run, TaskLike
+from app.monitoring import nodes
+from app.runs.apps import external
+
+RECOVERY_TIME = timedelta(seconds=30)
+"""Time after the start of the workers, or after they have read a delayed heartbeat, in which slots may be held."""
+
+MAX_HELD = 20
+"""Number of held runs of a task from which its slots are skipped again, because its runs may really be slow."""
+
+
+def find_keeping(session: Session, now: datetime, open_tasks: Sequence[TaskLike]) -> set[UUID]:
+    """Return those of these tasks with open runs that keep a due slot, despite `overlap: skip`."""
+    external_queues = settings.load().external_queues
+    tasks = [task for task in open_tasks if task.overlap == Overlap.SKIP and task.queue in external_queues]
+    if not tasks:
+        return set()
+    is_read = _find_recovering_queues(session, now)
+    tasks = [task for task in tasks if task.queue in is_read]
+    if not tasks:
+        return set()
+    query = select(Run.task_id, func.count()).where(Run.task_id.in_(task.id for task in tasks))
+    held = dict(session.execute(query.where(run_conditions.waits_for(Wait.RUN)).group_by(Run.task_id)).all())
+    keeping = set()
+    for task in tasks:
+        count = held.get(task.id, 0)
+        # a held run has started late because of the reports, so it must not displace the next slot either
+        if count < MAX_HELD and (count or not is_read[task.queue]):
+            keeping.add(task.id)
+    return keeping
+
+
+def _find_recovering_queues(session: Session, now: datetime) -> dict[str, bool]:
+    """Return the queues whose reports have lately been delayed, and whether their recent ones were read."""
+    workers = nodes.present(session, NodeKind.WORKER, now)
+    if not workers:
+        return {}
+    returned_at = workers[0].started_at
+    recovery_since = now - RECOVERY_TIME
+    recovering = set(nodes.connected_apps(session)) if returned_at > recovery_since else set()
+    recent_since = max(returned_at, now - external.MAX_REPORT_DELAY)
+    read = set()
+    for details in session.scalars(select(Node.details).where(Node.kind == NodeKind.APP)):
+        if details.get("delayed_at", 0) > recovery_since.timestamp():
+            recovering.update(details["queues"])
+        if details.get("reported_at", 0) >= recent_since.timestamp():
+            read.update(details["queues"])
+    return {queue: queue in read for queue in recovering}
