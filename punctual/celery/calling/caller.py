@@ -6,6 +6,7 @@ See `punctual.celery.calling.sending`.
 import contextlib
 import json
 import logging
+import math
 import threading
 import time
 from collections import deque
@@ -34,6 +35,9 @@ QUEUE_LIFETIME = 86_400
 MAX_REPEAT_INTERVAL = 10.0
 """Seconds between two repetitions of an entry while Punctual is silent."""
 
+MAX_ANSWER_AGE = 0.5
+"""Seconds for which an answer shows that Punctual would answer a claim too."""
+
 log = logging.getLogger(__name__)
 
 
@@ -50,6 +54,7 @@ class Caller(threading.Thread):
         self.entry: Json | None = None
         """The claim or outcome that Punctual has not answered yet. It survives a lost connection."""
         self.answer: Json | None = None
+        self.answered_at = -math.inf
 
     def run(self) -> None:
         self.app.set_current()
@@ -97,7 +102,11 @@ class Caller(threading.Thread):
     def _step(self, connection: Connection, producer: Producer) -> None:
         """Take the next request, or take the present one a step further."""
         if self.entry is not None:
-            self._follow(self.entry, self._ask(connection, producer, self.entry))
+            answer = None
+            if self.entry["kind"] != Step.CLAIM or self._wait_for_punctual(connection, producer):
+                self._ask(connection, producer, [self.entry], lambda: self.answer is not None)
+                answer = self.answer
+            self._follow(self.entry, answer)
         elif self.requests:
             request = self.requests.popleft()
             if connection.transport.driver_type == "amqp":
@@ -112,25 +121,39 @@ class Caller(threading.Thread):
         if answer and entry["kind"] == Step.CLAIM and answer["answer"] == Answer.GRANTED:
             self.entry = entry | beat_calls.send(self.app, answer["call"])
 
-    def _ask(self, connection: Connection, producer: Producer, entry: Json) -> Json | None:
-        """Repeat an entry until Punctual answers. Return None if the worker stops first."""
+    def _wait_for_punctual(self, connection: Connection, producer: Producer) -> bool:
+        """Wait until Punctual answers. Return False if the worker stops first.
+
+        A claim must not wait in the broker during an outage. If this process ended meanwhile, Punctual would grant the
+        claim on its return, and nobody could send the call. Without a claim, Punctual repeats its request.
+        """
+        since = time.monotonic() - MAX_ANSWER_AGE
+        if self.answered_at < since:
+            self._ask(connection, producer, [], lambda: self.answered_at >= since)
+        return self.answered_at >= since
+
+    def _ask(
+        self, connection: Connection, producer: Producer, entries: list[Json], is_answered: Callable[[], bool]
+    ) -> None:
+        """Repeat a message until Punctual answers, or the worker stops."""
         exchange = "punctual" if connection.transport.driver_type == "amqp" else ""
-        content = {"entries": [entry], "worker": self.worker, "sweep": []}
+        content = {"entries": entries, "worker": self.worker, "sweep": []}
         self.answer, interval = None, POLL_INTERVAL
         began = time.monotonic()
         while True:
             producer.publish(content, exchange=exchange, reply_to=self.replies.name, delivery_mode=1)
             repeat_at = time.monotonic() + silence.stretch(interval, time.monotonic() - began, connection)
             stop_at = time.monotonic() + interval
-            while self.answer is None and time.monotonic() < (stop_at if self.stopping.is_set() else repeat_at):
+            while not is_answered() and time.monotonic() < (stop_at if self.stopping.is_set() else repeat_at):
                 with contextlib.suppress(TimeoutError):
                     connection.drain_events(timeout=POLL_INTERVAL)
-            if self.answer is not None or self.stopping.is_set():
-                return self.answer
+            if is_answered() or self.stopping.is_set():
+                return
             interval = min(2 * interval, MAX_REPEAT_INTERVAL)
 
     def _handle_answer(self, body: Any, _message: Any) -> None:
         """Keep the answer to the present entry. A repeated claim may still be answered after its call was sent."""
+        self.answered_at = time.monotonic()
         answer = body["answers"].get(self.entry["id"]) if self.entry else None
         if self.entry and answer and answer.get("kind") == self.entry["kind"]:
             self.answer = answer
