@@ -6,7 +6,7 @@ delayed it, the caller compares the lateness with that fault's own bound: see `F
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from enum import StrEnum
 
@@ -83,6 +83,7 @@ class CheckedSlot:
     """Seconds from its due time to its first start; None if it has not started."""
     started_at: datetime | None
     starts: int
+    is_skipped_by_overlap: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -93,6 +94,8 @@ class Verdict:
     on_time: int
     late: int
     skipped: int
+    skipped_by_overlap: int
+    """Slots whose runs were skipped because an earlier run was open, whether or not that is a violation."""
     cancelled: int
     retried: int
     """Slots that started more than once, in recorded attempts."""
@@ -217,7 +220,9 @@ class _Checker:
         if len(rows) > 1:
             self.record(Violation.RECORDED_TWICE, f"{_describe_slot(slot)} has {len(rows)} runs")
         if not starts:
-            return self._checked(slot, self._outcome_without_start(slot, rows), starts)
+            checked = self._checked(slot, self._outcome_without_start(slot, rows), starts)
+            is_skipped = any((row.state, row.reason) == ("skipped", "overlap") for row in rows)
+            return replace(checked, is_skipped_by_overlap=is_skipped)
         self._check_starts(slot, rows, starts)
         if starts[0] < slot.at - self.early:
             self.record(
@@ -338,6 +343,7 @@ class _Checker:
             slots=len(required_slots),
             on_time=outcomes[Outcome.ON_TIME] + outcomes[Outcome.LIMITED],
             skipped=outcomes[Outcome.SKIPPED],
+            skipped_by_overlap=sum(each.is_skipped_by_overlap for each in required_slots),
             late=outcomes[Outcome.LATE],
             cancelled=outcomes[Outcome.CANCELLED],
             retried=self.retried,

@@ -38,6 +38,8 @@ def line(result: Result) -> str:
     cells = ", ".join(f"{name} {cell}" for name, cell in zip(COLUMNS, _cells(result), strict=True))
     growth = [f"{name} {early:.0f} early on, {late:.0f} at the end" for name, (early, late) in result.growth.items()]
     lines = ["; ".join([cells, *growth])]
+    if result.verdict and result.verdict.skipped_by_overlap:
+        lines.append(f"{result.verdict.skipped_by_overlap} runs skipped by overlap")
     for title, seconds in (
         ("in all", result.cpu_in_all),
         (f"in the {MAX_LATENESS:g} s from the slot with the worst lateness", result.cpu_at_worst),
@@ -102,6 +104,7 @@ def summary(result: Result) -> dict[str, Any]:
         "lost": verdict.lost,
         "doubled": verdict.doubled,
         "repeated": verdict.retried,
+        "skipped_by_overlap": verdict.skipped_by_overlap,
         "worst": round(verdict.worst, 3),
         "median_hit": round(result.median_hit, 3),
         "after_repair": round(result.after_repair, 3),
@@ -137,6 +140,7 @@ def _details(result: Result) -> dict[str, Any]:
         "on_time": verdict.on_time,
         "late": verdict.late,
         "skipped": verdict.skipped,
+        "skipped_by_overlap": verdict.skipped_by_overlap,
         "cancelled": verdict.cancelled,
         "retried": verdict.retried,
         "worst": verdict.worst,

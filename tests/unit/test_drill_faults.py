@@ -121,6 +121,17 @@ def test_the_table_shows_which_bounds_were_breached():
     )
 
 
+def test_the_line_and_the_summary_count_the_runs_that_overlap_has_skipped():
+    records = late(0.1)
+    at = AT + timedelta(seconds=2)
+    records["slots"].append(Slot(task="t", at=at, due=at, requirement=Requirement.MUST, kind="interval"))
+    records["rows"].append(Row(run="s", task="t", slot=at, state="skipped", reason="overlap"))
+    result = make_result(Bound(), **records)
+
+    assert "1 runs skipped by overlap" in report.line(result)
+    assert report.summary(result)["skipped_by_overlap"] == 1
+
+
 def test_the_line_shows_the_cpu_seconds_after_the_latest_slot_and_the_cancelled_statements():
     readings = [
         cpu_time.Reading(AT + timedelta(seconds=second), {"worker.1": second / 2, "proxies": second / 10})

@@ -37,6 +37,8 @@ EVENTS = {
     "shards: leader killed": "once in each shard",
 }
 
+WORKERS_AWAY = "start: workers away"
+
 HEADINGS = ("fault", "event", "slots", "lost", "doubled", "repeated", "worst delay", "bound")
 
 CPU_KINDS = {
@@ -62,6 +64,11 @@ def table():
         reasons = "; ".join(results[name]["broken"])
         if reasons:
             parts.append(markdown.wrap(f"**“{name}” missed its bound:** {reasons}."))
+    if skipped := results.get(WORKERS_AWAY, {}).get("skipped_by_overlap"):
+        link = "[while no worker reads the reports of apps](../guides/app-outages.md#while-punctuals-workers-are-down)"
+        parts.append(
+            markdown.wrap(f"In “{WORKERS_AWAY}”, `overlap: skip` skipped {skipped:,} runs, as it does {link}.")
+        )
     machine = wording.machine(results[names[0]]["machine"])
     commands = dict.fromkeys(results[name]["command"] for name in names)
     parts.append(f"Measured on {machine}, by:")
