@@ -36,6 +36,8 @@ class Source(Base):
     """The last request of the app's own scheduler. Null while Punctual keeps the time."""
     on_broker: Mapped[list[Any]] = mapped_column(server_default=text("'[]'::jsonb"))
     """The latest processes whose inquiries have arrived over Punctual's broker."""
+    scheduler: Mapped[str | None]
+    """The class that reads the schedule, see `app.sources.identities`. Null until a client has named it."""
 
 
 class SourceGate(Base):

@@ -65,7 +65,8 @@ REASON = {
     " `overlap: cancel`, cancelled for a later run.",
     "task_deleted": "Cancelled: its task was deleted while the run waited.",
     "missed": "Skipped: the slot was not fired or executed in time, and `catchup` did not keep it.",
-    "paused": "Skipped: the slot fell into a pause of the task. One run stands for all slots of the pause.",
+    "paused": "Skipped: the slot fell into a pause of the task. One run stands for all slots of the pause."
+    " Cancelled: the app has rolled back to its own beat, which sends the call instead.",
     "expired": "Skipped: the run had not started by `expires_at`.",
 }
 

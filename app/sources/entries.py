@@ -5,7 +5,7 @@ from datetime import datetime
 from itertools import chain
 from typing import Any
 
-from sqlalchemy import Select, exists, select, update
+from sqlalchemy import Select, case, exists, select, true, update
 from sqlalchemy.orm import Session
 
 from app import db, errors, models, shards
@@ -14,6 +14,7 @@ from app.dispatch import positions, wakeup
 from app.enums import CLAIMABLE, DisabledReason, SentBy, TaskState
 from app.models import Run, SourceEntry, Task
 from app.runs import transitions
+from app.sources import unsent_runs
 from app.tasks import bulk, chains, lifecycle
 
 POSTPONED = 0
@@ -30,6 +31,9 @@ HAS_UNSTARTED_RUN = _HAS_OPEN_RUN.where(Run.state.in_(CLAIMABLE))
 _COUNT = SourceEntry.count_offset + Task.run_count
 _IS_EDITED = SourceEntry.task_version != Task.version
 
+_IS_WRITTEN = case((SourceEntry.written_count == _COUNT, true()), else_=unsent_runs.EXIST)
+"""The app has nothing to store yet. After a rollback, its own scheduler would skip a stored run that was never sent."""
+
 
 def describe(session: Session, source: str, *, only_news: bool, limit: int | None = None) -> list[dict[str, Any]]:
     """Return the states of the entries. With `only_news`, only those with new runs or with edits in Punctual."""
@@ -42,7 +46,7 @@ def describe(session: Session, source: str, *, only_news: bool, limit: int | Non
         SourceEntry.is_missing,
         Task.last_run_at,
         _COUNT.label("total_run_count"),
-        (SourceEntry.written_count == _COUNT).label("is_written"),
+        _IS_WRITTEN.label("is_written"),
         (Task.state == TaskState.DELETED).label("is_deleted"),
     )
     query = query.join(Task, Task.id == SourceEntry.task_id).where(SourceEntry.source == source, ~IS_REMOVED)
@@ -50,7 +54,7 @@ def describe(session: Session, source: str, *, only_news: bool, limit: int | Non
         # the app's scheduler needs its one-time entry until it has sent the call
         needs_start = (Task.sent_by == SentBy.APP) | (SourceEntry.task_version == POSTPONED)
         must_wait = (Task.state == TaskState.COMPLETED) & needs_start & HAS_UNSTARTED_RUN
-        query = query.where(_IS_EDITED | (SourceEntry.written_count != _COUNT), ~must_wait)
+        query = query.where(_IS_EDITED | ~_IS_WRITTEN, ~must_wait)
     return [row._asdict() for row in session.execute(query.limit(limit))]
 
 
@@ -137,7 +141,8 @@ def pause_released(session: Session, now: datetime, source: str) -> bool:
     query = select(Task).where(Task.id.in_(of_source), models.is_in_use(Task), Task.disabled_reason.is_(None))
     tasks = session.scalars(query.order_by(Task.id).limit(bulk.MAX_BULK).with_for_update()).all()
     lifecycle.disable_all(session, now, tasks, DisabledReason.RELEASED)
-    return len(tasks) == bulk.MAX_BULK
+    # afterwards, because a beat may have fired these tasks until they were locked
+    return len(tasks) == bulk.MAX_BULK or unsent_runs.give_back(session, now, source)
 
 
 def locked(source: str, keys: Collection[str]) -> Select[SourceEntry, Task]:

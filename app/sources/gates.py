@@ -51,13 +51,14 @@ def note_sync(session: Session, now: datetime, source: str, process: str) -> Non
         gate.open_until = gate.process = gate.storage = None
 
 
-def hold(session: Session, now: datetime, source: str) -> None:
+def hold(session: Session, now: datetime, source: str) -> bool:
     """Hold the tasks for a beat of the app that sends their calls, and that cannot reach the API.
 
-    That message has no key, so it cannot stop a source whose process is reporting.
+    That message has no key, so it cannot stop a source whose process is reporting. Return False in that case.
     """
     is_silent = SourceGate.reported_at < now - SETTLING_TIME
-    session.execute(update(SourceGate).where(SourceGate.source == source, is_silent).values(held_until=now + MAX_WAIT))
+    statement = update(SourceGate).where(SourceGate.source == source, is_silent).values(held_until=now + MAX_WAIT)
+    return session.scalar(statement.returning(SourceGate.source)) is not None
 
 
 def has_fallback(session: Session, source: str) -> bool:
@@ -79,6 +80,7 @@ def fires_until(session: Session, now: datetime, source: str) -> datetime | None
 
 
 def check_beats(session: Session, now: datetime) -> Beats:
-    if nodes.present(session, NodeKind.BEAT, now):
-        return Beats.RUNNING
+    for beat in nodes.present(session, NodeKind.BEAT, now):
+        if not beat.details.get("lacks_broker"):
+            return Beats.RUNNING
     return Beats.MISSING

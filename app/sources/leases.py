@@ -10,7 +10,7 @@ from sqlalchemy.orm import Session
 from app import db, errors, settings
 from app.access import actors
 from app.models import Source
-from app.sources import entries
+from app.sources import entries, identities
 from punctual.celery.scheduler.protocol import Role
 
 LEASE_DURATION = timedelta(seconds=4)
@@ -30,16 +30,34 @@ class Lease(NamedTuple):
     """None while the app's own scheduler runs."""
     released_at: datetime | None
     needs_inquiry: bool = False
+    other_entries: list[str] | None = None
+    """Some entries of the source if it may hold another schedule. The holder is then None."""
 
 
-def renew(session: Session, name: str, process: str, *, is_leaving: bool, checks_broker: bool = False) -> Lease:
+def renew(
+    session: Session,
+    name: str,
+    process: str,
+    *,
+    is_leaving: bool,
+    checks_broker: bool = False,
+    scheduler: str | None = None,
+    takes_over: bool = False,
+) -> Lease:
     """Give the lease to a process, unless another one has it or the app's own scheduler runs. May raise Forbidden."""
     source = _lock_or_create(session, name)
     now = db.now(session)  # after the wait for the lock
     released_at = source.released_at
+    if not takes_over:
+        other_entries = identities.find_other_entries(session, now, name, scheduler, is_ordinary=False)
+        if other_entries is not None:
+            return Lease(None, None, other_entries=other_entries)
     # without other apps' targets, no worker answers inquiries, and no call goes to an app's broker
     if checks_broker and settings.load().external_queues and process not in {source.holder, *source.on_broker}:
         return Lease(None, released_at, needs_inquiry=True)
+    # Two new schedules may start together. The lock lets only the first one store its class.
+    if scheduler and (not takes_over or source.scheduler is None or source.holder == process):
+        source.scheduler = scheduler
     if released_at is not None and now < released_at + RELEASE_DURATION:
         _note_waiting(source, now)
         return Lease(None, released_at)
@@ -89,12 +107,20 @@ def advance(session: Session, name: str, process: str, version: int | None) -> S
     return source
 
 
-def release(session: Session, name: str) -> None:
-    """Reject all processes for RELEASE_DURATION, because the app's own scheduler is running."""
+def release(session: Session, name: str, scheduler: str | None = None) -> list[str] | None:
+    """Reject all processes for RELEASE_DURATION, because the app's own scheduler is running.
+
+    If the source may hold another schedule than that of this class, only return some of its entries.
+    """
     source = _lock_or_create(session, name)
+    now = db.now(session)
+    other_entries = identities.find_other_entries(session, now, name, scheduler, is_ordinary=True)
+    if other_entries is not None:
+        return other_entries
     if source.released_at is None:
         source.problem, source.problem_since = None, None
-    source.released_at = db.now(session)
+    source.released_at = now
+    return None
 
 
 def note_reading(source: Source, now: datetime, reading: dict[str, Any]) -> None:

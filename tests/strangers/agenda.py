@@ -20,6 +20,7 @@ STORE, NAME, FOLDER = os.environ["AGENDA_STORE"], os.environ["AGENDA_NAME"], Pat
 app = Celery(NAME, broker=os.environ["AGENDA_BROKER"])
 app.conf.update(task_default_queue="agenda", control_exchange="agenda", beat_max_loop_interval=1)
 app.conf.punctual_owner = f"{NAME}-beat"
+app.conf.punctual_fallback = os.environ.get("AGENDA_FALLBACK")
 app.conf.beat_schedule_filename = str(FOLDER / f"{NAME}.beat")
 punctual.celery.connect(app)
 
@@ -46,6 +47,10 @@ if STORE == "file":
         "switched": {"task": "agenda.note", "args": [NAME, "switched"], "schedule": Switched(1)},
         "delayed": {"task": "agenda.note", "args": [NAME, "delayed"], "schedule": 1, "options": {"countdown": 0.1}},
     }
+    if due := os.environ.get("AGENDA_DUE"):
+        last_run_at = datetime.fromtimestamp(float(due), UTC) - timedelta(days=1)
+        daily = {"args": [NAME, "daily"], "schedule": timedelta(days=1), "last_run_at": last_run_at}
+        app.conf.beat_schedule["daily"] = app.conf.beat_schedule["delayed"] | daily
 elif STORE == "redbeat":
     from redbeat import RedBeatSchedulerEntry
 

@@ -22,7 +22,7 @@ from kombu.utils.json import dumps
 from redbeat.schedules import rrule
 
 import punctual.celery
-from punctual.celery.scheduler import copier, fallback, instructions, lease, own_calls, turn
+from punctual.celery.scheduler import copier, fallback, identity, instructions, lease, own_calls, turn
 from punctual.celery.scheduler.reading import choice
 
 STORE, START, REDIS_URL = sys.argv[1:]
@@ -157,7 +157,8 @@ class FollowedBeat(Beat):
         punctual.celery.connect(app)
         super().start()
         client, reader = punctual.Client(), choice.reader(self.scheduler, type(self.scheduler))
-        self.copier = copier.Copier(client, lease.Lease(client, choice.owner(app)), reader)
+        schedule = identity.Identity(choice.owner(app), type(self.scheduler))
+        self.copier = copier.Copier(client, lease.Lease(client, schedule), reader)
         self.caller = own_calls.OwnCaller(self.scheduler, reader, "beat")
 
     def tick(self):

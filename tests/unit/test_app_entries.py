@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from celery import Celery, beat, schedules
 
-from punctual.celery.scheduler import own_calls, removals
+from punctual.celery.scheduler import own_calls, removals, service
 from punctual.celery.scheduler.reading import choice, items, readers
 from punctual.celery.scheduler.removals import Removals
 
@@ -106,3 +106,11 @@ def test_the_problem_of_an_unreadable_entry_names_what_to_check_and_quotes_no_ar
 
     assert "kwargs is an object" in item.problem
     assert "hunter2" not in item.problem + item.trace
+
+
+@pytest.mark.parametrize(("settings", "shown"), [({}, "off"), ({"punctual_fallback": "true"}, "on")])
+def test_the_banner_of_the_beat_shows_whether_the_fallback_is_on(settings, shown):
+    app = Celery("shop", broker="memory://", set_as_current=False)
+    app.conf.update(settings)
+
+    assert f". fallback -> {shown}" in service.Scheduler(app, lazy=True).info

@@ -13,6 +13,7 @@ from app.broker import envelopes, queue_names
 from app.broker.apps import run_signatures
 from app.broker.apps.sent_calls import SentCall
 from app.dispatch import outbox
+from app.enums import Trigger
 from app.messages import RunReference
 from app.runs import run_messages
 from app.runs.apps import app_sending, external
@@ -59,7 +60,11 @@ def _claim(session: Session, reference: RunReference, claim_id: UUID) -> Fields 
         options["priority"] = priority
     if message.reference.expires_at:
         options["expires"] = message.reference.expires_at.isoformat()
+    run = granted.run
+    is_first_try = run.trigger == Trigger.SCHEDULE and run.attempt == 1 and run.respects_overlap is None
     return {
+        # a call that the app's own scheduler has sent after this time stands for this slot too
+        "covered_after": run.scheduled_for.isoformat() if is_first_try else None,
         "run": run_signatures.sign(replace(message.reference, is_sent_by_app=True)).encode(),
         "target": message.target,
         "args": message.args,

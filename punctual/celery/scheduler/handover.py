@@ -3,6 +3,9 @@
 With `punctual_fallback`, a report confirms the time of the previous response. Punctual fires until FIRING_TIME after
 that time, and this process sends only later slots. So a lost or late request or response cannot double a slot. One
 thread sends and reports, so that no freeze lets a confirmation overtake a call.
+
+The confirmed time is the last at which the whole path of a call worked: the API has responded, a beat has reached the
+broker, and a worker has answered an inquiry. Whichever part fails, the fallback begins FIRING_TIME and GAP later.
 """
 
 import logging
@@ -17,9 +20,10 @@ from celery.utils.time import maybe_make_aware
 from punctual.celery.scheduler.copier import BATCH, RETRY_INTERVAL, STEP_INTERVAL, Copier
 from punctual.celery.scheduler.fallback import Fallback
 from punctual.celery.scheduler.inquiries import Inquirer
-from punctual.celery.scheduler.instructions import Instructions
+from punctual.celery.scheduler.instructions import Instructions, find_file
 from punctual.celery.scheduler.lease import post
 from punctual.celery.scheduler.protocol import FIRING_TIME, GAP, Beats, Role
+from punctual.celery.scheduler.reading.items import Converter
 from punctual.celery.scheduler.reading.readers import LastRun
 from punctual.celery.scheduler.turn import Turn
 from punctual.errors import PunctualError
@@ -32,11 +36,16 @@ REPORT_TIMEOUT = 10.0
 SYNC_TIMEOUT = 20.0
 """Seconds for a request of the copier, which must not delay the start of a fallback."""
 
+MAX_ANSWER_AGE = 15.0
+"""Seconds without an answer of a worker after which the process logs a warning."""
+
 MAX_CLOCK_ERROR = timedelta(minutes=1)
 """A stored last run that is further in the future is no call, but an edit."""
 
 OUTDATED = "a process of Punctual runs an earlier release. Finish the upgrade"
 STANDING_BY = "this process stands by. If the other beat ends during an outage, restart this one"
+NO_BEAT = "no beat of Punctual is running and reaches the broker, so it sends no call. Start one"
+NO_WORKER = "no worker of Punctual answers over the broker, so some calls cannot be sent. Start one"
 UNCHECKED = (
     "cannot check that Punctual uses this app's broker, because the broker refuses the inquiry. Copying anyway. Give"
     " the app's user the permissions of a connected app"
@@ -51,16 +60,21 @@ class Response(NamedTuple):
 
 
 class Handover:
-    def __init__(self, copier: Copier, instructions: Instructions, *, has_fallback: bool) -> None:
+    def __init__(self, copier: Copier, schedule_file: str, *, has_fallback: bool) -> None:
         self.copier, self.lease, self.reader = copier, copier.lease, copier.reader
-        self.instructions = instructions
+        self.identity = self.lease.identity
+        self.schedule_file = schedule_file
+        self.instructions = Instructions(find_file(schedule_file, self.identity))
         self.has_fallback = has_fallback
-        self.inquirer = Inquirer(self.reader.app, self.lease.owner, self.lease.process)
+        self.inquirer = Inquirer(self.reader.app, self.identity, self.lease.process)
         self.turn = Turn(self.reader.app.now().astimezone(UTC))
         self.fallback: Fallback | None = None
         self.sent: dict[str, LastRun] = {}
         """The calls that Punctual has not accepted yet, by key."""
         self.confirmable: Response | None = None
+        self.answer: Response | None = None
+        """The last answer of a worker."""
+        self.expects_answers = False
         self.role = Role.CANDIDATE
         self.is_held = False
         """Whether the gate in Punctual was closed at the last report."""
@@ -77,6 +91,11 @@ class Handover:
         self.turn.note_step()
         self.copier.keep_house()
         self._inquire()
+        try:
+            self._identify()
+        except Exception as exc:  # noqa: BLE001 - the app's own code and database
+            self._warn(f"cannot read the schedule, retrying: {type(exc).__name__}")
+            return RETRY_INTERVAL
         if self.lease.is_server_outdated:
             self._forbid(OUTDATED)
             return self.copier.step()
@@ -101,17 +120,45 @@ class Handover:
         return not self.has_fallback or (self.role == Role.HOLDER and self.failed_at is None)
 
     def _inquire(self) -> None:
-        if not self.lease.needs_inquiry and not (self.has_fallback and self.turn.is_near()):
+        if not self._needs_inquiries():
             self.inquirer.close()
             return
         for answer in self.inquirer.poll():
+            if "other_entries" in answer:
+                self.lease.other_entries = answer["other_entries"]
+                continue
+            self.identity.is_known = True
             if answer:
+                self.answer = Response(datetime.fromisoformat(answer["at"]), time.monotonic())
                 self._leave_slots(answer)
             else:  # a worker of 0.5.0 cannot record that the inquiry has arrived
                 self.lease.checks_broker = False
         if self.inquirer.is_refused and self.lease.checks_broker:  # 0.5.0 needed no such permission
             log.warning("%s", UNCHECKED)
             self.lease.checks_broker = False
+
+    def _needs_inquiries(self) -> bool:
+        if self.lease.needs_inquiry or (self.lease.has_failed and not self.identity.is_known):
+            return True
+        return self.has_fallback and (self._watches_workers() or self.turn.is_near())
+
+    def _watches_workers(self) -> bool:
+        return self.expects_answers and self.lease.checks_broker
+
+    def _identify(self) -> None:
+        """Choose the source of this schedule, if Punctual has stored another class for the app's first one."""
+        other_entries = self.lease.other_entries
+        if other_entries is None:
+            return
+        previous_owner = self.identity.owner
+        self.identity.decide(other_entries, self.reader.list_names())
+        self.lease.other_entries = None
+        self.inquirer.ask_again()
+        if self.identity.owner != previous_owner:
+            log.info("%s holds another schedule of this app, so this one is %s", previous_owner, self.identity.owner)
+            self.lease.answered_at = -math.inf  # a report must wait until the next request has created that source
+            self.copier.converter = Converter(self.reader, self.identity.owner, is_further=True)
+            self.instructions.load(find_file(self.schedule_file, self.identity))
 
     def _leave_slots(self, answer: Json) -> None:
         if answer["fires_until"]:
@@ -157,6 +204,12 @@ class Handover:
             return None
         if self.is_held and not self.copier.is_complete:
             return None
+        # Without the broker, this process learns nothing about the workers, and could not send in their place.
+        if self._watches_workers() and self.inquirer.has_broker:
+            if self.answer is None:
+                return None
+            # An old time extends nothing. So a reload of the workers passes unnoticed, and their end closes the gate.
+            response = min(response, self.answer)
         # before the request, because it may arrive although it fails
         self.turn.leave(response.at + FIRING_TIME, response.received_at + FIRING_TIME.total_seconds())
         return response.at
@@ -169,6 +222,8 @@ class Handover:
             self.must_collect = True
             self.copier.version = None
         self.is_held = is_held
+        # a server of 0.6.0 does not tell whether its workers answer
+        self.expects_answers = response.get("answers_inquiries", self.answer is not None)
         self._leave_slots(response)
         if response["instructions"]:
             self.instructions.update(response["instructions"])
@@ -185,8 +240,14 @@ class Handover:
             self._forbid(STANDING_BY)
         elif is_holder:
             self.turn.allow(datetime.fromisoformat(response["at"]))
-            is_missing = response["beats"] == Beats.MISSING
-            self._warn("no beat of Punctual is running, so it fires no task. Start one" if is_missing else None)
+            self._warn(self._find_broken_part(response))
+
+    def _find_broken_part(self, response: Json) -> str | None:
+        if response["beats"] == Beats.MISSING:
+            return NO_BEAT
+        if not self.has_fallback or not self._watches_workers() or self.answer is None:
+            return None
+        return NO_WORKER if time.monotonic() - self.answer.received_at > MAX_ANSWER_AGE else None
 
     def _collect(self) -> None:
         """Find the calls that an earlier process or an ordinary beat has sent."""

@@ -1,12 +1,14 @@
 """Asks Punctual's workers about a source over the app's broker.
 
-An inquiry that arrives proves that both use the same broker. It also works while only the API is down.
+An answer proves that both use the same broker, and that a worker can grant claims. It also works while only
+the API is down.
 """
 
 import contextlib
 import logging
 import math
 import time
+from datetime import UTC
 from typing import Any
 from uuid import uuid4
 
@@ -15,6 +17,7 @@ from kombu import Connection, Consumer, Producer, Queue
 
 from punctual.celery import silence
 from punctual.celery.claiming import claims
+from punctual.celery.scheduler.identity import Identity
 from punctual.types import Json
 
 INTERVAL = 2.0
@@ -35,10 +38,11 @@ log = logging.getLogger(__name__)
 class Inquirer:
     """Is connected from the first `poll` until `close`. Only one thread at a time may use it."""
 
-    def __init__(self, app: Celery, owner: str, process: str, *, is_ordinary: bool = False) -> None:
+    def __init__(self, app: Celery, identity: Identity, process: str, *, is_ordinary: bool = False) -> None:
         self.app = app
         self.process = process
-        self.inquiry = {"source": owner, "is_ordinary": is_ordinary}
+        self.identity = identity
+        self.is_ordinary = is_ordinary
         self.connection: Connection | None = None
         self.answers: list[Json] = []
         self.ask_at = 0.0
@@ -52,7 +56,9 @@ class Inquirer:
         """Ask if it is time, and return the new answers. The answer of a worker of 0.5.0 is empty."""
         try:
             if self.ask_at <= time.monotonic():
-                self._ask(self.inquiry | {"with_runs": with_runs})
+                inquiry = {"source": self.identity.owner, "is_ordinary": self.is_ordinary, "with_runs": with_runs}
+                inquiry["at"] = self.app.now().astimezone(UTC).isoformat()
+                self._ask(inquiry | self.identity.question())
             with contextlib.suppress(TimeoutError):
                 while self.connection:
                     self.connection.drain_events(timeout=POLL_INTERVAL)
@@ -63,6 +69,10 @@ class Inquirer:
             self.ask_at = time.monotonic() + INTERVAL
         answers, self.answers = self.answers, []
         return answers
+
+    def ask_again(self) -> None:
+        """Ask with the next `poll`, because the question has changed."""
+        self.ask_at = 0.0
 
     def close(self) -> None:
         connection, self.connection = self.connection, None

@@ -2,17 +2,30 @@
 
 import json
 import logging
+import os
 import secrets
 from datetime import UTC, datetime
 from pathlib import Path
 
+from punctual.celery.scheduler.identity import Identity
 from punctual.types import Json
 
 log = logging.getLogger(__name__)
 
 
+def find_file(schedule_file: str, identity: Identity) -> Path:
+    """Return the file of a schedule. After a restart during an outage, only its name shows a further schedule."""
+    further = Path(f"{schedule_file}.{identity.further_owner}.json")
+    if identity.is_further or os.path.exists(further):  # noqa: PTH110 - Path raises without the permission
+        return further
+    return Path(f"{schedule_file}.{identity.owner}.json")
+
+
 class Instructions:
     def __init__(self, path: Path) -> None:
+        self.load(path)
+
+    def load(self, path: Path) -> None:
         self.path = path
         self.storage = secrets.token_hex(8)
         """Identifies this file, and so the file of last runs beside it."""

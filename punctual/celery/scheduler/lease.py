@@ -13,8 +13,10 @@ from http import HTTPStatus
 from typing import Any
 
 from punctual import _http
+from punctual.celery.scheduler.identity import Identity
 from punctual.client import Client
 from punctual.errors import PunctualError, Rejected
+from punctual.types import Json
 
 RENEW_INTERVAL = 1.0
 
@@ -36,10 +38,13 @@ class Lease(threading.Thread):
     `is_held` may be out of date. That does no harm, because Punctual checks the holder of each request.
     """
 
-    def __init__(self, client: Client, owner: str) -> None:
+    def __init__(self, client: Client, identity: Identity) -> None:
         super().__init__(name="punctual-lease", daemon=True)
         self.client = client
-        self.owner = owner
+        self.identity = identity
+        self.other_entries: list[str] | None = None
+        """Punctual's answer if the source may hold another schedule, until the thread that reads has decided."""
+        self.has_failed = False
         self.process = f"{socket.gethostname()[:200]}:{os.getpid()}:{secrets.token_hex(3)}"
         self.stepped_at = time.monotonic()
         self.resting_until = 0.0
@@ -54,6 +59,10 @@ class Lease(threading.Thread):
         """Whether to accept the lease only after an inquiry has reached Punctual over the app's broker."""
         self.needs_inquiry = False
         self.inquiring_since = math.inf
+
+    @property
+    def owner(self) -> str:
+        return self.identity.owner
 
     def run(self) -> None:
         while not self.stopping.is_set():
@@ -75,7 +84,12 @@ class Lease(threading.Thread):
             lease = self._ask()
         except PunctualError as exc:
             self._log(logging.WARNING, f"cannot reach the schedule {self.owner} in Punctual, retrying: {_explain(exc)}")
+            self.has_failed = True
             return
+        if lease.get("other_entries") is not None:
+            self.is_held, self.other_entries = False, lease["other_entries"]
+            return
+        self.identity.is_known = True
         self.is_server_outdated = "needs_inquiry" not in lease
         self.needs_inquiry = lease.get("needs_inquiry", False)
         self.answered_at = time.monotonic()
@@ -103,13 +117,11 @@ class Lease(threading.Thread):
 
     def _ask(self, *, is_leaving: bool = False) -> Any:
         request = {"process": self.process, "is_leaving": is_leaving}
+        # before the owner is read, which `Identity.decide` sets first
+        newer: Json = {"scheduler": self.identity.scheduler, "takes_over": self.identity.takes_over}
         if self.checks_broker:
-            try:
-                return post(self.client, self.owner, "lease", request | {"checks_broker": True}, TIMEOUT)
-            except Rejected as exc:
-                if "checks_broker" not in str(exc.errors):  # a server of 0.5.0 rejects that field
-                    raise
-        return post(self.client, self.owner, "lease", request, TIMEOUT)
+            newer["checks_broker"] = True
+        return post_to_any_release(self.client, self.owner, "lease", request, newer, TIMEOUT)
 
     def _log(self, level: int, status: str) -> None:
         if status != self.status:
@@ -131,6 +143,19 @@ def post(client: Client, owner: str, action: str, body: Any, timeout: float = _h
     """Send a request about a source. It has no idempotency key, because Punctual would store each response."""
     path = f"/sources/{owner}/{action}"
     return client.send(_http.Request(method="POST", path=path, body=body, timeout=timeout, is_repeatable=False))
+
+
+def post_to_any_release(
+    client: Client, owner: str, action: str, body: Json, newer: Json, timeout: float = _http.TIMEOUT
+) -> Any:
+    """Send a request with newer fields, and repeat it without those that a server of an earlier release rejects."""
+    try:
+        return post(client, owner, action, body | newer, timeout)
+    except Rejected as exc:
+        known = {name: value for name, value in newer.items() if name not in str(exc.errors)}
+        if known == newer:
+            raise
+    return post(client, owner, action, body | known, timeout)
 
 
 def hide_requests() -> None:

@@ -4,15 +4,17 @@ Every process has one, with or without the lease, because each call needs a clai
 `punctual.celery.calling.sending`.
 """
 
+from datetime import datetime
 from typing import Any
 
 from celery import Celery
+from celery.utils.time import maybe_make_aware
 
 from punctual.celery.calling import beat_calls, sending
 from punctual.celery.calling.caller import Caller
 from punctual.celery.claiming.claims import Answer
 from punctual.celery.scheduler import connections
-from punctual.celery.scheduler.reading.readers import Reader
+from punctual.celery.scheduler.reading.readers import Found, Reader
 from punctual.types import Json
 
 
@@ -24,7 +26,10 @@ class OwnCaller(Caller):
         beat_calls.observe()
 
     def _queues(self) -> list[str]:
-        return [sending.scheduler_queue(self.app.conf.task_default_queue, self.scheduler.owner) + sending.SUFFIX]
+        identity = self.scheduler.punctual_identity
+        if not identity.is_known:  # a request for another schedule of the app would fail here
+            return []
+        return [sending.scheduler_queue(self.app.conf.task_default_queue, identity.owner) + sending.SUFFIX]
 
     def _follow(self, entry: Json, answer: Json | None) -> None:
         self.entry = None
@@ -41,6 +46,21 @@ class OwnCaller(Caller):
             return found.error
         if found.target != fields["target"]:  # the call would belong to no run, and bypass the restrictions of a key
             return LookupError("The entry in the app now has another target.")
+        if _is_covered(found, fields.get("covered_after")):
+            return None
         self.scheduler.sending_error = None
         self.scheduler.apply_entry(found.entry)
         return self.scheduler.sending_error  # type: ignore[no-any-return]
+
+
+def _is_covered(found: Found, slot: str | None) -> bool:
+    """Return whether the app has sent a call itself since the slot of a run.
+
+    An ordinary beat that ran during an outage has sent this very slot, and Punctual may not have learned that yet. The
+    stored time is no run of Punctual, because none is written back while an earlier one is unsent.
+    """
+    entry = found.entry
+    # without a run, or in a disabled row, the time is that of an edit
+    if slot is None or not found.is_enabled or not entry.total_run_count or not entry.last_run_at:
+        return False
+    return bool(maybe_make_aware(entry.last_run_at) > datetime.fromisoformat(slot))

@@ -1,5 +1,6 @@
 """The terms on which Punctual and a process with `punctual_fallback` take turns. Both sides import this module."""
 
+import re
 from datetime import timedelta
 from enum import StrEnum
 
@@ -10,12 +11,19 @@ GAP = timedelta(seconds=15)
 """Time from then until the process begins to send."""
 
 
+def further_owner(owner: str, scheduler: str) -> str:
+    """Return the source for a further schedule of an app, from the full name of its scheduler class."""
+    name = re.sub(r"[^\w\-]", "-", scheduler.rpartition(".")[2], flags=re.ASCII)[:40]
+    return f"{owner[: 99 - len(name)]}-{name}"
+
+
 class Beats(StrEnum):
     """The state of Punctual's beats, worst first."""
 
     OUTDATED = "outdated"
     """One of them runs a release that would keep firing beside a fallback. Only servers of 0.6.0 report it."""
     MISSING = "missing"
+    """None of them runs and reaches the broker."""
     RUNNING = "running"
 
 

@@ -2,7 +2,6 @@
 
 import logging
 import threading
-from pathlib import Path
 from typing import Any
 
 from celery import Celery, beat
@@ -11,7 +10,7 @@ from celery.utils.serialization import strtobool
 from punctual.celery.scheduler import own_calls
 from punctual.celery.scheduler.copier import Copier
 from punctual.celery.scheduler.handover import Handover
-from punctual.celery.scheduler.instructions import Instructions
+from punctual.celery.scheduler.identity import Identity
 from punctual.celery.scheduler.lease import Lease, hide_requests
 from punctual.celery.scheduler.reading import choice
 from punctual.client import Client
@@ -55,7 +54,8 @@ class _Following(beat.Scheduler):  # type: ignore[misc]
     is_following = True
 
     def __init__(self, app: Celery, *args: Any, lazy: bool = False, **options: Any) -> None:
-        self.owner = choice.owner(app)
+        self.punctual_identity = Identity(choice.owner(app), self.followed)
+        self.has_fallback = _has_fallback(app)
         self.lease: Lease | None = None
         self.caller: own_calls.OwnCaller | None = None
         self.sending_error: BaseException | None = None
@@ -63,19 +63,23 @@ class _Following(beat.Scheduler):  # type: ignore[misc]
         if not lazy:
             _warn_unless_connected(app)
             choice.refuse_unnamed(app)
-            self.lease = Lease(_connect(), self.owner)
+            self.lease = Lease(_connect(), self.punctual_identity)
             hide_requests()
         super().__init__(app, *args, lazy=lazy, **options)
         self.lock_key = None  # RedBeat would let only one process start
         if self.lease:
             self.copier = Copier(_connect(), self.lease, choice.reader(self, self.followed))
             schedule_file = options.get("schedule_filename") or app.conf.beat_schedule_filename
-            instructions = Instructions(Path(f"{schedule_file}.{self.owner}.json"))
-            self.handover = Handover(self.copier, instructions, has_fallback=_has_fallback(app))
+            self.handover = Handover(self.copier, schedule_file, has_fallback=self.has_fallback)
 
     @property
     def info(self) -> str:
-        return f"    . follows -> {self.followed.__module__}.{self.followed.__name__}\n    . owner -> {self.owner}"
+        facts = {
+            "follows": f"{self.followed.__module__}.{self.followed.__name__}",
+            "owner": self.punctual_identity.owner,
+            "fallback": "on" if self.has_fallback else "off",
+        }
+        return "\n".join(f"    . {name} -> {value}" for name, value in facts.items())
 
     def tick(self, *args: Any, **options: Any) -> float:
         if self.lease and self.caller is None:  # only now, because the receivers of `beat_init` come first
@@ -117,8 +121,20 @@ class _Following(beat.Scheduler):  # type: ignore[misc]
             raise
 
     def should_sync(self) -> bool:
-        """Leave this to the reader, because a file must not be written from the thread that sends calls."""
-        return False
+        """Keep the timer of the app's own class, which may find its entries in `sync`. The reader syncs the others."""
+        if self.followed is choice.library_class(self.followed):
+            return False
+        # a file must not be written from the thread that sends calls
+        return threading.current_thread() is not self.caller and bool(super().should_sync())
+
+    def _do_sync(self) -> None:
+        if not hasattr(self, "copier"):  # the app's `setup_schedule` may call this
+            super()._do_sync()
+            return
+        try:
+            self.copier.reader.sync(super()._do_sync)
+        except Exception:  # the app's own code and database, whose failure must not end the fallback
+            log.exception("cannot sync the schedule of %s, retrying at its next sync", self.followed.__name__)
 
     def close(self) -> None:
         if self.lease and self.caller:

@@ -5,12 +5,14 @@ import contextlib
 import logging
 import threading
 import time
+from collections.abc import Collection
 from http import HTTPStatus
 from typing import Any
 
 from punctual.celery.scheduler.copier import BATCH, last_runs
+from punctual.celery.scheduler.identity import Identity
 from punctual.celery.scheduler.inquiries import Inquirer
-from punctual.celery.scheduler.lease import hide_requests, post
+from punctual.celery.scheduler.lease import hide_requests, post, post_to_any_release
 from punctual.celery.scheduler.reading import choice
 from punctual.client import Client
 from punctual.errors import PunctualError, Rejected
@@ -35,8 +37,7 @@ log = logging.getLogger(__name__)
 def release(scheduler: Any) -> None:
     """Pause the tasks of the app, and store their last runs, before its own scheduler sends a call."""
     hide_requests()
-    owner = choice.owner(scheduler.app)
-    thread = Release(Client(), owner, Inquirer(scheduler.app, owner, "celery beat", is_ordinary=True))
+    thread = prepare(scheduler, Client())
     states = thread.pause(with_entries=True)
     thread.start()
     atexit.register(thread.note_end)
@@ -48,13 +49,30 @@ def release(scheduler: Any) -> None:
             _reload(scheduler)
 
 
+def prepare(scheduler: Any, client: Client) -> "Release":
+    """Read the names of the entries here, because some files can be read only in this thread."""
+    identity = Identity(choice.owner(scheduler.app), type(scheduler))
+    names: set[str] = set()
+    try:
+        names = choice.reader(scheduler, type(scheduler)).list_names()
+    except Exception as exc:  # noqa: BLE001 - the app's own code and database
+        log.warning("cannot read the schedule, so it counts as that of %s: %s", identity.owner, type(exc).__name__)
+        identity.takes_over = True
+    return Release(client, identity, Inquirer(scheduler.app, identity, "celery beat", is_ordinary=True), names)
+
+
 class Release(threading.Thread):
     """Repeats the request, so that Punctual takes over only after this beat has ended, and then does so by itself."""
 
-    def __init__(self, client: Client, owner: str, inquirer: Inquirer | None = None) -> None:
+    def __init__(
+        self, client: Client, identity: Identity, inquirer: Inquirer | None = None, names: Collection[str] = ()
+    ) -> None:
         super().__init__(name="punctual-release", daemon=True)
         self.client = client
-        self.owner = owner
+        self.identity = identity
+        self.names = names
+        self.owner = identity.owner
+        """The source that this beat has last paused. Unlike that of `identity`, other threads may read it."""
         self.inquirer = inquirer
         self.error: PunctualError | None = None
         self.stopping = threading.Event()
@@ -66,9 +84,7 @@ class Release(threading.Thread):
     def pause(self, *, with_entries: bool = False) -> list[Json]:
         """Pause all tasks of the app. Return its entries if asked for, and if Punctual answers."""
         try:
-            response: Json = {"more": True}
-            while response["more"]:
-                response = post(self.client, self.owner, "release", {"with_entries": with_entries})
+            response = self._release(with_entries=with_entries)
         except PunctualError as exc:
             self._note_error(exc)
             return self._hold_over_broker(with_runs=with_entries)
@@ -79,22 +95,48 @@ class Release(threading.Thread):
         self.error = None
         return list(response["entries"])
 
+    def _release(self, *, with_entries: bool) -> Json:
+        identity = self.identity
+        if self.error is None:  # during an outage, the inquiries keep their source
+            identity.reconsider()
+        while True:
+            body = {"with_entries": with_entries}
+            response: Json = post_to_any_release(self.client, identity.owner, "release", body, identity.question())
+            if response.get("other_entries") is not None:
+                identity.decide(response["other_entries"], self.names)
+            elif not response["more"]:
+                self.owner = identity.owner
+                return response
+
     def _hold_over_broker(self, *, with_runs: bool) -> list[Json]:
         """Stop Punctual's beats, which keep firing if only the API is down. Return the last runs if asked for."""
         if self.inquirer is None or self._is_refused():
             return []
         end = time.monotonic() + INQUIRY_TIMEOUT
-        while not (answers := self.inquirer.poll(with_runs=with_runs)):
+        while not (answers := self._poll(self.inquirer, with_runs=with_runs)):
             if not with_runs or self.inquirer.connection is None or time.monotonic() > end:
                 return []
         return list(answers[-1].get("runs", ()))
+
+    def _poll(self, inquirer: Inquirer, *, with_runs: bool) -> list[Json]:
+        """Return the answers about the source of this schedule."""
+        answers = []
+        for answer in inquirer.poll(with_runs=with_runs):
+            if "other_entries" in answer:
+                self.identity.decide(answer["other_entries"], self.names)
+                inquirer.ask_again()
+            else:
+                answers.append(answer)
+        return answers
 
     def note_end(self) -> None:
         """Send a last request, because its time shows which slots this beat has sent."""
         self.stopping.set()
         if self.error is None:
             with contextlib.suppress(PunctualError):
-                post(self.client, self.owner, "release", {}, timeout=EXIT_TIMEOUT)
+                # with the class, because another schedule may have taken the first source since the last request
+                question = {} if self.owner != self.identity.first_owner else self.identity.question()
+                post_to_any_release(self.client, self.owner, "release", {}, question, timeout=EXIT_TIMEOUT)
 
     def _note_error(self, error: PunctualError) -> None:
         is_old_server = isinstance(error, Rejected) and error.status == HTTPStatus.NOT_FOUND

@@ -17,6 +17,7 @@ from app import clock, db
 from punctual import Client
 from punctual.celery.scheduler import way_back
 from punctual.celery.scheduler.copier import Copier
+from punctual.celery.scheduler.identity import Identity
 from punctual.celery.scheduler.lease import Lease
 from punctual.celery.scheduler.reading import choice, items
 
@@ -26,7 +27,7 @@ HOUR = timedelta(hours=1)
 class Follower:
     def __init__(self, api, scheduler):
         self.scheduler = scheduler
-        self.lease = Lease(api, choice.owner(scheduler.app))
+        self.lease = Lease(api, Identity(choice.owner(scheduler.app), type(scheduler)))
         self.copier = Copier(api, self.lease, choice.reader(scheduler, type(scheduler)))
 
     def add(self, name, **entry):
@@ -136,7 +137,7 @@ def test_tasks_resume_after_the_slots_that_a_beat_with_another_file_has_sent(api
     follower.add("report", last_run_at=overdue - HOUR)
     follower.step(2)
 
-    way_back.Release(api, follower.lease.owner).pause()
+    way_back.Release(api, follower.lease.identity).pause()
     assert states(tasks) == {"report": "paused"}
     execute("UPDATE sources SET released_at = released_at - interval '9 seconds'")
     follower.step(3)
@@ -222,6 +223,16 @@ def test_an_entry_that_gets_its_own_is_due_has_no_slots_even_with_a_jitter(follo
 
     task = tasks()["report"]
     assert (task["schedule"], task["next_run_at"], task["state"]) == ({"type": "manual"}, None, "active")
+
+
+def test_a_schedule_may_have_uuids_as_keys(follower, tasks):
+    key = uuid4()
+    follower.add("report")
+    follower.scheduler.data[key] = follower.scheduler.data.pop("report")
+    follower.step(2)
+
+    assert states(tasks) == {str(key): "active"}
+    assert follower.copier.reader.load_for_run(str(key)).entry.args == ["report"]
 
 
 def test_a_server_of_the_previous_release_gets_only_fields_that_it_knows(follower):

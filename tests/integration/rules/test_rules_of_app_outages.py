@@ -1,4 +1,7 @@
-"""The schedule of an app while Punctual is down: `punctual_fallback`, and moving back. The clock starts at 12:00."""
+"""The schedule of an app while Punctual is down: `punctual_fallback`, and moving back. The clock starts at 12:00.
+
+These are the special cases. `test_app_outage_table.py` has each failed part and each order of return.
+"""
 
 import copy
 import itertools
@@ -8,13 +11,13 @@ from uuid import uuid4
 
 import pytest
 from celery import signals
-from celery.schedules import BaseSchedule, crontab, schedule
+from celery.schedules import crontab, schedule
 from redis import Redis
 from support.stores import GIVEN
-from support.system.app_beat import STEP, Follower, OrdinaryBeat, Shop
+from support.system.app_beat import STEP, Follower, OneOff, OrdinaryBeat, Shop
 
 from app.dispatch import firing
-from punctual.celery.scheduler import way_back
+from punctual.celery.claiming import claims
 
 ALL = ("web", "beats", "workers")
 
@@ -34,33 +37,6 @@ class Always(schedule):
         return True, self.seconds
 
 
-class LibraryClocked(BaseSchedule):
-    """Replaces `clocked` of django-celery-beat, which ignores the last run. Its row permits one call."""
-
-    __module__ = "django_celery_beat.clockedschedule"  # otherwise `is_due` would count as the app's own code
-
-    def __init__(self, clocked_time):
-        super().__init__()
-        self.clocked_time = clocked_time
-        self.is_enabled = True
-
-    def __repr__(self):
-        return f"<clocked: {self.clocked_time}>"
-
-    def is_due(self, _last_run_at):
-        is_due = self.is_enabled and self.now() >= self.clocked_time
-        if is_due:
-            self.is_enabled = False
-        return is_due, None
-
-
-class Clocked(LibraryClocked):
-    """Can be pickled into the schedule file, because its module exists."""
-
-    def __reduce__(self):
-        return Clocked, (self.clocked_time,), {"is_enabled": self.is_enabled}
-
-
 @pytest.fixture
 def shop(system, monkeypatch, tmp_path):
     """An app with the interval `often`, and daily entries at 60 and 120 s."""
@@ -69,8 +45,7 @@ def shop(system, monkeypatch, tmp_path):
     shop.add("at60", crontab(minute=1, hour=12))
     shop.add("at120", crontab(minute=2, hour=12))
     yield shop
-    for process in list(shop.processes):
-        process.end()
+    shop.close()
 
 
 @pytest.fixture
@@ -122,14 +97,102 @@ def test_no_slot_runs_twice_in_any_order_of_return(shop, process, order):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("parts", [["web"], ["web", "workers"], ["beats"]], ids="-".join)
-def test_the_process_sends_if_a_part_of_punctual_is_down(shop, process, parts):
-    shop.stop(*parts)
-    shop.run_to(145)
-    shop.start(*parts)
-    check_return(shop)
+def test_a_reload_of_the_workers_delays_only_the_calls_that_need_them(shop):
+    shop.add("traced", EVERY, "sent by a worker")
+    Follower(shop, punctual_fallback=True)
+    shop.run_to(45)
+    shop.stop("workers")
+    shop.run_to(67.5)
+    shop.start("workers")
+    shop.run_to(120)
 
-    assert shop.times("often", "app")[1:] == [100, 120, 140]
+    assert shop.times("often") == shop.times("often", "punctual") == list(range(20, 121, EVERY))
+    assert shop.times("traced") == shop.times("traced", "punctual") == [20, 40, 70, 80, 100, 120]
+
+
+@pytest.mark.slow
+def test_a_process_that_has_lost_the_broker_leaves_the_calls_to_punctual(shop, process, system):
+    system.broker.disconnected.add("shop")
+    shop.run_to(120)
+
+    assert shop.times("often", "punctual") == list(range(20, 121, EVERY))
+
+
+@pytest.mark.slow
+def test_the_process_warns_if_no_worker_answers(shop, process, caplog):
+    shop.stop("workers")
+    shop.run_to(70)
+
+    assert caplog.text.count("no worker of Punctual answers") == 1
+
+
+@pytest.mark.slow
+def test_a_call_that_the_beat_has_claimed_is_not_repeated_after_a_rollback(shop, system):
+    shop.add("own", crontab(minute=1, hour=12), "sent by the beat")
+    process = Follower(shop)
+    shop.run_to(60)
+    process.end()  # before the run is written back
+    OrdinaryBeat(shop)
+    shop.run_to(80)
+
+    assert shop.times("own") == shop.times("own", "punctual") == [60]
+
+
+@pytest.mark.parametrize("shard_count", [1, pytest.param(2, marks=pytest.mark.slow)])
+def test_a_rollback_refuses_the_claim_of_a_process_that_is_still_running(shop, system):
+    shop.add("own", crontab(minute=1, hour=12), "sent by the beat")
+    Follower(shop, "other")
+    OrdinaryBeat(shop).end()  # its file knows the entry
+    shop.run_to(55)
+    shop.stop("workers")
+    shop.run_to(65)
+    OrdinaryBeat(shop)
+    shop.start("workers")
+    shop.run_to(80)
+
+    assert shop.times("own") == shop.times("own", "app") == [67.5]
+    assert [(run["state"], run["reason"]) for run in system.runs(shop.task("own"))] == [("cancelled", "paused")]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("has_expired", "state"), [(False, "cancelled"), (True, "skipped")])
+def test_moving_back_and_forth_unnoticed_does_not_repeat_a_waiting_call(shop, system, has_expired, state):
+    shop.add("own", crontab(minute=1, hour=12), "sent by the beat")
+    process = Follower(shop)
+    shop.run_to(55)
+    process.end()
+    shop.run_to(62.5)  # the request for the call now waits in the broker
+    shop.stop(*ALL)
+    ordinary = OrdinaryBeat(shop)
+    shop.run_to(70)
+    ordinary.end()
+    if has_expired:  # as the inquiries of that beat do on RabbitMQ
+        system.broker.lose(claims.QUEUE)
+    Follower(shop)
+    shop.start(*ALL)
+    shop.run_to(100)
+
+    assert shop.times("own") == [65]
+    assert [run["state"] for run in system.runs(shop.task("own"))] == [state]
+
+
+@pytest.mark.slow
+def test_an_old_inquiry_of_an_ordinary_beat_cancels_no_later_run(shop):
+    shop.add("own", crontab(minute=1, hour=12), "sent by the beat")
+    process = Follower(shop)
+    shop.run_to(45)
+    shop.stop("web", "workers")
+    process.end()
+    ordinary = OrdinaryBeat(shop)
+    shop.run_to(50)
+    ordinary.end()
+    Follower(shop)
+    shop.run_to(65)
+    shop.start("workers")
+    shop.run_to(80)
+
+    assert shop.times("own") == shop.times("own", "punctual")
+    assert len(shop.times("own")) == 1
 
 
 @pytest.mark.slow
@@ -138,6 +201,7 @@ def test_requests_whose_responses_are_lost_do_not_keep_punctual_firing(shop, pro
     process.loses_responses = True
     shop.run_to(145)
     process.loses_responses = False
+    shop.start("workers")
     check_return(shop)
 
     assert shop.times("at120", "app") == [120]
@@ -256,13 +320,12 @@ def test_a_fallback_that_punctual_has_not_heard_of_waits_while_punctual_fires(sh
 
 @pytest.mark.slow
 def test_a_run_that_was_fired_but_not_sent_is_left_to_punctual(shop, process, system):
-    system.broker.disconnected.add("punctual")
+    shop.stop("beat-link")
     shop.run_to(60)
     assert [run["state"] for run in system.runs(shop.task("at60"))] == ["pending"]
     shop.stop(*ALL)
     shop.run_to(125)
-    system.broker.disconnected.clear()
-    shop.start(*ALL)
+    shop.start("beat-link", *ALL)
     shop.run_to(150)
 
     assert [call.sender for call in shop.calls if call.name == "at60"] == ["punctual"]
@@ -280,7 +343,7 @@ def test_a_call_waits_while_the_broker_is_down_too(shop, process, system):
 
 
 def test_the_fallback_does_not_repeat_a_one_time_entry_that_punctual_has_fired(shop, system):
-    shop.add("once", Clocked(system.clock.now() + timedelta(seconds=20)))
+    shop.add("once", OneOff(system.clock.now() + timedelta(seconds=20)))
     Follower(shop, punctual_fallback=True)
     shop.run_to(10)
     shop.stop("web", "workers")  # so that the app does not learn of the run
@@ -382,12 +445,7 @@ def test_an_ordinary_beat_stops_punctual_and_gets_its_runs_while_only_web_is_dow
     shop.stop("web")
     process.end()
     shop.run_to(65)
-    ordinary = OrdinaryBeat(shop)
-    ordinary.is_frozen = True  # it waits for the answer
-    ordinary.release.inquirer.poll(with_runs=True)
-    shop.step()
-    way_back._write_back(ordinary.scheduler, ordinary.release, ordinary.release.pause(with_entries=True))
-    ordinary.is_frozen = False
+    OrdinaryBeat(shop)
     shop.run_to(145)
 
     assert shop.times("often") == list(range(20, 145, EVERY))

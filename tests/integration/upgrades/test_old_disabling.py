@@ -1,67 +1,22 @@
 """The real code of 0.5.0 knows only one pause. Its disabled tasks stay disabled in a migration and an import."""
 
 import json
-import os
-import subprocess
-import sys
-from contextlib import contextmanager
-from types import SimpleNamespace
+from functools import partial
 
 import pytest
+from support import old_api
 from support.app_entries import API, HOURLY, SOURCE, entry, sync
-from support.callers import KEY
 from support.shards import connect
 from support.stores import DATABASE, new_database
 
 from deploy import restore
-from drill import previous_release
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_clock]
-
-SERVER = """
-import json, sys
-answers, sys.stdout = sys.stdout, sys.stderr
-from web import main
-
-client = main.create_app().test_client()
-for method, path, body in map(json.loads, sys.stdin):
-    response = client.open(path, method=method, json=body, headers={"Authorization": f"Bearer {sys.argv[1]}"})
-    answer = {"status_code": response.status_code, "text": response.text, "json": response.get_json(silent=True)}
-    print(json.dumps(answer), file=answers, flush=True)
-"""
-
-
-class Old:
-    """The API of 0.5.0."""
-
-    def __init__(self, process):
-        self.process = process
-
-    def ask(self, method, path, body=None):
-        print(json.dumps([method, path, body]), file=self.process.stdin, flush=True)
-        response = SimpleNamespace(**json.loads(self.process.stdout.readline()))
-        assert response.status_code < 300, response.text
-        return response
-
-    def post(self, path, json):
-        return self.ask("POST", path, json)
 
 
 @pytest.fixture(scope="module")
 def start_old(tmp_path_factory):
-    if not previous_release.is_there():
-        pytest.skip("needs git, and the history of this repository")
-    files = previous_release.extract(tmp_path_factory.mktemp("release") / "old", "5a832f5")
-
-    @contextmanager
-    def start(**settings):
-        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
-        with subprocess.Popen(
-            [sys.executable, "-c", SERVER, KEY], cwd=files, env=os.environ | settings, **pipes
-        ) as process:
-            yield Old(process)
-
-    return start
+    return partial(old_api.start, old_api.extract(tmp_path_factory.mktemp("release") / "old", "5a832f5"))
 
 
 def stops(client):

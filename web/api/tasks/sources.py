@@ -9,7 +9,7 @@ from typing import Any
 
 from sqlalchemy.orm import Session
 
-from app import db, schemas
+from app import db, schemas, settings
 from app.across_shards import routing
 from app.sources import entries, gates, handovers, leases, saving
 from punctual.celery.scheduler.protocol import Beats, Role
@@ -98,6 +98,7 @@ def report(fields: Fields, name: str) -> Fields:
         "at": now,
         "role": role,
         "beats": min((state.beats for state in states), key=list(Beats).index),
+        "answers_inquiries": bool(settings.load().external_queues),
         "is_held": any(state.is_held for state in states),
         "fires_until": max((state.fires_until for state in states if state.fires_until), default=None),
         "instructions": _new_instructions(name, fields["digest"]) if fields["has_fallback"] else None,
@@ -123,13 +124,16 @@ def release(fields: Fields, name: str) -> Fields:
     """Pause the tasks of a schedule, because the app's own scheduler is running.
 
     It repeats this request every 2 s. Once it has been silent for 8 s, a process can take the lease and resume them.
+    Runs that only such a process could have sent are cancelled, so that the app's own scheduler sends their calls.
     """
     schemas.load(source_schemas.SourceNameSchema(), {"name": name})
     with auth.bulk_transaction() as session:
-        leases.release(session, name)
+        other_entries = leases.release(session, name, fields["scheduler"])
+        if other_entries is not None:
+            return {"more": False, "entries": [], "other_entries": other_entries}
         shard_bulk.in_each(lambda each, _now: entries.note_written(each, name, fields["written"]))
         more = any(shard_bulk.in_each(partial(entries.pause_released, source=name)))
         if more or not fields["with_entries"]:
-            return {"more": more, "entries": []}
+            return {"more": more, "entries": [], "other_entries": None}
         states = shard_bulk.in_each(lambda each, _now: entries.describe(each, name, only_news=False))
-        return {"more": False, "entries": list(chain(*states))}
+        return {"more": False, "entries": list(chain(*states)), "other_entries": None}

@@ -29,6 +29,19 @@ def _by_key(values: fields.Field[Any], description: str) -> ShortDict:
     return ShortDict(keys=Text(1, 255), values=values, load_default=dict, validate=limit, **_about(description))
 
 
+def _scheduler() -> VisibleText:
+    description = "The class that reads its schedule. Without it, the source counts as that of its schedule."
+    return VisibleText(255, allow_none=True, load_default=None, **_about(description))
+
+
+def _other_entries() -> fields.List[str]:
+    description = (
+        "null, unless the source may hold the schedule of another class. Then the request has no effect, and these are"
+        " the names of some entries of that schedule."
+    )
+    return fields.List(fields.String(), allow_none=True, **_about(description))
+
+
 class SourceNameSchema(Schema):
     """The name of a source."""
 
@@ -41,6 +54,8 @@ class LeaseRequestSchema(Schema):
     process = VisibleText(255, required=True, **_about("Its name, which differs after each start."))
     is_leaving = Boolean(load_default=False, **_about("End its lease now."))
     checks_broker = Boolean(load_default=False, **_about("Grant it only after its inquiry over Punctual's broker."))
+    scheduler = _scheduler()
+    takes_over = Boolean(load_default=False, **_about("The source holds its schedule, even if the class differs."))
 
 
 class LeaseSchema(Schema):
@@ -49,6 +64,7 @@ class LeaseSchema(Schema):
     holder = fields.String(allow_none=True, **_about("The process that may copy. null: the app's own scheduler runs."))
     released_at = Time(allow_none=True, **_about("When the app's own scheduler was last seen, until one copies again."))
     needs_inquiry = fields.Boolean(**_about("Whether that inquiry has not arrived yet. The holder is then null."))
+    other_entries = _other_entries()
 
 
 class SourceEntrySchema(Schema):
@@ -87,6 +103,7 @@ class ReleaseSchema(WrittenSchema):
     """A request of the app's own scheduler."""
 
     with_entries = Boolean(load_default=False, **_about("List all entries in the response."))
+    scheduler = _scheduler()
 
 
 class SyncSchema(WrittenSchema):
@@ -122,7 +139,7 @@ class EntryStateSchema(RowSchema):
     is_missing = fields.Boolean(**_about("Whether it has vanished together with all others."))
     last_run_at = Time(allow_none=True, **_about("Its last run."))
     total_run_count = fields.Integer(**_about("Its count of runs, including those before Punctual."))
-    is_written = fields.Boolean(**_about("Whether the app has stored this count."))
+    is_written = fields.Boolean(**_about("Whether the app has stored this count, or must wait until a call is sent."))
 
 
 class SyncedSchema(Schema):
@@ -164,7 +181,8 @@ class SourceReportedSchema(Schema):
 
     at = Time(**_about("The present time."))
     role = fields.String(**_about("`holder`, `standby`, or `candidate` while no process has the lease."))
-    beats = fields.String(**_about("Whether Punctual's beats are `running` or `missing`."))
+    beats = fields.String(**_about("`running` if a beat of Punctual reaches the broker, otherwise `missing`."))
+    answers_inquiries = fields.Boolean(**_about("Whether running workers answer inquiries over the broker."))
     is_held = fields.Boolean(**_about("Whether the tasks were waiting for a report."))
     fires_until = Time(allow_none=True, **_about("The process must not send the slots up to this time."))
     instructions = fields.Nested(FallbackInstructionsSchema, allow_none=True, **_about("null: they are unchanged."))
@@ -175,3 +193,4 @@ class ReleasedSchema(Schema):
 
     more = fields.Boolean(**_about("Whether some tasks are not paused yet. Repeat the request for these."))
     entries = fields.List(fields.Nested(EntryStateSchema), **_about("All entries if asked for, once no task is left."))
+    other_entries = _other_entries()

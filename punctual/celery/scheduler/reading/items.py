@@ -51,8 +51,9 @@ class Item:
 
 
 class Converter:
-    def __init__(self, reader: Reader, owner: str) -> None:
+    def __init__(self, reader: Reader, owner: str, *, is_further: bool = False) -> None:
         self.reader = reader
+        self.further_owner = owner if is_further else None
         self.app = reader.app
         self.queue = sending.scheduler_queue(self.app.conf.task_default_queue, owner)
         self.additions: dict[str, Json] = {}
@@ -87,7 +88,9 @@ class Converter:
 
     def _name(self, found: Found) -> str:
         name = self.reader.task_names.get(found.key) or names.tidy(found.name)
-        if name == CLEANUP and (queue := self._route(CLEANUP)) != "celery":
+        if name == CLEANUP and self.further_owner:
+            name = f"{CLEANUP} ({self.further_owner})"  # the app's first schedule may have one too
+        elif name == CLEANUP and (queue := self._route(CLEANUP)) != "celery":
             name = f"{CLEANUP} ({queue})"  # each app needs a task of its own
         return name[:MAX_NAME] or found.key
 

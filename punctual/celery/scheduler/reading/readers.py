@@ -2,7 +2,7 @@
 
 import copy
 import threading
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
@@ -68,6 +68,12 @@ class Reader:
             fingerprints[key] = fingerprints[key], name
         return fingerprints
 
+    def list_names(self) -> set[str]:
+        """Return the names that the tasks of all entries have."""
+        with self.lock:
+            by_key = self._names(self._fingerprints())
+        return {names.tidy(name) for name in by_key.values()}
+
     def _names(self, fingerprints: Mapping[str, Any]) -> Mapping[str, str]:
         return {key: key for key in fingerprints}
 
@@ -109,10 +115,18 @@ class Reader:
             self.scheduler.sync()
             self._read_all()  # a file has forgotten its objects, and some files can be read only in this thread
 
+    def sync(self, own_sync: Callable[[], None]) -> None:
+        """Let the scheduler save or reload its entries, while no other thread reads them."""
+        with self.lock:
+            own_sync()
+            if self.entries is not None:
+                self._read_all()  # as in `write`
+
     def _read_all(self) -> dict[str, Any]:
         with self.lock:
             is_django = hasattr(self.scheduler, "Model")
-            self.entries = dict(self.scheduler.all_as_schedule() if is_django else self.scheduler.schedule)
+            schedule = self.scheduler.all_as_schedule() if is_django else self.scheduler.schedule
+            self.entries = {str(key): entry for key, entry in dict(schedule).items()}  # a key may be a UUID or a number
             return self.entries
 
 
