@@ -125,7 +125,7 @@ class Caller(threading.Thread):
         """Wait until Punctual answers. Return False if the worker stops first.
 
         A claim must not wait in the broker during an outage. If this process ended meanwhile, Punctual would grant the
-        claim on its return, and nobody could send the call. Without a claim, Punctual repeats its request.
+        claim on its return, and no process could send the call. Without a claim, Punctual repeats its request.
         """
         since = time.monotonic() - MAX_ANSWER_AGE
         if self.answered_at < since:

@@ -5,7 +5,7 @@ that time, and this process sends only later slots. So a lost or late request or
 thread sends and reports, so that no freeze lets a confirmation overtake a call.
 
 The confirmed time is the last at which the whole path of a call worked: the API has responded, a beat has reached the
-broker, and a worker has answered an inquiry. Whichever part fails, the fallback begins FIRING_TIME and GAP later.
+broker, and a worker has answered an inquiry. If any part fails, the fallback begins FIRING_TIME and GAP later.
 """
 
 import logging
@@ -222,7 +222,7 @@ class Handover:
             self.must_collect = True
             self.copier.version = None
         self.is_held = is_held
-        # a server of 0.6.0 does not tell whether its workers answer
+        # a server of 0.6.0 lacks this field
         self.expects_answers = response.get("answers_inquiries", self.answer is not None)
         self._leave_slots(response)
         if response["instructions"]:

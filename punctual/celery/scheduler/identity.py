@@ -17,7 +17,7 @@ class Identity:
         self.further_owner = protocol.further_owner(owner, self.scheduler)
         self.owner = owner
         self.takes_over = False
-        """Whether the source of `owner` is that of this schedule, whichever class Punctual has stored for it."""
+        """Whether the source of `owner` is that of this schedule, even if Punctual has stored another class for it."""
         self.is_known = False
         """Whether Punctual has answered. Until then, `owner` may name the source of another schedule."""
 

@@ -148,7 +148,7 @@ def post(client: Client, owner: str, action: str, body: Any, timeout: float = _h
 def post_to_any_release(
     client: Client, owner: str, action: str, body: Json, newer: Json, timeout: float = _http.TIMEOUT
 ) -> Any:
-    """Send a request with newer fields, and repeat it without those that a server of an earlier release rejects."""
+    """Send a request, and repeat it without the newer fields if a server of an earlier release rejects them."""
     try:
         return post(client, owner, action, body | newer, timeout)
     except Rejected as exc:

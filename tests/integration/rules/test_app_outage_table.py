@@ -30,14 +30,14 @@ ONE_OFF_TIMES = (55, 65, 80, 110)
 SINGLE = [("workers",), ("web",), ("beats",), ("link",), ("beat-link",)]
 TOGETHER = list(itertools.permutations(["web", "beats", "workers"]))
 WITH_RUNNING_BEATS = [*itertools.permutations(["web", "workers"]), *itertools.permutations(["web", "link"])]
-"""Nothing can tell these beats of a rollback, so the guide says to stop them first."""
+"""These beats cannot learn of a rollback, so the guide says to stop them first."""
 
 ROWS = [
     *(("fallback", order) for order in SINGLE + TOGETHER + WITH_RUNNING_BEATS),
     *(("rollback", order) for order in [(), *SINGLE, *TOGETHER]),
     *(("waiting", order) for order in SINGLE + TOGETHER),
 ]
-"""What the app does about the outage, and the failed parts in their order of return."""
+"""The app's reaction to the outage, and the failed parts in their order of return."""
 
 QUICK_ROWS = {("fallback", ("workers",)), ("rollback", ())}
 

@@ -99,7 +99,7 @@ class Shop:
         # A starting beat waits for the workers, so they answer whenever it reads the time.
         seconds = itertools.count()
         monkeypatch.setattr(way_back, "time", SimpleNamespace(monotonic=lambda: self.answer() or next(seconds)))
-        for signal in vars(signals).values():  # `connect` adds receivers for good
+        for signal in vars(signals).values():  # `connect` never removes its receivers
             if isinstance(signal, Signal):
                 monkeypatch.setattr(signal, "receivers", list(signal.receivers))
                 monkeypatch.setattr(signal, "sender_receivers_cache", type(signal.sender_receivers_cache)())
