@@ -39,6 +39,7 @@ class OwnCaller(Caller):
     def _apply(self, _app: Celery, fields: Json) -> BaseException | None:
         key = fields["options"]["headers"][sending.ENTRY_HEADER]
         connections.close_old()
+        loaded_at = self.app.now()
         found = self.reader.load_for_run(key)
         if found is None:
             return LookupError("The app no longer has this entry.")
@@ -46,14 +47,14 @@ class OwnCaller(Caller):
             return found.error
         if found.target != fields["target"]:  # the call would belong to no run, and bypass the restrictions of a key
             return LookupError("The entry in the app now has another target.")
-        if _is_covered(found, fields.get("covered_after")):
+        if _is_covered(found, fields.get("covered_after"), loaded_at):
             return None
         self.scheduler.sending_error = None
         self.scheduler.apply_entry(found.entry)
         return self.scheduler.sending_error  # type: ignore[no-any-return]
 
 
-def _is_covered(found: Found, slot: str | None) -> bool:
+def _is_covered(found: Found, slot: str | None, loaded_at: datetime) -> bool:
     """Return whether the app has sent a call itself since the slot of a run.
 
     An ordinary beat that ran during an outage has sent this very slot, and Punctual may not have learned that yet. The
@@ -63,4 +64,5 @@ def _is_covered(found: Found, slot: str | None) -> bool:
     # without a run, or in a disabled row, the time is that of an edit
     if slot is None or not found.is_enabled or not entry.total_run_count or not entry.last_run_at:
         return False
-    return bool(maybe_make_aware(entry.last_run_at) > datetime.fromisoformat(slot))
+    # A future time is no call. Neither is the present one, which django-celery-beat 2.5 gives to a row without a time.
+    return bool(datetime.fromisoformat(slot) < maybe_make_aware(entry.last_run_at) < loaded_at)

@@ -177,6 +177,22 @@ def test_moving_back_and_forth_unnoticed_does_not_repeat_a_waiting_call(shop, sy
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("ahead", [timedelta(0), timedelta(hours=8)], ids=["now", "future"])
+def test_a_last_run_that_is_not_in_the_past_replaces_no_call(shop, system, ahead):
+    shop.add("own", EVERY, "sent by the beat")
+    process = Follower(shop)
+    shop.run_to(35)
+    shop.stop("workers")
+    shop.run_to(45)
+    # django-celery-beat 2.5 gives the present time to a row that was disabled and enabled again
+    process.scheduler.schedule["own"].last_run_at = system.clock.now() + ahead
+    shop.start("workers")
+    shop.step()
+
+    assert shop.times("own") == [20, 45]
+
+
+@pytest.mark.slow
 def test_an_old_inquiry_of_an_ordinary_beat_cancels_no_later_run(shop):
     shop.add("own", crontab(minute=1, hour=12), "sent by the beat")
     process = Follower(shop)
