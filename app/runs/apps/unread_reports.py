@@ -35,15 +35,26 @@ def find_keeping(session: Session, now: datetime, open_tasks: Sequence[TaskLike]
     tasks = [task for task in tasks if task.queue in is_read]
     if not tasks:
         return set()
-    query = select(Run.task_id, func.count()).where(Run.task_id.in_(task.id for task in tasks))
-    held = dict(session.execute(query.where(run_conditions.waits_for(Wait.RUN)).group_by(Run.task_id)).all())
+    lines = _find_lines(session, tasks)
     keeping = set()
     for task in tasks:
-        count = held.get(task.id, 0)
+        count, is_stuck = lines.get(task.id, (0, False))
         # a held run has started late because of the reports, so it must not displace the next slot either
-        if count < MAX_HELD and (count or not is_read[task.queue]):
+        is_catching_up = count > 0 and not is_stuck
+        if count < MAX_HELD and (is_catching_up or not is_read[task.queue]):
             keeping.add(task.id)
     return keeping
+
+
+def _find_lines(session: Session, tasks: Sequence[TaskLike]) -> dict[UUID, tuple[int, bool]]:
+    """Return the number of held runs by task, and whether the run that was open before all of them still is."""
+    is_held = run_conditions.waits_for(Wait.RUN)
+    held_since = func.min(Run.fired_at).filter(is_held)
+    sent_at = func.min(Run.published_at).filter(is_held.is_not(True))
+    query = select(Run.task_id, func.count().filter(is_held), sent_at < held_since).group_by(Run.task_id)
+    query = query.where(Run.task_id.in_(task.id for task in tasks), Run.finished_at.is_(None))
+    rows = session.execute(query.where(run_conditions.can_overlap(Run)))
+    return {task_id: (count, bool(is_stuck)) for task_id, count, is_stuck in rows}
 
 
 def _find_recovering_queues(session: Session, now: datetime) -> dict[str, bool]:

@@ -169,3 +169,15 @@ def test_a_run_that_is_really_open_skips_slots_once_the_reports_are_read(system)
     system.run_for(10)
 
     assert len(skipped_since(system, task, returned_at)) >= 4
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("shop")
+def test_one_held_slot_begins_no_line_behind_a_run_that_is_really_open(system):
+    task = run_without_workers(system, 100)
+    system.advance(2)
+    system.add_worker()
+    system.tick()  # before the first report is read
+    system.run_for(12, 2)
+
+    assert [run["waits_for"] for run in system.runs(task)].count("run") == 1
