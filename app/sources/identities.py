@@ -28,6 +28,9 @@ MAX_REQUEST_GAP = timedelta(seconds=2)
 MAX_RESTART_TIME = timedelta(seconds=30)
 """The same time for the request of an ordinary beat. It would otherwise keep a slow process from ever copying."""
 
+LIBRARIES = ("celery.", "django_celery_beat.", "redbeat.")
+"""The packages of the usual scheduler classes. An app's second schedule mostly has a class of its own."""
+
 
 class Match(Enum):
     """The relation of a source to the class of a beat."""
@@ -36,7 +39,7 @@ class Match(Enum):
     OTHER = auto()
     """The schedule of this class has a further source already."""
     IN_USE = auto()
-    """A process with another class is running. It may not have copied its entries yet."""
+    """The source is not free even without entries, as while a process with another class has not copied them yet."""
     UNUSED = auto()
     """The class differs or is unknown. A source without entries is free for any class."""
 
@@ -53,15 +56,25 @@ class Match(Enum):
 def match(session: Session, now: datetime, name: str, scheduler: str | None, *, is_ordinary: bool) -> Match:
     if scheduler is None:  # the clients of 0.6.0 and earlier name no class
         return Match.SAME
-    if session.scalar(select(Source.version).where(Source.name == protocol.further_owner(name, scheduler))):
-        return Match.OTHER
     source = session.get(Source, name)
-    if source is None or source.scheduler == scheduler:
+    if source is not None and source.scheduler == scheduler:
         return Match.SAME
+    if session.scalar(select(Source.version).where(Source.name == protocol.further_owner(name, scheduler))):
+        # An empty reading may have led to that further source, so a source without a class is compared again.
+        is_unnamed = source is not None and source.scheduler is None
+        return Match.IN_USE if is_unnamed and not is_ordinary else Match.OTHER
+    if source is None:
+        return Match.SAME
+    return _match_other_class(source, now, scheduler, is_ordinary=is_ordinary)
+
+
+def _match_other_class(source: Source, now: datetime, scheduler: str, *, is_ordinary: bool) -> Match:
     is_running = now - source.lease_until < (MAX_RESTART_TIME if is_ordinary else MAX_REQUEST_GAP)
     if source.scheduler is not None:
         return Match.IN_USE if is_running else Match.UNUSED
-    if is_ordinary and not is_running:  # a rollback from such a client
+    if is_ordinary and not is_running:  # a rollback from a client of 0.6.0 or earlier
+        return Match.SAME
+    if not is_ordinary and scheduler.startswith(LIBRARIES):  # an upgrade from it, which may also rename all entries
         return Match.SAME
     return Match.UNUSED
 

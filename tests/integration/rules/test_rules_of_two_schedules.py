@@ -193,3 +193,35 @@ def test_a_corrected_class_takes_the_source_that_has_no_entries(shop):
     shop.run_to(30)
 
     assert shop.task("harvest")["labels"]["owner"] == FIRST
+
+
+@pytest.mark.slow
+def test_an_empty_schedule_at_the_upgrade_from_0_6_0_returns_to_its_source(shop):
+    process = follow_second(shop, "sent by the beat")
+    shop.run_to(10)
+    process.end()
+    forget_classes()
+    process = Follower(shop, "jobs", beat_scheduler=f"{__name__}:Jobs", beat_schedule={})
+    shop.run_to(20)
+    process.end()
+    process = follow_second(shop, "sent by the beat")
+    shop.run_to(50)
+    assert senders(shop, "harvest", 30) == {"punctual"}
+
+    process.end()
+    run_second(shop, "sent by the beat")
+    assert shop.task("harvest")["state"] == "paused"
+
+
+@pytest.mark.slow
+def test_an_upgrade_from_0_6_0_may_rename_the_only_entry(shop):
+    shop.schedule = second_schedule()
+    process = Follower(shop)
+    shop.run_to(10)
+    process.end()
+    forget_classes()
+    Follower(shop, beat_schedule={"renamed": shop.schedule["harvest"]})
+    shop.run_to(50)
+
+    assert senders(shop, "harvest", 30) == {"punctual"}
+    assert shop.task("renamed")["labels"]["owner"] == FIRST
