@@ -9,7 +9,7 @@ from datetime import datetime
 from functools import partial
 from uuid import UUID
 
-from sqlalchemy import and_, case, exists, false, or_, select, update
+from sqlalchemy import and_, case, exists, false, func, or_, select, update
 from sqlalchemy.orm import Session
 
 from app import db
@@ -71,11 +71,16 @@ def give_back(session: Session, now: datetime, source: str, until: datetime | No
 
 
 def _set_back(session: Session, task: Task, cancelled: list[datetime]) -> None:
+    # with `overlap: skip`, the unsent run has also displaced the later slots
+    is_displaced = (Run.state == RunState.SKIPPED) & (Run.reason == Reason.OVERLAP)
+    is_displaced &= Run.scheduled_for > min(cancelled)
+    displaced = session.scalar(select(func.max(Run.scheduled_for)).where(Run.task_id == task.id, is_displaced))
+    last_unsent = max(*cancelled, displaced or cancelled[0])
     last_run_at = task.last_run_at
     # a later time is that of a later run, or of a call of the fallback
-    if last_run_at is not None and last_run_at <= max(cancelled):
+    if last_run_at is not None and last_run_at <= last_unsent:
         is_given_back = (Run.state == RunState.CANCELLED) & (Run.reason == Reason.PAUSED)
         query = select(Run.scheduled_for).join(SourceEntry, SourceEntry.task_id == Run.task_id)
-        query = query.where(Run.task_id == task.id, _OF_ENTRY, is_given_back.is_not(True))
+        query = query.where(Run.task_id == task.id, _OF_ENTRY, (is_given_back | is_displaced).is_not(True))
         last_run_at = session.scalar(query.order_by(Run.scheduled_for.desc()).limit(1))
     positions.note_fired(task, last_run_at, runs=-min(len(cancelled), task.run_count))

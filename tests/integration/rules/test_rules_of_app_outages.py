@@ -193,6 +193,20 @@ def test_a_last_run_that_is_not_in_the_past_replaces_no_call(shop, system, ahead
 
 
 @pytest.mark.slow
+def test_a_rollback_sends_a_call_whose_waiting_run_has_displaced_the_next_slot(shop, system):
+    shop.add("own", EVERY, "sent by the beat")
+    process = Follower(shop)
+    shop.run_to(10)
+    system.patch(f"/tasks/{shop.task('own')['id']}", overlap="skip")
+    process.end()
+    shop.run_to(42.5)
+    OrdinaryBeat(shop)
+    shop.run_to(50)
+
+    assert shop.times("own") == [45]
+
+
+@pytest.mark.slow
 def test_an_old_inquiry_of_an_ordinary_beat_cancels_no_later_run(shop):
     shop.add("own", crontab(minute=1, hour=12), "sent by the beat")
     process = Follower(shop)
