@@ -60,6 +60,7 @@ class _Following(beat.Scheduler):  # type: ignore[misc]
         self.caller: own_calls.OwnCaller | None = None
         self.sending_error: BaseException | None = None
         self.is_in_fallback = False
+        self.is_closed = False
         if not lazy:
             _warn_unless_connected(app)
             choice.refuse_unnamed(app)
@@ -86,7 +87,12 @@ class _Following(beat.Scheduler):  # type: ignore[misc]
             self.caller = own_calls.OwnCaller(self, self.copier.reader, self.lease.process)
             self.caller.start()
             self.lease.start()
-        return float(super().tick(*args, **options))
+        pause = float(super().tick(*args, **options))
+        # Celery's signal handler calls `close`, and raises SystemExit. If it interrupts a read from the broker, the
+        # closed connection replaces that exception by an error, which the step catches.
+        if self.is_closed:
+            raise SystemExit
+        return pause
 
     def all_as_schedule(self) -> Any:
         """Spare django-celery-beat the loading of all rows at its start, unless the app's own code may need them."""
@@ -137,6 +143,7 @@ class _Following(beat.Scheduler):  # type: ignore[misc]
             log.exception("cannot sync the schedule of %s, retrying at its next sync", self.followed.__name__)
 
     def close(self) -> None:
+        self.is_closed = True
         if self.lease and self.caller:
             for thread in (self.lease, self.caller):
                 thread.stopping.set()

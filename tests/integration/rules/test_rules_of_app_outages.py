@@ -13,6 +13,8 @@ import pytest
 from celery import signals
 from celery.schedules import crontab, schedule
 from redis import Redis
+from support.callers import KEY
+from support.routes import sign_in
 from support.stores import GIVEN
 from support.system.app_beat import STEP, Follower, OneOff, OrdinaryBeat, Shop
 
@@ -151,7 +153,28 @@ def test_a_rollback_refuses_the_claim_of_a_process_that_is_still_running(shop, s
     shop.run_to(80)
 
     assert shop.times("own") == shop.times("own", "app") == [67.5]
-    assert [(run["state"], run["reason"]) for run in system.runs(shop.task("own"))] == [("cancelled", "paused")]
+    [run] = system.runs(shop.task("own"))
+    assert (run["state"], run["reason"]) == ("cancelled", "paused")
+    page = sign_in(system.client.application, KEY).get(f"/runs/{run['id']}")
+    assert "The app has rolled back to its own beat" in page.text
+
+
+def test_a_process_ends_at_sigterm_although_the_interrupted_read_hides_the_exit(shop, monkeypatch):
+    scheduler = Follower(shop, punctual_fallback=True).scheduler
+    shop.run_to(10)
+
+    def read_until_sigterm(**_):
+        try:
+            scheduler.close()  # as Celery's signal handler does
+            raise SystemExit
+        finally:
+            raise ConnectionError("the connection was closed")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(scheduler, "lease", None)  # so that a tick starts no threads
+        patch.setattr(scheduler.handover.inquirer.connection, "drain_events", read_until_sigterm)
+        with pytest.raises(SystemExit):
+            scheduler.tick()
 
 
 @pytest.mark.slow
