@@ -6,6 +6,7 @@ import os
 import subprocess
 import sys
 from pathlib import Path
+from uuid import uuid4
 
 TESTS = Path(__file__).parents[1]
 
@@ -39,7 +40,8 @@ class Agenda:
         return self.programs[-1]
 
     def start_worker(self):
-        return self.start("worker", "-P", "threads", "-c", "4", "--without-mingle", "--without-gossip")
+        name = f"{uuid4().hex[:8]}@agenda"  # RabbitMQ refuses a second worker with the same name
+        return self.start("worker", "-n", name, "-P", "threads", "-c", "4", "--without-mingle", "--without-gossip")
 
     def follow(self):
         return self.start("beat", *FOLLOWING)
