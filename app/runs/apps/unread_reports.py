@@ -6,17 +6,20 @@ once that end is recorded. While no worker runs, slots are skipped as usual, bec
 
 from collections.abc import Sequence
 from datetime import datetime, timedelta
+from functools import partial
 from uuid import UUID
 
-from sqlalchemy import func, select
-from sqlalchemy.orm import Session
+from sqlalchemy import func, select, update
+from sqlalchemy.orm import Session, aliased
 
-from app import settings
+from app import db, settings
 from app.db import run_conditions
-from app.enums import NodeKind, Overlap, Wait
+from app.enums import Catchup, NodeKind, Overlap, Reason, RunState, Trigger, Wait
 from app.models import Node, Run, TaskLike
 from app.monitoring import nodes
 from app.runs.apps import external
+from app.schedules import policies
+from app.telemetry import metrics
 
 RECOVERY_TIME = timedelta(seconds=30)
 """Time after the start of the workers, or after they have read a delayed heartbeat, in which slots may be held."""
@@ -26,7 +29,10 @@ MAX_HELD = 20
 
 
 def find_keeping(session: Session, now: datetime, open_tasks: Sequence[TaskLike]) -> set[UUID]:
-    """Return those of these tasks with open runs that keep a due slot, despite `overlap: skip`."""
+    """Return those of these tasks with open runs that keep a due slot, despite `overlap: skip`.
+
+    Also skip their held slots that have turned out to overlap.
+    """
     external_queues = settings.load().external_queues
     tasks = [task for task in open_tasks if task.overlap == Overlap.SKIP and task.queue in external_queues]
     if not tasks:
@@ -35,6 +41,7 @@ def find_keeping(session: Session, now: datetime, open_tasks: Sequence[TaskLike]
     tasks = [task for task in tasks if task.queue in is_read]
     if not tasks:
         return set()
+    _skip_overlapping(session, now, [task for task in tasks if is_read[task.queue]])
     lines = _find_lines(session, tasks)
     keeping = set()
     for task in tasks:
@@ -44,6 +51,29 @@ def find_keeping(session: Session, now: datetime, open_tasks: Sequence[TaskLike]
         if count < MAX_HELD and (is_catching_up or not is_read[task.queue]):
             keeping.add(task.id)
     return keeping
+
+
+def _skip_overlapping(session: Session, now: datetime, tasks: Sequence[TaskLike]) -> None:
+    """Skip the held slots at which an earlier run was really running. The recent reports of these tasks were read."""
+    # the others hold slots for their own reasons
+    task_ids = [task.id for task in tasks if task.catchup_policy != Catchup.ALL and task.schedule["type"] != "after"]
+    if not task_ids:
+        return
+    earlier = aliased(Run)
+    is_running = (earlier.state == RunState.RUNNING) & (earlier.attempt_started_at < Run.fired_at)
+    # This races with `publish_held`. The UPDATE checks the locked row again, so a run that was sent meanwhile stays.
+    statement = update(Run).where(
+        Run.task_id.in_(task_ids),
+        run_conditions.waits_for(Wait.RUN),
+        Run.trigger == Trigger.SCHEDULE,
+        Run.respects_overlap.is_(None),
+        Run.fired_at - Run.scheduled_for <= policies.START_TOLERANCE,  # not a slot of a pause
+        Run.fired_at <= now - external.MAX_REPORT_DELAY,
+        run_conditions.open_runs(earlier, Run.task_id, is_running).exists(),
+    )
+    statement = statement.values(state=RunState.SKIPPED, reason=Reason.OVERLAP, waits_for=None, finished_at=now)
+    skipped = db.execute(session, statement, {}).rowcount
+    db.after_commit(session, partial(metrics.count_runs, RunState.SKIPPED, Reason.OVERLAP, skipped))
 
 
 def _find_lines(session: Session, tasks: Sequence[TaskLike]) -> dict[UUID, tuple[int, bool]]:

@@ -173,11 +173,14 @@ def test_a_run_that_is_really_open_skips_slots_once_the_reports_are_read(system)
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("shop")
-def test_one_held_slot_begins_no_line_behind_a_run_that_is_really_open(system):
+def test_a_held_slot_is_skipped_once_the_reports_show_that_it_really_overlaps(system):
     task = run_without_workers(system, 100)
     system.advance(2)
     system.add_worker()
     system.tick()  # before the first report is read
+    [held] = [run for run in system.runs(task) if run["waits_for"] == "run"]
     system.run_for(12, 2)
 
-    assert [run["waits_for"] for run in system.runs(task)].count("run") == 1
+    outcomes = {run["id"]: (run["state"], run["reason"]) for run in system.runs(task)}
+    assert outcomes[held["id"]] == ("skipped", "overlap")
+    assert set(outcomes.values()) == {("running", None), ("skipped", "overlap")}
