@@ -4,11 +4,4 @@ kind: Kustomization
 configMapGenerator:
   - name: punctual-permissions
     options: {labels: {punctual/first: "true"}}  # an upgrade applies it first
-    files: [redis.sh, users.acl]
-  # One for each server, so that a change for one of them neither restarts Redis nor changes the other job.
-  - name: punctual-database-permissions
-    options: {labels: {punctual/first: "true"}}
-    files: [postgresql.sql]
-  - name: punctual-broker-permissions
-    options: {labels: {punctual/first: "true"}}
-    files: [rabbitmq.sh]
+    files: [postgresql.sql, rabbitmq.sh, redis.sh, users.acl]

@@ -90,7 +90,7 @@ spec:
           emptyDir: {sizeLimit: 64Mi}
         - name: permissions
           configMap:
-            name: punctual-database-permissions
+            name: punctual-permissions
             items: [{key: postgresql.sql, path: postgresql.sql}]
         - name: secrets
           secret: {secretName: punctual-release, defaultMode: 0440}
@@ -175,7 +175,7 @@ spec:
           emptyDir: {medium: Memory, sizeLimit: 64Mi}
         - name: permissions
           configMap:
-            name: punctual-broker-permissions
+            name: punctual-permissions
             items: [{key: rabbitmq.sh, path: rabbitmq.sh}]
         - name: passwords
           secret: {secretName: punctual-rabbitmq-passwords, defaultMode: 0440}

@@ -14,14 +14,24 @@ patches:
         name: any
         annotations: {internal.config.kubernetes.io/needsHashSuffix: enabled}
 replacements:
-  # The hash is computed before a job gets the hashed name of its ConfigMap, so it must cover the content.
-  - source: {kind: ConfigMap, name: punctual-broker-permissions, fieldPath: "data.[rabbitmq.sh]"}
+  # The hash is computed before a job gets the hashed name of its ConfigMap, so it must cover the ConfigMap's files.
+  - source: {kind: ConfigMap, name: punctual-permissions, fieldPath: "data.[postgresql.sql]"}
     targets:
-      - select: {kind: Job, name: punctual-broker-users}
-        fieldPaths: [metadata.annotations.punctual/script]
+      - select: {kind: Job, labelSelector: punctual/first=true}
+        fieldPaths: ["metadata.annotations.[punctual/postgresql.sql]"]
         options: {create: true}
-  - source: {kind: ConfigMap, name: punctual-database-permissions, fieldPath: "data.[postgresql.sql]"}
+  - source: {kind: ConfigMap, name: punctual-permissions, fieldPath: "data.[rabbitmq.sh]"}
     targets:
-      - select: {kind: Job, name: punctual-release}
-        fieldPaths: [metadata.annotations.punctual/script]
+      - select: {kind: Job, labelSelector: punctual/first=true}
+        fieldPaths: ["metadata.annotations.[punctual/rabbitmq.sh]"]
+        options: {create: true}
+  - source: {kind: ConfigMap, name: punctual-permissions, fieldPath: "data.[redis.sh]"}
+    targets:
+      - select: {kind: Job, labelSelector: punctual/first=true}
+        fieldPaths: ["metadata.annotations.[punctual/redis.sh]"]
+        options: {create: true}
+  - source: {kind: ConfigMap, name: punctual-permissions, fieldPath: "data.[users.acl]"}
+    targets:
+      - select: {kind: Job, labelSelector: punctual/first=true}
+        fieldPaths: ["metadata.annotations.[punctual/users.acl]"]
         options: {create: true}

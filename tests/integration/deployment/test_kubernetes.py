@@ -93,6 +93,8 @@ def test_the_component_queue_adds_workers_that_only_their_own_budget_selects(tmp
         ("kubernetes/overlays/small/kustomization.yaml", "newTag: ", "newTag: next-"),
         ("permissions/postgresql.sql", "BEGIN;", "BEGIN ;"),
         ("permissions/rabbitmq.sh", "\n", "\n\n"),
+        ("permissions/redis.sh", "\n", "\n\n"),
+        ("permissions/users.acl", "\n", "\n\n"),
     ],
 )
 def test_with_unique_jobs_a_changed_job_has_another_name(tmp_path, path, old, new):
@@ -108,6 +110,17 @@ def test_with_unique_jobs_a_changed_job_has_another_name(tmp_path, path, old, ne
     after = jobs()
     assert after != before
     assert all(after[name] == before[name] for name in after.keys() & before.keys())
+
+
+@pytest.mark.parametrize("script", ["postgresql.sql", "rabbitmq.sh", "redis.sh", "users.acl"])
+def test_an_overlay_replaces_a_permissions_file_in_the_released_config_map(tmp_path, script):
+    file = copy_overlay("small", tmp_path, gateway=False) / "kustomization.yaml"
+    (file.parent / script).write_text("replaced")
+    generator = f"configMapGenerator: [{{name: punctual-permissions, behavior: merge, files: [{script}]}}]\n"
+    file.write_text(file.read_text() + generator)
+    objects = build(file.parent)
+    contents = [each["data"].get(script) for each in objects if each["kind"] == "ConfigMap"]
+    assert set(contents) == {"replaced", None}
 
 
 def test_temporary_files_of_a_run_cannot_evict_its_worker():
