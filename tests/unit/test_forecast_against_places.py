@@ -96,7 +96,7 @@ def random_mix(seed):
 
 
 def is_close(predicted, real):
-    """Return whether a forecast is within the tolerance that docs/guides/forecast.md states."""
+    """Return whether a forecast is within the tolerance that docs/guides/operating/scaling.md states."""
     has_runs = predicted.late_runs == pytest.approx(real.late_runs, rel=0.25, abs=5)
     return has_runs and predicted.max_wait == pytest.approx(real.max_wait, rel=0.3, abs=5)
 

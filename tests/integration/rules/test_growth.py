@@ -45,7 +45,7 @@ ADVICE = (
 
 def listed_rows():
     """Return the names in each row of the table in `scaling.md`."""
-    section = SCALING.read_text().partition("### Work that grows")[2].partition("\n#")[0]
+    section = SCALING.read_text().partition("### Queries that grow with the database")[2].partition("\n#")[0]
     first_cells = re.findall(r"^\| (`.*?) \|", section, re.MULTILINE)
     return [re.findall(r"`(.+?)`", cell) for cell in first_cells]
 
