@@ -86,7 +86,7 @@ def test_saving_replaces_only_the_benchmarks_that_ran(run_bench, tmp_path):
 def test_a_saved_delay_appears_in_the_pages_with_its_machine_and_is_bold_above_the_bound(run_bench, monkeypatch):
     monkeypatch.setattr(store, "machine", lambda: {"processor": "Abacus", "cores": 7})
     run_bench("--rounds=3", "--save", values=[12.34, 15.0, 1.0])
-    assert "| 10,000 empty functions | **12.3 s** | **15.0 s** |  | `burst` | 3 |  |" in pages.render(PERFORMANCE)
+    assert "| 10,000 no-op functions | **12.3 s** | **15.0 s** |  | `burst` | 3 |  |" in pages.render(PERFORMANCE)
     assert "Measured on 7 cores (Abacus)." in pages.render(PERFORMANCE)
 
 
@@ -101,8 +101,8 @@ def test_a_result_from_another_machine_removes_all_other_rows_of_its_table(run_b
     assert "Abacus" not in pages.render(ROOT / "docs/guides/operating/shards.md")
     rows = [line for line in performance.table(Lookup()).splitlines() if line.startswith("| ")]
     assert [row.split(" | ")[0] for row in rows[2:]] == [
-        "| **Bursts: time until the last start**",
-        "| 10,000 empty functions",
+        "| **Bursts: time until the last run starts**",
+        "| 10,000 no-op functions",
     ]
 
 
@@ -127,7 +127,7 @@ def test_the_first_result_of_a_benchmark_replaces_the_note_in_the_readme(monkeyp
     shown = pages.shown_figures("peers-https-50")
     saved.save("peers-https-50", [Figure(name=name, system=system, value=12.34, unit="s") for name, system in shown], 1)
     readme = " ".join(pages.render(README).split())
-    assert "On 7 cores (Abacus), 10,000 HTTPS calls" in readme
+    assert "On 7 cores (Abacus), 10,000 HTTPS requests" in readme
     assert "within 12.3 s" in readme
 
 

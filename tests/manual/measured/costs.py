@@ -7,7 +7,15 @@ from manual.measured import performance, wording
 
 BURSTS = (("RabbitMQ", "peers-https-50", shapes.HTTPS_50), ("Redis", "peers-https-50-redis", shapes.REDIS_50))
 
-BURST_KINDS = ("calling processes", "rest of the worker", "beats", "PostgreSQL", "RabbitMQ and Redis", "the benchmark")
+BURST_KINDS = {
+    "calling processes": "event loops",
+    "rest of the worker": "rest of the worker",
+    "beats": "beats",
+    "PostgreSQL": "PostgreSQL",
+    "RabbitMQ and Redis": "RabbitMQ and Redis",
+    "the benchmark": "benchmark and receiver",
+}
+"""The column heading for each kind of process in the saved figures."""
 
 STEADY = "steady-cost"
 
@@ -26,7 +34,7 @@ def rounds(saved):
         ]
         for number, values in enumerate(zip(*columns, strict=True), 1):
             rows.append([f"{broker} {number}", *map(_cell, values)])
-    headings = ["round", "last arrival", performance.PEER, *BURST_KINDS, "cancelled statements"]
+    headings = ["round", "Punctual", performance.PEER, *BURST_KINDS.values(), "cancelled statements"]
     return markdown.table(headings, rows)
 
 
@@ -38,10 +46,11 @@ def single_run(saved):
         worst = saved.worst(STEADY, shapes.run_cost_name("all"), system)
         rows.append([title, *kinds, total, worst, saved.text(STEADY, shapes.idle_cost_name("all"), system)])
     rows.append([PREVIOUS, "", "", "", "", "", saved.text(STEADY, shapes.idle_cost_name("all"), PREVIOUS)])
-    table = markdown.table(["CPU time per run", "beats", "worker", "PostgreSQL", "all", "worst round", "idle"], rows)
+    headings = ["CPU time per run", "beats", "worker", "PostgreSQL", "total", "worst round", "idle CPU usage"]
+    table = markdown.table(headings, rows)
     summary = markdown.wrap(
-        f"A run takes {saved.text(STEADY, shapes.RUN_COST_RATIO)} the CPU time of stock Celery, and its median delay is"
-        f" {saved.text(STEADY, shapes.SINGLE_RUN_DELAY)}. Rounds: {saved.rounds(STEADY)}."
+        f"Per run, Punctual uses {saved.text(STEADY, shapes.RUN_COST_RATIO)} the CPU time of stock Celery. Its median"
+        f" start delay is {saved.text(STEADY, shapes.SINGLE_RUN_DELAY)}. Rounds: {saved.rounds(STEADY)}."
         f" Cancelled statements: {saved.cancelled(STEADY) or 'unknown'}."
     )
     return f"{table}\n\n{summary}"

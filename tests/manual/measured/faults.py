@@ -4,42 +4,42 @@ from manual import markdown
 from manual.measured import store, wording
 
 EVENTS = {
-    "leader killed": "the beat that fires tasks is killed while it fires 200",
-    "leader paused": "that beat freezes, and later continues",
+    "leader killed": "the leading beat is killed while it fires 200 tasks",
+    "leader paused": "the leading beat freezes, and later resumes",
     "worker killed": "one of two workers is killed while it executes long jobs",
     "link of beat cut or silent": "all beats lose their connection to a server",
-    "PostgreSQL gone": "the server is stopped, and started again",
+    "PostgreSQL gone": "the server is stopped and restarted",
     "queue purged": "RabbitMQ loses the messages of waiting runs",
-    "RabbitMQ gone": "the server is stopped, and started again",
+    "RabbitMQ gone": "the server is stopped and restarted",
     "Redis emptied": "Redis loses the whole schedule",
-    "Redis gone": "the server is stopped, and started again",
+    "Redis gone": "the server is stopped and restarted",
     "PostgreSQL failing over": "a standby replaces the primary",
-    "RabbitMQ losing a node": "one node of a cluster of three fails",
+    "RabbitMQ losing a node": "one node of a three-node cluster fails",
     "Redis failing over": "Sentinel replaces the master",
-    "Redis failing over at a lease": "the same, just after a beat has taken a lease",
+    "Redis failing over at a lease": "Sentinel replaces the master just after a beat has acquired a lease",
     "upgrade from the previous release": "the database is migrated, and each process is replaced",
-    "calls: worker killed": "one of two workers is killed while it waits for answers",
-    "burst: leader killed": "just before 4,000 calls are due",
-    "burst: link cut": "one of two workers loses PostgreSQL just before the 4,000 calls",
-    "burst: PostgreSQL gone": "while the 4,000 calls start",
-    "burst: Redis emptied": "just before the 4,000 calls",
-    "burst: worker killed during": "one of two workers is killed while the 4,000 calls start",
-    "start: app deployed": "the app's busy worker has fetched 5 deferred calls, and is replaced",
+    "calls: worker killed": "one of two workers is killed while it waits for HTTP responses",
+    "burst: leader killed": "the leading beat is killed just before 4,000 requests are due",
+    "burst: link cut": "one of two workers loses PostgreSQL just before 4,000 requests are due",
+    "burst: PostgreSQL gone": "PostgreSQL stops while 4,000 requests are starting",
+    "burst: Redis emptied": "Redis is flushed just before 4,000 requests are due",
+    "burst: worker killed during": "one of two workers is killed while 4,000 requests are starting",
+    "start: app deployed": "the app's busy worker is replaced after it has prefetched 5 deferred calls",
     "start: beat killed amid deferred calls": "a beat dies as the first of 60 calls starts",
     "start: retry cancelled": "a call that waits for `self.retry` is cancelled and deleted",
     "start: target added": "one of two workers lacks the target of 20 runs",
     "start: worker frozen": "one of two workers freezes while functions wait, and 20 HTTP calls are due",
-    "start: workers away": "no worker runs for 50 s, while slots with `catchup: all` pass",
+    "start: workers away": "no worker runs for 50 s, while tasks with `catchup: all` are due",
     "shortage: PostgreSQL slow": "each round trip takes 0.2 s longer, for 60 s",
-    "shortage: disk of PostgreSQL full": "no space for 15 s",
-    "shortage: worker killed while PostgreSQL is slow": "its long job must start again within 40 s",
-    "shortage: worker with 1 GB": "it gets functions that need 3 GB together, while other runs are due",
-    "shards: leader killed": "once in each shard",
+    "shortage: disk of PostgreSQL full": "the disk is full for 15 s",
+    "shortage: worker killed while PostgreSQL is slow": "the worker's long job must restart within 40 s",
+    "shortage: worker with 1 GB": "the worker gets functions that need 3 GB in total, while other runs are due",
+    "shards: leader killed": "the leading beat of each shard is killed once",
 }
 
 WORKERS_AWAY = "start: workers away"
 
-HEADINGS = ("fault", "event", "slots", "lost", "doubled", "repeated", "worst delay", "bound")
+HEADINGS = ("fault", "event", "runs due", "lost", "duplicated", "repeated", "worst delay", "bound")
 
 CPU_KINDS = {
     "workers": ("worker",),
@@ -65,13 +65,12 @@ def table():
         if reasons:
             parts.append(markdown.wrap(f"**“{name}” missed its bound:** {reasons}."))
     if skipped := results.get(WORKERS_AWAY, {}).get("skipped_by_overlap"):
-        link = "[while no worker reads the reports of apps](../guides/app-outages.md#while-punctuals-workers-are-down)"
-        parts.append(
-            markdown.wrap(f"In “{WORKERS_AWAY}”, `overlap: skip` skipped {skipped:,} runs, as it does {link}.")
-        )
+        link = "[no worker reads the reports of Celery apps](../guides/app-outages.md#while-punctuals-workers-are-down)"
+        note = f"In “{WORKERS_AWAY}”, `overlap: skip` skipped {skipped:,} runs."
+        parts.append(markdown.wrap(f"{note} That is expected while {link}."))
     machine = wording.machine(results[names[0]]["machine"])
     commands = dict.fromkeys(results[name]["command"] for name in names)
-    parts.append(f"Measured on {machine}, by:")
+    parts.append(f"Measured on {machine} with these commands:")
     parts.append("\n".join(f"- `{command}`" for command in commands))
     return "\n\n".join(parts)
 
@@ -88,7 +87,8 @@ def costs():
             rows.append([name, str(result["hits"]), *delays, *cells, _count(result["cancelled_statements"])])
     if not rows:
         return "Not measured yet. Run `script/drill --save`."
-    headings = ["fault", "hits", "worst hit", "median hit", *CPU_KINDS, "other servers", "all", "cancelled statements"]
+    headings = ["fault", "injections", "worst delay", "median injection"]
+    headings += [*CPU_KINDS, "other servers", "total", "cancelled statements"]
     return markdown.table(headings, rows)
 
 
@@ -119,7 +119,7 @@ def _delay(result):
     """Return the delays that the bound limits."""
     bound = result["bound"]
     if "worst" not in bound:
-        return f"{_seconds(result.get('after_repair'), bound.get('after_repair'))} after the repair"
+        return f"{_seconds(result.get('after_repair'), bound.get('after_repair'))} after recovery"
     text = _seconds(result.get("worst"), bound["worst"])
     if "p99" in bound:  # only older results have this bound
         text += f", p99 {_seconds(result.get('p99'), bound['p99'])}"
@@ -135,6 +135,6 @@ def _seconds(value, limit):
 
 
 def _bound(bound):
-    words = {"worst": "{:g} s", "p99": "p99 {:g} s", "after_repair": "{:g} s after the repair"}
+    words = {"worst": "{:g} s", "p99": "p99 {:g} s", "after_repair": "{:g} s after recovery"}
     parts = [text.format(bound[kind]) for kind, text in words.items() if kind in bound]
     return ", ".join(parts) or "none lost"

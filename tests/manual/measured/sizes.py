@@ -10,18 +10,19 @@ def ten_million(saved):
     name = "10,000,000 tasks"
     rows = []
     for title, phase in (
-        ("starts empty", "start"),
-        ("emptied during the rebuild", "first loss"),
-        ("emptied again", "second loss"),
+        ("empty at startup", "start"),
+        ("flushed during the rebuild", "first loss"),
+        ("flushed after the rebuild", "second loss"),
     ):
         slots = saved.count("size-10m", f"{name}, {phase}: due")
         missed = saved.count("size-10m", f"{name}, {phase}: not run within 10 s")
         delays = [saved.delay("size-10m", f"{name}, {phase}: lateness {each}") for each in ("p50", "p99", "worst")]
         rows.append([title, slots, missed, *delays])
-    table = markdown.table(["Redis", "slots", "not run within 10 s", "lateness p50", "p99", "worst"], rows)
+    headings = ["Redis", "runs due", "not started within 10 s", "median delay", "p99 delay", "worst delay"]
+    table = markdown.table(headings, rows)
     minutes = saved.median("size-10m", f"{name}: rebuild") / 60
     memory = saved.text("size-10m", f"{name}: memory of Redis")
-    return f"{table}\n\nThe rebuild took {minutes:.0f} minutes and {memory} of Redis, which was then emptied again."
+    return f"{table}\n\nRebuilding the schedule took {minutes:.0f} minutes, after which Redis used {memory} of memory."
 
 
 def shards(saved):
@@ -33,9 +34,10 @@ def shards(saved):
             share = saved.median("shards", f"{name}, 100/s: busiest server, share of one shard")
         capacity = BUSY_CORES * 1000 / milliseconds // 100 * 100
         rows.append([str(count), f"{milliseconds:.2f} ms", f"{share:.0f} %", f"{capacity:,.0f} runs per second"])
-    return markdown.table(["shards", "processor time per run", "share of one server", "capacity, calculated"], rows)
+    headings = ["shards", "CPU time of the busiest server per run", "relative to one shard", "calculated capacity"]
+    return markdown.table(headings, rows)
 
 
 def split(saved):
     pause = saved.text("shards-split", "split of 100,000 tasks into two shards: pause")
-    return f"Dividing 100,000 tasks takes {pause}, with an existing copy."
+    return f"Dividing 100,000 tasks between two shards takes {pause}, if the copy of the database already exists."
