@@ -274,7 +274,7 @@ def test_the_guides_name_existing_containers_volumes_and_programs():
     assert set(restarted.split()) == OWN_SERVICES.keys() - {"release", "flower"}
     programs = set(re.findall(r"python -m (deploy\.\w+)", page))
     assert programs == {"deploy.backup", "deploy.restore"}
-    volumes = set(re.findall(r"the volume `(\w+)`", page))
+    volumes = {"".join(names) for names in re.findall(r"the volume `(\w+)`|the `(\w+)` volume", page)}
     assert {"backups", "tls"} <= volumes <= COMPOSE["volumes"].keys()
 
 
