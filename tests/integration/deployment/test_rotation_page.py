@@ -11,8 +11,8 @@ GATEWAY = "deploy/gateway/punctual.conf.template"
 
 
 def test_rotation_page_explains_how_to_replace_every_secret():
-    section = (ROOT / "docs/guides/operating/rotating-secrets.md").read_text().partition("\n## ")[0]
-    rows = re.findall(r"^\| (.*?) \|", section, re.MULTILINE)
+    page = (ROOT / "docs/guides/operating/rotating-secrets.md").read_text()
+    rows = re.findall(r"^\| (.*?) \|", page, re.MULTILINE)
     named = [name for row in rows for name in re.findall(r"`([\w.-]+)`", row)]
     assert len(named) == len(set(named))
     of_settings = {
