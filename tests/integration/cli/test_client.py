@@ -3,6 +3,7 @@
 import asyncio
 import inspect
 import re
+import textwrap
 import uuid
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime, timedelta
@@ -113,10 +114,10 @@ def test_times_and_ids_may_be_python_objects(serve):
 def test_the_documented_example_works(url, monkeypatch):
     monkeypatch.setenv("PUNCTUAL_URL", url)
     monkeypatch.setenv("PUNCTUAL_KEY", KEY)
-    [example] = re.findall(
-        r"<!-- client -->\n```python\n(.+?)```", (ROOT / "docs/guides/python.md").read_text(), re.DOTALL
+    schedule, trigger = re.findall(
+        r"<!-- client(?:-runs)? -->\n```python\n(.+?)```", (ROOT / "docs/guides/python.md").read_text(), re.DOTALL
     )
-    exec(example, {})
+    exec(schedule + textwrap.indent(trigger, "    "), {})  # inside the `with` block, which closes the client
     with Client() as client:
         [run] = client.runs()
         assert run["task_name"] == "remind/42"
