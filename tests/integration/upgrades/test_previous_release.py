@@ -21,16 +21,16 @@ def checkout(tmp_path_factory):
 @pytest.mark.previous_release
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("part", old_tests.PARTS)
-def test_the_old_tests_fail_exactly_where_the_upgrade_notes_say(template, checkout, part):
+def test_the_old_tests_fail_exactly_where_the_changelog_says(template, checkout, part):
     reports = old_tests.run(checkout, part)
     listed = old_tests.listed(previous_release.previous(), part)
     surprises = old_tests.find_surprises(reports, listed)
     assert not surprises, "\n".join(surprises)
 
 
-def test_each_listed_difference_quotes_the_notes_of_a_later_release():
-    notes = " ".join((ROOT / "docs/upgrading.md").read_text("utf-8").split())
-    sections = notes.partition("## Unreleased")[2].split(" ## ")
+def test_each_listed_difference_quotes_the_changelog_of_a_later_release():
+    changelog = " ".join((ROOT / "CHANGELOG.md").read_text("utf-8").split())
+    sections = changelog.partition("## Unreleased")[2].split(" ## ")
     for release, differences in old_tests.DIFFERENCES.items():
         later_count = len(releases.NAMES) - releases.NAMES.index(release)
         for difference in differences:

@@ -24,7 +24,7 @@ from drill import previous_release
 pytestmark = pytest.mark.slow
 
 EXCEPTIONS = (".outcome=given_back", "/schedules/preview header Idempotency-Key")
-"""A conflict and a security correction, which docs/upgrading.md lists."""
+"""A conflict and a security correction, which CHANGELOG.md lists under 0.2.0."""
 
 since_0_3 = pytest.mark.parametrize("release", releases.NAMES[2:], indirect=True)
 since_0_4 = pytest.mark.parametrize("release", releases.NAMES[3:], indirect=True)
