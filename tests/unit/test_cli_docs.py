@@ -14,7 +14,12 @@ from punctual.cli.__main__ import COMMANDS, main
 from punctual.cli.console import Console
 
 DOCS = Path(__file__).parents[2] / "docs"
-PAGE_NAMES = ("guides/cli", "guides/task-files", "guides/tasks", "reference/command-line", "reference/task-files")
+PAGE_NAMES = (
+    "guides/cli",
+    "guides/task-files",
+    "guides/tasks",
+    "guides/pause-and-cancel",
+)
 PAGE = "".join((DOCS / f"{name}.md").read_text(encoding="utf-8") for name in PAGE_NAMES)
 ENDS = ("|", ">", ";", "&&")
 
