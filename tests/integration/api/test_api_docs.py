@@ -8,7 +8,8 @@ import pytest
 from support.stores import ROOT
 
 DOCS = ROOT / "docs"
-GUIDE = (DOCS / "reference/api.md").read_text() + (DOCS / "guides/tasks.md").read_text()
+PAGES = ("reference/api.md", "guides/tasks.md", "guides/pause-and-cancel.md")
+GUIDE = "".join((DOCS / page).read_text() for page in PAGES)
 DOCUMENT = "/api/v1/openapi.json"
 
 
