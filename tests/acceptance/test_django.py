@@ -17,7 +17,7 @@ from support.stores import GIVEN, ROOT, need, poll
 from app.messages import EXTERNAL_GRACE
 
 PROJECT = ROOT / "tests/strangers/django_site"
-GUIDE = (ROOT / "docs/guides/celery.md").read_text()
+GUIDE = (ROOT / "docs/guides/celery.md").read_text().partition("\n## Try the example app\n")[0]  # see test_shop.py
 QUEUES = ("default", "mail", "unlisted", "punctual.q.default", "punctual.q.default.async", "punctual.deferred")
 IMPORTS = """
 import datetime, decimal, json, time, uuid
