@@ -38,7 +38,7 @@ FREQUENT = {
 
 def block(name, *pages):
     """Return the code block below `<!-- name -->`."""
-    pages = pages or ("README.md", "docs/guides/install.md", "docs/guides/from-celery-beat.md")
+    pages = pages or ("README.md", "docs/guides/install.md", "docs/reference/celery-messages.md")
     text = "".join((ROOT / page).read_text() for page in pages)
     return re.search(rf"<!-- {name} -->\n(?:<!-- not run: [^\n]*\n)?```\w+\n(.*?)```", text, re.DOTALL)[1]
 

@@ -73,7 +73,7 @@ def restricted_broker_url(stack):
     only_rabbitmq(stack)
     need("rabbitmqctl and the right to use it", there=shutil.which("rabbitmqctl"))
     commands = re.search(
-        r"<!-- permissions -->\n```sh\n(.*?)```", (ROOT / "docs/guides/celery-messages.md").read_text(), re.DOTALL
+        r"<!-- permissions -->\n```sh\n(.*?)```", (ROOT / "docs/reference/celery-messages.md").read_text(), re.DOTALL
     )[1]
     url = urlsplit(stack.env["BROKER_URL"])
     user, vhost = f"billing{uuid4().hex[:8]}", unquote(url.path[1:]) or "/"

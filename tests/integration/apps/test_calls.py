@@ -168,7 +168,7 @@ def test_calls_are_not_offered_as_targets(database):
 
 
 def test_the_documentation_lists_each_call_and_its_exceptions():
-    page = (ROOT / "docs/guides/celery-messages.md").read_text()
+    page = (ROOT / "docs/reference/celery-messages.md").read_text()
     ours = {name for name, task in celery_app.celery_app.tasks.items() if isinstance(task, remote_api.Call)}
     assert set(re.findall(r"^\| `(punctual\.\w+)` \|", page, re.MULTILINE)) == ours - {
         RECORD_SUCCESS,
