@@ -389,7 +389,7 @@ def test_an_unexpected_error_in_a_reload_does_not_stop_the_server(shared):
 
 def test_the_command_of_the_guide_runs_a_project_with_a_package_app(shared):
     shared.write("beside an app")
-    guide = (ROOT / "docs/guides/app-package.md").read_text()
+    guide = (ROOT / "docs/guides/targets.md").read_text().partition("\n## If your package is named `app`\n")[2]
     guide = guide.replace("/srv/shop/venv/bin/python", sys.executable).replace("/srv/shop", str(shared.folder))
     blocks = dict(re.findall(r"<!-- (\S+) -->\n```\w+\n(.*?)```", guide, re.DOTALL))
     (shared.folder / "app").mkdir()
