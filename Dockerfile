@@ -23,6 +23,7 @@ COPY app app/
 COPY beat beat/
 COPY punctual punctual/
 COPY deploy deploy/
+COPY CHANGELOG.md ./
 COPY docs docs/
 COPY web web/
 COPY workers workers/
