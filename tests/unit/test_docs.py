@@ -73,7 +73,7 @@ def definitions(path):
 
 
 def test_state_diagram_shows_every_state_of_a_run():
-    page = (ROOT / "docs/architecture.md").read_text().partition("stateDiagram")[2]
+    page = (ROOT / "docs/architecture.md").read_text().partition("stateDiagram")[2].partition("```")[0]
     assert set(re.findall(r"^ {4}\S+ --> (\w+)", page, re.MULTILINE)) == {*enums.RunState}
 
 
