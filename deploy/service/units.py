@@ -162,7 +162,7 @@ def _python_remedy() -> str:
         first = "Install Punctual into a new virtual environment"
     else:
         first = f"Delete .venv in {_escape(locations.ROOT)}, run script/setup there"
-    return f"{first}, and run `punctual service install`. See Upgrade Debian in the guide One small server."
+    return f"{first}, and run `punctual service install`. See Upgrade Debian in the guide Single server."
 
 
 def _command_line(words: Sequence[str | Path]) -> str:

@@ -225,7 +225,7 @@ def _check_links(plan: Plan) -> None:
             except psycopg.Error as exc:
                 raise StartError(
                     f"shard {database.number} cannot read shard {other.number}: {links.explain(exc)}."
-                    " See the section Links in docs/guides/operating/shards.md"
+                    " See Links between shards in docs/guides/operating/shards.md"
                 ) from None
 
 
