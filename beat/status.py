@@ -83,7 +83,7 @@ class BeatStatus:
         )
         age = self.tick_age()
         yield metrics_server.gauge(
-            "punctual_beat_last_tick_age_seconds", "Since the end of this beat's last tick.", age
+            "punctual_beat_last_tick_age_seconds", "Seconds since the end of this beat's last tick.", age
         )
 
     def announce(self) -> TurnResult:

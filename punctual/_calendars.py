@@ -14,7 +14,7 @@ class CalendarMethods(Connection):
         return list(self.get("/calendars")["items"])
 
     def get_calendar(self, name: str, *, year: int | None = None) -> Json:
-        """Return a calendar. Its `days` are the holidays and own days of a year, by default of this year."""
+        """Return a calendar. Its `days` are the holidays and custom days of a year, by default of this year."""
         return dict(self.get(_path(name), {"year": year}))
 
     def put_calendar(self, name: str, fields: Mapping[str, Any], *, dry_run: bool = False) -> Json:

@@ -73,8 +73,8 @@ class Client(CalendarMethods):
     def tasks(self, /, **filters: Any) -> Iterator[Task]:
         """Yield tasks, newest first. Filters are `q`, `search`, `state`, `health`, `note`, `target` and `label`.
 
-        `label` is `key:value`, or a list of such labels that must all match. `cannot_run=True` selects the active
-        tasks with an obstacle.
+        `label` is `key:value`, or a list of such labels that must all match. `cannot_run=True` selects the active tasks
+        that cannot run.
         """
         return self.items("/tasks", filters)
 
@@ -91,27 +91,27 @@ class Client(CalendarMethods):
         return list(self.get(f"/tasks/{self._id_even_if_deleted(task)}/versions")["items"])
 
     def restore_task(self, task: str, version: int | None = None) -> Task:
-        """Bring back a deleted task, or give a task an earlier definition.
+        """Restore a deleted task, or give a task an earlier definition.
 
         A name means the task that has it now, or else the task of this name that was deleted last.
         """
         return self.post(f"/tasks/{self._id_even_if_deleted(task)}/restore", {"version": version})
 
     def pause_task(self, task: str, note: str | None = None, *, until: datetime | str | None = None) -> Task:
-        """Stop firing a task until it is resumed, or until a time. Without a note, a paused task keeps its note."""
+        """Pause a task until it is resumed, or until a time. Without a note, a paused task keeps its note."""
         body = ({} if note is None else {"note": note}) | _time("until", until)
         return self.post(f"{self._path_to_change(task)}/pause", body)
 
     def skip_slot(self, task: str, slot: datetime | str | None = None) -> Task:
-        """Skip one coming slot of a task, by default the next one."""
+        """Skip one upcoming run of a task, by default the next one."""
         return self.post(f"{self._path_to_change(task)}/skip", _time("slot", slot))
 
     def unskip_slot(self, task: str, slot: datetime | str | None = None) -> Task:
-        """Let a skipped slot run after all, by default the first one."""
+        """Undo the skip of an upcoming run, by default of the first skipped one."""
         return self.post(f"{self._path_to_change(task)}/unskip", _time("slot", slot))
 
     def resume_task(self, task: str, since: str | None = None) -> Task:
-        """Resume a paused task. `now` skips the slots of the pause, and with `last` its catch-up policy decides.
+        """Resume a paused task. `now` skips the runs missed during the pause, and `last` applies its catch-up policy.
 
         The default is the choice of the task's maintenance, or else `now`.
         """
@@ -161,7 +161,7 @@ class Client(CalendarMethods):
             time.sleep(MIN_PAUSE)
 
     def runs(self, /, **filters: Any) -> Iterator[Run]:
-        """Yield runs, newest slot first. Filters are `state`, `task_id`, `since` and `until`."""
+        """Yield runs by scheduled time, newest first. Filters are `state`, `task_id`, `since` and `until`."""
         return self.items("/runs", filters)
 
     def cancel_run(self, run: str) -> Run:

@@ -13,7 +13,7 @@ from punctual.execution import excerpts, threads
 
 @dataclass(frozen=True, kw_only=True)
 class Cause:
-    """The run of a predecessor, whose end has started the current run."""
+    """The upstream run that triggered the current run."""
 
     id: str
     task_name: str

@@ -32,7 +32,7 @@ declared: list[Declaration] = []
 
 
 def after(task: Any, on: str = "succeeded") -> Json:
-    """Return the schedule of a task that follows another one, for `schedule` or the client.
+    """Return the schedule of a task that runs after an upstream task, for `schedule` or the client.
 
     `task` is a name. In `schedule`, it may also be a decorated function. `on` is `succeeded`, `failed` or `ended`.
     """
@@ -40,7 +40,7 @@ def after(task: Any, on: str = "succeeded") -> Json:
 
 
 def manual() -> Json:
-    """Return the schedule of a task that runs only by hand, for `schedule` or the client."""
+    """Return the schedule of a task that only runs manually, for `schedule` or the client."""
     return {"type": "manual"}
 
 

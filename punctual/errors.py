@@ -19,7 +19,7 @@ class PunctualError(Exception):
 
 
 class Unreachable(PunctualError):
-    """The server did not answer, or its answer was incomplete."""
+    """The server did not respond, or its response was incomplete."""
 
 
 class Misconfigured(PunctualError):

@@ -26,7 +26,10 @@ CONFIG = {
     "OPENAPI_SWAGGER_UI_URL": "/api/docs/assets/",
     "OPENAPI_SWAGGER_UI_CONFIG": {"validatorUrl": None, "deepLinking": True},
     "API_SPEC_OPTIONS": {
-        "info": {"description": "A distributed task scheduler. Times are RFC 3339 with an offset; responses use UTC."},
+        "info": {
+            "description": "A distributed task scheduler. Times are RFC 3339 with an offset; responses use UTC. "
+            "A slot is a time at which a task is scheduled to run."
+        },
         "security": [{"key": []}],
     },
 }

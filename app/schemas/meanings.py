@@ -5,15 +5,15 @@ KEY = "x-enumDescriptions"
 
 OVERLAP = {
     "allow": "Both runs execute at the same time.",
-    "skip": "The new slot is recorded as skipped.",
-    "queue": "The new run waits until the earlier one has ended. Only one run waits; further slots are skipped.",
+    "skip": "The new run is recorded as skipped.",
+    "queue": "The new run waits until the earlier one has ended. Only one run waits; later runs are skipped.",
     "cancel": "The earlier run is cancelled, and the new one starts when it has ended.",
 }
 
 CATCHUP = {
-    "latest": "Only the newest missed slot runs. Its `missed` counts the others.",
-    "all": "Up to 100 missed slots run, oldest first. Later slots wait in line until the task has caught up.",
-    "none": "No missed slot runs.",
+    "latest": "Only the latest missed run starts. Its `missed` field counts the others.",
+    "all": "Up to 100 missed runs start, oldest first. Later runs wait until the task has caught up.",
+    "none": "All missed runs are skipped.",
 }
 
 SENT_BY = {
@@ -22,15 +22,15 @@ SENT_BY = {
 }
 
 TASK_STATE = {
-    "active": "Its slots are fired.",
-    "paused": "No slot is fired until somebody resumes it, or until `resumes_at`. A disabled task is paused too.",
-    "completed": "No slot is left. A new schedule with future slots makes it active again.",
+    "active": "It runs on its schedule.",
+    "paused": "It is not scheduled until somebody resumes it, or until `resumes_at`. A disabled task is paused too.",
+    "completed": "Its schedule has ended. A new schedule with future times makes it active again.",
     "deleted": "It is hidden, and can be restored until the retention period has passed.",
 }
 
 DISABLED_REASON = {
     "app": "Its entry in the app is disabled, has ended or was deleted.",
-    "rejected": "Its entry in the app cannot be followed.",
+    "rejected": "Its entry in the app cannot be synced.",
     "released": "The app's own scheduler sends its calls.",
     "import": "Its entry was disabled at the last import.",
 }
@@ -40,7 +40,7 @@ HEALTH = {
     "late": "Its last run started late or was missed.",
     "healthy": "It has no open incident. It may still have `obstacles`.",
     "paused": "It is paused.",
-    "finished": "It has no slot left, and its last run did not fail within the last day.",
+    "finished": "Its schedule has ended, and its last run did not fail within the last day.",
 }
 
 RUN_STATE = {
@@ -49,42 +49,42 @@ RUN_STATE = {
     "running": "A worker executes it.",
     "retrying": "An attempt has failed, and the next one is due at `retry_at`.",
     "succeeded": "The target has returned.",
-    "failed": "Its last attempt has failed. You can retry it by hand.",
+    "failed": "Its last attempt has failed. You can retry it manually.",
     "cancelled": "It was stopped, or removed from the queue, before it could end by itself.",
-    "skipped": "The slot is recorded, but was not executed. You can retry or backfill it.",
+    "skipped": "The run is recorded, but was not executed. You can retry or backfill it.",
 }
 
 REASON = {
     "error": "Failed: the target raised an exception. `error` has it.",
     "timeout": "Failed: the attempt took longer than the task's `timeout`.",
-    "lost": "Failed: the worker or its process died or fell silent, or another app sent no result.",
+    "lost": "Failed: the worker or its process died or stopped sending heartbeats, or another app sent no result.",
     "rejected": "Failed: a worker received the run, but could not execute it. `error` has the cause.",
     "busy": "Failed: the receiver asked for a pause. The run is repeated, and fails only after 100 attempts.",
-    "by_user": "Cancelled: a person or a program cancelled the run. Skipped: `skipped_by` skipped its slot.",
+    "by_user": "Cancelled: a person or a program cancelled the run. Skipped: `skipped_by` skipped it in advance.",
     "overlap": "Skipped, because an earlier run was still open, or because the task's app sent no call. With"
     " `overlap: cancel`, cancelled for a later run.",
     "task_deleted": "Cancelled: its task was deleted while the run waited.",
-    "missed": "Skipped: the slot was not fired or executed in time, and `catchup` did not keep it.",
-    "paused": "Skipped: the slot fell into a pause of the task. One run stands for all slots of the pause."
-    " Cancelled: the app has rolled back to its own beat, which sends the call instead.",
+    "missed": "Skipped: the run was not created or executed in time, and `catchup` did not keep it.",
+    "paused": "Skipped: the task was paused at the scheduled time. One skipped run represents the whole "
+    "pause. Cancelled: the app has rolled back to its own beat, which sends the call instead.",
     "expired": "Skipped: the run had not started by `expires_at`.",
 }
 
 WAIT = {
     "run": "An earlier run of its task must end first.",
-    "limit": "Its limit has no free place.",
+    "limit": "Its limit has no free capacity.",
     "resume": "`punctual restore --hold` holds it until its task is resumed.",
 }
 
 TRIGGER = {
-    "schedule": "A slot of the task's schedule became due, or the run that it follows has ended.",
-    "manual": "Somebody started it by hand.",
-    "backfill": "It makes up for a past slot.",
+    "schedule": "The task became due, or its upstream run finished.",
+    "manual": "Somebody started it manually.",
+    "backfill": "It was started for a scheduled time in the past.",
 }
 
 INCIDENT_KIND = {
     "failed": "A run failed with no attempt left.",
-    "late": "A run had not started 10 s after its slot.",
-    "missed": "A slot was not fired, or its run expired.",
+    "late": "A run had not started 10 s after its scheduled time.",
+    "missed": "A scheduled time passed without a run, or the run expired.",
     "paused": "Punctual paused the task.",
 }

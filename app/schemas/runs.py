@@ -43,31 +43,28 @@ class RunSchema(RowSchema):
     target = fields.String(metadata={"description": "The function that it calls."})
     queue = fields.String(metadata={"description": "The queue in which it waits for a worker."})
     trigger = Choice(Trigger, metadata={"description": "Why the run exists.", meanings.KEY: meanings.TRIGGER})
-    scheduled_for = Time(metadata={"description": "Its slot: the time at which it was due."})
+    scheduled_for = Time(metadata={"description": "Its scheduled time, also called its slot."})
     planned_for = Time(
         metadata={
-            "description": "The time of its schedule without jitter, and before a calendar moved it. A follower"
-            " has that of its predecessor's run."
+            "description": "Its scheduled time before jitter or a calendar moved it. A downstream run inherits this "
+            "time from its upstream run."
         }
     )
     caused_by = fields.UUID(
         allow_none=True,
-        metadata={"description": "For a task with the schedule `after`: the ID of the predecessor's run."},
+        metadata={"description": "For a task with the schedule `after`: the ID of the upstream run."},
     )
     started_by = fields.String(
         allow_none=True,
-        metadata={"description": "The name of the key, person or Celery process that started the run by hand."},
+        metadata={"description": "The name of the key, person or Celery process that started the run manually."},
     )
     skipped_by = fields.String(
-        allow_none=True, metadata={"description": "The name of the key or person that skipped the slot in advance."}
+        allow_none=True, metadata={"description": "The name of the key or person that skipped the run in advance."}
     )
     missed = fields.Integer(
-        metadata={
-            "description": "The number of earlier slots that this run stands for, because they were missed and have"
-            " no run."
-        }
+        metadata={"description": "The number of earlier scheduled times that were missed, and that this run replaces."}
     )
-    state = Choice(RunState, metadata={"description": "How far the run has come.", meanings.KEY: meanings.RUN_STATE})
+    state = Choice(RunState, metadata={"description": "The state of the run.", meanings.KEY: meanings.RUN_STATE})
     reason = Choice(
         Reason,
         allow_none=True,
@@ -106,8 +103,8 @@ class RunSchema(RowSchema):
     lateness_ms = fields.Float(
         allow_none=True,
         metadata={
-            "description": "Milliseconds from the slot to the start of the first attempt. null before that, and for a"
-            " backfill. With `caused_by`, they count from the end of that run."
+            "description": "Milliseconds from the scheduled time to the start of the first attempt. null before that,"
+            " and for a backfill. A downstream run counts from the end of its upstream run."
         },
     )
     result = fields.Raw(
@@ -140,23 +137,27 @@ class IncidentSchema(RowSchema):
     task_name = fields.String(metadata={"description": "The name of that task."})
     kind = Choice(IncidentKind, metadata={"description": "The problem.", meanings.KEY: meanings.INCIDENT_KIND})
     run_id = fields.UUID(allow_none=True, metadata={"description": "The run that opened or last reopened it."})
-    scheduled_for = Time(allow_none=True, metadata={"description": "The first affected slot."})
+    scheduled_for = Time(allow_none=True, metadata={"description": "The first affected scheduled time."})
     note = fields.String(allow_none=True, metadata={"description": "Details of the problem, for people."})
     cause = fields.String(
         allow_none=True,
         metadata={"description": "The cause that it shares with incidents of other tasks. null if it is unknown."},
     )
     occurrences = fields.Integer(
-        metadata={"description": "Number of its failures or slots. A retried run that fails again counts again."}
+        metadata={
+            "description": "Number of its failed, late or missed runs. A retried run that fails again counts again."
+        }
     )
-    reopened = fields.Integer(metadata={"description": "How often it came back within 10 minutes of its end."})
+    reopened = fields.Integer(metadata={"description": "How often it reopened within 10 minutes of closing."})
     opened_at = Time(metadata={"description": "When the incident opened."})
-    last_seen_at = Time(metadata={"description": "When its latest failure or slot was added."})
+    last_seen_at = Time(metadata={"description": "When it last occurred."})
     closed_at = Time(allow_none=True, metadata={"description": "When it closed. null while it is open."})
     resolution = Choice(
         Resolution,
         allow_none=True,
-        metadata={"description": "Why it was closed. `expired`: no slot is left that could show a recovery."},
+        metadata={
+            "description": "Why it was closed. `expired`: the task has no future run that could show a recovery."
+        },
     )
 
     @ma.pre_dump
@@ -201,11 +202,12 @@ class RunDetailSchema(RunSchema):
     )
     args = fields.List(
         fields.Raw(allow_none=True),
-        metadata={"description": "Its own positional arguments. Absent unless it was started by hand with arguments."},
+        metadata={"description": "Its own positional arguments. Absent unless it was started manually with arguments."},
     )
     kwargs = fields.Dict(
         metadata={
-            "description": "Its own arguments by name, or absent as `args` is. Both are masked as those of a task are."
+            "description": "Its own keyword arguments. Absent whenever `args` is. Secrets in both are masked, as in a"
+            " task."
         }
     )
 

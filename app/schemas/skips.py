@@ -10,7 +10,7 @@ from app.schemas.schema import Fields, Schema
 class SkippedSlotSchema(Schema):
     """A coming slot that somebody has skipped."""
 
-    slot = Time(required=True, metadata={"description": "The slot."})
+    slot = Time(required=True, metadata={"description": "The scheduled time."})
     by = Text(1, 1000, required=True, metadata={"description": "The name of the key or person."})
 
 
@@ -20,7 +20,9 @@ class SkipSchema(Schema):
     empty_body = True
     slot = Time(
         load_default=None,
-        metadata={"description": "A coming slot. By default the next one, or the first skipped one for `unskip`."},
+        metadata={
+            "description": "An upcoming scheduled time. By default the next one, or the first skipped one for `unskip`."
+        },
     )
 
 

@@ -42,7 +42,7 @@ class TargetSchema(Schema):
     )
     documentation = fields.String(metadata={"description": "The first paragraph of the function's docstring."})
     last_seen_at = Time(metadata={"description": "When a worker last announced it."})
-    available = fields.Boolean(metadata={"description": "Whether a live worker offers it now."})
+    available = fields.Boolean(metadata={"description": "Whether a live worker has this target."})
 
     @ma.pre_dump
     def _flatten(self, detail: queries.TargetDetail, **_: Any) -> Fields:

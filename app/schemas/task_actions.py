@@ -24,8 +24,8 @@ class PauseSchema(Schema):
     until = Time(
         allow_none=True,
         metadata={
-            "description": "The task resumes by itself at this time, and a slot at this time runs. Without it, the"
-            " pause lasts until somebody resumes the task."
+            "description": "The task resumes automatically at this time, and a run scheduled for this time starts. "
+            "Without it, the pause lasts until somebody resumes the task."
         },
     )
 
@@ -40,8 +40,8 @@ class ResumeFromSchema(Schema):
         load_default=None,
         allow_none=False,
         metadata={
-            "description": "`now` skips the slots of the pause. With `last`, `catchup` decides about them."
-            " The default is the choice of the task's maintenance, or else `now`."
+            "description": "`now` skips the runs missed during the pause. With `last`, the `catchup` policy applies "
+            "to them. The default is the choice of the task's maintenance, or else `now`."
         },
     )
 
@@ -73,8 +73,8 @@ class RunNowSchema(SizedSchema):
 class BackfillSchema(Schema):
     """A request for runs for past slots, from `since` to `until` inclusive."""
 
-    since = Time(required=True, metadata={"description": "The earliest slot to run."})
-    until = Time(required=True, metadata={"description": "The latest slot to run."})
+    since = Time(required=True, metadata={"description": "The earliest scheduled time to run."})
+    until = Time(required=True, metadata={"description": "The latest scheduled time to run."})
 
     @ma.validates_schema(skip_on_field_errors=True)
     def _check_order(self, data: Fields, **_: Any) -> None:

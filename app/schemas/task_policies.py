@@ -36,7 +36,7 @@ class CatchupSchema(RowSchema):
         Catchup,
         load_default=str(Catchup.LATEST),
         metadata={
-            "description": "Which slots still run if an outage has delayed them by more than 10 s.",
+            "description": "Which runs still start if an outage has delayed them by more than 10 s.",
             meanings.KEY: meanings.CATCHUP,
         },
     )
@@ -46,8 +46,8 @@ class CatchupSchema(RowSchema):
         allow_none=True,
         load_default=None,
         metadata={
-            "description": "Missed slots that are older than this are skipped. null means one day, and no limit for a"
-            " one-time task."
+            "description": "Missed runs that are older than this are skipped. null means one day, and no limit for a "
+            "one-time task."
         },
     )
 
@@ -78,7 +78,10 @@ class RetrySchema(RowSchema):
         0,
         DAY,
         load_default=timedelta(seconds=5),
-        metadata={"description": "The wait after the first failed attempt. It doubles after each further attempt."},
+        metadata={
+            "description": "The wait after the first failed attempt. It doubles after each further attempt "
+            "(exponential backoff)."
+        },
     )
     backoff_max = Seconds(
         0, DAY, load_default=timedelta(seconds=600), metadata={"description": "The longest wait between two attempts."}
@@ -148,8 +151,8 @@ class NotifySchema(RowSchema):
         1000,
         load_default=1,
         metadata={
-            "description": "Notify of failures only when this many runs in a row have failed. Their incident opens at"
-            " once, and other kinds of incidents are notified at once."
+            "description": "Notify of failures only when this many runs in a row have failed. The incident still "
+            "opens at the first failure, and other kinds of incidents are notified immediately."
         },
     )
     remind_after = Seconds(

@@ -104,15 +104,15 @@ class TaskSchema(SizedSchema):
         load_default=None,
         error_messages={"pattern": NAME_RULE},
         metadata={
-            "description": "A name that no other active or paused task has. Commands accept it instead of the ID."
-            " Without one, Punctual forms it from the target and the ID."
+            "description": "A name that no other active or paused task has. Commands accept it instead of the ID. By "
+            "default, it is generated from the target and the ID."
         },
     )
     description = Text(
         0,
         2000,
         load_default="",
-        metadata={"description": "A text for people, such as a link to a runbook. Pages and notifications show it."},
+        metadata={"description": "Free text, such as a link to a runbook. The web UI and notifications show it."},
     )
     labels = ShortDict(
         keys=Text(pattern=LABEL_KEY, error_messages={"pattern": LABEL_KEY_RULE}),
@@ -121,8 +121,7 @@ class TaskSchema(SizedSchema):
         validate=check_labels,
         error_messages={"invalid": "Must be an object."},
         metadata={
-            "description": "Up to 32 pairs of key and value, by which lists, bulk actions and restricted keys select"
-            " tasks.",
+            "description": "Up to 32 key-value pairs. Lists, bulk actions and restricted keys select tasks by label.",
             "default": {},
             "maxProperties": MAX_LABELS,
         },
@@ -164,16 +163,18 @@ class TaskSchema(SizedSchema):
     schedule = JsonObject(
         required=True,
         metadata={
-            "description": "When the task is due: now, once, at an interval, by a cron expression, by a recurrence"
-            " rule, or after another task.",
+            "description": "When the task is due: now, once, at an interval, by a cron expression, by a recurrence "
+            "rule, after another task, or only manually.",
             "allOf": [{"$ref": "#/components/schemas/Schedule"}],
         },
     )
-    starts_at = Time(allow_none=True, load_default=None, metadata={"description": "No slot before this time is used."})
+    starts_at = Time(
+        allow_none=True, load_default=None, metadata={"description": "No run is scheduled before this time."}
+    )
     ends_at = Time(
         allow_none=True,
         load_default=None,
-        metadata={"description": "No slot after this time is used. Then the task is completed."},
+        metadata={"description": "No run is scheduled after this time. The task is then completed."},
     )
     max_runs = Integer(
         1,
@@ -186,20 +187,20 @@ class TaskSchema(SizedSchema):
         0,
         schedules.MAX_JITTER // timedelta(seconds=1),
         load_default=timedelta(0),
-        metadata={"description": "Delay each slot by up to this time, to spread tasks that are due together."},
+        metadata={"description": "Delay each run by up to this time, to spread tasks that are due together."},
     )
     overlap = Choice(
         Overlap,
         load_default=str(Overlap.SKIP),
         metadata={
-            "description": "What happens to a slot that comes while an earlier run of the task has not ended.",
+            "description": "What happens if a run is due while an earlier run of the task has not finished.",
             meanings.KEY: meanings.OVERLAP,
         },
     )
     catchup = fields.Nested(
         CatchupSchema,
         load_default=lambda: dict(_CATCHUP),
-        metadata={"description": "What happens to slots that were missed, for example while no beat was running."},
+        metadata={"description": "What happens to missed runs, for example after downtime."},
     )
     retry = fields.Nested(
         RetrySchema,
@@ -221,8 +222,8 @@ class TaskSchema(SizedSchema):
         allow_none=True,
         load_default=None,
         metadata={
-            "description": "Skip a run that has not started this long after its slot. Without it, a run starts"
-            " however late it is."
+            "description": "Skip a run that has not started this long after its scheduled time. Without it, a run "
+            "starts however late it is."
         },
     )
     message_headers = fields.Dict(
@@ -274,14 +275,12 @@ class TaskSchema(SizedSchema):
         allow_none=True,
         load_default=None,
         error_messages={"pattern": LIMIT_RULE},
-        metadata={
-            "description": "The name of a limit, which restricts how many runs execute at once or start per second."
-        },
+        metadata={"description": "The name of a concurrency or rate limit for the task's runs."},
     )
     state = Choice(
         TaskState,
         dump_only=True,
-        metadata={"description": "Whether the slots of the task are fired.", meanings.KEY: meanings.TASK_STATE},
+        metadata={"description": "Whether the task is being scheduled.", meanings.KEY: meanings.TASK_STATE},
     )
     note = fields.String(dump_only=True, allow_none=True, metadata={"description": "Why the task is paused."})
     disabled_reason = Choice(
@@ -294,22 +293,25 @@ class TaskSchema(SizedSchema):
         },
     )
     resumes_at = Time(
-        dump_only=True, allow_none=True, metadata={"description": "When the pause of the task ends by itself."}
+        dump_only=True, allow_none=True, metadata={"description": "When the paused task resumes automatically."}
     )
     skips = fields.List(
         fields.Nested(SkippedSlotSchema),
         dump_only=True,
-        metadata={"description": "The coming slots that somebody has skipped."},
+        metadata={"description": "The upcoming runs that somebody has skipped."},
     )
     next_run_at = Time(
         dump_only=True,
         allow_none=True,
-        metadata={"description": "The next slot, even if it is skipped. null if none is left, and for a follower."},
+        metadata={
+            "description": "The next scheduled time, even if it is skipped. null if none is left, and for a "
+            "downstream task."
+        },
     )
     last_run_at = Time(
         dump_only=True,
         allow_none=True,
-        metadata={"description": "The latest slot that was fired. Manual runs do not change it."},
+        metadata={"description": "The latest scheduled time that was fired. Manual runs do not change it."},
     )
     created_at = Time(dump_only=True, metadata={"description": "When the task was created."})
     updated_at = Time(dump_only=True, metadata={"description": "When the task was last changed."})
@@ -417,8 +419,8 @@ class TaskDetailSchema(ListedTaskSchema):
         dump_only=True,
         allow_none=True,
         metadata={
-            "description": "Whether a live worker offers the target now; if not, runs wait. "
-            "null if the target belongs to another app."
+            "description": "Whether a live worker has the target; if not, runs wait. null if the target belongs to "
+            "another app."
         },
     )
 

@@ -34,33 +34,33 @@ class Fields(BaseModel):
     by `;`. It can have [TLS options](docs/guides/operating/services.md#tls)."""
 
     HOST: str = "127.0.0.1"
-    """The address on which web and Flower listen."""
+    """The address on which web processes and Flower listen."""
     PORT: Annotated[int, Field(ge=0, le=65535)] = 8000
-    """The port of web."""
+    """The port of the web UI and the API."""
     FLOWER_PORT: Annotated[int, Field(ge=0, le=65535)] = 5555
     """The port of Flower."""
     PUNCTUAL_SERVER_FLOWER: bool = True
     """Whether `punctual server` runs Flower. For the service, the default is off."""
     PUNCTUAL_SERVER_BEATS: Annotated[int, Field(ge=1, le=2)] = 2
-    """The beats of `punctual server`, 1 or 2. For the service, the default is 1."""
+    """The number of beats of `punctual server`, 1 or 2. For the service, the default is 1."""
     PUNCTUAL_WEB_PROCESSES: Annotated[int, Field(ge=1, le=64)] | None = None
-    """The processes of web that answer requests, each with 16 threads. The default is 2, or 1 on a single processor
-    and for the service."""
+    """The number of web processes that serve requests, each with 16 threads. The default is 2, or 1 on a single CPU and
+    for the service."""
 
     SECRET_KEY: SecretStr | None = None
-    """Signs sessions. It needs at least 32 characters. `PUNCTUAL_SECRET_KEY` wins over it."""
+    """Signs sessions. It needs at least 32 characters. `PUNCTUAL_SECRET_KEY` overrides it."""
     SECRET_KEY_FALLBACK: SecretStr | None = None
     """A second key that is accepted while you [replace the key](docs/guides/operating/rotating-secrets.md#two-keys)."""
     PUNCTUAL_ADMIN_KEY: SecretStr | None = None
-    """An API key with the role `admin`. It needs at least 32 characters."""
+    """An API key with the `admin` role. It needs at least 32 characters."""
     PUNCTUAL_ADMIN_KEY_FALLBACK: SecretStr | None = None
     """A second administrator's key that is accepted while you replace the key."""
     PUNCTUAL_OIDC_ISSUER: str = ""  # `web.oidc.config` checks these
-    """The OpenID provider for the [sign-in](docs/guides/operating/sign-in.md), such as `https://id.example.com`."""
+    """The OpenID provider for [single sign-on](docs/guides/operating/sign-in.md), such as `https://id.example.com`."""
     PUNCTUAL_OIDC_CLIENT_ID: str = ""
     """The ID of Punctual's client at the provider."""
     PUNCTUAL_OIDC_CLIENT_SECRET: SecretStr | None = None
-    """The secret of that client. Only web needs it."""
+    """The secret of that client. Only web processes need it."""
     PUNCTUAL_OIDC_ROLES: str = ""
     """Who gets which role: `ROLE=group:NAME` or `ROLE=email:ADDRESS`, separated by commas or lines."""
     PUNCTUAL_OIDC_SCOPES: str = "openid email profile"
@@ -74,7 +74,7 @@ class Fields(BaseModel):
     """The number of [buckets](docs/guides/operating/scaling.md#buckets) into which tasks are divided among the
     beats."""
     PUNCTUAL_SHARD_URLS: Annotated[tuple[SecretStr, ...], Field(max_length=MAX_SHARDS - 1)] = ()
-    """The addresses of further [shards](docs/guides/operating/shards.md), in their order and separated by spaces or
+    """The addresses of additional [shards](docs/guides/operating/shards.md), in their order and separated by spaces or
     lines. `DATABASE_URL` is shard 0."""
     PUNCTUAL_SHARD: Annotated[int, Field(ge=0)] = 0
     """The shard of this beat or worker."""
@@ -82,10 +82,11 @@ class Fields(BaseModel):
     """The addresses at which the shards [read each other](docs/guides/operating/shards.md#links), beginning with
     shard 0. Only migrations, splits and restores use them. The default is their own addresses."""
     PUNCTUAL_TASK_MODULES: tuple[str, ...] = ()
-    """The Python modules with [your own targets](docs/guides/targets.md), which workers import at their start."""
+    """The Python modules with [your own targets](docs/guides/targets.md), which workers import at startup."""
     PUNCTUAL_SKIP_BROKEN_MODULES: bool = False
     """Whether a worker starts without the task modules that it cannot import, and
-    [opens an incident](docs/guides/operating/deploy.md#a-broken-module). Otherwise it ends. The service turns it on."""
+    [opens an incident](docs/guides/operating/deploy.md#a-broken-module). Otherwise it exits. The service turns it
+    on."""
     PUNCTUAL_EXTERNAL_TARGETS: tuple[tuple[str, str], ...] = ()
     """The tasks of [other Celery apps](docs/guides/celery-messages.md#being-called), each as a pattern of names and a
     queue: `billing.*@billing`. For a connected app, `billing.*@*` accepts each queue that the app announces."""
@@ -105,7 +106,7 @@ class Fields(BaseModel):
     PUNCTUAL_HTTP_NO_PROXY: tuple[str, ...] = ()
     """Addresses and domains, with their subdomains, that are called without the proxy: `corp.example,10.0.0.7`."""
     PUNCTUAL_HTTP2: bool | tuple[str, ...] = False
-    """The hosts to which HTTPS calls offer HTTP/2, such as `api.example.com,10.0.0.7:8443`, or `on` for all. Read
+    """The hosts for which HTTPS calls try HTTP/2, such as `api.example.com,10.0.0.7:8443`, or `on` for all. Read
     [the risks](docs/reference/built-in-targets.md#http2) first."""
     PUNCTUAL_SECRETS: tuple[tuple[str, str], ...] = ()
     """The [secrets that tasks can use](docs/guides/operating/security.md#secrets-for-tasks), each with its receiver:
@@ -134,21 +135,21 @@ class Fields(BaseModel):
     """The mail server for beats and workers: `smtps://user:password@host`, `smtp+starttls://user:password@host`, or
     `smtp://host` without a password. The default ports are 465, 587 and 25."""
     PUNCTUAL_MAIL_FROM: str = ""
-    """The sender of mails. It is required if tasks name email addresses."""
+    """The sender address of emails. It is required if tasks name email addresses."""
     PUNCTUAL_PUBLIC_URL: str = ""
-    """The address of the pages, for the sign-in and for links in notifications: `https://punctual.example.com`.
+    """The address of the web UI, for single sign-on and for links in notifications: `https://punctual.example.com`.
     Without a sign-in provider, `punctual server` defaults to its own address."""
     PUNCTUAL_HEALTH_PATH: Path | None = None
     """The file that a beat writes for [health checks](docs/guides/operating/monitoring.md#health). Give each beat its
     own. A file with other content is never replaced."""
     PUNCTUAL_METRICS_PORT: Annotated[int, Field(ge=0, le=65526)] = 0
     """The port for [`/healthz`, `/readyz` and `/metrics`](docs/guides/operating/monitoring.md) of beats and workers.
-    Each takes the first free one of ten ports from this one. 0 turns it off."""
+    Each process takes the first free port of the ten that start here. 0 turns it off."""
     PUNCTUAL_WAIT_FOR_DATABASE: bool = False
     """Whether a starting beat or worker takes no work until the database is migrated and its user has all rights. The
     Kubernetes manifests and the Helm chart turn it on."""
     PUNCTUAL_MAX_BODY: Annotated[int, Field(ge=1024)] = 64 * 1024
-    """The maximum bytes of a request body, except in bulk requests."""
+    """The maximum size of a request body in bytes, except in bulk requests."""
     PUNCTUAL_RATE_LIMIT_PER_KEY: Annotated[int, Field(ge=0)] = 6_000
     """Requests per minute and key, for all web processes together. 0 means no limit."""
     PUNCTUAL_RATE_LIMIT_PER_ADDRESS: Annotated[int, Field(ge=0)] = 12_000
@@ -156,19 +157,20 @@ class Fields(BaseModel):
     PUNCTUAL_RATE_LIMIT_FAILED_AUTH: Annotated[int, Field(ge=0)] = 60
     """Requests per minute and IP address without a valid key. 0 means no limit."""
     PUNCTUAL_TRUSTED_PROXIES: Annotated[int, Field(ge=0, le=10)] = 0
-    """The number of proxies in front of web whose `X-Forwarded-…` headers are trusted."""
+    """The number of proxies in front of the web processes whose `X-Forwarded-…` headers are trusted."""
     PUNCTUAL_CORS_ORIGINS: tuple[str, ...] = ()
-    """The origins whose pages may call the API, such as `https://ops.example.com`."""
+    """The origins from which browsers may call the API (CORS), such as `https://ops.example.com`."""
     PUNCTUAL_REQUIRE_IF_MATCH: bool = False
-    """Answers 428 to a change of a task or run without `If-Match`. The value `*` in that header matches any version."""
+    """Responds with 428 to a change of a task or run without `If-Match`. The value `*` in that header matches any
+    version."""
     PUNCTUAL_ASYNC_PROCESSES: Annotated[int, Field(ge=0, le=64)] = Field(
         default_factory=lambda: min(machine.processors(), MAX_DEFAULT_LOOPS)
     )
     """Event loop processes per worker, for [`async def` targets](docs/guides/async.md). With 0, pool processes execute
-    these."""
+    those targets."""
     PUNCTUAL_ASYNC_MIN_PROCESSES: Annotated[int, Field(ge=1, le=64)] | None = None
-    """The event loop processes of an idle worker. It starts the others when it needs them. By default all are kept, but
-    `punctual server` keeps one."""
+    """The minimum number of event loop processes per worker. The worker starts more when it needs them. By default it
+    keeps all of them running, but `punctual server` keeps one."""
     PUNCTUAL_ASYNC_RUNS: Annotated[int, Field(ge=1, le=10_000)] = 1_250
     """Concurrent runs per event loop process. A fifth of them is [reserved](docs/guides/async.md#slow-hosts)."""
     PUNCTUAL_ASYNC_RUNS_PER_HOST: Annotated[int, Field(ge=1, le=10_000)] = 500
@@ -177,12 +179,13 @@ class Fields(BaseModel):
     """For tests: kills or pauses the process at a step, such as `claimed:3:kill` or `fired:1:pause=15`. The database's
     name must contain `drill` or `test`."""
     PUNCTUAL_WORKER_MIN_PROCESSES: Annotated[int, Field(ge=1, le=256)] = 2
-    """The pool processes of an idle worker. See [autoscaling](docs/guides/operating/operations.md#autoscaling)."""
+    """The minimum number of pool processes per worker. See
+    [autoscaling](docs/guides/operating/operations.md#autoscaling)."""
     PUNCTUAL_WORKER_MAX_PROCESSES: Annotated[int, Field(ge=1, le=256)] | None = None
-    """The most pool processes of a worker, and also the most commands that it runs at once."""
+    """The concurrency of a worker: its maximum number of pool processes, and also of concurrent shell commands."""
     PUNCTUAL_WORKER_MAX_TASKS_PER_CHILD: Annotated[int, Field(ge=1)] | None = None
-    """The runs after which a pool process is [replaced](docs/guides/operating/operations.md#memory-leaks). It covers
-    plain functions, but not threaded or `async def` ones."""
+    """The number of runs after which a pool process is [replaced](docs/guides/operating/operations.md#memory-leaks). It
+    covers plain functions, but not threaded or `async def` ones."""
     PUNCTUAL_WORKER_MAX_MEMORY_PER_CHILD: Annotated[int, Field(ge=1)] | None = None
     """The resident memory in KiB above which a pool process is replaced after its run. It covers plain functions, but
     not threaded or `async def` ones."""
@@ -212,4 +215,4 @@ class Fields(BaseModel):
     LOG_LEVEL: Literal["DEBUG", "INFO", "WARNING", "ERROR"] = "INFO"
     """`DEBUG`, `INFO`, `WARNING` or `ERROR`."""
     LOG_FORMAT: Literal["json", "console"] = "json"
-    """`json`, or `console` for people."""
+    """`json`, or `console` for human-readable lines."""

@@ -118,7 +118,7 @@ RUNS_FIRED = Counter("punctual_runs_fired", "Runs that were recorded to be execu
 RUNS = Counter("punctual_runs", "Runs that reached a state, by state and reason.", ["state", "reason"])
 LATENESS = Histogram(
     "punctual_run_lateness_seconds",
-    "Seconds from the slot to the start of the first attempt, by the worker's clock.",
+    "Seconds from the scheduled time to the start of the first attempt, by the worker's clock.",
     ["queue"],
     buckets=LATENESS_BUCKETS,
 )
@@ -133,14 +133,16 @@ MESSAGES = Counter("punctual_messages", "Messages sent to the broker, by result.
 TICK = Histogram("punctual_tick_seconds", "Duration of a tick, without its waiting time.", buckets=SHORT_BUCKETS)
 LEASES = Counter("punctual_leases", "Leases that were acquired, released or lost.", ["move"])
 ENTRIES = Counter("punctual_entries_written", "Entries that were written to Redis.")
-CHORE = Histogram("punctual_chore_seconds", "Duration of one turn of a chore.", ["chore"], buckets=SHORT_BUCKETS)
+CHORE = Histogram("punctual_chore_seconds", "Duration of one execution of a chore.", ["chore"], buckets=SHORT_BUCKETS)
 CHORE_WORK = Counter("punctual_chore_work", "Items that a chore processed, such as runs or incidents.", ["chore"])
-CHORE_FAILURES = Counter("punctual_chore_failures", "Turns of a chore that failed.", ["chore"])
+CHORE_FAILURES = Counter(
+    "punctual_chore_failures", "Failed executions of a chore (a background job of Punctual).", ["chore"]
+)
 
 # Web.
 REQUESTS = Histogram(
     "punctual_http_request_seconds",
-    "Duration of the requests that web answered.",
+    "Duration of the requests that web processes served.",
     ["endpoint", "method", "status"],
     buckets=SHORT_BUCKETS,
 )

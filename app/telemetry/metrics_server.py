@@ -108,7 +108,7 @@ def _info(kind: str) -> Iterable[Metric]:
 def _processes() -> Iterable[Metric]:
     """Yield the resources of this process and its children together, under Prometheus's standard names."""
     resources = list(_resources(metrics.owner()))
-    cpu = CounterMetricFamily("process_cpu_seconds", "Processor time, including child processes.")
+    cpu = CounterMetricFamily("process_cpu_seconds", "CPU time, including child processes.")
     cpu.add_metric([], sum(process["cpu"] for process in resources))
     yield cpu
     for name, text, key in (

@@ -221,7 +221,9 @@ def main() -> int:
         metavar="NAME",
         help="account of the service (default: the folder's owner; for root: punctual)",
     )
-    parser.add_argument("--port", type=_port, metavar="N", help="port of the pages (default: the stored PORT, or 8000)")
+    parser.add_argument(
+        "--port", type=_port, metavar="N", help="port of the web UI and API (default: the stored PORT, or 8000)"
+    )
     parser.add_argument(
         "--keep", type=_count, metavar="N", help="number of backups to keep (default: as before, or 14)"
     )

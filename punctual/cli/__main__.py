@@ -14,11 +14,11 @@ SECTIONS = {
     "Tasks and runs": (
         ("tasks", "tasks.tasks", "Create, list, change, pause and run tasks."),
         ("runs", "runs", "List, follow, cancel and retry runs."),
-        ("preview", "status", "Describe a schedule and list its next slots."),
+        ("preview", "status", "Describe a schedule and list its next run times."),
         ("targets", "status", "List the targets that tasks can call."),
         ("secrets", "stored_settings", "List and set the secrets that tasks can use."),
         ("calendars", "calendars", "Manage working days and holidays."),
-        ("limits", "limits", "Limit how many runs execute at once."),
+        ("limits", "limits", "Manage concurrency and rate limits."),
     ),
     "Tasks as files": (
         ("apply", "files.apply", "Create and update the tasks of code or YAML files."),
@@ -43,7 +43,7 @@ SECTIONS = {
         ("server", "server", "Run the databases and all processes."),
         ("reload", "server", "Deploy new code and settings."),
         ("config", "server", "Show or change its settings."),
-        ("service", "server", "Install it as a service of systemd."),
+        ("service", "server", "Install it as a systemd service."),
         ("doctor", "server", "Check the installation."),
         ("backup", "server", "Back up the database."),
         ("restore", "server", "Restore a backup."),
@@ -52,7 +52,7 @@ SECTIONS = {
         ("shards", "server", "Show or add shards."),
     ),
     "Single processes": (
-        ("web", "server", "Serve the API and the pages."),
+        ("web", "server", "Serve the API and the web UI."),
         ("beat", "server", "Run a beat, which creates the runs."),
         ("worker", "server", "Run a worker."),
         ("flower", "server", "Run Flower."),

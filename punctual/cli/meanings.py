@@ -23,6 +23,8 @@ class Meaning(NamedTuple):
     value: str = ""
     is_mistake: bool = False
     """Whether the input must be typed again."""
+    label: str = ""
+    """Replaces `words` in the question. The warning keeps its released words, for scripts."""
 
 
 def option() -> click.Option:
@@ -52,7 +54,7 @@ def _ask(typed: str, meanings: Sequence[Meaning]) -> Meaning:
     by_number = {str(number): meaning for number, meaning in enumerate(meanings, 1)}
     click.echo(clean(f"{typed} can mean:"), err=True)
     for number, meaning in by_number.items():
-        click.echo(clean(f"  {number}  {meaning.words}: {meaning.spelling}"), err=True)
+        click.echo(clean(f"  {number}  {meaning.label or meaning.words}: {meaning.spelling}"), err=True)
     click.echo(f"Without an answer, the command continues with 1 after {prompts.TIMEOUT} s.", err=True)
     deadline = time.monotonic() + prompts.TIMEOUT
     while True:

@@ -243,7 +243,7 @@ def test_a_backfill_shows_the_number_of_runs_before_it_starts_them(visit, size, 
     form.locator("[name=since]").fill(f"{(since - timedelta(minutes=1)).astimezone(ZONE):%Y-%m-%dT%H:%M:%S}")
     form.locator("[name=until]").fill(f"{datetime.now(ZONE):%Y-%m-%dT%H:%M:%S}")
     form.get_by_role("button", name="Preview").click()
-    expect(page.get_by_text("4 past slots")).to_be_visible()
+    expect(page.get_by_text("4 scheduled times")).to_be_visible()
     page.get_by_role("button", name="Start 4 runs").click()
     expect(page.locator("td .badge", has_text="Succeeded")).to_have_count(4)
     assert {run["trigger"] for run in stack.runs(task)} == {"backfill"}

@@ -34,7 +34,7 @@ def test_a_draining_worker_outlasts_the_grace_period_enforces_cancellations_and_
     later = burst(stack, 20, 0)
     assert workers(stack)[name]["queues"] == []
     with stack.browser() as browser:
-        assert "sleeper" in browser.get("/cluster").text.partition("Draining workers wait for")[2]
+        assert "sleeper" in browser.get("/cluster").text.partition("Runs on draining workers")[2]
     for task in unwanted:
         stack.api.post(f"/runs/{running(stack, task)[0]['id']}/cancel").raise_for_status()
         assert stack.ended(task, within=WITHIN)[0]["state"] == "cancelled"

@@ -7,9 +7,9 @@ from manual import markdown
 from punctual import errors
 
 INTRODUCTION = """
-# Python package
+# Python API reference
 
-This page lists the methods of the client, its errors, and the helpers for your own targets.
+This page lists the methods and errors of the Python client, and the helpers for writing your own targets.
 [Python client](../guides/python.md) shows how to use them.
 
 ```python
@@ -35,12 +35,12 @@ def page():
     return markdown.page(
         "the docstrings in punctual/",
         INTRODUCTION,
-        "## Methods of the client",
+        "## Client methods",
         *(_section(method, "client") for method in methods),
-        "## Errors of the client",
-        "They are in `punctual.errors`.",
+        "## Client errors",
+        "Import these exceptions from `punctual.errors`.",
         markdown.table(["error", "meaning"], error_rows),
-        "## For targets",
+        "## Helpers for targets",
         *(_section(helper, "punctual") for helper in helpers),
     )
 

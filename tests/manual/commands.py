@@ -8,10 +8,10 @@ import click
 from manual import markdown
 
 INTRODUCTION = """
-# Commands
+# CLI reference
 
-This page lists every command of `punctual` with its options. `punctual COMMAND --help` prints the same, and
-[Command line](../guides/cli.md) shows how to set it up and use it.
+This page lists every `punctual` command with its options. `punctual COMMAND --help` prints the same text. For setup and
+examples, see the [CLI guide](../guides/cli.md).
 
 - `TASK` is the name or the ID of a task, and `RUN` is the ID of a run. The first 8 characters of an ID suffice.
 - `DURATION` is a number of seconds, or a text such as `90s`, `5m`, `1h30m` or `7d`.

@@ -13,10 +13,10 @@ from app.schemas import meanings
 from manual import markdown
 
 TASKS = """
-# Fields of a task
+# Task fields
 
-A task says which function to call, when, and what to do if that fails. Only `target` and `schedule` are required. The
-fields are the same in the REST API, the Python client, YAML files and `punctual.schedule`:
+A task defines which function to call, when to call it, and how to handle failures. Only `target` and `schedule` are
+required. The fields are the same in the REST API, the Python client, YAML files and `punctual.schedule`:
 
 ```yaml
 - name: nightly-report
@@ -27,18 +27,18 @@ fields are the same in the REST API, the Python client, YAML files and `punctual
   retry: {max_attempts: 3}
 ```
 
-On the command line, most fields have [an option](commands.md#punctual-tasks-create), and `--set` sets any other. A
+In the CLI, most fields have [an option](commands.md#punctual-tasks-create), and `--set` sets any other. A
 duration is a number of seconds, or a text such as `90s`, `5m` or `1h30m`. A time is RFC 3339 with an offset, such as
 `2026-12-24T18:00:00+01:00`. [Schedules](schedules.md) have their own page, and
-[Tasks and runs](../guides/tasks.md) shows the policies at work.
+[Retries, timeouts, overlap and missed runs](../guides/tasks.md) has examples of the policies.
 """
 
 RUNS = """
-# Fields of a run
+# Run and incident fields
 
-A run is the execution of a task for one slot, with one or more attempts. `punctual runs show`, `GET /runs/{run_id}` and
-the client's `get_run` return these fields. Lists leave out `attempts`, `progress`, `output`, `args` and `kwargs`.
-Times are in UTC.
+A run is the execution of a task for one scheduled time (its *slot*), with one or more attempts. `punctual runs show`,
+`GET /runs/{run_id}` and the client's `get_run` return these fields. Run lists omit `attempts`, `progress`, `output`,
+`args` and `kwargs`. Times are in UTC.
 
 If a run does not do what you expect, look up its [`state`](#state) and [`reason`](#reason), then see
 [Troubleshooting](../guides/troubleshooting.md).
@@ -72,7 +72,7 @@ def tasks_page():
         "## Fields that you set",
         markdown.table(["field", "type", "default", "meaning"], rows),
         "## Fields that Punctual sets",
-        "The answer to saving a task also has `warnings`, if the task probably does not do what you mean.",
+        "When you save a task that is valid but probably a mistake, the response also has `warnings`.",
         _response_table(read_only),
         "## Values",
         *_values(writable | read_only),
@@ -89,7 +89,7 @@ def runs_page():
         _response_table(run),
         "## Values",
         *_values(run),
-        "## Fields of an incident",
+        "## Incident fields",
         "An [incident](../guides/notifications.md#incidents) is a problem of a task. `punctual incidents` lists them.",
         _response_table(incident),
         *_values(incident),

@@ -6,7 +6,7 @@ from app.telemetry import metrics_server
 from manual import markdown
 
 INTRODUCTION = """
-# Metrics
+# Prometheus metrics
 
 Each process serves Prometheus metrics at `/metrics`. [Monitoring](../guides/operating/monitoring.md#metrics) shows how
 to collect them, and the [alerts](alerts.md) use them. For example, this query gives the failed runs per hour by reason:
@@ -15,19 +15,19 @@ to collect them, and the [alerts](alerts.md) use them. For example, this query g
 sum by (reason) (increase(punctual_runs_total{state="failed"}[1h]))
 ```
 
-A histogram has the series `_bucket`, `_sum` and `_count`. Names of earlier releases
+A histogram has the series `_bucket`, `_sum` and `_count`. Deprecated metric names
 [are served too](../upgrading.md#metrics).
 """
 
 SECTIONS = {
     "web/": (
-        "The whole system",
-        "Each web process reports the same values, up to 5 s old. So combine them with `max`, not with `sum`.",
+        "System-wide metrics",
+        "Each web process reports the same values, up to 5 s old, so aggregate them with `max`, not with `sum`.",
     ),
-    "app/telemetry/metrics.py": ("Events", "Each process counts its own events, so combine them with `sum`."),
-    "beat/": ("A beat", "Beats serve metrics if `PUNCTUAL_METRICS_PORT` is set."),
-    "workers/": ("A worker", "Workers serve metrics if `PUNCTUAL_METRICS_PORT` is set."),
-    "app/": ("Every process", "The names with `process_` are those of Prometheus's own clients."),
+    "app/telemetry/metrics.py": ("Event metrics", "Each process counts its own events, so aggregate them with `sum`."),
+    "beat/": ("Beat metrics", "Beats serve metrics if `PUNCTUAL_METRICS_PORT` is set."),
+    "workers/": ("Worker metrics", "Workers serve metrics if `PUNCTUAL_METRICS_PORT` is set."),
+    "app/": ("Process metrics", "The `process_` metrics have the same names as in Prometheus's client libraries."),
 }
 """The heading and the text for the metrics in the files whose paths begin so. The first match counts."""
 

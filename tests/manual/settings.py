@@ -18,15 +18,15 @@ instead:
 punctual config set PUNCTUAL_SHELL=on PUNCTUAL_TASK_MODULES=reports,cleanup
 ```
 
-- Separate the items of a list by commas. Turn a switch on with `on`, `true` or `1`.
+- Separate list items with commas. Enable a boolean setting with `on`, `true` or `1`.
 - To read a value from a file, add `_FILE` to the name and give the path: `SECRET_KEY_FILE=/run/secrets/key`.
 - Give all processes the same values, except addresses, ports and secrets.
-- An invalid value or an unknown name with `PUNCTUAL_` stops the process at its start, with one line that names it.
+- If a value is invalid or a `PUNCTUAL_` variable is unknown, the process exits at startup and names the variable.
 
-`PUNCTUAL_URL` and `PUNCTUAL_KEY` belong to [the command line](guides/cli.md).
+`PUNCTUAL_URL` and `PUNCTUAL_KEY` configure the [CLI](guides/cli.md), not the server.
 
 If another app shares the environment, use `PUNCTUAL_DATABASE_URL`, `PUNCTUAL_DATABASE_READ_URL`, `PUNCTUAL_REDIS_URL`
-and `PUNCTUAL_SECRET_KEY`. They win over the names without the prefix, which then
+and `PUNCTUAL_SECRET_KEY`. They override the names without the prefix, which then
 [belong to your project](guides/install.md#your-projects-variables). Punctual ignores Celery's variables, such as
 `CELERY_BROKER_URL`, and leaves them to your targets.
 """
@@ -43,9 +43,9 @@ SECTIONS = {
 """The heading of each section, by its first setting."""
 
 DEFAULTS = {
-    "SECRET_KEY": "required by web ¹",
-    "PUNCTUAL_ADMIN_KEY": "required by web ¹",
-    "PUNCTUAL_ASYNC_PROCESSES": f"one per processor, at most {settings.MAX_DEFAULT_LOOPS}",
+    "SECRET_KEY": "required by web processes ¹",
+    "PUNCTUAL_ADMIN_KEY": "required by web processes ¹",
+    "PUNCTUAL_ASYNC_PROCESSES": f"one per CPU, at most {settings.MAX_DEFAULT_LOOPS}",
     "PUNCTUAL_WORKER_MAX_PROCESSES": "as memory permits",
     "PUNCTUAL_EXPIRE_HISTORY": "on",
 }

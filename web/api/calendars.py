@@ -32,7 +32,7 @@ def index() -> Fields:
 @blp.response(200, calendar_schemas.CalendarYearSchema)
 @blp.error_responses(404)
 def show(query: Fields, name: str) -> Fields:
-    """Show a calendar with the holidays and own days of a year."""
+    """Show a calendar with the holidays and custom days of a year."""
     with auth.transaction() as session:
         now, calendar = db.now(session), calendars.get(session, name)
         days = calendar_days.special_days(calendar, query["year"] or now.year)
@@ -48,9 +48,8 @@ def show(query: Fields, name: str) -> Fields:
 def put(fields: Fields, query: Fields, name: str) -> tuple[Fields, int]:
     """Create a calendar or replace its fields.
 
-    The change applies at once to all tasks that name it. A key that is restricted to queues or labels cannot do this.
-    With `dry_run`, only show the result and the affected tasks.
-    """
+    The change applies immediately to all tasks that use it. A key that is restricted to queues or labels cannot do
+    this. With `dry_run`, only show the result and the affected tasks."""
     schemas.load(calendar_schemas.CalendarNameSchema(), {"name": name})
     if flask.request.get_json().keys() == OLD_FIELDS:
         with auth.transaction() as session:

@@ -21,7 +21,7 @@ blp = Blueprint("incidents", "Failing, late and paused tasks.")
 @blp.arguments(web_schemas.IncidentsQuerySchema, location="query")
 @blp.response(200, web_schemas.IncidentPageSchema)
 def index(query: Fields) -> queries.Page[Any]:
-    """List incidents, newest first: tasks that failed, were late, missed slots or were paused by Punctual."""
+    """List incidents, newest first: tasks that failed, were late, missed runs or were paused by Punctual."""
     with auth.transaction() as session:
         page: queries.Page[Any] = queries.incidents(session, **query)
         notified = deliveries.of_incidents(session, page.items)

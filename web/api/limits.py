@@ -43,7 +43,7 @@ def put(fields: Fields, name: str) -> tuple[limits.Usage, int]:
 def delete(name: str) -> None:
     """Delete a limit.
 
-    Its waiting runs start at once. Tasks keep its name, which has no effect until a limit has this name again.
+    Its waiting runs start immediately. Tasks keep its name, which has no effect until a limit has this name again.
     """
     with auth.transaction() as session:
         limits.remove(session, db.now(session), name)

@@ -49,7 +49,7 @@ blp = Blueprint("runs", "Executions of tasks.")
 @blp.arguments(web_schemas.RunsQuerySchema, location="query")
 @blp.response(200, web_schemas.RunPageSchema)
 def index(query: Fields) -> queries.Page[models.Run]:
-    """List runs, newest slot first."""
+    """List runs by scheduled time, newest first."""
     return lists.read(queries.runs, query, lists.RUNS)
 
 

@@ -13,7 +13,7 @@ blp = Blueprint("targets", "Functions that tasks can call, and secrets that they
 @blp.view("GET", "/targets")
 @blp.response(200, common.TargetPageSchema)
 def index() -> dict[str, Any]:
-    """List the targets that workers offer."""
+    """List the targets that workers can run."""
     with auth.transaction() as session:
         return {"items": queries.targets(session), "next": None}
 

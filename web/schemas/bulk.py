@@ -105,8 +105,8 @@ class RunFilterSchema(ActionSchema):
         error_messages={"invalid_uuid": "Must be a task ID, a UUID."},
         metadata={"description": "Only runs of this task."},
     )
-    since = Time(metadata={"description": "Earliest slot."})
-    until = Time(metadata={"description": "Latest slot."})
+    since = Time(metadata={"description": "Earliest scheduled time."})
+    until = Time(metadata={"description": "Latest scheduled time."})
 
 
 class RetryManySchema(RunFilterSchema):

@@ -123,7 +123,8 @@ class CalendarSchema(NewCalendarSchema):
 
     name = fields.String(metadata={"description": "The name of the calendar."})
     known_until = fields.Date(
-        allow_none=True, metadata={"description": "The last day with known holidays. Punctual extends it by itself."}
+        allow_none=True,
+        metadata={"description": "The last day with known holidays. Punctual extends it automatically."},
     )
     provisional_from = fields.Integer(
         allow_none=True, metadata={"description": "The first year whose holidays are estimated or incomplete."}
@@ -204,7 +205,7 @@ class CalendarYearSchema(CalendarSchema):
     """A calendar with the special days of one year."""
 
     days = fields.List(
-        fields.Nested(SpecialDaySchema), metadata={"description": "The holidays and own days of the year."}
+        fields.Nested(SpecialDaySchema), metadata={"description": "The holidays and custom days of the year."}
     )
 
 

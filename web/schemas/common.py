@@ -140,8 +140,8 @@ class TaskRunsQuerySchema(PageQuerySchema):
     """Filters for the runs of a task."""
 
     state = Choice(RunState, metadata={"description": "Only runs in this state."})
-    since = Time(metadata={"description": "Earliest slot. Write + as %2B."})
-    until = Time(metadata={"description": "Latest slot."})
+    since = Time(metadata={"description": "Earliest scheduled time. Write + as %2B."})
+    until = Time(metadata={"description": "Latest scheduled time."})
 
 
 class WaitSchema(Schema):
@@ -224,7 +224,7 @@ class PageSchema(Schema):
     """A page of a list. Use `next` as `after` for the following page; null means that this is the last one."""
 
     next = fields.String(
-        allow_none=True, metadata={"description": "Pass it as `after` for the following page. null on the last page."}
+        allow_none=True, metadata={"description": "Pass it as `after` for the next page. null on the last page."}
     )
 
     class Meta(Schema.Meta):

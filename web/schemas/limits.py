@@ -19,7 +19,7 @@ class NewLimitSchema(Schema):
     """A limit for the runs of all tasks that name it."""
 
     concurrency = Integer(
-        1, 100_000, load_default=None, allow_none=True, metadata={"description": "Maximum number of runs at once."}
+        1, 100_000, load_default=None, allow_none=True, metadata={"description": "Maximum number of concurrent runs."}
     )
     per_second = Number(
         load_default=None,
@@ -36,7 +36,7 @@ class LimitSchema(NewLimitSchema):
     paused_until = Time(
         allow_none=True, metadata={"description": "No run starts before, because the receiver asked for a pause."}
     )
-    running = fields.Integer(metadata={"description": "Runs that hold a place in it."})
+    running = fields.Integer(metadata={"description": "Runs that count toward its concurrency."})
     waiting = fields.Integer(metadata={"description": "Runs that wait for it."})
     waiting_since = Time(allow_none=True, metadata={"description": "Since when the oldest of them waits."})
 

@@ -19,7 +19,7 @@ class DeliverySchema(ma.Schema):
         }
     )
     created_at = Time(metadata={"description": "When the notification was created."})
-    state = fields.String(metadata={"description": "How far the delivery has come.", "enum": list(deliveries.STATES)})
+    state = fields.String(metadata={"description": "The state of the delivery.", "enum": list(deliveries.STATES)})
     error = fields.String(allow_none=True, metadata={"description": "Why its last attempt failed."})
 
 

@@ -120,5 +120,5 @@ def format_local_time(instant: datetime | None, zone: str) -> str:
 def time_zone(zone: str) -> ZoneInfo:
     """Return the time zone with this name. Raise Invalid if it does not exist."""
     if (name := timezones.find(zone)) is None:
-        raise errors.Invalid(errors={"timezone": [f"There is no zone {zone!r}; choose one of the list."]})
+        raise errors.Invalid(errors={"timezone": [f"There is no zone {zone!r}; choose one from the list."]})
     return ZoneInfo(name)

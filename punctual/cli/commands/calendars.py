@@ -39,7 +39,7 @@ DAY_COLUMNS: dict[str, output.Column] = {
 
 @click.group(cls=Group)
 def calendars() -> None:
-    """Manage the working days and holidays that schedules can name."""
+    """Manage calendars of working days and holidays."""
 
 
 @calendars.command("list", only_reads=True)
@@ -57,7 +57,7 @@ def index(console: Console, /) -> None:
 @click.option("--year", type=int, help="Default: this year.")
 @pass_console
 def show(console: Console, /, name: str, year: int | None) -> None:
-    """List the holidays and own days of a year."""
+    """List the holidays and custom days of a year."""
     calendar = console.api.get_calendar(name, year=year)
     if console.as_json:
         console.json(calendar)
@@ -69,7 +69,7 @@ def show(console: Console, /, name: str, year: int | None) -> None:
 @calendars.command("set")
 @click.argument("name")
 @click.option("--holidays", metavar="CODE", help="A country, region or market, such as DE-BY or XNYS; or none.")
-@click.option("--categories", metavar="NAMES", help="Further kinds of holidays such as bank,de_facto; or default.")
+@click.option("--categories", metavar="NAMES", help="Additional holiday categories such as bank,de_facto; or default.")
 @click.option("--weekend", metavar="DAYS", help="Closed weekdays such as FRI,SAT; or none, or default.")
 @click.option("--closed", metavar="DATE", multiple=True, help="Close this day or range of days. Can be repeated.")
 @click.option(
@@ -84,7 +84,7 @@ def show(console: Console, /, name: str, year: int | None) -> None:
 @click.option("--dry-run", is_flag=True, help="Only show the result and the affected tasks.")
 @pass_console
 def put(console: Console, /, name: str, **options: Any) -> None:
-    """Create or change a calendar. It keeps the settings and days that no option names."""
+    """Create or change a calendar. Settings and days that you omit are kept."""
     stored = _find(console, name)
     fields: Json = {"holidays": None, "closed": [], "open": []}
     fields |= {field: stored[field] for field in FIELDS if field in stored}

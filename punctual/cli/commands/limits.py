@@ -20,7 +20,7 @@ COLUMNS: dict[str, output.Column] = {
 
 @click.group(cls=Group)
 def limits() -> None:
-    """Limit how many runs execute at once and start per second."""
+    """Manage concurrency and rate limits."""
 
 
 @limits.command("list", only_reads=True)
@@ -32,7 +32,7 @@ def index(console: Console, /) -> None:
 
 @limits.command("set")
 @click.argument("name")
-@click.option("--concurrency", type=click.IntRange(min=0), metavar="N", help="Maximum number of runs at once.")
+@click.option("--concurrency", type=click.IntRange(min=0), metavar="N", help="Maximum number of concurrent runs.")
 @click.option("--per-second", type=click.FloatRange(min=0), metavar="N", help="Maximum number of starts per second.")
 @pass_console
 def put(console: Console, /, name: str, **options: float | None) -> None:
@@ -46,6 +46,6 @@ def put(console: Console, /, name: str, **options: float | None) -> None:
 @click.argument("name")
 @pass_console
 def delete(console: Console, /, name: str) -> None:
-    """Delete a limit. Its waiting runs start at once."""
+    """Delete a limit. Its waiting runs start immediately."""
     console.api.delete(f"/limits/{segment(name)}")
     console.done({"name": name, "deleted": True}, f"Deleted limit {name}")

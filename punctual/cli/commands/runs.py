@@ -73,8 +73,8 @@ def run_filters(function: Function) -> Function:
     """Add the options that select runs."""
     ago = "a time, or a duration ago such as 2h."
     for option in (
-        click.option("--until", type=param_types.PAST_END, metavar="TIME", help=f"Latest slot: {ago}"),
-        click.option("--since", type=param_types.PAST_TIME, metavar="TIME", help=f"Earliest slot: {ago}"),
+        click.option("--until", type=param_types.PAST_END, metavar="TIME", help=f"Latest scheduled time: {ago}"),
+        click.option("--since", type=param_types.PAST_TIME, metavar="TIME", help=f"Earliest scheduled time: {ago}"),
         click.option("--state", type=click.Choice(STATES), help="Only runs in this state."),
         click.option("--task", metavar="TASK", help="ID or name of a task. Deleted tasks need the ID."),
     ):
@@ -92,7 +92,7 @@ def runs() -> None:
 @limited
 @pass_console
 def index(console: Console, /, task: str | None, limit: int | None, **filters: str | None) -> None:
-    """List runs, newest slot first."""
+    """List runs by scheduled time, newest first."""
     task_filter = {"task_id": console.api.task_id(task)} if task else {}
     console.page("/runs", filters | task_filter, COLUMNS, limit, run_views.COLUMNS)
 

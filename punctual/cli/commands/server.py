@@ -40,7 +40,7 @@ def _command(name: str, summary: str, *, has_own_help: bool = False) -> click.Co
 
 server = _command("server", "Run the databases and all processes on this machine.", has_own_help=True)
 reload = _command("reload", "Apply new code and settings without interrupting a run.", has_own_help=True)
-web = _command("web", "Serve the API and the pages. Arguments go to gunicorn.")
+web = _command("web", "Serve the API and the web UI. Arguments go to gunicorn.")
 beat = _command("beat", "Run a beat, which creates the runs. Arguments go to `celery beat`.")
 worker = _command("worker", "Run a worker. Arguments go to `celery worker`.")
 flower = _command("flower", "Run Flower. Arguments go to `celery flower`.")
@@ -50,5 +50,5 @@ config = _command("config", "Show or change the settings of the server on this m
 buckets = _command("buckets", "Spread the tasks over another number of buckets.", has_own_help=True)
 shards = _command("shards", "Divide the tasks among several databases.", has_own_help=True)
 restore = _command("restore", "Restore a backup.", has_own_help=True)
-service = _command("service", "Install or uninstall the server as a service of systemd.", has_own_help=True)
-doctor = _command("doctor", "Check the installation on this machine, and name remedies.", has_own_help=True)
+service = _command("service", "Install or uninstall the server as a systemd service.", has_own_help=True)
+doctor = _command("doctor", "Check the installation on this machine, and suggest fixes.", has_own_help=True)

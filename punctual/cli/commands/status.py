@@ -81,11 +81,11 @@ QUEUES: dict[str, output.Column] = {
 @click.command(cls=Command, only_reads=True)
 @click.argument("schedule")
 @click.option("--timezone", metavar="ZONE", help="Time zone of a cron expression.")
-@click.option("--count", type=click.IntRange(1, 100), default=5, show_default=True, help="Number of slots.")
+@click.option("--count", type=click.IntRange(1, 100), default=5, show_default=True, help="Number of run times to list.")
 @schedule_options.add_for_rules
 @pass_console
 def preview(console: Console, /, schedule: str, timezone: str | None, count: int, **options: Any) -> None:
-    """Describe SCHEDULE and list its next slots. It is a cron expression or the JSON of any schedule."""
+    """Describe SCHEDULE and list its next run times. SCHEDULE is a cron expression, or any schedule as JSON."""
     fields = schedule_options.text(schedule, timezone) | schedule_options.parts(options)
     response = console.api.post("/schedules/preview", {"schedule": fields, "count": count})
     if console.as_json:
@@ -103,7 +103,8 @@ def preview(console: Console, /, schedule: str, timezone: str | None, count: int
     for slot, note in lines:
         notes[datetime.fromisoformat(slot)] += note
     slots = [_slot(console, slot.astimezone(zone)) + notes[slot] for slot in sorted(notes)]
-    click.echo("\n".join([output.cell(response["description"]), *slots]))
+    description = wording.schedule(response["description"]) if console.is_for_people else response["description"]
+    click.echo("\n".join([output.cell(description), *slots]))
     if not schedule.lstrip().startswith("{"):
         console.note_utc({"timezone": zone.key}, timezone)
     for warning in response["warnings"]:

@@ -55,10 +55,10 @@ def secrets(console: Console, /) -> None:
     "hosts",
     metavar="HOST",
     multiple=True,
-    help="A host that may receive it, or `shell` for programs. Can be repeated. Default: its present hosts.",
+    help="A host that may receive it, or `shell` for programs. Can be repeated. Default: its current hosts.",
 )
 def set_secret(name: str, hosts: tuple[str, ...], data: str | None) -> None:
-    """Store a secret for the server on this machine, and reload that.
+    """Store a secret for the server on this machine, and reload the server.
 
     It asks for the value, or reads it from standard input.
     """
@@ -68,7 +68,7 @@ def set_secret(name: str, hosts: tuple[str, ...], data: str | None) -> None:
 @secrets.command("unset", cls=LocalCommand)
 @click.argument("name")
 def unset_secret(name: str, data: str | None) -> None:
-    """Remove a secret from the server on this machine, and reload that."""
+    """Remove a secret from the server on this machine, and reload the server."""
     _change("secrets", "unset", name, data)
 
 
@@ -93,7 +93,7 @@ def channels(console: Console, /) -> None:
     help="Whether tasks without their own contacts notify it. A new channel is a default if there is no other one.",
 )
 def set_channel(name: str, data: str | None, *, is_default: bool | None) -> None:
-    """Store a channel for the server on this machine, reload that, and send a test.
+    """Store a channel for the server on this machine, reload the server, and send a test.
 
     It asks for the URL, or reads it from standard input. It exits with 3 if the test is not delivered.
     """
@@ -106,5 +106,5 @@ def set_channel(name: str, data: str | None, *, is_default: bool | None) -> None
 @channels.command("unset", cls=LocalCommand)
 @click.argument("name")
 def unset_channel(name: str, data: str | None) -> None:
-    """Remove a channel from the server on this machine, and reload that."""
+    """Remove a channel from the server on this machine, and reload the server."""
     _change("channels", "unset", name, data)

@@ -131,7 +131,7 @@ def show(run: Run) -> None:
             "Progress": run.get("progress"),
             **{label: times.exact(run[name]) for label, name in moments.items() if run.get(name)},
             "Late by": _lateness(run),
-            "Missed slots": run.get("missed") or None,
+            "Missed runs": run.get("missed") or None,
             **{name.capitalize(): run.get(name) for name in ("trigger", "target", "queue", "limit", "worker")},
             "Caused by": run.get("caused_by"),
             "Started by": run.get("started_by"),

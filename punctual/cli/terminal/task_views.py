@@ -30,9 +30,9 @@ def schedule(fields: Mapping[str, Any]) -> str:
         case {"type": "once", "at": str(at)}:
             return f"once, {times.brief(at)}"
         case {"type": "now"}:
-            return "once"
+            return "once, immediately"
         case {"type": "manual"}:
-            return "only by hand"
+            return "manual"
     return output.schedule(dict(fields))
 
 
@@ -138,7 +138,7 @@ def created(task: Task) -> None:
     elif task["schedule"]["type"] != "after":
         screen.hint(f"To try it now: punctual tasks run {id_} --follow")
     elif task["schedule"].get("on") != "failed":  # a run by hand would get no result of its predecessor
-        screen.hint(f"To try it now, run its predecessor: punctual tasks run {shlex.quote(task['schedule']['task'])}")
+        screen.hint(f"To try it now, run its upstream task: punctual tasks run {shlex.quote(task['schedule']['task'])}")
 
 
 def deleted(task: Task) -> None:

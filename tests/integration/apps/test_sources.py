@@ -308,7 +308,7 @@ def test_silence_and_rejected_entries_open_incidents_that_end_with_their_cause(c
     process.sync(entry("report"), reading={"age": 0, "problem": "1 entry cannot be followed."})
     page = f"/tasks/{tasks()['report']['id']}"
     assert reasons() == []
-    assert "Managed by the app shop-beat, last compared" in browser.get(page).text
+    assert "Managed by the app shop-beat, last synced" in browser.get(page).text
     assert "Managed by the app shop-beat" in browser.get(f"{page}/edit").text
 
     execute("UPDATE sources SET problem_since = now() - interval '1 minute'")

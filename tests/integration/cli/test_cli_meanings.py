@@ -112,16 +112,18 @@ def test_a_task_ends_with_the_chosen_end_of_its_day(answering, stored, answer, t
 
 @pytest.mark.parametrize("time", ["2020-01-04 09:00", "2020-01-04T09:00:00Z"])
 def test_a_passed_date_can_be_withdrawn_on_a_terminal_and_runs_in_a_script(punctual, ask, answering, stored, time):
-    answering(2, *CREATE, "--at", time, code=1)
+    assert "1  an immediate run: --now" in answering(2, *CREATE, "--at", time, code=1)
     assert ask("tasks", "list") == []
-    assert "like --now" in punctual(*CREATE, "--at", time).stderr
+    assert "is read as a run at once, like --now" in punctual(*CREATE, "--at", time).stderr
     assert delay(stored()) < 0
 
 
 def test_the_start_of_an_interval_is_its_first_run_only_if_a_person_chooses_it(punctual, answering, stored):
-    assert f"write --anchor {START}" in punctual(*CREATE, "--every", "14d", "--starts-at", START).stderr
+    warning = punctual(*CREATE, "--every", "14d", "--starts-at", START).stderr
+    assert "is read as a bound for slots that count from now" in warning
+    assert f"write --anchor {START}" in warning
     assert datetime.fromisoformat(stored()["schedule"]["anchor"]) == datetime.fromisoformat(stored()["created_at"])
-    answering(2, "tasks", "change", "pay", "--starts-at", START)
+    assert "1  no run before that time" in answering(2, "tasks", "change", "pay", "--starts-at", START)
     assert stored()["next_run_at"] == START
     assert "--anchor" not in punctual("tasks", "change", "pay", "--starts-at", "2090-01-22T09:00:00Z").stderr
 
@@ -146,6 +148,17 @@ def test_the_day_of_a_slot_is_the_day_of_its_task(punctual, ask, stored, monkeyp
 def test_a_terminal_shows_a_new_schedule_in_words(answering):
     assert "In words  Every day at 07:00" in answering("", *CREATE, "--cron", "0 7 * * *")
     assert "In words  Every day at 08:00" in answering("", "tasks", "change", "pay", "--cron", "0 8 * * *")
+
+
+@pytest.mark.parametrize(
+    ("kind", "released", "shown"), [("manual", "Only by hand", "Manual"), ("now", "Once, at once", "Once, immediately")]
+)
+def test_only_a_terminal_rewords_the_description_of_a_schedule(punctual, ask, answering, kind, released, shown):
+    schedule = f'{{"type": "{kind}"}}'
+    assert ask("preview", schedule)["description"] == released
+    assert punctual("preview", schedule).stdout.splitlines()[0] == released
+    assert answering("", "preview", schedule).splitlines()[0] == shown
+    assert f"Schedule  {shown.lower()}\n" in answering("", *CREATE, f"--{kind}")
 
 
 @pytest.mark.parametrize("typed", ["", "2", "wrong\n"])

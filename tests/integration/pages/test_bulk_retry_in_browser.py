@@ -30,7 +30,7 @@ def test_selected_runs_and_then_all_failed_runs_are_retried(page, task):
     page.get_by_role("button", name="Retry all").press("Enter")
     dialog = page.get_by_role("dialog")
     assert_accessible(page)
-    dialog.get_by_label("Pace").select_option("50")
+    dialog.get_by_label("Rate").select_option("50")
     dialog.get_by_role("button", name="Retry").press("Enter")
     expect(page.get_by_role("cell", name="Retrying")).to_have_count(5)
 

@@ -49,9 +49,9 @@ def check_layout(page, name):
 def test_load_runs_after_extract_has_succeeded(page, client, extract):
     page.goto("/tasks/new?target=debug.echo")
     page.get_by_label("After another task").check()
-    page.get_by_label("After the task").fill("extrakt")
+    page.get_by_label("Upstream task").fill("extrakt")
     expect(page.locator("#preview")).to_contain_text("There is no task 'extrakt'")
-    page.get_by_label("After the task").fill("extract")
+    page.get_by_label("Upstream task").fill("extract")
     page.get_by_label("Name", exact=True).fill("load")
     expect(page.locator("#preview")).to_contain_text("After extract has succeeded")
     check_layout(page, "follower-form")
@@ -123,7 +123,7 @@ def test_the_next_run_is_skipped_and_restored(page, client, extract):
 def test_the_form_of_a_follower_inserts_the_whole_output(page):
     page.goto("/tasks/new")
     page.get_by_text("Headers, body, placeholders").click()
-    button = page.get_by_role("button", name="Predecessor's stdout")
+    button = page.get_by_role("button", name="Upstream stdout")
     expect(button).to_have_count(0)
     page.get_by_label("After another task").check()
     page.locator("#url").fill("https://example.com/?file=")

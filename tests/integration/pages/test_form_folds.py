@@ -39,7 +39,7 @@ def test_the_empty_form_stays_folded_after_a_preview(browser, send):
         ({"schedule": {"type": "cron", "expression": "0 9 * * *", "also": ["5 8 * * *"]}}, ["More cron lines"]),
         ({"retry": {"jitter": False}, "queue": "other"}, ["If it fails", "More"]),
         ({"timeout": 7, "notify": {"on": ["failed"]}}, ["If it fails", "Notify"]),
-        ({"overlap": "allow"}, ["Overlap, outage"]),
+        ({"overlap": "allow"}, ["Overlap, missed runs"]),
     ],
 )
 def test_only_folds_with_a_value_are_open(browser, register, fields, expected):

@@ -52,7 +52,7 @@ def test_an_operator_reads_each_changed_value_but_no_secret(browser, visitor, cl
         f"Argument name: {NOTHING} → {HOSTILE}",
         "Schedule: Every day at 03:00 → Every day at 04:00",
         "Attempts: 1 → 3",
-        "Time limit: 5 min → 10 min",
+        "Timeout: 5 min → 10 min",
         "Created",
     ]
     assert "/restore" not in page.text

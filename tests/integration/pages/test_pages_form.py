@@ -246,6 +246,19 @@ def test_the_preview_has_the_schedule_in_words_its_slots_and_warnings(send, brow
     assert "problem" in never
 
 
+@pytest.mark.parametrize(
+    ("kind", "released", "shown"), [("manual", "Only by hand", "Manual"), ("now", "Once, at once", "Once, immediately")]
+)
+def test_pages_reword_the_description_that_the_api_keeps(browser, client, register, kind, released, shown):
+    assert client.post("/api/v1/schedules/preview", json={"schedule": {"type": kind}}).json["description"] == released
+    fields = FORM | {"kind": kind, "csrf_token": token(browser.get("/tasks/new").text)}
+    preview = browser.post("/tasks/new", data=fields, headers={"X-Part": "preview"}).text
+    task = register(schedule={"type": kind})
+    for text in (preview, browser.get("/tasks").text, browser.get(f"/tasks/{task['id']}").text):
+        assert f">{shown}<" in text
+        assert released not in text
+
+
 def test_the_preview_of_a_moved_slot_has_its_planned_date(browser, client):
     client.put("/api/v1/calendars/office", json={"weekend": ["SAT", "SUN"]})
     fields = {"what": "url", "url": "https://example.com/{{planned_for:%d}}-{{scheduled_for:%d}}"}

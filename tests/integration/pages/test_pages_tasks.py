@@ -190,7 +190,7 @@ def test_a_backfill_asks_for_confirmation_with_the_number_of_runs(client, browse
         "since": f"{since:%Y-%m-%dT%H:%M:%S}", "until": f"{clock.now():%Y-%m-%dT%H:%M:%S}", "zone": "UTC",
     }  # fmt: skip
     counted = send(f"/tasks/{task['id']}/backfill", **span)
-    assert "4 past slots" in counted.text
+    assert "4 scheduled times" in counted.text
     assert client.get(f"/api/v1/tasks/{task['id']}/runs").json["items"] == []
     response = send(f"/tasks/{task['id']}/backfill", **span, confirmed="4")
     assert response.status_code == 303

@@ -56,9 +56,9 @@ def is_whole(element):
 def test_a_task_without_a_schedule_is_created_and_asks_for_its_arguments(page, client):
     add_beat()
     add_node("worker", queues=["default"], processes=1, **releases.DETAILS)
-    page.get_by_label("Only by hand").check()
+    page.get_by_label("Manual").check()
     page.get_by_label("Name", exact=True).fill("rebuild")
-    expect(page.locator("#preview")).to_contain_text("Only by hand")
+    expect(page.locator("#preview")).to_contain_text("Manual")
     expect(page.locator("#load")).to_contain_text("No runs in the next day")
     check_layout(page, "manual-form")
     page.get_by_role("button", name="Create task").click()
@@ -75,7 +75,7 @@ def test_a_task_without_a_schedule_is_created_and_asks_for_its_arguments(page, c
     check_layout(page, "manual-arguments")
     page.locator("#other").get_by_role("button", name="Run now").click()
     expect(page.locator("#arguments")).to_contain_text('shop="berlin"')
-    expect(page.locator(".facts")).to_contain_text(re.compile(r"Triggered by\s*administrator\s*by hand"))
+    expect(page.locator(".facts")).to_contain_text(re.compile(r"Triggered by\s*administrator\s*manual run"))
 
 
 def test_an_operator_runs_it_with_the_arguments_of_the_task(visitor, register):
@@ -129,6 +129,6 @@ def test_a_follower_warns_before_a_run_by_hand_and_explains_an_outcome_that_it_l
     expect(details).to_have_text(followers.OVERLAP_NOTE.replace("`", ""))
     assert is_whole(details)
     page.get_by_role("button", name="Run now").click()
-    expect(page.locator("#ask")).to_contain_text(f"It gets no result of {first['name']}")
+    expect(page.locator("#ask")).to_contain_text(f"It gets no result from its upstream task {first['name']}")
     page.get_by_role("button", name="Run this task alone").click()
     expect(page.locator("#alone")).to_be_visible()

@@ -42,7 +42,7 @@ blp = Blueprint("health", "Health checks.", base="")
 @blp.view("GET", "/healthz")
 @blp.response(200, common.HealthSchema)
 def process() -> dict[str, str]:
-    """Report that this process answers, whatever the state of the databases and the broker."""
+    """Report that this process is alive, whatever the state of the databases and the broker."""
     return {"status": "ok"}
 
 
@@ -51,7 +51,8 @@ def process() -> dict[str, str]:
 @blp.response(200, common.ReadinessSchema)
 @blp.error_responses(503)
 def stores(query: dict[str, Any]) -> dict[str, Any]:
-    """Report whether the databases and the broker answer, the schema fits, and the database user has its rights.
+    """Report whether the databases and the broker respond, the schema is compatible, and the database user has its
+    rights.
 
     With `deep`, also check the canary of every queue, that the beats hold buckets, and that workers record outcomes.
     """

@@ -68,11 +68,11 @@ def _read_metrics() -> tuple[Metric, ...]:
                 *_forecast(session),
             ]
     except errors.Unavailable:
-        return (gauge("punctual_up", "Whether PostgreSQL answers.", 0), *of_shards)
+        return (gauge("punctual_up", "Whether PostgreSQL is available.", 0), *of_shards)
     metrics += of_shards
     queues = _selected_queues(cluster)
     depths = celery_app.depths(queue.name for queue in queues)  # after the transaction, because it calls the broker
-    return (gauge("punctual_up", "Whether PostgreSQL answers.", 1), *metrics, *_queues(cluster, queues, depths))
+    return (gauge("punctual_up", "Whether PostgreSQL is available.", 1), *metrics, *_queues(cluster, queues, depths))
 
 
 _cached_metrics = Cached(compute=_read_metrics, ttl=CACHE_TTL)
@@ -83,7 +83,7 @@ def _shards() -> Iterable[Metric]:
     summaries = {str(summary.number): summary for summary in availability.summaries()}
     up = {shard: float(summary.is_available) for shard, summary in summaries.items()}
     workers = {shard: float(summary.workers) for shard, summary in summaries.items() if summary.is_available}
-    yield gauge("punctual_shard_up", "Whether the database of a shard answers.", up, "shard")
+    yield gauge("punctual_shard_up", "Whether the database of a shard is available.", up, "shard")
     yield gauge("punctual_shard_workers", "Workers that are present in a shard.", workers, "shard")
 
 
@@ -118,8 +118,8 @@ def _due(session: Session, cluster: queries.Cluster) -> Iterable[Metric]:
             Task.state == TaskState.ACTIVE, Task.next_run_at <= cluster.now
         )
     ).one()
-    yield gauge("punctual_tasks_due", "Active tasks with a slot that is due and not fired yet.", tasks.due)
-    yield gauge("punctual_tasks_overdue", "Active tasks whose slot has been due for over 3 s.", tasks.overdue)
+    yield gauge("punctual_tasks_due", "Active tasks that are due and not fired yet.", tasks.due)
+    yield gauge("punctual_tasks_overdue", "Active tasks that have been due for over 3 s.", tasks.overdue)
     # retries, and runs that waited for a limit, were fired long before they are sent
     is_sending = (Run.state == RunState.PENDING) & (
         func.coalesce(Run.published_at, Run.fired_at) > cluster.now - SENDING_TIME
@@ -161,7 +161,7 @@ def _punctuality(session: Session, cluster: queries.Cluster) -> Iterable[Metric]
     yield gauge("punctual_slo_runs", "Runs that started in this window, or should have.", runs, "window")
     yield gauge(
         "punctual_slo_missed_ratio",
-        "Ratio of the runs in this window that did not start within 10 s of their slot.",
+        "Ratio of the runs in this window that did not start within 10 s of their scheduled time.",
         missed_ratios,
         "window",
     )
@@ -195,7 +195,10 @@ def _canaries(session: Session, cluster: queries.Cluster) -> Iterable[Metric]:
     yield gauge("punctual_canary_age_seconds", "Seconds since the last run of a queue's canary.", ages, "queue")
     duration = {status.queue: status.duration.total_seconds() for status in statuses if status.duration is not None}
     yield gauge(
-        "punctual_canary_seconds", "Seconds from the slot of the canary's last run to its end.", duration, "queue"
+        "punctual_canary_seconds",
+        "Seconds from the scheduled time of the canary's last run to its end.",
+        duration,
+        "queue",
     )
 
 
@@ -250,7 +253,9 @@ def _queues(
     messages = {name: float(depth) for name, depth in depths.items() if depth is not None}
     yield gauge("punctual_queue_waiting", "Fired runs that no worker has claimed.", waiting, "queue")
     backlog = {queue.name: float(queue.backlog) for queue in queues}
-    yield gauge("punctual_queue_backlog", "Unclaimed runs that wait only for a worker with room.", backlog, "queue")
+    yield gauge(
+        "punctual_queue_backlog", "Unclaimed runs that wait only for a worker with free capacity.", backlog, "queue"
+    )
     async_backlog = {queue.name: float(queue.async_backlog) for queue in queues}
     yield gauge(
         "punctual_queue_async_backlog",

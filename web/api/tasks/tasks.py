@@ -198,7 +198,7 @@ def delete(query: Fields, task_id: UUID) -> None:
 @blp.response(200, schemas.TaskSchema, headers=ETAG)
 @blp.error_responses(404, 409, 412, 428)
 def pause(query: Fields, fields: Fields, task_id: UUID) -> tuple[models.Task, dict[str, str]]:
-    """Stop firing the slots of a task until it is resumed, or until a time."""
+    """Pause a task until it is resumed, or until a time."""
     note, keep_note = fields.get("note"), "note" not in fields
     with auth.transaction() as session:
         task = lifecycle.pause(
@@ -238,7 +238,7 @@ def resume(query: Fields, fields: Fields, task_id: UUID) -> tuple[near_misses.Sa
 @blp.response(200, schemas.TaskSchema, headers=ETAG)
 @blp.error_responses(404, 409, 412, 428)
 def skip(query: Fields, fields: Fields, task_id: UUID) -> tuple[models.Task, dict[str, str]]:
-    """Skip one coming slot of a task.
+    """Skip one upcoming slot of a task.
 
     At its time, the slot is recorded as a skipped run with the name of the caller.
     """
@@ -253,7 +253,7 @@ def skip(query: Fields, fields: Fields, task_id: UUID) -> tuple[models.Task, dic
 @blp.response(200, schemas.TaskSchema, headers=ETAG)
 @blp.error_responses(404, 409, 412, 428)
 def unskip(query: Fields, fields: Fields, task_id: UUID) -> tuple[models.Task, dict[str, str]]:
-    """Let a skipped slot run after all."""
+    """Undo the skip of an upcoming slot."""
     with auth.transaction() as session:
         task = skips.unskip(session, db.now(session), task_id, fields["slot"], version=query["version"])
     return task, tag(task)
@@ -296,7 +296,7 @@ def backfill(query: Fields, fields: Fields, task_id: UUID) -> tuple[Fields, int]
 def upcoming(query: Fields, task_id: UUID) -> Fields:
     """List the next slots of a task, without the skipped ones.
 
-    A follower has those of its chain, provided that each run succeeds.
+    A downstream task has the slots of its upstream tasks, provided that each run succeeds.
     """
     with auth.transaction() as session:
         return {"slots": skips.running_slots(session, queries.task(session, task_id), db.now(session), query["count"])}
@@ -307,7 +307,7 @@ def upcoming(query: Fields, task_id: UUID) -> Fields:
 @blp.response(200, web_schemas.RunPageSchema)
 @blp.error_responses(404)
 def runs(query: Fields, task_id: UUID) -> queries.Page[models.Run]:
-    """List the runs of a task, newest slot first.
+    """List the runs of a task by scheduled time, newest first.
 
     Deleted tasks keep their runs.
     """

@@ -37,7 +37,7 @@ def index(task_id: UUID) -> Fields:
 @blp.response(200, task_schemas.SavedTaskSchema, headers=ETAG)
 @blp.error_responses(404, 409, 412, 428)
 def restore(query: Fields, fields: Fields, task_id: UUID) -> tuple[near_misses.Saved, dict[str, str]]:
-    """Bring back a deleted task, or an earlier definition of a task.
+    """Restore a deleted task, or an earlier definition of a task.
 
     The slots that a task missed while it was deleted do not run.
     """

@@ -157,7 +157,7 @@ class ClusterSchema(WithOldFields):
 class StatsQuerySchema(Schema):
     """Filters of the statistics."""
 
-    since = Time(metadata={"description": "Earliest slot. Default: an hour ago."})
+    since = Time(metadata={"description": "Earliest scheduled time. Default: an hour ago."})
     task_id = fields.UUID(
         error_messages={"invalid_uuid": "Must be a task ID, a UUID."},
         metadata={"description": "Only runs of this task."},
@@ -192,8 +192,9 @@ class LateSchema(Schema):
         keys=fields.String(validate=validate.OneOf(lateness.STAGES)),
         values=fields.Nested(StageSchema),
         metadata={
-            "description": "`fired`: until a beat recorded it; `limited`: until its limit had room, which is no "
-            "lateness; `published`: until it was sent; `started`: until a worker claimed it."
+            "description": "`fired`: until a beat recorded it; `limited`: until its limit had capacity, which does "
+            "not count as lateness; `published`: until it was sent; `started`: until a worker claimed "
+            "it."
         },
     )
 

@@ -16,7 +16,7 @@ class ExportedCauseSchema(Schema):
     """The run of a predecessor in the system that has exported its follower."""
 
     id = fields.UUID(required=True, metadata={"description": "The ID of the run."})
-    task_name = Text(1, 1000, required=True, metadata={"description": "The name of the predecessor."})
+    task_name = Text(1, 1000, required=True, metadata={"description": "The name of the upstream task."})
     state = Choice((RunState.SUCCEEDED, RunState.FAILED), required=True, metadata={"description": "How it has ended."})
     result = fields.Raw(load_default=None, validate=json_values.check_json, metadata={"description": "Its result."})
     error = JsonObject(load_default=None, metadata={"description": "Its error."})
@@ -25,11 +25,11 @@ class ExportedCauseSchema(Schema):
 class ExportedOutcomeSchema(Schema):
     """An outcome that has arrived during the pause of a follower."""
 
-    slot = Time(required=True, metadata={"description": "The slot of the predecessor's run."})
+    slot = Time(required=True, metadata={"description": "The slot of the upstream run."})
     due_at = Time(required=True, metadata={"description": "When that run ended."})
     planned_for = Time(metadata={"description": "The original time, if jitter or a calendar has moved the slot."})
     skipped_by = Text(1, 1000, metadata={"description": "The key or person that has skipped the slot."})
-    caused_by = fields.Nested(ExportedCauseSchema, required=True, metadata={"description": "The predecessor's run."})
+    caused_by = fields.Nested(ExportedCauseSchema, required=True, metadata={"description": "The upstream run."})
 
 
 class OriginSchema(Schema):
@@ -46,7 +46,10 @@ class OriginSchema(Schema):
     outcomes = ShortList(
         fields.Nested(ExportedOutcomeSchema),
         validate=validate.Length(max=kept_slots.MAX_OUTCOMES),
-        metadata={"description": "The outcomes that a paused follower has not run yet. Requires the role `admin`."},
+        metadata={
+            "description": "The upstream outcomes for which a paused downstream task has not run yet. Requires "
+            "the role `admin`."
+        },
     )
 
 

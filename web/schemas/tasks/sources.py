@@ -61,8 +61,10 @@ class LeaseRequestSchema(Schema):
 class LeaseSchema(Schema):
     """The holder of a lease."""
 
-    holder = fields.String(allow_none=True, **_about("The process that may copy. null: the app's own scheduler runs."))
-    released_at = Time(allow_none=True, **_about("When the app's own scheduler was last seen, until one copies again."))
+    holder = fields.String(allow_none=True, **_about("The process that may sync. null: the app's own scheduler runs."))
+    released_at = Time(
+        allow_none=True, **_about("When the app's own scheduler was last seen, until a process syncs again.")
+    )
     needs_inquiry = fields.Boolean(**_about("Whether that inquiry has not arrived yet. The holder is then null."))
     other_entries = _other_entries()
 
@@ -90,7 +92,7 @@ class ReadingSchema(Schema):
 
     age = Seconds(0, MAX_AGE, required=True, **_about("Seconds since it began."))
     error = Text(1, 200, allow_none=True, load_default=None, **_about("The type of its exception, if it failed."))
-    problem = Text(1, 1000, allow_none=True, **_about("The entries that cannot be followed. Omitted: not yet known."))
+    problem = Text(1, 1000, allow_none=True, **_about("The entries that cannot be synced. Omitted: not yet known."))
 
 
 class WrittenSchema(Schema):

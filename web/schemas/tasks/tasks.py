@@ -51,7 +51,7 @@ class TasksQuerySchema(PageQuerySchema, TaskFilterSchema):
     search = Text(0, 200, metadata={"description": "Words of the name, description, labels, target, URL or program."})
     note = Text(0, 1000, metadata={"description": "Exact note of paused tasks."})
     health = Choice(Health, metadata={"description": "Only tasks with this health."})
-    cannot_run = YesNo(metadata={"description": "1: only active tasks with an obstacle. 0: only the others."})
+    cannot_run = YesNo(metadata={"description": "1: only active tasks that cannot run. 0: only the others."})
     with_last_runs = YesNo(load_default=False, metadata={"description": "Add `last_runs` to the page."})
 
 
@@ -226,7 +226,7 @@ class SavedCalendarSchema(ChangedSchema):
 class LinkSchema(Schema):
     """The predecessor that an import gives to a follower."""
 
-    task = fields.String(metadata={"description": "The name of the predecessor."})
+    task = fields.String(metadata={"description": "The name of the upstream task."})
     id = fields.UUID(allow_none=True, metadata={"description": "Its ID. null if the same import creates it."})
     labels = fields.Dict(keys=fields.String(), values=fields.String(), metadata={"description": "Its labels."})
 
@@ -243,7 +243,9 @@ class ImportedSchema(WithOldFields):
     links = fields.Dict(
         keys=fields.String(),
         values=fields.Nested(LinkSchema),
-        metadata={"description": "The new predecessors by the name of the follower. Absent if there are none."},
+        metadata={
+            "description": "The new upstream tasks, by the name of the downstream task. Absent if there are none."
+        },
     )
     calendars = fields.List(
         fields.Nested(SavedCalendarSchema),

@@ -60,8 +60,11 @@ def schedule(session: Session, form: forms.TaskForm, now: datetime) -> ScheduleP
     slots = [
         (slot, filters.exact(slot, zone).removesuffix(f" {zone}").removesuffix(":00")) for slot in plan.slots[:SLOTS]
     ]
+    words = plan.description
+    if form.text("kind") in {"once", "now", "manual"}:
+        words = wording.describe(timing["schedule"], now, zone)
     return SchedulePreview(
-        words=wording.describe(timing["schedule"], now, zone) if form.text("kind") == "once" else plan.description,
+        words=words,
         expression=timing["schedule"].get("expression", ""),
         slots=slots,
         warnings=plan.warnings,
@@ -89,7 +92,7 @@ def _follower(after: dict[str, Any], words: str, now: datetime) -> SchedulePrevi
         except errors.Invalid as exc:
             return replace(result, words="", problems=[sentence for _, sentence in flat(exc.errors)])
         if predecessor.state != TaskState.ACTIVE:
-            return replace(result, warnings=[f"{predecessor.name} is {predecessor.state}, so no run is coming."])
+            return replace(result, warnings=[f"{predecessor.name} is {predecessor.state}, so no run is scheduled."])
         slots = [] if after["on"] == "failed" else skips.running_slots(session, predecessor, now, SLOTS)
     zone = rendering.zone().key
     local_times = [filters.exact(slot, zone).removesuffix(f" {zone}").removesuffix(":00") for slot in slots]

@@ -36,7 +36,7 @@ TITLES = {
     "ends_at": "End",
     "disabled_reason": "Disabled by",
     "resumes_at": "Paused until",
-    "timeout": "Time limit",
+    "timeout": "Timeout",
     "expires": "Must start within",
     "catchup.policy": "After an outage",
     "catchup.window": "Oldest missed run",
@@ -61,7 +61,7 @@ PART_TITLES = {
 CALL_TITLES = {calls.TARGETS["url"]: "Request", calls.TARGETS["command"]: "Command"}
 
 VERBS: dict[str, str] = {
-    Action.RUN: "Run by hand",
+    Action.RUN: "Run manually",
     Action.BACKFILL: "Backfilled",
     Action.DISMISS: "Dismissed an incident",
 }

@@ -41,7 +41,7 @@ KINDS = {
     "cron": "Cron",
     "rrule": "Rule",
     "after": "After another task",
-    "manual": "Only by hand",
+    "manual": "Manual",
 }
 OUTCOMES = {"succeeded": "succeeded", "failed": "failed", "ended": "succeeded or failed"}
 INCIDENT_KINDS = {str(each): str(each) for each in IncidentKind}
@@ -121,7 +121,7 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
     at = StringField("Date and time")
     rule = StringField("Rule", default="FREQ=MONTHLY;BYDAY=-1FR")
     starts = StringField("First run at")
-    predecessor = StringField("After the task")
+    predecessor = StringField("Upstream task")
     outcome = SelectField("has", choices=_choices(OUTCOMES), default="succeeded")
     starts_at = StringField("Starts at")
     ends_at = StringField("Ends on")
@@ -131,7 +131,7 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
     queue = _plain("queue", "Queue")
     priority = _plain("priority", "Priority")
     limit = _plain("limit", "Limit")
-    timeout = StringField("Time limit")
+    timeout = StringField("Timeout")
     overlap = SelectField(
         "If the previous run is still running",
         choices=_choices(wording.OVERLAPS),

@@ -61,7 +61,7 @@ def _resume(versions: Mapping[UUID, int], session: Session, now: datetime, task_
         return False
     task = lifecycle.lock(session, task_id, versions[task_id])
     if not task.has_pause:
-        raise errors.Conflict(f"{task.name} has no pause, but its entry is disabled.")
+        raise errors.Conflict(f"{task.name} is not paused in Punctual, but its entry is disabled.")
     lifecycle.resume_all(session, now, [task], resume_from())
     flash_warnings(inspection.summarize(session, [task]))
     return True

@@ -19,6 +19,7 @@ from app.settings import load as load_settings
 from app.tasks import manual
 from app.tasks.system.problems import Problem
 from punctual import CurrentRun, _time_limits
+from punctual.text import wording as shared_wording
 from web.ui import filters, rendering
 from web.ui.fields import plain
 from web.ui.fields.calls import BASH, REQUEST, SH
@@ -142,7 +143,8 @@ def describe(schedule: Mapping[str, Any], now: datetime, zone: str | None = None
         parsed = schedules.parse(schedule, now=now)
         if isinstance(parsed, schedules.Once) and schedule["type"] == "once":
             return f"Once, on {filters.exact(parsed.at, zone).removesuffix(f' {zone}').removesuffix(':00')}"
-        return schedules.describe(parsed, names_utc=zone != "UTC").removesuffix(f", {zone} time")
+        description = schedules.describe(parsed, names_utc=zone != "UTC")
+        return shared_wording.schedule(description).removesuffix(f", {zone} time")
     except (errors.Invalid, ValueError, OverflowError):
         return "unreadable schedule"  # an older release may have accepted it
 
@@ -163,11 +165,11 @@ def settings(task: Task, default_contacts: Sequence[str]) -> dict[str, Setting]:
         overlap, window = f"{OVERLAPS[task.overlap]} if still running. After an outage, run however late", ""
     expires = f" Runs must start within {filters.duration(task.expires)}." if task.expires is not None else ""
     if manual.is_manual(task.schedule):
-        overlap, window = "Runs by hand start even if another one is still running", ""
+        overlap, window = "Manual runs start even if another one is still running", ""
     return {
         "failure": Setting("If it fails", _failure(task)),
         "notify": _notify(task.notify, default_contacts),
-        "overlap": Setting("Overlap, outage", f"{overlap}{window}.{expires}"),
+        "overlap": Setting("Overlap, missed runs", f"{overlap}{window}.{expires}"),
         "more": Setting("More", _more(task)),
     }
 
@@ -176,7 +178,7 @@ def _failure(task: Task) -> str:
     waits = f"{filters.duration(task.backoff)} to {filters.duration(task.backoff_max)} apart"
     expect = task.kwargs.get("expect")
     statuses = " or ".join(map(str, expect)) if expect and isinstance(expect, list) else "2xx"
-    duty = f"answer with {statuses}" if task.target == REQUEST else "end"
+    duty = f"respond with {statuses}" if task.target == REQUEST else "finish"
     sentences = [
         f"{task.max_attempts} attempts, {waits}." if task.max_attempts > 1 else "No retry.",
         f"It must {duty} within {filters.duration(time_limit(task))}.",

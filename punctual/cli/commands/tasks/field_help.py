@@ -3,13 +3,12 @@
 # fmt: off
 FIELD_HELP = {
     "name":
-        "A name that no other active or paused task has. Commands accept it instead of the ID. "
-        "Without one, Punctual forms it from the target and the ID.",
+        "A name that no other active or paused task has. Commands accept it instead of the ID. By"
+        " default, it is generated from the target and the ID.",
     "description":
-        "A text for people, such as a link to a runbook. Pages and notifications show it.",
+        "Free text, such as a link to a runbook. The web UI and notifications show it.",
     "labels":
-        "Up to 32 pairs of key and value, by which lists, bulk actions and restricted keys select"
-        " tasks.",
+        "Up to 32 key-value pairs. Lists, bulk actions and restricted keys select tasks by label.",
     "target":
         "The name of the function to call, such as `http.request` or the name of a Celery task.",
     "args":
@@ -24,28 +23,28 @@ FIELD_HELP = {
         "another Celery app, its broker decides the order. New tasks have `5`.",
     "schedule":
         "When the task is due: now, once, at an interval, by a cron expression, by a recurrence "
-        "rule, or after another task.",
+        "rule, after another task, or only manually.",
     "starts_at":
-        "No slot before this time is used.",
+        "No run is scheduled before this time.",
     "ends_at":
-        "No slot after this time is used. Then the task is completed.",
+        "No run is scheduled after this time. The task is then completed.",
     "max_runs":
         "Complete the task after this many scheduled runs.",
     "jitter":
-        "Delay each slot by up to this time, to spread tasks that are due together.",
+        "Delay each run by up to this time, to spread tasks that are due together.",
     "overlap":
-        "What happens to a slot that comes while an earlier run of the task has not ended. New "
+        "What happens if a run is due while an earlier run of the task has not finished. New "
         "tasks have `skip`.",
     "catchup":
-        "What happens to slots that were missed, for example while no beat was running.",
+        "What happens to missed runs, for example after downtime.",
     "retry":
         "How often and when a failed attempt is repeated. By default, a run has one attempt.",
     "timeout":
         "Punctual stops an attempt after this time, and the attempt fails. It replaces Celery's "
         "`time_limit` and `soft_time_limit`. New tasks have 300 s.",
     "expires":
-        "Skip a run that has not started this long after its slot. Without it, a run starts "
-        "however late it is.",
+        "Skip a run that has not started this long after its scheduled time. Without it, a run "
+        "starts however late it is.",
     "message_headers":
         "Headers of the task's Celery message, such as the name of a tenant: up to 8 KiB of JSON."
         " Values with the names of secrets are masked, as in arguments.",
@@ -62,5 +61,5 @@ FIELD_HELP = {
         "Which incidents are notified, and to whom. null, or an object without a contact, uses "
         "the contacts from the settings.",
     "limit":
-        "The name of a limit, which restricts how many runs execute at once or start per second.",
+        "The name of a concurrency or rate limit for the task's runs.",
 }

@@ -52,7 +52,8 @@ def add_all(function: Function) -> Function:
                 "--anchor",
                 type=param_types.FUTURE_TIME,
                 metavar="TIME",
-                help="First slot of --every, from which the others are counted. It may have passed. Default: now.",
+                help="First scheduled time of --every, from which the intervals count. It may be in the past. "
+                "Default: now.",
             ),
             click.option(
                 "--at",
@@ -61,15 +62,17 @@ def add_all(function: Function) -> Function:
                 help='Run once, at a time such as "tomorrow 07:00", or after a duration such as 30m.',
             ),
             click.option("--now", is_flag=True, help="Run once, immediately."),
-            click.option("--manual", is_flag=True, help="Run only by hand, as with `punctual tasks run`."),
-            click.option("--after", metavar="TASK", help="Run whenever a run of this task has ended."),
+            click.option(
+                "--manual", is_flag=True, help="No schedule: run only manually, as with `punctual tasks run`."
+            ),
+            click.option("--after", metavar="TASK", help="Run after each run of this upstream task."),
             click.option(
                 "--on",
                 type=click.Choice(["succeeded", "failed", "ended"]),
-                help="How the run of --after must end. Default: succeeded.",
+                help="Required outcome of the upstream run. Default: succeeded.",
             ),
             click.option("--rrule", metavar="RULE", help="Run by this recurrence rule (RFC 5545)."),
-            click.option("--starts", metavar="TIME", help="First possible slot of an --rrule, in the rule's zone."),
+            click.option("--starts", metavar="TIME", help="Start of an --rrule, in the rule's time zone."),
             click.option("--timezone", metavar="ZONE", is_eager=True, callback=times.note_zone, help=TIMEZONE_HELP),
             add_for_rules,
         )
@@ -86,7 +89,7 @@ def add_for_rules(function: Function) -> Function:
                 "--also",
                 metavar="EXPRESSION",
                 multiple=True,
-                help="A further cron expression. Can be repeated. `none` removes them.",
+                help="An additional cron expression. Can be repeated. `none` removes them.",
             ),
             click.option(
                 "--calendar", metavar="NAME", help="Run only on the working days of this calendar. `none` removes it."
@@ -94,7 +97,7 @@ def add_for_rules(function: Function) -> Function:
             click.option(
                 "--on-closed",
                 type=click.Choice(["skip", "next", "previous"]),
-                help="Leave out a slot on a closed day, or move it to a working day. Default: skip.",
+                help="Skip a run on a closed day, or move it to a working day. Default: skip.",
             ),
             click.option(
                 "--working-day",
@@ -162,7 +165,11 @@ def with_anchor(options: Json, schedule: Json | None, present: Json) -> Json | N
         return schedule
     anchor = result.get("anchor", "now")
     found = [
-        Meaning(f"a bound for slots that count from {anchor}", f"--starts-at {start} --anchor {anchor}"),
+        Meaning(
+            f"a bound for slots that count from {anchor}",
+            f"--starts-at {start} --anchor {anchor}",
+            label=f"no run before that time, with intervals counted from {anchor}",
+        ),
         Meaning("a first run at that time", f"--anchor {start}", start),
     ]
     if meanings.choose(click.get_current_context(), "--starts-at of an interval", found):

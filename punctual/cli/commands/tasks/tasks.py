@@ -52,7 +52,7 @@ def tasks() -> None:
 @filters.list_filters
 @click.option("--search", metavar="WORDS", help="Words of the name, description, labels, target, URL or program.")
 @click.option("--health", type=click.Choice(HEALTH), help="Only tasks with this health.")
-@click.option("--cannot-run", is_flag=True, default=None, help="Only active tasks with an obstacle.")
+@click.option("--cannot-run", is_flag=True, default=None, help="Only active tasks that cannot run.")
 @limited
 @pass_console
 def index(console: Console, /, limit: int | None, **options: Any) -> None:
@@ -171,7 +171,7 @@ def change(console: Console, /, task: str, if_version: int | None, *, dry_run: b
 @filters.task_or_filters
 @click.option("--all", "is_all", is_flag=True, help="All active tasks. Requires --note.")
 @click.option(
-    "--note", metavar="TEXT", help="The reason for the pause. Pages show it, and `resume --note` selects by it."
+    "--note", metavar="TEXT", help="The reason for the pause. The web UI shows it, and `resume --note` selects by it."
 )
 @click.option(
     "--until",
@@ -196,10 +196,12 @@ def pause(
 
 @tasks.command()
 @click.argument("task")
-@click.option("--slot", type=slots.SLOT, metavar="TIME", help="The slot to skip, or its day. Default: the next one.")
+@click.option(
+    "--slot", type=slots.SLOT, metavar="TIME", help="The scheduled time to skip, or its day. Default: the next one."
+)
 @pass_console
 def skip(console: Console, /, task: str, slot: str | None) -> None:
-    """Skip one coming run of a task. It is recorded as skipped."""
+    """Skip one upcoming run of a task. It is recorded as skipped."""
     with slots.explain_zone(console, slot):
         skipping = console.api.skip_slot(task, slots.choose(console, task, slot, is_skipped=False))
     console.one(skipping, console.changed_task("Skipping a run of"))
@@ -207,10 +209,10 @@ def skip(console: Console, /, task: str, slot: str | None) -> None:
 
 @tasks.command()
 @click.argument("task")
-@click.option("--slot", type=slots.SLOT, metavar="TIME", help="The skipped slot, or its day. Default: the first one.")
+@click.option("--slot", type=slots.SLOT, metavar="TIME", help="The skipped time, or its day. Default: the first one.")
 @pass_console
 def unskip(console: Console, /, task: str, slot: str | None) -> None:
-    """Let a skipped run start after all."""
+    """Undo the skip of an upcoming run."""
     slot = slots.choose(console, task, slot, is_skipped=True)
     console.one(console.api.unskip_slot(task, slot), console.changed_task("Restored a run of"))
 
@@ -221,7 +223,8 @@ def unskip(console: Console, /, task: str, slot: str | None) -> None:
     "--from",
     "since",
     type=click.Choice(["now", "last"]),
-    help="now: skip the slots of the pause. last: catch up on them. Default: as the maintenance says, or else now.",
+    help="now: skip the runs missed during the pause. last: catch up on them. Default: the choice made"
+    " for the maintenance, or else now.",
 )
 @click.option("--note", metavar="TEXT", help="Only tasks that were paused with this note.")
 @pass_console
@@ -283,13 +286,15 @@ def _warn_of_missing_cause(console: Console, task_id: str) -> None:
     type=param_types.PAST_TIME,
     required=True,
     metavar="TIME",
-    help="Earliest slot: a time, or a duration ago such as 7d.",
+    help="Earliest scheduled time: a time, or a duration ago such as 7d.",
 )
-@click.option("--until", type=param_types.PAST_END, default="0s", metavar="TIME", help="Latest slot. Default: now.")
-@click.option("--dry-run", is_flag=True, help="List the slots without running them.")
+@click.option(
+    "--until", type=param_types.PAST_END, default="0s", metavar="TIME", help="Latest scheduled time. Default: now."
+)
+@click.option("--dry-run", is_flag=True, help="List the scheduled times without starting runs.")
 @pass_console
 def backfill(console: Console, /, task: str, *, dry_run: bool, **span: str) -> None:
-    """Run a task for past slots that have no run or were skipped."""
+    """Run a task for past scheduled times that have no run or were skipped."""
     body = {**span, "dry_run": True} if dry_run else span
     console.one(console.api.post(f"/tasks/{console.api.task_id(task)}/backfill", body))
 

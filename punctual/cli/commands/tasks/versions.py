@@ -48,7 +48,7 @@ def index(console: Console, /, task: str) -> None:
 @click.option("--version", type=click.IntRange(min=1), metavar="N", help="A version that `tasks versions` lists.")
 @pass_console
 def restore(console: Console, /, tasks: Sequence[str], version: int | None) -> None:
-    """Bring back deleted tasks, or an earlier version of one task."""
+    """Restore deleted tasks, or an earlier version of one task."""
     if len(tasks) == 1:
         console.saved(console.api.restore_task(tasks[0], version), console.changed_task("Restored task"))
         return
