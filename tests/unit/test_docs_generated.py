@@ -34,7 +34,7 @@ def test_an_option_without_description_is_found(monkeypatch):
 
 def test_a_setting_without_description_is_found(monkeypatch, tmp_path):
     source = (markdown.ROOT / settings.SOURCE).read_text("utf-8")
-    (tmp_path / "fields.py").write_text(source.replace('"""The port of web."""', ""), "utf-8")
+    (tmp_path / "fields.py").write_text(source.replace('"""The port of the web UI and the API."""', ""), "utf-8")
     monkeypatch.setattr(settings, "SOURCE", tmp_path / "fields.py")
     with pytest.raises(markdown.Undescribed, match="setting PORT"):
         settings.page()

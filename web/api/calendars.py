@@ -49,7 +49,8 @@ def put(fields: Fields, query: Fields, name: str) -> tuple[Fields, int]:
     """Create a calendar or replace its fields.
 
     The change applies immediately to all tasks that use it. A key that is restricted to queues or labels cannot do
-    this. With `dry_run`, only show the result and the affected tasks."""
+    this. With `dry_run`, only show the result and the affected tasks.
+    """
     schemas.load(calendar_schemas.CalendarNameSchema(), {"name": name})
     if flask.request.get_json().keys() == OLD_FIELDS:
         with auth.transaction() as session:

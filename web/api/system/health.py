@@ -51,8 +51,7 @@ def process() -> dict[str, str]:
 @blp.response(200, common.ReadinessSchema)
 @blp.error_responses(503)
 def stores(query: dict[str, Any]) -> dict[str, Any]:
-    """Report whether the databases and the broker respond, the schema is compatible, and the database user has its
-    rights.
+    """Report whether the databases and the broker respond, the schema fits, and the database user has its rights.
 
     With `deep`, also check the canary of every queue, that the beats hold buckets, and that workers record outcomes.
     """

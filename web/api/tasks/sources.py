@@ -28,7 +28,10 @@ blp = Blueprint("sources", "The schedules of Celery apps. `punctual.celery:Sched
 @blp.response(200, source_schemas.LeaseSchema)
 @blp.error_responses(403)
 def renew_lease(fields: Fields, name: str) -> Fields:
-    """Acquire or renew the lease for syncing a schedule. One process holds it at a time."""
+    """Acquire or renew the lease for syncing a schedule.
+
+    One process holds it at a time.
+    """
     schemas.load(source_schemas.SourceNameSchema(), {"name": name})
     with auth.transaction() as session:
         return leases.renew(session, name, **fields)._asdict()
