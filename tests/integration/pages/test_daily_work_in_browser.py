@@ -53,7 +53,7 @@ def test_a_maintenance_spares_other_pauses_and_takes_in_new_tasks(page, client, 
     check_layout(page, "maintenance")
     page.get_by_role("button", name="Pause all tasks").click()
     banner = page.locator(".banner")
-    expect(banner).to_contain_text(re.compile("2 tasks paused .* 2190 06:00:00. Missed runs follow"))
+    expect(banner).to_contain_text(re.compile("2 tasks paused .* 2190 06:00:00. Missed runs catch up"))
     expect(page.locator(".health.warn")).to_contain_text("3 tasks are paused")
     check_layout(page, "banner")
 

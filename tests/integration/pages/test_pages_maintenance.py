@@ -82,7 +82,7 @@ def test_a_change_reaches_all_tasks_and_keeps_new_ones_active(browser, client, s
     send("/tasks/pause-all", note="Upgrade", until="2190-01-01T06:00", active="keep", **{"from": "last"})
     ends = [task["resumes_at"] for task in client.get(TASKS).json["items"]]
     assert ends == [None, *["2190-01-01T06:00:00.000Z"] * 5]
-    assert re.search(r"4\+ tasks paused .* Missed runs follow.* 1 other task is active", banner(browser))
+    assert re.search(r"4\+ tasks paused .* Missed runs catch up.* 1 other task is active", banner(browser))
 
 
 def test_a_task_that_a_script_pauses_during_a_maintenance_stays_paused(client, send, register, punctual):

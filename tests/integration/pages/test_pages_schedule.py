@@ -56,7 +56,7 @@ def test_the_form_shows_the_effect_of_a_task_on_the_next_day(browser, send, regi
     set_duration(register(name="slow", schedule={"type": "once", "at": "2099-01-01T00:00:00Z"}), 100.0)
     late = load(expression="0 12 * * *")
     assert "Runs would start late" in late
-    assert "1 minute" in late
+    assert "1 more minute" in late
     assert load(expression="no cron").strip() == ""
     assert "No runs in the next day" in load(expression=f"0 0 {(clock.now() + timedelta(days=9)).day} * *")
     assert "<html" not in late
