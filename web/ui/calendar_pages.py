@@ -30,7 +30,7 @@ MAX_NAMED = 5
 MAX_MESSAGE = 800
 """The characters of that message, which must fit into a cookie."""
 
-_TOO_LARGE = "The maximum size of a day list is 1 MiB. Nothing was saved. Go back, and choose a file with fewer years."
+_TOO_LARGE = "A list of days can have up to 1 MiB. Nothing was saved. Go back, and choose a file with fewer years."
 
 # the form has three lists and some short fields
 rendering.LARGE_FORMS |= dict.fromkeys(
