@@ -41,6 +41,11 @@ def test_the_help_uses_the_words_of_the_manual():
     assert replaced_words("\n".join([overview, *help_texts(main)])) == {}
 
 
+def test_the_help_uses_the_terms_of_the_field():
+    text = "\n".join([main.get_help(click.Context(main)), *help_texts(main)])
+    assert re.findall(r"(?i)\b(?:by hand|at once|slots?|followers?|predecessors?|obstacles?|pages)\b", text) == []
+
+
 @pytest.mark.parametrize(
     "name", ["guides/pages", "guides/forecast", "guides/cli", "guides/troubleshooting", "reference/command-line"]
 )
