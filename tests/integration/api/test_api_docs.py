@@ -161,7 +161,7 @@ def test_api_guide_shows_valid_tasks(client, text):
 
 
 def test_api_guide_example_of_own_references_works(client):
-    section = GUIDE.partition("## Create or update a task by name")[2].partition("\n## ")[0]
+    section = GUIDE.partition("## Your own references")[2].partition("\n## ")[0]
     call = r"^call (?:-X (\w+) )?\$PUNCTUAL_URL(\S+)(?: --json '(.*?)')?$"
     calls = re.findall(call, section, re.DOTALL | re.MULTILINE)
     calls.insert(1, calls[0])
