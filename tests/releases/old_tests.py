@@ -38,11 +38,15 @@ def environment() -> dict[str, str]:
 
 
 def combine(folder: Path) -> Path:
-    """Return a new copy of this checkout, whose folder `tests` is that of the previous release."""
+    """Return a new copy of this checkout, with the tests and the manual of the previous release.
+
+    Its tests execute the examples of its manual, which users have copied.
+    """
     checkout = folder / "checkout"
-    left_out = [path.name for path in ROOT.glob(".*")] + ["tests"]
+    left_out = [path.name for path in ROOT.glob(".*")] + ["docs", "tests"]
     shutil.copytree(ROOT, checkout, symlinks=True, ignore=lambda parent, _: left_out if Path(parent) == ROOT else [])
     old = previous_release.extract(folder / "old")
+    (old / "docs").rename(checkout / "docs")
     (old / "tests").rename(checkout / "tests")
     # for `script/punctual`. A link to our `.venv` would not do, because the script clears one that has moved.
     subprocess.run([checkout / "script/setup"], env=environment(), check=True)
