@@ -166,7 +166,7 @@ class Reloader:
             text = "Reloaded, but an old worker does not answer, and may still start runs. Check its log."
         if tasks := probes.running_tasks(workers, settings):
             text += (
-                f"\nThe old code still finishes {stopping.describe_runs(tasks)}. The page System shows the progress."
+                f"\nThe old code still finishes {stopping.describe_runs(tasks)}. The System page shows the progress."
             )
         return text
 

@@ -188,7 +188,7 @@ def auto_paused(names: list[str]) -> Problem:
     return Problem(
         kind=Kind.AUTO_PAUSED,
         message=f"Punctual has paused the task {names[0]}{others}.",
-        remedy="Correct the cause that the page System and `punctual system` list for each.",
+        remedy="Correct the cause that the System page and `punctual system` list for each.",
         part=Part.TASKS,
         label="Auto-paused",
         is_warning=True,
