@@ -9,18 +9,22 @@ from manual.reader import Reader, compare
 
 DOCS = ROOT / "docs"
 PAGES = sorted(path.relative_to(DOCS).as_posix() for path in DOCS.rglob("*.md"))
+FOR_CONTRIBUTORS = ("architecture.md", "explanation/decisions/")
 SHOWN_ID, REAL_ID = "5503ab28-4632-52ae-80da-5aa4961b1e67", "371ef9cd-8bc6-5a6f-a884-c7d0a5a10974"
 
 
-def test_the_navigation_has_every_page_once():
+def test_the_navigation_has_every_page_for_users_once():
     listed = re.findall(r'"([\w/-]+\.md)"', (ROOT / "zensical.toml").read_text())
-    assert sorted(listed) == PAGES, "add the page to `nav` in zensical.toml"
+    assert sorted(listed) == [page for page in PAGES if not page.startswith(FOR_CONTRIBUTORS)], (
+        "add the page to `nav` in zensical.toml"
+    )
 
 
 @pytest.mark.parametrize("page", PAGES)
 def test_a_page_links_to_no_file_outside_the_site(page):
     links = re.findall(r"\]\((?!\w+:)([^)#]+)", (DOCS / page).read_text())
-    assert [link for link in links if not ((DOCS / page).parent / link).resolve().is_relative_to(DOCS.resolve())] == []
+    targets = [os.path.normpath((DOCS / page).parent / link) for link in links]  # `changelog.md` is a symlink
+    assert [target for target in targets if not target.startswith(f"{DOCS}/")] == []
 
 
 @pytest.mark.parametrize("page", PAGES)
