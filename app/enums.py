@@ -75,7 +75,7 @@ class Health(StrEnum):
 
 
 class ObstacleKind(StrEnum):
-    """Why the next run of a task cannot succeed: see docs/guides/obstacles.md."""
+    """Why the next run of a task cannot succeed: see docs/guides/troubleshooting.md#a-task-shows-cannot-run."""
 
     NO_WORKER = "no_worker"
     UNKNOWN_TARGET = "unknown_target"

@@ -55,6 +55,6 @@ def collisions() -> dict[str, str]:
             found[package] = (
                 f"{path} is hidden by Punctual's own package {package}, so `import {package}` in a task module gets"
                 " Punctual's code. If your tasks need yours, rename it, or run them as commands or in your app's own"
-                " worker (docs/guides/app-package.md)."
+                " worker (docs/guides/targets.md#if-your-package-is-named-app)."
             )
     return found

@@ -70,7 +70,8 @@ def _load(name: str) -> None:
     if package in OUR_PACKAGES and (import_path.find_elsewhere(name) or not _imports(name) or not _adds_target(name)):
         raise _Unusable(
             f"{name} is hidden by Punctual's own package {package}. Rename yours,"
-            " or run its tasks in your app's own worker with punctual.celery.connect (docs/guides/app-package.md)."
+            " or run its tasks in your app's own worker with punctual.celery.connect"
+            " (docs/guides/targets.md#if-your-package-is-named-app)."
         )
     if not _imports(name):
         raise _Unusable(f"{name} was not found. Put it in {Path.cwd()}, or install it.")

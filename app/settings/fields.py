@@ -25,13 +25,13 @@ class Fields(BaseModel):
     """Address of PostgreSQL: `postgres://…`, `postgresql://…` or `postgresql+psycopg://…`. With several hosts, Punctual
     finds the primary."""
     DATABASE_READ_URL: SecretStr | None = None
-    """Address of a [read replica](docs/guides/operating/services.md#a-read-replica) for lists and statistics."""
+    """Address of a [read replica](docs/guides/operating/services.md#use-a-read-replica) for lists and statistics."""
     REDIS_URL: SecretStr
     """Address of Redis: `redis://…`, `rediss://…`, `unix://…`, or
-    [Sentinels or a cluster](docs/guides/operating/services.md#redis)."""
+    [Sentinels or a cluster](docs/guides/operating/services.md#redis-sentinel-and-redis-cluster)."""
     BROKER_URL: SecretStr
     """Address of the broker: `amqp://…` or `amqps://…`, or `redis://…` without RabbitMQ. For failover, separate several
-    by `;`. It can have [TLS options](docs/guides/operating/services.md#tls)."""
+    by `;`. It can have [TLS options](docs/guides/operating/services.md#connect-with-tls)."""
 
     HOST: str = "127.0.0.1"
     """The address on which web processes and Flower listen."""
@@ -50,7 +50,8 @@ class Fields(BaseModel):
     SECRET_KEY: SecretStr | None = None
     """Signs sessions. It needs at least 32 characters. `PUNCTUAL_SECRET_KEY` overrides it."""
     SECRET_KEY_FALLBACK: SecretStr | None = None
-    """A second key that is accepted while you [replace the key](docs/guides/operating/rotating-secrets.md#two-keys)."""
+    """A second key that is accepted while you
+    [replace the key](docs/guides/operating/rotating-secrets.md#rotate-api-keys-and-the-admin-key)."""
     PUNCTUAL_ADMIN_KEY: SecretStr | None = None
     """An API key with the `admin` role. It needs at least 32 characters."""
     PUNCTUAL_ADMIN_KEY_FALLBACK: SecretStr | None = None
@@ -71,30 +72,31 @@ class Fields(BaseModel):
     """Minutes until the provider must confirm a role again, up to 720."""
 
     PUNCTUAL_BUCKETS: Annotated[int, Field(ge=1, le=MAX_BUCKETS)] = 16
-    """The number of [buckets](docs/guides/operating/scaling.md#buckets) into which tasks are divided among the
-    beats."""
+    """The number of [buckets](docs/guides/operating/scaling.md#change-the-number-of-buckets) into which tasks are
+    divided among the beats."""
     PUNCTUAL_SHARD_URLS: Annotated[tuple[SecretStr, ...], Field(max_length=MAX_SHARDS - 1)] = ()
     """The addresses of additional [shards](docs/guides/operating/shards.md), in their order and separated by spaces or
     lines. `DATABASE_URL` is shard 0."""
     PUNCTUAL_SHARD: Annotated[int, Field(ge=0)] = 0
     """The shard of this beat or worker."""
     PUNCTUAL_SHARD_LINK_URLS: tuple[SecretStr, ...] = ()
-    """The addresses at which the shards [read each other](docs/guides/operating/shards.md#links), beginning with
-    shard 0. Only migrations, splits and restores use them. The default is their own addresses."""
+    """The addresses at which the shards [read each other](docs/guides/operating/shards.md#links-between-shards),
+    beginning with shard 0. Only migrations, splits and restores use them. The default is their own addresses."""
     PUNCTUAL_TASK_MODULES: tuple[str, ...] = ()
     """The Python modules with [your own targets](docs/guides/targets.md), which workers import at startup."""
     PUNCTUAL_SKIP_BROKEN_MODULES: bool = False
     """Whether a worker starts without the task modules that it cannot import, and
-    [opens an incident](docs/guides/operating/deploy.md#a-broken-module). Otherwise it exits. The service turns it
-    on."""
+    [opens an incident](docs/guides/operating/deploy.md#if-a-task-module-fails-to-import). Otherwise it exits. The
+    service turns it on."""
     PUNCTUAL_EXTERNAL_TARGETS: tuple[tuple[str, str], ...] = ()
-    """The tasks of [other Celery apps](docs/guides/celery-messages.md#being-called), each as a pattern of names and a
-    queue: `billing.*@billing`. For a connected app, `billing.*@*` accepts each queue that the app announces."""
+    """The tasks of [other Celery apps](docs/reference/celery-messages.md#schedule-the-tasks-of-an-unconnected-app),
+    each as a pattern of names and a queue: `billing.*@billing`. For a connected app, `billing.*@*` accepts each queue
+    that the app announces."""
     PUNCTUAL_QUEUE_PREFIX: str = ""
-    """A prefix for Punctual's queues on a [shared broker](docs/guides/celery.md#connect-your-app), such as
+    """A prefix for Punctual's queues on a [shared broker](docs/guides/celery.md#queue-name-prefix), such as
     `punctual.q.`"""
     PUNCTUAL_BROKER_KEY_PREFIX: str = ""
-    """The `global_keyprefix` of [your app](docs/guides/celery.md#connect-your-app), if Redis is the broker. Punctual
+    """The `global_keyprefix` of [your app](docs/guides/celery.md#redis-key-prefix), if Redis is the broker. Punctual
     puts it before all its keys on the broker."""
     PUNCTUAL_SHELL: bool = False
     """Enables the target [`shell.run`](docs/reference/built-in-targets.md#shellrun), which has no sandbox."""
@@ -114,17 +116,19 @@ class Fields(BaseModel):
     PUNCTUAL_SECRET_NAME: dict[str, SecretStr] = {}
     """The value of the secret `NAME`. Only workers need it."""
     PUNCTUAL_WEBHOOK_SECRET: SecretStr | None = None
-    """One or more secrets `whsec_…` that [sign](docs/reference/built-in-targets.md#signatures) the requests of
-    `http.request`."""
+    """One or more secrets `whsec_…` that [sign](docs/reference/built-in-targets.md#verify-webhook-signatures) the
+    requests of `http.request`."""
     PUNCTUAL_CHANNEL_NAME: dict[str, SecretStr] = {}
-    """The URL of the [channel](docs/guides/notifications.md#channels) `name`, for beats and workers. A URL that Apprise
-    does not accept causes only a warning."""
+    """The URL of the [channel](docs/guides/notifications.md#send-alerts-to-slack-teams-or-pagerduty) `name`, for beats
+    and workers. A URL that Apprise does not accept causes only a warning."""
     PUNCTUAL_NOTIFY_CHANNELS: tuple[str, ...] = ()
     """The names of the channels that are notified unless a task has its own contacts."""
     PUNCTUAL_PING_URL: SecretStr | None = None
-    """A URL that beats [call each minute](docs/guides/notifications.md#watching-punctual) while runs are executed."""
+    """A URL that beats [call each minute](docs/guides/notifications.md#get-alerted-when-punctual-itself-is-down) while
+    runs are executed."""
     PUNCTUAL_NOTIFY_WEBHOOK: SecretStr | None = None
-    """A URL that receives [notifications](docs/guides/notifications.md#webhook) as JSON. It may be private."""
+    """A URL that receives [notifications](docs/guides/notifications.md#send-alerts-to-a-webhook) as JSON. It may be
+    private."""
     PUNCTUAL_NOTIFY_SECRET: SecretStr | None = None
     """One or more secrets `whsec_…` that sign notifications."""
     PUNCTUAL_NOTIFY_EMAIL: tuple[str, ...] = ()
@@ -140,8 +144,8 @@ class Fields(BaseModel):
     """The address of the web UI, for single sign-on and for links in notifications: `https://punctual.example.com`.
     Without a sign-in provider, `punctual server` defaults to its own address."""
     PUNCTUAL_HEALTH_PATH: Path | None = None
-    """The file that a beat writes for [health checks](docs/guides/operating/monitoring.md#health). Give each beat its
-    own. A file with other content is never replaced."""
+    """The file that a beat writes for [health checks](docs/guides/operating/monitoring.md#health-checks). Give each
+    beat its own. A file with other content is never replaced."""
     PUNCTUAL_METRICS_PORT: Annotated[int, Field(ge=0, le=65526)] = 0
     """The port for [`/healthz`, `/readyz` and `/metrics`](docs/guides/operating/monitoring.md) of beats and workers.
     Each process takes the first free port of the ten that start here. 0 turns it off."""
@@ -172,7 +176,8 @@ class Fields(BaseModel):
     """The minimum number of event loop processes per worker. The worker starts more when it needs them. By default it
     keeps all of them running, but `punctual server` keeps one."""
     PUNCTUAL_ASYNC_RUNS: Annotated[int, Field(ge=1, le=10_000)] = 1_250
-    """Concurrent runs per event loop process. A fifth of them is [reserved](docs/guides/async.md#slow-hosts)."""
+    """Concurrent runs per event loop process. A fifth of them is
+    [reserved](docs/guides/backlogs.md#slow-or-hanging-hosts)."""
     PUNCTUAL_ASYNC_RUNS_PER_HOST: Annotated[int, Field(ge=1, le=10_000)] = 500
     """Concurrent calls of `http.request` to one host, per event loop process."""
     PUNCTUAL_FAIL_POINT: str = ""
@@ -180,12 +185,13 @@ class Fields(BaseModel):
     name must contain `drill` or `test`."""
     PUNCTUAL_WORKER_MIN_PROCESSES: Annotated[int, Field(ge=1, le=256)] = 2
     """The minimum number of pool processes per worker. See
-    [autoscaling](docs/guides/operating/operations.md#autoscaling)."""
+    [autoscaling](docs/guides/backlogs.md#autoscaling)."""
     PUNCTUAL_WORKER_MAX_PROCESSES: Annotated[int, Field(ge=1, le=256)] | None = None
     """The concurrency of a worker: its maximum number of pool processes, and also of concurrent shell commands."""
     PUNCTUAL_WORKER_MAX_TASKS_PER_CHILD: Annotated[int, Field(ge=1)] | None = None
-    """The number of runs after which a pool process is [replaced](docs/guides/operating/operations.md#memory-leaks). It
-    covers plain functions, but not threaded or `async def` ones."""
+    """The number of runs after which a pool process is
+    [replaced](docs/guides/backlogs.md#recycle-processes-that-leak-memory). It covers plain functions, but not threaded
+    or `async def` ones."""
     PUNCTUAL_WORKER_MAX_MEMORY_PER_CHILD: Annotated[int, Field(ge=1)] | None = None
     """The resident memory in KiB above which a pool process is replaced after its run. It covers plain functions, but
     not threaded or `async def` ones."""
@@ -195,11 +201,13 @@ class Fields(BaseModel):
     """Seconds until an idle pool process stops."""
     PUNCTUAL_SHUTDOWN_GRACE: Annotated[float, Field(ge=0)] = 25.0
     """Seconds for runs and requests to finish after SIGTERM. See
-    [shutdown](docs/guides/operating/operations.md#shutdown)."""
+    [shutdown](docs/guides/operating/deploy.md#graceful-shutdown)."""
     PUNCTUAL_ARCHIVE_PATH: Path | None = None
-    """The folder for [archives](docs/guides/operating/retention.md) of old runs. Without it, they are only deleted."""
+    """The folder for [archives](docs/guides/operating/backup.md#data-retention-how-long-run-history-is-kept) of old
+    runs. Without it, they are only deleted."""
     PUNCTUAL_RETENTION_DAYS: Annotated[int, Field(ge=0, le=36_500)] = 400
-    """Days for which runs are [kept](docs/guides/operating/retention.md). 0 keeps them forever."""
+    """Days for which runs are [kept](docs/guides/operating/backup.md#data-retention-how-long-run-history-is-kept). 0
+    keeps them forever."""
     PUNCTUAL_AUDIT_RETENTION_DAYS: Annotated[int, Field(ge=0, le=36_500)] = 400
     """Days for which the audit log is kept, at least 90. 0 keeps it forever."""
     PUNCTUAL_EXPIRE_HISTORY: bool | None = None
@@ -207,7 +215,7 @@ class Fields(BaseModel):
     [database that 0.1.0 created](docs/upgrading.md#020), the default is off."""
 
     OTEL_EXPORTER_OTLP_ENDPOINT: str | None = None
-    """The collector for [traces](docs/guides/operating/monitoring.md#traces), by OTLP over HTTP:
+    """The collector for [traces](docs/guides/operating/monitoring.md#opentelemetry-traces), by OTLP over HTTP:
     `http://collector:4318`. OpenTelemetry's other settings apply too."""
     OTEL_TRACES_SAMPLER_ARG: Annotated[float, Field(ge=0, le=1)] = 1.0
     """The share of runs that are traced, from 0 to 1."""

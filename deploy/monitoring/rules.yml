@@ -1,4 +1,4 @@
-# Alerts. docs/reference/alerts.md explains each alert and its remedy under its name.
+# Alerts. docs/guides/operating/monitoring.md#prometheus-alerts explains each alert and its remedy under its name.
 #
 # The promise: 99.9 % of all runs start within 10 s of their slot. So the error budget of a month is 0.1 % of its runs.
 # The first alerts measure its burn rate. A rate of 14.4 uses 2 % of the budget in an hour, 6 uses 5 % in six hours, and

@@ -15,8 +15,9 @@ examples, see the [CLI guide](../guides/cli.md).
 
 - `TASK` is the name or the ID of a task, and `RUN` is the ID of a run. The first 8 characters of an ID suffice.
 - `DURATION` is a number of seconds, or a text such as `90s`, `5m`, `1h30m` or `7d`.
-- `TIME` is a [time](command-line.md#times) such as `monday`, `"tomorrow 07:00"` or `2026-12-24T18:00`, in the zone of
-  the machine or of `--timezone`. It can also have an offset, as in `2026-12-24T18:00:00+01:00`, or be a duration:
+- `TIME` is a [time](../guides/cli.md#date-and-time-formats) such as `monday`, `"tomorrow 07:00"` or
+  `2026-12-24T18:00`, in the zone of the machine or of `--timezone`. It can also have an offset, as in
+  `2026-12-24T18:00:00+01:00`, or be a duration:
   `--since 2h` is two hours ago, and `--at 10m` is in ten minutes.
 """
 

@@ -8,8 +8,10 @@ from manual import markdown
 INTRODUCTION = """
 # Prometheus metrics
 
-Each process serves Prometheus metrics at `/metrics`. [Monitoring](../guides/operating/monitoring.md#metrics) shows how
-to collect them, and the [alerts](alerts.md) use them. For example, this query gives the failed runs per hour by reason:
+Each process serves Prometheus metrics at `/metrics`.
+[Monitoring](../guides/operating/monitoring.md#prometheus-metrics-and-grafana-dashboard) shows how to collect them, and
+the [alerts](../guides/operating/monitoring.md#prometheus-alerts) use them. For example, this query gives
+the failed runs per hour by reason:
 
 ```promql
 sum by (reason) (increase(punctual_runs_total{state="failed"}[1h]))

@@ -27,8 +27,8 @@ punctual config set PUNCTUAL_SHELL=on PUNCTUAL_TASK_MODULES=reports,cleanup
 
 If another app shares the environment, use `PUNCTUAL_DATABASE_URL`, `PUNCTUAL_DATABASE_READ_URL`, `PUNCTUAL_REDIS_URL`
 and `PUNCTUAL_SECRET_KEY`. They override the names without the prefix, which then
-[belong to your project](guides/install.md#your-projects-variables). Punctual ignores Celery's variables, such as
-`CELERY_BROKER_URL`, and leaves them to your targets.
+[belong to your project](guides/install.md#environment-variables-of-your-project). Punctual ignores Celery's
+variables, such as `CELERY_BROKER_URL`, and leaves them to your targets.
 """
 
 FOOTNOTE = "¹ `punctual server` and `script/server` start their own PostgreSQL and Redis, and create these secrets."

@@ -46,9 +46,7 @@ def test_the_help_uses_the_terms_of_the_field():
     assert re.findall(r"(?i)\b(?:by hand|at once|slots?|followers?|predecessors?|obstacles?|pages)\b", text) == []
 
 
-@pytest.mark.parametrize(
-    "name", ["guides/pages", "guides/forecast", "guides/cli", "guides/troubleshooting", "reference/command-line"]
-)
+@pytest.mark.parametrize("name", ["guides/pages", "guides/operating/scaling", "guides/cli", "guides/troubleshooting"])
 def test_the_guides_use_the_same_words(name):
     assert replaced_words((ROOT / f"docs/{name}.md").read_text()) == {}
 

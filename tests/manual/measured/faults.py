@@ -65,7 +65,8 @@ def table():
         if reasons:
             parts.append(markdown.wrap(f"**“{name}” missed its bound:** {reasons}."))
     if skipped := results.get(WORKERS_AWAY, {}).get("skipped_by_overlap"):
-        link = "[no worker reads the reports of Celery apps](../guides/app-outages.md#while-punctuals-workers-are-down)"
+        section = "../guides/app-outages.md#what-happens-while-punctuals-workers-are-down"
+        link = f"[no worker reads the reports of Celery apps]({section})"
         note = f"In “{WORKERS_AWAY}”, `overlap: skip` skipped {skipped:,} runs."
         parts.append(markdown.wrap(f"{note} That is expected while {link}."))
     machine = wording.machine(results[names[0]]["machine"])

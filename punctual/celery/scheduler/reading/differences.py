@@ -1,4 +1,4 @@
-"""The differences from `celery beat` that remain for an entry. `docs/guides/beat-differences.md` lists them."""
+"""The differences from `celery beat` that remain for an entry. `docs/guides/from-celery-beat.md` lists them."""
 
 import inspect
 from collections.abc import Iterator
