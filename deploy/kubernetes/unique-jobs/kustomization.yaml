@@ -1,5 +1,5 @@
 # Ends the name of each job in a hash of its content, as for a generated ConfigMap. An apply then never meets an earlier
-# job that it would have to change. Add `components: [../../unique-jobs]` to an overlay.
+# job that it would have to change. List it as the last component of the outermost overlay.
 # It is optional, because scripts for released versions wait for the jobs by name.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
