@@ -62,7 +62,7 @@ class RunSchema(RowSchema):
         allow_none=True, metadata={"description": "The name of the key or person that skipped the run in advance."}
     )
     missed = fields.Integer(
-        metadata={"description": "The number of earlier scheduled times that were missed, and that this run replaces."}
+        metadata={"description": "The number of other scheduled times that were missed, and have no run of their own."}
     )
     state = Choice(RunState, metadata={"description": "The state of the run.", meanings.KEY: meanings.RUN_STATE})
     reason = Choice(

@@ -44,8 +44,8 @@ class Fields(BaseModel):
     PUNCTUAL_SERVER_BEATS: Annotated[int, Field(ge=1, le=2)] = 2
     """The number of beats of `punctual server`, 1 or 2. For the service, the default is 1."""
     PUNCTUAL_WEB_PROCESSES: Annotated[int, Field(ge=1, le=64)] | None = None
-    """The number of web processes that serve requests, each with 16 threads. The default is 2, or 1 on a single CPU and
-    for the service."""
+    """The number of gunicorn workers in each web process, each with 16 threads. The default is 2, or 1 on a single CPU
+    and for the service."""
 
     SECRET_KEY: SecretStr | None = None
     """Signs sessions. It needs at least 32 characters. `PUNCTUAL_SECRET_KEY` overrides it."""
@@ -187,7 +187,8 @@ class Fields(BaseModel):
     """The minimum number of pool processes per worker. See
     [autoscaling](docs/guides/backlogs.md#autoscaling)."""
     PUNCTUAL_WORKER_MAX_PROCESSES: Annotated[int, Field(ge=1, le=256)] | None = None
-    """The concurrency of a worker: its maximum number of pool processes, and also of concurrent shell commands."""
+    """The maximum concurrency of plain functions per worker: its number of pool processes. It also applies
+    separately to shell commands."""
     PUNCTUAL_WORKER_MAX_TASKS_PER_CHILD: Annotated[int, Field(ge=1)] | None = None
     """The number of runs after which a pool process is
     [replaced](docs/guides/backlogs.md#recycle-processes-that-leak-memory). It covers plain functions, but not threaded

@@ -31,7 +31,7 @@ TEMPLATE = """\
 # Remove a # below, or run `punctual config set NAME=VALUE`, which also checks the value.
 # The page "Settings" of the manual lists all of them.
 
-# The address of the pages and the API. Without PORT, the server takes 8000, or another port if that one is in use.
+# The address of the web UI and the API. Without PORT, the server takes 8000, or another port if that one is in use.
 # HOST=127.0.0.1
 # PORT=8000
 
