@@ -20,6 +20,11 @@ def test_the_navigation_has_every_page_for_users_once():
     )
 
 
+def test_the_home_page_links_to_every_page_because_the_web_ui_has_no_navigation_for_them():
+    linked = re.findall(r"\]\(([^)#]+)", (DOCS / "index.md").read_text())
+    assert [page for page in PAGES if page not in linked and not page.startswith(FOR_CONTRIBUTORS)] == ["index.md"]
+
+
 @pytest.mark.parametrize("page", PAGES)
 def test_a_page_links_to_no_file_outside_the_site(page):
     links = re.findall(r"\]\((?!\w+:)([^)#]+)", (DOCS / page).read_text())
