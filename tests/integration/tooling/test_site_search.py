@@ -69,6 +69,8 @@ def test_the_search_of_the_manual_finds_the_right_page_first(search, word, path)
         ("Cancel a running job?", "guides/pause-and-cancel"),
         ("Use it with my Django app?", "guides/django"),
         ("Upgrade without downtime?", "upgrading"),
+        ("How do I cancel a running job?", "guides/pause-and-cancel"),
+        ("How do I get an email when a job fails?", "guides/notifications"),
     ],
 )
 def test_a_common_question_finds_its_page_among_the_first_three_hits(search, question, path):
