@@ -13,7 +13,12 @@ from prometheus_client.parser import text_string_to_metric_families
 from app.telemetry import metrics
 from punctual.cli.__main__ import main
 
-PUBLIC_MODULES = ("punctual", "punctual.celery", "punctual.errors", "punctual.types")
+PUBLIC_MODULES = ("punctual", "punctual.celery", "punctual.errors", "punctual.testing", "punctual.types")
+
+LAZY_NAMES = {"punctual.celery": ["Scheduler"]}
+"""Public names that a module imports on demand."""
+
+CONSTRUCTORS = ("__init__", "__new__")
 
 
 def command_lines(command=main, path="punctual"):
@@ -68,12 +73,17 @@ def import_lines():
     """Yield the public names of the client package, each with its parameters."""
     for module in map(importlib.import_module, PUBLIC_MODULES):
         own = [name for name, value in vars(module).items() if getattr(value, "__module__", "") == module.__name__]
-        for name in getattr(module, "__all__", own):
+        for name in [*getattr(module, "__all__", own), *LAZY_NAMES.get(module.__name__, ())]:
             value = getattr(module, name)
-            methods = inspect.getmembers(value, inspect.isfunction) if inspect.isclass(value) else ()
-            for path, member in [(name, value), *((f"{name}.{inner}", method) for inner, method in methods)]:
-                if not any(part.startswith("_") and part != "__init__" for part in path.split(".")):
+            for path, member in [(name, value), *((f"{name}.{inner}", method) for inner, method in _methods(value))]:
+                if not any(part.startswith("_") and part not in CONSTRUCTORS for part in path.split(".")):
                     yield " ".join([f"{module.__name__}:{path}", *parameters(member)])
+
+
+def _methods(value):
+    """Return the methods of a class by name, except those that it inherits from Celery."""
+    methods = inspect.getmembers(value, inspect.isfunction) if inspect.isclass(value) else ()
+    return [(name, method) for name, method in methods if not method.__module__.startswith("celery.")]
 
 
 def parameters(value):

@@ -36,6 +36,8 @@ def store(system, name, recurring_task):
         "task_with_reminder": fail_with_reminder(system, name),
         "disabled_and_paused": pause_disabled_entry(system, name),
         "shifted_placeholder": run_shifted_placeholder(system, name),
+        "omitted_header": create_task_without_header(system, name),
+        "jittered_day": create_jittered_task(system, name),
     }
 
 
@@ -213,3 +215,15 @@ def run_shifted_placeholder(system: System, name: str) -> str:
     system.post(f"/tasks/{task}/run")
     system.wait_for_new_run(task, ())
     return task
+
+
+def create_task_without_header(system, name):
+    """Create an HTTP task that omits a default header. Return its id."""
+    kwargs = {"url": "https://example.com/ping", "method": "POST", "headers": {"Idempotency-Key": None}}
+    return create_task(system, name, "no-key", target="http.request", kwargs=kwargs)
+
+
+def create_jittered_task(system, name):
+    """Create a command with jitter that prints the day before its planned time. Return its id."""
+    argv = ["echo", "{{planned_for-1d:%Y-%m-%d}}"]
+    return create_task(system, name, "jittered", target="shell.run", kwargs={"argv": argv}, jitter=3600)

@@ -13,7 +13,7 @@ import releases
 from releases import interface, shop
 from releases.comparison import known_part
 from releases.system import System
-from support import database_clock
+from support import database_clock, receivers
 from support.stores import DATABASE, need, new_database, poll
 
 from app import settings
@@ -30,6 +30,7 @@ since_0_3 = pytest.mark.parametrize("release", releases.NAMES[2:], indirect=True
 since_0_4 = pytest.mark.parametrize("release", releases.NAMES[3:], indirect=True)
 since_0_5 = pytest.mark.parametrize("release", releases.NAMES[4:], indirect=True)
 since_0_6 = pytest.mark.parametrize("release", releases.NAMES[5:], indirect=True)
+since_0_7 = pytest.mark.parametrize("release", releases.NAMES[6:], indirect=True)
 
 
 @pytest.fixture(scope="module", params=releases.NAMES)
@@ -272,6 +273,30 @@ def test_a_stored_shift_inserts_the_day_before_the_slot(release: str, system: Sy
     task = releases.expected(release)["shifted_placeholder"]
     id_ = system.post(f"/tasks/{task}/run")["id"]
     system.wait_for_new_run(task, system.stored["runs"])
+    run = system.get(f"/runs/{id_}")
+    slot = datetime.fromisoformat(run["scheduled_for"]).astimezone(ZoneInfo("Europe/Berlin"))
+    assert run["result"]["stdout"].strip() == str(slot.date() - timedelta(days=1))
+
+
+@since_0_7
+def test_a_stored_null_omits_its_header(release, system):
+    task = releases.expected(release)["omitted_header"]
+    with receivers.sink() as sink:
+        kwargs = system.get(f"/tasks/{task}")["kwargs"] | {"url": sink.url}
+        system.post(f"/tasks/{task}/run", kwargs=kwargs)
+        system.wait_for_new_run(task, ())
+    [(_, headers, _)] = sink.posts
+    assert "Idempotency-Key" not in headers
+
+
+@since_0_7
+def test_a_stored_jitter_keeps_its_slot_and_its_planned_day(release, system):
+    expected = releases.expected(release)
+    task = expected["jittered_day"]
+    system.post(f"/tasks/{task}/pause")
+    assert system.post(f"/tasks/{task}/resume")["next_run_at"] == expected["tasks"][task]["next_run_at"]
+    id_ = system.post(f"/tasks/{task}/run")["id"]
+    system.wait_for_new_run(task, ())
     run = system.get(f"/runs/{id_}")
     slot = datetime.fromisoformat(run["scheduled_for"]).astimezone(ZoneInfo("Europe/Berlin"))
     assert run["result"]["stdout"].strip() == str(slot.date() - timedelta(days=1))
