@@ -10,7 +10,7 @@ from zoneinfo import ZoneInfo
 import kombu
 import pytest
 import releases
-from releases import interface, shop
+from releases import field_types, interface, shop
 from releases.comparison import known_part
 from releases.system import System
 from support import database_clock, receivers
@@ -324,6 +324,12 @@ def test_no_route_or_field_has_disappeared(release, client):
     released = interface.rest_names(json.loads((releases.FOLDER / release / "openapi.json").read_bytes()))
     missing = released - interface.rest_names(client.get("/api/v1/openapi.json").json)
     assert sorted(name for name in missing if not name.endswith(EXCEPTIONS)) == []
+
+
+@since_0_7
+def test_no_response_has_gained_an_enum_value_and_no_field_has_another_type(release, client):
+    released = json.loads((releases.FOLDER / release / "openapi.json").read_bytes())
+    assert field_types.find_breaks(released, client.get("/api/v1/openapi.json").json) == []
 
 
 def test_no_flag_has_disappeared(release):
