@@ -185,11 +185,12 @@ def test_the_overlay_upgrades_from_the_previous_release_by_one_apply(node, plain
         images.add_punctual(archive, node, previous, "previous")
     jobs = "job/punctual-release job/punctual-broker-users"
     cluster.kubectl("apply -k", overlay.write(tmp_path / "previous", previous, "previous"))
+    cluster.kubectl(f"patch {jobs} --patch", '{"spec": {"ttlSecondsAfterFinished": 3600}}')
     cluster.kubectl(f"wait --timeout=10m --for=condition=complete {jobs}")
     assert_runs_image(cluster, "previous")
     workload = Workload(cluster, f"{images.REPOSITORY}:first", manifests.secret("punctual-web")["PUNCTUAL_ADMIN_KEY"])
 
-    # The jobs of 0.6.0 stay for an hour. Until then, Kubernetes refuses new jobs of the same names.
+    # While the old jobs exist, Kubernetes refuses new jobs of the same names.
     working = cluster.ready_pods()
     refused = cluster.kubectl("apply -k", overlay.write(tmp_path / "refused", ROOT, "first"), check=False)
     assert "field is immutable" in refused.stderr

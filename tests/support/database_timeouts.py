@@ -14,7 +14,7 @@ def lift():
     from app.db import engine, guard, session  # noqa: PLC0415 - only after the environment is set
     from app.redis import clients  # noqa: PLC0415
 
-    _patch.setattr(clients, "SHORT_TIMEOUT", SECONDS, raising=False)  # 0.6.0 lacks the name
+    _patch.setattr(clients, "SHORT_TIMEOUT", SECONDS)
     _patch.setattr(guard, "TIMEOUT_SECONDS", float(SECONDS))
     _patch.setitem(engine.CONNECT_ARGS, "connect_timeout", SECONDS)
     for options in (engine.DEFAULT_OPTIONS, engine.LOOKUP_OPTIONS):

@@ -240,7 +240,7 @@ def test_an_omitted_header_survives_an_export(*, system, enter, punctual, tmp_pa
 
 
 @pytest.mark.thorough
-def test_a_header_cannot_be_omitted_if_http_or_an_old_worker_needs_it(system, enter):
+def test_a_header_cannot_be_omitted_if_http_needs_it(system, enter):
     enter("rest", ROWS["JSON body"])
     task = system.get("/tasks/by-name/rest")
     path, url = f"/api/v1/tasks/{task['id']}", task["kwargs"]["url"]
@@ -248,8 +248,8 @@ def test_a_header_cannot_be_omitted_if_http_or_an_old_worker_needs_it(system, en
         assert system.client.patch(path, json={"kwargs": {"url": url, "headers": {name: None}}}).status_code == 422
     add_node("worker", processes=1, release=releases.PREVIOUS)
     for call in ({"kwargs": {"url": url, "headers": OMITTED}}, {"args": [url, "POST", OMITTED], "kwargs": {}}):
-        assert "Finish the upgrade" in system.client.patch(path, json=call).text
-        assert "Finish the upgrade" in system.client.post(f"{path}/run", json=call).text
+        assert system.client.patch(path, json=call).status_code == 200
+        assert system.client.post(f"{path}/run", json=call).status_code == 202
 
 
 @pytest.mark.thorough
