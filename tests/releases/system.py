@@ -32,6 +32,7 @@ class System(ExitStack):
             "SECRET_KEY": KEY,
             "PUNCTUAL_ADMIN_KEY": KEY,
             "PUNCTUAL_ASYNC_PROCESSES": "1",
+            "PUNCTUAL_HTTP_ALLOW_PRIVATE": "on",
             "PUNCTUAL_RETENTION_DAYS": "0",
             "PUNCTUAL_SHELL": "1",
             "PUNCTUAL_EXTERNAL_TARGETS": "shop.*@shop",
