@@ -31,7 +31,7 @@ PREPARATION = (
     "UPDATE tasks SET version = version + 1000, synced_version = 0",
     # The broker may or may not hold the messages of these runs. If it does, the run is claimed by the first message.
     "UPDATE runs SET state = 'pending' WHERE state = 'queued'",
-    "UPDATE runs SET published_at = NULL, batch_id = NULL WHERE state = 'pending'",
+    "UPDATE runs SET published_at = NULL WHERE state = 'pending'",
     # These rows describe the processes at the time of the backup. The runs that they were executing count as lost,
     # because their heartbeats are old.
     "DELETE FROM nodes",

@@ -67,7 +67,7 @@ class Survey(Base):
     unserved_queues: Mapped[list[Any]] = mapped_column(server_default=text("'[]'::jsonb"))
     """The queues that have tasks, but had no worker at the last check. Read them with `nodes.UNSERVED_QUEUES`."""
     offers: Mapped[JSON]
-    """Only beats of 0.6.0 use this column and the next two."""
+    """This column and the next two only show whether 0.6.0 has stored the obstacles."""
     stale_queues: Mapped[list[Any]]
     checked_name: Mapped[str]
     failing_digest: Mapped[str | None]

@@ -6,6 +6,7 @@ from uuid import UUID
 
 from sqlalchemy import (
     BigInteger,
+    Column,
     Double,
     Index,
     PrimaryKeyConstraint,
@@ -158,8 +159,6 @@ class Task(Base):
             postgresql_where=text("state = 'completed' AND labels ->> 'owner' IS NULL"),
         ),
         Index("ix_tasks_deleted_at", "updated_at", "id", postgresql_where=text("state = 'deleted'")),
-        # only for the retention job of 0.6.0
-        Index("ix_tasks_ended", "updated_at", postgresql_where=text("state IN ('completed', 'deleted')")),
         # for the list and the number of tasks in each state, together with `ix_tasks_due`
         Index("ix_tasks_state", "state", "created_at", "id", postgresql_where=text("state <> 'active'")),
         # due tasks in order, for the overdue sweep and to rebuild the Redis schedule
@@ -311,8 +310,6 @@ class Run(Base):
     fired_at: Mapped[datetime]
     published_at: Mapped[datetime | None]
     """When the run was last sent to the broker. For a pending run, when a process last reserved it."""
-    batch_id: Mapped[UUID | None]
-    """Only beats of 0.3.0 and earlier use it."""
     started_at: Mapped[datetime | None]
     """When the first attempt started. Lateness is measured from this time."""
     attempt_started_at: Mapped[datetime | None]
@@ -347,7 +344,9 @@ class Run(Base):
     result: Mapped[Any | None] = mapped_column(JSONB(none_as_null=True))
     error: Mapped[JSON | None] = mapped_column(JSONB(none_as_null=True))
 
+    __mapper_args__ = {"exclude_properties": ["batch_id"]}  # noqa: RUF012 - SQLAlchemy declares its type
     __table_args__ = (
+        Column("batch_id", Uuid()),  # unused, but the processes of 0.7.0 select it
         PrimaryKeyConstraint("id", "scheduled_for"),
         UniqueConstraint("task_id", "scheduled_for", name="uq_runs_task_slot"),
         one_of("state", enums.RunState),

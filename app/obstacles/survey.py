@@ -10,9 +10,9 @@ from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.orm import Session
 
 from app import clock, db, models
-from app.enums import NodeKind, ObstacleKind
+from app.enums import ObstacleKind
 from app.models import Survey, Task, TaskObstacle
-from app.monitoring import nodes, offers
+from app.monitoring import offers
 from app.monitoring.obstacle import Obstacle
 from app.obstacles import changes, files, rules, task_groups
 from app.obstacles.task_groups import FIRST_ID, Group
@@ -32,7 +32,7 @@ MAX_GROUPS = 50
 """Maximum number of groups in a batch. Each needs a query."""
 
 OLD_COLUMNS: Mapping[str, Any] = {"offers": {}, "stale_queues": ["*"], "checked_name": ""}
-"""The values with which a beat of 0.6.0 checks all tasks, as it must after a rollback."""
+"""Other values in these columns show that a beat of 0.6.0 has stored the obstacles."""
 
 Absences = dict[str, float | None]
 """The digests of a queue's offers, each with None or the timestamp since which it is absent."""
@@ -64,11 +64,6 @@ def lock(session: Session) -> Survey | None:
 
 def advance(session: Session, now: datetime, survey: Survey) -> Progress:
     """Check a batch of changed tasks, and a batch of the tasks whose workers have changed."""
-    if _has_old_beat(session, now):
-        # That beat checks the tasks. In turns, each of the two would make the other begin again, without an end.
-        db.join_by_key(session, in_index_order=True)
-        _update_offers(session, now, survey)
-        return Progress(0, has_more=False)
     # before the offers are read, so that a task for a new target is not compared with earlier workers
     changed = list(session.scalars(_TAKE_CHANGED, {"limit": BATCH}))
     db.join_by_key(session, in_index_order=True)
@@ -103,11 +98,6 @@ def delete_ended(session: Session, _now: datetime) -> int:
 def recheck_files(session: Session) -> int:
     """Mark a batch of the tasks that lack a file as changed, because nothing announces a new file."""
     return db.execute(session, _RECHECK, {"kind": str(ObstacleKind.MISSING_FILE), "limit": BATCH}).rowcount
-
-
-def _has_old_beat(session: Session, now: datetime) -> bool:
-    """Return whether a beat of 0.6.0 is alive."""
-    return any(beat.details.get("release") == [0, 6] for beat in nodes.present(session, NodeKind.BEAT, now))
 
 
 def _take_over(survey: Survey) -> None:

@@ -56,15 +56,13 @@ def test_a_restored_database_has_the_same_content_and_can_be_used(
     client, task, backup_file, run, folder, database, empty
 ):
     with db.transaction() as session:
-        session.execute(text("UPDATE runs SET state = 'queued', published_at = now(), batch_id = gen_random_uuid()"))
+        session.execute(text("UPDATE runs SET state = 'queued', published_at = now()"))
         session.execute(text("UPDATE tasks SET synced_version = version"))
     restore.restore(empty, backup.make_backup(database, folder))
     assert ask(empty, "SELECT name FROM tasks ORDER BY created_at") == ask(
         database, "SELECT name FROM tasks ORDER BY created_at"
     )
-    assert ask(empty, "SELECT id::text, state, published_at, batch_id FROM runs") == [
-        (run["id"], "pending", None, None)
-    ]
+    assert ask(empty, "SELECT id::text, state, published_at FROM runs") == [(run["id"], "pending", None)]
     assert ask(empty, "SELECT DISTINCT synced_version, version > 1000 FROM tasks") == [(0, True)]
     assert ask(empty, "SELECT count(*) FROM nodes") == [(0,)]
     definers = "SELECT proname FROM pg_proc WHERE prosecdef AND has_function_privilege('public', oid, 'EXECUTE')"

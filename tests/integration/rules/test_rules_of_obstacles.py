@@ -4,7 +4,6 @@ from dataclasses import replace
 
 import pytest
 from sqlalchemy import text, true
-from support.browsing import add_node
 from support.obstacles import CASES, MONTHLY, PAY, PAY_RENAMED, UNFIT, check, deploy, obstacles_of, payroll, wait_for
 from support.system import connected_app
 from support.system.worker import TARGETS
@@ -12,7 +11,7 @@ from support.system.worker import TARGETS
 from app import db, settings, shards
 from app.access.actors import Actor
 from app.enums import ObstacleKind, Role, Via
-from app.monitoring import nodes, offers
+from app.monitoring import offers
 from app.obstacles import preview, survey
 from app.queries import obstacles
 from app.queries.matching import task_terms
@@ -251,7 +250,7 @@ OLD_CHECK = """
 """
 
 
-def test_the_findings_of_a_beat_of_the_previous_release_are_replaced(system):
+def test_the_findings_of_a_beat_of_0_6_are_replaced(system):
     task = system.create(
         target="http.request", kwargs={"url": "https://example.com/{{caused_by.run}}"}, schedule=MONTHLY
     )
@@ -265,20 +264,3 @@ def test_the_findings_of_a_beat_of_the_previous_release_are_replaced(system):
     with db.transaction() as session:
         survey.delete_ended(session, db.now(session))
         assert session.scalars(text("SELECT kind FROM obstacles")).all() == ["placeholder"]
-
-
-def test_a_live_beat_of_the_previous_release_checks_the_tasks_alone(system):
-    wrong = system.create(
-        target="http.request", kwargs={"url": "https://example.com/{{caused_by.run}}"}, schedule=MONTHLY
-    )
-    check(system)
-    add_node("beat", "beat@old", release=(0, 6))
-    db.run_in_transaction(lambda session: session.execute(text(OLD_CHECK)))
-    unserved = system.create(queue="reports", schedule=MONTHLY)
-    assert check(system) == 0
-    with db.transaction() as session:
-        assert session.scalar(text("SELECT stale_queues FROM survey")) == [], "it would check all tasks again"
-    assert [each["kind"] for each in obstacles_of(system, unserved)] == ["no_worker"]
-    db.run_in_transaction(lambda session: nodes.remove(session, "beat@old"))
-    check(system)
-    assert [each["kind"] for each in obstacles_of(system, wrong)] == ["placeholder"]
