@@ -16,7 +16,7 @@ from sqlalchemy import text
 
 from app import clock, db
 from app.dispatch import batching
-from app.messages import ASYNC_CANARY, CANARY, HTTP_REQUEST, LineKey, Message
+from app.messages import ASYNC_CANARY, CANARY, HTTP_REQUEST, MAY_OVERTAKE, SYSTEM_PREFIX, LineKey, Message
 from app.runs import recent_months
 from app.runs.attempts import claims
 
@@ -189,7 +189,10 @@ _CANDIDATES = f"""
     {_FROM_LINE}
 """
 
-# A run must not overtake an older run of its task. For the range, see `run_conditions.open_runs`. With NOT EXISTS,
+# All deliveries of a target share one task, so an alert would wait for those of all other contacts.
+_MAY_OVERTAKE = f"starts_with(target, '{SYSTEM_PREFIX}') AND kwargs -> 'notice' ? '{MAY_OVERTAKE}'"
+
+# No other run may overtake an older run of its task. For the range, see `run_conditions.open_runs`. With NOT EXISTS,
 # PostgreSQL may first read all open runs of the task. A run under a limit passes its turn to the oldest run of that
 # limit in its line. For that one, the range and the order leave PostgreSQL only the index `ix_runs_admitted`.
 _NEWEST = f"""
@@ -198,7 +201,7 @@ _NEWEST = f"""
             {_CANDIDATES} ORDER BY {_SENT_AT} DESC, scheduled_for DESC
             LIMIT newest * size + {MAX_SKIPPED} FOR UPDATE SKIP LOCKED
         ) AS candidate
-        WHERE "limit" IS NOT NULL OR (
+        WHERE "limit" IS NOT NULL OR {_MAY_OVERTAKE} OR (
             SELECT id FROM runs WHERE task_id BETWEEN candidate.task_id AND candidate.task_id AND finished_at IS NULL
                 AND {_IN_MONTHS}
                 AND CASE WHEN scheduled_for < slot THEN state IN ('pending', 'queued') AND waits_for IS NULL END

@@ -78,6 +78,8 @@ class RecentNotifications:
 
     count: int = 0
     last_at: datetime | None = None
+    has_unclaimed: bool = False
+    """Whether one of their deliveries waits for a worker."""
 
 
 def audience(notify: Mapping[str, Any] | None, config: Settings) -> Audience:

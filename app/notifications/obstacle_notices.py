@@ -24,9 +24,6 @@ from app.queries import obstacles
 from app.queries.obstacles import Cause
 from app.shards import availability
 
-MAX_CONTACTS = 50
-"""Contacts to notify in one transaction."""
-
 
 class _Findings(NamedTuple):
     """The obstacles of one shard."""
@@ -77,17 +74,17 @@ def _notify(session: Session, now: datetime, survey: Survey, rows: Collection[An
         for contact in _contacts(row.notify, row.kind):
             if contact.key not in notified.get(row.message, ()):
                 obstacles.merge(by_contact[contact], obstacles.read_cause(row))
-    messages: list[Message] = []
+    composed: list[delivery_runs.Addressed] = []
     for contact, causes in by_contact.items():
         due = [cause for cause in causes.values() if cause.since and abs(now - cause.since) >= surveys.LASTING]
-        if not due or len(messages) >= MAX_CONTACTS:
+        if not due or len(composed) >= delivery_runs.BATCH:
             continue
         due = sorted(due, key=lambda cause: (-cause.count, cause.obstacle.message))
-        messages += delivery_runs.create(session, now, contact, _compose(now, due))
+        composed.append(delivery_runs.Addressed(contact, _compose(now, due)))
         for cause in due:
             notified.setdefault(cause.obstacle.message, set()).add(contact.key)
     survey.notified = {message: sorted(keys) for message, keys in notified.items()}
-    return messages
+    return delivery_runs.create_all(session, now, composed)
 
 
 def _contacts(notify: Mapping[str, Any] | None, kind: str) -> set[Audience]:

@@ -4,9 +4,9 @@ from app import clock, db, shards
 from app.broker import publisher
 from app.dispatch import publishing
 from app.monitoring import bursts
-from app.notifications import obstacle_notices
+from app.notifications import delivery_runs, obstacle_notices
 from app.obstacles import files, predecessors, survey
-from beat.chores.turns import Chore, ChoreThread, TurnResult
+from beat.chores.turns import Chore, ChoreThread, TurnResult, batch_result
 
 START_DELAY = 15.0
 """Seconds before the first check, in which the workers that start together with this beat announce themselves."""
@@ -40,7 +40,7 @@ class ObstacleChores(ChoreThread):
     def notify_obstacles(self) -> TurnResult:
         notices = obstacle_notices.create()
         publishing.send(self.publisher.publish, notices)
-        return TurnResult(len(notices), more=len(notices) >= obstacle_notices.MAX_CONTACTS)
+        return batch_result(len(notices), delivery_runs.BATCH)
 
 
 def find_obstacles() -> TurnResult:

@@ -29,6 +29,9 @@ POLL_INTERVAL = 5.0
 BUSY_INTERVAL = 1.0
 """Seconds between these queries while notifications are being sent."""
 
+SENDING_INTERVAL = 0.1
+"""Seconds until the next query after one that has started a notification, because further ones may wait."""
+
 MAX_SENDING = 4
 """Maximum number of notifications of one target to send at once. Each one to a channel needs a process."""
 
@@ -44,15 +47,22 @@ class Notifier(Routine):
         super().__init__("notifier", POLL_INTERVAL, self.step, log, pauses_first=True)
         self.senders: dict[str, threading.Thread] = {}
         """The thread of each busy receiver. It is named after its target."""
+        self.has_started = False
+        """Whether the last step has started a notification."""
+        self.newest_first = False
+        """Alternates, so that a new alert does not wait for a whole backlog."""
 
     def next_pause(self) -> float:
+        if self.has_started:
+            return SENDING_INTERVAL
         return BUSY_INTERVAL if self.senders else self.interval
 
     def step(self) -> list[threading.Thread]:
         """Start to send one notification to each receiver that is not busy. Return the new threads."""
         self.senders = {receiver: thread for receiver, thread in self.senders.items() if thread.is_alive()}
+        self.has_started = False
         with db.lookups() as session:
-            unclaimed = delivery_runs.unclaimed(session)
+            unclaimed = delivery_runs.unclaimed(session, MAX_SENDING, newest_first=self.newest_first)
         started = []
         for receiver, message in unclaimed.items():
             sending = sum(thread.name == message.target for thread in self.senders.values())
@@ -61,6 +71,9 @@ class Notifier(Routine):
                 thread.start()
                 self.senders[receiver] = thread
                 started.append(thread)
+        if started:
+            self.has_started = True
+            self.newest_first = not self.newest_first
         return started
 
 
