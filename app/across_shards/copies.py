@@ -21,6 +21,9 @@ from app.shards import layout, sessions
 from app.tasks import chains
 from app.tasks.calendars import calendars
 
+LIMITS_BATCH = 500
+"""Maximum number of limits that one transaction copies, and that it deletes."""
+
 log = logging.getLogger(__name__)
 
 
@@ -37,18 +40,30 @@ def update_all(unpaused_limit: str | None = None) -> None:
 
 def update_limits(unpaused: str | None = None) -> int:
     """Give the current shard the limits of the first one. Return the number of changes."""
+    total = count = _update_some_limits(unpaused)
+    while count >= LIMITS_BATCH:
+        count = _update_some_limits(unpaused)
+        total += count
+    return total
+
+
+def _update_some_limits(unpaused: str | None) -> int:
     query = select(Limit.name, Limit.concurrency, Limit.per_second).where(~Limit.name.startswith(limits.RETRY_PREFIX))
     with db.transaction() as session:
         db.lock(session, db.Lock.LIMITS)  # before the reading, so that an older copy never replaces a newer one
         wanted, present = set(_read_first(query)), set(session.execute(query))
-        for limit in wanted - present:
-            values = limit._asdict() | {"next_at": db.now(session), "paused_until": None}
-            session.execute(upsert(Limit).values(values).on_conflict_do_update(index_elements=["name"], set_=values))
-        if removed := {limit.name for limit in present} - {limit.name for limit in wanted}:
+        changed = sorted(wanted - present, key=lambda limit: limit.name)[:LIMITS_BATCH]
+        if changed:
+            reset = {"next_at": db.now(session), "paused_until": None}
+            copy = upsert(Limit).values([limit._asdict() | reset for limit in changed])
+            columns = {name: copy.excluded[name] for name in ("concurrency", "per_second", *reset)}
+            session.execute(copy.on_conflict_do_update(index_elements=["name"], set_=columns))
+        removed = sorted({limit.name for limit in present} - {limit.name for limit in wanted})[:LIMITS_BATCH]
+        if removed:
             session.execute(delete(Limit).where(Limit.name.in_(removed)))
         if unpaused:
             session.execute(update(Limit).where(Limit.name == unpaused).values(paused_until=None))
-    return len(wanted - present) + len(removed)
+    return len(changed) + len(removed)
 
 
 def update_calendars() -> int:

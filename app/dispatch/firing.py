@@ -24,6 +24,7 @@ from sqlalchemy import (
     ColumnElement,
     DateTime,
     Integer,
+    Text,
     Uuid,
     any_,
     bindparam,
@@ -223,13 +224,13 @@ def _auto_pause(session: Session, now: datetime, reasons: Mapping[UUID, str]) ->
 
     `auto_pause_reason` identifies these tasks. Their note does not, because a person could write the same text.
     """
-    for task_id, reason in reasons.items():
-        note = {"note": f"Paused by Punctual: {reason}", "auto_pause_reason": reason, "maintenance": None}
-        values = note | {"state": TaskState.PAUSED, "version": Task.version + 1, "updated_at": now}
-        session.execute(update(Task).where(Task.id == task_id).values(values))
+    if not reasons:
+        return
     problems = [
         incidents.Problem(task_id=task_id, note=f"Paused by Punctual: {why}") for task_id, why in reasons.items()
     ]
+    values = db.table_values("paused", id=reasons, reason=reasons.values(), note=(each.note for each in problems))
+    session.execute(_AUTO_PAUSE.values(updated_at=now), values)
     incidents.report(session, IncidentKind.PAUSED, problems)
 
 
@@ -282,4 +283,17 @@ _LOCK_OVERDUE = union_all(
 # No index has both `id` and `version`. With `id` alone, PostgreSQL might read a whole index.
 _EXISTING = select(Task.id, Task.version).where(_HAS_ID)
 _SYNC_AGAIN = update(Task).where(_HAS_ID).values(synced_version=0)
+_paused = db.parameter_table("paused", id=Uuid(), reason=Text(), note=Text())
+_AUTO_PAUSE = (
+    update(Task)
+    .where(Task.id == _paused.c.id)
+    .values(
+        state=TaskState.PAUSED,
+        note=_paused.c.note,
+        auto_pause_reason=_paused.c.reason,
+        maintenance=None,
+        version=Task.version + 1,
+    )
+    .execution_options(synchronize_session="fetch")  # a request may have loaded the task that it fires
+)
 _HAS_FUTURE_RUNS = select(func.min(Run.scheduled_for).is_not(None)).where(Run.scheduled_for > bindparam("future"))

@@ -13,7 +13,7 @@ second are sent ahead, and late starts delay the next ones.
 
 import math
 from collections import Counter
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
@@ -33,6 +33,9 @@ from app.monitoring import nodes, offers
 
 BATCH = 500
 """Maximum number of runs that start in one transaction."""
+
+MAX_MISSING_ROUNDS = 5
+"""Queries that may find further missing targets, before one reads the targets of all waiting runs."""
 
 BURST = timedelta(seconds=0.1)
 """If the last check was longer ago than this, the starts that `per_second` permitted before are lost. So a second never
@@ -202,14 +205,22 @@ def _lock_waiting(session: Session, free: Mapping[str, Any]) -> Sequence[Any]:
     """Lock the first waiting runs that a worker could start. Query again without each missing target that appears."""
     served = _read_served(session)
     missing: list[str] = []
+    rounds = 0
     while True:
         runs = db.execute(session, _LOCK_WAITING, {**free, "served": sorted(served), "missing": missing}).all()
-        found = {
-            f"{run.queue} {run.target}" for run in runs if offers.is_missing(run.target, served.get(run.queue, ()))
-        }
+        found = _find_missing(runs, served)
         if not found:
             return runs
+        rounds += 1
+        if rounds == MAX_MISSING_ROUNDS:
+            routes = select(Run.queue, Run.target).where(run_conditions.waits_for(Wait.LIMIT))
+            found |= _find_missing(session.execute(routes.where(Run.limit.in_(free["free_limit"])).distinct()), served)
         missing += found
+
+
+def _find_missing(runs: Iterable[Any], served: Mapping[str, Sequence[offers.Offer]]) -> set[str]:
+    """Return the queue and the target of the runs whose target no worker of their queue has."""
+    return {f"{run.queue} {run.target}" for run in runs if offers.is_missing(run.target, served.get(run.queue, ()))}
 
 
 def find_stranded(session: Session) -> list[RunReference]:

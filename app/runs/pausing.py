@@ -1,36 +1,50 @@
 """Pause tasks that keep failing, if they have `pause_after_failures`."""
 
-from sqlalchemy import func, select
+from sqlalchemy import select, text
 from sqlalchemy.orm import Session
 
-from app.enums import IncidentKind, RunState, TaskState
+from app import db
+from app.enums import IncidentKind, TaskState
 from app.messages import RunReference
-from app.models import Run, Task
+from app.models import Task
 from app.monitoring import incidents
 from app.monitoring.incidents import Problem
 
 
-def pause_if_failing(session: Session, reference: RunReference) -> None:
-    """Pause the task of a failed run if its newest runs have all failed since it was last changed.
+def pause_if_failing(session: Session, *failed: RunReference) -> None:
+    """Pause the task of each failed run if its newest runs have all failed since it was last changed.
 
-    The row of the task is locked first. If two runs fail at the same moment, the second transaction sees both failures.
+    The rows of the tasks are locked first. If two runs fail at the same moment, the second transaction sees both
+    failures. The order of the locks prevents a deadlock.
     """
-    task = session.scalars(
-        select(Task).where(Task.id == reference.task).with_for_update().execution_options(populate_existing=True)
-    ).one()
-    if task.state != TaskState.ACTIVE or task.pause_after_failures is None:
+    if not failed:
         return
-    ended = select(Run.state).where(
-        Run.task_id == reference.task,
-        Run.state.in_([RunState.SUCCEEDED, RunState.FAILED]),
-        Run.finished_at > task.updated_at,
-    )
-    newest = session.scalars(ended.order_by(Run.scheduled_for.desc()).limit(task.pause_after_failures)).all()
-    if newest.count(RunState.FAILED) == task.pause_after_failures:
-        count = "run" if len(newest) == 1 else f"{len(newest)} runs"
+    by_task = {reference.task: reference for reference in failed}
+    locked = select(Task).where(Task.id.in_(by_task)).order_by(Task.id).with_for_update()
+    tasks = {task.id: task for task in session.scalars(locked.execution_options(populate_existing=True))}
+    problems = []
+    for task_id, now in db.execute(session, _FIND_FAILING, {"ids": list(tasks)}).all():
+        task, reference = tasks[task_id], by_task[task_id]
+        count = "run" if task.pause_after_failures == 1 else f"{task.pause_after_failures} runs"
         task.state, task.note = TaskState.PAUSED, f"Paused by Punctual: its last {count} failed."
         task.maintenance = None  # an earlier release leaves it behind when it resumes a task
         task.version += 1
-        task.updated_at = func.statement_timestamp()
-        problem = Problem(task_id=reference.task, run_id=reference.run, slot=reference.slot, note=task.note)
-        incidents.report(session, IncidentKind.PAUSED, [problem])
+        task.updated_at = now
+        problems.append(Problem(task_id=task_id, run_id=reference.run, slot=reference.slot, note=task.note))
+    incidents.report(session, IncidentKind.PAUSED, problems)
+
+
+# OFFSET makes PostgreSQL look up each task by its id, instead of reading all active ones.
+_FIND_FAILING = text("""
+    SELECT wanted.id, statement_timestamp()
+    FROM unnest(CAST(:ids AS uuid[])) AS wanted (id),
+    LATERAL (SELECT state, updated_at, pause_after_failures AS needed FROM tasks WHERE id = wanted.id OFFSET 0) AS task
+    WHERE task.state = 'active' AND needed = (
+        SELECT count(*) FILTER (WHERE newest.state = 'failed')
+        FROM (
+            SELECT runs.state FROM runs
+            WHERE task_id = wanted.id AND runs.state IN ('succeeded', 'failed') AND finished_at > task.updated_at
+            ORDER BY scheduled_for DESC LIMIT coalesce(needed, 0)
+        ) AS newest
+    )
+""")

@@ -141,10 +141,10 @@ def record(
         values |= db.table_values("new", planned_for=(run.planned_for for run in new_runs))
     statement = _record_statement(has_moved=has_moved, replaces_skipped=replaces_skipped)
     recorded = {run_id for (run_id,) in statement(values | {"at": now, "starter": started_by}, session)}
-    for run in new_runs:
-        if run.skipped_by and run.id in recorded:  # so rare that the INSERT of a burst does not carry the column
-            is_run = (Run.id == run.id) & (Run.scheduled_for == run.slot)
-            db.execute(session, update(Run).where(is_run).values(skipped_by=run.skipped_by), {})
+    # so rare that the INSERT of a burst does not carry the column
+    if skipped := [run for run in new_runs if run.skipped_by and run.id in recorded]:
+        rows = [{"id": run.id, "scheduled_for": run.slot, "skipped_by": run.skipped_by} for run in skipped]
+        session.execute(update(Run), rows)
     db.after_commit(session, partial(_count_new_runs, [run for run in new_runs if run.id in recorded]))
     # the rollups of recent slots are still open, so runs that are recorded on time need no further statement
     rollups.reopen(session, [run.slot for run in new_runs if run.slot < now - rollups.OPEN_FOR and run.id in recorded])

@@ -5,6 +5,7 @@ for MAX_WAIT. With `punctual_fallback`, it is open only until FIRING_TIME after 
 confirmed. The process sends only later slots, see `punctual.celery.scheduler.handover`.
 """
 
+from collections.abc import Collection
 from datetime import datetime, timedelta
 
 from sqlalchemy import case, func, select, update
@@ -62,7 +63,15 @@ def hold(session: Session, now: datetime, source: str) -> bool:
 
 
 def has_fallback(session: Session, source: str) -> bool:
-    return session.scalar(select(SourceGate.open_until).where(SourceGate.source == source)) is not None
+    return bool(with_fallback(session, [source]))
+
+
+def with_fallback(session: Session, sources: Collection[str]) -> set[str]:
+    """Return those of these sources whose app has a fallback."""
+    if not sources:
+        return set()
+    query = select(SourceGate.source).where(SourceGate.source.in_(sources), SourceGate.open_until.is_not(None))
+    return set(session.scalars(query))
 
 
 def is_closed(session: Session, source: str) -> bool:

@@ -1,12 +1,13 @@
 """Shows whether a source is still followed, and opens incidents if it is not."""
 
+from collections.abc import Collection
 from datetime import datetime, timedelta
 from typing import NamedTuple
 
-from sqlalchemy import select
+from sqlalchemy import Text, select
 from sqlalchemy.orm import Session
 
-from app import models, shards
+from app import db, models, shards
 from app.json_values import format_time
 from app.messages import SYSTEM_PREFIX
 from app.models import Source, SourceEntry, Task
@@ -56,9 +57,16 @@ def is_silent(source: Source, now: datetime) -> bool:
     return source.released_at is None and source.compared_at < now - MAX_SILENCE
 
 
-def has_tasks(session: Session, name: str) -> bool:
-    query = select(Task.id).join(SourceEntry, SourceEntry.task_id == Task.id).where(SourceEntry.source == name)
-    return any(shards.ask_each(session, lambda each: each.scalar(query.where(models.is_in_use(Task)).limit(1))))
+def with_tasks(session: Session, names: Collection[str]) -> set[str]:
+    """Return those of these sources that have an active or paused task in any shard."""
+    if not names:
+        return set()
+    wanted = db.parameter_table("wanted", source=Text())
+    tasks = select(Task.id).join(SourceEntry, SourceEntry.task_id == Task.id).where(models.is_in_use(Task))
+    first_task = tasks.where(SourceEntry.source == wanted.c.source).limit(1).scalar_subquery()
+    query = select(wanted.c.source).where(first_task.is_not(None))
+    found = shards.ask_each(session, lambda each: each.scalars(query, db.table_values("wanted", source=names)).all())
+    return {name for of_shard in found for name in of_shard}
 
 
 def update_incidents(session: Session, now: datetime) -> int:
@@ -72,13 +80,17 @@ def update_incidents(session: Session, now: datetime) -> int:
 def _find_reasons(session: Session, now: datetime) -> dict[str, str]:
     """Return the problems of the sources, by the names of their system tasks."""
     reasons = {}
-    for source in session.scalars(select(Source)).all():
+    sources = session.scalars(select(Source)).all()
+    silent_in_use = with_tasks(session, [source.name for source in sources if is_silent(source, now)])
+    with_fallback = gates.with_fallback(session, silent_in_use)
+    for source in sources:
         if source.released_at is not None:
             if _has_both_beats(source, now):
                 reasons[f"{SYSTEM_PREFIX}scheduler.{source.name}"] = _describe_both_beats(source)
         elif is_silent(source, now):
-            if has_tasks(session, source.name):
-                reasons[f"{SYSTEM_PREFIX}scheduler.{source.name}"] = _describe_silence(session, source)
+            if source.name in silent_in_use:
+                reason = _describe_silence(source, has_fallback=source.name in with_fallback)
+                reasons[f"{SYSTEM_PREFIX}scheduler.{source.name}"] = reason
         elif source.problem and source.problem_since and source.problem_since < now - PROBLEM_GRACE:
             reasons[f"{SYSTEM_PREFIX}entries.{source.name}"] = source.problem
     return reasons
@@ -98,10 +110,10 @@ def _describe_both_beats(source: Source) -> str:
     )
 
 
-def _describe_silence(session: Session, source: Source) -> str:
+def _describe_silence(source: Source, *, has_fallback: bool) -> str:
     since = format_time(source.compared_at.replace(microsecond=0))
     fact = f"The schedule of {source.name} was last compared at {since}, so changes in the app have no effect."
-    if gates.has_fallback(session, source.name):
+    if has_fallback:
         fact += " The app has `punctual_fallback`, so Punctual fires its tasks only while its process reports."
     if source.error:
         return f"{fact} Reading it fails with {source.error}; see the log of {source.holder}."

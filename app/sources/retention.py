@@ -17,9 +17,11 @@ BATCH = 5_000
 
 def delete_old(session: Session, now: datetime) -> int:
     """Delete unused sources and queues, and the entries of removed tasks. Return the number of entries."""
-    for name in session.scalars(select(Source.name).where(Source.lease_until < now - RETENTION)).all():
-        if shards.current() != shards.FIRST or not health.has_tasks(session, name):
-            session.execute(delete(Source).where(Source.name == name, Source.lease_until < now - RETENTION))
+    is_old = Source.lease_until < now - RETENTION
+    unused = set(session.scalars(select(Source.name).where(is_old)))
+    if shards.current() == shards.FIRST:
+        unused -= health.with_tasks(session, unused)
+    session.execute(delete(Source).where(Source.name.in_(sorted(unused)[:BATCH]), is_old))
     has_entries = exists().where(SourceEntry.source == SourceGate.source)
     session.execute(delete(SourceGate).where(SourceGate.reported_at < now - RETENTION, ~has_entries))
     is_used = exists().where(Task.queue == AppQueue.name, models.is_in_use(Task))

@@ -17,7 +17,7 @@ from app.notifications import clock_incident, module_incidents, reminders, sende
 from app.runs import retention
 from app.sources import health
 from app.tasks.calendars import retiming
-from app.tasks.system import canary
+from app.tasks.system import canary, problem_tasks
 from beat.chores import work
 from beat.chores.turns import Chore, ChoreThread, TurnResult, batch_result
 
@@ -32,9 +32,9 @@ class Chores(ChoreThread):
             Chore(name="make_partitions", interval=3600, step=make_partitions),
             Chore(name="recount_tables", interval=1, step=recount_tables, required_work="outgrown_tables"),
             Chore(name="watch_clock", interval=5, step=watch_clock),
-            Chore(name="watch_sources", interval=5, step=watch_sources, required_work="sources"),
-            Chore(name="watch_modules", interval=2, step=watch_modules, required_work="broken_modules"),
-            Chore(name="keep_canaries", interval=5, idle_interval=15, step=keep_canaries),
+            Chore(name="watch_sources", interval=5, step=watch_sources, max_share=0.5, required_work="sources"),
+            Chore(name="watch_modules", interval=2, step=watch_modules, max_share=0.5, required_work="broken_modules"),
+            Chore(name="keep_canaries", interval=5, idle_interval=15, step=keep_canaries, max_share=0.5),
             Chore(name="find_late", interval=5, step=find_late, max_share=0.1),
             Chore(
                 name="close_incidents",
@@ -43,8 +43,8 @@ class Chores(ChoreThread):
                 max_share=0.1,
                 required_work="open_incidents",
             ),
-            Chore(name="notify", interval=1, step=self.notify, max_share=0.1, required_work="new_incidents"),
-            Chore(name="remind", interval=5, step=self.remind, required_work="open_incidents"),
+            Chore(name="notify", interval=1, step=self.notify, max_share=0.5, required_work="new_incidents"),
+            Chore(name="remind", interval=5, step=self.remind, max_share=0.1, required_work="open_incidents"),
             Chore(name="seal_audit", interval=1, step=seal_audit, required_work="unsealed_entries"),
             Chore(
                 name="retime_tasks", interval=0.5, step=retime_tasks, max_share=0.5, required_work="edited_calendars"
@@ -84,14 +84,14 @@ class Chores(ChoreThread):
         with db.transaction() as session:
             notices = sender.create_notifications(session, db.now(session))
         publishing.send(self.publisher.publish, notices)
-        return TurnResult(len(notices))
+        return TurnResult(len(notices), more=bool(notices))
 
     def remind(self) -> TurnResult:
         """Send reminders about incidents that stay open."""
         with db.transaction() as session:
             notices = reminders.create(session, db.now(session))
         publishing.send(self.publisher.publish, notices)
-        return TurnResult(len(notices))
+        return TurnResult(len(notices), more=bool(notices))
 
     def learn_durations(self) -> TurnResult:
         """Update the estimated run durations of one batch of tasks. The next turn continues with the next batch."""
@@ -129,19 +129,19 @@ def watch_clock() -> TurnResult:
 def watch_sources() -> TurnResult:
     """Open and close the incidents about the schedules of apps."""
     with db.transaction() as session:
-        return TurnResult(health.update_incidents(session, db.now(session)))
+        return batch_result(health.update_incidents(session, db.now(session)), problem_tasks.BATCH)
 
 
 def watch_modules() -> TurnResult:
     """Open and close the incidents about task modules that workers cannot import."""
     with db.transaction() as session:
-        return TurnResult(module_incidents.update_incidents(session, db.now(session)))
+        return batch_result(module_incidents.update_incidents(session, db.now(session)), problem_tasks.BATCH)
 
 
 def keep_canaries() -> TurnResult:
     """Create a canary for each queue."""
     with db.lookups() as session:
-        return TurnResult(canary.sync(session, db.now(session)))
+        return batch_result(canary.sync(session, db.now(session)), canary.BATCH)
 
 
 def find_late() -> TurnResult:

@@ -69,8 +69,10 @@ class Admitter(threading.Thread):
         with self.outage.log_errors("admitter"):  # after an error, the chore `admit_limited` calls `check` again
             ready = names if self.expects_room.issuperset(names) else self._find_ready(names)
             self.expects_room = set()
+            # The others keep their place before the limits of this batch, which `_admit` appends.
+            self.next_checks.update(dict.fromkeys(ready[limits.BATCH :], now))
             if ready:
-                self._admit(ready)
+                self._admit(ready[: limits.BATCH])
 
     def _find_ready(self, names: Collection[str]) -> list[str]:
         """Return the limits that have room, and plan the next checks of the others."""
@@ -78,7 +80,7 @@ class Admitter(threading.Thread):
             delays = limits.read_delays(session, names)
         now = clock.monotonic()
         self.next_checks.update({name: now + delay for name, delay in delays.items() if delay})
-        return [name for name, delay in delays.items() if not delay]
+        return [name for name in names if delays.get(name) == 0]
 
     def _admit(self, names: Collection[str]) -> None:
         now = clock.monotonic()

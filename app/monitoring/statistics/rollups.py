@@ -47,6 +47,9 @@ to compute."""
 
 RETENTION = timedelta(days=90)
 
+CREATED_PER_BATCH = 10_000
+"""Maximum number of minutes to create in one transaction, after a long time without a beat."""
+
 DELETED_PER_BATCH = 5_000
 """Maximum number of rollups to delete in one transaction."""
 
@@ -194,7 +197,7 @@ def update(session: Session, now: datetime, limit: int = BATCH) -> tuple[int, bo
     if db.execute(session, _DELETE_FUTURE_MINUTES, {"now": now}).rowcount:
         # the clock was ahead, so minutes that may still get runs were closed
         reopen(session, [now - number * MINUTE for number in range(MIN_CLOSING_AGE // MINUTE + 1)])
-    db.execute(session, _CREATE_MINUTES, {"now": now})
+    db.execute(session, _CREATE_MINUTES, {"now": now, "limit": CREATED_PER_BATCH})
     # Lock the minutes before counting their runs. If another transaction then calls `reopen` for one of them, it waits
     # for this transaction and reopens the minute afterwards. Skip minutes that another transaction has locked, because
     # its new runs are not visible yet.
@@ -259,8 +262,7 @@ _REOPEN_MINUTES = text("""
 
 _DELETE_FUTURE_MINUTES = text("DELETE FROM rollups WHERE start > :now")
 
-# Create the missing rows of all minutes since the last one. After years without a beat, this would exceed the time
-# limit of a statement if it included minutes that are deleted anyway.
+# Create the missing rows of the minutes after the last one, except those that would be deleted anyway.
 _CREATE_MINUTES = text("""
     INSERT INTO rollups (start)
     SELECT generate_series(
@@ -271,6 +273,7 @@ _CREATE_MINUTES = text("""
         :now,
         interval '1 minute'
     )
+    LIMIT :limit
     ON CONFLICT (start) DO NOTHING
 """).bindparams(retention=RETENTION)
 

@@ -6,7 +6,6 @@ or until the time limit passes. Reports of earlier attempts are ignored, because
 """
 
 import math
-from collections import defaultdict
 from collections.abc import Collection, Sequence
 from datetime import datetime, timedelta
 from typing import Any
@@ -135,12 +134,12 @@ def fail_unanswered(session: Session) -> tuple[int, int]:
         .limit(BATCH)
         .with_for_update(of=Run, skip_locked=True)
     ).all()
-    by_queue: dict[str, list[Run]] = defaultdict(list)
-    for run in unanswered_runs:
-        by_queue[run.queue].append(run)
-    # always in the same order, so that two beats that report or pause tasks cannot deadlock
-    counts = [attempts.fail_lost(session, lost, _timeout_error(queue)) for queue, lost in sorted(by_queue.items())]
-    return sum(retried for retried, _ in counts), unsendable + sum(failed for _, failed in counts)
+    lost = [
+        attempts.Failure(reference=run_conditions.reference(run), reason=Reason.LOST, error=_timeout_error(run.queue))
+        for run in unanswered_runs
+    ]
+    states = list(attempts.fail_all(session, lost, [RunState.QUEUED]).values())
+    return states.count(RunState.RETRYING), unsendable + states.count(RunState.FAILED)
 
 
 def _fail_unsendable(session: Session) -> int:

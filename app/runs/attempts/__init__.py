@@ -21,7 +21,6 @@ from app.runs.attempts.endings import finish as finish
 from app.runs.attempts.endings import finish_in as finish_in
 from app.runs.attempts.failures import archive as archive
 from app.runs.attempts.failures import fail_all as fail_all
-from app.runs.attempts.failures import fail_lost as fail_lost
 from app.runs.attempts.failures import requeue as requeue
 from app.runs.attempts.failures import retry as retry
 from app.runs.attempts.leases import BATCH as BATCH

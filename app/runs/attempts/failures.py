@@ -106,16 +106,6 @@ def retry(session: Session, now: datetime, run_id: UUID, *, tag: str | None = No
     return run
 
 
-def fail_lost(session: Session, lost: Sequence[Run], error: dict[str, Any]) -> tuple[int, int]:
-    """Fail the current attempts of locked runs, because no worker will report their results.
-
-    Return how many runs are retried, and how many failed.
-    """
-    failures = [Failure(reference=run_conditions.reference(run), reason=Reason.LOST, error=error) for run in lost]
-    states = list(fail_all(session, failures, (RunState.RUNNING, RunState.QUEUED)).values())
-    return states.count(RunState.RETRYING), states.count(RunState.FAILED)
-
-
 def requeue(
     session: Session,
     references: Sequence[RunReference],
@@ -182,10 +172,12 @@ def _report_failures(session: Session, failures: Sequence[Failure], tasks: Mappi
     problems = [_problem(by_task[task_id]) for task_id in sorted(by_task)]
     incidents.report(session, IncidentKind.FAILED, problems)
     streaks.hold_or_release(session, problems)
-    for problem in problems:
-        last = max((each.reference for each in by_task[problem.task_id]), key=lambda reference: reference.slot)
+    may_pause = []
+    for of_task in by_task.values():
+        last = max((each.reference for each in of_task), key=lambda reference: reference.slot)
         if tasks[last.run].pause_after_failures is not None:
-            pausing.pause_if_failing(session, last)
+            may_pause.append(last)
+    pausing.pause_if_failing(session, *may_pause)
 
 
 def _problem(failures: Sequence[Failure]) -> Problem:

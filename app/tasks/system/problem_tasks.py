@@ -16,19 +16,21 @@ from app.models import Task
 from app.monitoring import incidents
 from app.tasks.system import system_tasks
 
+BATCH = 25
+"""Maximum number of changes in one transaction. Each needs several statements."""
+
 
 def update_all(session: Session, now: datetime, reasons: Mapping[str, str], *, target: str, description: str) -> int:
     """Pause the system task of each name in `reasons`, and end the pauses of the target's other tasks.
 
-    Return the number of changes.
+    Return the number of changes. If it is BATCH, more may be left.
     """
     is_ours = models.is_system(Task) & (Task.target == target) & (Task.state != TaskState.DELETED)
     noted = dict(session.execute(select(Task.name, Task.note).where(is_ours)).all())
     changes = 0
-    for name in sorted(reasons.keys() | noted.keys()):  # sorted, so that two beats cannot deadlock
+    changed = [name for name in reasons.keys() | noted.keys() if reasons.get(name) != noted.get(name)]
+    for name in sorted(changed)[:BATCH]:  # sorted, so that two beats cannot deadlock
         reason = reasons.get(name)
-        if reason == noted.get(name):
-            continue
         fields = {"description": description, "target": target, "schedule": {"type": "now"}}
         task_id = system_tasks.register(session, now, name, has_slots=False, **fields)  # type: ignore[arg-type]
         state = TaskState.PAUSED if reason else TaskState.COMPLETED

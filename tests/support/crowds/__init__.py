@@ -1,0 +1,1 @@
+"""Gives each chore many due items at once, and counts the work of its transactions."""
