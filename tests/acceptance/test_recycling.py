@@ -12,6 +12,7 @@ pytestmark = ON_ONE_BROKER
 
 MODULE = """
 import os
+from functools import cache
 from celery import shared_task
 
 leaked = []
@@ -21,6 +22,16 @@ def leak(path, megabytes=0):
     leaked.append(b"x" * megabytes * 1024**2)
     with open(path, "a") as file:
         file.write(f"{os.getpid()}\\n")
+
+@cache
+def enter(folder):
+    os.chdir(folder)
+
+@shared_task(name="export")
+def export(path, megabytes):
+    enter(os.path.dirname(path))
+    assert os.getcwd() == os.path.dirname(path)
+    leak(path)
 
 @shared_task(name="send_calls")
 def send_calls(path, count):
@@ -40,12 +51,12 @@ def start_worker(stack, tmp_path):
     return start
 
 
-def burst(stack, file, count, megabytes=0):
+def burst(stack, file, count, megabytes=0, target="leak"):
     """Execute runs that share messages, and check that each starts once and in time. Return the runs per process."""
     with psycopg.connect(stack.env["DATABASE_URL"].replace("+psycopg", ""), autocommit=True) as connection:
-        connection.execute("UPDATE targets SET duration = '1 ms' WHERE name = 'leak'")
+        connection.execute("UPDATE targets SET duration = '1 ms' WHERE name = %s", [target])
         schedule = {"type": "once", "at": at(3)}  # beats read the durations every 2 s
-        task = {"target": "leak", "args": [str(file), megabytes], "schedule": schedule}
+        task = {"target": target, "args": [str(file), megabytes], "schedule": schedule}
         ids = [each["id"] for each in stack.api.post("/tasks/bulk", json={"items": count * [task]}).json()["items"]]
         query = """
             SELECT state, attempt, started_at < scheduled_for + '10 s' FROM runs
@@ -67,6 +78,12 @@ def test_each_run_of_a_burst_and_each_call_gets_a_new_process(stack, start_worke
     stack.api.post("/tasks", json={"target": "send_calls", "args": [str(calls), 6], "schedule": {"type": "now"}})
     poll(lambda: len(calls.read_text().split()) == 6, within=30)
     assert len(set(calls.read_text().split())) == 6
+
+
+def test_each_run_of_a_burst_that_changes_the_directory_executes_once_in_a_new_process(stack, start_worker, tmp_path):
+    start_worker()
+    assert max(burst(stack, tmp_path / "runs", 10, target="export")) == 1
+    assert "export has changed the working directory" in stack.tail("worker", lines=1000)
 
 
 def test_the_option_of_the_worker_wins_and_also_counts_runs(stack, start_worker, tmp_path):

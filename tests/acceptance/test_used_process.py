@@ -9,9 +9,9 @@ from support.stores import ON_ONE_BROKER, poll
 pytestmark = ON_ONE_BROKER
 
 UNDONE = {
-    "directory": "os.chdir(folder)",
-    "deleted directory": "os.mkdir(f'{folder}/a'); os.chdir(f'{folder}/a'); os.rmdir(f'{folder}/a')",
-    "streams": "sys.stdout = sys.stderr = open(file, 'w'); sys.stdin = io.StringIO('yes')",
+    "restored directory": "home = os.getcwd(); os.chdir(folder); os.chdir(home)",
+    "same directory": "os.chdir(os.getcwd())",
+    "restored stream": "own = sys.stdout; sys.stdout = io.StringIO(); sys.stdout = own",
     "closed replacement": "with open(file, 'w') as sys.stdout: pass",
     "built-in exit": "exit(0)",
     "replaced method": "sys.stdout.write = len",
@@ -30,6 +30,9 @@ UNDONE = {
     "signal handler": "signal.signal(signal.SIGTERM, signal.SIG_DFL)",
 }
 IRREVERSIBLE = {
+    "directory": "os.chdir(folder)",
+    "deleted directory": "os.mkdir(f'{folder}/a'); os.chdir(f'{folder}/a'); os.rmdir(f'{folder}/a')",
+    "streams": "sys.stdout = sys.stderr = open(file, 'w'); sys.stdin = io.StringIO('yes')",
     "closed stream": "sys.stdout.close()",
     "detached buffer": "sys.stdout = io.TextIOWrapper(sys.stdout.detach())",
 }
@@ -75,17 +78,46 @@ def test_a_misbehaving_function_does_not_affect_another_target(stack, script, fi
 
 def test_a_failing_run_is_cleaned_up_too_and_module_globals_survive(stack, script):
     before = neighbour(stack)
-    assert script("model = 7; os.chdir(folder); sys.stdout = None; logging.disable(); 1 / 0")["state"] == "failed"
+    assert script("model = 7; sys.stdout = None; logging.disable(); 1 / 0")["state"] == "failed"
     assert neighbour(stack) == before
     assert script("logging.disable(0); result = model")["result"] == 7
 
 
-def test_a_celery_call_without_a_run_is_cleaned_up_too(stack, file):
+def test_a_failing_run_that_changes_the_directory_ends_its_process(stack, script):
     before = neighbour(stack)
-    code = f"os.chdir('{file.parent}'); sys.stdout = None; os.remove('{file}')"
+    assert script("os.chdir(folder); 1 / 0")["error"]["type"] == "ZeroDivisionError"
+    after = neighbour(stack)
+    assert after["state"] == before["state"]
+    assert after["process"] != before["process"]
+
+
+@pytest.mark.parametrize("name", ["no stream", "directory", "closed stream"])
+def test_a_celery_call_without_a_run_is_cleaned_up_too(stack, file, name):
+    before = neighbour(stack)
+    code = f"folder = '{file.parent}'; {(UNDONE | IRREVERSIBLE)[name]}; os.remove('{file}')"
     stack.app.send_task("script", [code], queue=Queue("default", no_declare=True), ignore_result=True)
     poll(lambda: not file.exists())
-    assert neighbour(stack) == before
+    after = neighbour(stack)
+    assert after["state"] == before["state"]
+    assert (after["process"] == before["process"]) == (name in UNDONE)
+
+
+@pytest.mark.parametrize(
+    ("setup", "write"),
+    [
+        ("os.dup2(os.open(file, os.O_WRONLY), 1)", "os.write(1, b'row')"),
+        ("own = open(file, 'w'); sys.stdout.write = own.write", "sys.stdout.write('row'); own.flush()"),
+    ],
+    ids=["descriptor", "method"],
+)
+def test_a_target_keeps_the_redirection_that_it_has_set_up_once(stack, script, file, setup, write):
+    script("sys.stdout.close()")  # for a new process
+    script(setup)
+    for _ in range(2):
+        neighbour(stack)
+        script(write)
+    script("sys.stdout.close()")
+    assert file.read_text() == "rowrow"
 
 
 def test_a_target_keeps_the_logging_that_it_has_set_up_once(stack, script, file):

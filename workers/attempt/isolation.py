@@ -1,11 +1,13 @@
 """Keeps the changes that a target makes to its pool process from reaching other targets.
 
-The working directory and the standard streams are restored after each call. Logging, the streams' descriptors and the
-SIGTERM handler are switched when another target follows. Module globals stay, because they may hold a loaded model.
+Module globals stay, because they may hold a loaded model. They may also record that a setup is done, so undoing the
+setup would break the next run. A process is therefore replaced if a call leaves another working directory or stream.
+Logging, the streams' descriptors and methods, and the SIGTERM handler are switched when another target follows.
 """
 
 import contextlib
 import inspect
+import io
 import os
 import signal
 import sys
@@ -31,21 +33,22 @@ class Isolation:
         self.is_users_file = is_users_file
         self.target = ""
         self.is_in_call = False
-        self.is_spent = False
-        """Whether a change cannot be undone, so that the process must be replaced."""
+        self.directory = _directory()
+        self.has_changed_stream = False
+        """Whether a call has closed or redirected a standard stream."""
         self.log_setups = LogSetups(self._has_imported_project)
         self.descriptors = {number: os.dup(number) for number in DESCRIPTORS}
+        self.changed_descriptors: dict[tuple[str, int], int] = {}
         self.sigterm_handlers = {"": signal.getsignal(signal.SIGTERM)}
         self.writers: list[tuple[Any, Any]] = [(stream, stream.write) for stream in (sys.stdout, sys.stderr)]
+        self.target_writers: dict[tuple[str, int], Any] = {}
         self.wrappers: list[object] = []
 
     @contextlib.contextmanager
     def call(self, target: str) -> Iterator[None]:
         if target != self.target:
             self._switch(target)
-        directory = _directory()
         streams = sys.stdin, sys.stdout, sys.stderr
-        module_count = len(sys.modules)
         self.is_in_call = True
         try:
             yield
@@ -56,37 +59,44 @@ class Isolation:
             if _is_closed(sys.stdin):  # by the built-in `exit`
                 sys.stdin = open(os.devnull, encoding="utf-8")  # noqa: SIM115, PTH123 - it stays open
             if _is_closed(sys.stdout) or _is_closed(sys.stderr):
-                self.is_spent = True
-            if _directory() != directory:
-                self._restore_directory(directory, module_count)
+                self.has_changed_stream = True
 
     def _switch(self, target: str) -> None:
         self.log_setups.switch(self.target, target)
-        for number, original in self.descriptors.items():
-            os.dup2(original, number)
-        for stream, write in self.writers:
-            if getattr(stream.write, "__module__", None) != log_handlers.__name__:  # it wraps streams only once
-                stream.write = write
+        self._switch_descriptors(target)
+        self._switch_writers(target)
         handler = self.sigterm_handlers.get(target) or self.sigterm_handlers[""]
         self.sigterm_handlers[self.target] = signal.signal(signal.SIGTERM, handler)
         self.target = target
 
-    def _restore_streams(self, originals: tuple[Any, Any, Any]) -> None:
-        for stream in (sys.stdout, sys.stderr):
-            with contextlib.suppress(Exception):  # it may be any object, or a closed file
-                stream.flush()
-                if stream not in originals and stream.fileno() in DESCRIPTORS:
-                    self.wrappers.append(stream)  # its finalizer would close the original too
-        sys.stdin, sys.stdout, sys.stderr = originals
-        self.is_spent |= len(self.wrappers) >= MAX_WRAPPERS
+    def _switch_descriptors(self, target: str) -> None:
+        for number, original in self.descriptors.items():
+            with contextlib.suppress(OSError):  # the target has closed it
+                if not os.path.sameopenfile(number, original):
+                    self.changed_descriptors[self.target, number] = os.dup(number)
+            descriptor = self.changed_descriptors.pop((target, number), original)
+            os.dup2(descriptor, number)
+            if descriptor != original:
+                os.close(descriptor)
 
-    def _restore_directory(self, directory: str, module_count: int) -> None:
-        try:
-            os.chdir(directory)
-        except OSError:
-            self.is_spent = True
-        # A script may change the directory at its import. Only a new process repeats that for the next run.
-        self.is_spent |= self._has_imported_project(module_count)
+    def _switch_writers(self, target: str) -> None:
+        for index, (stream, original) in enumerate(self.writers):
+            if getattr(stream.write, "__module__", None) != log_handlers.__name__:  # it wraps streams only once
+                self.target_writers[self.target, index] = stream.write
+                stream.write = self.target_writers.get((target, index), original)
+
+    def _restore_streams(self, originals: tuple[Any, Any, Any]) -> None:
+        for stream in (sys.stdin, sys.stdout, sys.stderr):
+            if stream in originals or stream is None or _is_closed(stream):  # no later run needs it
+                continue
+            has_same_destination = False
+            with contextlib.suppress(Exception):  # it may be any object
+                stream.flush()
+                if stream.fileno() in DESCRIPTORS:
+                    self.wrappers.append(stream)  # its finalizer would close the original too
+                    has_same_destination = type(stream) is io.TextIOWrapper
+            self.has_changed_stream |= not has_same_destination or len(self.wrappers) >= MAX_WRAPPERS
+        sys.stdin, sys.stdout, sys.stderr = originals
 
     def _has_imported_project(self, module_count: int) -> bool:
         """Return whether a module of the user was imported since the process had this number of modules."""
@@ -108,14 +118,20 @@ def of(target: str) -> contextlib.AbstractContextManager[None]:
     return isolation.call(target)
 
 
-def is_spent() -> bool:
-    return Isolation.current is not None and Isolation.current.is_spent
+def lasting_change() -> str | None:
+    """Name the changed part of this process that requires its replacement, if there is any."""
+    isolation = Isolation.current
+    if isolation is None:
+        return None
+    if _directory() != isolation.directory:
+        return "the working directory"
+    return "a standard stream" if isolation.has_changed_stream else None
 
 
 def _directory() -> str:
     """Return the working directory, or an empty text if it was deleted."""
     try:
-        return os.getcwd()  # noqa: PTH109 - `Path.cwd` takes five times as long, twice in each run
+        return os.getcwd()  # noqa: PTH109 - `Path.cwd` takes five times as long, in each run
     except OSError:
         return ""
 

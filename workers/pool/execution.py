@@ -44,6 +44,8 @@ class MessageResult(NamedTuple):
     """Whether the process must be replaced: see `workers.cancellation`, `isolation` and `recycling`."""
     processor_seconds: float | None = None
     """The processor time of all calls, with their threads and programs."""
+    change: str | None = None
+    """See `isolation.lasting_change`."""
 
 
 def execute(job: Job, worker: str, record: Callable[..., None] = recorder.record) -> MessageResult:
@@ -60,7 +62,8 @@ def execute(job: Job, worker: str, record: Callable[..., None] = recorder.record
     failpoints.check("recorded")
     # not in a `finally`, because the worker's main process must read the page if this process is killed
     execution.page.close()
-    return MessageResult(started, seconds, execution.error, execution.is_spent, execution.processor_seconds)
+    change = recycling.usage.change
+    return MessageResult(started, seconds, execution.error, execution.is_spent, execution.processor_seconds, change)
 
 
 class Execution:
@@ -102,7 +105,7 @@ class Execution:
                 recorded_at = clock.monotonic()
             is_stored = self._run(position, message)
             recycling.usage.add_call(message.target)
-            self.is_spent |= recycling.usage.is_at_maximum
+            self.is_spent |= recycling.usage.is_spent
         return len(self.job.batch.messages)
 
     def own_seconds(self) -> float:
@@ -172,7 +175,6 @@ class Execution:
                 raise
             return _failure(exc, programs)  # also SystemExit, which does not end a worker
         finally:
-            self.is_spent |= isolation.is_spent()
             if programs.kill_at is not None:
                 self.is_spent = True
                 with contextlib.suppress(OSError):  # the target has used up all descriptors

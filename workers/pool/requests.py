@@ -20,7 +20,7 @@ from workers.attempt import outcomes, output, output_memory, write_queue
 from workers.attempt.outcomes import EndedAttempt, Outcome
 from workers.celery_internals import pool_internals
 from workers.celery_internals.requests import RunRequest
-from workers.pool import batch_progress, durations, execution
+from workers.pool import batch_progress, durations, execution, recycling
 from workers.pool.batch_progress import Progress
 from workers.pool.execution import MessageResult
 from workers.pool.intake import intake
@@ -88,6 +88,7 @@ class PoolRequest(RunRequest):
 
     def on_success(self, report: MessageResult, **_: Any) -> None:
         if report.is_spent:  # now, because Celery sends it the next message in the next turn of its event loop
+            recycling.log_change(self.name, report.change)
             pool_internals.replace(self.pool, self.worker_pid)
         self.ended(report.error, report.seconds)
         if report.runs:
