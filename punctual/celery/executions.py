@@ -28,7 +28,7 @@ from punctual.celery.claiming import claims
 from punctual.celery.reporting import capture, reports
 from punctual.celery.reporting.reports import HEADER, IS_DEFERRED, OUTPUT_HEADER
 from punctual.celery.spawning import Channels
-from punctual.execution import endings
+from punctual.execution import endings, log_copy
 from punctual.execution.output import MAX_LINE_LENGTH
 from punctual.types import Json
 
@@ -75,6 +75,7 @@ class _Execution:
     is_interrupted: bool = False
     """Whether the task was interrupted because the run is cancelled. This happens once, so that it can clean up."""
     has_timed_out: bool = False
+    has_left_out_lines: bool = False
     has_ended: bool = False
     """Threads of the task may still print after its end."""
 
@@ -217,6 +218,10 @@ class Executions:
         """Report output of the run that called this."""
         execution = _execution.get()
         if execution and not execution.has_ended:
+            if text == log_copy.LEFT_OUT:
+                if execution.has_left_out_lines:
+                    return
+                execution.has_left_out_lines = True
             text = execution.unfinished.pop(stream, "") + text
             end = len(text) if len(text) - text.rfind("\n") > MAX_LINE_LENGTH else text.rfind("\n") + 1
             if rest := text[end:]:

@@ -4,18 +4,20 @@ import contextlib
 import json
 import logging
 import re
-import sys
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from functools import cache
-from typing import Any
+from types import FunctionType
 
 from punctual.execution import log_handlers
 from punctual.execution.log_handlers import Observation
 
 ROUTING_FILTERS = {"logging.Filter", "django.utils.log.RequireDebugTrue", "django.utils.log.RequireDebugFalse"}
 """Filters that choose a destination for a record, whatever it contains."""
+
+LEFT_OUT = "Log lines were left out of this output, because no log handler of your project was seen to accept them.\n"
+"""A warning that the output of an attempt has at most once."""
 
 _COLOUR = re.compile(r"\x1b\[[\d;]*m")
 _ESCAPE = re.compile(r"\\(?:u[\da-fA-F]{4}|[nrt])")
@@ -31,6 +33,13 @@ class LogCopy(logging.NullHandler):
         super().__init__()
         _wrap_loggers()
 
+    def attach(self, logger: logging.Logger) -> None:
+        """Mark a logger. A first handler would switch off `basicConfig` and `logging.lastResort`."""
+        if logger.handlers:
+            logger.addHandler(self)
+        else:
+            vars(logger)["punctual_copies"] = [self]
+
     def wants(self, record: logging.LogRecord) -> bool:
         """Return whether a record belongs to the output of a run."""
         raise NotImplementedError
@@ -42,13 +51,20 @@ class LogCopy(logging.NullHandler):
         """Return the handlers that decide about a record. Without any, the record is copied as it is."""
         return handlers
 
+    def is_accepted_elsewhere(self, record: logging.LogRecord) -> bool:  # noqa: ARG002
+        """Return whether the project has configured a handler for this record that is no longer called."""
+        return False
+
     def copy(self, observation: Observation) -> None:
         record = observation.record
         try:
-            if observation.direct:
-                text = _visible_text(observation, may_add_prefix=True)
-            else:
+            if not observation.direct:
+                observation.echoes.clear()  # `logging.lastResort` has printed the same text
                 text = self.format(record) if self.filter(record) else None
+            elif _is_hidden(observation, is_accepted_elsewhere=self.is_accepted_elsewhere(record)):
+                text = None
+            else:
+                text = _visible_text(observation, may_add_prefix=True)
         except log_handlers.interruptions():
             raise
         except Exception:  # noqa: BLE001 - logging must not raise
@@ -57,6 +73,8 @@ class LogCopy(logging.NullHandler):
         _add_echoes(observation)
         if text is not None:
             self.write(record.levelname.lower(), f"{text}\n")  # may interrupt the run
+        elif record.levelno >= logging.INFO or _is_dropped(observation):  # most logs skip DEBUG by their level
+            self.write("warning", LEFT_OUT)
 
 
 def postpone(add: Callable[[], object]) -> bool:
@@ -87,40 +105,58 @@ def is_for_other_records(handler: logging.Handler, record: logging.LogRecord) ->
 
 @cache
 def _wrap_loggers() -> None:
-    """Wrap `callHandlers`, as Sentry does. A handler would miss the work of the handlers that follow it."""
+    """Patch `callHandlers`, as Sentry does. A handler would miss the work of the handlers that follow it."""
     call_handlers = logging.Logger.callHandlers
+    is_original = type(call_handlers) is FunctionType and call_handlers.__globals__ is vars(logging)
 
     def call_and_copy(logger: logging.Logger, record: logging.LogRecord) -> None:
-        copier, handlers = _find_handlers(logger, record)
-        collected = _collected.get()
-        texts = collected[1] if collected and collected[0] is logger else None
-        # a record that a handler logs needs its own observation, to keep it apart from the outer record
-        if not (copier and handlers) and texts is None and log_handlers.current() is None:
-            call_handlers(logger, record)
-            if copier is not None:
-                copier.copy(Observation(record, {}))
-            return
-        with log_handlers.observe(record, handlers) as observation:
-            call_handlers(logger, record)
-        if texts is not None:
-            texts.append(_visible_text(observation, may_add_prefix=False) or "")
-        if copier is None:
-            _add_echoes(observation)
-        else:
-            copier.copy(observation)
+        with _copying(logger, record):
+            if not (is_original and logger.hasHandlers()):
+                call_handlers(logger, record)
+                return
+            # Calling the original would add a frame, and some handlers expect the caller at a fixed depth.
+            for each in _with_parents(logger):
+                for handler in each.handlers:
+                    if record.levelno >= handler.level:
+                        handler.handle(record)
 
-    logging.Logger.callHandlers = call_and_copy  # type: ignore[assignment]
+    logging.Logger.callHandlers = log_handlers.as_part_of_logging(call_and_copy)  # type: ignore[method-assign]
 
 
-def _find_handlers(logger: Any, record: logging.LogRecord) -> tuple[LogCopy | None, list[logging.Handler]]:
-    copier, handlers = None, []
+@contextlib.contextmanager
+def _copying(logger: logging.Logger, record: logging.LogRecord) -> Iterator[None]:
+    """Copy a record after the block has passed it to the handlers."""
+    copier, handlers = _find_handlers(logger, record)
+    collected = _collected.get()
+    texts = collected[1] if collected and collected[0] is logger else None
+    # a record that a handler logs needs its own observation, to keep it apart from the outer record
+    if copier is None and texts is None and log_handlers.current() is None:
+        yield
+        return
+    with log_handlers.observe(record, handlers) as observation:
+        yield
+    if texts is not None:
+        texts.append("" if _is_hidden(observation) else _visible_text(observation, may_add_prefix=False))
+    if copier is None:
+        _add_echoes(observation)
+    else:
+        copier.copy(observation)
+
+
+def _with_parents(logger: logging.Logger | None) -> Iterator[logging.Logger]:
     while logger is not None:
-        for handler in logger.handlers:
+        yield logger
+        logger = logger.parent if logger.propagate else None
+
+
+def _find_handlers(logger: logging.Logger, record: logging.LogRecord) -> tuple[LogCopy | None, list[logging.Handler]]:
+    copier, handlers = None, []
+    for each in _with_parents(logger):
+        for handler in (*each.handlers, *vars(each).get("punctual_copies", ())):
             if isinstance(handler, LogCopy) and record.levelno >= handler.level and handler.wants(record):
                 copier = handler
             elif isinstance(handler, logging.Handler) and not isinstance(handler, logging.NullHandler):
                 handlers.append(handler)
-        logger = logger.parent if logger.propagate else None
     if copier is not None:
         handlers = copier.select(handlers, record)
     return copier, handlers
@@ -131,11 +167,9 @@ def _add_echoes(observation: Observation) -> None:
         add()
 
 
-def _visible_text(observation: Observation, *, may_add_prefix: bool) -> str | None:
-    """Return the text that no handler hides, or None for a hidden record. Discard the echoes that may show more."""
+def _visible_text(observation: Observation, *, may_add_prefix: bool) -> str:
+    """Return the text that no handler masks. Discard the echoes that may show more."""
     handlings = observation.direct | observation.queued
-    if handlings and _is_hidden(handlings):
-        return None
     plain = log_handlers.plain_text(observation.record)
     texts = set()
     for handling in handlings.values():
@@ -152,18 +186,19 @@ def _visible_text(observation: Observation, *, may_add_prefix: bool) -> str | No
     return _mask_missing_words(plain, changed)  # each handler's text may show a value that another one masks
 
 
-def _is_hidden(handlings: dict[logging.Handler, log_handlers.Handling]) -> bool:
+def _is_hidden(observation: Observation, *, is_accepted_elsewhere: bool = False) -> bool:
+    """Return whether a record has reached handlers, and none of them accepts it."""
+    handlings = observation.direct | observation.queued
     accepting = [handler for handler, handling in handlings.items() if handling.is_accepted]
-    if not accepting:
-        return True
-    if any(map(_is_console, accepting)):  # filters commonly split a log between stdout and stderr
-        return False
-    return any(handling.is_dropped and not _only_routes(handler) for handler, handling in handlings.items())
+    if not _is_dropped(observation):
+        return bool(handlings) and not accepting
+    # The stand-in of a replaced handler masks records of any level, but must not reveal those below the original's.
+    levels = [getattr(handler, "punctual_original_level", logging.NOTSET) for handler in accepting]
+    return not is_accepted_elsewhere and all(observation.record.levelno < level for level in levels)
 
 
-def _is_console(handler: logging.Handler) -> bool:
-    stream = getattr(handler, "stream", None)
-    return stream is not None and stream in (sys.stdout, sys.stderr, sys.__stdout__, sys.__stderr__)
+def _is_dropped(observation: Observation) -> bool:
+    return any(handling.is_dropped for handling in (observation.direct | observation.queued).values())
 
 
 def _only_routes(handler: logging.Handler) -> bool:

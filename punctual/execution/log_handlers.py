@@ -10,13 +10,14 @@ from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from logging.handlers import MemoryHandler, QueueHandler, QueueListener
+from types import FunctionType, MethodType
 from typing import Any
 from weakref import WeakKeyDictionary
 
 
 @dataclass
 class Handling:
-    """How one handler has treated a record. If its level is too high, it has neither accepted nor dropped it."""
+    """How one handler has treated a record. With too high a level or an error, it neither accepts nor drops it."""
 
     is_accepted: bool = False
     is_dropped: bool = False
@@ -75,6 +76,15 @@ def plain_text(record: logging.LogRecord) -> str:
     return logging.Formatter().format(copy.copy(record))
 
 
+def as_part_of_logging(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Return a copy of a function whose frames seem to belong to `logging`. It sees only the globals that exist now.
+
+    To find the origin of a record, Loguru's bridge skips these frames by their file, and structlog by their module.
+    """
+    code = function.__code__.replace(co_filename=logging.__file__)
+    return FunctionType(code, function.__globals__ | {"__name__": logging.__name__}, closure=function.__closure__)
+
+
 class _Watcher:
     """Wraps the methods of one handler."""
 
@@ -86,7 +96,8 @@ class _Watcher:
         self.stream: object = None
         self.queue: object = None
         self.listener: QueueListener | None = None
-        handler.filter, handler.format = self.filter, self.format
+        handler.filter = MethodType(as_part_of_logging(_Watcher.filter), self)
+        handler.format = MethodType(as_part_of_logging(_Watcher.format), self)
         if isinstance(handler, QueueHandler):
             self.own_enqueue = handler.enqueue
             vars(handler)["enqueue"] = self.enqueue
@@ -117,7 +128,7 @@ class _Watcher:
         try:
             text = self.own_format(record)
         except Exception:
-            handling.is_accepted, handling.is_dropped = False, True
+            handling.is_accepted = False
             raise
         # Django's `mail_admins` formats a copy without the traceback, but only because it renders that by itself
         is_partial = observation.record.exc_info and not record.exc_info and hasattr(self.handler, "send_mail")
@@ -137,9 +148,10 @@ class _Watcher:
 
     def preview(self, observation: Observation, record: logging.LogRecord, twin: logging.LogRecord) -> None:
         """Filter and format the twin of a queued record now, because the run may end before the queue is read."""
-        handling = observation.queued[self.handler] = Handling(is_dropped=True)
+        handling = observation.queued[self.handler] = Handling()
         try:
             verdict = self.own_filter(twin)
+            handling.is_dropped = not verdict
             if verdict is twin:
                 verdict = True
             self.verdicts[record] = verdict, dict(vars(twin))
@@ -147,7 +159,7 @@ class _Watcher:
                 twin = copy.copy(verdict)
             if verdict:
                 handling.formatted = str(self.own_format(twin))
-                handling.is_accepted, handling.is_dropped = True, False
+                handling.is_accepted = True
         except interruptions():
             raise
         except Exception:  # noqa: BLE001 - the queue's reader gets the same error, and reports it

@@ -18,13 +18,21 @@ class MaskingHandler(logging.StreamHandler):
 handler = logging.StreamHandler()
 handler.setLevel("WARNING")
 handler.setFormatter(Masking())
-handler.addFilter(lambda record: "card" not in record.getMessage())
-logging.basicConfig(level="INFO", handlers=[handler, MaskingHandler()], force=True)
+handlers = [handler, MaskingHandler()]
+for each in handlers:
+    each.addFilter(lambda record: "card" not in record.getMessage())
+
+for_errors = logging.StreamHandler()
+for_errors.setLevel("ERROR")
+for_outages = MaskingHandler()
+for_outages.setLevel("CRITICAL")
+logging.basicConfig(level="INFO", handlers=[*handlers, for_errors, for_outages], force=True)
 
 
 def sign_in():
     logging.getLogger("shop").info("password hunter22 swordfish")
     logging.getLogger("shop").info("card 4111")
+    logging.getLogger("shop").error("card declined")
 
 
 plain = shared_task(name="masked.plain")(sign_in)

@@ -17,6 +17,7 @@ from django.utils import log as django_log
 
 from punctual import context
 from punctual.celery.reporting import capture
+from punctual.execution.log_copy import LEFT_OUT
 
 SECRET = "hunter2"
 
@@ -86,8 +87,11 @@ def app():
 
 SETUPS = {
     "level": (lambda: [handler(level="INFO")], ""),
-    "dropping filter": (lambda: [handler(drop)], ""),
-    "one of two drops": (lambda: [handler(), handler(drop)], ""),
+    "dropping filter": (lambda: [handler(drop)], LEFT_OUT),
+    "one of two drops": (lambda: [handler(), handler(drop)], "ann has hunter2\n"),
+    "one drops, one is for errors": (lambda: [handler(level="ERROR"), handler(drop)], LEFT_OUT),
+    "one drops, one masks": (lambda: [handler(drop), handler(formatter=Masking())], "app: ann has [hidden]\n"),
+    "one drops, one rewrites": (lambda: [handler(drop), handler(rewrite)], "ann has [hidden]\n"),
     "rewriting filter": (lambda: [handler(rewrite)], "ann has [hidden]\n"),
     "one of two rewrites": (lambda: [handler(), handler(rewrite)], "ann has ***\n"),
     "formatter": (lambda: [handler(formatter=Masking())], "app: ann has [hidden]\n"),
@@ -160,7 +164,8 @@ def test_a_filter_with_state_sees_each_record_once(app, way):
         first.reader.start()
         first.reader.stop()
     assert seen == ["a", "a", SECRET]
-    assert app.output == own.stream.getvalue() == "a\n[hidden]\n"
+    assert own.stream.getvalue() == "a\n[hidden]\n"
+    assert app.output == f"a\n{LEFT_OUT}[hidden]\n"
 
 
 def test_a_handler_may_mask_after_formatting(app):
@@ -176,13 +181,13 @@ def test_a_handler_may_mask_after_formatting(app):
 def test_a_queue_with_an_unknown_reader_hides_its_records(app):
     app.root.addHandler(QueueHandler(queue.Queue()))
     app.log.info(SECRET)
-    assert app.output == ""
+    assert app.output == LEFT_OUT
 
 
 def test_a_filter_that_fails_behind_a_queue_does_not_fail_the_task(app):
     app.root.addHandler(first := queued(handler(lambda record: record.missing)))
     app.log.info(SECRET)
-    assert (app.output, first.queue.qsize()) == ("", 1)
+    assert (app.output, first.queue.qsize()) == (LEFT_OUT, 1)
 
 
 def test_a_log_that_is_split_between_stdout_and_stderr_stays_whole(app):
@@ -203,12 +208,25 @@ def test_a_console_handler_does_not_reveal_a_value_that_another_handler_masks(ap
 
 @pytest.mark.parametrize(
     ("own", "shown"),
-    [(handler(), SECRET), (handler(drop), ""), (handler(rewrite), "[hidden]"), (handler(formatter=Masking()), "***")],
+    [
+        (handler(), SECRET),
+        (handler(drop), LEFT_OUT),
+        (handler(rewrite), "[hidden]"),
+        (handler(formatter=Masking()), "***"),
+    ],
 )
 def test_a_print_that_celery_redirects_is_hidden_as_in_the_log(app, own, shown):
     app.root.addHandler(own)
     print(" a\n", SECRET, "b", file=app.redirected())
     assert app.output == f" a\n {shown} b\n"
+
+
+def test_an_app_without_handlers_keeps_the_last_resort_of_logging(app, monkeypatch):
+    monkeypatch.setattr(sys, "stderr", io.StringIO())
+    capture._copy_output(app.printed, sys.stderr, "stderr")
+    app.root.handlers.pop().attach(app.root)
+    app.log.error("failed")
+    assert app.output == sys.stderr.getvalue() == "failed\n"
 
 
 def test_a_print_is_kept_at_any_log_level_of_the_worker(app):

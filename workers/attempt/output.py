@@ -69,6 +69,7 @@ class Output:
         self.unfinished: dict[tuple[str, int], tuple[float, str]] = {}
         """The beginnings of lines by stream and thread, each with the time of its first character."""
         self.has_ended = False
+        self.has_left_out_lines = False
 
     def __enter__(self) -> None:
         self.previous = _current.set(self)
@@ -207,7 +208,7 @@ def install(*, is_pool_process: bool, pass_on: Callable[[list[Part]], None] | No
     # the handlers of the worker's own log keep their level and write to the original streams
     for handler in root.handlers:
         handler.setLevel(max(handler.level, root.level))
-        if isinstance(handler, logging.StreamHandler):
+        if isinstance(handler, logging.StreamHandler) and not isinstance(handler, logging.FileHandler):
             handler.setStream(SimpleNamespace(write=handler.stream.write, flush=handler.stream.flush))
     root.setLevel(min(root.level, logging.INFO))
     root.handlers[:0] = replaced_handlers.stand_ins  # first, so that a filter that rewrites also masks the worker's log
@@ -261,8 +262,17 @@ class _LogCapture(log_copy.LogCopy):
         return _current.get() is not None
 
     def write(self, level: str, text: str) -> None:
-        if current := _current.get():
-            current.write(level, text)
+        current = _current.get()
+        if current is None:
+            return
+        if text == log_copy.LEFT_OUT:
+            if current.has_left_out_lines:
+                return
+            current.has_left_out_lines = True
+        current.write(level, text)
+
+    def is_accepted_elsewhere(self, record: logging.LogRecord) -> bool:
+        return replaced_handlers.would_accept(record)
 
     def select(self, handlers: list[logging.Handler], record: logging.LogRecord) -> list[logging.Handler]:
         """Leave out the worker's own handler, because LOG_LEVEL and LOG_FORMAT do not apply to the output."""

@@ -3,6 +3,7 @@
 import logging
 import sys
 from collections.abc import Iterable
+from logging.handlers import MemoryHandler, QueueHandler
 from typing import Any
 
 from celery.exceptions import SoftTimeLimitExceeded
@@ -10,6 +11,9 @@ from celery.exceptions import SoftTimeLimitExceeded
 from app.telemetry import logs
 
 stand_ins: list[logging.Handler] = []
+
+_plain_levels: set[int] = set()
+"""The levels of the replaced handlers that hide nothing, and so need no stand-in."""
 
 
 class _StandIn(logging.Handler):
@@ -19,6 +23,7 @@ class _StandIn(logging.Handler):
         super().__init__()
         self.original = original
         self.filters = original.filters
+        self.punctual_original_level = original.level
 
     def filter(self, record: logging.LogRecord) -> Any:
         return self.original.filter(record)
@@ -46,7 +51,23 @@ def remember() -> None:
 
 
 def make_stand_ins(handlers: Iterable[logging.Handler]) -> list[logging.Handler]:
-    return [_StandIn(handler) for handler in handlers if _may_hide(handler) and not logs.is_own(handler)]
+    """Return stand-ins for the handlers that may hide values, and note the levels of the others."""
+    made: list[logging.Handler] = []
+    for handler in handlers:
+        if logs.is_own(handler):
+            continue
+        if _may_hide(handler):
+            made.append(_StandIn(handler))
+        elif not isinstance(handler, logging.NullHandler | QueueHandler | MemoryHandler):
+            _plain_levels.add(handler.level)
+    return made
+
+
+def would_accept(record: logging.LogRecord) -> bool:
+    """Return whether a replaced handler without a stand-in would accept a record."""
+    if not any(map(logs.is_own, logging.root.handlers)):  # the project's later rules for its root handlers decide
+        return False
+    return any(record.levelno >= level for level in _plain_levels)
 
 
 def _may_hide(handler: logging.Handler) -> bool:

@@ -18,9 +18,9 @@ Printed = Callable[[str, str], None]
 
 def install(printed: Printed) -> None:
     handler = OutputHandler(printed)
-    logging.getLogger().addHandler(handler)
+    handler.attach(logging.getLogger())
     if not (tasks := logging.getLogger("celery.task")).propagate:  # the parent of `get_task_logger(…)`
-        tasks.addHandler(handler)
+        handler.attach(tasks)
     _copy_output(printed, sys.stdout, "stdout")
     if sys.stderr is not sys.stdout:  # Celery may use one object for both
         _copy_output(printed, sys.stderr, "stderr")
@@ -74,6 +74,8 @@ def _copy_output(printed: Printed, file: Any, stream: str) -> None:
             size = write(data)
         if logged or file.logger.filters:  # otherwise it is below the worker's log level, which does not hide prints
             text = "".join(logged) + text.removeprefix(message)
+            if not any(logged):
+                printed("warning", log_copy.LEFT_OUT)
         add(text)
         return size
 

@@ -27,6 +27,7 @@ from app import db, models, queries
 from app.broker.celery_app import celery_app
 from app.messages import RunReference
 from app.telemetry import logs
+from punctual.execution.log_copy import LEFT_OUT
 from workers.attempt import output, output_memory
 from workers.targets import http
 
@@ -162,7 +163,7 @@ def test_the_output_hides_the_values_that_a_handler_of_the_project_hides(in_pool
 
     run = reference()
     assert in_pool_process(run, target) == 0
-    assert [line.text for line in stored(run).lines] == ["paid", "card ***"]
+    assert [line.text for line in stored(run).lines] == ["paid", LEFT_OUT.strip(), "card ***"]
 
 
 def test_a_killed_process_keeps_what_it_printed(in_pool_process):
