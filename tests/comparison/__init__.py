@@ -5,4 +5,6 @@ A table is a module with these names. `acceptance/test_comparison.py` starts all
     ROWS           the cases, as `Row` by name
     start(pair)    starts the cases of `pair.rows(ROWS)` on both sides, without waiting
     check(pair)    asserts what only Punctual shows, once the journals of both sides agree
+
+`programs` is no such table. It compares files and logs, and includes Punctual's own worker.
 """
