@@ -2,6 +2,7 @@
 
 import json
 import re
+from collections import Counter
 from collections.abc import Mapping
 from typing import Any
 
@@ -16,8 +17,9 @@ FIELDS = ("args", "kwargs", "message_headers")
 
 MASKED_JSON_KEY = re.compile(r'"([^"]*+)"\s*+:\s*+"\*\*\*"')
 
-_STAND_IN = "stand-in-for-a-mask"
-_WORD = re.compile(r'[^\s"?&]+')
+_STAND_IN = "standIn4aMask"
+_MASK_WITH_WORD = re.compile(r'(?:\b\w++\W{0,8}?)?\*\*\*(?=["\s&#@\\])')
+"""A mask in the text of JSON, with the word before it. Asterisks that other characters follow are no mask."""
 
 
 def mask_arguments(fields: Mapping[str, Any]) -> dict[str, Any]:
@@ -36,20 +38,24 @@ def contains_mask(value: Any, name: str = "") -> bool:
     return bool(value == MASK and SECRET.search(name))
 
 
-def contains_inner_mask(value: Any) -> bool:
-    """Return whether a text or a command line has a mask where `mask_thoroughly` would hide a secret."""
+def inner_masks(value: Any) -> Counter[str]:
+    """Count the masks at which `mask_thoroughly` would hide a secret in a text or command line, such as `token=***`."""
     if MASK not in str(value):
-        return False
+        return Counter()
     filled = json.loads(json.dumps(value).replace(MASK, _STAND_IN))
-    shown = json.dumps(mask_thoroughly(filled))
-    unchanged = set(_WORD.findall(shown)).intersection(_WORD.findall(json.dumps(value)))
-    if not any(MASK in word for word in unchanged):  # the stars are part of a longer secret
-        return False
-    return shown.count(_STAND_IN) < json.dumps(mask(filled)).count(_STAND_IN)
+    return (_masks(mask_thoroughly(filled)) - _masks(mask(filled))) & _masks(value)
+
+
+def _masks(value: Any) -> Counter[str]:
+    return Counter(_MASK_WITH_WORD.findall(json.dumps(value)))
+
+
+def contains_inner_mask(value: Any) -> bool:
+    return bool(inner_masks(value))
 
 
 def loses_secret(sent: Any, stored: Any) -> bool:
     """Return whether a mask would take the place of a secret inside of a stored text or command line."""
-    if not contains_inner_mask(sent) or contains_inner_mask(stored):
+    if inner_masks(sent) <= inner_masks(stored):
         return False
     return bool(mask_thoroughly(stored) != mask(stored))

@@ -22,11 +22,20 @@ A header such as `Ocp-Apim-Subscription-Key` is a secret, but an argument such a
 REFERENCE = re.compile(r"((Bearer|Basic|Token) )?\{\{secret\.\w+\}\}")
 """The value of an argument that names a secret of the server instead of containing it. It stays visible."""
 
+MAX_WORD_LENGTH = 20
+"""A longer word after `Basic` counts as a credential."""
+
+MAX_LABEL_LENGTH = 64
+"""Characters before `Basic` that are searched for the name of a header."""
+
 # Clients choose the texts that these expressions search, so each must take linear time. Therefore the
 # expressions never scan the same characters for two possible matches. Masked values stay unchanged.
 USER_INFO = re.compile(r"(?<=://)[^/?#\s]+(?=@)")
 PAIR = re.compile(r"(?<![^?&#\s])([^=?&#\s]++)=(?!\*\*\*)[^&#\s]+")
-SCHEME = re.compile(r"\b(Bearer|Basic|Digest)\s++(?!\*\*\*)\S+", re.IGNORECASE)
+SCHEME = re.compile(r"\b(Bearer|Basic|Digest)\s++(?!\*\*\*)(\S+)", re.IGNORECASE)
+LABEL = re.compile(r"(?<![\w-])([\w-]++)[\\\"']*+\s*+[:=][\s\\\"']*+$")
+FIRST_TERM = re.compile(r'\w[^",;]*+')
+SHORT_WORD_IN_SENTENCE = re.compile(r"[^\W\d_]{1,7} [^\W\d_]")
 OPTION = re.compile(r"-[\w-]++")
 HEADER_NAME = re.compile(r"[\w-]++")
 JSON_STRING = re.compile(r'"(?P<text>(?:[^"\\]|\\.)*+)"?(?P<colon>\s*+:\s*+)?')
@@ -114,4 +123,30 @@ def without_secrets(text: str) -> str:
         is_secret = SECRET.search(pair[1]) or pair[1] == "sig"  # the signature of Azure's URLs
         return f"{pair[1]}={MASK}" if is_secret else pair[0]
 
-    return SCHEME.sub(rf"\1 {MASK}", PAIR.sub(hide, without_passwords(text)))
+    return SCHEME.sub(_mask_credential, PAIR.sub(hide, without_passwords(text)))
+
+
+def _mask_credential(found: re.Match[str]) -> str:
+    return found[0] if _is_prose(found) else f"{found[1]} {MASK}"
+
+
+def _is_prose(found: re.Match[str]) -> bool:
+    """Return whether a match of SCHEME is ordinary language, such as `Basic plan`."""
+    start = found.start()
+    label = LABEL.search(found.string[max(0, start - MAX_LABEL_LENGTH) : start])
+    if label and SECRET.search(label[1]):
+        return False
+    # Basic and Digest have fixed encodings, but any word can be a bearer token
+    if found[1].lower() == "bearer" and not SHORT_WORD_IN_SENTENCE.match(found.string, found.start(2)):
+        return False
+    term = FIRST_TERM.search(found[2])
+    if term is None:
+        return True
+    text = term[0].rstrip(".:!?)]}*_'`\\")
+    return len(text) <= MAX_WORD_LENGTH and all(map(_is_word, re.split(r"[-_./']", text)))
+
+
+def _is_word(text: str) -> bool:
+    if text.isalpha():
+        return text in {text.lower(), text.upper(), text.capitalize()}
+    return re.fullmatch(r"\d{1,4}", text) is not None
