@@ -103,6 +103,7 @@ def retry_one(
         old.task_id,
         old.args if args is None else args,
         old.kwargs if kwargs is None else kwargs,
+        shown=old,
     )
 
 

@@ -19,7 +19,7 @@ from app.forecast.groups import Group
 from app.forecast.outlook import Queue
 from app.forecast.queue_model import Loads
 from app.models import Task
-from app.tasks import lifecycle
+from app.tasks import lifecycle, sent_back
 from app.tasks.checks import losses, near_misses
 
 Fields = Mapping[str, Any]
@@ -133,10 +133,12 @@ def change(session: Session, now: datetime, task_id: UUID, fields: Fields, *, ve
     others = _read_others(session, now, stored, task_id)
     before = groups.read(session, others.start, others.minutes, [task_id])
     with db.rolled_back(session):
-        earlier = losses.remember(lifecycle.lock(session, task_id))
+        locked = lifecycle.lock(session, task_id)
+        earlier = losses.remember(locked)
+        warnings = sent_back.change_warnings(fields, locked)
         task = lifecycle.change(session, now, task_id, fields, version=version)
         result = _read_task(session, now, stored, others, task)
-        result.warnings.extend(losses.warnings(earlier, task, now, fields))
+        result.warnings.extend(losses.warnings(earlier, task, now, fields) + warnings)
         return replace(result, before=before, is_stored=stored is not None and task.created_at <= stored.read_at)
 
 

@@ -325,8 +325,8 @@ class TaskSchema(SizedSchema):
         return read_only.drop(data, self, TaskSchema)
 
     @ma.post_load(pass_original=True)
-    def _keep_id_and_state(self, data: Fields, sent: Fields, **_: Any) -> Fields:
-        if kept := {name: sent[name] for name in ("id", "state") if name in sent and name not in data}:
+    def _keep_checked_fields(self, data: Fields, sent: Fields, **_: Any) -> Fields:
+        if kept := {name: sent[name] for name in ("id", "state", "version") if name in sent and name not in data}:
             data[read_only.KEY] = kept
         return data
 

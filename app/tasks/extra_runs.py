@@ -12,17 +12,25 @@ from app import errors
 from app.access import actors, audit_log
 from app.dispatch import followers, wakeup
 from app.enums import Action, Role, Trigger
-from app.models import Run
+from app.models import Run, Task
 from app.runs import transitions
-from app.tasks import chains, lifecycle, upcoming
+from app.tasks import chains, lifecycle, run_masks, upcoming
 from app.tasks.checks import arguments
 
 
-def run(session: Session, now: datetime, task_id: UUID, args: list[Any] | None, kwargs: dict[str, Any] | None) -> Run:
+def run(
+    session: Session,
+    now: datetime,
+    task_id: UUID,
+    args: list[Any] | None,
+    kwargs: dict[str, Any] | None,
+    *,
+    shown: Run | Task | None = None,
+) -> Run:
     """Start a run now, with the given arguments or those of the task.
 
     Raise Forbidden if an actor below the role `editor` gives arguments, because they decide what a worker executes.
-    Raise Invalid if the arguments do not fit the target.
+    Raise Invalid if the arguments do not fit the target. Their masks stand for the secrets of `shown`, if given.
     """
     arguments_: dict[str, Any] = {
         name: value for name, value in (("args", args), ("kwargs", kwargs)) if value is not None
@@ -32,7 +40,7 @@ def run(session: Session, now: datetime, task_id: UUID, args: list[Any] | None, 
         raise errors.Forbidden(f"Giving args or kwargs requires the role editor. Your key has the role {actor.role}.")
     task = lifecycle.lock(session, task_id)
     if arguments_:
-        arguments_ = arguments.restore_secrets(arguments_, task)
+        arguments_ = run_masks.restore(session, arguments_, task, shown)
         call = {**arguments.fields_to_check(arguments_, task), "may_omit": False}
         arguments.check(session, [call], lambda by_index: by_index[0])
     else:

@@ -23,7 +23,7 @@ from app.messages import SYSTEM_PREFIX, resource_of
 from app.models import SourceEntry, Task
 from app.runs import expiry, transitions
 from app.runs.apps import resends
-from app.tasks import chains, columns, sent_back, upcoming
+from app.tasks import chains, columns, run_masks, sent_back, upcoming
 from app.tasks.calendars import calendars, retiming
 from app.tasks.checks import arguments
 from app.tasks.history import versions
@@ -171,6 +171,7 @@ def _affects_timing(task: Task, fields: Fields, changed: Fields) -> bool:
 
 def _check_change(session: Session, task: Task, fields: Fields) -> None:
     if fields.keys() & arguments.DEFAULTS.keys():
+        run_masks.check_task(session, fields, task)
         arguments.check(session, [arguments.fields_to_check(fields, task)], lambda by_index: by_index[0])
     else:
         arguments.check_settings(session, fields, task)

@@ -12,12 +12,18 @@ from app.broker.apps import deferred_calls
 from app.enums import TaskState
 from app.models import Task
 from app.schemas import read_only
+from app.tasks import run_masks
 from app.tasks.history import differences
 
 Fields = Mapping[str, Any]
 
 CHANGED_STATE_ERROR = "The task is {}. Leave out this field. To change the state, pause or resume the task."
 NEW_STATE_ERROR = "A new task is active, unless it is a copy of a paused task. Leave out this field."
+STALE_WARNING = (
+    "The task was at version {}, not at the sent `version`, so a newer change may be overwritten."
+    " To reject such a request, send the version in the If-Match header."
+)
+OTHER_HOST_WARNING = f"The secret that {redaction.MASK} stands for is now sent to another host."
 
 
 def has_state(fields: Fields) -> bool:
@@ -43,17 +49,19 @@ def check_change(fields: Fields, task: Task) -> Fields:
 def check_new(session: Session, fields: Fields) -> None:
     """Raise Invalid if a new task has a mask, or is neither active nor in the state of its original."""
     _check_webhook(fields)
-    if read_only.KEY not in fields:
+    if not fields.get(read_only.KEY, {}).keys() & {"id", "state"}:
+        if not fields.keys() & {"call", "origin"}:  # deferred calls and complete exports have the real values
+            run_masks.check_task(session, fields)
         return
     state = _state(fields, TaskState.ACTIVE)
     hidden = _hidden_arguments(fields)
-    masked = [name for name in redaction.FIELDS if redaction.contains_inner_mask(fields.get(name))]
-    if state == TaskState.ACTIVE and not hidden and not masked:
+    masks = {name: redaction.inner_masks(fields.get(name)) for name in redaction.FIELDS}
+    if state == TaskState.ACTIVE and not hidden and not any(masks.values()):
         return
     original = _find_original(session, fields[read_only.KEY].get("id"))
     if hidden and original and original.is_deferred:
         raise errors.Invalid(errors={name: [redaction.MASKED_MESSAGE] for name in hidden})
-    if lost := [name for name in masked if not redaction.contains_inner_mask(getattr(original, name, None))]:
+    if lost := [name for name in masks if masks[name] - redaction.inner_masks(getattr(original, name, None))]:
         raise errors.Invalid(errors={name: [redaction.MASKED_MESSAGE] for name in lost})
     if state != TaskState.ACTIVE and (original is None or original.state != state):
         raise errors.Invalid(errors={"state": [NEW_STATE_ERROR]})
@@ -65,6 +73,19 @@ def warnings(sent: Fields, fields: Fields) -> list[str]:
     if not ignored or {"target", "schedule"} <= sent.keys():
         return []
     return [f"These fields are read-only, and were ignored: {', '.join(ignored)}."]
+
+
+def change_warnings(fields: Fields, locked: Task) -> list[str]:
+    """Return the warnings about a stale `version` and about moved secrets. Call this before the task is changed."""
+    found = []
+    sent = fields.get(read_only.KEY, {})
+    is_same_task = sent.get("id") in (None, str(locked.id))
+    if is_same_task and sent.get("version") not in (None, locked.version, str(locked.version)):
+        found.append(STALE_WARNING.format(locked.version))
+    stored = {"args": locked.args, "kwargs": locked.kwargs}
+    if run_masks.moved_secrets(fields, stored, fields.get("target", locked.target)):
+        found.append(OTHER_HOST_WARNING)
+    return found
 
 
 def _state(fields: Fields, default: str) -> Any:

@@ -28,7 +28,7 @@ from app.models import Run
 from app.schemas.fields import Text, VisibleText
 from app.schemas.task_actions import ResumeFromSchema
 from app.shards import availability, sessions
-from app.tasks import extra_runs, lifecycle
+from app.tasks import extra_runs, lifecycle, sent_back
 from punctual.errors import by_field
 from workers.apps import shard_calls
 
@@ -181,7 +181,10 @@ def create_task(session: Session, now: datetime, fields: Fields) -> Fields:
 def change_task(session: Session, now: datetime, fields: Fields) -> Fields:
     """Change the given fields of a task."""
     task_id = _pop_task_id(session, fields)
-    return _dump_task(lifecycle.change(session, now, task_id, schemas.load(schemas.TaskChangeSchema(), fields)))
+    changes = schemas.load(schemas.TaskChangeSchema(), fields)
+    warnings = sent_back.change_warnings(changes, lifecycle.lock(session, task_id))
+    changed = _dump_task(lifecycle.change(session, now, task_id, changes))
+    return {**changed, "warnings": warnings} if warnings else changed
 
 
 @write_call

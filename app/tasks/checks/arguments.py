@@ -91,16 +91,22 @@ def _new_channels(fields: Fields, task: Task | None) -> list[str]:
 
 def restore_secrets(fields: Fields, task: Task) -> dict[str, Any]:
     """Replace masks that a client sent back with the stored secrets. Raise Invalid if one has no match."""
+    stored = {name: getattr(task, name) for name in redaction.FIELDS if name in fields}
+    restored = fill_masks(fields, stored)
+    if lost := [name for name in stored if redaction.loses_secret(restored[name], stored[name])]:
+        raise errors.Invalid(errors={name: [redaction.MASKED_MESSAGE] for name in lost})
+    return restored
+
+
+def fill_masks(fields: Fields, stored: Fields) -> dict[str, Any]:
+    """Replace each masked value that matches the stored value at its place. Other masks stay."""
     restored = dict(fields)
     for name in ("kwargs", "message_headers"):
         if fields.get(name):
-            restored[name] = _restore_value(fields[name], getattr(task, name))
+            restored[name] = _restore_value(fields[name], stored[name])
     if fields.get("args"):
-        by_position = _restore_value(dict(enumerate(fields["args"])), dict(enumerate(task.args)))
+        by_position = _restore_value(dict(enumerate(fields["args"])), dict(enumerate(stored["args"])))
         restored["args"] = list(by_position.values())
-    given = [name for name in redaction.FIELDS if name in restored]
-    if lost := [name for name in given if redaction.loses_secret(restored[name], getattr(task, name))]:
-        raise errors.Invalid(errors={name: [redaction.MASKED_MESSAGE] for name in lost})
     return restored
 
 

@@ -117,22 +117,26 @@ def _apply(
     new_items: dict[int, Fields] = {}
     changes: dict[str, Changes] = {}
     saved: dict[int, Task] = {}
+    warnings: dict[str, list[str]] = {}
     for index, item in enumerate(items):
         name = item["name"]
         if name not in existing:
             new_items[index] = item
             continue
+        found = sent_back.change_warnings(item, existing[name])
         changes[name] = _change(session, now, index, item, existing[name])
         if changes[name]:
             saved[index] = existing[name]
+            if found:
+                warnings[name] = found
     touched = [*saved.values(), *undeclared]
     sources = ownership.find_sources(session, touched)
     undeclared = [task for task in undeclared if task.id not in sources]
     lifecycle.delete_all(session, now, undeclared)
-    warnings: dict[str, list[str]] = {}
     if new_items:  # last, because it locks the row of the API key until the transaction ends
-        created, warnings = imported_states.create(session, now, new_items)
+        created, of_created = imported_states.create(session, now, new_items)
         saved |= created
+        warnings |= of_created
     _warn_of_sources(touched, sources, warnings)
     _warn_of_mistakes(session, now, [*existing.values(), *(saved[index] for index in new_items)], before, warnings)
     unlinked = [task for task in saved.values() if chains.is_follower(task.schedule) and not task.predecessor_id]
@@ -268,10 +272,14 @@ def save(
     if version not in {None, task.version}:
         raise errors.PreconditionFailed
     before = losses.remember(task)
-    if _replace(session, now, item, task):
+    warnings = sent_back.change_warnings(item, task)
+    changes = _replace(session, now, item, task)
+    if changes:
         chains.link_one(session, task)
     [saved] = near_misses.of_tasks(session, [task])
     saved.warnings.extend(losses.warnings(before, task, now))
+    if changes:  # a repeated request overwrites nothing
+        saved.warnings.extend(warnings)
     return saved, False
 
 

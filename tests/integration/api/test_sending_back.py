@@ -3,6 +3,7 @@
 import pytest
 
 from punctual.testing import RecordingClient
+from workers.apps import remote_api
 
 TASKS = "/api/v1/tasks"
 SECRETS = {"args": [{"token": "first-secret"}], "kwargs": {"password": "second-secret"}}
@@ -31,7 +32,8 @@ def test_a_saved_shown_or_listed_task_can_be_sent_back(client, register, method)
     assert saved["warnings"]
     skips = client.post(f"{TASKS}/{saved['id']}/skip").json["skips"]
     for priority, body in enumerate([saved, read(client, saved), *client.get(TASKS).json["items"]]):
-        answer = change(client, method, body | {"priority": priority}).json
+        version = read(client, saved)["version"]
+        answer = change(client, method, body | {"priority": priority, "version": version}).json
         stamps = {name: answer.get(name) for name in ("version", "updated_at")}
         assert answer == saved | stamps | {"priority": priority, "skips": skips}
 
@@ -107,3 +109,68 @@ def test_a_patch_of_only_read_only_fields_gets_a_warning(client, task):
     [warning] = client.patch(f"{TASKS}/{task['id']}", json={"note": "Ask Ann"}).json["warnings"]
     assert warning == "These fields are read-only, and were ignored: note."
     assert "warnings" not in client.patch(f"{TASKS}/{task['id']}", json={"priority": 1, "disabled_reason": None}).json
+
+
+@pytest.mark.parametrize("method", ["PUT", "PATCH"])
+def test_an_edit_with_the_masked_webhook_of_another_host_is_rejected(client, register, method):
+    task = register(notify={"webhook": "https://example.com/first-secret"})
+    answer = change(client, method, task | {"notify": {"webhook": "https://example.org/***"}})
+    assert answer.status_code == 422
+    assert "hides a secret" in answer.json["errors"]["notify"]["webhook"][0]
+    assert read(client, task)["notify"] == task["notify"]
+
+
+def test_a_mask_for_another_host_is_rejected_in_a_retry_and_gets_a_warning_in_an_edit(client, register):
+    def call(url, token="***"):
+        return {"kwargs": {"url": url, "headers": {"X-Token": token}}}
+
+    task = register(target="http.request", **call("https://example.com/a", "first-secret"))
+    path = f"{TASKS}/{task['id']}"
+    run = client.post(f"{path}/run", json=call("https://example.com/b", "second-secret")).json
+    retry = f"/api/v1/runs/{run['id']}/retry"
+    answer = client.post(retry, json=call("https://example.org/a"))
+    assert (answer.status_code, "another host" in answer.text) == (422, True)
+    assert client.post(retry, json=call("https://example.com/c")).status_code == 200
+    assert "another host" not in client.patch(path, json=call("https://example.com/b")).text
+    assert "another host" in str(client.patch(path, json=call("https://example.org/a")).json["warnings"])
+
+
+@pytest.mark.parametrize("way", ["PATCH", "PUT", "part", "dry_run", "import"])
+def test_a_change_with_a_stale_version_gets_a_warning(client, task, way):
+    def warnings(body):
+        if way == "import":
+            answer = client.post(f"{TASKS}/import", json={"items": [body]})
+        elif way == "dry_run":
+            answer = client.patch(f"{TASKS}/{task['id']}?dry_run=1", json=body)
+        elif way == "part":
+            answer = client.patch(f"{TASKS}/{task['id']}", json={"version": body["version"], "priority": 2})
+        else:
+            answer = change(client, way, body)
+        assert answer.status_code == 200, answer.json
+        return str(answer.json.get("warnings"))
+
+    client.patch(f"{TASKS}/{task['id']}", json={"priority": 1})
+    assert "If-Match" in warnings(task | {"priority": 2})
+    assert read(client, task)["priority"] == (1 if way == "dry_run" else 2)
+    assert "If-Match" not in warnings(read(client, task) | {"priority": 3})
+
+
+def test_a_repeated_put_or_the_version_of_another_task_is_not_stale(client, register, task):
+    for body in (task | {"priority": 1}, task | {"priority": 1}, register() | {"name": task["name"]}):
+        answer = change(client, "PUT", body)
+        assert (answer.status_code, answer.json.get("warnings")) == (200, None)
+
+
+def test_a_celery_call_with_a_stale_version_gets_a_warning(task):
+    call = {"task": task["id"], "version": task["version"]}
+    assert "warnings" not in remote_api.change_task.apply(kwargs=call | {"priority": 1}).get()
+    assert "If-Match" in remote_api.change_task.apply(kwargs=call | {"priority": 2}).get()["warnings"][0]
+
+
+def test_a_mask_in_the_run_dialog_stands_for_the_secret_of_the_task(client, register, send):
+    task = register(schedule={"type": "manual"}, kwargs={"password": "first-secret"})
+    client.post(f"{TASKS}/{task['id']}/run", json={"kwargs": {"password": "second-secret"}})
+    send(f"/tasks/{task['id']}/run", kwargs='{"url": "/items?token=***"}')
+    address = send(f"/tasks/{task['id']}/run", kwargs='{"password": "***"}').location
+    assert client.get(f"/api/v1{address}").json["kwargs"] == {"password": "first-secret"}
+    assert len(client.get(f"{TASKS}/{task['id']}/runs").json["items"]) == 2

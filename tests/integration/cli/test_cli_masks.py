@@ -18,3 +18,13 @@ def test_the_own_arguments_of_a_run_are_masked(punctual, client, task):
     fail_all()
     for command in ("show", "show --json", "retry --dry-run --json", "retry --json", "cancel --json"):
         assert SECRET not in punctual("runs", *command.split(), run["id"]).output
+
+
+def test_a_script_repeats_a_run_with_its_shown_arguments_or_fails(punctual, task):
+    def shown(kwargs):
+        run = json.loads(punctual("tasks", "run", task["id"], "--kwargs", json.dumps(kwargs), "--json").stdout)
+        return json.loads(punctual("runs", "show", run["id"], "--json").stdout)["kwargs"]
+
+    assert shown(shown({"text": "Basic plan"})) == {"text": "Basic plan"}
+    masked = json.dumps(shown({"path": "/items?page_token=p7"}))
+    assert "hides a secret" in punctual("tasks", "run", task["id"], "--kwargs", masked, code=1).stderr

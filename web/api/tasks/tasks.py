@@ -170,11 +170,13 @@ def _change(
     if options["dry_run"]:
         return _dry_run(partial(dry_run.change, task_id=task_id, fields=fields, version=query["version"]))
     with auth.transaction() as session:
-        before = losses.remember(lifecycle.lock(session, task_id))
+        locked = lifecycle.lock(session, task_id)
+        before = losses.remember(locked)
+        warnings = sent_back.change_warnings(fields, locked)
         now = db.now(session)
         task = lifecycle.change(session, now, task_id, fields, version=query["version"])
         [saved] = near_misses.of_tasks(session, [task])
-        saved.warnings.extend(losses.warnings(before, task, now, fields))
+        saved.warnings.extend(losses.warnings(before, task, now, fields) + warnings)
     saved.warnings.extend(sent_back.warnings(flask.request.get_json(silent=True) or {}, fields))
     return saved, tag(task)
 

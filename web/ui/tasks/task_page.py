@@ -1,6 +1,7 @@
 """The page of a task with its history, and actions on one task."""
 
 from collections.abc import Sequence
+from functools import partial
 from itertools import groupby
 from typing import Any
 from uuid import UUID
@@ -146,9 +147,8 @@ def run_task(task_id: UUID) -> flask.Response:
     try:
         with auth.transaction() as session:
             fields = run_dialog.read(session, task_id)
-            run_id = once.act(
-                lambda: str(extra_runs.run(session, db.now(session), task_id, fields["args"], fields["kwargs"]).id)
-            )
+            start = partial(extra_runs.run, session, db.now(session), task_id, fields["args"], fields["kwargs"])
+            run_id = once.act(lambda: str(start(shown=lifecycle.lock(session, task_id)).id))
     except errors.Invalid as exc:
         return rendering.back_to_dialog(exc)
     return redirect("Run started.", flask.url_for("ui.show_run", run_id=run_id))

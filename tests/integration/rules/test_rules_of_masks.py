@@ -1,0 +1,99 @@
+"""A target gets the value that a mask stood for, or the request is rejected."""
+
+import pytest
+
+from punctual.text.masks import mask_thoroughly
+
+pytestmark = pytest.mark.thorough
+
+API = "/api/v1"
+MANUAL = {"type": "manual"}
+INNER_SECRETS = [
+    "https://example.com/?page_token=p7",
+    "postgres://shop:s3cr3t@db/shop",
+    "Basic YTpi",
+    "X-Api-Key: s3cr3t",
+    ["dump", "--token", "s3cr3t"],
+]
+
+
+def start(system, task, **kwargs):
+    return system.call("POST", f"/tasks/{task['id']}/run", json={"kwargs": kwargs})
+
+
+def received(system, run):
+    system.run_for(2)
+    return system.call("GET", f"/runs/{run['id']}")["result"]["kwargs"]
+
+
+def refusal(client, path, body, method="POST"):
+    answer = client.open(API + path, method=method, json=body)
+    assert answer.status_code == 422, answer.json
+    return answer.text
+
+
+@pytest.mark.parametrize("value", INNER_SECRETS)
+def test_the_shown_arguments_of_a_run_start_no_run_and_enter_no_task(system, client, value):
+    task, other = system.create(schedule=MANUAL), system.create(schedule=MANUAL, name="other")
+    start(system, task, value=value)
+    shown = {"kwargs": mask_thoroughly({"value": value, "added": 1})}
+    new = {"target": "debug.echo", "schedule": {"type": "now"}, **shown}
+    for request in (
+        (f"/tasks/{task['id']}/run", shown),
+        (f"/tasks/{other['id']}/run", shown),
+        (f"/tasks/{task['id']}", shown, "PATCH"),
+        ("/tasks", new),
+        ("/tasks/bulk", {"items": [new]}),
+        ("/tasks/import", {"items": [new | {"name": "new"}]}),
+        ("/tasks/by-name/new", new, "PUT"),
+        ("/tasks/by-name/other", new, "PUT"),
+    ):
+        assert "hides a secret" in refusal(client, *request)
+
+
+@pytest.mark.parametrize("shard_count", [2])
+def test_a_new_task_does_not_get_the_mask_of_a_run_on_any_shard(system, client):
+    for shard, name in enumerate(("token", "password")):
+        start(system, system.create(shard=shard, schedule=MANUAL), text=f"{name}=s3cr3t")
+        new = {"target": "debug.echo", "schedule": MANUAL, "kwargs": {"text": f"{name}=***"}}
+        assert "hides a secret" in refusal(client, "/tasks", new)
+
+
+def test_a_restricted_key_learns_nothing_about_the_runs_of_others(system, client):
+    start(system, system.create(schedule=MANUAL), text="token=s3cr3t")
+    labels = {"labels": {"team": "shop"}}
+    key = system.call("POST", "/keys", json={"name": "shop", "role": "editor", **labels})["key"]
+    new = {"target": "debug.echo", "schedule": MANUAL, "args": ["token=***"], **labels}
+    assert client.post(f"{API}/tasks", json=new, headers={"Authorization": f"Bearer {key}"}).status_code == 201
+
+
+@pytest.mark.parametrize(("name", "value"), [("password", "{}"), ("url", "https://example.com/?token={}")])
+def test_the_mask_of_a_run_is_never_filled_with_the_secret_of_its_task(system, client, name, value):
+    task = system.create(schedule=MANUAL, kwargs={name: value.format("of-task")})
+    own = {name: value.format("of-run")}
+    run = start(system, task, **own)
+    assert received(system, run) == own
+    system.call("PATCH", f"/tasks/{task['id']}", json={"priority": 1})
+    shown = {"kwargs": mask_thoroughly(own) | {"days": 3}}
+    assert "different" in refusal(client, f"/tasks/{task['id']}/run", shown)
+    assert received(system, system.call("POST", f"/runs/{run['id']}/retry", json=shown)) == own | {"days": 3}
+
+
+def test_the_mask_of_a_task_stands_for_its_secret_after_a_rotation_too(system):
+    task = system.create(schedule=MANUAL)
+    for password in ("first", "second"):
+        system.call("PATCH", f"/tasks/{task['id']}", json={"kwargs": {"password": password}})
+        assert received(system, start(system, task, password="***")) == {"password": password}
+
+
+def test_asterisks_that_hide_nothing_reach_the_target(system):
+    task = system.create(schedule=MANUAL, kwargs={"url": "https://example.com/?token=s3cr3t"})
+    texts = ["***", "a\n***\nb", "Basic ***plan***", "*** done ***", "s/token=.*/token=***/", "password=******"]
+    assert received(system, start(system, task, texts=texts)) == {"texts": texts}
+
+
+def test_the_literal_mask_of_a_task_stays_usable_but_admits_no_other(system, client):
+    task = system.create(schedule=MANUAL, kwargs={"text": "token=***"})
+    assert received(system, start(system, task, text="new token=***")) == {"text": "new token=***"}
+    both = {"kwargs": {"text": "token=***", "url": "https://example.com/?token=***"}}
+    assert "hides a secret" in refusal(client, f"/tasks/{task['id']}/run", both)
