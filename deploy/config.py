@@ -9,7 +9,7 @@ from pathlib import Path
 
 from app import settings
 from app.notifications.transports import channel_urls
-from app.settings import Settings
+from app.settings import Settings, old_settings, session_keys
 from deploy import embedded_stores, locations
 from deploy.local import control, data_folder, invocation, supervisor
 from deploy.local.settings import hidden_input, settings_file
@@ -56,6 +56,7 @@ def set_values(data: Path, values: Mapping[str, str]) -> None:
         _check_name(name)
     checked = save(data, lambda stored: replacing(stored, values))
     _advise(data, values)
+    _warn_of_session_keys(settings_file.read(data), values)
     if "PUNCTUAL_SECRETS" in values:
         for name in sorted(dict(checked.PUNCTUAL_SECRETS).keys() - checked.PUNCTUAL_SECRET_NAME.keys()):
             supervisor.print_event("warning:", f"the secret {name} has no value. Run `punctual secrets set {name}`.")
@@ -67,6 +68,15 @@ def set_values(data: Path, values: Mapping[str, str]) -> None:
             supervisor.print_event("note:", f"{name} is not a setting of Punctual. Its processes get it as a variable.")
         if variable := settings_file.overriding_variable(name, os.environ):
             supervisor.print_event("warning:", f"{variable} is also set in this environment, which wins over the file.")
+
+
+def _warn_of_session_keys(stored: Mapping[str, str], changed: Iterable[str]) -> None:
+    for warning in session_keys.warnings(stored):
+        supervisor.print_event("warning:", f"{warning}.")
+    for name in changed:
+        if name.removesuffix("_FILE") == old_settings.SESSION_KEY_NAME and settings.is_task_secret(name, stored):
+            advice = "To sign sessions, set PUNCTUAL_SESSION_KEY."
+            supervisor.print_event("warning:", f"{name} holds the task secret KEY, which now has this value. {advice}")
 
 
 def _check_name(name: str) -> None:
@@ -130,7 +140,7 @@ def save(data: Path, plan: Callable[[Mapping[str, str]], Changes]) -> Settings:
 
 def _check_use_of_key(before: Mapping[str, str], after: Mapping[str, str]) -> None:
     """Refuse to turn the key for sessions into a secret for tasks or back, because a receiver could forge sessions."""
-    name = settings.PREFERRED_NAMES["SECRET_KEY"]
+    name = old_settings.SESSION_KEY_NAME
     stays = embedded_stores.is_set(name, before) and embedded_stores.is_set(name, after)
     if stays and settings.is_task_secret(name, before) != settings.is_task_secret(name, after):
         raise StartError(

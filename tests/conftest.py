@@ -41,7 +41,14 @@ CHROMIUM_OPTIONS = [
 ]
 
 # These would win over the URLs of the tests, which would then empty the servers of a real system.
-for _name in ("PUNCTUAL_DATABASE_URL", "PUNCTUAL_DATABASE_READ_URL", "PUNCTUAL_REDIS_URL", "PUNCTUAL_SECRET_KEY"):
+for _name in (
+    "PUNCTUAL_DATABASE_URL",
+    "PUNCTUAL_DATABASE_READ_URL",
+    "PUNCTUAL_REDIS_URL",
+    "PUNCTUAL_SESSION_KEY",
+    "PUNCTUAL_SESSION_KEY_FALLBACK",
+    "PUNCTUAL_SECRET_KEY",
+):
     os.environ.pop(_name, None)
     os.environ.pop(f"{_name}_FILE", None)
 

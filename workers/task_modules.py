@@ -15,6 +15,7 @@ from celery.local import Proxy
 
 from app import messages, redaction, secrets, settings
 from app.broker.celery_app import celery_app
+from app.settings import session_keys
 from workers import import_path
 from workers.import_path import OUR_PACKAGES
 
@@ -35,6 +36,7 @@ def load(
     on_error: Callable[[BaseException], object] = lambda _: None,
 ) -> dict[str, str]:
     """Import the modules. With `skips_broken`, return the problem of each broken one instead of ending the process."""
+    _hide_session_keys()
     import_path.resolve_links()
     problems = {}
     fatal = json.loads(os.environ.get(FATAL_VARIABLE, "{}"))
@@ -62,6 +64,12 @@ def load(
     if problems:
         _remove_incomplete_targets()
     return problems
+
+
+def _hide_session_keys() -> None:
+    """Remove the keys from the environment, because the user's code may print it or pass it on."""
+    for name in session_keys.own_variables(settings.start_environment()):
+        os.environ.pop(name, None)
 
 
 def _load(name: str) -> None:

@@ -1,6 +1,6 @@
 """One-time links that sign a person in as administrator. `script/server` prints a link.
 
-A link is signed with `SECRET_KEY`. Everybody who knows that key could forge a session anyway, so links add no risk.
+A link is signed with the session key. Everybody who knows it could forge a session anyway, so links add no risk.
 """
 
 import secrets

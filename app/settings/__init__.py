@@ -18,6 +18,7 @@ from app.settings.formats import (
     PROXY_PATTERN,
     PUBLIC_URL_PATTERN,
     QUEUE_PREFIX_PATTERN,
+    SECRET_LENGTH,
     SMTP_PORTS,
     TASK_SECRET_LENGTH,
     TASK_SECRET_PATTERN,
@@ -27,7 +28,7 @@ from app.settings.formats import (
     mail_server,
 )
 from app.settings.hints import command_hint, config_hint
-from app.settings.model import SECRET_LENGTH, Settings, load, start_environment
+from app.settings.model import Settings, load, start_environment
 from app.settings.variables import (
     CHANNEL_PREFIX,
     CLIENT_VARIABLES,

@@ -48,10 +48,11 @@ class Fields(BaseModel):
     and for the service."""
 
     SECRET_KEY: SecretStr | None = None
-    """Signs sessions. It needs at least 32 characters. `PUNCTUAL_SECRET_KEY` overrides it."""
+    """Signs sessions. It needs at least 32 characters. If it is unset, `SECRET_KEY` is used."""
     SECRET_KEY_FALLBACK: SecretStr | None = None
     """A second key that is accepted while you
-    [replace the key](docs/guides/operating/rotating-secrets.md#rotate-api-keys-and-the-admin-key)."""
+    [replace the key](docs/guides/operating/rotating-secrets.md#rotate-api-keys-and-the-admin-key). If it is unset,
+    `SECRET_KEY_FALLBACK` is used."""
     PUNCTUAL_ADMIN_KEY: SecretStr | None = None
     """An API key with the `admin` role. It needs at least 32 characters."""
     PUNCTUAL_ADMIN_KEY_FALLBACK: SecretStr | None = None

@@ -40,6 +40,9 @@ TASK_SECRET_PATTERN = re.compile(
 )
 """A secret and a receiver, such as `BILLING@api.example.com`, `BILLING@http://intranet:8080` or `DB@shell`."""
 
+SECRET_LENGTH = 32
+"""Minimum length of secrets that give full access."""
+
 TASK_SECRET_LENGTH = range(8, 8193)
 """Length of these secrets. Each occurrence of a secret is masked, so a short one would hide ordinary text."""
 

@@ -11,11 +11,9 @@ from urllib.parse import urlsplit
 
 from pydantic import SecretStr, ValidationError, field_validator, model_validator
 
-from app.settings import formats, old_settings, redis_url, variables
+from app.settings import formats, old_settings, redis_url, session_keys, variables
 from app.settings.fields import Fields
-
-SECRET_LENGTH = 32
-"""Minimum length of secrets that give full access."""
+from app.settings.formats import SECRET_LENGTH
 
 _start_environment: dict[str, str] = {}
 
@@ -373,11 +371,19 @@ def _error_message(exc: ValidationError) -> str:
     return f"{'.'.join(map(str, error['loc']))}: {sentence}" if error["loc"] else sentence
 
 
+def _read_for_any_process(environ: Mapping[str, str]) -> Settings:
+    """Leave out unusable session keys, because SECRET_KEY may belong to the project. Only web reports them."""
+    try:
+        return Settings.read(environ)
+    except ValueError:
+        return Settings.read(session_keys.without_keys(environ))
+
+
 @cache
 def load() -> Settings:
     """Return the settings of this process. If one is invalid, end the process with one line on standard error."""
     try:
-        config = Settings.read(os.environ)
+        config = _read_for_any_process(os.environ)
     except ValueError as exc:
         sys.exit(f"punctual: {exc}")
     sys.stderr.writelines(f"punctual: warning: {warning}\n" for warning in old_settings.warnings(os.environ))

@@ -23,7 +23,10 @@ REMOVED = (
     "PUNCTUAL_PRELOAD_LEAD",
 )
 
-ACCEPTED = frozenset({*OLD_NAMES.values(), *REMOVED})
+SESSION_KEY_NAME = "PUNCTUAL_SECRET_KEY"
+"""An old name of PUNCTUAL_SESSION_KEY. It is also the variable of a task secret named KEY."""
+
+ACCEPTED = frozenset({*OLD_NAMES.values(), *REMOVED, SESSION_KEY_NAME})
 
 
 def name_in_use(name: str, environ: Mapping[str, str]) -> str:

@@ -7,7 +7,11 @@ from app.settings import formats, old_settings
 from punctual.text import text_files
 
 PREFERRED_NAMES = {
-    name: f"PUNCTUAL_{name}" for name in ("DATABASE_URL", "DATABASE_READ_URL", "REDIS_URL", "SECRET_KEY")
+    "DATABASE_URL": "PUNCTUAL_DATABASE_URL",
+    "DATABASE_READ_URL": "PUNCTUAL_DATABASE_READ_URL",
+    "REDIS_URL": "PUNCTUAL_REDIS_URL",
+    "SECRET_KEY": "PUNCTUAL_SESSION_KEY",
+    "SECRET_KEY_FALLBACK": "PUNCTUAL_SESSION_KEY_FALLBACK",
 }
 """Names that win over these settings, which another app in the same environment may have set for itself."""
 
@@ -43,12 +47,12 @@ def without_task_secrets(env: Mapping[str, str]) -> dict[str, str]:
 def is_task_secret(variable: str, environ: Mapping[str, str]) -> bool:
     """Return whether a variable holds a secret for tasks.
 
-    PUNCTUAL_SECRET_KEY does so only if PUNCTUAL_SECRETS lists a secret named KEY. Otherwise it signs sessions.
+    PUNCTUAL_SECRET_KEY does so only if PUNCTUAL_SECRETS lists a secret named KEY. Otherwise it is a session key.
     """
-    if variable.removesuffix("_FILE") != PREFERRED_NAMES["SECRET_KEY"]:
+    if variable.removesuffix("_FILE") != old_settings.SESSION_KEY_NAME:
         return variable.startswith(TASK_SECRET_PREFIX)
     try:
-        listed = _read_variable("PUNCTUAL_SECRETS", environ) or ""
+        listed = read_variable("PUNCTUAL_SECRETS", environ) or ""
     except ValueError:  # `Settings.read` reports it
         return True
     return any(entry.strip().startswith("KEY@") for entry in listed.split(","))
@@ -81,9 +85,11 @@ def variables_of(name: str, environ: Mapping[str, str]) -> list[str]:
     """Return the variables that can give a setting, without `_FILE`. The first one with a value wins."""
     others = [old_settings.name_in_use(name, environ), DEFAULT_PREFIX + name]
     preferred = PREFERRED_NAMES.get(name)
-    if preferred is None or is_task_secret(preferred, environ):
+    if preferred is None:
         return others
-    if name == "DATABASE_READ_URL" and _read_variable(PREFERRED_NAMES["DATABASE_URL"], environ):
+    if name == "SECRET_KEY" and not is_task_secret(old_settings.SESSION_KEY_NAME, environ):
+        return [preferred, old_settings.SESSION_KEY_NAME, *others]
+    if name == "DATABASE_READ_URL" and read_variable(PREFERRED_NAMES["DATABASE_URL"], environ):
         return [preferred]  # the common name has the replica of another app
     return [preferred, *others]
 
@@ -91,7 +97,7 @@ def variables_of(name: str, environ: Mapping[str, str]) -> list[str]:
 def read_setting(name: str, environ: Mapping[str, str]) -> str | None:
     """Return the text of a setting, from its preferred name if that is set. A database's URL names our driver."""
     for variable in variables_of(name, environ):
-        if text := _read_variable(variable, environ):
+        if text := read_variable(variable, environ):
             return _with_driver(text) if name.startswith("DATABASE_") else text
     return None
 
@@ -111,7 +117,7 @@ def _with_driver(url: str) -> str:
     return re.sub(r"^postgres(ql)?://", formats.DATABASE_SCHEMES[0], url)
 
 
-def _read_variable(name: str, environ: Mapping[str, str]) -> str | None:
+def read_variable(name: str, environ: Mapping[str, str]) -> str | None:
     """Return the text of a variable. Empty text counts as missing, because Compose passes unset variables as empty."""
     path = environ.get(f"{name}_FILE")
     if not path:

@@ -14,7 +14,7 @@ import psutil
 import psycopg
 
 from app import clock
-from app.settings import Settings, as_defaults
+from app.settings import Settings, as_defaults, session_keys
 from deploy import embedded_stores, locations
 from deploy.doctor import machine
 from deploy.doctor.findings import Finding, Level, ok, problem, skipped, warning
@@ -49,6 +49,8 @@ def examine(data: Path, backups: Path) -> Iterator[Finding]:
         yield problem("settings", str(exc), remedy)
         return
     yield ok("settings", "valid")
+    for text in session_keys.warnings(os.environ):
+        yield warning("settings", text, "Keep the key for sessions in PUNCTUAL_SESSION_KEY.")
     if "DATABASE_URL" in embedded and (data / data_folder.POSTGRESQL).exists():
         yield from _guarded("versions", machine.programs(data))
     yield from _guarded("server", _servers(data, config, embedded))

@@ -20,6 +20,11 @@ for name in REDIS OWNER WEB BEAT WORKER FLOWER FLOWER_BROKER ${LINK_PASSWORD:+LI
       ;;
   esac
 done
+# Overlays and 0.7.0 read the session key as SECRET_KEY, so the Secret always has that name too.
+session_key=${PUNCTUAL_SESSION_KEY:-${SECRET_KEY:-${PUNCTUAL_SESSION_KEY:?set it in .env}}}
+if [ "${SECRET_KEY:-$session_key}" != "$session_key" ]; then
+  echo "secrets.sh: warning: PUNCTUAL_SESSION_KEY and SECRET_KEY have different values. Sessions use PUNCTUAL_SESSION_KEY" >&2
+fi
 # .env has no passwords for replicas and Sentinels: these are derived from the administrator's, which they do not reveal
 replication=$(printf %s "replication of $REDIS_PASSWORD" | sha256sum | cut -d ' ' -f 1)
 
@@ -58,8 +63,9 @@ secret punctual-web Opaque \
   DATABASE_READ_URL "$(database "$web" "$WEB_PASSWORD" ro)" \
   REDIS_URL "$(wakeup web "$WEB_PASSWORD")" \
   BROKER_URL "$(broker "$web" "$WEB_PASSWORD")" \
-  SECRET_KEY "${SECRET_KEY:?set it in .env}" \
-  SECRET_KEY_FALLBACK "${SECRET_KEY_FALLBACK:-${SECRET_KEY_SECOND-}}" \
+  ${PUNCTUAL_SESSION_KEY:+PUNCTUAL_SESSION_KEY "$session_key"} \
+  SECRET_KEY "$session_key" \
+  SECRET_KEY_FALLBACK "${PUNCTUAL_SESSION_KEY_FALLBACK:-${SECRET_KEY_FALLBACK:-${SECRET_KEY_SECOND-}}}" \
   PUNCTUAL_ADMIN_KEY "${PUNCTUAL_ADMIN_KEY:?set it in .env}" \
   PUNCTUAL_ADMIN_KEY_FALLBACK "${PUNCTUAL_ADMIN_KEY_FALLBACK:-${PUNCTUAL_ADMIN_KEY_SECOND-}}"
 secret punctual-beat Opaque \

@@ -4,6 +4,7 @@ import ast
 from itertools import pairwise
 
 from app import settings
+from app.settings import session_keys
 from manual import markdown
 
 SOURCE = "app/settings/fields.py"
@@ -19,14 +20,14 @@ punctual config set PUNCTUAL_SHELL=on PUNCTUAL_TASK_MODULES=reports,cleanup
 ```
 
 - Separate list items with commas. Enable a boolean setting with `on`, `true` or `1`.
-- To read a value from a file, add `_FILE` to the name and give the path: `SECRET_KEY_FILE=/run/secrets/key`.
+- To read a value from a file, add `_FILE` to the name and give the path: `PUNCTUAL_SESSION_KEY_FILE=/run/secrets/key`.
 - Give all processes the same values, except addresses, ports and secrets.
 - If a value is invalid or a `PUNCTUAL_` variable is unknown, the process exits at startup and names the variable.
 
 `PUNCTUAL_URL` and `PUNCTUAL_KEY` configure the [CLI](guides/cli.md), not the server.
 
 If another app shares the environment, use `PUNCTUAL_DATABASE_URL`, `PUNCTUAL_DATABASE_READ_URL`, `PUNCTUAL_REDIS_URL`
-and `PUNCTUAL_SECRET_KEY`. They override the names without the prefix, which then
+and `PUNCTUAL_SESSION_KEY`. They override the names without the prefix and `SECRET_KEY`, which then
 [belong to your project](guides/install.md#environment-variables-of-your-project). Punctual ignores Celery's
 variables, such as `CELERY_BROKER_URL`, and leaves them to your targets.
 """
@@ -59,7 +60,8 @@ def page():
         if name in SECTIONS:
             rows = sections[SECTIONS[name]] = []
         text = markdown.described(texts.get(name), f"The setting {name}", f"Give it a docstring in {SOURCE}")
-        rows.append([f"`{name}`", DEFAULTS.get(name) or _default(field), text.replace("](docs/", "](")])
+        shown = settings.PREFERRED_NAMES[name] if name in session_keys.SETTINGS else name
+        rows.append([f"`{shown}`", DEFAULTS.get(name) or _default(field), text.replace("](docs/", "](")])
     parts = []
     for heading, rows in sections.items():
         parts += [f"## {heading}", markdown.table(["name", "default", "meaning"], rows)]

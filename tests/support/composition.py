@@ -10,9 +10,9 @@ PROGRAM = fetched(programs.conda, "docker-compose=5") / "docker-compose"
 FILES = ["docker-compose.yml", "docker-compose.production.yml"]
 
 
-def config(files, *options, env=None):
+def config(files, *options, env=None, env_file="/dev/null"):
     """Run `docker compose config`, which needs no Docker, and return the configuration."""
-    command = [PROGRAM, *(f"--file={file}" for file in files), "--profile=*", "--env-file=/dev/null", "config"]
+    command = [PROGRAM, *(f"--file={file}" for file in files), "--profile=*", f"--env-file={env_file}", "config"]
     return json.loads(subprocess.check_output([*command, "--format=json", *options], cwd=ROOT, env=env or {}))
 
 

@@ -10,7 +10,7 @@ from app import redaction
 @pytest.mark.parametrize(
     "text",
     [
-        *("Basic plan", "BASIC PLAN", "the Basic Plan.", "Basic (monthly)", "Basic Größe", "Basic 2", "Basic – 5 €"),
+        *("Basic plan", "BASIC PLAN", "the Basic Plan.", "Basic (monthly)", "Basic Größe", "Basic 2", "Basic - 5 €"),
         *("Daily digest e-mail", "digest 2090-01-02", "the bearer of bad news", '{"plan":"Basic plan","n":1}'),
         *("Plan: Basic plan", "Basic authentication failed", "Basic plan: 5", "digest {{scheduled_for}}"),
     ],

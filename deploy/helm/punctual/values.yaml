@@ -8,6 +8,7 @@ image:
 imagePullSecrets: []
 
 # A Secret with the keys DATABASE_URL, REDIS_URL, BROKER_URL, SECRET_KEY and PUNCTUAL_ADMIN_KEY.
+# Only web gets SECRET_KEY, as its setting PUNCTUAL_SESSION_KEY.
 existingSecret: ""
 
 nameOverride: ""

@@ -52,6 +52,10 @@ spec:
             - {name: DATABASE_URL_FILE, value: /run/secrets/punctual/DATABASE_URL}
             - {name: REDIS_URL_FILE, value: /run/secrets/punctual/REDIS_URL}
             - {name: BROKER_URL_FILE, value: /run/secrets/punctual/BROKER_URL}
+            # Optional, so that an older Secret and a patch of SECRET_KEY_FILE keep their effect.
+            - name: PUNCTUAL_SESSION_KEY
+              valueFrom:
+                secretKeyRef: {name: punctual-web, key: PUNCTUAL_SESSION_KEY, optional: true}
             - {name: SECRET_KEY_FILE, value: /run/secrets/punctual/SECRET_KEY}
             - {name: SECRET_KEY_FALLBACK_FILE, value: /run/secrets/punctual/SECRET_KEY_FALLBACK}
             - {name: PUNCTUAL_ADMIN_KEY_FILE, value: /run/secrets/punctual/PUNCTUAL_ADMIN_KEY}

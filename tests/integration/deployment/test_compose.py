@@ -12,7 +12,7 @@ import yaml
 from support import composition
 from support.stores import ROOT
 
-from app.settings import DEFAULT_PREFIX, Settings, old_settings
+from app.settings import DEFAULT_PREFIX, PREFERRED_NAMES, Settings, old_settings
 
 PROCFILE = dict(re.findall(r"^(\w+): (.+)$", (ROOT / "Procfile").read_text(), re.MULTILINE))
 COMPOSE = composition.PRODUCTION
@@ -98,6 +98,7 @@ def test_each_process_of_the_procfile_has_a_container():
 def test_containers_get_only_existing_settings(name):
     assert settings_of(OWN_SERVICES[name]).keys() - SETTINGS_OF_FLOWER <= {
         *Settings.model_fields,
+        *PREFERRED_NAMES.values(),
         *old_settings.REMOVED,
     }
 
@@ -203,7 +204,7 @@ def permissions(file):
 def test_the_example_of_env_names_exactly_the_required_secrets():
     required = set(re.findall(r"\$\{(\w+):\?", SOURCES))
     example = re.findall(r"^(\w+)=$", (ROOT / ".env.example").read_text(), re.MULTILINE)
-    assert set(example) == required
+    assert set(example) == required | {"PUNCTUAL_SESSION_KEY"}  # web requires it, or one of its old names
 
 
 @pytest.mark.parametrize("name", COMPOSE["services"])
@@ -254,6 +255,7 @@ def test_workers_consume_the_queues_of_runs_and_of_calls_by_other_apps():
 
 def test_each_variable_is_a_setting_or_documented_in_the_example():
     used = set(re.findall(r"\$\{(\w+)", SOURCES))
+    used |= {name for name, value in OWN_SERVICES["web1"]["environment"].items() if value is None}
     names = set(re.findall(r"^(?:# )?([A-Z_0-9]+)=", (ROOT / ".env.example").read_text(), re.MULTILINE))
     names -= {"COMPOSE_FILE"}  # a variable of Compose itself
     assert used - Settings.model_fields.keys() - old_settings.ACCEPTED <= names <= used
@@ -361,3 +363,15 @@ def test_no_file_can_keep_the_redis_of_compose_from_starting(name):
     text = (ROOT / name).read_text()
     assert '--appendonly no --save "" --dir /tmp' in text
     assert "redis:/data" not in text
+
+
+@pytest.mark.parametrize("name", ["PUNCTUAL_SESSION_KEY", "SECRET_KEY"])
+def test_only_web_gets_the_session_key_under_the_name_that_env_uses(name, tmp_path):
+    others = {each: value for each, value in SECRETS.items() if each != "PUNCTUAL_SESSION_KEY"}
+    keys = {name: "the-session-key", f"{name}_FALLBACK": "the-other-key"}
+    (tmp_path / "env").write_text("".join(f"{each}={value}\n" for each, value in keys.items()))
+    services = composition.config(composition.FILES, env=others, env_file=tmp_path / "env")["services"]
+    assert {each for each in services if "the-session-key" in str(services[each])} == {"web1", "web2"}
+    given = services["web1"]["environment"]
+    assert keys.items() <= given.items()
+    assert given.get("PUNCTUAL_SESSION_KEY") == keys.get("PUNCTUAL_SESSION_KEY")  # 0.7.0 rejects even an empty one

@@ -14,7 +14,7 @@ import yaml
 from support.manifests import CUSTOM_KINDS, OVERLAYS, ROOT, environment, own_containers, schema_of
 from support.stores import fetched
 
-from app.settings import Settings
+from app.settings import Settings, load
 from drill import programs
 
 CHART = ROOT / "deploy/helm/punctual"
@@ -101,7 +101,7 @@ def test_probes_commands_and_security_contexts_are_those_of_the_overlays(name):
 
 
 @pytest.mark.parametrize("name", ["web", "beat", "worker-default", "migration"])
-def test_the_common_variables_are_left_to_the_users_code(name, tmp_path):
+def test_the_common_variables_are_left_to_the_users_code(name, tmp_path, configure):
     pod, container = pod_of("settings: {PUNCTUAL_MAX_BODY: 1000000, PUNCTUAL_SHELL: true}", name)
     [secret] = [each["secret"] for each in pod["volumes"] if "secret" in each]
     for item in secret["items"]:
@@ -109,7 +109,9 @@ def test_the_common_variables_are_left_to_the_users_code(name, tmp_path):
     env = {key: value.replace("/run/secrets/punctual", str(tmp_path)) for key, value in environment(container).items()}
     project = {"DATABASE_URL": "mysql://shop", "REDIS_URL": "redis://cache", "SECRET_KEY": "short"}
     assert not env.keys() & project.keys()
-    settings = Settings.read(env | project)
+    configure(**{"BROKER_URL": "", "PUNCTUAL_ADMIN_KEY": ""} | env | project)
+    settings = load()
+    assert settings.secret_keys == ((SECRET["SECRET_KEY"],) if name == "web" else ())
     assert settings.DATABASE_URL.get_secret_value().endswith("@db/punctual")
     assert settings.REDIS_URL.get_secret_value() == SECRET["REDIS_URL"]
     assert (settings.PUNCTUAL_MAX_BODY, settings.PUNCTUAL_SHELL) == (1_000_000, True)
@@ -158,7 +160,7 @@ def test_the_pods_follow_the_grace_period_and_a_task_secret_named_key():
     pod, worker = pod_of(values, "worker-default")
     assert pod["terminationGracePeriodSeconds"] == 625
     assert "PUNCTUAL_SECRET_KEY" not in environment(worker)
-    assert "SECRET_KEY_FILE" in environment(pod_of(values, "web")[1])
+    assert "PUNCTUAL_SESSION_KEY_FILE" in environment(pod_of(values, "web")[1])
 
 
 def test_keda_watches_the_queues_under_their_names_on_the_broker():
@@ -189,3 +191,27 @@ def test_the_default_tag_is_the_version_of_the_image():
     assert pod_of("{}", "web")[1]["image"] == f"example/punctual:{version}"
     for overlay in OVERLAYS:
         assert own_containers(overlay)["web"][1]["image"].endswith(f":{version}")
+
+
+@pytest.mark.parametrize(
+    ("values", "key"),
+    [
+        ("env: [{name: PUNCTUAL_SECRETS, value: KEY@shell}]", SECRET["SECRET_KEY"]),
+        ("env: [{name: SECRET_KEY, value: OWN}]", SECRET["SECRET_KEY"]),
+        (
+            "env: [{name: PUNCTUAL_SECRETS, value: KEY@shell}, {name: PUNCTUAL_SECRET_KEY, value: OWN}]",
+            SECRET["SECRET_KEY"],
+        ),
+        ("web: {env: [{name: PUNCTUAL_SESSION_KEY, value: OWN}]}", "own" * 11),
+        ("web: {env: [{name: PUNCTUAL_SECRET_KEY, value: OWN}]}", "own" * 11),
+        ("{settings: {PUNCTUAL_SECRETS: KEY@shell}, web: {env: [{name: SECRET_KEY, value: OWN}]}}", "own" * 11),
+    ],
+)
+def test_web_signs_with_the_key_of_the_secret_unless_the_values_replace_it(values, key, tmp_path):
+    values = values.replace("OWN", "own" * 11)
+    for name, value in SECRET.items():
+        (tmp_path / name).write_text(value)
+    env = environment(pod_of(values, "web")[1])
+    env = {name: value.replace("/run/secrets/punctual", str(tmp_path)) for name, value in env.items()}
+    assert Settings.read(env).secret_keys == (key,)
+    assert "unused" not in str(pod_of(values, "worker-default"))

@@ -196,12 +196,14 @@ def test_processes_get_only_existing_settings_and_each_is_valid(overlay, tmp_pat
     for name, (pod, container) in own_containers(overlay).items():
         env = shared | environment(container)
         env.pop("FLOWER_BASIC_AUTH", None)  # a setting of Flower itself
+        if "PUNCTUAL_SESSION_KEY" in env:
+            env["PUNCTUAL_SESSION_KEY"] = secret(f"punctual-{name}")["PUNCTUAL_SESSION_KEY"]
         for setting, path in list(env.items()):
             if setting.endswith("_FILE"):
                 env[setting] = str(tmp_path / name / setting)
                 Path(env[setting]).parent.mkdir(exist_ok=True)
                 Path(env[setting]).write_text(_file(pod, container, path))
-        assert {setting.removesuffix("_FILE") for setting in env} <= Settings.model_fields.keys()
+        assert {setting.removesuffix("_FILE") for setting in env} <= {*Settings.model_fields, "PUNCTUAL_SESSION_KEY"}
         settings = Settings.read(env)
         assert not settings.PUNCTUAL_FAIL_POINT
         assert settings.PUNCTUAL_SMTP_URL is None  # an empty value in .env does not set it
@@ -312,3 +314,11 @@ def test_while_a_password_is_replaced_the_process_uses_its_second_user():
     assert "//punctual_web:new@" in secret_values["punctual-web"]["REDIS_URL"]
     assert secret_values["punctual-second-passwords"]["WEB_PASSWORD_SECOND"] == "new"
     assert secret_values.keys() == secrets().keys() - {"punctual-postgresql-web", "punctual-link"}
+
+
+@pytest.mark.parametrize("name", ["PUNCTUAL_SESSION_KEY", "SECRET_KEY"])
+def test_the_secret_of_web_has_the_new_name_of_the_session_key_only_if_env_has_it(name):
+    result = make_secrets(**{"PUNCTUAL_SESSION_KEY": "", name: "new", f"{name}_FALLBACK": "old"})
+    data = next(yaml.safe_load_all(result.stdout))["data"]
+    assert (data[name], data["SECRET_KEY"], data["SECRET_KEY_FALLBACK"]) == ("bmV3", "bmV3", "b2xk")
+    assert ("PUNCTUAL_SESSION_KEY" in data) == (name == "PUNCTUAL_SESSION_KEY")

@@ -103,10 +103,6 @@ volumeMounts:
 {{- $entries = append $entries (dict "name" (print $name "_FILE") "value" (print "/run/secrets/punctual/" $key)) }}
 {{- end }}
 {{- $shared := dict "HOST" "0.0.0.0" }}
-{{- if not (or (include "punctual.hasTaskSecretNamedKey" .root) (.secrets).PUNCTUAL_SECRET_KEY) }}
-{{- /* Otherwise a project's SECRET_KEY would have to pass Punctual's check. */}}
-{{- $_ := set $shared "PUNCTUAL_SECRET_KEY" "unused-because-only-web-signs-sessions" }}
-{{- end }}
 {{- range list $shared .settings .root.Values.settings }}
 {{- range $name, $value := . }}
 {{- $entries = append $entries (dict "name" $name "value" (include "punctual.text" $value | replace "$" "$$")) }}

@@ -1,0 +1,92 @@
+"""PUNCTUAL_SESSION_KEY signs sessions, and its old names keep working."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+from support.stores import ROOT
+
+from app import settings
+from deploy import config, launcher
+from deploy.local.settings import configuration, settings_file
+from web.access import auth
+
+NEW, OLD = "n" * 32, "o" * 32
+URLS = config.EMBEDDED_URLS
+TASK_SECRET = {"PUNCTUAL_SECRETS": "KEY@shell", "PUNCTUAL_SECRET_KEY": OLD}
+
+
+def test_the_new_names_win_also_as_files(tmp_path):
+    old = dict.fromkeys(("PUNCTUAL_SECRET_KEY", "SECRET_KEY", "SECRET_KEY_FALLBACK"), OLD)
+    assert settings.Settings.read(URLS | old | {"PUNCTUAL_SESSION_KEY": NEW}).secret_keys == (NEW, OLD)
+    (tmp_path / "key").write_text(NEW)
+    files = dict.fromkeys(("PUNCTUAL_SESSION_KEY_FILE", "PUNCTUAL_SESSION_KEY_FALLBACK_FILE"), str(tmp_path / "key"))
+    assert settings.Settings.read(URLS | old | files).secret_keys == (NEW, NEW)
+
+
+@pytest.mark.parametrize(
+    ("variables", "warning"),
+    [
+        ({"PUNCTUAL_SESSION_KEY": NEW, "SECRET_KEY": OLD}, "PUNCTUAL_SESSION_KEY and SECRET_KEY have different"),
+        ({"PUNCTUAL_SESSION_KEY": NEW, "PUNCTUAL_SECRET_KEY": OLD}, "and PUNCTUAL_SECRET_KEY have different"),
+        ({"PUNCTUAL_SECRET_KEY": OLD, "SECRET_KEY": NEW}, "PUNCTUAL_SECRET_KEY and SECRET_KEY have different"),
+        ({"PUNCTUAL_SESSION_KEY_FALLBACK": NEW, "SECRET_KEY_FALLBACK": OLD}, "SECRET_KEY_FALLBACK have different"),
+        ({"PUNCTUAL_SECRET_KEY": OLD, "SECRET_KEY": ""}, "PUNCTUAL_SECRET_KEY signs sessions"),
+        ({"SECRET_KEY": OLD}, ""),
+        ({"PUNCTUAL_SESSION_KEY": NEW, "PUNCTUAL_SECRET_KEY": NEW, "SECRET_KEY": NEW}, ""),
+        ({"PUNCTUAL_SESSION_KEY": NEW, "SECRET_KEY": "of-the-shop", **TASK_SECRET}, ""),
+        ({"PUNCTUAL_SESSION_KEY": NEW, "SECRET_KEY_FILE": "/missing", "_PUNCTUAL_DEFAULT_SECRET_KEY": OLD}, ""),
+    ],
+)
+def test_web_warns_of_conflicting_names_without_their_values(configure, capsys, variables, warning):
+    configure(**variables)
+    auth.require_secrets()
+    printed = capsys.readouterr().err
+    assert warning in printed
+    assert bool(printed) == bool(warning)
+    assert NEW not in printed
+    assert OLD not in printed
+
+
+def test_only_web_rejects_the_short_key_of_a_project(configure):
+    configure(SECRET_KEY="of-the-shop")
+    assert settings.load().secret_keys == ()
+    with pytest.raises(SystemExit, match="SECRET_KEY: must have at least 32"):
+        auth.require_secrets()
+
+
+def test_a_data_folder_keeps_its_key_until_the_new_name_is_set(tmp_path):
+    (tmp_path / "secret_key").write_text(OLD)
+    for given, key in (({}, OLD), ({"PUNCTUAL_SESSION_KEY": NEW}, NEW)):
+        assert settings.Settings.read(configuration.environment(tmp_path, URLS, given)).secret_keys == (key,)
+
+
+def test_config_keeps_the_session_key_apart_from_a_task_secret_named_key(tmp_path, capsys):
+    others = TASK_SECRET | {"SECRET_KEY": "p" * 32}
+    config.set_values(tmp_path, others)
+    config.set_values(tmp_path, {"PUNCTUAL_SESSION_KEY": NEW})
+    assert settings_file.read(tmp_path) == others | {"PUNCTUAL_SESSION_KEY": NEW}
+    assert "have different values" in "".join(capsys.readouterr())
+    config.set_values(tmp_path, {"PUNCTUAL_SECRET_KEY": "a-new-token"})
+    assert "holds the task secret KEY" in "".join(capsys.readouterr())
+    config.show(tmp_path)
+    assert NEW not in "".join(capsys.readouterr())
+
+
+@pytest.mark.slow
+def test_doctor_reports_conflicting_names(tmp_path):
+    env = {"PATH": os.defpath, "PUNCTUAL_SESSION_KEY": NEW, "SECRET_KEY": OLD}
+    argv = [*launcher.argv("doctor"), "--data", tmp_path]
+    assert "have different values" in subprocess.run(argv, env=env, capture_output=True, text=True, check=False).stdout
+
+
+@pytest.mark.thorough
+def test_task_modules_see_their_own_key_but_not_the_session_key(tmp_path):
+    (tmp_path / "jobs.py").write_text("import os\nprint(*[each for each in os.environ.items() if 'KEY' in each[0]])")
+    names = ("PUNCTUAL_SESSION_KEY", "PUNCTUAL_SESSION_KEY_FALLBACK", "_PUNCTUAL_DEFAULT_SECRET_KEY")
+    env = os.environ | dict.fromkeys(names, NEW) | TASK_SECRET | {"SECRET_KEY": "of-the-shop"}
+    env |= {"PUNCTUAL_TASK_MODULES": "jobs", "PYTHONPATH": str(tmp_path)}
+    argv = [sys.executable, "-c", "from workers import task_modules; task_modules.load()"]
+    printed = subprocess.check_output(argv, env=env, cwd=ROOT, text=True)
+    assert (NEW in printed, OLD in printed, "of-the-shop" in printed) == (False, True, True)
