@@ -159,10 +159,16 @@ def new_queues_and_broken_modules(crowd):
 
 
 def silent_sources(crowd):
-    app_entries.sync(crowd.system.client, *map(app_entries.entry, crowd.names))
+    app_entries.sync(crowd.system.client, app_entries.entry("first"))
+    crowd.create(lambda _name: {"schedule": app_entries.HOURLY})
     crowd.copy_row("sources", "name")
     crowd.copy_row("source_gates", "source")
-    crowd.execute("UPDATE source_entries SET source = key")
+    crowd.execute("""
+        WITH original AS (DELETE FROM source_entries RETURNING source_entries AS entry)
+        INSERT INTO source_entries SELECT copy.*
+        FROM original, tasks, jsonb_populate_record(entry, jsonb_build_object('task_id', id, 'source', name)) AS copy
+        WHERE name = ANY (:names)
+    """)
     crowd.advance(180)
     crowd.finish("watch_gates", "source_gates WHERE watched_at = now() AND source = ANY (:names)")
     crowd.finish("watch_sources", "incidents")
