@@ -8,7 +8,7 @@ from typing import Any
 
 from celery import Celery, Task
 
-from punctual.execution import django_connections
+from punctual.execution import django_connections, unwrapping
 
 NOT_AWAITED = (
     "The task returned a coroutine, which was never executed. Await it with `asyncio.run` in the task or in the"
@@ -39,7 +39,7 @@ def _awaiting(task: Any, function: Callable[..., Any]) -> Callable[..., Any]:
         with django_connections.Checks():  # Celery's own cleanup misses the thread of the asynchronous ORM
             return asyncio.run(result)
 
-    call.__signature__ = inspect.signature(function, follow_wrapped=False)  # type: ignore[attr-defined]
+    call.__signature__ = unwrapping.read_signature(function)  # type: ignore[attr-defined]
     return call
 
 

@@ -1,12 +1,13 @@
 """The set-ups with which a connected worker cannot work."""
 
 import importlib
-import inspect
 import operator
 import socket
 
 import celery
 from celery import Celery
+
+from punctual.execution import unwrapping
 
 MIN_CELERY = (5, 4)
 
@@ -58,4 +59,4 @@ def _exists(name: str, parameters: tuple[str, ...]) -> bool:
         value = operator.attrgetter(attribute)(importlib.import_module(module))
     except (ImportError, AttributeError):
         return False
-    return not parameters or tuple(inspect.signature(value).parameters) == parameters
+    return not parameters or tuple(unwrapping.read_signature(value, follow_wrapped=True).parameters) == parameters

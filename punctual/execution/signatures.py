@@ -53,7 +53,7 @@ def describe(function: Callable[..., Any]) -> tuple[str, list[dict[str, Any]] | 
     """Return a function's signature as text and as parameters. The parameters are None if Python does not know them."""
     try:
         # as Celery: a decorator with `functools.wraps` may add arguments
-        signature = inspect.signature(function, follow_wrapped=False)
+        signature = unwrapping.read_signature(function)
         return str(signature), [_parameter(parameter) for parameter in signature.parameters.values()]
     except Exception:  # noqa: BLE001 - the repr of a default value runs the target's own code
         return "(...)", None

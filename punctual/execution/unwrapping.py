@@ -1,7 +1,9 @@
-"""Finds the parameters of a function behind decorators that accept any arguments."""
+"""Finds the parameters of a function, also behind decorators that accept any arguments."""
 
 import inspect
+import sys
 import typing
+from functools import partial
 from inspect import Parameter
 from typing import Any, NamedTuple
 
@@ -19,6 +21,23 @@ class Unwrapped(NamedTuple):
     """False if a decorator may add, remove or rename further arguments."""
 
 
+def read_signature(function: Any, *, follow_wrapped: bool = False) -> inspect.Signature:
+    """Return a signature. Its annotations are source text if one of them cannot be evaluated.
+
+    Since Python 3.14, an annotation may name a type that is imported only under `TYPE_CHECKING`.
+    """
+    read = partial(inspect.signature, function, follow_wrapped=follow_wrapped)  # noqa: TID251 - the only place
+    try:
+        return read()
+    except Exception:  # annotations are the target's own code
+        if sys.version_info >= (3, 14):
+            import annotationlib  # noqa: PLC0415 - earlier versions lack it
+
+            # not FORWARDREF, whose texts contain memory addresses, so that equal workers would make different offers
+            return read(annotation_format=annotationlib.Format.STRING)
+        raise
+
+
 def unwrap(function: Any) -> Unwrapped:
     """Follow `functools.wraps`. Raise ValueError if the parameters cannot be known."""
     if inspect.ismethod(function):
@@ -27,7 +46,7 @@ def unwrap(function: Any) -> Unwrapped:
     is_wrapper = hasattr(function, "__wrapped__")
     if is_wrapper and not inspect.isfunction(function):
         return Unwrapped(unwrap(function.__wrapped__).parameters, is_certain=False)
-    own = list(inspect.signature(function, follow_wrapped=False).parameters.values())
+    own = list(read_signature(function).parameters.values())
     if not is_wrapper or not any(each.kind == Parameter.VAR_KEYWORD for each in own):
         return Unwrapped(own, is_certain=True)
     inner = unwrap(function.__wrapped__)
@@ -62,7 +81,7 @@ def _validated(function: Any, parameters: list[Parameter]) -> list[Parameter]:
     validator = getattr(wrappers.closure(function).get("wrapper"), "__self__", None)
     if getattr(getattr(validator, "config_wrapper", None), "alias_generator", None):
         raise ValueError("the arguments have aliases")
-    hints = typing.get_type_hints(function, include_extras=True)
+    hints = typing.get_type_hints(function, include_extras=True)  # noqa: TID251 - pydantic has evaluated them too
     result = []
     for parameter in parameters:
         default = parameter.default

@@ -5,6 +5,7 @@ import os
 import shlex
 import shutil
 import subprocess
+import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -16,6 +17,11 @@ from deploy.local.supervisor import StartError
 def conda(package: str) -> Path:
     """Return the folder with the programs of a package such as `valkey-server=9.1`. May raise StartError."""
     return _fetched(package.replace("=", "-"), partial(_create, package)) / "bin"
+
+
+def newest_python() -> Path:
+    """Return the newest Python. It is fetched again each month, so that tests meet a new one. May raise StartError."""
+    return _fetched(f"python-{time.strftime('%Y-%m')}", partial(_create, "python>=3.14")) / "bin/python"
 
 
 def debian(package: str, suite: str | None = None) -> Path:

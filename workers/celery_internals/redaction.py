@@ -4,7 +4,6 @@ This happens in the worker's main process, which also sends the heartbeats of al
 truncated before they are redacted, and are only processed if somebody is watching.
 """
 
-import inspect
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any
@@ -16,6 +15,7 @@ from celery.utils.saferepr import saferepr
 from celery.worker.request import Request
 
 from app import redaction
+from punctual.execution import unwrapping
 
 MAX_SHOWN = 1024
 """Characters of the arguments that are shown, as in Celery."""
@@ -81,7 +81,7 @@ class MaskedRequest(Request):  # type: ignore[misc]
 def parameter_names(task: Any) -> list[str]:
     """Return the names of a target's parameters, by position."""
     try:
-        return list(inspect.signature(task.run).parameters)
+        return list(unwrapping.read_signature(task.run, follow_wrapped=True).parameters)
     except (TypeError, ValueError):
         return []
 

@@ -3,7 +3,6 @@
 Celery still routes the call, builds its message and sends its signals. Only the last step, publishing, is replaced.
 """
 
-import inspect
 import json
 import logging
 from datetime import UTC, datetime
@@ -19,9 +18,10 @@ from kombu.serialization import dumps
 from punctual.celery import executions
 from punctual.celery.deferring.deferred_queue import MAX_BODY, MAX_HEADERS, Outbox, Undeferrable
 from punctual.celery.reporting.reports import HEADER, HIDDEN, OUTPUT_HEADER
+from punctual.execution import unwrapping
 from punctual.types import Json
 
-POSITIONAL = tuple(inspect.signature(Celery.send_task).parameters)[1:]
+POSITIONAL = tuple(unwrapping.read_signature(Celery.send_task, follow_wrapped=True).parameters)[1:]
 DELAY_EXCHANGE = "celery_delayed_"
 """Start of the names of the exchanges through which Celery delays calls for quorum queues."""
 

@@ -8,6 +8,7 @@ from celery import Celery
 
 from punctual.celery.calling import sending
 from punctual.converters import stored_values
+from punctual.execution import unwrapping
 from punctual.types import Json
 
 KEY_ORDER = "the keys of a dict in its arguments arrive in another order"
@@ -48,6 +49,7 @@ def is_exact(app: Celery, entry: Any, task: Json) -> bool:
 
 def _sees_order_of_keywords(app: Celery, target: str) -> bool:
     try:
-        return inspect.getfullargspec(inspect.unwrap(app.tasks[target].run)).varkw is not None
-    except (KeyError, TypeError):
+        signature = unwrapping.read_signature(inspect.unwrap(app.tasks[target].run))
+    except (KeyError, TypeError, ValueError):
         return True
+    return any(each.kind == each.VAR_KEYWORD for each in signature.parameters.values())
