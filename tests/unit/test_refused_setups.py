@@ -32,3 +32,35 @@ def test_the_worker_ends_with_one_line(change, advice):
     [line] = ended.stderr.splitlines()
     assert (ended.returncode, line.partition(" ")[0]) == (1, "punctual:")
     assert advice in line
+
+
+FAULTS = {
+    "at first": "os.ftruncate = lambda *_: os.close(-1)",
+    "halfway": "type(app.tasks['note']).Request = 'no_such_module:Request'",
+}
+
+WORK = """
+import os, sys
+
+@app.task(name="note")
+def note():
+    print("executed", file=sys.__stdout__, flush=True)
+    os._exit(0)
+
+{fault}
+celery.signals.worker_init.connect(
+    lambda **_: setattr(type(app.tasks["note"]), "Request", celery.Task.Request), weak=False
+)
+app.send_task("note", headers={{"punctual": {{"run": "1", "attempt": 1}}}})
+"""
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("fault", FAULTS.values(), ids=FAULTS)
+def test_an_unexpected_error_is_logged_and_the_worker_executes_its_tasks(fault):
+    command = [sys.executable, "-Wignore", "-c", PROGRAM.format(change=WORK.format(fault=fault))]
+    ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=120, check=False)
+    [line] = [line for line in ended.stderr.splitlines() if "ERROR" in line]
+    assert "cannot connect this worker to Punctual" in line
+    assert "Traceback" in ended.stderr
+    assert ended.stdout == "executed\n"

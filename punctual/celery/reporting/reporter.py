@@ -4,6 +4,7 @@ import atexit
 import logging
 import os
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any
 
 from celery import Celery, bootsteps, signals
@@ -40,8 +41,14 @@ class Reporter:
 
     def listen(self, *, replaces: bool = False) -> None:
         """Receive Celery's signals. The first reporter of a process keeps them, unless this one `replaces` it."""
-        receivers: list[tuple[Signal, Callable[..., None]]] = [
-            (signals.worker_init, self.open),
+        for event, receiver in [(signals.worker_init, self.open), *self._receivers()]:
+            if replaces:
+                event.disconnect(dispatch_uid=_uid(receiver))
+            event.connect(receiver, weak=False, dispatch_uid=_uid(receiver))
+
+    def _receivers(self) -> list[tuple[Signal, Callable[..., None]]]:
+        """Return the receivers that need `open`."""
+        return [
             (signals.worker_shutdown, self.close),
             (signals.task_received, self.received),
             (signals.task_prerun, self.executions.started),
@@ -51,13 +58,19 @@ class Reporter:
             (signals.task_unknown, self.unknown),
             (signals.before_task_publish, self.executions.published),
         ]
-        for event, receiver in receivers:
-            name = f"punctual.{receiver.__name__}"
-            if replaces:
-                event.disconnect(dispatch_uid=name)
-            event.connect(receiver, weak=False, dispatch_uid=name)
 
     def open(self, sender: Any, **_: Any) -> None:
+        """Connect a starting worker. After an unexpected error, it executes its tasks unconnected."""
+        try:
+            self._open(sender)
+        except Exception as exc:
+            for event, receiver in self._receivers():
+                event.disconnect(dispatch_uid=_uid(receiver))
+            # Celery logs the error too, but a worker discards all records until it has set up its log
+            signals.celeryd_after_setup.connect(partial(_log_failure, exc), weak=False)
+            raise
+
+    def _open(self, sender: Any) -> None:
         """Create the sockets and the memory that the pool and the helper process get."""
         app, worker = sender.app, str(sender.hostname)
         requirements.check(self.app)
@@ -93,7 +106,7 @@ class Reporter:
         try:
             is_new = self.helper.revive(latest)
         except OSError as exc:
-            log.warning("cannot start Punctual's helper process, retrying: %r", exc)
+            log.error("cannot start Punctual's helper process, retrying: %r", exc)  # noqa: TRY400 - it repeats
             return False
         if is_new:
             self.executions.is_stalled = False
@@ -146,6 +159,14 @@ class Reporter:
         """Report a task whose process was killed. Celery sends the same signal in a process whose task has raised."""
         if not self.executions.keep_error(task_id, exception) and os.getpid() == self.executions.main_process:
             self.executions.send("aborted", {}, message=task_id, error=_error(type(exception).__name__, str(exception)))
+
+
+def _uid(receiver: Callable[..., None]) -> str:
+    return f"punctual.{receiver.__name__}"
+
+
+def _log_failure(error: Exception, **_: Any) -> None:
+    log.error("cannot connect this worker to Punctual, so it neither claims nor reports its runs", exc_info=error)
 
 
 def _error(kind: str, message: str) -> Json:
