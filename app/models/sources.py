@@ -34,6 +34,8 @@ class Source(Base):
     """While the source is released: since when processes have been waiting for the lease."""
     released_at: Mapped[datetime | None]
     """The last request of the app's own scheduler. Null while Punctual keeps the time."""
+    sent_until: Mapped[datetime | None]
+    """Until when earlier schedulers have sent calls, if that of `released_at` has sent none. Otherwise null."""
     on_broker: Mapped[list[Any]] = mapped_column(server_default=text("'[]'::jsonb"))
     """The latest processes whose inquiries have arrived over Punctual's broker."""
     scheduler: Mapped[str | None]

@@ -13,7 +13,7 @@ from app.dispatch import planning, positions
 from app.enums import DisabledReason, TaskState
 from app.models import SourceEntry, Task
 from app.schedules import policies
-from app.sources import defaults, entries, rhythm
+from app.sources import defaults, entries, rhythm, unsent_runs
 from app.tasks import columns, lifecycle, manual, upcoming
 from app.tasks.calendars import calendars
 from app.tasks.history import restoring
@@ -39,10 +39,12 @@ def follow(
     policy_changes = defaults.changes(entry, task, values)  # first, because a new schedule may reset the window
     if task.state == TaskState.ACTIVE or (task.state == TaskState.PAUSED and paused_slots.has_future(task, now)):
         _change(session, now, entry, task, item, definition, is_new=is_new)
-    elif _is_renewed(now, entry, task, definition) and not _has_ended(session, now, definition):
+    elif _is_renewed(now, entry, task, item, definition) and not _has_ended(session, now, definition):
         _renew(session, now, entry, task, item, definition)
     else:
         return
+    if entry.digest == unsent_runs.GIVEN_BACK:
+        unsent_runs.take_back(session, task)
     if policy_changes:
         lifecycle.change(session, now, task.id, policy_changes)
     entry.defaults = (entry.defaults or {}) | values
@@ -57,10 +59,12 @@ def must_wait(session: Session, task: Task, definition: Fields) -> bool:
     return session.scalar(select(Task.id).where(Task.id == task.id, entries.HAS_UNSTARTED_RUN)) is not None
 
 
-def _is_renewed(now: datetime, entry: SourceEntry, task: Task, definition: Fields) -> bool:
+def _is_renewed(now: datetime, entry: SourceEntry, task: Task, item: Fields, definition: Fields) -> bool:
     """Return whether the app wants further runs of a task that has no slot left."""
     if task.state == TaskState.DELETED or not entry.is_enabled:
         return True
+    if entry.digest == unsent_runs.GIVEN_BACK and not item["total_run_count"]:
+        return True  # the app's own scheduler has ended before the call
     if definition["max_runs"] and task.run_count:
         return False  # the app has not disabled its one-time entry yet
     return bool(_differences(now, task, _keep_anchor(task, definition)).keys() & lifecycle.TIMING_FIELDS)
@@ -83,6 +87,7 @@ def _change(
 ) -> None:
     # the app's own scheduler may have sent calls meanwhile
     is_returning = task.state == TaskState.PAUSED and (is_new or task.disabled_reason == DisabledReason.RELEASED)
+    is_returning |= entry.digest == unsent_runs.GIVEN_BACK  # over the broker, it pauses no task
     restarts = is_returning or rhythm.must_restart(entry, task, item, definition)
     start = rhythm.start(now, item, definition, task.last_run_at)
     changed = _differences(now, task, start.definition if restarts else _keep_anchor(task, definition))

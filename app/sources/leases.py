@@ -1,6 +1,6 @@
 """Lets one process at a time copy a source, and rejects the requests of earlier readings."""
 
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from typing import Any, NamedTuple
 
 from sqlalchemy import select
@@ -24,11 +24,15 @@ MAX_WAITING_GAP = timedelta(seconds=30)
 MAX_ON_BROKER = 50
 """Number of processes to remember in `Source.on_broker`. A forgotten one repeats its inquiry."""
 
+NEVER = datetime(1970, 1, 1, tzinfo=UTC)
+"""The `sent_until` of a source whose own schedulers have sent no call since its release."""
+
 
 class Lease(NamedTuple):
     holder: str | None
     """None while the app's own scheduler runs."""
     released_at: datetime | None
+    """Until when the app's own scheduler has sent calls."""
     needs_inquiry: bool = False
     other_entries: list[str] | None = None
     """Some entries of the source if it may hold another schedule. The holder is then None."""
@@ -48,21 +52,23 @@ def renew(
     source = _lock_or_create(session, name)
     now = db.now(session)  # after the wait for the lock
     released_at = source.released_at
+    sent_until = _sent_until(source)
     if not takes_over:
         other_entries = identities.find_other_entries(session, now, name, scheduler, is_ordinary=False)
         if other_entries is not None:
             return Lease(None, None, other_entries=other_entries)
     # without other apps' targets, no worker answers inquiries, and no call goes to an app's broker
     if checks_broker and settings.load().external_queues and process not in {source.holder, *source.on_broker}:
-        return Lease(None, released_at, needs_inquiry=True)
+        return Lease(None, sent_until, needs_inquiry=True)
     # Two new schedules may start together. The lock lets only the first one store its class.
     if scheduler and (not takes_over or source.scheduler is None or source.holder == process):
         source.scheduler = scheduler
     if released_at is not None and now < released_at + RELEASE_DURATION:
         _note_waiting(source, now)
-        return Lease(None, released_at)
+        return Lease(None, sent_until)
     if released_at is not None:
         source.released_at, source.problem_since, source.compared_at = None, None, now
+        source.sent_until = None
     if source.version == 0:  # the app's own scheduler may have created the source with another key
         source.scope = _scope(session)
     if released_at is not None or (source.holder != process and source.lease_until <= now):
@@ -70,7 +76,13 @@ def renew(
         source.version += 1
     if source.holder == process:
         source.lease_until = now if is_leaving else now + LEASE_DURATION
-    return Lease(source.holder, released_at)
+    return Lease(source.holder, sent_until)
+
+
+def _sent_until(source: Source) -> datetime | None:
+    if source.released_at is None or source.sent_until == NEVER:
+        return None
+    return source.sent_until or source.released_at
 
 
 def note_on_broker(session: Session, name: str, process: str) -> None:
@@ -107,7 +119,7 @@ def advance(session: Session, name: str, process: str, version: int | None) -> S
     return source
 
 
-def release(session: Session, name: str, scheduler: str | None = None) -> list[str] | None:
+def release(session: Session, name: str, scheduler: str | None = None, *, is_idle: bool = False) -> list[str] | None:
     """Reject all processes for RELEASE_DURATION, because the app's own scheduler is running.
 
     If the source may hold another schedule than that of this class, only return some of its entries.
@@ -119,6 +131,11 @@ def release(session: Session, name: str, scheduler: str | None = None) -> list[s
         return other_entries
     if source.released_at is None:
         source.problem, source.problem_since = None, None
+    # An idle request may arrive after that of the first call. It then keeps the time of that call.
+    if is_idle:
+        source.sent_until = _sent_until(source) or NEVER
+    else:
+        source.sent_until = None
     source.released_at = now
     return None
 

@@ -5,7 +5,7 @@ app. Punctual delivers all other runs without that process, so these count as do
 """
 
 from collections import defaultdict
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import partial
 from uuid import UUID
 
@@ -19,6 +19,9 @@ from app.models import Run, SourceEntry, Task
 from app.tasks import bulk
 from app.telemetry import metrics
 from punctual.celery.calling import sending
+
+GIVEN_BACK = "given back"
+"""The digest of an entry with cancelled runs. The next process sends the entry again, with the app's last run."""
 
 _IS_SENT_BY_BEAT = (Task.sent_by == SentBy.APP) & Task.message_headers.has_key(sending.SCHEDULER_HEADER)
 
@@ -67,7 +70,18 @@ def give_back(session: Session, now: datetime, source: str, until: datetime | No
     for task in tasks:
         if task.id in slots:
             _set_back(session, task, slots[task.id])
+    for entry in session.scalars(select(SourceEntry).where(SourceEntry.task_id.in_(slots), SourceEntry.is_enabled)):
+        entry.digest = GIVEN_BACK
     return len(tasks) == bulk.MAX_BULK
+
+
+def take_back(session: Session, task: Task) -> None:
+    """Let a task fire a slot that the app has not sent after all. Its time must differ, because a slot has one run."""
+    query = select(func.max(Run.scheduled_for)).where(Run.task_id == task.id, Run.trigger == Trigger.SCHEDULE)
+    newest = session.scalar(query)
+    if newest and task.next_run_at and task.next_run_at <= newest:
+        positions.move_to(task, newest + timedelta(milliseconds=1))
+    task.synced_version = 0
 
 
 def _set_back(session: Session, task: Task, cancelled: list[datetime]) -> None:

@@ -9,10 +9,11 @@ from collections.abc import Collection
 from http import HTTPStatus
 from typing import Any
 
+from punctual import _http
 from punctual.celery.scheduler.copier import BATCH, last_runs
 from punctual.celery.scheduler.identity import Identity
 from punctual.celery.scheduler.inquiries import Inquirer
-from punctual.celery.scheduler.lease import hide_requests, post, post_to_any_release
+from punctual.celery.scheduler.lease import hide_requests, post_to_any_release
 from punctual.celery.scheduler.reading import choice
 from punctual.client import Client
 from punctual.errors import PunctualError, Rejected
@@ -58,7 +59,9 @@ def prepare(scheduler: Any, client: Client) -> "Release":
     except Exception as exc:  # noqa: BLE001 - the app's own code and database
         log.warning("cannot read the schedule, so it counts as that of %s: %s", identity.owner, type(exc).__name__)
         identity.takes_over = True
-    return Release(client, identity, Inquirer(scheduler.app, identity, "celery beat", is_ordinary=True), names)
+    thread = Release(client, identity, Inquirer(scheduler.app, identity, "celery beat", is_ordinary=True), names)
+    thread.watch(scheduler)
+    return thread
 
 
 class Release(threading.Thread):
@@ -76,6 +79,30 @@ class Release(threading.Thread):
         self.inquirer = inquirer
         self.error: PunctualError | None = None
         self.stopping = threading.Event()
+        self.is_idle = False
+        """Whether this beat is known to have sent no call yet. If it ends now, all slots are still due."""
+
+    def watch(self, scheduler: Any) -> None:
+        """Notify Punctual before the first call of a scheduler, because the beat may die right after it."""
+        own_method = vars(scheduler).get("apply_entry")
+
+        def apply_entry(*args: Any, **options: Any) -> Any:
+            if self.is_idle:
+                self.is_idle = False
+                self._note_time()
+            if own_method:
+                return own_method(*args, **options)
+            # looked up now, because Sentry patches the class in a later receiver of `beat_init`
+            return type(scheduler).apply_entry(scheduler, *args, **options)
+
+        self.is_idle = True
+        scheduler.apply_entry = apply_entry
+
+    def post(self, owner: str, body: Json, question: Json, timeout: float = _http.TIMEOUT) -> Json:
+        if self.is_idle:
+            question = question | {"is_idle": True}
+        response: Json = post_to_any_release(self.client, owner, "release", body, question, timeout)
+        return response
 
     def run(self) -> None:
         while not self.stopping.wait(self._interval()):
@@ -101,7 +128,7 @@ class Release(threading.Thread):
             identity.reconsider()
         while True:
             body = {"with_entries": with_entries}
-            response: Json = post_to_any_release(self.client, identity.owner, "release", body, identity.question())
+            response = self.post(identity.owner, body, identity.question())
             if response.get("other_entries") is not None:
                 identity.decide(response["other_entries"], self.names)
             elif not response["more"]:
@@ -130,13 +157,16 @@ class Release(threading.Thread):
         return answers
 
     def note_end(self) -> None:
-        """Send a last request, because its time shows which slots this beat has sent."""
         self.stopping.set()
+        self._note_time()
+
+    def _note_time(self) -> None:
+        """Send a request from the beat's own thread, because its time shows which slots this beat has sent."""
         if self.error is None:
             with contextlib.suppress(PunctualError):
                 # with the class, because another schedule may have taken the first source since the last request
                 question = {} if self.owner != self.identity.first_owner else self.identity.question()
-                post_to_any_release(self.client, self.owner, "release", {}, question, timeout=EXIT_TIMEOUT)
+                self.post(self.owner, {}, question, EXIT_TIMEOUT)
 
     def _note_error(self, error: PunctualError) -> None:
         is_old_server = isinstance(error, Rejected) and error.status == HTTPStatus.NOT_FOUND
@@ -160,7 +190,7 @@ def _write_back(scheduler: Any, thread: Release, states: list[Json]) -> None:
         reader.write(last_runs(batch))
         if thread.error is None:
             written = {state["key"]: state["total_run_count"] for state in batch}
-            post(thread.client, thread.owner, "release", {"written": written})
+            thread.post(thread.owner, {"written": written}, {})
 
 
 def _reload(scheduler: Any) -> None:

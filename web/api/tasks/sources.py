@@ -128,7 +128,7 @@ def release(fields: Fields, name: str) -> Fields:
     """
     schemas.load(source_schemas.SourceNameSchema(), {"name": name})
     with auth.bulk_transaction() as session:
-        other_entries = leases.release(session, name, fields["scheduler"])
+        other_entries = leases.release(session, name, fields["scheduler"], is_idle=fields["is_idle"])
         if other_entries is not None:
             return {"more": False, "entries": [], "other_entries": other_entries}
         shard_bulk.in_each(lambda each, _now: entries.note_written(each, name, fields["written"]))

@@ -63,7 +63,7 @@ class LeaseSchema(Schema):
 
     holder = fields.String(allow_none=True, **_about("The process that may sync. null: the app's own scheduler runs."))
     released_at = Time(
-        allow_none=True, **_about("When the app's own scheduler was last seen, until a process syncs again.")
+        allow_none=True, **_about("Until when the app's own scheduler has sent calls, until a process syncs again.")
     )
     needs_inquiry = fields.Boolean(**_about("Whether that inquiry has not arrived yet. The holder is then null."))
     other_entries = _other_entries()
@@ -105,6 +105,7 @@ class ReleaseSchema(WrittenSchema):
     """A request of the app's own scheduler."""
 
     with_entries = Boolean(load_default=False, **_about("List all entries in the response."))
+    is_idle = Boolean(load_default=False, **_about("It has sent no call yet, so all slots stay due if it ends now."))
     scheduler = _scheduler()
 
 
