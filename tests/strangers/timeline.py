@@ -22,7 +22,17 @@ from kombu.utils.json import dumps
 from redbeat.schedules import rrule
 
 import punctual.celery
-from punctual.celery.scheduler import copier, fallback, identity, instructions, lease, own_calls, turn
+from punctual.celery.scheduler import (
+    copier,
+    fallback,
+    fallback_calls,
+    identity,
+    inquiries,
+    instructions,
+    lease,
+    own_calls,
+    turn,
+)
 from punctual.celery.scheduler.reading import choice
 
 STORE, START, REDIS_URL = sys.argv[1:]
@@ -178,7 +188,11 @@ class FallbackBeat(FollowedBeat):
         self.scheduler.send_in_fallback = self.scheduler.apply_entry
         self.turn = turn.Turn(at(0))
         self.turn.boundary = at(0)
-        self.fallback = fallback.Fallback(self.copier, instructions.Instructions(Path("missing")), self.turn, {})
+        calls = fallback_calls.Calls(self.copier.reader)
+        inquirer = inquiries.Inquirer(self.scheduler.app, self.copier.lease.identity, "timeline")
+        inquirer.has_broker = True
+        nothing = instructions.Instructions(Path("missing"))
+        self.fallback = fallback.Fallback(self.copier, nothing, self.turn, calls, inquirer)
 
     def tick(self):
         self.turn.begins_at, self.turn.stepped_at = 0, math.inf  # the monotonic clock keeps running

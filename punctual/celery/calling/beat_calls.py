@@ -34,6 +34,8 @@ class _Call:
     reference: Json
     properties: Json = field(default_factory=dict)
     queues: list[str] = field(default_factory=list)
+    has_begun: bool = False
+    """Whether Celery has tried to publish the message of the run."""
     published: Json | None = None
     """The arguments of `after_task_publish` for the message of the run."""
 
@@ -52,7 +54,7 @@ class _Scheduler(beat.Scheduler):  # type: ignore[misc]
             return super().apply_async(*args, **options)
         except beat.SchedulingError as exc:
             self.error = exc.__context__ or exc
-            if not _is_lock(self.error):
+            if not is_lock(self.error):
                 raise
         return None
 
@@ -77,7 +79,9 @@ def send(app: Celery, fields: Json, apply: Callable[[Celery, Json], BaseExceptio
     if call.published:  # the run executes, even if the app has raised afterwards
         is_rerouted = any(queue != fields["queue"] for queue in call.queues)
         return {"kind": Step.SENT, "is_rerouted": is_rerouted} | _describe(app, call, call.published)
-    if error is None or _is_lock(error):
+    if error is None and call.has_begun:
+        error = RuntimeError("Publishing the call failed, and the app caught the error. Check the app's log.")
+    if error is None or is_lock(error):
         return {"kind": Step.WITHHELD}
     return {"kind": Step.FAILED, "error": reports.error(error)}
 
@@ -117,7 +121,7 @@ def celery_schedule(app: Celery, schedule: Json) -> schedules.BaseSchedule | Non
     return None
 
 
-def _is_lock(error: BaseException) -> bool:
+def is_lock(error: BaseException) -> bool:
     return any(each.__name__ in LOCK_ERRORS for each in type(error).__mro__)
 
 
@@ -128,6 +132,7 @@ def _add_reference(sender: str, headers: Json, properties: Json, declare: Any = 
         return
     if call.published is None and sender == call.target:
         headers[HEADER] = call.reference
+        call.has_begun = True
         call.properties = properties
         call.queues = [queue.name for queue in declare or ()]
     else:

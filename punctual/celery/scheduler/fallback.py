@@ -10,8 +10,10 @@ from celery.utils.time import maybe_make_aware
 
 from punctual.celery.scheduler.changes import Changes
 from punctual.celery.scheduler.copier import BATCH, Copier
+from punctual.celery.scheduler.fallback_calls import Calls
+from punctual.celery.scheduler.inquiries import Inquirer
 from punctual.celery.scheduler.instructions import Instructions
-from punctual.celery.scheduler.reading.readers import Found, LastRun
+from punctual.celery.scheduler.reading.readers import Found, LastRun, copy_entry
 from punctual.celery.scheduler.turn import Turn
 
 RETRY_INTERVAL = 5.0
@@ -28,12 +30,16 @@ log = logging.getLogger(__name__)
 class Fallback:
     """One period of sending. Punctual may have fired the slots up to the boundary, so only later ones are sent."""
 
-    def __init__(self, copier: Copier, instructions: Instructions, turn: Turn, sent: dict[str, LastRun]) -> None:
+    def __init__(
+        self, copier: Copier, instructions: Instructions, turn: Turn, calls: Calls, inquirer: Inquirer
+    ) -> None:
         self.copier, self.reader = copier, copier.reader
         self.instructions = instructions
         self.turn = turn
-        self.sent = sent
-        """The calls that Punctual has not accepted yet, by key."""
+        self.calls = calls
+        self.inquirer = inquirer
+        self.unsent: set[str] = set()
+        """The keys of the unsent calls to which an own `is_due` has agreed, because it may agree only once."""
         self.latest: dict[str, datetime] = {}
         """The last call of each entry, because an app may overwrite the stored time."""
         self.changes = Changes(self.reader)
@@ -44,10 +50,14 @@ class Fallback:
         """Send some due entries. Return the seconds until the next one. Raises the errors of the app's database."""
         for key in self.changes.poll():
             self.check_at.pop(key, None)
+            self.unsent.discard(key)
         self.check_at |= dict.fromkeys(self.changes.dirty, 0.0)
         self.changes.dirty.clear()
+        now = time.monotonic()
+        due = sorted((at, key) for key, at in self.check_at.items() if at <= now)
+        if due and not self.inquirer.check_broker():  # the entries stay due
+            return math.inf
         began = time.monotonic()
-        due = sorted((at, key) for key, at in self.check_at.items() if at <= began)
         for _, key in due[:BATCH]:
             if time.monotonic() - began > MAX_STEP_DURATION:
                 break
@@ -61,6 +71,8 @@ class Fallback:
         self.check_at = dict.fromkeys(self.check_at, 0.0)
 
     def _try(self, found: Found) -> float:
+        if found.key in self.calls.false_records:
+            return RETRY_INTERVAL
         try:
             wait = self._send_if_due(found)
         except Exception:  # the app's own code, which must not hold up the other entries
@@ -77,9 +89,11 @@ class Fallback:
         if found.key in self.instructions.withheld or found.key in self.copier.problems.reasons:
             return MAX_INTERVAL
         item = self.copier.converter.convert(found)
-        task, entry = item.fields["task"], found.entry
+        task = item.fields["task"]
         if not task:
+            self.unsent.discard(found.key)
             return MAX_INTERVAL
+        entry = copy_entry(found.entry)  # `found` keeps the stored time
         if item.is_asked:
             last_run_at = self._last_asked(found)
         elif self._may_be_spent(entry, task):
@@ -88,21 +102,21 @@ class Fallback:
             last_run_at = self._last_slot(found, task["schedule"])
         entry.last_run_at = last_run_at and last_run_at.astimezone(self.reader.app.timezone)
         is_due, wait = self.reader.scheduler.is_due(entry)
-        if is_due:
+        if is_due or found.key in self.unsent:
+            if item.is_asked:
+                self.unsent.add(found.key)
             if not self.turn.is_ours():  # the process may have been frozen since its last check
                 return 0.0
-            self._send(found)
+            self._send(found, entry)
             if not item.is_asked:
                 return 0.0  # Celery would count an interval from now, and not from its slot
         return wait if isinstance(wait, int | float) and wait > 0 else RETRY_INTERVAL
 
-    def _send(self, found: Found) -> None:
+    def _send(self, found: Found, entry: Any) -> None:
         run = LastRun(found.key, self.reader.app.now().astimezone(UTC), (found.entry.total_run_count or 0) + 1)
-        # First, so that the next process finds the call if this one dies or freezes while it is sending.
-        self.reader.write([run])
-        self.sent[found.key] = run
+        self.calls.send(found, entry, run)
         self.latest[found.key] = run.at
-        self.reader.scheduler.send_in_fallback(found.entry)
+        self.unsent.discard(found.key)
 
     def _may_be_spent(self, entry: Any, task: Any) -> bool:
         """Return whether Punctual may have fired the only slot of a one-time entry."""

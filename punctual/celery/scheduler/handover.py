@@ -19,6 +19,7 @@ from celery.utils.time import maybe_make_aware
 
 from punctual.celery.scheduler.copier import BATCH, RETRY_INTERVAL, STEP_INTERVAL, Copier
 from punctual.celery.scheduler.fallback import Fallback
+from punctual.celery.scheduler.fallback_calls import Calls
 from punctual.celery.scheduler.inquiries import Inquirer
 from punctual.celery.scheduler.instructions import Instructions, find_file
 from punctual.celery.scheduler.lease import post
@@ -69,8 +70,7 @@ class Handover:
         self.inquirer = Inquirer(self.reader.app, self.identity, self.lease.process)
         self.turn = Turn(self.reader.app.now().astimezone(UTC))
         self.fallback: Fallback | None = None
-        self.sent: dict[str, LastRun] = {}
-        """The calls that Punctual has not accepted yet, by key."""
+        self.calls = Calls(self.reader)
         self.confirmable: Response | None = None
         self.answer: Response | None = None
         """The last answer of a worker."""
@@ -90,6 +90,7 @@ class Handover:
         """Do some work, and return the seconds until the next step."""
         self.turn.note_step()
         self.copier.keep_house()
+        self.calls.correct_records()
         self._inquire()
         try:
             self._identify()
@@ -107,7 +108,7 @@ class Handover:
         except Exception as exc:  # noqa: BLE001 - the app's own code and database
             self._warn(f"cannot read the schedule, retrying: {type(exc).__name__}")
             return self.copier.step() if self._may_copy() else RETRY_INTERVAL
-        if self.sent and self._is_report_due():
+        if self.calls.sent and self._is_report_due():
             return 0
         if self._may_copy():
             wait = min(wait, self.copier.step())
@@ -169,14 +170,14 @@ class Handover:
         # The lease's thread waits for a silent server instead of this one, which may have calls to send.
         if self.lease.answered_at <= (self.failed_at or -math.inf):
             return False
-        if self.failed_at is None and (self.sent or (self.lease.is_held and self.role != Role.HOLDER)):
+        if self.failed_at is None and (self.calls.sent or (self.lease.is_held and self.role != Role.HOLDER)):
             return True
         if self.has_fallback or self.failed_at is not None:
             return self.report_at <= time.monotonic()
         return self.lease.is_held and self.copier.version is None
 
     def _report(self) -> None:
-        runs = list(islice(self.sent.values(), BATCH))
+        runs = list(islice(self.calls.sent.values(), BATCH))
         report = {
             "process": self.lease.process,
             "storage": "shared" if self.reader.is_shared else self.instructions.storage,
@@ -194,13 +195,13 @@ class Handover:
             return
         self.failed_at = None
         for run in runs:
-            del self.sent[run.key]
+            del self.calls.sent[run.key]
         self._note_response(response)
 
     def _confirm(self) -> datetime | None:
         """Leave the coming slots to Punctual, if it has all calls and edits. Return the time to confirm."""
         response = self.confirmable
-        if response is None or self.must_collect or len(self.sent) > BATCH:
+        if response is None or self.must_collect or len(self.calls.sent) > BATCH:
             return None
         if self.is_held and not self.copier.is_complete:
             return None
@@ -262,8 +263,8 @@ class Handover:
                 if entry is None or not entry.total_run_count or not entry.last_run_at:
                     continue
                 run = LastRun(found.key, maybe_make_aware(entry.last_run_at), entry.total_run_count)
-                if run.at <= latest:
-                    self.sent.setdefault(found.key, run)
+                if run.at <= latest and found.key not in self.calls.false_records:
+                    self.calls.sent.setdefault(found.key, run)
         self.must_collect = False
 
     def _send(self) -> float:
@@ -280,7 +281,7 @@ class Handover:
             log.warning("Punctual has been unavailable for %d s, sending the calls of %s from here", seconds, owner)
             if self.instructions.digest is None:
                 log.warning("the pauses of %s are unknown, because %s is missing", owner, self.instructions.path)
-            self.fallback = Fallback(self.copier, self.instructions, self.turn, self.sent)
+            self.fallback = Fallback(self.copier, self.instructions, self.turn, self.calls, self.inquirer)
             self.copier.asker.is_suspended = True
         if not self.inquirer.has_broker:  # the entries stay due
             return math.inf

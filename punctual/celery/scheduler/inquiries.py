@@ -32,7 +32,17 @@ POLL_INTERVAL = 0.05
 REFUSALS = frozenset({"AccessRefused", "NoPermissionError"})
 """The errors of RabbitMQ and Redis for a missing permission."""
 
+WRITE_ERRORS = frozenset({"OutOfMemoryError", "ReadOnlyError"})
+"""The errors of a Redis that accepts no message at all."""
+
+CONNECTION_ERRORS = frozenset({"OSError", "ConnectionError", "TimeoutError"})
+"""By name, because py-amqp and redis-py have their own classes."""
+
 log = logging.getLogger(__name__)
+
+
+def is_connection_error(error: BaseException) -> bool:
+    return any(each.__name__ in CONNECTION_ERRORS for each in type(error).__mro__)
 
 
 class Inquirer:
@@ -48,14 +58,28 @@ class Inquirer:
         self.ask_at = 0.0
         self.unanswered_since = math.inf
         self.has_broker = False
-        """Whether the last attempt to connect has succeeded."""
+        """Whether the broker was reachable and accepted messages at the last attempt."""
+        self.is_blocked = False
+        """Whether RabbitMQ has stopped reading from the connection, because of a memory or disk alarm."""
         self.is_refused = False
         """Whether the broker accepts the app's user, but does not permit it an inquiry."""
 
     def poll(self, *, with_runs: bool = False) -> list[Json]:
         """Ask if it is time, and return the new answers. The answer of a worker of 0.5.0 is empty."""
+        self._exchange(with_runs=with_runs)
+        answers, self.answers = self.answers, []
+        return answers
+
+    def check_broker(self) -> bool:
+        """Return whether a call can be sent now. Redis would refuse it, but RabbitMQ would only leave it unread."""
+        if self.connection and self.connection.transport.driver_type == "amqp":
+            self.ask_again()
+            self._exchange(with_runs=False)
+        return self.has_broker
+
+    def _exchange(self, *, with_runs: bool) -> None:
         try:
-            if self.ask_at <= time.monotonic():
+            if self.ask_at <= time.monotonic() and not self.is_blocked:
                 inquiry = {"source": self.identity.owner, "is_ordinary": self.is_ordinary, "with_runs": with_runs}
                 inquiry["at"] = self.app.now().astimezone(UTC).isoformat()
                 self._ask(inquiry | self.identity.question())
@@ -65,10 +89,11 @@ class Inquirer:
         except Exception as exc:  # noqa: BLE001 - each transport raises other errors
             log.debug("cannot ask Punctual over the broker, retrying: %s", type(exc).__name__)
             self.is_refused = self.has_broker and type(exc).__name__ in REFUSALS
+            # other errors may concern only inquiries, such as that of a new broker without Punctual's exchange
+            if is_connection_error(exc) or type(exc).__name__ in WRITE_ERRORS:
+                self.has_broker = False
             self.close()
             self.ask_at = time.monotonic() + INTERVAL
-        answers, self.answers = self.answers, []
-        return answers
 
     def ask_again(self) -> None:
         """Ask with the next `poll`, because the question has changed."""
@@ -77,6 +102,7 @@ class Inquirer:
     def close(self) -> None:
         connection, self.connection = self.connection, None
         self.ask_at, self.unanswered_since = 0.0, math.inf
+        self.is_blocked = False
         if connection is not None:
             with contextlib.suppress(Exception):
                 connection.collect()
@@ -93,11 +119,30 @@ class Inquirer:
             delivery_mode=1,
             expiration=EXPIRATION,
         )
+        if connection.transport.driver_type == "amqp":
+            self._wait_until_read()
+
+    def _wait_until_read(self) -> None:
+        """Send a request without effect behind the inquiry. A confirm would also depend on Punctual's queue."""
+        try:
+            self.producer.channel.basic_qos(0, 0, a_global=False)
+        except TimeoutError:
+            # A blocked connection stays open, because RabbitMQ would keep each closed one until the alarm ends.
+            if not self.is_blocked:
+                raise
+
+    def _note_blocked(self, _reason: str) -> None:
+        log.warning("RabbitMQ accepts no messages because of a memory or disk alarm, so calls wait")
+        self.is_blocked, self.has_broker = True, False
+
+    def _note_unblocked(self) -> None:
+        self.is_blocked, self.has_broker = False, True
 
     def _connect(self) -> Connection:
         options: Json = {"socket_timeout": TIMEOUT, "socket_connect_timeout": TIMEOUT}
         if self.app.connection_for_write().transport.driver_type == "amqp":
             options = {"confirm_publish": False, "read_timeout": TIMEOUT, "write_timeout": TIMEOUT}
+            options |= {"on_blocked": self._note_blocked, "on_unblocked": self._note_unblocked}
         self.has_broker = False
         connection = self.connection = self.app.connection_for_write(connect_timeout=TIMEOUT, transport_options=options)
         connection.ensure_connection(max_retries=max(1, len(connection.alt)) - 1, interval_start=0)

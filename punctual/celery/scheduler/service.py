@@ -59,6 +59,7 @@ class _Following(beat.Scheduler):  # type: ignore[misc]
         self.lease: Lease | None = None
         self.caller: own_calls.OwnCaller | None = None
         self.sending_error: BaseException | None = None
+        self.fallback_error: BaseException | None = None
         self.is_in_fallback = False
         self.is_closed = False
         if not lazy:
@@ -104,18 +105,20 @@ class _Following(beat.Scheduler):  # type: ignore[misc]
 
         return Q(pk__in=[])
 
-    def send_in_fallback(self, entry: Any) -> None:
+    def send_in_fallback(self, entry: Any) -> BaseException | None:
+        """Send a call, and return the exception that Celery has logged."""
         self.is_in_fallback = True
+        self.fallback_error = None
         try:
             self.apply_entry(entry)
         finally:
             self.is_in_fallback = False
+        return self.fallback_error
 
     def apply_async(self, *args: Any, **options: Any) -> Any:
         """Keep the exception of a call, which Celery would only log."""
-        if threading.current_thread() is not self.caller:
-            if self.is_in_fallback:
-                return super().apply_async(*args, **options)
+        is_for_run = threading.current_thread() is self.caller
+        if not is_for_run and not self.is_in_fallback:
             raise SystemExit(
                 f"punctual: {self.followed.__name__} sends calls by itself, so they would arrive twice."
                 " Its `tick` must leave the sending to `super().tick()`"
@@ -123,7 +126,11 @@ class _Following(beat.Scheduler):  # type: ignore[misc]
         try:
             return super().apply_async(*args, **options)
         except Exception as exc:
-            self.sending_error = (exc.__context__ or exc) if isinstance(exc, beat.SchedulingError) else exc
+            error = (exc.__context__ or exc) if isinstance(exc, beat.SchedulingError) else exc
+            if is_for_run:  # both threads may be sending
+                self.sending_error = error
+            else:
+                self.fallback_error = error
             raise
 
     def should_sync(self) -> bool:

@@ -1,6 +1,8 @@
 """Read the entries of an app's scheduler, and write their runs back. `django_rows` has further readers."""
 
+import contextlib
 import copy
+import json
 import threading
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
@@ -115,6 +117,24 @@ class Reader:
             self.scheduler.sync()
             self._read_all()  # a file has forgotten its objects, and some files can be read only in this thread
 
+    def undo(self, before: Found, run: LastRun) -> None:
+        """Undo `write` for a call that was not sent. `before` was loaded before that write, which may have failed."""
+        with self.lock:
+            present = next(self.load([run.key]), None)
+            if present is None or not present.is_enabled:
+                is_stored = _is_one_off(before.entry)  # `write` disables such a row
+            else:
+                is_stored = present.entry is not None and _is_last_run(run, present.entry)
+            if is_stored:
+                self._restore(before)
+
+    def _restore(self, before: Found) -> None:
+        if hasattr(before.entry, "model"):
+            _restore_model(before.entry)
+        elif entry := self._read_all().get(before.key):
+            entry.last_run_at, entry.total_run_count = before.entry.last_run_at, before.entry.total_run_count
+        self.sync(self.scheduler.sync)
+
     def sync(self, own_sync: Callable[[], None]) -> None:
         """Let the scheduler save or reload its entries, while no other thread reads them."""
         with self.lock:
@@ -186,6 +206,19 @@ class RedBeatReader(Reader):
                 # If the app deletes the entry meanwhile, a key without a definition remains. RedBeat removes it.
                 found.entry.next(last_run_at=run.at)
 
+    def _restore(self, before: Found) -> None:
+        """Write the keys directly, because RedBeat's methods replace a missing time by the present one."""
+        from redbeat.decoder import RedBeatJSONEncoder  # noqa: PLC0415 - as above
+
+        entry = before.entry
+        meta = {"last_run_at": entry.last_run_at}
+        if entry.total_run_count:
+            meta["total_run_count"] = entry.total_run_count
+        with self.redis.pipeline() as pipeline:
+            pipeline.hset(entry.key, "meta", json.dumps(meta, cls=RedBeatJSONEncoder))
+            pipeline.zadd(self.app.redbeat_conf.schedule_key, {entry.key: entry.score})
+            pipeline.execute()
+
 
 def is_later(run: LastRun, stored: datetime | None) -> bool:
     """Return whether a run is news, because a process that was frozen must not overwrite a later one."""
@@ -205,6 +238,27 @@ def copy_entry(entry: Any) -> Any:
     if "headers" in duplicate.options:
         duplicate.options["headers"] = copy.copy(entry.options["headers"])
     return duplicate
+
+
+def _is_last_run(run: LastRun, entry: Any) -> bool:
+    """Return whether an entry has stored this run. Another process may have stored a later one since."""
+    stored = getattr(entry, "model", entry)
+    return stored.total_run_count == run.total and is_later(run, stored.last_run_at)
+
+
+def _is_one_off(entry: Any) -> bool:
+    return bool(hasattr(entry, "model") and entry.model.one_off)
+
+
+def _restore_model(entry: Any) -> None:
+    """Give a row the last run with which its entry was loaded."""
+    row = entry.model
+    row.last_run_at, row.total_run_count, row.no_changes = entry.last_run_at, entry.total_run_count, True
+    if row.one_off:
+        row.enabled = True
+        entry.save_fields = {*entry.save_fields, "enabled"}
+    with contextlib.suppress(getattr(row, "DoesNotExist", LookupError)):  # the app has deleted it meanwhile
+        entry.save()
 
 
 def _save_model(entry: Any, run: LastRun) -> None:
