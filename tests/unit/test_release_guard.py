@@ -27,7 +27,7 @@ def breaks_after(schema, field, change):
         ("Run", "attempt", lambda node: node.update(type=["integer", "null"]), ".attempt may now be null"),
         ("Run", "attempt", dict.clear, ".attempt may now be any"),
         ("Run", "scheduled_for", lambda node: node.pop("format"), ".scheduled_for may now be string"),
-        ("Task", "labels", lambda node: node.update(additionalProperties={}), ".labels.* may now be any"),
+        ("ListedTask", "labels", lambda node: node.update(additionalProperties={}), ".labels.* may now be any"),
     ],
 )
 def test_a_new_value_or_type_in_a_response_is_a_break(schema, field, change, expected):
@@ -41,7 +41,7 @@ def test_a_new_schedule_type_is_a_break():
         node["oneOf"] = variants
 
     expected = "GET /api/v1/tasks 200 .items[].schedule.type may now be string 'boot'"
-    assert expected in breaks_after("Task", "schedule", add_type)
+    assert expected in breaks_after("ListedTask", "schedule", add_type)
 
 
 def test_another_type_in_a_request_is_a_break():
