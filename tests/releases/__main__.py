@@ -70,6 +70,7 @@ def static_files(last):
     values = dict(line.split("=", 1) for line in releases.lines(last, "settings.txt"))
     defaults = {name: field.default for name, field in settings.Settings.model_fields.items()}
     defaults = {name: value if isinstance(value, str | int | float) else "" for name, value in defaults.items()}
+    defaults |= dict.fromkeys(settings.PREFERRED_NAMES.values(), "")
     return {
         "settings.txt": [f"{name}={value}" for name, value in (defaults | values).items()],
         "cli.txt": interface.command_lines(),
