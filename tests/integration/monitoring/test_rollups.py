@@ -228,7 +228,9 @@ def test_minutes_without_any_beat_are_created_afterwards():
 def test_after_years_without_any_beat_only_the_minutes_are_created_that_are_kept():
     with db.transaction() as session:
         session.execute(insert(Rollup).values(start=NOW.replace(second=0) - timedelta(days=1_000)))
-        rollups.update(session, NOW)
+        for _ in range(rollups.RETENTION // MINUTE // rollups.CREATED_PER_BATCH + 2):
+            _, has_more = rollups.update(session, NOW, limit=1)
+            assert has_more
         assert session.scalar(select(func.count()).select_from(Rollup)) == rollups.RETENTION // MINUTE + 2
 
 
