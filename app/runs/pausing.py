@@ -23,20 +23,20 @@ def pause_if_failing(session: Session, *failed: RunReference) -> None:
     locked = select(Task).where(Task.id.in_(by_task)).order_by(Task.id).with_for_update()
     tasks = {task.id: task for task in session.scalars(locked.execution_options(populate_existing=True))}
     problems = []
-    for task_id, now in db.execute(session, _FIND_FAILING, {"ids": list(tasks)}).all():
-        task, reference = tasks[task_id], by_task[task_id]
+    for row in db.execute(session, _FIND_FAILING, {"ids": list(tasks)}).all():
+        task, reference = tasks[row.id], by_task[row.id]
         count = "run" if task.pause_after_failures == 1 else f"{task.pause_after_failures} runs"
         task.state, task.note = TaskState.PAUSED, f"Paused by Punctual: its last {count} failed."
         task.maintenance = None  # an earlier release leaves it behind when it resumes a task
         task.version += 1
-        task.updated_at = now
-        problems.append(Problem(task_id=task_id, run_id=reference.run, slot=reference.slot, note=task.note))
+        task.updated_at = row.now
+        problems.append(Problem(task_id=task.id, run_id=reference.run, slot=reference.slot, note=task.note))
     incidents.report(session, IncidentKind.PAUSED, problems)
 
 
 # OFFSET makes PostgreSQL look up each task by its id, instead of reading all active ones.
 _FIND_FAILING = text("""
-    SELECT wanted.id, statement_timestamp()
+    SELECT wanted.id, statement_timestamp() AS now
     FROM unnest(CAST(:ids AS uuid[])) AS wanted (id),
     LATERAL (SELECT state, updated_at, pause_after_failures AS needed FROM tasks WHERE id = wanted.id OFFSET 0) AS task
     WHERE task.state = 'active' AND needed = (
