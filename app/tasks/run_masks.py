@@ -13,6 +13,7 @@ from app.enums import Via
 from app.messages import resource_of
 from app.models import Run, Task, TaskVersion
 from app.tasks.checks import arguments
+from app.tasks.history import versions
 
 Fields = Mapping[str, Any]
 
@@ -46,8 +47,16 @@ def restore(session: Session, sent: Fields, task: Task, shown: Run | Task | None
         if arguments.fill_masks(restored, call) != arguments.fill_masks(restored, _call(task)):
             _reject(moved_secrets(restored, call, task.target), OTHER_HOST_ERROR)
         restored = arguments.fill_masks(restored, call)
-    literal = {name: redaction.inner_masks([call[name] for call in calls]) for name in sent}
-    _reject([name for name in sent if redaction.inner_masks(restored[name]) - literal[name]])
+    for name in sent:
+        stored = [call[name] for call in calls]
+        masks = redaction.inner_masks(restored[name]) - redaction.inner_masks(stored)
+        if not masks:
+            continue
+        # a busy system has many runs after the latest one of this task
+        of_task = _added_masks(_recent_calls(session, task.target, Run.task_id == task.id))
+        shown_masks = of_task | _shown_masks(session, task.target)
+        if masks & shown_masks or redaction.loses_secret(restored[name], stored):
+            _reject([name])
     return restored
 
 
@@ -81,21 +90,31 @@ def check_task(session: Session, fields: Fields, task: Task | None = None) -> No
 
 @shards.reads_everywhere
 def _shown_masks(session: Session, target: str) -> Counter[str]:
-    calls = _recent_calls(session, target, true())
+    return _added_masks(_recent_calls(session, target, true()))
+
+
+def _added_masks(calls: list[Fields]) -> Counter[str]:
     return redaction.inner_masks(redaction.mask_thoroughly(calls)) - redaction.inner_masks(calls)
 
 
 def _check_unambiguous(session: Session, sent: Fields, task: Task) -> None:
-    """Raise Invalid if a mask may also stand for another secret, which a run of the task was given."""
+    """Raise Invalid if the masks were copied from a run that had another secret than its task."""
 
     def filled_from(call: Fields) -> Fields:
         return arguments.fill_masks(arguments.fill_masks(sent, call), _call(task))
 
     # earlier runs keep the secret that the task had before a rotation
-    of_task = [filled_from(call) for call in (_call(task), *_earlier_definitions(session, task))]
-    for call in _recent_calls(session, task.target, Run.task_id == task.id):
+    earlier = _earlier_definitions(session, task)
+    of_task = [filled_from(call) for call in (_call(task), *earlier)]
+    condition = Run.task_id == task.id
+    if not earlier or len(earlier) >= versions.MAX_VERSIONS:  # the history may lack a rotation
+        condition &= Run.scheduled_for >= task.updated_at
+    # a plain mask among other arguments is the released way to use the task's secret
+    has_masked_text = redaction.contains_inner_mask(sent)
+    for call in _recent_calls(session, task.target, condition):
         of_run = filled_from(call)
-        if of_run not in of_task:
+        is_repeated = all(of_run[name] == call[name] for name in sent)
+        if (is_repeated or has_masked_text) and of_run not in of_task:
             _reject([name for name in sent if of_run[name] != of_task[0][name]], AMBIGUOUS_ERROR)
 
 

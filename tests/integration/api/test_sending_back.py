@@ -169,8 +169,9 @@ def test_a_celery_call_with_a_stale_version_gets_a_warning(task):
 
 def test_a_mask_in_the_run_dialog_stands_for_the_secret_of_the_task(client, register, send):
     task = register(schedule={"type": "manual"}, kwargs={"password": "first-secret"})
-    client.post(f"{TASKS}/{task['id']}/run", json={"kwargs": {"password": "second-secret"}})
+    for kwargs in ({"password": "second-secret"}, {"url": "/items?token=p7"}):
+        client.post(f"{TASKS}/{task['id']}/run", json={"kwargs": kwargs})
     send(f"/tasks/{task['id']}/run", kwargs='{"url": "/items?token=***"}')
     address = send(f"/tasks/{task['id']}/run", kwargs='{"password": "***"}').location
     assert client.get(f"/api/v1{address}").json["kwargs"] == {"password": "first-secret"}
-    assert len(client.get(f"{TASKS}/{task['id']}/runs").json["items"]) == 2
+    assert len(client.get(f"{TASKS}/{task['id']}/runs").json["items"]) == 3

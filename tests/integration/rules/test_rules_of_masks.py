@@ -2,7 +2,9 @@
 
 import pytest
 
+from app.tasks.history.versions import MAX_VERSIONS
 from punctual.text.masks import mask_thoroughly
+from workers.apps import remote_api
 
 pytestmark = pytest.mark.thorough
 
@@ -59,12 +61,18 @@ def test_a_new_task_does_not_get_the_mask_of_a_run_on_any_shard(system, client):
         assert "hides a secret" in refusal(client, "/tasks", new)
 
 
-def test_a_restricted_key_learns_nothing_about_the_runs_of_others(system, client):
-    start(system, system.create(schedule=MANUAL), text="token=s3cr3t")
+@pytest.mark.parametrize("shard_count", [1, 2])
+def test_a_restricted_key_learns_nothing_about_the_runs_of_others(system, client, shard_count):
+    for shard in range(shard_count):
+        start(system, system.create(shard=shard, schedule=MANUAL), text="token=s3cr3t")
     labels = {"labels": {"team": "shop"}}
     key = system.call("POST", "/keys", json={"name": "shop", "role": "editor", **labels})["key"]
     new = {"target": "debug.echo", "schedule": MANUAL, "args": ["token=***"], **labels}
-    assert client.post(f"{API}/tasks", json=new, headers={"Authorization": f"Bearer {key}"}).status_code == 201
+    headers = {"Authorization": f"Bearer {key}"}
+    created = client.post(f"{API}/tasks", json=new, headers=headers)
+    assert created.status_code == 201
+    literal = {"kwargs": {"text": "token=***"}}
+    assert client.post(f"{API}/tasks/{created.json['id']}/run", json=literal, headers=headers).status_code == 202
 
 
 @pytest.mark.parametrize(("name", "value"), [("password", "{}"), ("url", "https://example.com/?token={}")])
@@ -75,7 +83,7 @@ def test_the_mask_of_a_run_is_never_filled_with_the_secret_of_its_task(system, c
     assert received(system, run) == own
     system.call("PATCH", f"/tasks/{task['id']}", json={"priority": 1})
     shown = {"kwargs": mask_thoroughly(own) | {"days": 3}}
-    assert "different" in refusal(client, f"/tasks/{task['id']}/run", shown)
+    assert "different" in refusal(client, f"/tasks/{task['id']}/run", {"kwargs": mask_thoroughly(own)})
     assert received(system, system.call("POST", f"/runs/{run['id']}/retry", json=shown)) == own | {"days": 3}
 
 
@@ -84,6 +92,37 @@ def test_the_mask_of_a_task_stands_for_its_secret_after_a_rotation_too(system):
     for password in ("first", "second"):
         system.call("PATCH", f"/tasks/{task['id']}", json={"kwargs": {"password": password}})
         assert received(system, start(system, task, password="***")) == {"password": password}
+
+
+def test_a_rotation_that_the_history_does_not_show_leaves_the_mask_usable(system):
+    task = system.create(schedule=MANUAL, kwargs={"password": "first"})
+    received(system, start(system, task, password="***"))
+    system.call("PATCH", f"/tasks/{task['id']}", json={"kwargs": {"password": "second"}})
+    run = remote_api.run_task.apply(kwargs={"task": task["id"], "kwargs": {"password": "***"}}).get()
+    assert received(system, run) == {"password": "second"}
+    for number in range(MAX_VERSIONS):
+        system.call("PATCH", f"/tasks/{task['id']}", json={"name": f"name-{number}"})
+    assert received(system, start(system, task, password="***")) == {"password": "second"}
+
+
+def test_the_mask_of_a_task_stays_usable_after_a_run_with_another_secret(system):
+    task = system.create(schedule=MANUAL, kwargs={"password": "of-task"})
+    start(system, task, password="of-run")
+    assert received(system, start(system, task, password="***", days=3)) == {"password": "of-task", "days": 3}
+
+
+def test_a_masked_text_of_a_run_is_rejected_among_other_arguments_too(system, client):
+    task = system.create(schedule=MANUAL, kwargs={"url": "/?page_token=p1"})
+    start(system, task, url="/?page_token=p7")
+    edited = {"kwargs": {"url": "/?page_token=***", "days": 3}}
+    assert "different" in refusal(client, f"/tasks/{task['id']}/run", edited)
+
+
+def test_a_literal_mask_that_no_run_or_task_is_shown_with_reaches_the_target(system):
+    task = system.create(schedule=MANUAL)
+    start(system, task, text="password=s3cr3t")
+    for _ in range(2):
+        assert received(system, start(system, task, text="token=***")) == {"text": "token=***"}
 
 
 def test_asterisks_that_hide_nothing_reach_the_target(system):
@@ -95,5 +134,6 @@ def test_asterisks_that_hide_nothing_reach_the_target(system):
 def test_the_literal_mask_of_a_task_stays_usable_but_admits_no_other(system, client):
     task = system.create(schedule=MANUAL, kwargs={"text": "token=***"})
     assert received(system, start(system, task, text="new token=***")) == {"text": "new token=***"}
+    start(system, task, url="https://example.com/?token=s3cr3t")
     both = {"kwargs": {"text": "token=***", "url": "https://example.com/?token=***"}}
     assert "hides a secret" in refusal(client, f"/tasks/{task['id']}/run", both)
