@@ -17,6 +17,8 @@ UNDONE = {
     "replaced method": "sys.stdout.write = len",
     "no stream": "sys.stdout = None",
     "wrapped buffer": "sys.stdout = io.TextIOWrapper(sys.stdout.buffer, encoding='utf-8')",
+    "encoding writer": "import codecs; sys.stdout = codecs.getwriter('utf-8')(sys.stdout.buffer)",
+    "colorama": "import colorama; colorama.init(); colorama.init()",
     "reopened descriptor": "sys.stdout = os.fdopen(1, 'w', 1)",
     "redirected descriptor": "os.dup2(os.open(file, os.O_WRONLY), 1)",
     "basicConfig": "logging.basicConfig(filename=file, level='DEBUG', force=True)",
@@ -33,6 +35,11 @@ IRREVERSIBLE = {
     "directory": "os.chdir(folder)",
     "deleted directory": "os.mkdir(f'{folder}/a'); os.chdir(f'{folder}/a'); os.rmdir(f'{folder}/a')",
     "streams": "sys.stdout = sys.stderr = open(file, 'w'); sys.stdin = io.StringIO('yes')",
+    "colorama on a copying stream": (
+        "import colorama, types; own = sys.stdout;"
+        "sys.stdout = types.SimpleNamespace(write=own.write, flush=own.flush, fileno=own.fileno, closed=False);"
+        "colorama.init()"
+    ),
     "closed stream": "sys.stdout.close()",
     "detached buffer": "sys.stdout = io.TextIOWrapper(sys.stdout.detach())",
 }

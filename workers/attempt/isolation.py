@@ -5,6 +5,7 @@ setup would break the next run. A process is therefore replaced if a call leaves
 Logging, the streams' descriptors and methods, and the SIGTERM handler are switched when another target follows.
 """
 
+import codecs
 import contextlib
 import inspect
 import io
@@ -94,7 +95,7 @@ class Isolation:
                 stream.flush()
                 if stream.fileno() in DESCRIPTORS:
                     self.wrappers.append(stream)  # its finalizer would close the original too
-                    has_same_destination = type(stream) is io.TextIOWrapper
+                    has_same_destination = _only_converts(stream)
             self.has_changed_stream |= not has_same_destination or len(self.wrappers) >= MAX_WRAPPERS
         sys.stdin, sys.stdout, sys.stderr = originals
 
@@ -134,6 +135,13 @@ def _directory() -> str:
         return os.getcwd()  # noqa: PTH109 - `Path.cwd` takes five times as long, in each run
     except OSError:
         return ""
+
+
+def _only_converts(stream: Any) -> bool:
+    """Return whether a wrapper only encodes text or strips colours. Any other wrapper may also write to a file."""
+    if type(stream).__module__ == "colorama.ansitowin32":  # many libraries install it at their import
+        return _only_converts(vars(stream).get("_StreamWrapper__wrapped"))
+    return type(stream) is io.TextIOWrapper or isinstance(stream, codecs.StreamWriter)
 
 
 def _is_closed(stream: Any) -> bool:
