@@ -33,6 +33,10 @@ def test_a_credential_is_masked(start, credential):
     assert redaction.without_secrets(f"{start} {credential}") == f"{start} ***"
 
 
+def test_a_short_bearer_token_in_an_error_is_masked():
+    assert redaction.without_secrets("Bearer hunter was rejected") == "Bearer *** was rejected"
+
+
 PIECES = ("token=", "--token", "Basic ", "Bearer ", "X-Token: ", "https://", "s3cr3t", "é", *" \n\"'@?&#\\")
 TEXTS = st.lists(st.sampled_from(PIECES), max_size=7).map("".join)
 
