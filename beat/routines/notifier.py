@@ -30,7 +30,7 @@ BUSY_INTERVAL = 1.0
 """Seconds between these queries while notifications are being sent."""
 
 SENDING_INTERVAL = 0.1
-"""Seconds until the next query after one that has started a notification, because further ones may wait."""
+"""Seconds until the next query after a notification was started, because further notifications may wait."""
 
 MAX_SENDING = 4
 """Maximum number of notifications of one target to send at once. Each one to a channel needs a process."""
