@@ -158,7 +158,8 @@ def choose_runs(session: Session, names: Collection[str]) -> tuple[Sequence[Any]
     share = math.ceil(BATCH / max(1, len(names)))
     with shards.everywhere(session):
         limits = {row.name: row for row in _read_free(session, names)}
-    places = [min(share, free_places(row, row.now), _spare_places(session, row)) for row in limits.values()]
+    spare = _spare_places(session, limits.values())
+    places = [min(share, free_places(row, row.now), spare.get(row.name, BATCH)) for row in limits.values()]
     with_room = {name for name, count in zip(limits, places, strict=True) if count}
     delays = {name: _delay_if_full(limits.get(name)) for name in names if name not in with_room}
     if not with_room:
@@ -265,16 +266,26 @@ def free_places(limit: Any, now: datetime) -> int:
     return min(places, math.floor(due_for * limit.per_second) + 1) if due_for >= 0 else 0
 
 
-def _spare_places(session: Session, limit: Any) -> int:
-    """Return how many runs of a limit may start without delaying due runs. Restrict only retried runs."""
-    queue = limit.name.removeprefix(RETRY_PREFIX)
-    if queue == limit.name or queue in settings.load().external_queues:
-        return BATCH
-    own_queue, is_async = queue.removesuffix(ASYNC_SUFFIX), queue.endswith(ASYNC_SUFFIX)
-    if session.scalar(_HAS_DELAYED_RUNS, {"queue": own_queue, "is_async": is_async, "start_delay": START_DELAY}):
-        return 0
-    # half of the processes stay free, because a retried run may take long
-    return BATCH if is_async else max(0, max(1, nodes.processes(session).get(own_queue, 0) // 2) - limit.running)
+def _spare_places(session: Session, limits: Iterable[Any]) -> dict[str, int]:
+    """Return how many runs of each limit may start without delaying due runs. Restrict only retried runs."""
+    by_queue = {}
+    for limit in limits:
+        queue = limit.name.removeprefix(RETRY_PREFIX)
+        if queue != limit.name and queue not in settings.load().external_queues:
+            by_queue[queue.removesuffix(ASYNC_SUFFIX), queue.endswith(ASYNC_SUFFIX)] = limit
+    if not by_queue:
+        return {}
+    queues, are_async = zip(*by_queue, strict=True)
+    values = db.table_values("wanted", queue=queues, is_async=are_async)
+    delayed = {tuple(row) for row in db.execute(session, _FIND_DELAYED, values | {"start_delay": START_DELAY})}
+    processes = nodes.processes(session)
+    spare = {}
+    for (queue, is_async), limit in by_queue.items():
+        if (queue, is_async) in delayed:
+            spare[limit.name] = 0
+        elif not is_async:  # half of the processes stay free, because a retried run may take long
+            spare[limit.name] = max(0, max(1, processes.get(queue, 0) // 2) - limit.running)
+    return spare
 
 
 def next_start(limit: Any, now: datetime, started: int) -> datetime:
@@ -354,17 +365,21 @@ COUNT_LATE_STARTS = _COUNT_STARTS.format(
 )
 
 # An HTTP call may wait for the other calls to its host, which is no reason to hold back the calls to other hosts.
-_HAS_DELAYED_RUNS = text("""
-    SELECT EXISTS (
+_FIND_DELAYED = text("""
+    SELECT wanted.*
+    FROM unnest(CAST(:wanted_queue AS text[]), CAST(:wanted_is_async AS boolean[])) AS wanted (queue, is_async)
+    CROSS JOIN LATERAL (
         SELECT FROM runs
         LEFT JOIN targets ON targets.name = runs.target
         WHERE state IN ('pending', 'queued') AND waits_for IS NULL AND (
                 NOT starts_with(coalesce(overflow, ''), :host)
                 OR overflow NOT IN (SELECT overflow FROM runs WHERE state = 'running' AND overflow IS NOT NULL)
             )
-            AND runs.queue = :queue AND coalesce(is_async OR is_supervised AND target <> :command, false) = :is_async
+            AND runs.queue = wanted.queue
+            AND coalesce(targets.is_async OR is_supervised AND target <> :command, false) = wanted.is_async
             AND coalesce(published_at, fired_at) < statement_timestamp() - :start_delay
-    )
+        LIMIT 1
+    ) AS delayed
 """).bindparams(command=COMMAND, host=HOST_PREFIX)
 
 # For each limit, this also returns one run without a place, to find out whether more runs wait.

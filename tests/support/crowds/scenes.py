@@ -6,7 +6,7 @@ from unittest import mock
 from app import db, settings
 from app.models import Task
 from app.monitoring.statistics import rollups
-from app.runs import transitions
+from app.runs import limits, transitions
 from support import app_entries
 from support.chains import after
 
@@ -101,6 +101,15 @@ def restored_runs(crowd):
     crowd.finish("update_rollups", "rollups WHERE NOT open AND start < now() - interval '1 day'")
     crowd.advance(-3600)
     crowd.finish("watch_clock", f"{TASKS} AND last_run_at <= now()")
+
+
+def bulk_retries(crowd):
+    """Each queue has its own limit for runs that were retried together."""
+    _create_daily(crowd)
+    _fire(crowd)
+    crowd.execute(f"UPDATE limits SET name = '{limits.RETRY_PREFIX}' || name, concurrency = NULL, per_second = NULL")
+    crowd.execute(f"""UPDATE runs SET "limit" = '{limits.RETRY_PREFIX}' || queue WHERE waits_for = 'limit'""")
+    admit(crowd)
 
 
 def skipped_and_unreadable_slots(crowd):
@@ -211,6 +220,7 @@ ALL = {
     lost_workers: 1,
     waiting_runs: 1,
     restored_runs: 1,
+    bulk_retries: 1,
     skipped_and_unreadable_slots: 1,
     edited_calendars: 1,
     missing_targets: 1,
