@@ -78,8 +78,10 @@ class RecentNotifications:
 
     count: int = 0
     last_at: datetime | None = None
-    has_unclaimed: bool = False
-    """Whether one of their deliveries waits for a worker."""
+    has_unclaimed_alert: bool = False
+    """Whether the delivery of an alert waits for a worker."""
+    unclaimed_tasks: frozenset[str] = frozenset()
+    """The ids of the tasks that the waiting deliveries list."""
 
 
 def audience(notify: Mapping[str, Any] | None, config: Settings) -> Audience:

@@ -3,11 +3,12 @@
 import json
 
 import pytest
-from sqlalchemy import text
+from sqlalchemy import func, text, update
 from support import receivers
 
 from app import db
 from app.enums import IncidentKind
+from app.models import Incident
 from app.monitoring import incidents
 from app.notifications import delivery_runs, sender
 
@@ -75,13 +76,46 @@ def test_an_alert_overtakes_the_waiting_deliveries_of_other_contacts_only(system
     fail(["backup"])
     [later] = fail(["twice"])
     tick_after(system, 6)
-    system.advance(31)
-    for _ in range(30):
-        (system.work if sender_kind == "worker" else system.beat.notify)()
+    deliver_all(system, sender_kind)
     assert sorted(reached(sink)) == sorted([*CROWD, "backup", "twice", "twice"])
     assert reached(sink).index("backup") < 10
     bodies = [json.loads(body) for path, _, body in sink.posts if path.endswith("twice")]
     assert [body["data"]["incidents"][0]["task_id"] for body in bodies] == [earlier["id"], later["id"]]
+
+
+def close_incident(task):
+    with db.transaction() as session:
+        closed = {"closed_at": func.now(), "changed_at": func.now(), "resolution": "recovered", "notify_pending": True}
+        session.execute(update(Incident).filter_by(task_id=task["id"]).values(closed))
+
+
+def deliver_all(system, sender_kind):
+    system.advance(31)
+    for _ in range(30):
+        (system.work if sender_kind == "worker" else system.beat.notify)()
+
+
+@pytest.mark.parametrize("sender_kind", ["worker", "beat"])
+@pytest.mark.parametrize("is_same_batch", [False, True])
+def test_an_alert_waits_for_the_recovery_of_its_own_task_only(system, sink, fail, sender_kind, is_same_batch):
+    recovering, flapping = fail(["team", "flapping"])
+    system.run_for(6)
+    sink.posts.clear()
+    fail(CROWD)
+    tick_after(system, 6)
+    close_incident(recovering)
+    close_incident(flapping)
+    system.advance(6)
+    if not is_same_batch:
+        system.tick()
+    fail(["team"])
+    with db.transaction() as session:
+        incidents.report(session, IncidentKind.MISSED, [incidents.Problem(task_id=flapping["id"])])
+    tick_after(system, 21)
+    deliver_all(system, sender_kind)
+    received = [(path.rpartition("/")[2], json.loads(body)["type"]) for path, _, body in sink.posts]
+    assert received.index(("team", "incident.opened")) < 10
+    assert [type_ for contact, type_ in received if contact == "flapping"] == ["incident.closed", "incident.opened"]
 
 
 def test_webhooks_without_reminders_do_not_hide_a_due_reminder(system, sink, fail, monkeypatch):
