@@ -84,19 +84,21 @@ class Release(threading.Thread):
 
     def watch(self, scheduler: Any) -> None:
         """Notify Punctual before the first call of a scheduler, because the beat may die right after it."""
-        own_method = vars(scheduler).get("apply_entry")
+        # the app's own `tick` may send calls in any way
+        name = "tick" if choice.is_own(type(scheduler), "tick") else "apply_entry"
+        own_method = vars(scheduler).get(name)
 
-        def apply_entry(*args: Any, **options: Any) -> Any:
+        def notify_and_call(*args: Any, **options: Any) -> Any:
             if self.is_idle:
                 self.is_idle = False
                 self._note_time()
             if own_method:
                 return own_method(*args, **options)
             # looked up now, because Sentry patches the class in a later receiver of `beat_init`
-            return type(scheduler).apply_entry(scheduler, *args, **options)
+            return getattr(type(scheduler), name)(scheduler, *args, **options)
 
         self.is_idle = True
-        scheduler.apply_entry = apply_entry
+        setattr(scheduler, name, notify_and_call)
 
     def post(self, owner: str, body: Json, question: Json, timeout: float = _http.TIMEOUT) -> Json:
         if self.is_idle:

@@ -49,6 +49,13 @@ class Raising(beat.PersistentScheduler):
         self.app.conf.get("after", repr)(entry)
 
 
+class OwnTick(beat.PersistentScheduler):
+    def tick(self):
+        for entry in list(self.schedule.values()):
+            if entry.is_due().is_due:
+                self.apply_async(entry)
+
+
 @pytest.fixture
 def shop(system, monkeypatch, tmp_path):
     shop = Shop(system, monkeypatch, tmp_path)
@@ -330,3 +337,20 @@ def test_the_call_of_a_beat_with_another_file_is_not_repeated_although_it_dies_a
     follow_again(shop)
 
     assert senders(shop) == ["app"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("ticks", [False, True], ids=["no tick", "tick"])
+def test_a_slot_is_sent_once_if_the_ordinary_beat_sends_from_its_own_tick(shop, ticks):
+    shop.add("daily", AT_60)
+    process = Follower(shop)
+    shop.run_to(55)
+    process.end()
+    ordinary = OrdinaryBeat(shop, "other", OwnTick)
+    ordinary.is_frozen = not ticks
+    shop.run_to(65)
+    ordinary.release.note_end()
+    ordinary.end()
+    follow_again(shop)
+
+    assert senders(shop) == ["app" if ticks else "punctual"]
