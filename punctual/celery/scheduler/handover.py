@@ -47,6 +47,7 @@ OUTDATED = "a process of Punctual runs an earlier release. Finish the upgrade"
 STANDING_BY = "this process stands by. If the other beat ends during an outage, restart this one"
 NO_BEAT = "no beat of Punctual is running and reaches the broker, so it sends no call. Start one"
 NO_WORKER = "no worker of Punctual answers over the broker, so some calls cannot be sent. Start one"
+NO_BROKER = "the broker is unreachable or accepts no messages, so this process cannot send calls. Check the broker"
 UNCHECKED = (
     "cannot check that Punctual uses this app's broker, because the broker refuses the inquiry. Copying anyway. Give"
     " the app's user the permissions of a connected app"
@@ -248,7 +249,9 @@ class Handover:
             return NO_BEAT
         if not self.has_fallback or not self._watches_workers() or self.answer is None:
             return None
-        return NO_WORKER if time.monotonic() - self.answer.received_at > MAX_ANSWER_AGE else None
+        if time.monotonic() - self.answer.received_at <= MAX_ANSWER_AGE:
+            return None
+        return NO_WORKER if self.inquirer.has_broker else NO_BROKER
 
     def _collect(self) -> None:
         """Find the calls that an earlier process or an ordinary beat has sent."""

@@ -9,7 +9,9 @@ from datetime import timedelta
 from urllib.parse import urlsplit
 from uuid import uuid4
 
+import kombu
 import pytest
+import redis
 from celery import signals
 from celery.schedules import crontab, schedule
 from redis import Redis
@@ -126,6 +128,21 @@ def test_the_process_warns_if_no_worker_answers(shop, process, caplog):
     shop.run_to(70)
 
     assert caplog.text.count("no worker of Punctual answers") == 1
+
+
+@pytest.mark.slow
+def test_the_process_blames_no_worker_for_a_full_broker(shop, process, monkeypatch, caplog):
+    def refuse(producer, body, **options):
+        if "inquiry" in body:
+            raise redis.OutOfMemoryError("command not allowed when used memory > 'maxmemory'.")
+        return publish(producer, body, **options)
+
+    publish = kombu.Producer.publish
+    monkeypatch.setattr(kombu.Producer, "publish", refuse)
+    shop.run_to(shop.now + 25)
+
+    assert "no worker of Punctual answers" not in caplog.text
+    assert caplog.text.count("accepts no messages") == 1
 
 
 @pytest.mark.slow
