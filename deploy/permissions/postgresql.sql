@@ -284,7 +284,7 @@ BEGIN
             ('punctual_worker', 'saved_responses', 'SELECT, INSERT, UPDATE'),
             ('punctual_worker', 'calendars', 'SELECT'),
             ('punctual_worker', 'sources', 'SELECT, UPDATE (on_broker)'),
-            ('punctual_worker', 'source_entries', 'SELECT'),
+            ('punctual_worker', 'source_entries', 'SELECT, UPDATE (digest)'),
             ('punctual_worker', 'source_gates', 'SELECT, UPDATE (held_until)'),
             ('punctual_worker', 'app_queues', 'SELECT, INSERT, UPDATE (seen_at)'),
             ('punctual_worker', 'offers', 'SELECT, INSERT, UPDATE (seen_at)'),

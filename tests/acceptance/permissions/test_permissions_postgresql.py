@@ -398,6 +398,37 @@ def test_each_process_can_do_its_work_on_the_schedules_of_apps(separate_database
     )
 
 
+UNSENT_RUN = """
+from app.models import Task
+from app.runs import transitions
+with db.transaction() as session:
+    leases.renew(session, "s", "p", is_leaving=False)
+    saving.create(session, now, batch)
+    task = session.query(Task).one()
+    task.sent_by, task.message_headers = "app", {"beat_queue": "q"}
+    transitions.record_manual(session, now, task, None, None, started_by="s")
+    gates.note_sync(session, now - timedelta(minutes=1), "s", "p")
+    leases.release(session, "s", is_idle=True)
+"""
+
+INQUIRY = """
+from workers.apps import app_inquiries
+app_inquiries.answer({"source": "s", "is_ordinary": True, "with_runs": True, "at": later.isoformat()}, "celery beat")
+"""
+
+
+def test_a_worker_can_give_an_unsent_run_back_to_an_ordinary_beat(separate_databases):
+    with connect(separate_databases["admin"]) as server:
+        server.execute(
+            "INSERT INTO targets (name, queue, signature, documentation, last_seen_at)"
+            " VALUES ('t', 'default', '', '', now())"
+        )
+        run(sys.executable, "-c", SOURCE_IMPORTS + UNSENT_RUN, DATABASE_URL=separate_databases["web"])
+        run(sys.executable, "-c", SOURCE_IMPORTS + INQUIRY, DATABASE_URL=separate_databases["worker"])
+
+        assert server.execute("SELECT state FROM runs").fetchall() == [("cancelled",)]
+
+
 @pytest.mark.parametrize("user", ["web", "worker"])
 def test_a_process_that_changes_tasks_can_unlink_a_follower(databases, user):
     code = (
