@@ -33,7 +33,9 @@ def warnings(environ: Mapping[str, str]) -> Iterator[str]:
         used, *others = keys
         ignored = [name for name in others if keys[name] != keys[used]]
         for name in ignored:
-            advice = f"Unset {name}, unless your code needs it"
+            advice = f"Unset {name}"
+            if name not in own_variables(environ):
+                advice += ", unless your code needs it"
             yield f"{used} and {name} have different values. Sessions use {used}. {advice}"
         if used == old_settings.SESSION_KEY_NAME and ignored == others:
             yield OLD_NAME_WARNING

@@ -20,7 +20,7 @@ Fields = Mapping[str, Any]
 CHANGED_STATE_ERROR = "The task is {}. Leave out this field. To change the state, pause or resume the task."
 NEW_STATE_ERROR = "A new task is active, unless it is a copy of a paused task. Leave out this field."
 STALE_WARNING = (
-    "The task was at version {}, not at the sent `version`, so a newer change may be overwritten."
+    "The task was at version {}, not at the sent `version`, so a newer change may be lost."
     " To reject such a request, send the version in the If-Match header."
 )
 OTHER_HOST_WARNING = f"The secret that {redaction.MASK} stands for is now sent to another host."

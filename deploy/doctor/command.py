@@ -50,7 +50,7 @@ def examine(data: Path, backups: Path) -> Iterator[Finding]:
         return
     yield ok("settings", "valid")
     for text in session_keys.warnings(os.environ):
-        yield warning("settings", text, "Keep the key for sessions in PUNCTUAL_SESSION_KEY.")
+        yield warning("settings", text, "Use only PUNCTUAL_SESSION_KEY and PUNCTUAL_SESSION_KEY_FALLBACK.")
     if "DATABASE_URL" in embedded and (data / data_folder.POSTGRESQL).exists():
         yield from _guarded("versions", machine.programs(data))
     yield from _guarded("server", _servers(data, config, embedded))

@@ -16,7 +16,7 @@ from punctual.execution.log_handlers import Observation
 ROUTING_FILTERS = {"logging.Filter", "django.utils.log.RequireDebugTrue", "django.utils.log.RequireDebugFalse"}
 """Filters that choose a destination for a record, whatever it contains."""
 
-LEFT_OUT = "Log lines were left out of this output, because no log handler of your project was seen to accept them.\n"
+LEFT_OUT = "Log lines were left out of this output, because no log handler of your project accepted them.\n"
 """A warning that the output of an attempt has at most once."""
 
 _COLOUR = re.compile(r"\x1b\[[\d;]*m")
