@@ -61,9 +61,9 @@ class Caller(threading.Thread):
         failures = 0
         while self._is_needed():
             try:
-                with self._connect() as (connection, producer):
+                queues = self._queues()  # only once, because another thread may change them during `_connect`
+                with self._connect(queues) as (connection, producer):
                     failures = 0
-                    queues = self._queues()
                     while self._is_needed() and queues == self._queues():
                         self._step(connection, producer)
             except Exception as exc:  # noqa: BLE001 - each transport raises other errors
@@ -81,7 +81,7 @@ class Caller(threading.Thread):
         return sorted(name + sending.SUFFIX for name in self.app_queues())
 
     @contextlib.contextmanager
-    def _connect(self) -> Iterator[tuple[Connection, Producer]]:
+    def _connect(self, names: list[str]) -> Iterator[tuple[Connection, Producer]]:
         """Open a connection without confirms, because entries are repeated. Redis has no exchange `punctual`."""
         is_amqp = self.app.connection_for_write().transport.driver_type == "amqp"
         options = {"confirm_publish": False, "read_timeout": 10, "write_timeout": 10} if is_amqp else {}
@@ -91,7 +91,7 @@ class Caller(threading.Thread):
             channel = connection.channel()
             self.replies = Queue(str(uuid4()), exclusive=True, auto_delete=True, durable=False)
             Consumer(channel, [self.replies], callbacks=[self._handle_answer], no_ack=True, accept=["json"]).consume()
-            queues = [Queue(name, expires=QUEUE_LIFETIME if is_amqp else None) for name in self._queues()]
+            queues = [Queue(name, expires=QUEUE_LIFETIME if is_amqp else None) for name in names]
             # Redis would keep unacknowledged requests among the app's own messages
             options = {"prefetch_count": 1} if is_amqp else {"no_ack": True}
             Consumer(channel, queues, on_message=self.requests.append, **options).consume()
