@@ -22,8 +22,8 @@ class Fields(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid")
 
     DATABASE_URL: SecretStr
-    """Address of PostgreSQL: `postgres://…`, `postgresql://…` or `postgresql+psycopg://…`. With several hosts, Punctual
-    finds the primary."""
+    """Address of PostgreSQL: `postgres://…`, `postgresql://…` or `postgresql+psycopg://…`. With several hosts, as in
+    `postgresql://user@one:5432,two:5432/punctual`, Punctual finds the primary."""
     DATABASE_READ_URL: SecretStr | None = None
     """Address of a [read replica](docs/guides/operating/services.md#use-a-read-replica) for lists and statistics."""
     REDIS_URL: SecretStr

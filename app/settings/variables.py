@@ -3,7 +3,7 @@
 import re
 from collections.abc import Mapping
 
-from app.settings import formats, old_settings
+from app.settings import database_url, formats, old_settings
 from punctual.text import text_files
 
 PREFERRED_NAMES = {
@@ -98,7 +98,7 @@ def read_setting(name: str, environ: Mapping[str, str]) -> str | None:
     """Return the text of a setting, from its preferred name if that is set. A database's URL names our driver."""
     for variable in variables_of(name, environ):
         if text := read_variable(variable, environ):
-            return _with_driver(text) if name.startswith("DATABASE_") else text
+            return database_url.for_sqlalchemy(text) if name.startswith("DATABASE_") else text
     return None
 
 
@@ -107,14 +107,10 @@ def split_urls(text: str | None) -> list[str]:
 
     Commas do not separate them, because a URL may name several hosts.
     """
-    urls = [_with_driver(url) for url in (text or "").split()]
+    urls = [database_url.for_sqlalchemy(url) for url in (text or "").split()]
     if any(not url.startswith(formats.DATABASE_SCHEMES) or re.search(r"[,;]postgres\S*://", url) for url in urls):
         raise ValueError(URLS_ADVICE)
     return urls
-
-
-def _with_driver(url: str) -> str:
-    return re.sub(r"^postgres(ql)?://", formats.DATABASE_SCHEMES[0], url)
 
 
 def read_variable(name: str, environ: Mapping[str, str]) -> str | None:

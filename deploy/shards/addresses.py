@@ -46,7 +46,9 @@ class Addresses:
     def describe(self, shard: int) -> str:
         """Return the host and the database of a shard, without its credentials."""
         url = make_url(self.urls[shard])
-        host = (url.host or "").rpartition("@")[2]  # after an unescaped @, the end of a password is part of the host
+        listed = ",".join(url.normalized_query.get("host", ()))
+        host = url.host or (listed if "," in listed else "")
+        host = host.rpartition("@")[2]  # after an unescaped @, the end of a password is part of the host
         port = f":{url.port}" if url.port else ""
         return f"{host}{port}/{url.database}" if host else str(url.database)
 
