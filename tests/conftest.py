@@ -136,6 +136,13 @@ def _real_timeouts(request):
 
 
 @pytest.fixture(autouse=True)
+def _forget_failed_hosts():
+    from punctual.execution import hosts  # noqa: PLC0415
+
+    hosts._known.clear()
+
+
+@pytest.fixture(autouse=True)
 def still_clock(request):
     """The clock of this process and of its database, or None if the test needs real time."""
     if request.node.get_closest_marker("real_clock") or plan.has_stacks(request.node.nodeid):

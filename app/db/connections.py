@@ -9,15 +9,17 @@ import re
 import select
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager
-from typing import Any
+from functools import partial
+from typing import Any, Self
 
 import psycopg
 from psycopg import sql
-from psycopg.conninfo import timeout_from_conninfo
+from psycopg.conninfo import conninfo_attempts, conninfo_to_dict, timeout_from_conninfo
 from psycopg.pq import TransactionStatus
 
-from app.db import guard
+from app.db import failover, guard
 from app.process import liveness
+from punctual.execution.hosts import Host
 
 Settings = Mapping[str, str]
 
@@ -26,6 +28,9 @@ POOLED_NAME = "punctual-pooled"
 
 ADDRESSES_PER_HOST = 3
 """The number of addresses that a host name is assumed to have. The timeout for connecting applies to each."""
+
+DRIVER_OPTIONS = ("autocommit", "prepare_threshold", "context", "row_factory", "cursor_factory")
+"""The arguments of `connect` that are not meant for libpq."""
 
 log = logging.getLogger(__name__)
 
@@ -40,11 +45,25 @@ class Connection(psycopg.Connection[Any]):
     """The statements with which each transaction begins behind a pooler."""
     wraps_statements = True
     """Whether a statement in autocommit mode gets a transaction for `local_settings`."""
+    server: Host | None = None
+    """The state of its address, if the URL has several."""
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
         self.cursors: dict[str, psycopg.Cursor[Any]] = {}
         """The cursors that `app.db.statements` reuses, by their statement."""
+
+    @classmethod
+    def connect(cls, conninfo: str = "", **parameters: Any) -> Self:
+        """Connect as psycopg does. Among several addresses, leave out those that have timed out."""
+        options = {name: parameters.pop(name) for name in DRIVER_OPTIONS if name in parameters}
+        open_one: Callable[..., Self] = partial(super().connect, **options)
+        attempts = conninfo_attempts(conninfo_to_dict(conninfo, **parameters))
+        if len(attempts) == 1:
+            return open_one(**attempts[0])
+        connection, server = failover.connect(attempts, open_one)
+        connection.server = server
+        return connection
 
     def wait(self, *args: Any, **options: Any) -> Any:
         """Set liveness marks around each wait for the server. psycopg calls this for statements, COPY and commits."""
@@ -82,8 +101,9 @@ class Connection(psycopg.Connection[Any]):
         self.autocommit = was_autocommit
 
     def was_closed(self) -> bool:
-        """Return whether the server has closed this idle connection. It needs no round trip."""
-        if self.closed:
+        """Return whether the server has closed this idle connection, or is dead. It needs no round trip."""
+        # a timeout alone proves too little, because a busy server may still serve its open connections
+        if self.closed or (self.server and self.server.is_replaced):
             return True
         poller = select.poll()
         poller.register(self.fileno(), select.POLLIN)
