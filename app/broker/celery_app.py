@@ -9,7 +9,7 @@ import logging
 import re
 import sys
 from collections.abc import Iterable, Iterator
-from functools import cache
+from functools import cache, partial
 from typing import Any
 
 import click
@@ -25,12 +25,11 @@ from app.broker import queue_names, tls
 from app.db import shards
 from app.messages import CALLS_QUEUE, DEAD_LETTERS, DEFAULT_QUEUE, async_queue
 from app.process import liveness
+from punctual.celery import failover
+from punctual.execution import hosts
 
 CONNECT_TIMEOUT = 2.0
 """Seconds to wait for a connection to one address of the broker, for publishing, pings and queue depths."""
-
-CONNECT_DEADLINE = 3.0
-"""Seconds after which no further address is tried. Longer than CONNECT_TIMEOUT, to leave time for a second address."""
 
 CLOSE_TIMEOUT = 0.3
 """Seconds to wait until the broker confirms that a connection is closed."""
@@ -137,10 +136,12 @@ class _App(Celery):  # type: ignore[misc]
     """
 
     def connection_for_write(self, url: str | None = None, **options: Any) -> Any:
-        return super().connection_for_write(url or self.conf.first("broker_write_url", "broker_url"), **options)
+        url = url or self.conf.first("broker_write_url", "broker_url")
+        return failover.avoid_failed(super().connection_for_write(url, **options))
 
     def connection_for_read(self, url: str | None = None, **options: Any) -> Any:
-        return super().connection_for_read(url or self.conf.first("broker_read_url", "broker_url"), **options)
+        url = url or self.conf.first("broker_read_url", "broker_url")
+        return failover.avoid_failed(super().connection_for_read(url, **options))
 
     def connection(self, hostname: str | None = None, **options: Any) -> Any:
         return self.connection_for_write(hostname, **options)
@@ -309,21 +310,14 @@ def open_connection() -> Iterator[Connection]:
         close(connection)
 
 
-def connect(connection: Connection) -> None:
-    """Try each address of the broker once, until CONNECT_DEADLINE. Raise the transport's errors."""
-    _mark_connecting()
-    retries = max(1, len(connection.alt)) - 1
-    connection.ensure_connection(_mark_connecting, max_retries=retries, interval_start=0, timeout=CONNECT_DEADLINE)
+def connect(connection: Connection) -> hosts.Host:
+    """Try each address once, except those that have timed out. Return its host, or raise the transport's errors."""
+    return failover.connect(connection, partial(liveness.mark, "connecting to the broker", CONNECT_LIMIT))
 
 
 def mark_wait(step: str, waits: int = 1) -> None:
     """Record for the watchdog that this thread begins a step with up to `waits` waits for the broker."""
     liveness.mark(step, waits * WAIT_LIMIT)
-
-
-def _mark_connecting(*_: Any) -> None:
-    """Record for the watchdog that this thread connects. kombu also calls this before each retry."""
-    liveness.mark("connecting to the broker", CONNECT_LIMIT)
 
 
 def close(connection: Connection) -> None:

@@ -19,14 +19,23 @@ from app import clock, messages, settings
 from app.broker import celery_app, envelopes, queue_names
 from app.messages import CALLS_QUEUE, BrokerMessage
 from app.process import failpoints, liveness
-from app.telemetry import metrics
+from app.telemetry import metrics, outages
+from punctual.celery import failover
 from punctual.celery.calling import sending
+from punctual.execution import hosts
 
 CONFIRM_TIMEOUT = 3.0
 """Seconds in which the broker must confirm a batch."""
 
 CHECK_INTERVAL = 1.0
-"""Seconds between two checks of a broker that does not answer. Other chores wait during each check."""
+"""Seconds between two checks of a broker that does not answer."""
+
+MAX_PAUSE = 5
+"""The most seconds without publishing after a timeout. Each timeout in a row adds one second to the pause.
+
+A node without a quorum accepts connections, but blocks declarations and confirms. Without a pause, the chores of a
+thread would each wait for it in turn.
+"""
 
 WARNING_INTERVAL = 60.0
 """Seconds between two warnings about the same missing queue of another app."""
@@ -45,6 +54,11 @@ class Publisher:
     def __init__(self) -> None:
         self.origin = f"{os.getpid()}@{socket.gethostname()}"
         self.connection: Connection | None = None
+        self.host = hosts.Host()
+        """The address of the connection. All threads of this process share its state."""
+        self.timeouts = 0
+        """The number of batches in a row that have timed out on an open connection."""
+        self.paused_until = 0.0
         self.channel: Any = None
         self.declared: set[str] = set()
         self.delivery_tag = 0
@@ -55,7 +69,8 @@ class Publisher:
         self.failed_at = -math.inf
         """When the broker last failed to answer, on the monotonic clock."""
         self.answered_at = -math.inf
-        """When the broker last answered a check, on the monotonic clock."""
+        """When the broker last answered a check or a batch, on the monotonic clock."""
+        self.outage = outages.Outage(log)
         self.next_warning: dict[str, float] = {}
         self.undeclared: dict[str, str] = {}
         """Queues that cannot be declared, with the error message. The runs of these queues stay pending."""
@@ -67,13 +82,14 @@ class Publisher:
     def is_connected(self) -> bool:
         """Return whether the broker answers. After a failure, check it again only after CHECK_INTERVAL.
 
-        Call this before claiming runs from the outbox. A beat that cannot reach the broker must not claim runs, because
-        other beats could not send them until the claim expires. On Redis, this only checks that a connection was
-        opened.
+        Call this before reserving the runs of other apps. A beat that cannot reach the broker must not reserve them,
+        because other beats could not send them until the reservation expires. On Redis, this only checks that a
+        connection was opened.
         """
-        if clock.monotonic() < self.next_check_at:
+        if clock.monotonic() < max(self.next_check_at, self.paused_until):
             return False
         was_unavailable = self.next_check_at > 0
+        started_at = time.monotonic()
         try:
             self._open()
             celery_app.mark_wait("asking the broker")
@@ -81,8 +97,8 @@ class Publisher:
                 self.channel.confirm_select()  # changes nothing, but the broker must answer it
         except Exception as exc:  # noqa: BLE001 - each transport raises other errors
             if not was_unavailable:
-                log.warning("broker unavailable, leaving unsent runs to other beats: %r", exc)
-            self.close()
+                log.warning("broker unavailable, leaving unsent runs to other beats and the workers: %r", exc)
+            self._abandon(exc, started_at)
             self.failed_at = clock.monotonic()
             self.next_check_at = self.failed_at + CHECK_INTERVAL
             return False
@@ -104,6 +120,9 @@ class Publisher:
         """
         sent: list[BrokerMessage] = []
         liveness.mark("publishing")
+        if clock.monotonic() < self.paused_until:
+            return []
+        started_at = time.monotonic()
         try:
             envelopes_ = envelopes.Envelopes(batch, self.origin)
             self._open()
@@ -115,12 +134,16 @@ class Publisher:
             failpoints.check("published")
             self._confirm()
         except Exception as exc:  # noqa: BLE001 - the chore publish_pending sends pending runs again
-            log.warning("publishing failed, retrying with the next batch: %r", exc)
+            self.outage.begin("publishing failed, retrying with the next batch: %r", exc)
             unconfirmed = {message.id for message in self.unconfirmed.values()}
             refused = self.refused
-            self.close()
+            if self._abandon(exc, started_at):
+                self.timeouts += 1
+                self.paused_until = clock.monotonic() + min(self.timeouts, MAX_PAUSE)
             metrics.MESSAGES.labels("none").inc(len(unconfirmed))
             return _count_confirmed(message for message in sent if message.id not in unconfirmed | refused)
+        self.outage.end("publishing works again")
+        self.timeouts, self.answered_at = 0, clock.monotonic()
         return _count_confirmed(message for message in sent if message.id not in self.refused)
 
     def close(self) -> None:
@@ -131,15 +154,24 @@ class Publisher:
         if connection is not None:
             celery_app.close(connection)
 
+    def _abandon(self, error: Exception, started_at: float) -> bool:
+        """Close the connection after an error. Return whether it timed out; then all threads avoid its host."""
+        has_timed_out = self.connection is not None and hosts.was_slow(started_at)
+        if has_timed_out:
+            failover.note_timeout(self.host, self.connection, error)
+        self.close()
+        return has_timed_out
+
     def _open(self) -> None:
         self.refused = set()
-        if self.connection is not None and self.connection.connected:
+        if self.connection is not None and self.connection.connected and self.host.is_usable():
             return
         self.close()
-        self.connection = celery_app.celery_app.connection_for_write(
+        connection = celery_app.celery_app.connection_for_write(
             connect_timeout=celery_app.CONNECT_TIMEOUT, transport_options=celery_app.SHORT_TIMEOUTS
         )
-        celery_app.connect(self.connection)
+        self.host = celery_app.connect(connection)
+        self.connection = connection
         self.channel = self._open_channel()
 
     def _open_channel(self) -> Any:

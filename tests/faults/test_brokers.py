@@ -42,7 +42,6 @@ def use(monkeypatch):
     """Return a function that gives this process another broker."""
     # for busy machines
     monkeypatch.setattr(celery_app, "CONNECT_TIMEOUT", 60)
-    monkeypatch.setattr(celery_app, "CONNECT_DEADLINE", 60)
     monkeypatch.setattr(celery_app, "SHORT_TIMEOUTS", dict.fromkeys(celery_app.SHORT_TIMEOUTS, 60))
 
     def set_url(url):
