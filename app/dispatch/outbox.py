@@ -81,15 +81,24 @@ def reserve_pending(session: Session) -> list[Message]:
     return messages
 
 
+def reserve_left_behind(session: Session, excluded_queues: Collection[str]) -> list[Message]:
+    """Reserve the unsent runs whose task has moved or was deleted, because the workers' sweep takes none of them."""
+    is_elsewhere = tuple_(Task.target, Task.queue) != tuple_(Run.target, Run.queue)
+    must_follow = is_elsewhere & Run.args.is_(None) & Run.kwargs.is_(None) & Task.queue.not_in(excluded_queues)
+    is_left = select(must_follow | (Task.state == TaskState.DELETED)).where(Task.id == Run.task_id).scalar_subquery()
+    return reserve_locked(session, session.execute(_LOCK_PENDING.where(Run.queue.not_in(excluded_queues), is_left)))
+
+
 def is_retry_due(until: ColumnElement[datetime]) -> ColumnElement[bool]:
     """Return the condition that the next attempt of a run is due by this time."""
     is_held = Run.waits_for.is_not_distinct_from(Wait.RESUME.value)
     return run_conditions.in_state(RunState.RETRYING) & (Run.retry_at <= until) & ~is_held
 
 
-def reserve_retries(session: Session, limit: int = BATCH) -> list[Message]:
+def reserve_retries(session: Session, limit: int = BATCH, *, excluded_queues: Collection[str] = ()) -> list[Message]:
     """Reserve runs whose next attempt is due, and increase their attempt number. Return their messages."""
     due = select(Run.id, Run.scheduled_for).where(is_retry_due(func.statement_timestamp()))
+    due = due.where(Run.queue.not_in(excluded_queues))
     # the row of a run describes its current attempt; the table `attempts` has the past ones
     reset = dict.fromkeys(("worker", "attempt_started_at", "error", "reason", "retry_at", "lease_until"))
     reset |= dict.fromkeys(("resends", "returned_claims", "time_limit"))
@@ -97,13 +106,14 @@ def reserve_retries(session: Session, limit: int = BATCH) -> list[Message]:
     return _reserve(session, due.limit(limit), attempt=Run.attempt + 1, **waits, **reset)
 
 
-def reserve_held(session: Session) -> list[Message]:
+def reserve_held(session: Session, *, excluded_queues: Collection[str] = ()) -> list[Message]:
     """Reserve runs that waited for an earlier run of their task, if that run has ended. Return their messages."""
     other = aliased(Run)
     is_held = run_conditions.waits_for(Wait.RUN)
     # A retry is invisible to firing until its turn. So its task is locked first, and the next statement sees any run
     # that was fired meanwhile.
-    with_retries = select(Task.id).where(Task.id.in_(select(Run.task_id).where(is_held, _TAKES_TURNS)))
+    retries = select(Run.task_id).where(is_held, _TAKES_TURNS, Run.queue.not_in(excluded_queues))
+    with_retries = select(Task.id).where(Task.id.in_(retries))
     is_idle = ~run_conditions.open_runs(other, Task.id).exists()
     locked = session.scalars(with_retries.where(is_idle).limit(BATCH).with_for_update(skip_locked=True)).all()
     # Several missed slots of a task may wait: they start one after the other. Without this subquery, each of them would
@@ -116,15 +126,17 @@ def reserve_held(session: Session) -> list[Message]:
     ready = select(Run.id, Run.scheduled_for).where(
         is_held, tuple_(Run.task_id, Run.scheduled_for).in_(oldest), ~blocking.exists()
     )
-    return _reserve(session, ready.limit(BATCH), **_LIMIT_VALUES)
+    return _reserve(session, ready.where(Run.queue.not_in(excluded_queues)).limit(BATCH), **_LIMIT_VALUES)
 
 
-def reserve_limited(session: Session, names: Collection[str]) -> tuple[list[Message], dict[str, float]]:
+def reserve_limited(
+    session: Session, names: Collection[str], excluded_queues: Collection[str] = ()
+) -> tuple[list[Message], dict[str, float]]:
     """Reserve the runs that these limits now permit. Return their messages, and when to check which limit again.
 
     Send the messages with `publishing.send_queued`. That saves a write for each run of a burst.
     """
-    runs, waiting = limits.choose_runs(session, names)
+    runs, waiting = limits.choose_runs(session, names, excluded_queues)
     state = case((Run.queue.in_(settings.load().external_queues), RunState.PENDING), else_=RunState.QUEUED)
     return reserve_locked(session, runs, state=state, waits_for=None, limited_for=_LIMITED_FOR), waiting
 

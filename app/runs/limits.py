@@ -146,7 +146,9 @@ def try_lock(session: Session) -> bool:
     return db.try_lock(shards.coordinator(session), db.Lock.LIMITS)
 
 
-def choose_runs(session: Session, names: Collection[str]) -> tuple[Sequence[Any], dict[str, float]]:
+def choose_runs(
+    session: Session, names: Collection[str], excluded_queues: Collection[str] = ()
+) -> tuple[Sequence[Any], dict[str, float]]:
     """Lock the waiting runs of some limits that may start now: by priority, then by slot.
 
     Return them, and the limits that other runs still wait for, with the seconds until their next check.
@@ -164,7 +166,8 @@ def choose_runs(session: Session, names: Collection[str]) -> tuple[Sequence[Any]
     delays = {name: _delay_if_full(limits.get(name)) for name in names if name not in with_room}
     if not with_room:
         return [], delays
-    waiting = _lock_waiting(session, db.table_values("free", limit=limits, places=places))
+    free = db.table_values("free", limit=limits, places=places)
+    waiting = _lock_waiting(session, free | {"excluded": list(excluded_queues)})
     runs = [run for run in waiting if run.has_place]
     next_starts = [
         {"limit": name, "time": next_start(limits[name], limits[name].now, started)}
@@ -392,6 +395,7 @@ _LOCK_WAITING = text("""
         SELECT id, scheduled_for, queue, target, priority FROM runs
         WHERE "limit" = free."limit" AND waits_for = 'limit'
             AND (queue = ANY(CAST(:served AS text[])) OR cardinality(CAST(:served AS text[])) = 0)
+            AND queue <> ALL(CAST(:excluded AS text[]))
             AND queue || ' ' || target <> ALL(CAST(:missing AS text[]))
         ORDER BY priority DESC, scheduled_for
         LIMIT free.places + 1

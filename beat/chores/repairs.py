@@ -81,7 +81,7 @@ class Repairs(RunChores):
         return batch_result(db.run_in_transaction(restored_runs.release), restored_runs.BATCH)
 
     def publish_pending(self) -> TurnResult:
-        return self._publish(outbox.reserve_pending)
+        return self._publish(outbox.reserve_pending, without_broker=outbox.reserve_left_behind)
 
     def publish_held(self) -> TurnResult:
         return self._publish(outbox.reserve_held)

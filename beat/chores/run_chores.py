@@ -3,9 +3,7 @@
 from collections.abc import Callable
 from datetime import timedelta
 
-from sqlalchemy.orm import Session
-
-from app import db
+from app import db, settings
 from app.dispatch import outbox, publishing
 from app.messages import CALLS_QUEUE, Message
 from app.runs.apps import external
@@ -33,10 +31,15 @@ class RunChores(ChoreThread):
             since = db.now(session) - age
             return FirstCanary.has_run(since) and canary.has_run(session, CALLS_QUEUE, since)
 
-    def _publish(self, claim: Callable[[Session], list[Message]]) -> TurnResult:
+    def _publish(
+        self, reserve: Callable[..., list[Message]], without_broker: Callable[..., list[Message]] | None = None
+    ) -> TurnResult:
+        """Reserve and send runs. Without the broker, reserve only those that workers can pull from PostgreSQL."""
         if not self.publisher.is_connected():
-            return TurnResult()
+            with db.transaction() as session:
+                batch = (without_broker or reserve)(session, excluded_queues=settings.load().external_queues)
+            return batch_result(len(batch), outbox.BATCH)
         with db.transaction() as session:
-            batch = claim(session)
+            batch = reserve(session)
         # counts only runs that the broker accepted: if it accepts none, the next batch must not follow at once
         return batch_result(publishing.send(self.publisher.publish, batch), outbox.BATCH)

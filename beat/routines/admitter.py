@@ -5,7 +5,7 @@ import math
 import threading
 from collections.abc import Collection
 
-from app import clock, db
+from app import clock, db, settings
 from app.broker.publisher import Publisher
 from app.dispatch import outbox, publishing
 from app.runs import limits
@@ -63,8 +63,7 @@ class Admitter(threading.Thread):
         names = [name for name, next_at in self.next_checks.copy().items() if next_at <= now]
         for name in names:
             del self.next_checks[name]
-        # an open connection is not checked again, because each check takes as long as sending
-        if not names or (self.publisher.connection is None and not self.publisher.is_connected()):
+        if not names:
             return
         with self.outage.log_errors("admitter"):  # after an error, the chore `admit_limited` calls `check` again
             ready = names if self.expects_room.issuperset(names) else self._find_ready(names)
@@ -83,13 +82,17 @@ class Admitter(threading.Thread):
         return [name for name in names if delays.get(name) == 0]
 
     def _admit(self, names: Collection[str]) -> None:
+        # an open connection is not checked again, because each check takes as long as sending
+        has_broker = self.publisher.connection is not None or self.publisher.is_connected()
+        # Punctual's workers pull their runs from PostgreSQL, but a run of another app would only occupy its limit
+        excluded_queues = () if has_broker else settings.load().external_queues
         now = clock.monotonic()
         with db.transaction() as session:
             if not limits.try_lock(session):  # another beat is admitting runs
                 self.next_checks.update(dict.fromkeys(names, now))
                 self.expects_room = set(names)
                 return
-            messages, waiting = outbox.reserve_limited(session, names)
+            messages, waiting = outbox.reserve_limited(session, names, excluded_queues)
         self.next_checks.update({name: now + delay for name, delay in waiting.items()})
         if len(messages) >= limits.BATCH:
             self.expects_room = set(names)
