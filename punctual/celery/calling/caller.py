@@ -17,7 +17,7 @@ from uuid import uuid4
 from celery import Celery
 from kombu import Connection, Consumer, Producer, Queue
 
-from punctual.celery import silence
+from punctual.celery import failover, silence
 from punctual.celery.calling import beat_calls, sending
 from punctual.celery.calling.sending import Step
 from punctual.celery.claiming import claims
@@ -85,9 +85,12 @@ class Caller(threading.Thread):
         """Open a connection without confirms, because entries are repeated. Redis has no exchange `punctual`."""
         is_amqp = self.app.connection_for_write().transport.driver_type == "amqp"
         options = {"confirm_publish": False, "read_timeout": 10, "write_timeout": 10} if is_amqp else {}
+        if is_amqp:
+            options |= failover.keepalive_options(self.app)
         connection = self.app.connection_for_write(transport_options=options)
         self.requests.clear()  # RabbitMQ delivers them again, and on Redis the sweep does
         try:
+            failover.connect_app(connection)
             channel = connection.channel()
             self.replies = Queue(str(uuid4()), exclusive=True, auto_delete=True, durable=False)
             Consumer(channel, [self.replies], callbacks=[self._handle_answer], no_ack=True, accept=["json"]).consume()

@@ -19,7 +19,7 @@ from uuid import uuid4
 from celery import Celery
 from kombu import Connection, Consumer, Producer, Queue
 
-from punctual.celery import silence
+from punctual.celery import failover, silence
 from punctual.celery.claiming import claims
 from punctual.celery.spawning import Channels
 from punctual.types import Json
@@ -137,7 +137,10 @@ class Claimer(Claimant):
         options = {"confirm_publish": False, "read_timeout": 10, "write_timeout": 10} if is_amqp else {}
         connection = self.app.connection_for_write(transport_options=options)
         stack.callback(connection.collect)
+        failover.connect_app(connection)
         channel = connection.channel()
+        if is_amqp:  # the former queue stays locked while its node is dead
+            self.replies = Queue(str(uuid4()), exclusive=True, auto_delete=True, durable=False)
         Consumer(channel, [self.replies], callbacks=[self._handle_answer], no_ack=True, accept=["json"]).consume()
         self.sweep_at = 0.0
         return connection, Producer(channel, serializer="json", routing_key=claims.QUEUE)

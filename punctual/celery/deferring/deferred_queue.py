@@ -10,6 +10,7 @@ from celery import Celery
 from kombu import Connection, Exchange, Producer, Queue
 from kombu.exceptions import OperationalError
 
+from punctual.celery import failover
 from punctual.types import Json
 
 NAME = "punctual.deferred"
@@ -84,6 +85,7 @@ class Outbox:
 
 
 def _publish(connection: Connection, content: Json, *, declare: bool) -> None:
+    failover.connect_app(connection)
     connection.ensure_connection(max_retries=max(1, len(connection.alt)), interval_start=0.2, interval_step=0)
     channel: Any = connection.default_channel
     if connection.transport.driver_type == "redis":

@@ -14,7 +14,7 @@ from uuid import uuid4
 from celery import Celery
 from kombu import Connection, Consumer, Producer, Queue
 
-from punctual.celery import silence
+from punctual.celery import failover, silence
 from punctual.celery.reporting.reports import REPORT
 from punctual.celery.reporting.unanswered import Unanswered
 from punctual.celery.reporting.worker_state import WorkerState
@@ -189,7 +189,10 @@ class Sender:
         options = {"confirm_publish": True, "read_timeout": 10, "write_timeout": 10}
         is_amqp = self.app.connection_for_write().transport.driver_type == "amqp"
         self.connection = self.app.connection_for_write(transport_options=options if is_amqp else {})
+        failover.connect_app(self.connection)
         channel = self.connection.channel()
+        if is_amqp:  # the former queue stays locked while its node is dead
+            self.replies = Queue(str(uuid4()), exclusive=True, auto_delete=True, durable=False)
         self.exchange = "punctual" if is_amqp else ""
         self.producer = Producer(channel, on_return=_raise_unroutable if is_amqp else None)
         Consumer(channel, [self.replies], callbacks=[self._handle_answer], no_ack=True, accept=["json"]).consume()

@@ -15,7 +15,7 @@ from uuid import uuid4
 from celery import Celery
 from kombu import Connection, Consumer, Producer, Queue
 
-from punctual.celery import silence
+from punctual.celery import failover, silence
 from punctual.celery.claiming import claims
 from punctual.celery.scheduler.identity import Identity
 from punctual.types import Json
@@ -145,6 +145,7 @@ class Inquirer:
             options |= {"on_blocked": self._note_blocked, "on_unblocked": self._note_unblocked}
         self.has_broker = False
         connection = self.connection = self.app.connection_for_write(connect_timeout=TIMEOUT, transport_options=options)
+        failover.connect_app(connection)
         connection.ensure_connection(max_retries=max(1, len(connection.alt)) - 1, interval_start=0)
         channel = connection.channel()
         self.has_broker = True
