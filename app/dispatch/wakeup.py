@@ -13,14 +13,13 @@ from uuid import UUID
 import redis
 from sqlalchemy.orm import Session
 
-from app import clock, db
+from app import db
 from app.redis import clients
+from app.telemetry import outages
 
 log = logging.getLogger(__name__)
 
 CHANNEL = "punctual:wakeup"
-COOLDOWN = 2.0
-"""After a failure, send no wake-ups for this many seconds, because an unavailable Redis must not slow the API down."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -47,20 +46,20 @@ class Wakeup:
 
 
 class WakeupSender:
-    """Publishes wake-ups from any thread. After a failure it pauses for COOLDOWN seconds."""
+    """Publishes wake-ups from any thread."""
 
     def __init__(self) -> None:
         self.client = clients.client()
-        self.paused_until = 0.0
+        self.outage = outages.Outage(log)
 
     def send(self, wakeup: Wakeup) -> None:
-        if clock.monotonic() < self.paused_until:
-            return
         try:
-            self.client.publish(CHANNEL, wakeup.encode())
+            with clients.unless_down():
+                self.client.publish(CHANNEL, wakeup.encode())
         except redis.RedisError as exc:
-            self.paused_until = clock.monotonic() + COOLDOWN
-            log.warning("wake-up not sent, beats will see the change at their next tick: %s", type(exc).__name__)
+            self.outage.begin("wake-up not sent, beats will see the change at their next tick: %s", type(exc).__name__)
+        else:
+            self.outage.end("wake-ups are sent again")
 
 
 @cache

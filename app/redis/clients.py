@@ -1,6 +1,7 @@
 """Connect to the Redis in REDIS_URL."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import cache
 from typing import Any
 
@@ -14,6 +15,7 @@ from app import errors, settings
 from app.process import liveness
 from app.redis import cluster
 from app.settings import redis_url
+from punctual.execution import hosts
 
 SHORT_TIMEOUT = 0.3
 """Seconds for which a request to the API waits for Redis."""
@@ -22,9 +24,11 @@ SHORT_TIMEOUT = 0.3
 class MarkingRetry(Retry):
     """Sets a liveness mark before and after each try. The client's timeouts limit each try, but not their sum."""
 
-    def __init__(self, longest_try: float) -> None:
+    def __init__(self, longest_try: float, *, repeats_timeouts: bool = True) -> None:
         # retry once for a stale connection; the default of redis-py would wait several seconds in between
-        super().__init__(NoBackoff(), retries=1)
+        super().__init__(NoBackoff(), retries=1, supported_errors=(redis.ConnectionError,))
+        if repeats_timeouts:
+            self.update_supported_errors([redis.TimeoutError, TimeoutError])
         self.wait_limit = max(liveness.HANG_TIMEOUT, longest_try + 1)
 
     def call_with_retry(self, do: Callable[[], Any], *args: Any, **options: Any) -> Any:
@@ -35,6 +39,22 @@ class MarkingRetry(Retry):
             return answer
 
         return super().call_with_retry(marked, *args, **options)
+
+
+class SentinelClient(redis.Redis):
+    """Asks one Sentinel, unless it has timed out. During a failover, redis-py asks all of them for each retry."""
+
+    def sentinel_masters(self) -> Any:
+        options = self.get_connection_kwargs()
+        host = hosts.get(options["host"], options["port"], options["socket_timeout"])
+        if host.has_failed:
+            host.start_check()
+            raise redis.TimeoutError(host.reason)
+        try:
+            return super().sentinel_masters()
+        except redis.TimeoutError as exc:
+            host.fail(exc, super().sentinel_masters)
+            raise
 
 
 def connect(**options: Any) -> redis.Redis:
@@ -54,9 +74,12 @@ def _master(url: redis_url.RedisUrl, options: dict[str, Any]) -> redis.Redis:
     if options.pop("connection_class", None):
         options["ssl"] = True
     options = {name: value for name, value in options.items() if name not in {"host", "port"}}
-    shared = {name: value for name, value in options.items() if name.startswith(("socket_", "ssl", "retry"))}
+    shared = {name: value for name, value in options.items() if name.startswith(("socket_", "ssl"))}
+    longest_try = options["socket_connect_timeout"] + options["socket_timeout"]
+    shared["retry"] = MarkingRetry(longest_try, repeats_timeouts=False)
     login = {"username": url.sentinel_username, "password": url.sentinel_password}
-    sentinel = Sentinel(url.hosts, sentinel_kwargs=shared | login, **options)  # type: ignore[no-untyped-call]
+    sentinel = Sentinel([], **options)  # type: ignore[no-untyped-call]
+    sentinel.sentinels = [SentinelClient(host, port, **shared | login) for host, port in url.hosts]
     master: redis.Redis = sentinel.master_for(url.service)  # type: ignore[no-untyped-call]
     return master
 
@@ -65,6 +88,19 @@ def _master(url: redis_url.RedisUrl, options: dict[str, Any]) -> redis.Redis:
 def client() -> redis.Redis:
     """Return the client of this process. Its timeouts are short, because Redis must not slow the API down."""
     return connect(socket_timeout=SHORT_TIMEOUT, socket_connect_timeout=SHORT_TIMEOUT)
+
+
+@contextmanager
+def unless_down() -> Iterator[None]:
+    """Guard optional calls of `client`. After a failure, raise RedisError at once until Redis answers a ping."""
+    host = hosts.get("Redis", settings.load().REDIS_URL)
+    if not host.is_usable():
+        raise redis.ConnectionError(host.reason)
+    try:
+        yield
+    except (redis.ConnectionError, redis.TimeoutError, redis.exceptions.ClusterError) as exc:
+        host.fail(exc, ping)
+        raise
 
 
 def ping() -> None:
