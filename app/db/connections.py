@@ -17,7 +17,7 @@ from psycopg import sql
 from psycopg.conninfo import conninfo_attempts, conninfo_to_dict, timeout_from_conninfo
 from psycopg.pq import TransactionStatus
 
-from app.db import failover, guard
+from app.db import failover, guard, keepalives
 from app.process import liveness
 from punctual.execution.hosts import Host
 
@@ -79,6 +79,8 @@ class Connection(psycopg.Connection[Any]):
         with _logged(f"behind {self.info.host}"):  # a pooler reports the server's refusal at the first statement
             [(pid, is_hidden)] = self.execute(_INSPECT)
         is_pooled = pid != self.info.backend_pid  # a pooler invents the process id that it announces
+        if not is_pooled:  # otherwise the server would probe the pooler, and its other clients would get the settings
+            keepalives.enable(self, may_read_slowly=has_session)
         if is_hidden:
             settings = {**settings, "search_path": "public"}
         if is_pooled and not has_session:
