@@ -103,6 +103,7 @@ GATE = {
     "test_programs": ["*"],
     "test_shards": ["*"],
     "test_two_paths": ["*rabbitmq*"],
+    "test_silent_broker": ["test_a_worker_starts_retries_*rabbitmq*"],
     "test_draining": ["*rabbitmq*"],
     "test_connected": ["test_a_run_has_its_start_*", "test_each_ending_is_recorded_once*"],
     "test_app_claims": ["test_a_deploy_*rabbitmq*", "test_a_beat_that_dies_*rabbitmq*"],

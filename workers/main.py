@@ -12,7 +12,6 @@ import logging
 import os
 import signal
 import sys
-import time
 import warnings
 from collections.abc import Iterable
 from functools import partial
@@ -29,7 +28,7 @@ from celery.worker import state
 from prometheus_client import Metric
 
 from app import db, machine, settings, shards
-from app.broker.celery_app import celery_app, declare_queues, ignore_option_variables
+from app.broker.celery_app import celery_app, ignore_option_variables
 from app.broker.old_redis_keys import OldRedisKeys
 from app.db import relay
 from app.notifications.transports import channel_urls
@@ -46,10 +45,11 @@ from workers.attempt import child_processes, isolation, output, replaced_handler
 from workers.attempt.task_class import TargetTask
 from workers.attempt.write_queue import WriteQueue
 from workers.celery_internals import forks, pool_internals
+from workers.celery_internals.split_consumer import DISCONNECT_TIMEOUT, work_begins
 from workers.event_loop import process
 from workers.event_loop.parent.consumer import AsyncRuns
 from workers.event_loop.parent.pool import loops
-from workers.node import announcements, housekeeping, readiness
+from workers.node import announcements, housekeeping, readiness, shutdown
 from workers.node.drain import drain
 from workers.node.receiving.consumer import RunConsumer
 from workers.pool import recycling, requests, sizing
@@ -79,6 +79,8 @@ celery_app.conf.update(
     imports=(*BUILT_IN, *OPTIONAL),
     worker_consumer="workers.node.receiving.consumer:RunConsumer",
     worker_autoscaler="workers.node.autoscaler:Autoscaler",
+    # otherwise the main thread would call the broker, to restore the prefetch after a reconnection
+    worker_enable_prefetch_count_reduction=False,
     # for Celery calls from other apps; messages of runs request no result
     result_backend="rpc://",
     task_ignore_result=False,
@@ -94,9 +96,13 @@ celery_app.steps["consumer"].add(AsyncRuns)
 _reports = report_inbox.ReportInbox()
 RunConsumer.inboxes = dict.fromkeys(report_inbox.NAMES, _reports.put)
 
-_threads: list[Any] = [WriteQueue(), DeferredCalls(), AppClaims(), OldRedisKeys(), _reports]
+_threads: list[Any] = [WriteQueue(), _reports]
+"""The threads that need only PostgreSQL."""
+
+_broker_clients: list[Any] = [DeferredCalls(), AppClaims(), OldRedisKeys()]
+"""The threads with their own connections to the broker."""
 if shards.others():
-    _threads.append(DeferredCallRouter())
+    _broker_clients.append(DeferredCallRouter())
 
 
 @signals.setup_logging.connect  # type: ignore[untyped-decorator]
@@ -117,13 +123,13 @@ def _load_task_modules(**_: Any) -> None:
     announcements.broken_modules |= task_modules.load(skips_broken=settings.load().PUNCTUAL_SKIP_BROKEN_MODULES)
 
 
-@signals.worker_ready.connect  # type: ignore[untyped-decorator]
+@work_begins.connect  # type: ignore[untyped-decorator]
 def _warn_about_task_modules(**_: Any) -> None:
     for warning in task_modules.warnings():
         logging.getLogger(__name__).warning("%s", warning)
 
 
-@signals.worker_ready.connect  # type: ignore[untyped-decorator]
+@work_begins.connect  # type: ignore[untyped-decorator]
 def _restart_with_own_variables(**_: Any) -> None:
     """Keep a project's `.env` from configuring the new worker when Celery executes itself again after SIGHUP."""
     restart = signal.getsignal(signal.SIGHUP)
@@ -141,7 +147,7 @@ def _restart_with_own_variables(**_: Any) -> None:
     signal.signal(signal.SIGHUP, on_signal)
 
 
-@signals.worker_ready.connect  # type: ignore[untyped-decorator]
+@work_begins.connect  # type: ignore[untyped-decorator]
 def _check_channels(**_: Any) -> None:
     channel_urls.check_in_background()
 
@@ -168,7 +174,7 @@ def _listen_for_drain(**_: Any) -> None:
 
 def _stop_serving_apps() -> None:
     """Leave the claims and deferred calls of apps to the other workers, which may have newer settings."""
-    for thread in _threads:
+    for thread in _broker_clients:
         if isinstance(thread, DeferredCalls | AppClaims):
             thread.stopping.set()
 
@@ -206,13 +212,12 @@ def _recycle_processes(sender: Any, **_: Any) -> None:
 
 
 @signals.worker_init.connect  # type: ignore[untyped-decorator]
-def _wait_for_stores(sender: Any, **_: Any) -> None:
-    """Serve the probes first, because a worker that waits for a store is alive."""
+def _wait_for_database(sender: Any, **_: Any) -> None:
+    """Serve the probes first, because a worker that waits for PostgreSQL is alive."""
     progress = sender.progress = readiness.WorkerState(sender)
     probes = Probes(loop_age=progress.loop_age, problems=progress.problems)
     progress.port = metrics_server.serve("worker", probes, partial(_gauges, sender))
     progress.wait_for_database()
-    declare_queues()
 
 
 @signals.worker_init.connect  # type: ignore[untyped-decorator]
@@ -256,11 +261,11 @@ def _stop_pool_process(**_: Any) -> None:
     stop_signal.unshield_pool_process()
 
 
-@signals.worker_ready.connect  # type: ignore[untyped-decorator]
+@work_begins.connect  # type: ignore[untyped-decorator]
 def _start(sender: Any, **_: Any) -> None:
     recorder.start(sender.hostname)
     _threads.extend(housekeeping.routines(sender))
-    for thread in _threads:
+    for thread in (*_threads, *_broker_clients):
         thread.start()
     progress = sender.controller.progress
     progress.has_started = True
@@ -288,11 +293,10 @@ def _gauges(worker: Any) -> Iterable[Metric]:
 @signals.worker_shutdown.connect  # type: ignore[untyped-decorator]
 def _stop(sender: Any, **_: Any) -> None:
     loops.stop()
-    for thread in _threads:
+    for thread in (*_threads, *_broker_clients):
         thread.stopping.set()
     intake.wakes_sweep.set()  # after its `stopping`, or it would wait again
-    end = time.monotonic() + 5
-    for thread in _threads:
-        if thread.is_alive():
-            thread.join(timeout=max(0.0, end - time.monotonic()))
+    shutdown.join(_threads, shutdown.WRITE_TIMEOUT)
     announcements.leave(sender.hostname)
+    # last, because a silent broker may use up the time until the process is ended by force
+    shutdown.join([sender.consumer.broker_thread, *_broker_clients], DISCONNECT_TIMEOUT)

@@ -224,7 +224,7 @@ def delete_cancelled_timers(timer: Any) -> None:
 def wait_for_acknowledgements(pool: Any, timeout: float = 1.0) -> None:
     """Finish half-written messages, and wait until each process has acknowledged the job that it was sent.
 
-    When the event loop ends or restarts, Celery forgets unacknowledged jobs. A process that had just been sent a run
+    When the event loop ends, Celery forgets unacknowledged jobs. A process that had just been sent a run
     would execute it although nothing renews its heartbeat or waits for its end. A process with half a message would
     wait for the rest forever, and a stopping worker would wait for that process.
     """

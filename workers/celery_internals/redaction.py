@@ -4,9 +4,10 @@ This happens in the worker's main process, which also sends the heartbeats of al
 truncated before they are redacted, and are only processed if somebody is watching.
 """
 
+import time
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, ClassVar
 
 from celery.app.events import Events
 from celery.events.dispatcher import EventDispatcher
@@ -16,6 +17,7 @@ from celery.worker.request import Request
 
 from app import redaction
 from punctual.execution import unwrapping
+from workers.celery_internals.threads import broker_steps
 
 MAX_SHOWN = 1024
 """Characters of the arguments that are shown, as in Celery."""
@@ -23,13 +25,25 @@ MAX_SHOWN = 1024
 MAX_DEPTH = 3
 """Levels of nested arguments that are shown, as in Celery."""
 
+MAX_WAITING_EVENTS = 10_000
+"""Events that wait for the broker during an outage. Further ones are dropped."""
+
 HIDDEN = "kept in the run's record"
 
 mask = partial(redaction.mask, text=redaction.without_secrets)
 
 
 class MaskedDispatcher(EventDispatcher):  # type: ignore[misc]
-    """Sends events without secrets."""
+    """Sends events without secrets. The consumer's dispatchers send only on the broker thread."""
+
+    of_consumer: ClassVar["MaskedDispatcher"]
+    """The dispatcher of the consumer's newest connection."""
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self.is_of_consumer = self.on_send_buffered is not None
+        if self.is_of_consumer:
+            MaskedDispatcher.of_consumer = self
 
     def sends(self, type: str) -> bool:  # noqa: A002 - Celery's own name
         """Return whether somebody is watching events of this type."""
@@ -38,6 +52,11 @@ class MaskedDispatcher(EventDispatcher):  # type: ignore[misc]
     def send(self, type: str, **fields: Any) -> Any:  # noqa: A002 - Celery's own signature
         """Send an event. Results and tracebacks are left out, because any part of them may be secret."""
         if not self.sends(type):
+            return None
+        if self.is_of_consumer and broker_steps.is_elsewhere:
+            fields.setdefault("timestamp", time.time())
+            if len(broker_steps.waiting) < MAX_WAITING_EVENTS:
+                broker_steps.add(lambda: self.of_consumer.send(type, **fields))
             return None
         placeholders: dict[str, str] = {name: HIDDEN for name in ("result", "traceback") if name in fields}
         if "exception" in fields:

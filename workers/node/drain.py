@@ -1,7 +1,7 @@
 """Drains a worker at SIGUSR2: it takes no new runs, and stops after its last one, however long that takes.
 
-This is not Celery's warm shutdown, which leaves the event loop. Time limits, the replacement of dead processes and the
-broker's heartbeats need that loop, and there would be no way to tell a later SIGTERM to start the grace period.
+This is not Celery's warm shutdown, which leaves the event loop. Time limits and the replacement of dead processes
+need that loop, and there would be no way to tell a later SIGTERM to start the grace period.
 """
 
 import logging
@@ -43,7 +43,7 @@ class Drain:
             return
         if not self.has_begun:
             self._begin(consumer)
-        consumer.cancel_all_queues()  # each time, because the broker may have been unavailable
+        consumer.cancel_all_queues()  # each time, because the broker thread may be selecting its queues
         for request in intake.take_waiting():
             request.reject(requeue=True)
         # In this order, because another thread turns a claim into a run.

@@ -1,9 +1,6 @@
-"""Passes work from other threads to Celery's main thread, which alone may use the pool and the broker's channel."""
+"""Passes work from other threads to the worker's main thread, which alone may use the pool."""
 
-import contextlib
-import socket
 import threading
-from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
@@ -18,13 +15,14 @@ from app.messages import BrokerMessage, LineKey
 from app.runs import attempts
 from workers.attempt import revoked_runs, write_queue
 from workers.celery_internals import pool_internals
+from workers.celery_internals.threads import main_steps
 from workers.pool.intake import intake
 from workers.pool.jobs import Job
 from workers.pool.requests import PoolRequest
 
 
 class Handover:
-    """It is closed while the worker reconnects to the broker or stops, because Celery's pool does not work then."""
+    """It is closed when the worker stops, because Celery's pool takes no job then."""
 
     def __init__(self, consumer: Any, execute: Callable[[Any], None]) -> None:
         """`execute` is Celery's function that passes a message to the pool."""
@@ -32,10 +30,6 @@ class Handover:
         self.execute = execute
         self.lock = threading.Lock()
         self.is_open = False
-        self.steps: deque[Callable[[], object]] = deque()
-        self.reader, self.writer = socket.socketpair()
-        self.reader.setblocking(False)  # noqa: FBT003 - has no keywords
-        self.writer.setblocking(False)  # noqa: FBT003
 
     # On other threads
 
@@ -44,9 +38,7 @@ class Handover:
         with self.lock:
             if not self.is_open:
                 return False
-            self.steps.append(step)
-        with contextlib.suppress(BlockingIOError):  # the unread bytes wake it too
-            self.writer.send(b".")
+            main_steps.add(step)
         return True
 
     def drop(self, requests: Sequence[PoolRequest]) -> None:
@@ -73,7 +65,6 @@ class Handover:
     # On the main thread
 
     def open(self, hub: Any) -> None:
-        hub.add_reader(self.reader, self._call_steps)
         hub.on_tick.add(self._use_free_processes)
         intake.count_processes = partial(pool_internals.count_ready, self.consumer.pool)
         self.is_open = True
@@ -83,23 +74,17 @@ class Handover:
         with self.lock:
             self.is_open = False
         intake.close()
-        self._call_steps()
+        main_steps.call_all()
         for request in intake.busy():
             if isinstance(request, PoolRequest) and pool_internals.withdraw(self.consumer.pool, request):
                 _requeue(request.job)
                 request.drop()
 
-    def _call_steps(self) -> None:
-        with contextlib.suppress(BlockingIOError):
-            self.reader.recv(4096)
-        while self.steps:
-            self.steps.popleft()()
-
     def _use_free_processes(self) -> None:
         """Called before each wait of Celery's event loop."""
         while call := intake.next_call():
             self.execute(call)
-            self.call(lambda: None)  # the pool may have had its part of this turn already
+            main_steps.wake()  # the pool may have had its part of this turn already
         if intake.has_waiting_runs and intake.free():
             intake.wakes_sweep.set()
 
@@ -124,7 +109,7 @@ class Handover:
         if request is None:
             request = self.consumer.make_request(self._as_received(job.batch), _ignore, _ignore)
             self.consumer.process_checks.note_message()
-        state.task_reserved(request)  # again, because Celery forgets its messages when it reconnects
+        state.task_reserved(request)
         request.job = job
         return request
 

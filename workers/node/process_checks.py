@@ -5,6 +5,7 @@ from typing import Any
 
 from celery.worker import state
 
+from workers.celery_internals import pool_internals
 from workers.event_loop.parent.pool import loops
 from workers.node.drain import drain
 from workers.pool.intake import intake
@@ -23,6 +24,9 @@ SEARCH_INTERVAL = 0.2
 Celery searches when the pipe of a process closes, which is often a moment too early, and otherwise only every 5 s.
 """
 
+TIMER_CLEANUP_INTERVAL = 1_000
+"""Messages between two removals of expired time limits."""
+
 
 class ProcessChecks:
     """Replaces dead pool processes, drains the worker on request, and calls the autoscaler."""
@@ -32,28 +36,30 @@ class ProcessChecks:
         self.busy_at = self.searched_at = 0.0
         self.next_check: Any = None
         self.turned_at = time.monotonic()
-        self.is_in_loop = False
-        """Celery leaves its event loop to reconnect, and to wait for the last runs at a stop."""
+        self.messages = 0
 
     def age(self) -> float:
         """Return the seconds since the last turn of the event loop, or 0 outside of it."""
-        if not self.is_in_loop:
+        if not self.consumer.is_in_main_loop:
             return 0.0
         return time.monotonic() - self.turned_at
 
     def start(self) -> None:
-        """Schedule the next check. Call this after each connect, because Celery then has cleared its timers."""
-        self.turned_at = time.monotonic()  # first, because the thread of a probe reads both
-        self.is_in_loop = True
+        """Schedule the next check."""
+        self.turned_at = time.monotonic()
         if self.next_check is not None:
             self.next_check.cancel()
-        self.next_check = self.consumer.hub.call_later(IDLE_INTERVAL if self._is_idle() else BUSY_INTERVAL, self._check)
+        interval = IDLE_INTERVAL if self._is_idle() else BUSY_INTERVAL
+        self.next_check = self.consumer.main_hub.call_later(interval, self._check)
 
     def note_message(self) -> None:
         """End the idle interval, so that a run which needs another process does not wait for it."""
         was_idle, self.busy_at = self._is_idle(), time.monotonic()
         if was_idle and self.next_check is not None:
             self.start()
+        self.messages += 1
+        if self.messages % TIMER_CLEANUP_INTERVAL == 0:
+            pool_internals.delete_cancelled_timers(self.consumer.main_hub.timer)
 
     def _is_idle(self) -> bool:
         return time.monotonic() > self.busy_at + IDLE_AFTER

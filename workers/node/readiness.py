@@ -38,7 +38,7 @@ class WorkerState:
 
     def problems(self) -> readiness.Problems:
         """Return why this worker is not ready."""
-        if not self.has_started:
+        if not self.has_started or not self.worker.consumer.has_connected:
             # No connection from this thread yet: a fork during its first imports would block the child forever.
             reason = self.readiness.waiting.text or "the worker is starting, or cannot log in to the broker"
             return {"process": [reason]}
@@ -60,7 +60,8 @@ class WorkerState:
 def _waits_for_broker() -> bool:
     """Return whether the main thread is in a call of the broker's client.
 
-    Such a call blocks while the broker is frozen or has a memory alarm. A restart would only interrupt the runs.
+    A user's signal handler or control command may make such a call. It blocks while the broker is frozen or has a
+    memory alarm, and a restart would only interrupt the runs.
     """
     innermost = sys._current_frames()[threading.main_thread().ident or 0]  # noqa: SLF001 - the one way to its stack
     for frame, _ in traceback.walk_stack(innermost):

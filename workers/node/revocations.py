@@ -77,4 +77,4 @@ def _follow(consumer: Any, spared: Mapping[UUID, RunState]) -> None:
             state.revoked.discard(str(run))
     if running:
         check = partial(_cancel, consumer, running, interrupts=False)
-        consumer.timer.call_after(CHECK_INTERVAL, write_queue.put, (check,))
+        consumer.main_hub.call_later(CHECK_INTERVAL, write_queue.put, check)

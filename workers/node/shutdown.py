@@ -26,6 +26,9 @@ from workers.programs import tracking
 CLEANUP_TIMEOUT = 2.0
 """Seconds between SIGTERM and SIGKILL, in which a target can clean up."""
 
+WRITE_TIMEOUT = 5.0
+"""Seconds for which a stopped worker waits for the last statements of its threads."""
+
 POLL_INTERVAL = 0.1
 
 log = logging.getLogger(__name__)
@@ -95,6 +98,14 @@ def begin(processes: Any) -> list[Any]:
     signal.signal(signal.SIGQUIT, grace.end_now)  # Celery's handler would kill the runs without requeueing them
     grace.start()
     return [request for request in tuple(state.reserved_requests) if request not in state.active_requests]
+
+
+def join(threads: Iterable[threading.Thread], seconds: float) -> None:
+    """Wait for the end of these threads, but no longer than `seconds` in all."""
+    end = time.monotonic() + seconds
+    for thread in threads:
+        if thread.is_alive():
+            thread.join(timeout=max(0.0, end - time.monotonic()))
 
 
 def _requeue(remaining: Iterable[Any]) -> None:

@@ -5,7 +5,7 @@ One thread makes the statements. Celery's main thread starts the runs, because o
 
 import math
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Any
 from uuid import UUID
 
@@ -34,7 +34,9 @@ IDLE_INTERVAL = 1.0
 class Sweeper:
     """The claims for the pool of one worker, and its search for runs that no message has started."""
 
-    def __init__(self, worker: str, intake: Intake, handover: Handover) -> None:
+    def __init__(self, worker: str, intake: Intake, handover: Handover, unavailable: Collection[str] = ()) -> None:
+        self.unavailable = unavailable
+        """The worker's queues that the broker refuses, for example because their node is down."""
         self.intake = intake
         self.claimer = Claimer(worker)
         self.handover = handover
@@ -68,7 +70,7 @@ class Sweeper:
     def search(self) -> None:
         """Find the lines, and offer the overdue ones to the event loops."""
         self.claimer.ids.undo_doubtful()
-        queues = set(announcements.queues()) - settings.load().external_queues
+        queues = {*announcements.queues(), *self.unavailable} - settings.load().external_queues
         began = clock.monotonic()
         try:
             lines = [line for line in self.searches.find_lines(queues) if line.target in celery_app.tasks]

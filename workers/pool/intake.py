@@ -31,9 +31,9 @@ class Intake:
     def __init__(self) -> None:
         self.lock = threading.Lock()
         self.count_processes: Callable[[], int] = lambda: 0
-        """Returns the pool processes that accept work. There are none while the worker reconnects or stops."""
+        """Returns the pool processes that accept work. There are none while the worker stops."""
         self.messages: deque[Any] = deque()
-        """Messages with unclaimed runs. Only the thread of the sweep removes them, until the worker drains or stops."""
+        """Messages with unclaimed runs. The thread of the sweep removes them, unless they return to the broker."""
         self.calls: deque[Any] = deque()
         """Ordinary Celery calls, which need no claim."""
         self.backlog: Mapping[LineKey, int] = {}

@@ -6,6 +6,7 @@ tools see the runs from their claim on.
 
 import logging
 import os
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 from uuid import UUID
@@ -76,6 +77,23 @@ def _show(consumer: Any, group: Group) -> None:
         group.request, group.is_shown = None, True
 
 
+def attach_loops(consumer: Any) -> None:
+    """Let the threads of the event loop processes reach the worker's main thread."""
+    loops.on_main_thread = consumer.main_hub.call_soon
+    loops.on_group = lambda group: loops.on_main_thread(partial(_show, consumer, group))
+    loops.replace_dead()
+
+
+def prepare_forwarding(message: Any) -> Callable[[], None]:
+    """Return a function that passes a message to an event loop, undecoded. Raise an exception for an invalid header."""
+    headers = {name: message.headers[name] for name in ("task", messages.HEADER)}
+    if not isinstance(headers[messages.HEADER], int):
+        RunReference.decode(headers[messages.HEADER])
+    body = message.body if isinstance(message.body, str) else bytes(message.body).decode()
+    queue = message.delivery_info["routing_key"].removesuffix(messages.ASYNC_SUFFIX)
+    return partial(loops.submit, headers, queue, body)
+
+
 class AsyncRuns(bootsteps.StartStopStep):  # type: ignore[misc]
     """The part of Celery's consumer that reads the queues of asynchronous runs."""
 
@@ -90,9 +108,6 @@ class AsyncRuns(bootsteps.StartStopStep):  # type: ignore[misc]
     def start(self, consumer: Any) -> None:
         """Begin to consume, after each new connection to the broker."""
         consumer.async_runs = self
-        loops.on_main_thread = consumer.hub.call_soon
-        loops.on_group = lambda group: loops.on_main_thread(partial(_show, consumer, group))
-        loops.replace_dead()
         if loops.size:
             self.consumer = kombu.Consumer(
                 consumer.connection.channel(),
@@ -102,15 +117,6 @@ class AsyncRuns(bootsteps.StartStopStep):  # type: ignore[misc]
                 auto_declare=False,
             )
             self.follow(consumer)
-
-    def forward(self, message: Any) -> None:
-        """Pass a message to an event loop, without decoding its body. Raise an exception for an invalid header."""
-        headers = {name: message.headers[name] for name in ("task", messages.HEADER)}
-        if not isinstance(headers[messages.HEADER], int):
-            RunReference.decode(headers[messages.HEADER])
-        body = message.body if isinstance(message.body, str) else bytes(message.body).decode()
-        queue = message.delivery_info["routing_key"].removesuffix(messages.ASYNC_SUFFIX)
-        loops.submit(headers, queue, body)
 
     def follow(self, consumer: Any) -> None:
         """Consume `NAME.async` for each queue NAME that this worker consumes now, and no other."""

@@ -1,0 +1,130 @@
+"""Workers need only PostgreSQL: they work on while their broker answers nothing, and use it again afterwards."""
+
+import signal
+import time
+from datetime import timedelta
+
+import httpx
+import pytest
+from support.ports import free_port
+from support.stack import parse
+from support.stack_runs import running, with_modules
+from support.stores import SLOWDOWN, poll
+
+from app.telemetry import metrics_server
+from drill import tcp_proxy
+
+NOW = {"type": "now"}
+WITHIN = 30
+BOUND = timedelta(seconds=10)
+
+EXECUTORS = {
+    "debug.echo": {},
+    "without_broker.on_loop": {},
+    "without_broker.in_thread": {},
+    "shell.run": {"argv": ["true"]},
+}
+"""A target of each executor, with its arguments."""
+
+
+@pytest.fixture
+def link(stack):
+    """The link between the broker and the only beat. Its `env` connects a worker too."""
+    link, url = tcp_proxy.server(stack.env["BROKER_URL"])
+    link.env = with_modules("without_broker") | {"BROKER_URL": url, "PUNCTUAL_SHELL": "on"}
+    for kind, number in (("beat", 1), ("beat", 2), ("worker", 1)):
+        stack.stop(kind, number)
+    stack.start("beat", BROKER_URL=url)
+    yield link
+    stack.stop("beat")
+    stack.stop("worker")
+    link.close()
+
+
+def wait_for_targets(stack):
+    poll(lambda: "without_broker.on_loop" in stack.api.get("/targets").text, within=WITHIN, every=0.1)
+
+
+def check_each_executor(stack, task_of):
+    tasks = [task_of(target=target, kwargs=kwargs, schedule=NOW) for target, kwargs in EXECUTORS.items()]
+    for task in tasks:
+        [run] = stack.ended(task, within=WITHIN)
+        assert (run["state"], run["attempt"]) == ("succeeded", 1)
+        assert parse(run["started_at"]) - parse(run["scheduled_for"]) < BOUND
+
+
+def call(stack, name, *args, **options):
+    stack.app.send_task(f"without_broker.{name}", args, queue="punctual", **options)
+
+
+def test_a_worker_starts_retries_cancels_and_drains_while_the_broker_is_silent(stack, link, task_of):
+    worker = stack.start_worker(options="--task-events", **link.env)
+    name = worker.hostname()
+    wait_for_targets(stack)
+    sleeper = task_of(target="debug.sleep", kwargs={"seconds": 600}, schedule=NOW)
+    poll(lambda: running(stack, sleeper), within=WITHIN)
+    with link.silent():
+        with link.cut():  # the worker notices the loss, and its new connections hang
+            poll(lambda: "Connection to broker lost" in worker.container.logs(), within=WITHIN)
+        retry = {"max_attempts": 2, "backoff": 1}
+        flaky = task_of(target="debug.fail", kwargs={"times": 1}, retry=retry, schedule=NOW)
+        check_each_executor(stack, task_of)
+        assert [(run["state"], run["attempt"]) for run in stack.ended(flaky, within=WITHIN)] == [("succeeded", 2)]
+
+        worker.kill(signal.SIGUSR2)
+        poll(lambda: "draining: " in worker.container.logs(), within=WITHIN)
+        stack.api.post(f"/runs/{running(stack, sleeper)[0]['id']}/cancel").raise_for_status()
+        assert [(run["state"], run["attempt"]) for run in stack.ended(sleeper, within=WITHIN)] == [("cancelled", 1)]
+        assert worker.container.wait(WITHIN * SLOWDOWN) == 0
+    assert name not in stack.api.get("/cluster").text
+
+
+def test_a_worker_that_starts_during_the_outage_takes_runs_and_is_ready_only_after_it(stack, link, task_of, tmp_path):
+    port, greeting = free_port(metrics_server.PORTS), tmp_path / "greeting"
+
+    def readiness():
+        return httpx.get(f"http://127.0.0.1:{port}/readyz", timeout=WITHIN).status_code
+
+    with link.silent():
+        worker = stack.start("worker", **link.env, PUNCTUAL_METRICS_PORT=str(port), GREETING=str(greeting))
+        poll(lambda: "taking runs from PostgreSQL" in worker.container.logs(), within=2 * WITHIN)
+        wait_for_targets(stack)
+        check_each_executor(stack, task_of)
+        assert readiness() == 503
+    poll(lambda: readiness() == 200, within=WITHIN, every=0.2)
+    poll(greeting.exists, within=WITHIN)  # a handler of `worker_ready` has sent this call
+
+
+def test_a_broker_that_goes_silent_during_a_reconnect_delays_no_run(stack, link, task_of, tmp_path):
+    pause = tmp_path / "pause"
+    worker = stack.start_worker(**link.env, PAUSE=str(pause))
+    wait_for_targets(stack)
+    pause.touch()
+    with link.cut():
+        poll(lambda: "Connection to broker lost" in worker.container.logs(), within=WITHIN)
+    poll(lambda: pause.read_text() == "connected", within=WITHIN)
+    with link.silent():
+        pause.unlink()
+        check_each_executor(stack, task_of)
+    call(stack, "touch", str(tmp_path / "after"))
+    poll((tmp_path / "after").exists, within=2 * WITHIN)
+
+
+def test_the_answer_to_a_killed_call_does_not_stall_the_pool(stack, link, task_of, tmp_path):
+    worker = stack.start_worker(**link.env)
+    wait_for_targets(stack)
+    call(stack, "touch", str(tmp_path / "started"), 600, time_limit=2, reply_to="caller", ignore_result=False)
+    poll((tmp_path / "started").exists, within=WITHIN)
+    with link.silent():
+        poll(lambda: "Hard time limit" in worker.container.logs(), within=WITHIN)
+        check_each_executor(stack, task_of)
+
+
+def test_a_worker_that_has_not_noticed_the_silence_stops_in_order(stack, link):
+    worker = stack.start_worker(**link.env)
+    name = worker.hostname()
+    poll(lambda: name in stack.api.get("/cluster").text, within=WITHIN)
+    with link.silent():
+        time.sleep(1)
+        assert stack.stop("worker") == 0
+    assert name not in stack.api.get("/cluster").text

@@ -1,0 +1,47 @@
+"""Targets of each executor, and extensions of Celery that use the broker."""
+
+import os
+import time
+from pathlib import Path
+
+from celery import bootsteps, current_app, shared_task, signals
+
+
+@shared_task(name="without_broker.on_loop")
+async def on_loop():
+    pass
+
+
+@shared_task(name="without_broker.in_thread", threaded=True)
+def in_thread():
+    pass
+
+
+@shared_task(name="without_broker.touch")
+def touch(path, seconds=0):
+    Path(path).touch()
+    time.sleep(seconds)
+
+
+@signals.worker_ready.connect
+def greet(sender, **_):
+    if path := os.environ.get("GREETING"):
+        sender.add_task_queue("greetings")
+        touch.apply_async([path], queue="greetings", ignore_result=True)
+
+
+class Pause(bootsteps.StartStopStep):
+    """Holds the worker between its login and its consuming, while the file exists."""
+
+    requires = ("celery.worker.consumer:Connection",)
+
+    def start(self, _consumer):
+        path = Path(os.environ["PAUSE"])
+        if path.exists():
+            path.write_text("connected")
+        while path.exists():
+            time.sleep(0.05)
+
+
+if "PAUSE" in os.environ:
+    current_app.steps["consumer"].add(Pause)
