@@ -128,3 +128,31 @@ def test_a_worker_that_has_not_noticed_the_silence_stops_in_order(stack, link):
         time.sleep(1)
         assert stack.stop("worker") == 0
     assert name not in stack.api.get("/cluster").text
+
+
+def test_lost_connections_with_unacknowledged_calls_interrupt_no_run(stack, link, task_of, tmp_path):
+    worker = stack.start_worker(**link.env)
+    sleeper = task_of(target="debug.sleep", kwargs={"seconds": 600}, schedule=NOW)
+    [run] = poll(lambda: running(stack, sleeper), within=WITHIN)
+    for number in range(3):
+        call(stack, "touch", str(tmp_path / str(number)), 1)
+        poll((tmp_path / str(number)).exists, within=WITHIN)
+        with link.cut():
+            time.sleep(1.5)
+    assert stack.control("ping") == {"ok": "pong"}
+    assert "Unrecoverable" not in worker.container.logs()
+    assert [each["attempt"] for each in running(stack, sleeper)] == [1]
+    stack.api.post(f"/runs/{run['id']}/cancel").raise_for_status()
+
+
+def test_the_broker_thread_imports_nothing_that_a_fork_could_wait_for(stack, link, task_of, tmp_path):
+    imports = tmp_path / "imports"
+    imports.touch()
+    stack.start_worker(options="--task-events", **link.env, IMPORTS=str(imports))
+    wait_for_targets(stack)
+    check_each_executor(stack, task_of)
+    call(stack, "unknown", reply_to="caller")
+    call(stack, "touch", str(tmp_path / "called"), countdown=0.1)
+    poll((tmp_path / "called").exists, within=WITHIN)
+    assert stack.control("stats")
+    assert imports.read_text().split() == []

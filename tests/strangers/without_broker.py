@@ -1,6 +1,8 @@
 """Targets of each executor, and extensions of Celery that use the broker."""
 
 import os
+import sys
+import threading
 import time
 from pathlib import Path
 
@@ -42,6 +44,16 @@ class Pause(bootsteps.StartStopStep):
         while path.exists():
             time.sleep(0.05)
 
+
+class ImportLog:
+    def find_spec(self, name, *_):
+        if threading.current_thread().name == "broker":
+            with Path(os.environ["IMPORTS"]).open("a") as file:
+                file.write(f"{name}\n")
+
+
+if "IMPORTS" in os.environ:
+    sys.meta_path.insert(0, ImportLog())
 
 if "PAUSE" in os.environ:
     current_app.steps["consumer"].add(Pause)

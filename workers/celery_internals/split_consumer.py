@@ -7,6 +7,7 @@ without a connection. Here the pool keeps that loop on the main thread, which ne
 import contextlib
 import errno
 import logging
+import socket
 import threading
 import time
 import weakref
@@ -17,8 +18,9 @@ from typing import Any
 
 from celery.exceptions import WorkerLostError, WorkerShutdown, WorkerTerminate
 from celery.utils.dispatch import Signal
+from celery.utils.threads import bound_open_broker_sockets
 from celery.worker import state
-from celery.worker.consumer import Consumer
+from celery.worker.consumer.consumer import CONNECTION_RETRY, Consumer
 from kombu.asynchronous import Hub
 from kombu.asynchronous.timer import Timer
 
@@ -28,7 +30,10 @@ START_TIMEOUT = 2.0
 """Seconds for which a new worker waits for the broker, before it begins to work without it."""
 
 DISCONNECT_TIMEOUT = 2.0
-"""Seconds for which a stopped worker waits until the broker has got its last acknowledgements."""
+"""Seconds for which a worker waits until the broker has got the last acknowledgements of a connection."""
+
+RESTART_DELAY = 1.0
+"""Seconds between an unexpected error of the consumer and its next connection."""
 
 POLL_INTERVAL = 0.1
 """Seconds between two checks of a thread that waits outside of its event loop."""
@@ -53,6 +58,8 @@ class _SharedSet(weakref.WeakSet[Any]):
 
 class SplitConsumer(Consumer):  # type: ignore[misc]
     """`hub` and `timer` belong to the broker thread, and `main_hub` belongs to the main thread."""
+
+    connection: Any
 
     restart_count = 0
     """Celery begins with -1, and would then check the pool on the broker thread."""
@@ -102,6 +109,7 @@ class SplitConsumer(Consumer):  # type: ignore[misc]
         backend = self.app.backend  # each thread has its own
         for name in BACKEND_METHODS:
             setattr(backend, name, broker_steps.divert(getattr(backend, name)))
+        self.update_strategies()  # its imports must not happen on the broker thread, during a fork
         self.main_hub.add_reader(main_steps.reader, main_steps.call_all)
         self.controller.register_with_event_loop(self.main_hub)
         self.controller.register_with_event_loop = lambda _hub: None  # Celery would move the pool after each connect
@@ -153,7 +161,7 @@ class SplitConsumer(Consumer):  # type: ignore[misc]
     def _serve_broker(self) -> None:
         self.app.set_current()
         try:
-            super().start()
+            self._consume()
         except BaseException as exc:  # noqa: BLE001 - a stop is an exception too
             self.exit_reason = exc
             main_steps.wake()
@@ -167,6 +175,35 @@ class SplitConsumer(Consumer):  # type: ignore[misc]
             self.hub.fire_timers()
         self._call_steps()
         super().shutdown()
+
+    def _consume(self) -> None:
+        """Consume until the worker stops. After a lost connection, kombu raises errors that Celery does not expect."""
+        while True:
+            try:
+                super().start()
+            except Exception as exc:
+                if not self.has_connected:  # a faulty extension must fail the start
+                    raise
+                log.exception("the consumer has failed, reconnecting; runs continue")
+                self.on_connection_error_after_connected(exc)
+                self.on_close()
+                self._cancel_connection_timer_entries()
+                self.blueprint.restart(self)
+                self.closed.wait(RESTART_DELAY)
+            else:
+                raise WorkerShutdown
+
+    def on_connection_error_after_connected(self, exc: Exception) -> None:
+        """Drop a lost connection.
+
+        Celery's own method closes it twice, which fails on Redis. It also changes the default timeout of all sockets
+        meanwhile, which a fork would keep.
+        """
+        log.warning("%s (%r)", CONNECTION_RETRY, exc)
+        connection, self.connection = self.connection, None
+        with contextlib.suppress(Exception):
+            bound_open_broker_sockets(connection, DISCONNECT_TIMEOUT)
+            connection.collect(socket_timeout=socket.getdefaulttimeout())
 
     def _call_steps(self) -> None:
         """Call all steps, even if one fails. The event loop notices a lost connection by itself."""
@@ -228,5 +265,5 @@ class SplitConsumer(Consumer):  # type: ignore[misc]
             request._eta_timer_entry.cancel()  # noqa: SLF001 - as Celery does
             state.task_ready(request)
         # After an error during the connect, Celery leaves the old sockets in the loop. They would end the next try too.
-        with contextlib.suppress(*self.broker_errors):
+        with contextlib.suppress(Exception):
             self.hub.reset()
