@@ -36,8 +36,7 @@ def connect_app(connection: Connection) -> None:
         return
     if connection.failover_strategy not in connection.failover_strategies.values():  # the app has its own
         return
-    for url in connection.alt:
-        hosts.get(url).start_spare_check()
+    # no check in the background, because the app may fork while that thread holds a lock of kombu
     _connect_to_any(connection, sorted(connection.alt, key=lambda url: hosts.get(url).has_failed), lambda: None)
 
 
