@@ -54,7 +54,7 @@ class WakeupSender:
 
     def send(self, wakeup: Wakeup) -> None:
         try:
-            with clients.unless_down():
+            with clients.unless_silent():
                 self.client.publish(CHANNEL, wakeup.encode())
         except redis.RedisError as exc:
             self.outage.begin("wake-up not sent, beats will see the change at their next tick: %s", type(exc).__name__)

@@ -1,5 +1,6 @@
 """Connect to the Redis in REDIS_URL."""
 
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import cache
@@ -91,15 +92,17 @@ def client() -> redis.Redis:
 
 
 @contextmanager
-def unless_down() -> Iterator[None]:
-    """Guard optional calls of `client`. After a failure, raise RedisError at once until Redis answers a ping."""
+def unless_silent() -> Iterator[None]:
+    """Guard the optional calls of a request. After a timeout, raise RedisError at once until Redis answers a ping."""
     host = hosts.get("Redis", settings.load().REDIS_URL)
     if not host.is_usable():
         raise redis.ConnectionError(host.reason)
+    started_at = time.monotonic()
     try:
         yield
-    except (redis.ConnectionError, redis.TimeoutError, redis.exceptions.ClusterError) as exc:
-        host.fail(exc, ping)
+    except redis.RedisError as exc:
+        if time.monotonic() - started_at >= SHORT_TIMEOUT:  # Sentinels and clusters turn a timeout into other errors
+            host.fail(exc, ping)
         raise
 
 
