@@ -311,7 +311,7 @@ def open_connection() -> Iterator[Connection]:
 
 
 def connect(connection: Connection) -> hosts.Host:
-    """Try each address once, except those that have timed out. Return its host, or raise the transport's errors."""
+    """Try each address once, except the silent hosts. Return its host, or raise the transport's errors."""
     return failover.connect(connection, partial(liveness.mark, "connecting to the broker", CONNECT_LIMIT))
 
 

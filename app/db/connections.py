@@ -55,7 +55,7 @@ class Connection(psycopg.Connection[Any]):
 
     @classmethod
     def connect(cls, conninfo: str = "", **parameters: Any) -> Self:
-        """Connect as psycopg does. Among several addresses, leave out those that have timed out."""
+        """Connect as psycopg does. Among several addresses, leave out the silent hosts."""
         options = {name: parameters.pop(name) for name in DRIVER_OPTIONS if name in parameters}
         open_one: Callable[..., Self] = partial(super().connect, **options)
         attempts = conninfo_attempts(conninfo_to_dict(conninfo, **parameters))

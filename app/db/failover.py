@@ -1,4 +1,4 @@
-"""Connects to one of PostgreSQL's addresses, without waiting again for those that have timed out."""
+"""Connects to one of PostgreSQL's addresses, without waiting again for the silent hosts."""
 
 import time
 from collections.abc import Callable, Mapping, Sequence

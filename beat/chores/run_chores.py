@@ -34,7 +34,7 @@ class RunChores(ChoreThread):
     def _publish(
         self, reserve: Callable[..., list[Message]], without_broker: Callable[..., list[Message]] | None = None
     ) -> TurnResult:
-        """Reserve and send runs. Without the broker, reserve only those that workers can pull from PostgreSQL."""
+        """Reserve and send runs. Without the broker, reserve only the runs that workers can pull from PostgreSQL."""
         if not self.publisher.is_connected():
             with db.transaction() as session:
                 batch = (without_broker or reserve)(session, excluded_queues=settings.load().external_queues)

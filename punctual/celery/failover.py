@@ -1,4 +1,4 @@
-"""Connects to one of a broker's addresses, without waiting again for those that have timed out.
+"""Connects to one of a broker's addresses, without waiting again for the silent hosts.
 
 Punctual's processes use this too. In a connected app, it affects only the connections that this package opens.
 """
