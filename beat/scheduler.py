@@ -102,7 +102,7 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
         own_chores = [
             rescue,
             Repairs(publisher.Publisher(), self.leases.held_buckets, self.admitter.check, rescue.contact),
-            Chores(publisher.Publisher(), self.node.announce),
+            Chores(publisher.Publisher(), self.node.announce, rescue.contact),
         ]
         self.node.publishers = [self.publisher, self.admitter.publisher]
         self.node.publishers += [thread.publisher for thread in own_chores]

@@ -94,6 +94,7 @@ GATE = {
     "test_main_job": ["*"],
     "test_promise": ["*"],
     "test_kills": ["*"],
+    "test_stalled_commits": ["*"],
     "test_workers": ["*"],
     "test_stopping": ["*"],
     "test_executors": ["*"],

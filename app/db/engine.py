@@ -17,8 +17,8 @@ from sqlalchemy.exc import DisconnectionError, InterfaceError, OperationalError
 from sqlalchemy.exc import TimeoutError as PoolTimeout
 
 from app import errors, settings
-from app.db import connections, libpq_variables, shards
-from app.db.guard import WAIT_LIMIT, TransactionGuard, watch_once
+from app.db import connections, libpq_variables, shards, stalls
+from app.db.guard import WAIT_LIMIT, TransactionGuard, count_if_abandoned, watch_once
 from app.db.idle_connections import IdleConnections
 from app.process import liveness
 from app.telemetry import metrics
@@ -168,12 +168,15 @@ def _variants(default: Engine, lookups: Engine) -> Engines:
 def _primary(options: connections.Settings, size: PoolSize, shard: int | None = None) -> Engine:
     shard = settings.load().PUNCTUAL_SHARD if shard is None else shard
     url = settings.load().database_urls[shard]
-    engine = make_engine(url, size, options, find_problem=partial(_find_contradiction, shard))
+    engine = make_engine(url, size, options, find_problem=partial(_find_problem, shard))
     event.listen(engine, "handle_error", _leave_read_only_server)
+    event.listen(engine, "invalidate", partial(count_if_abandoned, shard))
     return engine
 
 
-def _find_contradiction(shard: int, connection: connections.Connection) -> str | None:
+def _find_problem(shard: int, connection: connections.Connection) -> str | None:
+    if refusal := stalls.refusal(shard, connection):
+        return refusal
     found = shards.read_membership(connection)
     return shards.contradiction(found, shard, shards.count(), settings.load().PUNCTUAL_BUCKETS)
 

@@ -11,6 +11,8 @@ from typing import Any
 
 import psycopg
 
+from app.db import stalls
+
 TIMEOUT_SECONDS = 6.0
 """Maximum duration of a transaction, including waits for the server. Normal transactions are far shorter."""
 
@@ -83,6 +85,13 @@ class TransactionGuard:
                 watched.is_over = True
                 _shut_down(watched.connection)
         return pause
+
+
+def count_if_abandoned(shard: int, _connection: Any, record: Any, *_: Any) -> None:
+    """Count an invalidated connection if the guard has shut it down, because the server may keep its end open."""
+    watched = record.info.get(WatchedConnection)
+    if watched and watched.is_over:
+        stalls.note_abandoned(shard)
 
 
 @contextlib.contextmanager

@@ -36,6 +36,20 @@ class Node(Base):
     __table_args__ = (one_of("kind", enums.NodeKind),)
 
 
+class WriteProbe(Base):
+    """The single row that each beat writes once a second: see `app.monitoring.database_outages`."""
+
+    __tablename__ = "write_probe"
+
+    id: Mapped[int] = mapped_column(SmallInteger, primary_key=True, autoincrement=False)
+    written_at: Mapped[datetime]
+    outage_from: Mapped[datetime | None]
+    """The start of the last period in which beats tried in vain to write this row."""
+    outage_until: Mapped[datetime | None]
+
+    __table_args__ = (CheckConstraint("id = 1", name="one_row"),)
+
+
 class ClockReading(Base):
     """The last reading of PostgreSQL's clock in a single row: see `app.monitoring.clocks`."""
 

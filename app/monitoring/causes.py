@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Collection, Mapping
+from datetime import timedelta
 from typing import Any
 
 from app import redaction
@@ -78,6 +79,15 @@ MISSED_CAUSE = "No scheduler was running"
 
 LATE_BEATS = "Schedulers were late"
 LATE_BROKER = "The broker did not accept messages in time"
+NO_WRITES = "PostgreSQL accepted no writes"
 
-OF_PUNCTUAL = frozenset({MISSED_CAUSE, LATE_BEATS, LATE_BROKER})
-"""The causes that a pause of their tasks does not relieve."""
+
+def outage_cause(length: timedelta) -> str:
+    if length < timedelta(minutes=2):
+        return f"{NO_WRITES} for {length.total_seconds():.0f} s"
+    return f"{NO_WRITES} for {length / timedelta(minutes=1):,.0f} min"
+
+
+def is_of_punctual(cause: str | None) -> bool:
+    """Return whether a pause of its tasks would not relieve a cause."""
+    return cause is not None and cause.startswith((MISSED_CAUSE, LATE_BEATS, LATE_BROKER, NO_WRITES))

@@ -5,7 +5,7 @@ runs and recovered tasks, so a run that succeeds on time costs nothing here.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
@@ -16,7 +16,7 @@ from sqlalchemy.orm import Session
 from app import clock, db
 from app.enums import IncidentKind, NodeKind
 from app.models import Incident, Node, Rollup
-from app.monitoring import bursts, capacities, causes, nodes, offers, snapshots
+from app.monitoring import bursts, capacities, causes, database_outages, nodes, offers, snapshots
 from app.monitoring.statistics import rollups
 from app.schedules import policies
 
@@ -71,6 +71,8 @@ def report(session: Session, kind: IncidentKind, problems: Sequence[Problem]) ->
     transaction is closing the incident, this transaction waits for it and opens a new incident.
     """
     if problems:
+        if kind in database_outages.DELAYS and (outage := database_outages.last(session)):
+            problems = [_with_outage(problem, outage) for problem in problems]
         parameters = db.table_values(
             "problem",
             task_id=(problem.task_id for problem in problems),
@@ -82,6 +84,12 @@ def report(session: Session, kind: IncidentKind, problems: Sequence[Problem]) ->
             cause=(problem.cause for problem in problems),
         )
         db.execute(session, _REPORT, parameters | {"kind": kind})
+
+
+def _with_outage(problem: Problem, outage: database_outages.Outage) -> Problem:
+    if outage.has_delayed(problem.last_slot or problem.slot):
+        return replace(problem, cause=outage.cause, note=outage.note)
+    return problem
 
 
 def report_missed(session: Session, missed: Iterable[Any]) -> None:

@@ -11,7 +11,7 @@ from app import db
 from app.access import audit_log
 from app.broker import publisher
 from app.dispatch import firing, publishing
-from app.monitoring import clocks, incidents, recovery
+from app.monitoring import clocks, database_outages, incidents, recovery
 from app.monitoring.statistics import durations, rollups
 from app.notifications import clock_incident, module_incidents, reminders, sender
 from app.runs import retention
@@ -19,6 +19,7 @@ from app.sources import health
 from app.tasks.calendars import retiming
 from app.tasks.system import canary, problem_tasks
 from beat.chores import work
+from beat.chores.contact import DatabaseContact
 from beat.chores.turns import Chore, ChoreThread, TurnResult, batch_result
 
 log = logging.getLogger(__name__)
@@ -27,12 +28,14 @@ log = logging.getLogger(__name__)
 class Chores(ChoreThread):
     """The chores that may be late without harm to the promise."""
 
-    def __init__(self, publisher: publisher.Publisher, announce: Callable[[], TurnResult]) -> None:
+    def __init__(
+        self, publisher: publisher.Publisher, announce: Callable[[], TurnResult], contact: DatabaseContact | None = None
+    ) -> None:
         chores = [
             Chore(name="make_partitions", interval=3600, step=make_partitions),
             Chore(name="recount_tables", interval=1, step=recount_tables, required_work="outgrown_tables"),
             Chore(name="watch_clock", interval=5, step=watch_clock),
-            Chore(name="watch_sources", interval=5, step=watch_sources, max_share=0.5, required_work="sources"),
+            Chore(name="watch_sources", interval=5, step=self.watch_sources, max_share=0.5, required_work="sources"),
             Chore(name="watch_modules", interval=2, step=watch_modules, max_share=0.5, required_work="broken_modules"),
             Chore(name="keep_canaries", interval=5, idle_interval=15, step=keep_canaries, max_share=0.5),
             Chore(name="find_late", interval=5, step=find_late, max_share=0.1),
@@ -61,6 +64,7 @@ class Chores(ChoreThread):
             Chore(name="announce", interval=1, step=announce),
         ]
         super().__init__("chores", publisher, work.find_chores, chores)
+        self.contact = contact or DatabaseContact()
         self.estimated_until = durations.FIRST_ID
         self.checked_incident: UUID | None = None
         """The open incident that was checked last."""
@@ -70,6 +74,7 @@ class Chores(ChoreThread):
     def close_incidents(self) -> TurnResult:
         """Close incidents whose tasks work again. If there are many, the next turn follows soon."""
         with db.transaction() as session:
+            database_outages.correct_causes(session)
             self.checked_incident, closed = recovery.close(session, self.checked_incident)
         return TurnResult(closed, more=closed > 0 and self.checked_incident is not None)
 
@@ -81,7 +86,10 @@ class Chores(ChoreThread):
 
     def notify(self) -> TurnResult:
         """Send notifications about incidents that opened or closed."""
+        self.contact.check()  # records an outage that has just ended
         with db.transaction() as session:
+            if database_outages.correct_causes(session) == database_outages.BATCH:
+                return TurnResult(more=True)
             notices = sender.create_notifications(session, db.now(session))
         publishing.send(self.publisher.publish, notices)
         return TurnResult(len(notices), more=bool(notices))
@@ -92,6 +100,14 @@ class Chores(ChoreThread):
             notices = reminders.create(session, db.now(session))
         publishing.send(self.publisher.publish, notices)
         return TurnResult(len(notices), more=bool(notices))
+
+    def watch_sources(self) -> TurnResult:
+        """Open and close the incidents about the schedules of apps. After an outage, all apps seem to be silent."""
+        self.contact.check()  # records an outage that has just ended
+        with db.transaction() as session:
+            if database_outages.recent(session):
+                return TurnResult()
+            return batch_result(health.update_incidents(session, db.now(session)), problem_tasks.BATCH)
 
     def learn_durations(self) -> TurnResult:
         """Update the estimated run durations of one batch of tasks. The next turn continues with the next batch."""
@@ -124,12 +140,6 @@ def watch_clock() -> TurnResult:
     if restored:
         log.warning("the clock was ahead: restored the next slots of %d tasks", restored)
     return TurnResult(has_changed + restored, more=restored >= firing.BATCH)
-
-
-def watch_sources() -> TurnResult:
-    """Open and close the incidents about the schedules of apps."""
-    with db.transaction() as session:
-        return batch_result(health.update_incidents(session, db.now(session)), problem_tasks.BATCH)
 
 
 def watch_modules() -> TurnResult:

@@ -30,6 +30,7 @@ from punctual.text import wording
 OLDEST_REDIS = (6, 2)
 
 FAILING_KINDS: dict[str, str] = {
+    Kind.COMMITS_STALLED: "beats",  # earlier releases reported it as `no_beat`
     Kind.NO_BEAT: "beats",
     Kind.NO_BUCKET: "beats",
     Kind.WRONG_CLOCK: "clock",

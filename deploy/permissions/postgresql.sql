@@ -210,6 +210,7 @@ BEGIN
             ('punctual_web', 'targets', 'SELECT'),
             ('punctual_web', 'saved_responses', 'SELECT, INSERT, UPDATE'),
             ('punctual_web', 'clock', 'SELECT, UPDATE (held_for)'),
+            ('punctual_web', 'write_probe', 'SELECT'),
             ('punctual_web', 'nodes', 'SELECT'),
             ('punctual_web', 'rollups', 'SELECT, INSERT, UPDATE (open, computed_at)'),
             ('punctual_web', 'incidents', 'SELECT, INSERT, UPDATE (run_id, note, cause, occurrences, reopened,'
@@ -251,6 +252,7 @@ BEGIN
             ('punctual_beat', 'saved_responses', 'SELECT (route, key, created_at), DELETE'),
             ('punctual_beat', 'clock', 'SELECT, INSERT, UPDATE (seen_at, held_for)'),
             ('punctual_beat', 'signing_key', 'SELECT'),
+            ('punctual_beat', 'write_probe', 'SELECT, INSERT, UPDATE'),
             ('punctual_beat', 'nodes', 'SELECT, INSERT, UPDATE (seen_at, details), DELETE'),
             ('punctual_beat', 'rollups', 'SELECT, INSERT, UPDATE, DELETE'),
             ('punctual_beat', 'incidents', 'SELECT, INSERT, UPDATE, DELETE'),
@@ -292,6 +294,7 @@ BEGIN
             ('punctual_worker', 'survey', 'SELECT (unserved_queues)'),
             ('punctual_worker', 'durations', 'SELECT'),
             ('punctual_worker', 'signing_key', 'SELECT'),
+            ('punctual_worker', 'write_probe', 'SELECT'),
             ('punctual_worker', 'nodes', 'SELECT, INSERT, UPDATE (seen_at, details), DELETE'),
             ('punctual_worker', 'rollups', 'SELECT, INSERT, UPDATE (open, computed_at)'),
             ('punctual_worker', 'incidents', 'SELECT, INSERT, UPDATE (run_id, note, cause, occurrences, reopened,'

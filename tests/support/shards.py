@@ -171,6 +171,7 @@ def clear_caches():
     identity.cache.entries.clear()
     health.only_sweep_fires.clear()
     health.stalled_workers.clear()
+    health.are_commits_stalled.clear()
     for cached in (health.unavailable, health.schema_problem, health.canaries, metrics._cached_metrics):
         cached.clear()
 

@@ -7,6 +7,7 @@ from unittest import mock
 from sqlalchemy import text, update
 
 from app import db
+from app.db import stalls
 from app.models import Node, Task
 from app.monitoring import snapshots
 
@@ -37,6 +38,14 @@ def pass_time(system, seconds):
     system.advance(seconds)
     system.work()
     system.settle()
+
+
+@contextmanager
+def stalled_commits(system, _task):
+    with db.transaction() as probe:
+        probe.execute(text(f"SELECT {stalls.MARK_PROBE}"))
+        system.advance(6)
+        yield
 
 
 @contextmanager

@@ -30,6 +30,7 @@ TABLES = (
     "durations",
     "forecasts",
     "clock",
+    "write_probe",
     "offers",
     "obstacles",
     "unchecked_tasks",

@@ -60,7 +60,7 @@ class Problem:
 
     @property
     def pause_helps(self) -> bool:
-        return self.group.cause not in causes.OF_PUNCTUAL
+        return not causes.is_of_punctual(self.group.cause)
 
     @property
     def status(self) -> str:

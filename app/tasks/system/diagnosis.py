@@ -17,7 +17,7 @@ from app.broker import celery_app
 from app.db import run_conditions
 from app.enums import NodeKind, ObstacleKind, RunState
 from app.models import Node, Run
-from app.monitoring import clocks, nodes, snapshots
+from app.monitoring import clocks, database_outages, nodes, snapshots
 from app.queries import obstacles
 from app.queries.cluster import Cluster, Queue, count_queues
 from app.schedules import policies
@@ -138,6 +138,8 @@ def _examine(session: Session, cluster: Cluster) -> list[Problem]:
         processes = _read_processes(session, cluster.now)
         queues = count_queues(session, cluster.now, processes.workers)
     found = _of_path(session, processes)
+    if problems.COMMITS_STALLED in found:  # no process can report
+        return found
     found += _of_queues(session, processes, queues, found)
     found += _of_modules(session, processes)
     found += _of_processes(processes)
@@ -148,6 +150,8 @@ def _examine(session: Session, cluster: Cluster) -> list[Problem]:
 
 def _of_path(session: Session, processes: _Processes) -> list[Problem]:
     """Return the problems on the path of a run, from its beat to the record of its outcome."""
+    if not (processes.beats and processes.workers) and database_outages.is_stalled(session):
+        return [problems.COMMITS_STALLED]
     found = [*_of_beats(processes.beats), *_of_workers(processes)]
     if any(problem.is_outage for problem in found):
         return found

@@ -26,6 +26,7 @@ class Part(StrEnum):
 class Kind(StrEnum):
     """The kinds that only the system has. It shares those of `ObstacleKind` with its tasks."""
 
+    COMMITS_STALLED = "commits_stalled"
     NO_BEAT = "no_beat"
     WRONG_CLOCK = "wrong_clock"
     BROKER_UNAVAILABLE = "broker_unavailable"
@@ -64,6 +65,14 @@ class Problem(Obstacle):
         return self.queue in {None, task.queue} and self.shard in {None, shards.of_task(task.id)}
 
 
+COMMITS_STALLED = Problem(
+    kind=Kind.COMMITS_STALLED,
+    message="PostgreSQL confirms no commits, so no task starts.",
+    remedy="Check its synchronous standby and its disk.",
+    part=Part.DATABASE,
+    label="Commits stalled",
+    is_outage=True,
+)
 NO_BEAT = Problem(
     kind=Kind.NO_BEAT,
     message="No beat is running, so no task starts.",

@@ -27,6 +27,7 @@ NOT_AGED = {
     "survey": "has one row",
     "unchecked_tasks": "a beat deletes each row when it checks the task",
     "clock": "has one row",
+    "write_probe": "has one row",
     "signing_key": "has one row",
 }
 

@@ -37,7 +37,7 @@ WRITES_ALL_ROWS = {
 WITHOUT_ITEMS = {
     "admit_limited": "passes names to the admitter",
     "announce": "writes the beat's own row",
-    "contact": "reads the clock",
+    "contact": "writes one row",
     "find_work": "one query",
     "forecaster": "stores one forecast, see test_forecast_at_scale.py",
     "make_partitions": "a fixed number of months",

@@ -28,6 +28,7 @@ class State(NamedTuple):
 
 
 STATES = [
+    State("commits_stalled", "problem beats", states.stalled_commits),
     State("no_beat", "problem beats", states.no_beat),
     State("wrong_clock", "problem clock", states.reported("beat", clock_ahead=-3600)),
     State("broker_unavailable", "problem broker", states.no_broker),

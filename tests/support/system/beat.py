@@ -49,7 +49,8 @@ class Beat:
         rescue = Rescue(Publisher())
         rescue.contact = self.contact
         repairs = Repairs(Publisher(), leases.held_buckets, scheduler.admitter.check, self.contact)
-        self.threads = [rescue, repairs, Chores(Publisher(), scheduler.node.announce), ObstacleChores(Publisher())]
+        upkeep = Chores(Publisher(), scheduler.node.announce, self.contact)
+        self.threads = [rescue, repairs, upkeep, ObstacleChores(Publisher())]
         self.threads += [ShardChores(other) for other in shards.others()]
         scheduler.node.publishers = [each.publisher for each in (scheduler, scheduler.admitter, *self.threads)]
         for thread in self.threads:

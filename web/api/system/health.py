@@ -11,10 +11,11 @@ from app import db, errors, shards
 from app.broker import celery_app
 from app.enums import NodeKind
 from app.models import Node
-from app.monitoring import nodes, readiness
+from app.monitoring import database_outages, nodes, readiness
 from app.redis import clients
 from app.shards import availability, sessions
 from app.tasks.system import canary
+from app.tasks.system.problems import COMMITS_STALLED
 from web.blueprint import Blueprint
 from web.schemas import common
 from web.ttl_cache import Cached
@@ -53,7 +54,8 @@ def process() -> dict[str, str]:
 def stores(query: dict[str, Any]) -> dict[str, Any]:
     """Report whether the databases and the broker respond, the schema fits, and the database user has its rights.
 
-    With `deep`, also check the canary of every queue, that the beats hold buckets, and that workers record outcomes.
+    With `deep`, also check the canary of every queue, that commits succeed, that the beats hold buckets, and that
+    workers record outcomes.
     """
     if query["process"]:
         _require_ready_process()
@@ -112,6 +114,8 @@ def _require_schema() -> None:
 
 
 def _require_beats_and_workers() -> None:
+    if are_commits_stalled():
+        raise errors.Unavailable(COMMITS_STALLED.text)
     if only_sweep_fires():
         raise errors.Unavailable("No beat holds a bucket, so runs start 3 s late. Check REDIS_URL and the beats' logs.")
     count = stalled_workers()
@@ -204,6 +208,7 @@ def is_available(ping: Callable[[], object]) -> bool:
 unavailable = Cached(compute=_find_unavailable, ttl=CACHE_TTL)
 process_problems = Cached(compute=lambda: own_readiness().problems(), ttl=CACHE_TTL)
 schema_problem = Cached(compute=_find_schema_problem, ttl=CACHE_TTL)
+are_commits_stalled = Cached(compute=lambda: any(_in_each(database_outages.is_stalled)), ttl=CACHE_TTL)
 only_sweep_fires = Cached(compute=_find_only_sweep_fires, ttl=CACHE_TTL)
 stalled_workers = Cached(compute=_count_stalled_workers, ttl=CACHE_TTL)
 canaries = Cached(compute=_find_canaries, ttl=CACHE_TTL)

@@ -11,7 +11,7 @@ from app.broker import celery_app
 from app.monitoring import nodes
 from app.queries import Cluster
 from app.tasks.system import canary, diagnosis
-from app.tasks.system.problems import Part, Problem
+from app.tasks.system.problems import Kind, Part, Problem
 from web.access import auth
 from web.ui.filters import count
 from web.ui.rendering import blp, page
@@ -70,6 +70,9 @@ def _tiles(cluster_: Cluster, depths: Mapping[str, int | None], found: Sequence[
     tiles = {tile.name: tile for tile in working}
     if not beats:
         tiles[Part.REDIS] = Tile(Part.REDIS, "quiet", "Unknown", "Only beats report it")
+    if any(problem.kind == Kind.COMMITS_STALLED and problem.shard is None for problem in found):
+        for part in (Part.BEATS, Part.WORKERS):
+            tiles[part] = Tile(part, "quiet", "Unknown", "They cannot report")
     if any(problem.is_outage for problem in found):
         tiles[Part.QUEUES] = tiles[Part.QUEUES]._replace(tone="quiet", status="Waiting")
     for part in Part:

@@ -1,0 +1,123 @@
+"""Whether PostgreSQL commits, and its last outage. Each beat commits a probe once a second.
+
+A gap between two probes is an outage if a beat has tried in vain meanwhile. Otherwise no beat was running.
+"""
+
+from datetime import datetime, timedelta
+from typing import NamedTuple
+
+from sqlalchemy import or_, select, text, update
+from sqlalchemy.orm import Session
+
+from app import db
+from app.db import stalls
+from app.enums import IncidentKind
+from app.models import Incident, WriteProbe
+from app.monitoring import causes
+from app.schedules import policies
+
+MIN_LENGTH = timedelta(seconds=5)
+"""A shorter outage is not recorded, because it makes no run late."""
+
+MARGIN = policies.START_TOLERANCE
+"""An outage also delays the runs that are due this long before or after it. Outages this close together are one."""
+
+RECOVERY_TIME = timedelta(seconds=30)
+"""Time after an outage in which all processes and apps have reconnected."""
+
+DELAYS = (IncidentKind.LATE, IncidentKind.MISSED)
+
+BATCH = 500
+
+
+class Outage(NamedTuple):
+    start: datetime
+    end: datetime
+
+    @property
+    def cause(self) -> str:
+        return causes.outage_cause(self.end - self.start)
+
+    @property
+    def note(self) -> str:
+        """A notification about a single incident shows only its note."""
+        return f"{self.cause}."
+
+    def has_delayed(self, slot: datetime | None) -> bool:
+        return slot is not None and self.start - MARGIN <= slot <= self.end + MARGIN
+
+
+def probe(failing_since: datetime | None) -> datetime:
+    """Commit a write and return PostgreSQL's time, or raise Unavailable. Record an outage that has just ended.
+
+    `failing_since` is when the caller's probes began to fail, if its last one did.
+    """
+    time: datetime
+    [(time,)] = _PROBE({"failing_since": failing_since})
+    return time
+
+
+def is_stalled(session: Session) -> bool:
+    """Return whether a probe has been waiting for its commit for seconds."""
+    return bool(session.scalar(text(stalls.IS_STALLED)))
+
+
+def last(session: Session) -> Outage | None:
+    row = db.execute(session, _LAST, {}).first()
+    return Outage(*row) if row else None
+
+
+def recent(session: Session) -> Outage | None:
+    """Return the outage that has ended within RECOVERY_TIME, if any."""
+    outage = last(session)
+    if outage and abs(db.now(session) - outage.end) < RECOVERY_TIME:
+        return outage
+    return None
+
+
+def correct_causes(session: Session) -> int:
+    """Name a recent outage in the incidents that were reported before it was recorded. Return their number.
+
+    After an outage, the firing of the missed slots races with the first probe.
+    """
+    outage = recent(session)
+    if outage is None:
+        return 0
+    wrong = select(Incident.id).where(
+        or_(Incident.closed_at.is_(None), Incident.notify_pending),
+        Incident.kind.in_(DELAYS),
+        Incident.last_seen_at >= outage.start,
+        Incident.last_slot.between(outage.start - MARGIN, outage.end + MARGIN),
+        Incident.cause.is_distinct_from(outage.cause),
+    )
+    ids = session.scalars(wrong.limit(BATCH).with_for_update(skip_locked=True)).all()
+    if ids:
+        db.execute(
+            session, update(Incident).where(Incident.id.in_(ids)).values(cause=outage.cause, note=outage.note), {}
+        )
+    return len(ids)
+
+
+_LAST = select(WriteProbe.outage_from, WriteProbe.outage_until).where(WriteProbe.outage_until.is_not(None))
+
+# A stalled probe keeps the row locked. So further probes end at their lock timeout, and leave no connection behind.
+# Of several beats, the first one records the outage, and the others find no gap.
+_PROBE = db.DriverStatement(
+    text(f"""
+        INSERT INTO write_probe AS probe (id, written_at)
+        SELECT 1, clock_timestamp() FROM {stalls.MARK_PROBE}
+        ON CONFLICT (id) DO UPDATE SET (written_at, outage_from, outage_until) = (
+            SELECT
+                gap_end,
+                CASE WHEN is_outage AND NOT continues_last THEN gap_start ELSE probe.outage_from END,
+                CASE WHEN is_outage THEN gap_end ELSE probe.outage_until END
+            FROM clock_timestamp() AS gap_end,
+                greatest(probe.written_at, coalesce(CAST(:failing_since AS timestamptz), gap_end)) AS gap_start,
+                LATERAL (
+                    SELECT gap_end - gap_start >= {db.interval(MIN_LENGTH)} AS is_outage,
+                        (gap_start - probe.outage_until BETWEEN '0' AND {db.interval(MARGIN)}) IS TRUE AS continues_last
+                ) AS gap
+        )
+        RETURNING written_at
+    """)  # noqa: S608 - constants
+)

@@ -1,0 +1,96 @@
+"""An outage of PostgreSQL is blamed on no other part."""
+
+from contextlib import contextmanager, suppress
+
+import pytest
+from sqlalchemy import text
+from support import receivers
+
+from app import db, errors
+from beat.chores.contact import DatabaseContact
+
+CAUSE = "PostgreSQL accepted no writes for 35 s"
+
+
+@contextmanager
+def full_disk():
+    """Let the check of the contact fail, although queries work."""
+    with db.transaction() as session:
+        session.execute(
+            text("""
+                CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE disk_full; END';
+                CREATE TRIGGER refuse BEFORE UPDATE ON write_probe EXECUTE FUNCTION refuse()
+            """)
+        )
+    try:
+        yield
+    finally:
+        with db.transaction() as session:
+            session.execute(text("DROP FUNCTION refuse CASCADE"))
+
+
+def pass_outage(system, seconds):
+    with full_disk():
+        for _ in range(seconds):
+            with suppress(errors.Unavailable):
+                system.beat.contact.check()
+            system.advance(1)
+
+
+def causes(system):
+    return {(each["kind"], each["cause"]) for each in system.get("/incidents")["items"]}
+
+
+@pytest.mark.parametrize("fires_first", [False, True])
+def test_late_and_missed_runs_share_the_outage_as_their_cause(system, configure, browser, fires_first):
+    configure(PUNCTUAL_HTTP_ALLOW_PRIVATE="on")
+    with receivers.sink() as sink:
+        notify = {"webhook": sink.url, "on": ["late", "missed"]}
+        system.create(schedule={"type": "interval", "every": 5}, notify=notify)
+        system.create(schedule={"type": "once", "at": system.clock.at(10)}, notify=notify)
+        system.run_for(1)
+        system.create(notify=notify)
+        system.tick()  # it is sent in time, but cannot be claimed
+        pass_outage(system, 35)
+        if fires_first:
+            system.beat.fire()
+            system.beat.threads[1].fire_overdue()
+            assert causes(system) == {("missed", "No scheduler was running")}
+        system.run_for(21, step=3)
+        assert causes(system) == {("late", CAUSE), ("missed", CAUSE)}
+        assert CAUSE in str(sink.posts)
+        assert "was running" not in str(sink.posts)
+    assert CAUSE in browser.get("/incidents?state=resolved").text
+
+
+@pytest.mark.thorough
+def test_a_later_delay_has_its_own_cause(system):
+    pass_outage(system, 35)
+    system.run_for(12, step=3)
+    system.worker.stop()
+    system.create()
+    assert system.run_until(lambda: causes(system), within=60, step=3) == {("late", "Queue default has no worker")}
+
+
+@pytest.mark.thorough
+def test_one_beat_without_contact_is_no_outage(system):
+    other = DatabaseContact()
+    with full_disk(), pytest.raises(errors.Unavailable):
+        other.check()
+    system.worker.stop()
+    system.create()
+    system.run_for(30, step=3)
+    other.check()
+    system.run_for(6, step=3)
+    assert causes(system) == {("late", "Queue default has no worker")}
+
+
+def test_silence_counts_only_from_the_end_of_the_outage(system):
+    system.worker.durations["debug.echo"] = 600
+    task = system.create()
+    system.settle()
+    system.worker.kill()
+    pass_outage(system, 35)
+    system.run_for(4)
+    assert [(run["state"], run["attempt"]) for run in system.runs(task)] == [("running", 1)]
+    system.run_until(lambda: system.runs(task)[0]["state"] != "running", within=3)
