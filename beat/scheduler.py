@@ -28,6 +28,7 @@ from app.shards import availability
 from app.telemetry import metrics, metrics_server, outages, tracing
 from app.telemetry.probes import Probes
 from beat import pacing
+from beat.chores.broker_watch import BrokerWatch
 from beat.chores.obstacles import ObstacleChores
 from beat.chores.repairs import Repairs
 from beat.chores.rescue import Rescue
@@ -103,6 +104,7 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
             rescue,
             Repairs(publisher.Publisher(), self.leases.held_buckets, self.admitter.check, rescue.contact),
             Chores(publisher.Publisher(), self.node.announce, rescue.contact),
+            BrokerWatch(publisher.Publisher()),
         ]
         self.node.publishers = [self.publisher, self.admitter.publisher]
         self.node.publishers += [thread.publisher for thread in own_chores]

@@ -31,7 +31,7 @@ MAX_QUARANTINED = 20
 """The number of quarantined entries that are shown. Older ones are dropped."""
 
 BROKER_FAILURE_TTL = 20.0
-"""Seconds for which a failed check of the broker counts. A beat checks again only while there are unsent runs."""
+"""Seconds for which a failed check of the broker counts."""
 
 log = logging.getLogger(__name__)
 

@@ -11,7 +11,7 @@ from functools import partial
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from app import errors, messages, shards
+from app import errors, messages, settings, shards
 from app.access import actors
 from app.broker import celery_app
 from app.db import run_conditions
@@ -35,6 +35,9 @@ MAX_OVERLAP = timedelta(minutes=2)
 
 MAX_CAUSES = 100
 """Obstacles of tasks that are listed. Each task may have one of its own."""
+
+OWN_PROBLEMS = frozenset({messages.BROKEN_MODULE, messages.BROKER})
+"""The targets of system tasks that are not listed as paused, because their cause is a problem of its own."""
 
 
 class _Processes:
@@ -75,8 +78,7 @@ class _Processes:
 def find(session: Session, cluster: Cluster) -> list[Problem]:
     """Return the system's problems and the tasks' obstacles. Outages are first, and warnings last."""
     found = _in_each_shard(session, partial(_examine, cluster=cluster))
-    # the task of a broken module only carries its incident
-    if paused := [task.name for task in cluster.paused_tasks if task.target != messages.BROKEN_MODULE]:
+    if paused := [task.name for task in cluster.paused_tasks if task.target not in OWN_PROBLEMS]:
         found.append(problems.auto_paused(paused))
     by_message = {problem.message: problem for problem in found}
     for cause in obstacles.causes(session)[:MAX_CAUSES]:
@@ -172,7 +174,7 @@ def _of_beats(beats: Sequence[Node]) -> Iterator[Problem]:
         yield problems.NO_BEAT
     elif all(abs(beat.details.get("clock_ahead", 0)) >= clocks.TOLERANCE.total_seconds() for beat in beats):
         yield problems.WRONG_CLOCK
-    elif all(beat.details.get("lacks_broker") for beat in beats):  # one beat can send the runs of all
+    elif nodes.lack_broker(beats):
         yield problems.BROKER_UNAVAILABLE
 
 
@@ -201,12 +203,14 @@ def _undeclared_queues(session: Session, beats: Sequence[Node]) -> dict[str, str
 def _of_queues(
     session: Session, processes: _Processes, queues: Sequence[Queue], known: Sequence[Problem]
 ) -> list[Problem]:
+    # without the broker, the workers of apps can neither report nor receive runs
+    cut_off = settings.load().external_queues if problems.BROKER_UNAVAILABLE in known else frozenset()
     used = set(nodes.connected_apps(session))
     if processes.accepting:
         used.update(queue.name for queue in queues if queue.waiting)
     served = nodes.served_queues(session) if used else set()
-    found = [problems.no_worker(name) for name in sorted(used - served)]
-    stopped = {problem.queue for problem in known if problem.is_outage}
+    found = [problems.no_worker(name) for name in sorted(used - served - cut_off)]
+    stopped = {problem.queue for problem in known if problem.is_outage} | cut_off
     for queue in queues:
         is_explained = None in stopped or queue.name in stopped
         if queue.delay > policies.START_TOLERANCE and processes.have_settled(queue.name) and not is_explained:

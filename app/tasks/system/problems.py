@@ -91,11 +91,10 @@ WRONG_CLOCK = Problem(
 )
 BROKER_UNAVAILABLE = Problem(
     kind=Kind.BROKER_UNAVAILABLE,
-    message="The broker does not answer, so runs wait.",
+    message="The broker does not answer, so the runs of Celery apps wait.",
     remedy="Start it, or correct BROKER_URL.",
     part=Part.BROKER,
     label="Unavailable",
-    is_outage=True,
 )
 WORKERS_DOWN = Problem(
     kind=Kind.WORKERS_DOWN,

@@ -42,6 +42,7 @@ WITHOUT_ITEMS = {
     "forecaster": "stores one forecast, see test_forecast_at_scale.py",
     "make_partitions": "a fixed number of months",
     "recount_tables": "a fixed number of tables",
+    "watch_broker": "changes one incident",
     "watch_reports": "reads one canary",
 }
 """The chores that need no scene. Like all others, they get a measured turn after each scene."""

@@ -10,6 +10,7 @@ from app import clock, settings, shards
 from app.broker.publisher import Publisher
 from app.dispatch import wakeup
 from beat import main
+from beat.chores.broker_watch import BrokerWatch
 from beat.chores.contact import CHECK_INTERVAL, DatabaseContact
 from beat.chores.obstacles import ObstacleChores
 from beat.chores.repairs import Repairs
@@ -50,7 +51,7 @@ class Beat:
         rescue.contact = self.contact
         repairs = Repairs(Publisher(), leases.held_buckets, scheduler.admitter.check, self.contact)
         upkeep = Chores(Publisher(), scheduler.node.announce, self.contact)
-        self.threads = [rescue, repairs, upkeep, ObstacleChores(Publisher())]
+        self.threads = [rescue, repairs, upkeep, ObstacleChores(Publisher()), BrokerWatch(Publisher())]
         self.threads += [ShardChores(other) for other in shards.others()]
         scheduler.node.publishers = [each.publisher for each in (scheduler, scheduler.admitter, *self.threads)]
         for thread in self.threads:

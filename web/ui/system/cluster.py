@@ -6,7 +6,7 @@ from urllib.parse import urlsplit
 
 import flask
 
-from app import db, forecast, messages, queries, settings, shards
+from app import db, forecast, queries, settings, shards
 from app.broker import celery_app
 from app.monitoring import nodes
 from app.queries import Cluster
@@ -43,7 +43,7 @@ def cluster() -> flask.Response:
         "cluster",
         found=found,
         tiles=_tiles(cluster_, depths, found),
-        paused_tasks=[task for task in cluster_.paused_tasks if task.target != messages.BROKEN_MODULE],
+        paused_tasks=[task for task in cluster_.paused_tasks if task.target not in diagnosis.OWN_PROBLEMS],
         cluster=cluster_,
         draining_runs=draining_runs,
         canaries=canaries,
