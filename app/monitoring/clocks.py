@@ -1,8 +1,10 @@
 """Compares PostgreSQL's clock, which all processes use, with the clocks of the beats and with its own last reading.
 
 If PostgreSQL's clock disagrees with every beat, no task fires. If it has jumped, nothing is deleted for a day.
+A beat on the primary's machine always agrees. So a clock that most machines dispute is reported, but stops no task.
 """
 
+from collections.abc import Sequence
 from datetime import datetime, timedelta
 
 from sqlalchemy import func, select, text, update
@@ -11,7 +13,7 @@ from sqlalchemy.orm import Session
 from app import clock, db, errors
 from app.enums import NodeKind
 from app.models import ClockReading, Node
-from app.monitoring.nodes import MAX_SILENCE
+from app.monitoring import nodes
 
 TOLERANCE = timedelta(minutes=1)
 """PostgreSQL's clock and that of a beat may differ by this much."""
@@ -21,6 +23,8 @@ MIN_JUMP = timedelta(hours=1)
 
 DELETION_PAUSE = timedelta(hours=24)
 """Nothing is deleted for this long after a jump, unless a person confirms the clock."""
+
+DISPUTE_EFFECT = "Tasks fire at the wrong time."
 
 
 def clock_difference(now: datetime) -> timedelta:
@@ -35,7 +39,7 @@ def is_wrong(session: Session, now: datetime) -> bool:
     difference = func.coalesce(Node.details["clock_ahead"].as_float(), 0.0)
     agreeing_beats = select(Node.name).where(
         Node.kind == NodeKind.BEAT,
-        Node.seen_at > now - MAX_SILENCE,
+        Node.seen_at > now - nodes.MAX_SILENCE,
         func.abs(difference) < TOLERANCE.total_seconds(),
     )
     return session.scalars(agreeing_beats.limit(1)).first() is None
@@ -47,12 +51,35 @@ def require_agreement(session: Session, now: datetime) -> None:
         raise errors.WrongClock(describe(now))
 
 
+def majority_difference(beats: Sequence[Node]) -> timedelta | None:
+    """Return by how much PostgreSQL's clock is ahead of the time that most machines share, or None if there is none."""
+    by_host = {nodes.host(beat.name): timedelta(seconds=beat.details.get("clock_ahead", 0)) for beat in beats}
+    for candidate in (timedelta(0), *by_host.values()):
+        votes = sum(abs(difference - candidate) < TOLERANCE for difference in by_host.values())
+        if votes > len(by_host) / 2:
+            return candidate
+    return None
+
+
+def find_dispute(beats: Sequence[Node]) -> str | None:
+    """Describe the difference if the beats of several machines, and of most, agree on another time than PostgreSQL."""
+    difference = majority_difference(beats)
+    if not difference or len({nodes.host(beat.name) for beat in beats}) == 1:
+        return None
+    return f"PostgreSQL's clock is {_in_words(difference)} that of most machines. {DISPUTE_EFFECT}"
+
+
 def describe(now: datetime) -> str:
     """Describe the difference between the clocks for people."""
-    difference = clock_difference(now)
+    return (
+        f"PostgreSQL's clock is {_in_words(clock_difference(now))} that of every beat. No task fires until they agree."
+    )
+
+
+def _in_words(difference: timedelta) -> str:
     direction = "ahead of" if difference > timedelta(0) else "behind"
     length = timedelta(minutes=round(abs(difference) / timedelta(minutes=1)))  # rounded to keep the text the same
-    return f"PostgreSQL's clock is {length} {direction} that of every beat. No task fires until they agree."
+    return f"{length} {direction}"
 
 
 def remaining_pause(session: Session) -> timedelta:

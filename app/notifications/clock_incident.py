@@ -1,4 +1,4 @@
-"""The incident that opens while PostgreSQL's clock disagrees with the clock of every beat.
+"""The incident that opens while PostgreSQL's clock disagrees with the clock of every beat, or of most machines.
 
 The incident belongs to a system task, which is paused for as long as the clocks disagree. So the incident is shown,
 notified and closed like the incident of any other paused task.
@@ -12,28 +12,38 @@ from sqlalchemy.orm import Session
 from sqlalchemy.sql.dml import ReturningUpdate
 
 from app import db
-from app.enums import IncidentKind, TaskState
+from app.enums import IncidentKind, NodeKind, TaskState
 from app.messages import CLOCK
 from app.models import Task
-from app.monitoring import clocks, incidents
+from app.monitoring import clocks, incidents, nodes
 from app.monitoring.incidents import Problem
 from app.tasks.system import system_tasks
 
 
 def update_incident(session: Session, now: datetime) -> bool:
     """Open the incident if the clock is wrong, and close it if the clock is right. Return whether something changed."""
-    if not clocks.is_wrong(session, now):
-        return bool(db.execute(session, _RESUME, {"now": now}).all())
+    if clocks.is_wrong(session, now):
+        return _open(session, now, clocks.describe(now))
+    beats = nodes.present(session, NodeKind.BEAT, now)
+    if dispute := clocks.find_dispute(beats):
+        return _open(session, now, dispute)
+    resume = _RESUME
+    if beats and clocks.majority_difference(beats) is None:
+        # A tie, as while one of three beats restarts, settles no dispute. But it proves that tasks fire again.
+        resume = resume.where(~Task.note.endswith(clocks.DISPUTE_EFFECT))
+    return bool(db.execute(session, resume, {"now": now}).all())
+
+
+def _open(session: Session, now: datetime, reason: str) -> bool:
     system_tasks.register(
         session,
         now,
         CLOCK,
         has_slots=False,
-        description="Paused while PostgreSQL's clock disagrees with the clock of every beat.",
+        description="Paused while PostgreSQL's clock disagrees with the clocks of the beats.",
         target=CLOCK,
         schedule={"type": "now"},
     )
-    reason = clocks.describe(now)
     paused_values = {"state": TaskState.PAUSED, "note": reason, "auto_pause_reason": reason, "updated_at": now}
     paused = session.execute(_update_state(TaskState.COMPLETED).values(paused_values)).all()
     incidents.report(session, IncidentKind.PAUSED, [Problem(task_id=row.id, note=reason) for row in paused])

@@ -11,7 +11,8 @@ from app import db
 from app.access import audit_log
 from app.broker import publisher
 from app.dispatch import firing, publishing
-from app.monitoring import clocks, database_outages, incidents, recovery
+from app.enums import NodeKind
+from app.monitoring import clocks, database_outages, incidents, nodes, recovery
 from app.monitoring.statistics import durations, rollups
 from app.notifications import clock_incident, module_incidents, reminders, sender
 from app.runs import retention
@@ -136,7 +137,8 @@ def watch_clock() -> TurnResult:
         now = db.now(session)
         clocks.record_time(session, now)
         has_changed = clock_incident.update_incident(session, now)
-        restored = 0 if clocks.is_wrong(session, now) else firing.restore_slots(session, now)
+        is_in_doubt = clocks.is_wrong(session, now) or clocks.find_dispute(nodes.present(session, NodeKind.BEAT, now))
+        restored = 0 if is_in_doubt else firing.restore_slots(session, now)
     if restored:
         log.warning("the clock was ahead: restored the next slots of %d tasks", restored)
     return TurnResult(has_changed + restored, more=restored >= firing.BATCH)

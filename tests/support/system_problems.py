@@ -9,7 +9,7 @@ from sqlalchemy import text, update
 from app import db
 from app.db import stalls
 from app.models import Node, Task
-from app.monitoring import snapshots
+from app.monitoring import nodes, snapshots
 
 
 def change_nodes(kind, **values):
@@ -46,6 +46,19 @@ def stalled_commits(system, _task):
         probe.execute(text(f"SELECT {stalls.MARK_PROBE}"))
         system.advance(6)
         yield
+
+
+@contextmanager
+def clock_skew(_system, _task):
+    details = {"role": "standby", "buckets": [], "last_tick_age": 0, "clock_ahead": 300}
+    details["problems"] = {"undeclared_queues": [], "invalid_entries": []}
+    names = ("beat@two", "beat@three")
+    for name in names:
+        nodes.announce(None, "beat", name, timedelta(0), details)
+    yield
+    with db.transaction() as session:
+        for name in names:
+            nodes.remove(session, name)
 
 
 @contextmanager

@@ -145,6 +145,8 @@ def _examine(session: Session, cluster: Cluster) -> list[Problem]:
     found += _of_queues(session, processes, queues, found)
     found += _of_modules(session, processes)
     found += _of_processes(processes)
+    if problems.WRONG_CLOCK not in found and clocks.find_dispute(processes.beats):
+        found.append(problems.CLOCK_SKEW)
     if snapshot := snapshots.find_old(session):
         found.append(problems.old_snapshot(snapshot))
     return found

@@ -29,6 +29,7 @@ class Kind(StrEnum):
     COMMITS_STALLED = "commits_stalled"
     NO_BEAT = "no_beat"
     WRONG_CLOCK = "wrong_clock"
+    CLOCK_SKEW = "clock_skew"
     BROKER_UNAVAILABLE = "broker_unavailable"
     WORKERS_DOWN = "workers_down"
     WORKER_STALLED = "worker_stalled"
@@ -88,6 +89,14 @@ WRONG_CLOCK = Problem(
     part=Part.BEATS,
     label="Wrong clock",
     is_outage=True,
+)
+CLOCK_SKEW = Problem(
+    kind=Kind.CLOCK_SKEW,
+    message="PostgreSQL's clock differs from that of most machines, so tasks start at the wrong time.",
+    remedy="Synchronise the primary's machine with a time server.",
+    part=Part.DATABASE,
+    label="Wrong clock",
+    is_warning=True,
 )
 BROKER_UNAVAILABLE = Problem(
     kind=Kind.BROKER_UNAVAILABLE,

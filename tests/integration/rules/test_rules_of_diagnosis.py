@@ -31,6 +31,7 @@ STATES = [
     State("commits_stalled", "problem beats", states.stalled_commits),
     State("no_beat", "problem beats", states.no_beat),
     State("wrong_clock", "problem clock", states.reported("beat", clock_ahead=-3600)),
+    State("clock_skew", "warning database", states.clock_skew, stops_task=False),
     State("broker_unavailable", "problem broker", states.no_broker, stops_task=False),
     State("workers_down", "problem queues", states.no_workers),
     State("workers_down", "problem queues", states.reported("worker", draining=True)),

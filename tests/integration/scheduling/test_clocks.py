@@ -30,6 +30,7 @@ def jump(set_clock):
 def announce(ahead, name="celerybeat-b@h"):
     """Announce another beat, whose clock differs from PostgreSQL's by `ahead`."""
     details = {"role": "standby", "buckets": [], "last_tick_age": 0, "clock_ahead": ahead.total_seconds()}
+    details["problems"] = {"undeclared_queues": [], "invalid_entries": []}
     with db.statement() as session:
         nodes.announce(session, NodeKind.BEAT, name, timedelta(0), details)
 
@@ -69,6 +70,41 @@ def test_a_wrong_clock_causes_an_incident_until_it_is_right_again(database, jump
     assert upkeep.watch_clock().work == 1
     with db.transaction() as session:
         assert session.scalars(select(Task.state)).all() == ["completed"]
+
+
+def clock_notes():
+    upkeep.watch_clock()
+    with db.transaction() as session:
+        return session.scalars(select(Task.note).where(Task.state == "paused")).all()
+
+
+@pytest.mark.parametrize(
+    ("minutes", "is_noticed"),
+    [
+        ({"a@one": 0, "b@two": 5, "c@three": 5}, True),
+        ({"a@one": 0, "b@one": 0, "c@two": -5, "d@three": -5}, True),
+        ({"a@one": 0, "b@two": 0, "c@three": 5}, False),
+        ({"a@one": 0, "b@two": 5}, False),
+        ({"a@one": 0, "b@two": 5, "c@two": 5}, False),
+        ({"a@one": 0, "b@two": 5, "c@three": -5}, False),
+    ],
+)
+def test_postgresql_is_blamed_only_if_most_machines_agree_on_another_time(browser, minutes, is_noticed):
+    for name, ahead in minutes.items():
+        announce(timedelta(minutes=ahead), name)
+    assert bool(clock_notes()) == is_noticed
+    assert ("differs from that of most machines" in browser.get("/cluster").text) == is_noticed
+
+
+def test_the_restart_of_a_beat_does_not_close_the_incident_of_a_disputed_clock(database):
+    for name, minutes in {"a@one": 0, "b@two": 5, "c@three": 5}.items():
+        announce(timedelta(minutes=minutes), name)
+    [note] = clock_notes()
+    assert "0:05:00 ahead of that of most machines" in note
+    db.run_in_transaction(lambda session: nodes.remove(session, "c@three"))
+    assert clock_notes() == [note]
+    announce(timedelta(0), "b@two")
+    assert clock_notes() == []
 
 
 def test_tasks_that_fired_while_all_clocks_were_ahead_continue_when_they_are_right(create, jump):
