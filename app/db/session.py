@@ -57,6 +57,7 @@ class Lock(IntEnum):
     CHAINS = 7_403_210
     NAMES = 7_403_211
     SPLIT = 7_403_212
+    VANISHED_NODES = 7_403_214
 
 
 def transaction(actor: object = None) -> AbstractContextManager[Session]:

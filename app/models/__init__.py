@@ -19,6 +19,7 @@ from app.models.monitoring import Incident as Incident
 from app.models.monitoring import Node as Node
 from app.models.monitoring import Rollup as Rollup
 from app.models.monitoring import StoredForecast as StoredForecast
+from app.models.monitoring import VanishedNode as VanishedNode
 from app.models.monitoring import WriteProbe as WriteProbe
 from app.models.obstacles import StoredOffer as StoredOffer
 from app.models.obstacles import Survey as Survey

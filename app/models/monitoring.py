@@ -12,6 +12,7 @@ from sqlalchemy import (
     text,
     true,
 )
+from sqlalchemy.dialects.postgresql import JSONB
 from sqlalchemy.orm import Mapped, mapped_column
 
 from app import enums
@@ -34,6 +35,20 @@ class Node(Base):
     """
 
     __table_args__ = (one_of("kind", enums.NodeKind),)
+
+
+class VanishedNode(Base):
+    """A beat or a worker that ended without a notice: see `app.monitoring.vanished`."""
+
+    __tablename__ = "vanished_nodes"
+
+    name: Mapped[str] = mapped_column(primary_key=True)
+    kind: Mapped[str]
+    started_at: Mapped[datetime]
+    seen_at: Mapped[datetime]
+    queues: Mapped[list[str]] = mapped_column(JSONB)
+    known_hosts: Mapped[list[str]] = mapped_column(JSONB)
+    """The hosts that already had a process of this kind, or that have replaced another host."""
 
 
 class WriteProbe(Base):

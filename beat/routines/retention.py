@@ -17,7 +17,7 @@ from sqlalchemy.orm import Session
 
 from app import clock, db, errors, shards
 from app.access import idempotency
-from app.monitoring import clocks, incidents, offers
+from app.monitoring import clocks, incidents, offers, vanished
 from app.monitoring.statistics import rollups
 from app.obstacles import survey
 from app.process.routine import Routine
@@ -126,6 +126,7 @@ class RetentionJob(Routine):
             _from_cursor(retention.delete_task_rows, self.deleted_tasks),
             retention.delete_targets,
             offers.delete_old,
+            vanished.delete_old,
             survey.delete_ended,
             retention.delete_keys,
             _by_index(retention.delete_audit_entries),

@@ -211,6 +211,7 @@ BEGIN
             ('punctual_web', 'saved_responses', 'SELECT, INSERT, UPDATE'),
             ('punctual_web', 'clock', 'SELECT, UPDATE (held_for)'),
             ('punctual_web', 'write_probe', 'SELECT'),
+            ('punctual_web', 'vanished_nodes', 'SELECT'),
             ('punctual_web', 'nodes', 'SELECT'),
             ('punctual_web', 'rollups', 'SELECT, INSERT, UPDATE (open, computed_at)'),
             ('punctual_web', 'incidents', 'SELECT, INSERT, UPDATE (run_id, note, cause, occurrences, reopened,'
@@ -253,6 +254,7 @@ BEGIN
             ('punctual_beat', 'clock', 'SELECT, INSERT, UPDATE (seen_at, held_for)'),
             ('punctual_beat', 'signing_key', 'SELECT'),
             ('punctual_beat', 'write_probe', 'SELECT, INSERT, UPDATE'),
+            ('punctual_beat', 'vanished_nodes', 'SELECT, INSERT, UPDATE (known_hosts), DELETE'),
             ('punctual_beat', 'nodes', 'SELECT, INSERT, UPDATE (seen_at, details), DELETE'),
             ('punctual_beat', 'rollups', 'SELECT, INSERT, UPDATE, DELETE'),
             ('punctual_beat', 'incidents', 'SELECT, INSERT, UPDATE, DELETE'),
@@ -295,6 +297,7 @@ BEGIN
             ('punctual_worker', 'durations', 'SELECT'),
             ('punctual_worker', 'signing_key', 'SELECT'),
             ('punctual_worker', 'write_probe', 'SELECT'),
+            ('punctual_worker', 'vanished_nodes', 'INSERT'),
             ('punctual_worker', 'nodes', 'SELECT, INSERT, UPDATE (seen_at, details), DELETE'),
             ('punctual_worker', 'rollups', 'SELECT, INSERT, UPDATE (open, computed_at)'),
             ('punctual_worker', 'incidents', 'SELECT, INSERT, UPDATE (run_id, note, cause, occurrences, reopened,'

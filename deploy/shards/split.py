@@ -152,6 +152,7 @@ def _keep_own(plan: Plan, database: Database, place: Membership) -> int:
             execute(f"DELETE FROM {table} WHERE {is_foreign}")  # noqa: S608 - constants
         deleted = execute(f"DELETE FROM tasks WHERE NOT {links.is_own('id', place)}").rowcount  # noqa: S608
         execute("DELETE FROM nodes")
+        execute("DELETE FROM vanished_nodes")
         if database.kind == Kind.EXISTING:
             # the followers that wait for these outcomes may have moved
             for new in plan.new:

@@ -22,6 +22,7 @@ TABLES = (
     "targets",
     "saved_responses",
     "nodes",
+    "vanished_nodes",
     "rollups",
     "keys",
     "limits",

@@ -30,9 +30,6 @@ BUCKET_GRACE = timedelta(seconds=15)
 START_GRACE = 2 * canary.INTERVAL
 """Time for which a queue is not judged after a start, because its canary and its waiting runs are from before."""
 
-MAX_OVERLAP = timedelta(minutes=2)
-"""A process that falls silent within this time after the start of another one counts as replaced by it."""
-
 MAX_CAUSES = 100
 """Obstacles of tasks that are listed. Each task may have one of its own."""
 
@@ -69,7 +66,7 @@ class _Processes:
         for node in self.rows:
             if node.kind != kind or nodes.is_present(node, self.now):
                 continue
-            is_replaced = last_start > max(node.started_at, node.seen_at - MAX_OVERLAP)
+            is_replaced = last_start > max(node.started_at, node.seen_at - nodes.MAX_OVERLAP)
             if not (is_replaced or node.details.get("draining") or node.details.get("is_starting")):
                 names.append(node.name)
         return names

@@ -37,6 +37,10 @@ ONCE = {"target": "debug.echo", "schedule": {"type": "once", "at": "2090-01-01T0
 LEFT_BEHIND = {
     "heartbeats": ("worker, seen_at", "name, now()"),
     "nodes": ("name, kind, started_at, seen_at, details", "name, 'worker', now(), now(), '{}'"),
+    "vanished_nodes": (
+        "name, kind, started_at, seen_at, queues, known_hosts",
+        "name, 'worker', now(), now(), '[]', '[]'",
+    ),
     "targets": ("name, queue, signature, documentation, last_seen_at", "name, 'default', '()', '', now()"),
     "rollups": ("start, open", "date_trunc('minute', now()), false"),
     "incidents": (

@@ -44,6 +44,7 @@ WITHOUT_ITEMS = {
     "recount_tables": "a fixed number of tables",
     "watch_broker": "changes one incident",
     "watch_reports": "reads one canary",
+    "watch_vanished": "compares a fixed number of processes",
 }
 """The chores that need no scene. Like all others, they get a measured turn after each scene."""
 

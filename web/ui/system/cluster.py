@@ -8,7 +8,7 @@ import flask
 
 from app import db, forecast, queries, settings, shards
 from app.broker import celery_app
-from app.monitoring import nodes
+from app.monitoring import nodes, vanished
 from app.queries import Cluster
 from app.tasks.system import canary, diagnosis
 from app.tasks.system.problems import Kind, Part, Problem
@@ -36,6 +36,7 @@ def cluster() -> flask.Response:
         draining_runs = queries.draining_runs(session, cluster_.workers)
         targets = queries.targets(session)
         found = diagnosis.find(session, cluster_)
+        vanished_nodes = vanished.find(session, cluster_.now)
         outlook = forecast.stored(session)
     depths = celery_app.depths(queue.name for queue in cluster_.queues)  # after the transaction: it calls the broker
     found = diagnosis.with_broker(found, depths)
@@ -45,6 +46,7 @@ def cluster() -> flask.Response:
         tiles=_tiles(cluster_, depths, found),
         paused_tasks=[task for task in cluster_.paused_tasks if task.target not in diagnosis.OWN_PROBLEMS],
         cluster=cluster_,
+        vanished_nodes=vanished_nodes,
         draining_runs=draining_runs,
         canaries=canaries,
         outlook=outlook,
