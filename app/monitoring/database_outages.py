@@ -64,7 +64,7 @@ def is_stalled(session: Session) -> bool:
 
 def last(session: Session) -> Outage | None:
     row = db.execute(session, _LAST, {}).first()
-    return Outage(*row) if row else None
+    return Outage(row.outage_from, row.outage_until) if row else None
 
 
 def recent(session: Session) -> Outage | None:

@@ -1,6 +1,6 @@
-"""The beats and workers that ended without a notice. `nodes.announce` moves their rows to a table of their own.
+"""The beats and workers that ended without a notice. `nodes.announce` moves their rows to `vanished_nodes`.
 
-Only the System page shows them. They are no problem and notify nobody, because spot instances vanish routinely.
+Only the System page shows them. They cause no notification, because spot instances vanish routinely.
 """
 
 from collections.abc import Sequence
@@ -37,7 +37,8 @@ def delete_replaced(session: Session, now: datetime) -> int:
     replaced = []
     claims: dict[tuple[str, str], str] = {}
     for gone in session.scalars(_LATEST).all():
-        if _has_restarted(gone, living) or _claim_new_host(gone, living, claims):
+        is_replaced = _has_restarted(gone, living) or _claim_new_host(gone, living, claims)
+        if is_replaced:
             replaced.append(gone.name)
     if replaced:
         db.execute(session, delete(VanishedNode).where(VanishedNode.name.in_(replaced)), {})

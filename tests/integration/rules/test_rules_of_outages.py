@@ -4,7 +4,7 @@ from contextlib import contextmanager, suppress
 
 import pytest
 from sqlalchemy import text
-from support import receivers
+from support import app_entries, receivers
 
 from app import db, errors
 from beat.chores.contact import DatabaseContact
@@ -94,3 +94,13 @@ def test_silence_counts_only_from_the_end_of_the_outage(system):
     system.run_for(4)
     assert [(run["state"], run["attempt"]) for run in system.runs(task)] == [("running", 1)]
     system.run_until(lambda: system.runs(task)[0]["state"] != "running", within=3)
+
+
+@pytest.mark.thorough
+def test_the_schedule_of_an_app_gets_time_to_report_after_an_outage(system):
+    system.add_app()
+    app_entries.sync(system.client, app_entries.entry("report"))
+    pass_outage(system, 130)
+    system.run_for(9, step=3)
+    assert ("paused", None) not in causes(system)
+    system.run_until(lambda: ("paused", None) in causes(system), within=40, step=3)
