@@ -104,11 +104,11 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
             rescue,
             Repairs(publisher.Publisher(), self.leases.held_buckets, self.admitter.check, rescue.contact),
             Chores(publisher.Publisher(), self.node.announce, rescue.contact),
-            BrokerWatch(publisher.Publisher()),
         ]
-        self.node.publishers = [self.publisher, self.admitter.publisher]
+        broker_watch = BrokerWatch(publisher.Publisher())
+        self.node.publishers = [self.publisher, self.admitter.publisher, broker_watch.publisher]
         self.node.publishers += [thread.publisher for thread in own_chores]
-        self.chore_threads = [*own_chores, ObstacleChores(publisher.Publisher())]
+        self.chore_threads = [*own_chores, broker_watch, ObstacleChores(publisher.Publisher())]
         self.chore_threads += [ShardChores(other) for other in shards.others()]
         self.threads: list[ChoreThread | Routine | Admitter] = [
             *self.chore_threads,
