@@ -38,11 +38,6 @@ class Outage(NamedTuple):
     def cause(self) -> str:
         return causes.outage_cause(self.end - self.start)
 
-    @property
-    def note(self) -> str:
-        """A notification about a single incident shows only its note."""
-        return f"{self.cause}."
-
     def has_delayed(self, slot: datetime | None) -> bool:
         return slot is not None and self.start - MARGIN <= slot <= self.end + MARGIN
 
@@ -92,9 +87,7 @@ def correct_causes(session: Session) -> int:
     )
     ids = session.scalars(wrong.limit(BATCH).with_for_update(skip_locked=True)).all()
     if ids:
-        db.execute(
-            session, update(Incident).where(Incident.id.in_(ids)).values(cause=outage.cause, note=outage.note), {}
-        )
+        db.execute(session, update(Incident).where(Incident.id.in_(ids)).values(cause=outage.cause, note=None), {})
     return len(ids)
 
 

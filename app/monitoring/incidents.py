@@ -88,7 +88,7 @@ def report(session: Session, kind: IncidentKind, problems: Sequence[Problem]) ->
 
 def _with_outage(problem: Problem, outage: database_outages.Outage) -> Problem:
     if outage.has_delayed(problem.last_slot or problem.slot):
-        return replace(problem, cause=outage.cause, note=outage.note)
+        return replace(problem, cause=outage.cause, note=None)  # the note would advise more workers
     return problem
 
 

@@ -342,6 +342,8 @@ def _about_incident(incident: Notice, notice: Notice, site_url: str) -> _Paragra
         facts["times"] = f"{incident['occurrences']:,}"
     if incident["why"]:
         facts["why"] = single_line(redaction.without_secrets(incident["why"]))
+    elif incident["cause"]:
+        facts["why"] = _cause(incident)
     return _Paragraph(f"{name}: {OPENED_TEXTS[_kind(incident)]}", facts, links, _descriptions([incident]))
 
 

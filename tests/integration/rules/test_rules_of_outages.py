@@ -58,7 +58,7 @@ def test_late_and_missed_runs_share_the_outage_as_their_cause(system, configure,
             assert causes(system) == {("missed", "No scheduler was running")}
         system.run_for(21, step=3)
         assert causes(system) == {("late", CAUSE), ("missed", CAUSE)}
-        assert CAUSE in str(sink.posts)
+        assert f"Why: {CAUSE}" in str(sink.posts)
         assert "was running" not in str(sink.posts)
     assert CAUSE in browser.get("/incidents?state=resolved").text
 
