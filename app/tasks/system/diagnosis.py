@@ -154,7 +154,7 @@ def _of_path(session: Session, processes: _Processes) -> list[Problem]:
     if not (processes.beats and processes.workers) and database_outages.is_stalled(session):
         return [problems.COMMITS_STALLED]
     found = [*_of_beats(processes.beats), *_of_workers(processes)]
-    if any(problem.is_outage for problem in found):
+    if problems.BROKER_UNAVAILABLE in found or any(problem.is_outage for problem in found):
         return found
     undeclared = _undeclared_queues(session, processes.beats)
     for queue, reason in undeclared.items():
@@ -202,16 +202,17 @@ def _undeclared_queues(session: Session, beats: Sequence[Node]) -> dict[str, str
 def _of_queues(
     session: Session, processes: _Processes, queues: Sequence[Queue], known: Sequence[Problem]
 ) -> list[Problem]:
-    # without the broker, the workers of apps can neither report nor receive runs
-    cut_off = settings.load().external_queues if problems.BROKER_UNAVAILABLE in known else frozenset()
+    lacks_broker = problems.BROKER_UNAVAILABLE in known
     used = set(nodes.connected_apps(session))
     if processes.accepting:
         used.update(queue.name for queue in queues if queue.waiting)
+    if lacks_broker:  # the workers of apps cannot report
+        used -= settings.load().external_queues
     served = nodes.served_queues(session) if used else set()
-    found = [problems.no_worker(name) for name in sorted(used - served - cut_off)]
-    stopped = {problem.queue for problem in known if problem.is_outage} | cut_off
+    found = [problems.no_worker(name) for name in sorted(used - served)]
+    stopped = {problem.queue for problem in known if problem.is_outage}
     for queue in queues:
-        is_explained = None in stopped or queue.name in stopped
+        is_explained = lacks_broker or None in stopped or queue.name in stopped
         if queue.delay > policies.START_TOLERANCE and processes.have_settled(queue.name) and not is_explained:
             found.append(problems.behind(queue.name))
     return found

@@ -37,3 +37,13 @@ def test_one_beat_without_the_broker_opens_no_incident(system):
             nodes.announce(None, NodeKind.BEAT, "beat@other", timedelta(0), {"lacks_broker": False})
             system.run_for(3, step=3)
     assert system.get("/incidents")["items"] == []
+
+
+@pytest.mark.thorough
+def test_no_queue_is_blamed_during_an_outage(system):
+    system.run_for(6, step=3)
+    system.worker.processes = 0
+    with system.broker.outage():
+        system.create()
+        system.run_for(60, step=3)
+        assert [each["kind"] for each in system.get("/cluster")["obstacles"]] == ["broker_unavailable"]
