@@ -5,6 +5,7 @@
 #
 # The passwords come from the environment: REDIS_PASSWORD, WEB_PASSWORD, BEAT_PASSWORD and WORKER_PASSWORD. While a
 # password is being replaced, the user also accepts WEB_PASSWORD_SECOND, BEAT_PASSWORD_SECOND or WORKER_PASSWORD_SECOND.
+# With Sentinel, set REDIS_REPLICATION_PASSWORD and REDIS_FAILOVER_PASSWORD for the users `replicator` and `sentinel`.
 set -eu
 
 sums() { # any number of passwords, of which some may be empty
@@ -19,5 +20,12 @@ sed -e '/^#/d' \
   -e "s/#BEAT_PASSWORD /$(sums "${BEAT_PASSWORD-}" "${BEAT_PASSWORD_SECOND-}")/" \
   -e "s/#WORKER_PASSWORD /$(sums "${WORKER_PASSWORD-}" "${WORKER_PASSWORD_SECOND-}")/" \
   "$(dirname "$0")/users.acl"
+if [ -n "${REDIS_REPLICATION_PASSWORD-}" ]; then
+  echo "user replicator on $(sums "$REDIS_REPLICATION_PASSWORD")resetchannels +psync +replconf +ping"
+fi
+if [ -n "${REDIS_FAILOVER_PASSWORD-}" ]; then
+  echo "user sentinel on $(sums "$REDIS_FAILOVER_PASSWORD")resetchannels &__sentinel__:hello +ping +info +role" \
+    "+subscribe +publish +multi +exec +slaveof +replicaof +config|rewrite +client|setname +client|kill +script|kill"
+fi
 # This is checked last, because Redis would accept everybody if the file were empty.
 : "${REDIS_PASSWORD:?set it}" "${WEB_PASSWORD:?set it}" "${BEAT_PASSWORD:?set it}" "${WORKER_PASSWORD:?set it}"

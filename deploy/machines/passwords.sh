@@ -1,0 +1,8 @@
+#!/bin/sh
+# Prints new passwords and keys for /etc/punctual/machines.env. They are hexadecimal, so no file or URL must quote them.
+set -eu
+for name in OWNER_PASSWORD WEB_PASSWORD BEAT_PASSWORD WORKER_PASSWORD BACKUP_PASSWORD FLOWER_BROKER_PASSWORD \
+  POSTGRES_PASSWORD POSTGRES_REPLICATION_PASSWORD RABBITMQ_PASSWORD ERLANG_COOKIE SESSION_KEY ADMIN_KEY \
+  REDIS_PASSWORD REDIS_REPLICATION_PASSWORD REDIS_FAILOVER_PASSWORD SENTINEL_LOOKUP_PASSWORD; do
+  echo "$name=$(od -An -N24 -tx1 /dev/urandom | tr -d ' \n')"
+done
