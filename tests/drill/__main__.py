@@ -13,6 +13,7 @@ from manual.measured import store
 from deploy.local.supervisor import StartError, interrupts
 from drill import previous_release, report, runner, scenarios, servers, stack
 from drill.faults import Fault
+from drill.machines import command as machines
 from drill.runner import Plan, Result
 
 INTERRUPTED = 130
@@ -20,6 +21,8 @@ INTERRUPTED = 130
 
 def main() -> int:
     """Run the drill. Return 1 if a bound was exceeded, 130 if it was interrupted."""
+    if "--machines" in sys.argv:
+        return machines.main()
     parser = _parser()
     options = parser.parse_args()
     if options.save and (options.soak or options.broker != "rabbitmq"):
@@ -48,6 +51,7 @@ def _parser() -> argparse.ArgumentParser:
         prog="script/drill", description="Inject faults into a stack and check every slot."
     )
     parser.add_argument("--full", action="store_true", help="run all faults, which takes about three hours")
+    parser.add_argument("--machines", action="store_true", help="lose one of three machines; it has its own --help")
     parser.add_argument("--hits", type=int, metavar="N", help="with --full, inject each variant of a fault N times")
     parser.add_argument("--soak", type=int, metavar="MINUTES", help="run one load with a fault each minute")
     parser.add_argument("--only", nargs="+", metavar="NAME", help="run the faults whose names start with these words")

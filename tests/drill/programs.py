@@ -1,10 +1,11 @@
-"""Fetches programs for tests from conda-forge and Debian. They are only unpacked, so no system service starts."""
+"""Fetches programs for tests from conda-forge, Debian and PyPI. No system service is installed."""
 
 import fcntl
 import os
 import shlex
 import shutil
 import subprocess
+import sys
 import time
 from collections.abc import Callable
 from functools import partial
@@ -29,6 +30,11 @@ def debian(package: str, suite: str | None = None) -> Path:
     return _fetched(f"{package}-{suite or 'system'}", partial(_unpack, package, suite))
 
 
+def pypi(name: str, *requirements: str) -> Path:
+    """Return the folder with the programs of a virtual environment. May raise StartError."""
+    return _fetched(name, partial(_install, requirements)) / "bin"
+
+
 def _fetched(name: str, fetch: Callable[[Path], None]) -> Path:
     prefix = packages.folder() / "tests" / name
     prefix.parent.mkdir(parents=True, exist_ok=True)
@@ -44,6 +50,13 @@ def _fetched(name: str, fetch: Callable[[Path], None]) -> Path:
 def _create(package: str, prefix: Path) -> None:
     program = shutil.which("mamba") or shutil.which("conda") or "micromamba"
     _run(program, "create", "--yes", "--prefix", prefix, "--override-channels", "--channel", "conda-forge", package)
+
+
+def _install(requirements: tuple[str, ...], prefix: Path) -> None:
+    # other accounts can run the system's Python, but none in a home folder
+    python = shutil.which("python3", path=os.defpath) or sys.executable
+    _run(python, "-m", "venv", prefix)
+    _run(prefix / "bin/pip", "install", *requirements)
 
 
 def _unpack(package: str, suite: str | None, root: Path) -> None:

@@ -1,7 +1,7 @@
 """The recorder: an HTTP server outside the tested system, which every run calls.
 
-`python -m drill.recorder FILE PORT` appends one JSON line for each start: the arrival by the recorder's own clock, the
-run's id from the header Idempotency-Key, and `task` from the body. It answers after it has written the line.
+`python -m drill.recorder FILE PORT HOST` appends one JSON line for each start: the arrival by the recorder's own clock,
+the run's id from the header Idempotency-Key, and `task` from the body. It answers after it has written the line.
 
 A call of `/60` is answered after 60 seconds. A second line records its end: the answer, or the closed connection.
 """
@@ -44,6 +44,8 @@ class Start:
     """Whether the caller closed the connection before the answer."""
     is_outdated: bool = False
     """Whether its arguments had been replaced."""
+    source: str = ""
+    """The caller's IP address."""
 
     @property
     def end(self) -> datetime:
@@ -85,15 +87,16 @@ def read(path: Path) -> list[Start]:
             seconds=(record.get("end", at) or now) - at,
             is_interrupted=record.get("is_interrupted", False),
             is_outdated=record.get("is_outdated", False),
+            source=record.get("source", ""),
         )
         for (at, run), record in newest.items()
     ]
 
 
 @contextlib.contextmanager
-def running(path: Path, port: int = 0) -> Iterator[RunningRecorder]:
+def running(path: Path, port: int = 0, host: str = "127.0.0.1") -> Iterator[RunningRecorder]:
     """Run a recorder that appends to `path`. Port 0 chooses a free one."""
-    command = [sys.executable, "-m", "drill.recorder", str(path.absolute()), str(port)]
+    command = [sys.executable, "-m", "drill.recorder", str(path.absolute()), str(port), host]
     # in its own session, so that it gets no signals for the tested system
     process = subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, start_new_session=True)
     try:
@@ -128,6 +131,7 @@ class _Sink:
     async def answer(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Answer the requests of one connection until the client closes it."""
         ended = (asyncio.IncompleteReadError, asyncio.LimitOverrunError, ConnectionError, asyncio.CancelledError)
+        source, *_ = writer.get_extra_info("peername") or [""]
         with contextlib.suppress(*ended):
             while True:
                 head = await reader.readuntil(b"\r\n\r\n")
@@ -135,10 +139,10 @@ class _Sink:
                 headers = _headers(head)
                 body = await reader.readexactly(int(headers.get("content-length", "0")))
                 delay = _delay(head)
-                written = self._write(at, headers, body, end=None if delay else at)
+                written = self._write(at, source, headers, body, end=None if delay else at)
                 if written and delay:
                     is_closed = await self._wait(reader, delay)
-                    self._write(at, headers, body, end=time.time(), is_interrupted=is_closed)
+                    self._write(at, source, headers, body, end=time.time(), is_interrupted=is_closed)
                 writer.write(OK_RESPONSE if written else BAD_REQUEST_RESPONSE)
                 await writer.drain()
                 if not written:
@@ -153,11 +157,11 @@ class _Sink:
         await asyncio.gather(closing, return_exceptions=True)
         return is_closed
 
-    def _write(self, at: float, headers: dict[str, str], body: bytes, **ending: float | None) -> bool:
+    def _write(self, at: float, source: str, headers: dict[str, str], body: bytes, **ending: float | None) -> bool:
         """Write a start. Return False for an invalid request, which is not written."""
         try:
             fields = json.loads(body)
-            start = {"at": at, "run": headers["idempotency-key"], "task": str(fields["task"])}
+            start = {"at": at, "run": headers["idempotency-key"], "task": str(fields["task"]), "source": source}
         except (KeyError, TypeError, ValueError):
             return False
         if fields.get("is_outdated"):
@@ -190,7 +194,7 @@ def _headers(head: bytes) -> dict[str, str]:
     return {name.strip().lower(): value.strip() for name, _, value in pairs}
 
 
-async def _serve(path: Path, port: int) -> None:
+async def _serve(path: Path, port: int, host: str) -> None:
     sink = _Sink(path)
     stopping = asyncio.Event()
     loop = asyncio.get_running_loop()
@@ -198,9 +202,9 @@ async def _serve(path: Path, port: int) -> None:
         loop.add_signal_handler(number, stopping.set)
     loop.add_signal_handler(signal.SIGUSR1, lambda: sink.no_delays.cancel())  # noqa: PLW0108 - it may be replaced
     loop.add_signal_handler(signal.SIGUSR2, sink.answer_waiting)
-    server = await asyncio.start_server(sink.answer, "127.0.0.1", port, backlog=1024)
+    server = await asyncio.start_server(sink.answer, host, port, backlog=1024)
     syncing = asyncio.create_task(sink.sync())
-    print(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/", flush=True)
+    print(f"http://{host}:{server.sockets[0].getsockname()[1]}/", flush=True)
     await stopping.wait()
     server.close()
     syncing.cancel()
@@ -208,4 +212,4 @@ async def _serve(path: Path, port: int) -> None:
 
 
 if __name__ == "__main__":
-    asyncio.run(_serve(Path(sys.argv[1]), int(sys.argv[2])))
+    asyncio.run(_serve(Path(sys.argv[1]), int(sys.argv[2]), sys.argv[3]))

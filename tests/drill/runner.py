@@ -267,27 +267,7 @@ def _await_burst(context: DrillContext) -> None:
 def _check_slots(context: DrillContext, fault: Fault, result: Result, promise: float) -> Verdict:
     """Check the slots up to now, when all have ended or after TIMEOUT_SECONDS."""
     current, workload = context.stack, context.workload
-    context.recorder.stop_delaying()
-    checked_until = _now()
-    slots = expected_slots.slots(workload.history, checked_until)
-    required = {
-        (slot.task, slot.at) for slot in slots if slot.requirement == Requirement.MUST and slot.cancelled_at is None
-    }
-    while True:
-        rows = run_records.read_shards(current.record_urls, workload.prefix)
-        due = {(slot.task, slot.at) for slot in followers.slots(workload.history, rows) if slot.at <= checked_until}
-        open_slots = _open(rows, required | due, checked_until)
-        if not open_slots or _now() > checked_until + timedelta(seconds=TIMEOUT_SECONDS):
-            break
-        time.sleep(POLL_INTERVAL)
-    result.waited_for = open_slots
-    # By then, slots due before `checked_until` have ended or are late. It precedes the reading of the starts, because a
-    # run that starts during the reading would count as lost.
-    until = max(_now(), checked_until + timedelta(seconds=promise))
-    result.starts = context.recorder.starts()
-    # read after the starts, so that each start finds the row that was claimed before it
-    result.rows = run_records.read_shards(current.record_urls, workload.prefix)
-    result.calls = workload.history.calls
+    until = collect(result, workload, context.recorder, current.record_urls, promise)
     if current.shards > 1:
         _note_spared(fault, workload, result)
     # expect slots further ahead than any row can be, because a row without a slot is a violation
@@ -302,6 +282,38 @@ def _check_slots(context: DrillContext, fault: Fault, result: Result, promise: f
         bound=promise,
         until=until,
     )
+
+
+def collect(
+    result: Result,
+    workload: Workload,
+    start_recorder: recorder.RunningRecorder,
+    record_urls: Sequence[str],
+    promise: float,
+) -> datetime:
+    """Wait for the runs that are due, and add all records to the result. Return the checker's `until`."""
+    start_recorder.stop_delaying()
+    checked_until = _now()
+    slots = expected_slots.slots(workload.history, checked_until)
+    required = {
+        (slot.task, slot.at) for slot in slots if slot.requirement == Requirement.MUST and slot.cancelled_at is None
+    }
+    while True:
+        rows = run_records.read_shards(record_urls, workload.prefix)
+        due = {(slot.task, slot.at) for slot in followers.slots(workload.history, rows) if slot.at <= checked_until}
+        open_slots = _open(rows, required | due, checked_until)
+        if not open_slots or _now() > checked_until + timedelta(seconds=TIMEOUT_SECONDS):
+            break
+        time.sleep(POLL_INTERVAL)
+    result.waited_for = open_slots
+    # By then, slots due before `checked_until` have ended or are late. It precedes the reading of the starts, because a
+    # run that starts during the reading would count as lost.
+    until = max(_now(), checked_until + timedelta(seconds=promise))
+    result.starts = start_recorder.starts()
+    # read after the starts, so that each start finds the row that was claimed before it
+    result.rows = run_records.read_shards(record_urls, workload.prefix)
+    result.calls = workload.history.calls
+    return until
 
 
 def _note_spared(fault: Fault, workload: Workload, result: Result) -> None:

@@ -10,8 +10,8 @@ from celery import shared_task
 from drill import jobs
 
 
-def call_recorder(self: Any, url: str, body: dict[str, Any]) -> int:
-    return report_start(self.request.id, url, body)
+def call_recorder(self: Any, url: str, body: dict[str, Any], timeout: int = jobs.CALL_TIMEOUT) -> int:
+    return report_start(self.request.id, url, body, timeout)
 
 
 def call_with_memory(self: Any, url: str, body: dict[str, Any]) -> int:
@@ -20,10 +20,10 @@ def call_with_memory(self: Any, url: str, body: dict[str, Any]) -> int:
     return report_start(self.request.id, url, body) + memory.count(b"y")
 
 
-def report_start(run: str, url: str, body: dict[str, Any]) -> int:
+def report_start(run: str, url: str, body: dict[str, Any], timeout: int = jobs.CALL_TIMEOUT) -> int:
     """Report the start to the recorder."""
     parts = urlsplit(url)
-    connection = http.client.HTTPConnection(parts.netloc, timeout=jobs.CALL_TIMEOUT)
+    connection = http.client.HTTPConnection(parts.netloc, timeout=timeout)
     try:
         headers = {"Content-Type": "application/json", "Idempotency-Key": run}
         connection.request("POST", parts.path or "/", json.dumps(body), headers)

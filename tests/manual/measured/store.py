@@ -16,6 +16,7 @@ from manual.markdown import ROOT
 
 BENCH = ROOT / "docs/measurements/bench.json"
 DRILL = ROOT / "docs/measurements/drill.json"
+MACHINES = ROOT / "docs/measurements/machines.json"
 
 CPU_INFO = Path("/proc/cpuinfo")
 
