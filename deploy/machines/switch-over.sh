@@ -10,14 +10,14 @@ case $NAME in
   *) next=$NAME_1 ;;
 esac
 
-primary=$(on_primary --command "SELECT host(inet_server_addr())")
+primary=$(primary_address)
 if [ "$primary" = "$ADDRESS" ]; then
   patronictl --config-file /etc/patroni/config.yml switchover --leader "$NAME" --candidate "$next" --force
 fi
 
 # patronictl exits with 0 even if the switchover has failed, and may return before the new primary accepts writes
 for _ in $(seq 30); do
-  if primary=$(on_primary --command "SELECT host(inet_server_addr())" 2>/dev/null) && [ "$primary" != "$ADDRESS" ]; then
+  if primary=$(primary_address 2>/dev/null) && [ "$primary" != "$ADDRESS" ]; then
     echo "The primary is at $primary."
     exit 0
   fi

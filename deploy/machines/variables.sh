@@ -17,7 +17,16 @@ case $NAME in
 esac
 set +a
 
-on_primary() { # the arguments of psql
-  PGHOST=$NAME_1,$NAME_2,$NAME_3 PGTARGETSESSIONATTRS=read-write PGCONNECT_TIMEOUT=3 PGPASSWORD=$POSTGRES_PASSWORD \
+as_superuser() { # the arguments of psql
+  PGTARGETSESSIONATTRS=read-write PGCONNECT_TIMEOUT=3 PGPASSWORD=$POSTGRES_PASSWORD \
     psql --no-psqlrc --quiet --tuples-only --no-align --username postgres "$@"
+}
+
+primary_address() {
+  as_superuser --host "$NAME_1,$NAME_2,$NAME_3" --command "SELECT host(inet_server_addr())"
+}
+
+# psql would not try the next host if a standby still lacked a new database
+on_primary() { # the arguments of psql
+  primary=$(primary_address) && as_superuser --host "$primary" "$@"
 }
