@@ -21,11 +21,11 @@ FENCE = re.compile(r"^ *```(\w*)\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
 PARSERS = {
     "backup": "deploy/backup.py",
     "bench": "tests/bench/__main__.py",
-    "drill": "tests/drill/__main__.py",
+    "drill": "tests/drill/__main__.py tests/drill/machines/command.py",
     "restore": "deploy/restore.py",
     "server": "deploy/local_server.py",
 }
-"""The file that declares the options of each script."""
+"""The files that declare the options of each script."""
 
 EXTERNAL = {
     *("HTTPS_PROXY", "REQUESTS_CA_BUNDLE", "CELERY_BROKER_CONNECTION_MAX_RETRIES", "realm_access.roles"),
@@ -169,7 +169,8 @@ def unknown_arguments(program, words):
                 return [name]
         options = [option for each in command.params for option in (*each.opts, *each.secondary_opts)]
     elif program in PARSERS:
-        options = re.findall(r'add_argument\(\s*"(--[\w-]+)"', sources()[Path(PARSERS[program])])
+        source = "".join(sources()[Path(name)] for name in PARSERS[program].split())
+        options = re.findall(r'add_argument\(\s*"(--[\w-]+)"', source)
     else:
         return []  # the arguments go to pytest, Celery or gunicorn
     words = words[: words.index("--")] if "--" in words else words  # the rest belongs to another program

@@ -7,7 +7,7 @@ import re
 
 from manual import markdown
 from manual.markdown import ROOT
-from manual.measured import costs, faults, performance, sizes
+from manual.measured import costs, faults, machines, performance, sizes
 from manual.measured.lookup import Lookup
 
 PART = re.compile(r"^(<!-- measured: (?P<name>[^\n]+) -->)\n.*?^(<!-- end -->)$", re.MULTILINE | re.DOTALL)
@@ -18,6 +18,7 @@ PAGES = (
     ROOT / "docs/explanation/reliability.md",
     ROOT / "docs/guides/operating/scaling.md",
     ROOT / "docs/guides/operating/shards.md",
+    ROOT / "docs/guides/operating/three-machines.md",
 )
 
 BENCHMARK_PARTS = {
@@ -30,7 +31,7 @@ BENCHMARK_PARTS = {
     "split": sizes.split,
 }
 
-DRILL_PARTS = {"faults": faults.table, "costs of faults": faults.costs}
+DRILL_PARTS = {"faults": faults.table, "costs of faults": faults.costs, "machines": machines.table}
 
 
 def render(path):
