@@ -26,6 +26,8 @@ bootstrap:
         # the roles of deploy/permissions/postgresql.sql may open 193, and more while a password is being replaced
         max_connections: 300
         wal_keep_size: 1GB
+        # after a partition, an abandoned connection attempt delays the restart of the old primary this long
+        authentication_timeout: 10s
 
 postgresql:
   listen: "${ADDRESS}:5432"
