@@ -75,7 +75,7 @@ def test_the_manual_shows_the_latest_trials_and_their_missed_bounds(monkeypatch,
 
 
 def test_the_guide_recommends_the_settings_of_the_drills_app():
-    setting = re.compile(r"^app\.conf\..*", re.MULTILINE)
+    setting = re.compile(r"^(?:app\.conf\.|keepalive = ).*", re.MULTILINE)
     app = ROOT / "tests/drill/machines/connected_app.py"
     assert setting.findall(GUIDE.read_text()) == setting.findall(app.read_text())
 

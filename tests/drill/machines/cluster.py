@@ -38,6 +38,8 @@ ERRORS = (
 PACKAGES = "curl iproute2 nftables postgresql rabbitmq-server redis-server util-linux"
 APP_TARGETS = f"shop.*@{jobs.APP_QUEUE}"
 PROBE_QUEUE = "probe"
+DELAY_QUEUES = 28
+"""The queues that Celery declares for the connected app. Their elections would slow down later trials."""
 
 # It returns the queues that another node leads or holds. Exclusive queues follow their connections.
 LEAD_RABBITMQ = """
@@ -129,6 +131,9 @@ class Cluster:
             for queue in (PROBE_QUEUE, jobs.APP_QUEUE, "default", "default.async", "punctual", "punctual.deferred"):
                 with suppress(amqp.NotFound):
                     connection.channel().queue_purge(queue)
+            channel = connection.channel()
+            for level in range(DELAY_QUEUES):
+                channel.queue_delete(f"celery_delayed_{level}")
         for machine in self.machines:
             machine.write("/etc/punctual/settings.env", _env_file(settings))
 

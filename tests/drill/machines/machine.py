@@ -117,9 +117,10 @@ class Machine:
             settings = f"set -a; . /etc/punctual/settings.env; . /etc/punctual/{kind}-1.env"
             self._start(kind, f"{settings}; exec {commands[kind]}", logs)
 
-    def start_app(self, broker_url: str, logs: Path) -> None:
+    def start_app(self, broker_url: str, local_url: str, logs: Path) -> None:
         command = APP.replace("drill.connected_app", "drill.machines.connected_app").replace("$$", "shop@%h")
-        self._start("app", f"export BROKER_URL='{broker_url}'; exec {command} -c {APP_PROCESSES}", logs)
+        settings = f"export BROKER_URL='{broker_url}' LOCAL_BROKER_URL='{local_url}'"
+        self._start("app", f"{settings}; exec {command} -c {APP_PROCESSES}", logs)
 
     def send_signal(self, name: str, number: signal.Signals) -> None:
         os.kill(_child(self.processes[name]), number)

@@ -89,7 +89,7 @@ def details(trial: Trial) -> Iterator[str]:
         yield f"the lost machine's connections to the primary: {counts}"
     yield f"{len(seen.notifications)} notifications"
     for at, event in seen.notifications:
-        causes = {str(incident.get("cause")) for incident in event["data"].get("incidents", [])}
+        causes = {str(incident["cause"] or incident["why"]) for incident in event["data"].get("incidents", [])}
         yield f"  {_since(trial, at)} {event['type']}: {event['text'].splitlines()[0]} {sorted(causes)}"
     yield from (message for message in verdict.violations if not message.startswith(checker.Violation.INTERRUPTED))
 

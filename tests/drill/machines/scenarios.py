@@ -76,7 +76,7 @@ def _boot(trial: Trial, machine: Machine) -> None:
 
 
 def _hold(trial: Trial) -> None:
-    """Let the fault last, and record the operator's view at its end."""
+    """Let the fault last, and then record the operator's view."""
     seen = trial.seen
     end = time.monotonic() + trial.scenario.hold
     query = f"SELECT FROM pg_stat_activity WHERE usename ~ '^punctual' AND client_addr = '{seen.cut_off}'"

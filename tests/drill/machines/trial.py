@@ -96,7 +96,8 @@ class Trial:
     def start_processes(self, machine: Machine) -> None:
         machine.start_punctual(self.logs)
         if self.scenario.has_app:
-            machine.start_app(self.cluster.broker_url(*self.cluster.machines), self.logs)
+            all_nodes = self.cluster.broker_url(*self.cluster.machines)
+            machine.start_app(all_nodes, self.cluster.broker_url(machine), self.logs)
 
     def start_long_jobs(self, machines: Sequence[Machine]) -> None:
         """Add long jobs until each of the machines executes one."""
@@ -133,6 +134,8 @@ class Trial:
         target = "shop.call" if self.scenario.has_app else "drill.call"
         with cluster.api(cluster.survivors[0]) as api:
             wait_for(target, lambda: target in api.get("/targets").text)
+        for log in self.logs.glob("*-app.log"):
+            wait_for(log.stem, lambda log=log: " ready." in log.read_text())
 
     def _start_load(self, exit_stack: ExitStack) -> None:
         cluster, survivor = self.cluster, self.cluster.survivors[0]
