@@ -5,6 +5,7 @@ Celery waits 2, 4, 6 … 30 s between attempts to connect. Methods run on the br
 
 import logging
 import time
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
@@ -64,22 +65,26 @@ class QueueConsumer(SplitConsumer):
         self.prefetched_processes: int | None = None
 
     def connect(self) -> Any:
-        """Connect, and consume all available queues even if other queues are unavailable.
-
-        A queue may exist with other arguments, or be on a cluster node that is down.
-        """
         if not self.has_declared:
-            celery_app.declare_queues()
+            self._retry(celery_app.declare_queues)
             self.has_declared = True
+        self._retry(self._select_queues)
         conn = super().connect()
-        queues = self.app.amqp.queues
-        for name in {*queues.consume_from} | self.unavailable:
-            if self.can_consume(conn, name):
-                queues.select_add(queues[name])
-            else:
-                queues.deselect(name)
         self._schedule_retry()
         return conn
+
+    def _select_queues(self) -> None:
+        """Choose all available queues. Others may exist with other arguments, or be on a cluster node that is down.
+
+        This connection has short timeouts, because RabbitMQ leaves a declaration unanswered during its failover.
+        """
+        queues = self.app.amqp.queues
+        with celery_app.open_connection() as conn:
+            for name in {*queues.consume_from} | self.unavailable:
+                if self.can_consume(conn, name):
+                    queues.select_add(queues[name])
+                else:
+                    queues.deselect(name)
 
     def retry_unavailable_queues(self) -> None:
         """Consume the queues that have become available."""
@@ -114,7 +119,7 @@ class QueueConsumer(SplitConsumer):
     def refusal(conn: Any, name: str) -> Exception | None:
         """Declare a queue, on a separate channel because a refusal closes it. Return why it cannot be consumed."""
         try:
-            with conn.channel() as channel:
+            with celery_app.channel_of(conn) as channel:
                 celery_app.queue(name)(channel).declare()
         except conn.channel_errors as exc:
             return exc  # type: ignore[no-any-return]
@@ -144,11 +149,16 @@ class QueueConsumer(SplitConsumer):
             self.async_runs.follow(self)
 
     def ensure_connected(self, conn: Any) -> Any:
+        self._retry(partial(celery_app.connect, conn))
+        return conn
+
+    def _retry(self, call: Callable[[], object]) -> None:
+        """Repeat a call until the broker answers it, or the worker stops."""
         is_unavailable = False
         while True:
             maybe_shutdown()
             try:
-                celery_app.connect(conn)
+                call()
                 break
             except (OperationalError, *self.broker_errors) as exc:
                 if not is_unavailable:
@@ -158,7 +168,6 @@ class QueueConsumer(SplitConsumer):
         self.first_connection_attempt = False
         if is_unavailable:
             log.info("broker available again")
-        return conn
 
     def set_own_prefetch(self, processes: int) -> None:
         """Fetch messages for this number of processes from now on. Called on the main thread."""
