@@ -119,7 +119,7 @@ class Machine:
 
     def start_app(self, broker_url: str, local_url: str, logs: Path) -> None:
         command = APP.replace("drill.connected_app", "drill.machines.connected_app").replace("$$", "shop@%h")
-        settings = f"export BROKER_URL='{broker_url}' LOCAL_BROKER_URL='{local_url}'"
+        settings = f"export BROKER_NODES='{broker_url}' BROKER_URL='{local_url}'"
         self._start("app", f"{settings}; exec {command} -c {APP_PROCESSES}", logs)
 
     def send_signal(self, name: str, number: signal.Signals) -> None:
