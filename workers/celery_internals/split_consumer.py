@@ -166,15 +166,15 @@ class SplitConsumer(Consumer):  # type: ignore[misc]
             self.exit_reason = exc
             main_steps.wake()
         self.closed.wait()
-        self.stop_consuming()
+        _attempt(self.stop_consuming)
         self._call_steps()
-        super().stop()
+        _attempt(super().stop)
         while not self.has_pool_ended:  # ordinary calls are acknowledged after their end
             broker_steps.wait(POLL_INTERVAL)
             self._call_steps()
             self.hub.fire_timers()
         self._call_steps()
-        super().shutdown()
+        _attempt(super().shutdown)
 
     def _consume(self) -> None:
         """Consume until the worker stops. After a lost connection, kombu raises errors that Celery does not expect."""
@@ -182,7 +182,7 @@ class SplitConsumer(Consumer):  # type: ignore[misc]
             try:
                 super().start()
             except Exception as exc:
-                if not self.has_connected:  # a faulty extension must fail the start
+                if not self.has_begun:  # a faulty extension must fail the start
                     raise
                 log.exception("the consumer has failed, reconnecting; runs continue")
                 self.on_connection_error_after_connected(exc)
@@ -207,13 +207,8 @@ class SplitConsumer(Consumer):  # type: ignore[misc]
 
     def _call_steps(self) -> None:
         """Call all steps, even if one fails. The event loop notices a lost connection by itself."""
-        while True:
-            try:
-                broker_steps.call_all()
-            except Exception as exc:  # noqa: BLE001 - each transport raises other errors
-                log.warning("a call of the broker has failed: %r", exc)
-            else:
-                return
+        while not _attempt(broker_steps.call_all):
+            pass
 
     def stop_consuming(self) -> None:
         """Receive no further message. The rejected ones return to the broker after this."""
@@ -267,3 +262,13 @@ class SplitConsumer(Consumer):  # type: ignore[misc]
         # After an error during the connect, Celery leaves the old sockets in the loop. They would end the next try too.
         with contextlib.suppress(Exception):
             self.hub.reset()
+
+
+def _attempt(call: Callable[[], object]) -> bool:
+    """Return whether a call of the broker has succeeded. Log its error, because the next calls must follow anyway."""
+    try:
+        call()
+    except Exception as exc:  # noqa: BLE001 - each transport raises other errors
+        log.warning("a call of the broker has failed: %r", exc)
+        return False
+    return True
