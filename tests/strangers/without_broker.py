@@ -1,6 +1,7 @@
 """Targets of each executor, and extensions of Celery that use the broker."""
 
 import os
+import signal
 import sys
 import threading
 import time
@@ -38,6 +39,7 @@ class Pause(bootsteps.StartStopStep):
     requires = ("celery.worker.consumer:Connection",)
 
     def start(self, _consumer):
+        signal.signal(signal.SIGWINCH, signal.SIG_IGN)  # works only on the main thread
         path = Path(os.environ["PAUSE"])
         if path.exists():
             path.write_text("connected")

@@ -109,6 +109,9 @@ class SplitConsumer(Consumer):  # type: ignore[misc]
         backend = self.app.backend  # each thread has its own
         for name in BACKEND_METHODS:
             setattr(backend, name, broker_steps.divert(getattr(backend, name)))
+        for step in self.steps:
+            if not type(step).__module__.startswith(("celery.", "workers.")):  # a user's step may set signal handlers
+                step.start = partial(self.ask_main_thread, step.start)
         self.update_strategies()  # its imports must not happen on the broker thread, during a fork
         self.main_hub.add_reader(main_steps.reader, main_steps.call_all)
         self.controller.register_with_event_loop(self.main_hub)
