@@ -154,19 +154,19 @@ class QueueConsumer(SplitConsumer):
 
     def _retry(self, call: Callable[[], object]) -> None:
         """Repeat a call until the broker answers it, or the worker stops."""
-        is_unavailable = False
+        reasons: set[type[Exception]] = set()
         while True:
             maybe_shutdown()
             try:
                 call()
                 break
             except (OperationalError, *self.broker_errors) as exc:
-                if not is_unavailable:
+                if type(exc) not in reasons:  # a refused password may follow an outage
                     log.warning("broker unavailable, retrying; runs are taken from PostgreSQL: %s", exc)
-                is_unavailable = True
+                reasons.add(type(exc))
             self.closed.wait(RECONNECT_INTERVAL)
         self.first_connection_attempt = False
-        if is_unavailable:
+        if reasons:
             log.info("broker available again")
 
     def set_own_prefetch(self, processes: int) -> None:
