@@ -38,6 +38,7 @@ def test_containers_that_apply_permissions_get_all_passwords_that_the_files_use(
         word for file in files for word in re.findall(r"\b[A-Z_]+_PASSWORD(?:_SECOND)?\b", permissions(file))
     }
     used_variables.discard("LINK_PASSWORD")  # only for shards, and the Compose files have one PostgreSQL server
+    used_variables -= {"REDIS_REPLICATION_PASSWORD", "REDIS_FAILOVER_PASSWORD"}  # only for Sentinel, and they have none
     environment = service["environment"]
     assert {word: environment[word] for word in used_variables} == {
         word: f"${{{word}:-}}" if word.endswith("_SECOND") else f"${{{word}:?set it in .env}}"
