@@ -38,6 +38,9 @@ export POSTGRES_PROGRAMS
 write root /etc/default/etcd fill etcd.env
 write postgres /etc/patroni/config.yml fill patroni.yml
 install -D -m 644 patroni-unit.conf /etc/systemd/system/patroni.service.d/punctual.conf
+for unit in etcd redis-server redis-sentinel; do
+  install -D -m 644 network-unit.conf "/etc/systemd/system/$unit.service.d/punctual.conf"
+done
 
 write redis /etc/redis/users.acl sh ../permissions/redis.sh
 write redis /etc/redis/sentinel.conf fill sentinel.conf
