@@ -151,7 +151,9 @@ def _examine(session: Session, cluster: Cluster) -> list[Problem]:
 
 def _of_path(session: Session, processes: _Processes) -> list[Problem]:
     """Return the problems on the path of a run, from its beat to the record of its outcome."""
-    if not (processes.beats and processes.workers) and database_outages.is_stalled(session):
+    # a stall silences the processes, but their rows stay, because nothing can delete them
+    have_fallen_silent = bool(processes.rows) and not (processes.beats and processes.workers)
+    if have_fallen_silent and database_outages.is_stalled(session):
         return [problems.COMMITS_STALLED]
     found = [*_of_beats(processes.beats), *_of_workers(processes)]
     if problems.BROKER_UNAVAILABLE in found or any(problem.is_outage for problem in found):
