@@ -29,7 +29,7 @@ from workers.celery_internals.threads import broker_steps, main_steps
 START_TIMEOUT = 2.0
 """Seconds for which a new worker waits for the broker, before it begins to work without it."""
 
-DISCONNECT_TIMEOUT = 2.0
+DISCONNECT_TIMEOUT = 1.5
 """Seconds for which a worker waits until the broker has got the last acknowledgements of a connection."""
 
 RESTART_DELAY = 1.0

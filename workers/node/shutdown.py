@@ -54,10 +54,10 @@ class GracePeriod(threading.Thread):
     def run(self) -> None:
         while (is_alive := pool_internals.is_alive(self.processes) or loops.count > 0) and time.monotonic() < self.end:
             self._wait(POLL_INTERVAL)
-        ended_at = time.monotonic()
         stop_signal.end_grace()
         if not is_alive:
             self._wait(CLEANUP_TIMEOUT)  # the main thread may still read the results of the last runs
+        ended_at = time.monotonic()
         # only runs in pool processes, because `loops.stop` requeues the asynchronous runs
         remaining = requests.in_processes()
         if remaining:
