@@ -178,7 +178,8 @@ class QueueConsumer(SplitConsumer):
     def _change_own_prefetch(self, processes: int) -> None:
         """Keep the part of the prefetch for messages that wait for their ETA."""
         own_prefetch = processes * self.prefetch_multiplier
-        self.qos.value += own_prefetch - self.initial_prefetch_count  # Celery's event loop then calls `set_prefetch`
+        if self.qos is not None:  # a worker may stop before its first connection
+            self.qos.value += own_prefetch - self.initial_prefetch_count  # Celery then calls `set_prefetch`
         self.initial_prefetch_count: int = own_prefetch
 
     def set_prefetch(self, prefetch_count: int) -> None:
