@@ -256,8 +256,16 @@ celery_app = _make_app()
 
 def declare_queues() -> None:
     """Declare the dead-letter queue. It has no consumer that would declare it."""
+    reasons: set[type[Exception]] = set()
+
+    def on_error(exc: Exception, _interval: float) -> None:
+        _refuse_cluster(exc)
+        if type(exc) not in reasons:
+            log.warning("cannot connect to BROKER_URL, retrying: %s", exc)
+        reasons.add(type(exc))
+
     with celery_app.connection_for_write() as connection:
-        connection.ensure_connection(_refuse_cluster, interval_start=0.1, interval_step=0.2, interval_max=1)
+        connection.ensure_connection(on_error, interval_start=0.1, interval_step=0.2, interval_max=1)
         if not is_amqp():
             with contextlib.suppress(*connection.channel_errors):  # some proxies lack the command
                 _refuse_cluster(connection.default_channel.client.execute_command("HELLO"))
@@ -267,7 +275,7 @@ def declare_queues() -> None:
             log.error("cannot declare queue %s, using the existing one: %s", DEAD_LETTERS, exc)  # noqa: TRY400
 
 
-def _refuse_cluster(answer: object, *_: Any) -> None:
+def _refuse_cluster(answer: object) -> None:
     """End the process if the answer to HELLO, or the error for a selected database, comes from a Redis Cluster."""
     if "'cluster'" in str(answer) or "cluster mode" in str(answer):
         sys.exit("punctual: BROKER_URL: a Redis Cluster cannot be the broker. Use RabbitMQ or a single Redis")

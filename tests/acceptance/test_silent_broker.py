@@ -1,5 +1,6 @@
 """Workers need only PostgreSQL: they work on while their broker answers nothing, and use it again afterwards."""
 
+import re
 import signal
 import time
 from datetime import timedelta
@@ -156,3 +157,14 @@ def test_the_broker_thread_imports_nothing_that_a_fork_could_wait_for(stack, lin
     poll((tmp_path / "called").exists, within=WITHIN)
     assert stack.control("stats")
     assert imports.read_text().split() == []
+
+
+def test_a_worker_with_a_wrong_password_logs_the_cause_without_the_password(stack, link):
+    url = re.sub(r"//([^:@/]*)(:[^@]*)?@", r"//\1:not-the-password@", link.env["BROKER_URL"])
+    worker = stack.start("worker", BROKER_URL=url)
+    cause = "BROKER_URL, retrying: invalid username-password|ACCESS_REFUSED"
+    poll(lambda: re.search(cause, worker.container.logs()), within=WITHIN)
+    poll(lambda: "taking runs from PostgreSQL" in worker.container.logs(), within=WITHIN)
+    assert stack.stop("worker") == 0
+    for unwanted in ("not-the-password", " ready.", "AttributeError"):
+        assert unwanted not in worker.container.logs()
