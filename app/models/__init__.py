@@ -16,6 +16,7 @@ from app.models.followers import DueFollower as DueFollower
 from app.models.monitoring import ClockReading as ClockReading
 from app.models.monitoring import Duration as Duration
 from app.models.monitoring import Incident as Incident
+from app.models.monitoring import Machine as Machine
 from app.models.monitoring import Node as Node
 from app.models.monitoring import Rollup as Rollup
 from app.models.monitoring import StoredForecast as StoredForecast

@@ -9,6 +9,7 @@ from sqlalchemy import (
     Index,
     LargeBinary,
     SmallInteger,
+    false,
     text,
     true,
 )
@@ -49,6 +50,19 @@ class VanishedNode(Base):
     queues: Mapped[list[str]] = mapped_column(JSONB)
     known_hosts: Mapped[list[str]] = mapped_column(JSONB)
     """The hosts that already had a process of this kind, or that have replaced another host."""
+
+
+class Machine(Base):
+    """A machine that has joined `punctual server`: see `app.monitoring.machines`."""
+
+    __tablename__ = "machines"
+
+    name: Mapped[str] = mapped_column(primary_key=True)
+    """The host in the node names of its workers."""
+    is_removed: Mapped[bool] = mapped_column(server_default=false())
+    seen_at: Mapped[datetime | None]
+    release: Mapped[str | None]
+    queues: Mapped[list[str]] = mapped_column(JSONB, server_default="[]")
 
 
 class WriteProbe(Base):

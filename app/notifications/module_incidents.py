@@ -6,15 +6,13 @@ from sqlalchemy import exists, literal_column
 from sqlalchemy.orm import Session
 
 from app import shards
-from app.enums import IncidentKind
 from app.messages import BROKEN_MODULE
-from app.models import Incident, Node
+from app.models import Node
 from app.monitoring import nodes
 from app.tasks.system import problem_tasks
 
 _HAS_BROKEN_MODULE = exists().where(Node.details.has_key(literal_column("'broken_modules'")))
-_HAS_INCIDENT = exists().where(Incident.closed_at.is_(None), Incident.kind == IncidentKind.PAUSED)
-NEEDS_UPDATE = _HAS_BROKEN_MODULE | _HAS_INCIDENT
+NEEDS_UPDATE = _HAS_BROKEN_MODULE | problem_tasks.MAY_HAVE_INCIDENT
 
 
 def update_incidents(session: Session, now: datetime) -> int:

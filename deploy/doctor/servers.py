@@ -36,6 +36,7 @@ FAILING_KINDS: dict[str, str] = {
     Kind.WRONG_CLOCK: "clock",
     Kind.BROKER_UNAVAILABLE: "broker",
     Kind.WORKER_STALLED: "workers",
+    Kind.MACHINE_ABSENT: "machines",
     Kind.WORKERS_DOWN: "queues",
     ObstacleKind.NO_WORKER: "queues",
     Kind.QUEUE_STUCK: "queues",

@@ -23,6 +23,7 @@ TABLES = (
     "saved_responses",
     "nodes",
     "vanished_nodes",
+    "machines",
     "rollups",
     "keys",
     "limits",

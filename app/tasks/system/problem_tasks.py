@@ -7,17 +7,25 @@ closed like that of any other paused task.
 from collections.abc import Mapping
 from datetime import datetime
 
-from sqlalchemy import select, update
+from sqlalchemy import exists, select, update
 from sqlalchemy.orm import Session
 
 from app import models
 from app.enums import IncidentKind, TaskState
-from app.models import Task
+from app.models import Incident, Task
 from app.monitoring import incidents
 from app.tasks.system import system_tasks
 
 BATCH = 25
 """Maximum number of changes in one transaction. Each needs several statements."""
+
+MAY_HAVE_INCIDENT = exists().where(Incident.closed_at.is_(None), Incident.kind == IncidentKind.PAUSED)
+
+
+def reasons_of(session: Session, target: str) -> dict[str, str | None]:
+    """Return the present problem of each system task of a target, by its name."""
+    is_ours = models.is_system(Task) & (Task.target == target) & (Task.state != TaskState.DELETED)
+    return dict(session.execute(select(Task.name, Task.note).where(is_ours)).all())
 
 
 def update_all(session: Session, now: datetime, reasons: Mapping[str, str], *, target: str, description: str) -> int:
@@ -25,8 +33,7 @@ def update_all(session: Session, now: datetime, reasons: Mapping[str, str], *, t
 
     Return the number of changes. If it is BATCH, more may be left.
     """
-    is_ours = models.is_system(Task) & (Task.target == target) & (Task.state != TaskState.DELETED)
-    noted = dict(session.execute(select(Task.name, Task.note).where(is_ours)).all())
+    noted = reasons_of(session, target)
     changes = 0
     changed = [name for name in reasons.keys() | noted.keys() if reasons.get(name) != noted.get(name)]
     for name in sorted(changed)[:BATCH]:  # sorted, so that two beats cannot deadlock

@@ -38,6 +38,7 @@ class Kind(StrEnum):
     QUEUE_BEHIND = "queue_behind"
     NO_BUCKET = "no_bucket"
     NO_CONTACT = "no_contact"
+    MACHINE_ABSENT = "machine_absent"
     OLD_SNAPSHOT = "old_snapshot"
     AUTO_PAUSED = "auto_paused"
 
@@ -152,6 +153,12 @@ def no_contact(part: Part, names: list[str]) -> Problem:
         label=f"{len(names)} without contact",
         is_warning=True,
     )
+
+
+def absent_machine(reason: str) -> Problem:
+    """Return the problem for the note of a machine's incident."""
+    message, _, remedy = reason.partition(". ")
+    return Problem(kind=Kind.MACHINE_ABSENT, message=f"{message}.", remedy=remedy, part=Part.WORKERS, label="Absent")
 
 
 def broken_module(error: str) -> Problem:

@@ -18,6 +18,7 @@ from beat.routines import retention
 NOT_AGED = {
     "forecasts": "has one row",
     "limits": "clients delete them",
+    "machines": "a beat deletes the row of a removed machine, see test_rules_of_machines.py",
     "calendars": "clients delete them",
     "due_followers": "a beat replaces each row with a run",
     "outgoing_outcomes": "a beat delivers each row to another shard",

@@ -37,6 +37,7 @@ SIGNS = {
         "INSERT INTO nodes (name, kind, started_at, seen_at, details)"
         """ VALUES ('w', 'worker', now(), now(), '{"broken_modules": {}}')"""
     ),
+    "machines": "INSERT INTO machines (name) VALUES ('web2')",
     "vanished_nodes": "INSERT INTO vanished_nodes VALUES ('w', 'worker', now(), now(), '[]', '[]')",
     "unsealed_entries": "UPDATE audit SET position = NULL",
 }

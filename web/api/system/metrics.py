@@ -14,7 +14,7 @@ from app.db import run_conditions
 from app.dispatch import firing
 from app.enums import OPEN, RunState, TaskState
 from app.forecast.outlook import SOON_MINUTES
-from app.messages import BROKER
+from app.messages import BROKER, MACHINE
 from app.models import Run, Task
 from app.monitoring import incidents, nodes
 from app.monitoring.statistics import rollups
@@ -108,7 +108,8 @@ def _nodes(cluster: queries.Cluster) -> Iterable[Metric]:
         "Seconds since the last tick of the beat that has not ticked for the longest time.",
         oldest,
     )
-    paused = [task for task in cluster.paused_tasks if task.target != BROKER]  # that one only carries an incident
+    # these only carry an incident
+    paused = [task for task in cluster.paused_tasks if task.target not in {BROKER, MACHINE}]
     yield gauge("punctual_tasks_auto_paused", "Tasks that Punctual has paused, at most 100.", len(paused))
 
 
