@@ -1,9 +1,10 @@
-"""The processors, memory and processes that this process may use: the quotas of its container, or of the machine."""
+"""The name of this machine, and the processors, memory and processes that this process may use in its container."""
 
 import contextlib
 import math
 import os
 import resource
+import socket
 import sys
 import time
 from collections.abc import Iterator
@@ -12,6 +13,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 import psutil
+
+JOINED_VARIABLE = "_PUNCTUAL_MACHINE"
+"""The variable in which `punctual server` gives the name of a joined machine to its processes."""
 
 MEMBERSHIP = Path("/proc/self/cgroup")
 GROUPS = Path("/sys/fs/cgroup")
@@ -41,6 +45,16 @@ Programs inherit the number. So it is not higher, because some close every possi
 class _Memory(NamedTuple):
     limit: int
     available: int
+
+
+def joined_name() -> str:
+    """Return the name under which this machine has joined a server, or an empty text."""
+    return os.environ.get(JOINED_VARIABLE, "")
+
+
+def name() -> str:
+    """Return the host in the names of this machine's workers. Joined machines may have equal host names."""
+    return joined_name() or socket.gethostname()
 
 
 def processors() -> int:

@@ -156,7 +156,7 @@ def _check_channels(**_: Any) -> None:
 def _make_name_unique(instance: Any, **_: Any) -> None:
     """Make the node's name unique, because a second worker of the same name could not use its control queue."""
     name, _, host = instance.hostname.partition("@")
-    instance.hostname = f"{name}-{uuid4().hex[:6]}@{host}"
+    instance.hostname = f"{name}-{uuid4().hex[:6]}@{machine.joined_name() or host}"
 
 
 @signals.celeryd_init.connect  # type: ignore[untyped-decorator]

@@ -5,7 +5,7 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any
 from urllib.parse import quote
 
@@ -75,13 +75,15 @@ def check_name(name: str, target: str, args: Sequence[Any], kwargs: Mapping[str,
         raise ValueError("A header cannot contain a name with a control character. Write {{url:task}} there.")
 
 
-def find_errors(target: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the errors in the placeholders of a task's arguments by field, or an empty dictionary."""
+def find_errors(
+    target: str, args: Sequence[Any], kwargs: Mapping[str, Any], known: Mapping[str, Sequence[str]] | None = None
+) -> dict[str, Any]:
+    """Return the errors in the placeholders of a task's arguments by field. `known` replaces this process's secrets."""
     arguments = by_name(target, args, kwargs)
     problems: dict[str, Any] = {}
     for name in arguments:
         try:
-            _fill(target, arguments, name, SAMPLE_RUN, _check_secret)
+            _fill(target, arguments, name, SAMPLE_RUN, partial(_check_secret, known=known))
         except ValueError as exc:
             field = "url" if isinstance(exc, safe_http.UrlRefused) else name
             if field in kwargs:
@@ -202,6 +204,6 @@ def _receiver(target: str, arguments: Mapping[str, Any], name: str) -> str:
     return safe_http.origin(str(arguments.get("url")))
 
 
-def _check_secret(name: str, receiver: str) -> str:
-    secrets.check_receiver(name, receiver)
+def _check_secret(name: str, receiver: str, known: Mapping[str, Sequence[str]] | None = None) -> str:
+    secrets.check_receiver(name, receiver, known)
     return ""

@@ -17,11 +17,14 @@ RESERVED_HEADERS = re.compile(r"idempotency-key|webhook-(id|timestamp|signature)
 """Headers that identify and sign the run. A task cannot set them."""
 
 
-def find_errors(target: str, names: Sequence[str], args: Sequence[Any], kwargs: Arguments) -> dict[str, Any]:
+def find_errors(
+    target: str, names: Sequence[str], args: Sequence[Any], kwargs: Arguments, *, allows_private: bool = False
+) -> dict[str, Any]:
     """Return the errors in the values of a task's arguments by field. `names` are the arguments by position."""
+    allows_private = allows_private or settings.load().PUNCTUAL_HTTP_ALLOW_PRIVATE
     arguments = {**dict(zip(names, args, strict=False)), **kwargs}
     problems: dict[str, Any] = {}
-    for name, message in _errors(target, arguments):
+    for name, message in _errors(target, arguments, allows_private=allows_private):
         if name in kwargs:
             problems.setdefault("kwargs", {}).setdefault(name, []).append(message)
         else:
@@ -29,12 +32,12 @@ def find_errors(target: str, names: Sequence[str], args: Sequence[Any], kwargs: 
     return problems
 
 
-def _errors(target: str, arguments: Arguments) -> Errors:
+def _errors(target: str, arguments: Arguments, *, allows_private: bool) -> Errors:
     if target == "http.request":
         errors = dict(request_errors(arguments))
         yield from errors.items()
         if "url" not in errors:
-            yield from _url_errors(arguments["url"])
+            yield from _url_errors(arguments["url"], allows_private=allows_private)
         if not errors:
             yield from _sending_errors(arguments)
     elif target == "shell.run":
@@ -69,11 +72,11 @@ def without_length(headers: Mapping[str, str], content: bytes) -> dict[str, str]
     return {name: value for name, value in headers.items() if (name.lower(), value.strip()) != correct}
 
 
-def _url_errors(url: str) -> Errors:
+def _url_errors(url: str, *, allows_private: bool) -> Errors:
     """Check the URL as far as possible without its placeholders and DNS."""
     try:
         host = safe_http.parse(url).host
-        if not settings.load().PUNCTUAL_HTTP_ALLOW_PRIVATE:
+        if not allows_private:
             safe_http.check_host(host)
     except safe_http.UrlRefused as exc:
         yield "url", str(exc)

@@ -13,6 +13,8 @@ from kombu.transport import TRANSPORT_ALIASES, pyamqp
 from kombu.transport import redis as redis_transport
 from kombu.utils.url import parse_url
 
+from app import machine
+from app.redis import private_authority
 from app.telemetry import outages
 
 FILE_OPTIONS = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")
@@ -50,8 +52,20 @@ class AmqpsTransport(AmqpTransport, pyamqp.SSLTransport):  # type: ignore[misc]
     """The same, with TLS even if the URL has no options."""
 
 
+class RedissChannel(redis_transport.Channel):  # type: ignore[misc]
+    """Trusts only its own server on a joined machine."""
+
+    @property
+    def connection_class_ssl(self) -> Any:
+        if machine.joined_name() and self.connection.client.transport_options.get(OWN_OPTION):
+            return private_authority.Connection
+        return super().connection_class_ssl
+
+
 class RedissTransport(redis_transport.Transport):  # type: ignore[misc]
     """Logs the remedy for a refused certificate."""
+
+    Channel = RedissChannel
 
     def establish_connection(self) -> Any:
         with _explained():

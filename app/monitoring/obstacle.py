@@ -4,6 +4,7 @@ from dataclasses import dataclass
 
 from app import settings
 from app.enums import ObstacleKind
+from app.settings import hints
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -21,6 +22,8 @@ class Obstacle:
 
 def no_worker(queue: str) -> Obstacle:
     remedy = f"Start `punctual worker -Q {queue}`, or move its tasks to another queue."
+    if hints.has_server():
+        remedy = "Start Punctual on its machine, add the queue to PUNCTUAL_SERVER_QUEUES, or move its tasks."
     if queue in settings.load().external_queues:
         remedy = "Start the app's Celery worker."
     return Obstacle(kind=ObstacleKind.NO_WORKER, message=f"Queue {queue} has no worker.", remedy=remedy)

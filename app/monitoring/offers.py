@@ -15,7 +15,7 @@ from sqlalchemy.orm import Session
 
 from app import db, settings
 from app.messages import COMMAND, SYSTEM_PREFIX
-from app.models import Node, StoredOffer, Survey, Target
+from app.models import Machine, Node, StoredOffer, Survey, Target
 from app.monitoring import nodes
 from app.settings.formats import BUILT_IN_TARGET_PATTERN
 from punctual.execution.signatures import find_wrapped
@@ -57,6 +57,8 @@ class Offer:
     """The targets that an incomplete offer would list if it had them, because they were announced before."""
     files: Mapping[str, str] = field(default_factory=dict)
     """Where the worker looks for programs: see `app.obstacles.files`."""
+    machine: str = ""
+    """The name of a joined machine, which has its own settings."""
 
     def lacks(self, target: str) -> bool:
         """Return whether the worker is known not to have a target."""
@@ -149,6 +151,14 @@ def of_workers(session: Session) -> dict[str, Offer]:
     workers = _ready_workers(session, session.scalars(select(func.clock_timestamp())).one())
     found = load(session, {_digest_of(worker) for worker in workers})
     return {worker.name: replace(found[_digest_of(worker)], queues=worker.details["queues"]) for worker in workers}
+
+
+def of_machines(session: Session) -> list[Offer]:
+    """Return the recent offers of the joined machines, even of absent ones. A reload renews two at the same time."""
+    joined = select(Machine.name).where(~Machine.is_removed)
+    query = select(StoredOffer.digest).where(StoredOffer.content["machine"].astext.in_(joined))
+    digests = session.scalars(query.order_by(StoredOffer.seen_at.desc()).limit(MAX_CACHED)).all()
+    return list(load(session, digests).values())
 
 
 def by_queue(session: Session, now: datetime) -> dict[str, list[Offer]]:

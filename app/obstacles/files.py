@@ -2,7 +2,6 @@
 
 import os
 import shutil
-import socket
 import threading
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -10,7 +9,7 @@ from contextvars import ContextVar
 from pathlib import Path
 from typing import Any
 
-from app import settings
+from app import machine, settings
 
 LOOKUP_TIMEOUT = 2.0
 """Seconds to wait for the file system, because a lost network drive can block for ever."""
@@ -74,7 +73,7 @@ def _server() -> str | None:
     environment = settings.start_environment()
     if "_PUNCTUAL_SERVER" not in environment:
         return None
-    return f"{socket.gethostname()}:{environment.get('PUNCTUAL')}"
+    return f"{machine.name()}:{environment.get('PUNCTUAL')}"
 
 
 def _look(arguments: Mapping[str, Any], worker: Mapping[str, str]) -> str | None:

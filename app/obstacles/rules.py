@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Any, NamedTuple
 from uuid import UUID
 
@@ -15,6 +16,7 @@ from app.monitoring.offers import Offer, is_missing
 from app.obstacles import files
 from app.outgoing import route, safe_http
 from app.schemas import signatures
+from app.settings import hints
 from punctual.celery.calling import sending
 from punctual.execution.signatures import find_wrapped
 
@@ -119,9 +121,20 @@ def _of_workers(call: Call, offers: Sequence[Offer]) -> list[Obstacle]:
     if call.call_id or is_only_shown(call.sent_by, call.message_headers):
         return []
     if is_missing(call.target, offers):
-        return [_missing_target(call, offers)]
+        return _name_machines([_missing_target(call, offers)], offers)
     by_offer = [list(_against(call, offer)) for offer in offers if not offer.lacks(call.target)]
-    return min(by_offer, key=lambda found: (len(_without_risks(found)), len(found)))
+    return _name_machines(min(by_offer, key=lambda found: (len(_without_risks(found)), len(found))), offers)
+
+
+def _name_machines(findings: list[Obstacle], offers: Sequence[Offer]) -> list[Obstacle]:
+    """Name the place of the findings if only joined machines read the queue, because the server's settings are fine."""
+    if not findings or not all(offer.machine for offer in offers):
+        return findings
+    names = ", ".join(sorted({offer.machine for offer in offers}))
+    return [
+        replace(each, message=f"On {names}: {each.message}", remedy=hints.for_machine(each.remedy, names))
+        for each in findings
+    ]
 
 
 def _missing_target(call: Call, offers: Sequence[Offer]) -> Obstacle:

@@ -12,9 +12,9 @@ from redis.connection import parse_url
 from redis.retry import Retry
 from redis.sentinel import Sentinel
 
-from app import errors, settings
+from app import errors, machine, settings
 from app.process import liveness
-from app.redis import cluster
+from app.redis import cluster, private_authority
 from app.settings import redis_url
 from punctual.execution import hosts
 
@@ -66,7 +66,12 @@ def connect(**options: Any) -> redis.Redis:
     options = {"decode_responses": True, "encoding_errors": "surrogateescape"} | limits | options
     effective = options | parse_url(url.plain)  # type: ignore[no-untyped-call]  # the URL may have other timeouts
     options.setdefault("retry", MarkingRetry(effective["socket_connect_timeout"] + effective["socket_timeout"]))
-    return cluster.Client(url, **options) if url.service is None else _master(url, options)
+    if url.service is not None:
+        return _master(url, options)
+    created = cluster.Client(url, **options)
+    if machine.joined_name():
+        private_authority.use_in(created)
+    return created
 
 
 def _master(url: redis_url.RedisUrl, options: dict[str, Any]) -> redis.Redis:

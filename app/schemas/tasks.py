@@ -7,7 +7,7 @@ from typing import Any
 import marshmallow as ma
 from marshmallow import fields
 
-from app import models, queries, schedules
+from app import models, queries, schedules, settings
 from app.enums import DisabledReason, Health, Overlap, SentBy, TaskState
 from app.schemas import meanings, message_headers, read_only
 from app.schemas.fields import (
@@ -38,7 +38,7 @@ VISIBLE = r"[\s\S]*\S[\s\S]*"
 VISIBLE_RULE = "Must contain a visible character."
 NAME = r"(?!punctual\.)[\s\S]*\S[\s\S]*"
 NAME_RULE = "Must contain a visible character, and must not begin with `punctual.`, which is reserved for system tasks."
-QUEUE = r"(?!amq\.|punctual|unacked|_kombu)(?:[A-Za-z0-9_.\-]{1,64}|app:default)"
+QUEUE = settings.QUEUE_NAME
 QUEUE_RULE = (
     "Must be 1 to 64 of the characters A-Z, a-z, 0-9, _ . and -,"
     " and must not begin with amq., punctual, unacked or _kombu, which are reserved."

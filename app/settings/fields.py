@@ -43,6 +43,9 @@ class Fields(BaseModel):
     """Whether `punctual server` runs Flower. For the service, the default is off."""
     PUNCTUAL_SERVER_BEATS: Annotated[int, Field(ge=1, le=2)] = 2
     """The number of beats of `punctual server`, 1 or 2. For the service, the default is 1."""
+    PUNCTUAL_SERVER_QUEUES: tuple[str, ...] = ()
+    """The [queues](docs/guides/queues.md#add-a-queue-to-a-single-server) of the worker under `punctual server`,
+    separated by commas. The default is `default`, or the name of a joined machine."""
     PUNCTUAL_WEB_PROCESSES: Annotated[int, Field(ge=1, le=64)] | None = None
     """The number of gunicorn workers in each web process, each with 16 threads. The default is 2, or 1 on a single CPU
     and for the service."""

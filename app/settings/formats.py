@@ -27,6 +27,9 @@ BUILT_IN_TARGET_PATTERN = re.compile(
 APP_DEFAULT_QUEUE = "app:default"
 """The name that tasks and runs use for another app's queue `default`, because Punctual has one of that name too."""
 
+QUEUE_NAME = r"(?!amq\.|punctual|unacked|_kombu)(?:[A-Za-z0-9_.\-]{1,64}|app:default)"
+"""The queues that a task may name."""
+
 QUEUE_PREFIX_PATTERN = re.compile(r"(?!amq\.)[A-Za-z0-9_.:\-]{0,64}")
 
 FAIL_POINT_PATTERN = re.compile(

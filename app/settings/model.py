@@ -32,6 +32,7 @@ class Settings(Fields):
 
     @field_validator(
         "PUNCTUAL_TASK_MODULES",
+        "PUNCTUAL_SERVER_QUEUES",
         "PUNCTUAL_NOTIFY_CHANNELS",
         "PUNCTUAL_NOTIFY_EMAIL",
         "PUNCTUAL_NOTIFY_ON",
@@ -91,6 +92,13 @@ class Settings(Fields):
         if wrong := [host for host in value if not re.fullmatch(r"(\*\.)?[\w.\-]+|[0-9a-f]*(:[0-9a-f]*){2,}", host)]:
             raise ValueError(f"{wrong[0]!r} is not a domain or an address. Leave out schemes, ports and ranges")
         return value
+
+    @model_validator(mode="after")
+    def _check_server_queues(self) -> Self:
+        for queue in self.PUNCTUAL_SERVER_QUEUES:
+            if queue != "punctual" and (problem := self.queue_problem(queue)):
+                raise ValueError(f"PUNCTUAL_SERVER_QUEUES: {problem}. Separate queues by commas, as in default,reports")
+        return self
 
     @field_validator("PUNCTUAL_HTTP2", mode="before")
     @classmethod
@@ -291,6 +299,14 @@ class Settings(Fields):
         if formats.ANY_QUEUE not in listed:
             return listed
         return listed - {formats.ANY_QUEUE} | {"celery"} | Settings.announced_queues().known
+
+    def queue_problem(self, queue: str) -> str | None:
+        """Return why Punctual's workers cannot read a queue of this name."""
+        if not re.fullmatch(formats.QUEUE_NAME, queue) or queue == formats.APP_DEFAULT_QUEUE:
+            return f"{queue!r} is reserved, or has other characters than letters, digits, _ . and -"
+        if queue in self.listed_queues or (self.PUNCTUAL_QUEUE_PREFIX + queue).startswith("celery"):
+            return f"the queue {queue} belongs to another Celery app"
+        return None
 
     def offers_http2(self, host: str, port: int) -> bool:
         if isinstance(self.PUNCTUAL_HTTP2, bool):

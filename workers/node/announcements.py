@@ -115,6 +115,7 @@ def _offer(rows: Iterable[Mapping[str, Any]], module_problems: Mapping[str, str]
         allows_private=config.PUNCTUAL_HTTP_ALLOW_PRIVATE,
         external_targets=[pattern for pattern, _ in config.PUNCTUAL_EXTERNAL_TARGETS],
         files=files.describe(),
+        machine=machine.joined_name(),
     )
 
 

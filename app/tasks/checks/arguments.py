@@ -2,6 +2,7 @@
 
 import shlex
 from collections.abc import Mapping, Sequence
+from functools import cache, partial
 from typing import Any
 
 from sqlalchemy.orm import Session
@@ -10,7 +11,8 @@ from app import errors, redaction, settings, shards
 from app.arguments import placeholders, validation
 from app.json_values import is_equal
 from app.models import Task
-from app.monitoring import nodes, releases
+from app.monitoring import nodes, offers, releases
+from app.monitoring.offers import Offer
 from app.obstacles import rules
 from app.runs import limits
 from app.schemas import signatures
@@ -135,10 +137,14 @@ def find_errors(session: Session, calls: Sequence[Fields]) -> Mapping[int, Mappi
     channels = nodes.channels(session) if any(call["channels"] for call in calls) else []
     used_features = {call["features"] for call in calls}
     upgrade_errors = {features: nodes.upgrade_errors(session, features) for features in used_features}
+    of_machines = cache(partial(offers.of_machines, session))
     problems = {}
     for index, call in enumerate(calls):
         is_shown = rules.is_only_shown(call["sent_by"], call["message_headers"])
         problem = {} if is_shown else _call_errors(parameters_by_target, call)
+        # A joined machine has its own secrets and permissions. The task's obstacles show if its queue lacks them.
+        if problem and any(not _call_errors(parameters_by_target, call, offer) for offer in of_machines()):
+            problem = {}
         problem = {**problem, **message_options.find_errors(call)}
         if call["limit"] in unknown_limits:
             problem = {**problem, "limit": [f"Unknown limit {call['limit']!r}. GET /limits lists the existing limits."]}
@@ -157,7 +163,10 @@ def _find_parameters(session: Session, target_names: set[str]) -> dict[str, Any]
     return {row.name: row.parameters for row in rows if not allowed[row.name] or row.queue in allowed[row.name]}
 
 
-def _call_errors(parameters_by_target: Mapping[str, Any], call: Fields) -> Mapping[str, Any]:
+def _call_errors(
+    parameters_by_target: Mapping[str, Any], call: Fields, machine: Offer | None = None
+) -> Mapping[str, Any]:
+    """Judge a call by the settings of this process, or by those of a joined machine."""
     target, args, kwargs = call["target"], call["args"], call["kwargs"]
     masks = {name: [redaction.MASKED_MESSAGE] for name, value in kwargs.items() if redaction.contains_mask(value, name)}
     if masks or redaction.contains_mask(args):
@@ -174,5 +183,6 @@ def _call_errors(parameters_by_target: Mapping[str, Any], call: Fields) -> Mappi
         names = [parameter["name"] for parameter in parameters]
         may_omit = call["may_omit"] and target not in rules.ALWAYS_COMPLETE
         problems = signatures.find_errors(target, parameters, args, kwargs, may_omit=may_omit)
-        problems = problems or validation.find_errors(target, names, args, kwargs)
-    return problems or placeholders.find_errors(target, args, kwargs)
+        allows_private = machine is not None and machine.allows_private
+        problems = problems or validation.find_errors(target, names, args, kwargs, allows_private=allows_private)
+    return problems or placeholders.find_errors(target, args, kwargs, machine.secrets if machine else None)
