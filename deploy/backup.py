@@ -58,6 +58,7 @@ def database(data: Path) -> Iterator[str]:
     The settings in `data` count too. May raise StartError.
     """
     accounts.leave_root(data)
+    data_folder.require_server(data, "this command")
     settings_file.load(data)
     try:
         url = settings.read_setting("DATABASE_URL", os.environ)

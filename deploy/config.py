@@ -39,7 +39,7 @@ def show(data: Path) -> None:
     if not stored:
         print(f"Nothing is set in {settings_file.path(data)}.", file=sys.stderr)
     settings_file.warn_of_lower_case(data)
-    _check(stored)
+    check(stored)
 
 
 def _is_secret(name: str) -> bool:
@@ -126,7 +126,7 @@ def save(data: Path, plan: Callable[[Mapping[str, str]], Changes]) -> Settings:
         try:
             changes = plan(stored)
             changed = {name: value for name, value in {**stored, **changes}.items() if value is not None}
-            results.append(_check(changed))
+            results.append(check(changed))
             _check_use_of_key(stored, changed)
         except StartError as exc:
             raise StartError(f"{exc}. Nothing was changed") from None
@@ -159,7 +159,7 @@ def _advise(data: Path, names: Iterable[str]) -> None:
     print(f"Saved in {settings_file.path(data)}. {advice}")
 
 
-def _check(values: Mapping[str, str]) -> Settings:
+def check(values: Mapping[str, str]) -> Settings:
     """Check the file without this shell's variables, because a service does not get them."""
     missing = {name: url for name, url in EMBEDDED_URLS.items() if not embedded_stores.is_set(name, values)}
     try:

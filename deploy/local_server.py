@@ -8,13 +8,11 @@ import errno
 import http.client
 import json
 import os
-import shlex
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Collection, Mapping
-from contextlib import ExitStack, nullcontext, suppress
-from dataclasses import dataclass, replace
+from contextlib import ExitStack, closing, nullcontext, suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -22,53 +20,37 @@ from app.notifications.transports import channel_urls
 from app.settings import session_keys, without_task_secrets
 from deploy import embedded_stores, launcher, locations
 from deploy.backups import upgrade
+from deploy.joining import joined_server, register
+from deploy.joining.ports import Ports
 from deploy.local import (
     control,
     data_folder,
     forks,
-    module_check,
     orphans,
-    running_code,
+    serving,
     start_report,
     stopping,
     supervisor,
 )
 from deploy.local.address import ServerAddress
 from deploy.local.databases import shards as local_shards
-from deploy.local.processes import COMMANDS, Processes, shell
+from deploy.local.processes import Processes, shell
+from deploy.local.serving import Mode
 from deploy.local.settings import configuration, settings_file
 from deploy.local.settings.configuration import Configuration
 from deploy.local.supervisor import StartError, SupervisedProcess, interrupts
 from deploy.locations import ROOT
 from deploy.reload import probes
 from deploy.reload.takeover import READY_TIMEOUT, Reloader
-from deploy.reload.watching import Watcher
 from deploy.service import accounts, notifications
 
 SERVICE_POSTGRESQL = {"shared_buffers": "32MB"}
 """PostgreSQL never returns this memory. The system caches the same pages, and frees them when it must."""
 
-LOG_CHECK_INTERVAL = 60.0
-BUSY_INTERVAL = 0.2
-"""Seconds between two checks for changed files, and for the end of old processes."""
-
 READY_TARGET = "debug.echo"
 """A target that every worker offers. Once it is listed, a worker is ready."""
 
 read = launcher.read_procfile
-
-
-@dataclass(frozen=True, kw_only=True)
-class Mode:
-    """How to run the processes."""
-
-    is_service: bool = False
-    may_fork: bool = False
-    """Whether this process may load the code for the others, which replaces its environment."""
-    shards: int | None = None
-    """The number of shards to split the embedded database into. None keeps the present ones."""
-    watches: bool = False
-    """Whether to reload when a task module or the settings change."""
 
 
 def serve(
@@ -81,13 +63,18 @@ def serve(
 ) -> None:
     """Run everything until KeyboardInterrupt. May raise StartError."""
     mode = mode or Mode()
+    if data_folder.is_joined(data):
+        joined_server.serve(data, mode)
+        return
     manager = notifications.Manager.take_from_environment()
     forks.restore_environment()
     inherited = dict(os.environ)
     settings_file.load(data)
+    if (mode.shards or 1) > 1 and (machines := register.read(data)) and machines.passwords:
+        raise StartError("--shards: joined machines work only without shards. Remove them first")
     start_report.step("starting the databases")
     postgresql = SERVICE_POSTGRESQL if mode.is_service else None
-    with embedded_stores.stores(data, yes=yes, postgresql=postgresql) as store_urls, ExitStack() as stack:
+    with embedded_stores.start(data, yes=yes, postgresql=postgresql) as stores, ExitStack() as stack:
         if mode.may_fork:
             stack.enter_context(orphans.guard())
         settings_file.create(data)
@@ -95,25 +82,22 @@ def serve(
         # from the previous start; a running server holds the lock
         (data / data_folder.CLIENT_SETTINGS).unlink(missing_ok=True)
         stack.callback((data / data_folder.RUNNING_CODE).unlink, missing_ok=True)
-        env = configuration.environment(data.resolve(), store_urls)
-        urls = store_urls | local_shards.setting(store_urls, env, mode.shards)
+        env = configuration.environment(data.resolve(), stores.urls)
+        urls = stores.urls | local_shards.setting(stores.urls, env, mode.shards)
         sources = configuration.Sources(
             data=data.resolve(), inherited=inherited, embedded_urls=urls, is_service=mode.is_service
         )
-        processes = Processes(_commands(procfile), data / data_folder.LOGS)
+        processes = Processes(serving.commands(procfile), data / data_folder.LOGS)
         reloader = Reloader(sources, sources.read(), processes)
-        watcher = None
-        if mode.watches:
-            watcher = Watcher(data)
-            stack.callback(watcher.stop)
-            reloader.on_check = watcher.add
+        watcher = serving.watch(reloader, stack) if mode.watches else None
+        ports = stack.enter_context(closing(Ports(sources.data, stores, urls)))
         requests = control.Requests()
         try:
             with requests.listen(data):
-                _start(reloader, urls, mode, has_own_commands=procfile is None)
-                announce(reloader.config.address)
+                _start(reloader, ports, mode, has_own_commands=procfile is None)
+                announce(_address(reloader.config))
                 manager.report_ready()
-                _supervise(reloader, requests, watcher)
+                serving.supervise(reloader, requests, watcher, ports)
         except interrupts.Stopped as stop:
             supervisor.print_event("stopping,", f"because {stop}")
             raise
@@ -122,10 +106,16 @@ def serve(
             manager.report_stopping(config.settings.PUNCTUAL_SHUTDOWN_GRACE)
             processes.close_port()
             if processes.all:
-                stopping.stop(processes.all, config.address, config.settings, is_service=mode.is_service)
+                running_tasks = partial(stopping.running_tasks, _address(config), config.settings)
+                stopping.stop(processes.all, running_tasks, config.settings, is_service=mode.is_service)
 
 
-def _start(reloader: Reloader, urls: Mapping[str, str], mode: Mode, *, has_own_commands: bool) -> None:
+def _address(config: Configuration) -> ServerAddress:
+    assert config.address is not None
+    return config.address
+
+
+def _start(reloader: Reloader, ports: Ports, mode: Mode, *, has_own_commands: bool) -> None:
     """Check the settings, migrate the database, and start the processes."""
     sources, config, processes = reloader.sources, reloader.config, reloader.processes
     for note in sources.notes():
@@ -133,12 +123,13 @@ def _start(reloader: Reloader, urls: Mapping[str, str], mode: Mode, *, has_own_c
     for warning in session_keys.warnings(config.env):
         supervisor.print_event("warning:", warning)
     configuration.check_ports(config.settings)
-    start_report.services(sources.data, config.env, urls)
-    modules = _check_task_modules(config)
+    start_report.services(sources.data, config.env, sources.embedded_urls)
+    modules = serving.check_task_modules(config)
     reloader.on_check(modules)
     for warning in channel_urls.warnings(config.settings.PUNCTUAL_CHANNEL_NAME):
         supervisor.print_event("warning:", warning)
     _prepare_database(sources.data, config, processes)
+    _open_ports(ports)
     if has_own_commands and launcher.is_python("web"):
         processes.open_port(config)
     programs = processes.programs(replace(config, env={**config.env, **modules.worker_env}))
@@ -148,11 +139,21 @@ def _start(reloader: Reloader, urls: Mapping[str, str], mode: Mode, *, has_own_c
     earlier_workers = set() if sources.is_shared else probes.ready_workers(config.settings.database_urls)
     for program in programs:
         processes.start(program)
-    _wait_until_ready(config.address, processes.all)
+    _wait_until_ready(_address(config), processes.all)
     if has_own_commands:
         _check_tasks(reloader, earlier_workers)
-    running_code.record(sources.data, modules.digests)
-    config.write_client_settings(sources.data)
+    config.record(sources.data, modules.digests)
+
+
+def _open_ports(ports: Ports) -> None:
+    """Let the joined machines connect. The server's own tasks must run even if they cannot."""
+    if not os.path.lexists(ports.data / data_folder.MACHINES):
+        return
+    start_report.step("admitting the joined machines")
+    try:
+        ports.update(lambda _: None)
+    except (StartError, OSError) as exc:
+        supervisor.print_event("warning:", f"no machine can connect until the next start: {exc}")
 
 
 def _prepare_database(data: Path, config: Configuration, processes: Processes) -> None:
@@ -162,21 +163,6 @@ def _prepare_database(data: Path, config: Configuration, processes: Processes) -
     log = data_folder.start_log(processes.logs / "release.log")
     migrate(processes.lines["release"], processes.environment("release", config), Path.cwd(), log=log)
     local_shards.split(data, config.env)
-
-
-def _supervise(reloader: Reloader, requests: control.Requests, watcher: Watcher | None) -> None:
-    """Reload on request and rotate the logs, until a signal raises."""
-    rotate_at = time.monotonic() + LOG_CHECK_INTERVAL
-    while True:
-        request = requests.wait(BUSY_INTERVAL if watcher or reloader.has_old_processes else LOG_CHECK_INTERVAL)
-        if request in {None, control.Request.RELOAD} and watcher and watcher.take_change():
-            request = control.Request.RELOAD
-        if request:
-            reloader.reload(requests, request)
-        reloader.clean_up()
-        if time.monotonic() >= rotate_at:
-            rotate_at = time.monotonic() + LOG_CHECK_INTERVAL
-            data_folder.rotate_logs(reloader.sources.data)
 
 
 def _wait_until_ready(address: ServerAddress, processes: Collection[SupervisedProcess]) -> None:
@@ -191,43 +177,16 @@ def _wait_until_ready(address: ServerAddress, processes: Collection[SupervisedPr
 
 
 def _check_tasks(reloader: Reloader, earlier_workers: set[str]) -> None:
-    """Warn about the tasks that cannot run. Workers of the previous start may still look alive."""
+    """Warn about the tasks that cannot run."""
     from deploy.reload import task_check  # noqa: PLC0415 - its imports read the settings
 
-    def has_new_worker() -> bool:
-        return all(probes.ready_workers([url]) - earlier_workers for url in settings.database_urls)
-
-    settings = reloader.config.settings
-    supervisor.wait_until(
-        has_new_worker, reloader.processes.all, timeout=READY_TIMEOUT, name="the worker", interval=BUSY_INTERVAL
-    )
+    serving.wait_for_worker(reloader, earlier_workers)
     try:
-        warnings = task_check.check_present(settings, earlier_workers)
+        warnings = task_check.check_present(reloader.config.settings, earlier_workers)
     except Exception as exc:  # noqa: BLE001 - no stored task may keep the server from starting
         warnings = [task_check.describe_failure(exc)]
     for warning in warnings:
         supervisor.print_event("warning:", warning)
-
-
-def _commands(procfile: Path | None) -> dict[str, str]:
-    """Return the command of each kind of process. The lines of our Procfile work only in its own folder."""
-    if procfile or Path.cwd() == ROOT:
-        return read(procfile or ROOT / "Procfile")
-    return {name: shlex.join(launcher.argv(name)) for name in ("release", *COMMANDS)}
-
-
-def _check_task_modules(config: Configuration) -> module_check.Result:
-    """Show problems of the user's modules here, because the worker would write them only to its log."""
-    modules = module_check.run(config.env)
-    if modules.problems and not config.settings.PUNCTUAL_SKIP_BROKEN_MODULES:
-        # a crash leaves no traceback
-        is_silent = module_check.FATAL_VARIABLE in modules.worker_env or not modules.output.strip()
-        sys.exit(f"{modules.output}punctual: {' '.join(modules.problems)}" if is_silent else modules.output.rstrip())
-    for problem in modules.problems:
-        supervisor.print_event("warning:", f"{problem} Its tasks wait. Correct it, and run `punctual reload`.")
-    for warning in modules.warnings:
-        supervisor.print_event("warning:", warning)
-    return modules
 
 
 def migrate(line: str, env: Mapping[str, str], root: Path = ROOT, log: Path | None = None) -> None:

@@ -13,14 +13,13 @@ from pathlib import Path
 from typing import Any
 
 import psycopg
-from alembic.config import Config
 from psycopg import sql
 
-from alembic import command
 from app.db import connections, revision_0014, schema, shards
 from app.runs import retention
 from deploy import backup, locations
 from deploy.backups import dumps, overdue
+from deploy.joining import names
 from deploy.local.supervisor import StartError, interrupts
 from deploy.shards import links, members, references
 from deploy.shards.addresses import Addresses
@@ -36,6 +35,8 @@ PREPARATION = (
     # because their heartbeats are old.
     "DELETE FROM nodes",
 )
+
+DELETE_UNKNOWN_MACHINES = "DELETE FROM machines WHERE NOT EXISTS (SELECT FROM pg_roles WHERE rolname = %s || name)"
 
 # A pooler's connections outlive their clients, so they count only if they were just used, or if that is hidden from us.
 COUNT_CONNECTIONS = """
@@ -117,6 +118,10 @@ def copy(source_url: str, url: str) -> None:
 
 def migrate(url: str, revision: str = "head") -> None:
     """Migrate a database in this process. It needs none of the other settings."""
+    from alembic.config import Config  # noqa: PLC0415 - each process of a server would keep its 8 MB
+
+    from alembic import command  # noqa: PLC0415
+
     config = Config(attributes={"url": url})
     config.set_main_option("script_location", str(schema.FOLDER).replace("%", "%%"))
     command.upgrade(config, revision)
@@ -185,6 +190,9 @@ def _dependents(exc: psycopg.Error) -> str:
 def _prepare_for_start(connection: psycopg.Connection[Any]) -> None:
     for statement in PREPARATION:
         connection.execute(statement)
+    if "machines" in backup.relations(connection):
+        # another database server has no login for them, so they would stay absent forever
+        connection.execute(DELETE_UNKNOWN_MACHINES, [names.LOGIN_PREFIX])
     # before the first slots are fired, because an old backup lacks the partitions of the current months
     for month in retention.coming_months(datetime.now(UTC)):
         for table in ("runs", "attempts", "output"):

@@ -109,6 +109,7 @@ GATE = {
     "test_connected": ["test_a_run_has_its_start_*", "test_each_ending_is_recorded_once*"],
     "test_app_claims": ["test_a_deploy_*rabbitmq*", "test_a_beat_that_dies_*rabbitmq*"],
     "test_reload": ["test_a_run_finishes_once_*"],
+    "test_machines": ["test_a_machine_joins_*", "test_the_ports_refuse_*"],
     "test_drill": ["test_beats_are_killed_*"],
     # the parts on which the promise rests
     "test_batch_work": ["*"],

@@ -5,7 +5,7 @@ import json
 import logging
 import os
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import chdir, suppress
 from dataclasses import asdict
 from pathlib import Path
@@ -39,14 +39,16 @@ def examine(data: Path, backups: Path) -> Iterator[Finding]:
         yield from _guarded("disk", machine.disk(data))
         yield from _guarded("Redis", machine.unreadable_redis_files(data))
     yield from machine.time_sync()
+    if data_folder.is_joined(data):
+        yield from _guarded("settings", _joined_machine(data))
+        return
     yield from _guarded("backup", machine.backups(backups, data, clock.now()))
     try:
         settings_file.load(data)
         embedded = _add_embedded_urls(data)
         config = Settings.read(os.environ)
     except (StartError, ValueError, OSError) as exc:
-        remedy = f"Correct it with `punctual config set` or `unset`, or edit {settings_file.path(data)}."
-        yield problem("settings", str(exc), remedy)
+        yield problem("settings", str(exc), _settings_remedy(data))
         return
     yield ok("settings", "valid")
     for text in session_keys.warnings(os.environ):
@@ -103,6 +105,38 @@ def _servers(data: Path, config: Settings, embedded: set[str]) -> Iterator[Findi
         yield skipped("server", "its databases, processes and queues can be checked only while it runs")
 
 
+def _joined_machine(data: Path) -> Iterator[Finding]:
+    from deploy.doctor import joined_machine  # noqa: PLC0415 - a server needs none of these
+    from deploy.joining import joined_server  # noqa: PLC0415
+
+    is_running = data_folder.is_in_use(data)
+    inherited = forks.server_environment(data) if is_running else dict(os.environ)
+    try:
+        config = joined_server.Sources(data=data, inherited=inherited, embedded_urls={}, is_service=False).read()
+    except StartError as exc:
+        yield problem("settings", str(exc), _settings_remedy(data))
+        return
+    yield ok("settings", "valid")
+    if not is_running:
+        yield problem("server", "is not running, so this machine starts no job", _start_remedy(data))
+        yield from _modules(module_check.run(config.env), "start the server")
+    elif (record := data / data_folder.RUNNING_CODE).exists():
+        yield from _changes(data, record.stat().st_mtime, config.env)
+    else:
+        yield problem("server", "is still starting, or waits for its server", "Wait, or solve the other problems.")
+    yield from joined_machine.examine(data, config, is_running=is_running)
+
+
+def _settings_remedy(data: Path) -> str:
+    return f"Correct it with `punctual config set` or `unset`, or edit {settings_file.path(data)}."
+
+
+def _start_remedy(data: Path) -> str:
+    if units.service_of(data):
+        return "Run `systemctl start punctual`. If it ends again, `journalctl -u punctual -n 20` shows why."
+    return "Run `punctual server`, or keep it running with `punctual service install`."
+
+
 def _running_server(data: Path, logs: str) -> Iterator[Finding]:
     found = None
     with suppress(FileNotFoundError):  # the server writes it when it is ready
@@ -110,23 +144,27 @@ def _running_server(data: Path, logs: str) -> Iterator[Finding]:
     if found is None:
         yield problem("server", "is still starting, or a backup or restore uses its data", f"Wait, or check {logs}.")
         return
-    loaded_at = (data / data_folder.CLIENT_SETTINGS).stat().st_mtime
+    given = forks.server_environment(data)
+    others = {name: value for name, value in os.environ.items() if not settings_file.overriding_variable(name, given)}
+    yield from _changes(data, (data / data_folder.CLIENT_SETTINGS).stat().st_mtime, given | others)
+    yield from machine.web(found["host"], int(found["port"]), logs)
+
+
+def _changes(data: Path, loaded_at: float, env: Mapping[str, str]) -> Iterator[Finding]:
+    """Compare the settings and the code on disk with the running ones."""
     remedy = "Run `punctual reload`."
     if settings_file.path(data).exists() and settings_file.path(data).stat().st_mtime > loaded_at:
         yield warning("server", "runs, but its settings have changed since it read them", remedy)
     else:
         yield ok("server", f"runs on {data}")
-    given = forks.server_environment(data)
-    others = {name: value for name, value in os.environ.items() if not settings_file.overriding_variable(name, given)}
     with chdir(_working_folder(data)):
-        modules = module_check.run(given | others)
+        modules = module_check.run(env)
     yield from _modules(modules, "run `punctual reload`")
     if not modules.problems and (changed := running_code.find_changes(data, modules.digests)):
         more = f" and {len(changed) - 1} more" if changed[1:] else ""
         # not st_mtime, because rsync and tar restore an old one
         relation = "is newer than" if changed[0].stat().st_ctime > loaded_at else "differs from"
         yield warning("targets", f"the code on disk {relation} the running one: {changed[0]}{more}", remedy)
-    yield from machine.web(found["host"], int(found["port"]), logs)
 
 
 def _working_folder(data: Path) -> Path:
@@ -141,11 +179,7 @@ def _stopped_server(data: Path, config: Settings) -> Iterator[Finding]:
         remedy = "Run this command in the server's folder, name its data folder with --data, or set DATABASE_URL."
         yield problem("server", f"there is no data folder {data}", remedy)
         return
-    if units.service_of(data):
-        remedy = "Run `systemctl start punctual`. If it ends again, `journalctl -u punctual -n 20` shows why."
-    else:
-        remedy = "Run `punctual server`, or keep it running with `punctual service install`."
-    yield problem("server", "is not running, so no task fires", remedy)
+    yield problem("server", "is not running, so no task fires", _start_remedy(data))
     if embedded_stores.is_set("PORT", os.environ) and supervisor.free_port(config.HOST, config.PORT) != config.PORT:
         remedy = "Stop that program, or run `punctual config set PORT=…`."
         yield problem("server", f"another program uses port {config.PORT}", remedy)

@@ -41,6 +41,7 @@ class Request(StrEnum):
     RELOAD = auto()
     RELOAD_UNLESS_TASKS_BREAK = auto()
     CHECK = auto()
+    UPDATE_MACHINES = auto()
 
 
 class Outcome(Enum):
@@ -72,6 +73,11 @@ def check(data: Path) -> Outcome:
     return _request(data, Request.CHECK, set())
 
 
+def update_machines(data: Path) -> bool:
+    """Let the running server apply its register of machines, and print its answer. Return whether it has."""
+    return _request(data, Request.UPDATE_MACHINES, printed={""}) is Outcome.RELOADED
+
+
 def _confirm() -> bool:
     print(f"Without an answer, the reload continues after {prompts.TIMEOUT} s.")
     try:
@@ -95,8 +101,9 @@ def _request(data: Path, request: Request, printed: set[str]) -> Outcome:
             connection.sendall(request.encode())
             return _print_answer(connection, request, printed, is_quiet=_shares_journal(data))
     except (FileNotFoundError, ConnectionRefusedError):
+        action = "a change of its machines" if request is Request.UPDATE_MACHINES else "a reload"
         problem = (
-            f"no server accepts a reload on {data}. It is starting or stopping, belongs to an earlier release, or a"
+            f"no server accepts {action} on {data}. It is starting or stopping, belongs to an earlier release, or a"
             " backup or restore uses the folder. Try again, or restart the server"
         )
     except OSError as exc:
@@ -141,7 +148,10 @@ def _print_answer(connection: socket.socket, request: Request, printed: set[str]
                     print(answer["text"].encode(encoding, "backslashreplace").decode(encoding), flush=True)
             if answer.get("succeeded"):
                 return Outcome.CHECKED if request is Request.CHECK else Outcome.RELOADED
-    print("punctual: the server has stopped before the reload was complete", file=sys.stderr)
+    if request is Request.UPDATE_MACHINES:
+        print("punctual: the server has stopped, or still runs an earlier release. Restart it", file=sys.stderr)
+    else:
+        print("punctual: the server has stopped before the reload was complete", file=sys.stderr)
     return Outcome.FAILED
 
 
@@ -154,6 +164,7 @@ class Requests:
         self.waiting: dict[Request, list[socket.socket]] = {}
         self.clients: list[socket.socket] = []
         """The commands whose request is being answered."""
+        self.subject = "reload:"
 
     def wait(self, timeout: float) -> Request | None:
         """Return the oldest request, if there is any. The caller must answer it with `finish`."""
@@ -163,6 +174,7 @@ class Requests:
         for client in select.select(self.unread, [], [], 0)[0]:
             self._read(client)
         request = next(iter(self.waiting), None)
+        self.subject = "machines:" if request is Request.UPDATE_MACHINES else "reload:"
         if request:
             self.clients = self.waiting.pop(request)
         return request
@@ -195,7 +207,8 @@ class Requests:
         self._disconnect()
 
     def _send(self, answer: dict[str, str | bool]) -> None:
-        supervisor.print_event("reload:", str(answer["text"]).strip())
+        if answer["text"]:
+            supervisor.print_event(self.subject, str(answer["text"]).strip())
         for client in self.clients:
             with suppress(OSError):  # the reload goes on without a command that was interrupted or does not read
                 client.send(json.dumps(answer).encode() + b"\n", socket.MSG_DONTWAIT)

@@ -14,6 +14,7 @@ from pathlib import Path
 from deploy import locations
 from deploy.local import git_ignore
 from deploy.local.supervisor import StartError, data_files
+from punctual.cli import local_server
 
 POSTGRESQL = "postgresql"
 REDIS = "redis"
@@ -23,6 +24,11 @@ CLIENT_SETTINGS = "client.env"
 SETTINGS = "settings.env"
 CONTROL = "punctual-control.sock"
 OLD_CONTROL = "punctual.sock"
+MACHINES = "punctual-machines.json"
+"""The register of a server's machines: see `deploy.joining.register`."""
+
+JOIN_FILE = local_server.JOIN_FILE
+WORKER_LOG = f"{LOGS}/worker.1.log"
 RUNNING_CODE = f"{data_files.TEMPORARY_PREFIX}code.json"
 """Exists while a server runs. With this prefix, the `.gitignore` of earlier releases covers it."""
 
@@ -32,7 +38,10 @@ COMMON_FILES = (data_files.LOCK, CLIENT_SETTINGS, SETTINGS, *SECRETS, *PROCESS_L
 SERVER_FILES = {"database": (POSTGRESQL, "postgresql.log"), "redis": (REDIS, "redis.log", "redis_password")}
 """The files and folders of each embedded server."""
 
-OPTIONAL_FILES = (".DS_Store", ".gitignore", BACKUPS, CONTROL, OLD_CONTROL, "lost+found", "setup.lock")
+OPTIONAL_FILES = (
+    *(".DS_Store", ".gitignore", "lost+found", "setup.lock"),
+    *(BACKUPS, CONTROL, OLD_CONTROL, MACHINES, JOIN_FILE),
+)
 """Names that cause no warning."""
 
 MAX_LOG_BYTES = 10_000_000
@@ -65,6 +74,27 @@ def prepare(data: Path, servers: Collection[str]) -> None:
         )
     own = [name for name in _files(SERVER_FILES) if not _is_foreign(data, name)]
     git_ignore.add(data, [*own, *OWN_PATTERNS, f"{data_files.TEMPORARY_PREFIX}*"])
+
+
+def ignore(data: Path, name: str) -> None:
+    """Make git ignore a file that only some folders have."""
+    git_ignore.add(data, [name])
+
+
+def is_joined(data: Path) -> bool:
+    """Return whether the folder belongs to a machine that has joined another server."""
+    return os.path.lexists(data / JOIN_FILE)
+
+
+def require_server(data: Path, subject: str) -> None:
+    """Raise StartError on a joined machine."""
+    if is_joined(data):
+        raise StartError(f"{data.resolve()} belongs to a joined machine. Use {subject} on its server")
+
+
+def has_own(data: Path, name: str) -> bool:
+    """Return whether Punctual has created this file or folder."""
+    return os.path.lexists(data / name) and (name == MACHINES or not _is_foreign(data, name))
 
 
 def foreign_files(data: Path) -> list[str]:

@@ -31,24 +31,37 @@ from deploy.local import invocation, supervisor
 from deploy.local.settings import settings_file
 from deploy.local.supervisor import data_files, interrupts
 
-SHARED_MODULES = (
+WORKER_MODULES = (
     "app.broker.apps.deferred_inbox",
     "app.broker.old_redis_keys",
+    "app.dispatch.sweep",
+    "app.monitoring.readiness",
     "app.notifications.transports.mail",
     "app.notifications.transports.webhook",
+    "app.runs.apps.app_sending",
+    "app.sources.gates",
+    "app.tasks.bulk",
+    "app.tasks.deferred",
+    "app.tasks.extra_runs",
+    "app.telemetry.logs",
+    "celery.apps.worker",
+    "celery.bin.celery",
+    "celery.concurrency.prefork",
+    "celery.worker.consumer",
+    "kombu.transport.redis",
+)
+"""The part of SHARED_MODULES that a joined machine needs."""
+
+SHARED_MODULES = (
+    *WORKER_MODULES,
     "beat.chores.upkeep",
     "beat.routines.forecaster",
     "beat.chores.repairs",
     "beat.chores.rescue",
     "beat.routines.retention",
     "celery.apps.beat",
-    "celery.apps.worker",
-    "celery.bin.celery",
-    "celery.concurrency.prefork",
-    "celery.worker.consumer",
     "gunicorn.app.wsgiapp",
     "gunicorn.workers.gthread",
-    "kombu.transport.redis",
     "redbeat",
     "web.main",
 )
@@ -144,14 +157,14 @@ def server_environment(data: Path) -> dict[str, str]:
     return {name: value for name, value in environ.items() if name not in added}
 
 
-def load_code(env: Mapping[str, str]) -> LoadedCode:
+def load_code(env: Mapping[str, str], modules: Sequence[str] = SHARED_MODULES) -> LoadedCode:
     """Import the shared modules with these settings, which this process keeps.
 
     The modules may read only `control.RESTART_SETTINGS` at their import, because all others can differ in a fork.
     """
     _use_environment(env)
     gc.disable()  # a collection would leave gaps, and each process that fills a gap copies the page around it
-    for name in SHARED_MODULES:
+    for name in modules:
         importlib.import_module(name)
     importlib.import_module("sqlalchemy.orm").configure_mappers()
     gc.freeze()  # later collections would write to each object

@@ -44,6 +44,8 @@ class Processes:
             self.web_socket.close()
 
     def programs(self, config: Configuration) -> list[Program]:
+        if config.machine:
+            return [self._program("worker.1", config, {})]
         settings = config.settings
         counts = {"beat": settings.PUNCTUAL_SERVER_BEATS, "flower": int(settings.PUNCTUAL_SERVER_FLOWER)}
         numbered = [(command, number + 1) for command in COMMANDS for number in range(counts.get(command, 1))]
@@ -77,9 +79,11 @@ class Processes:
             grace = math.ceil(config.settings.PUNCTUAL_SHUTDOWN_GRACE)
             options = f"--bind=fd://{descriptors[0]} --graceful-timeout={grace}"
             env["GUNICORN_CMD_ARGS"] = f"{options} {env.get('GUNICORN_CMD_ARGS', '')}"
+        arguments = [f"--queues={','.join(config.queues)}"] if command == "worker" and config.queues else []
         return Program(
             name=name,
-            argv=shell(self.lines[command]),
+            argv=shell(" ".join([self.lines[command], *arguments])),  # the names of queues need no quotes
+            arguments=arguments,
             cwd=Path.cwd(),
             env=env,
             log=data_folder.start_log(self.logs / f"{name}.log"),
@@ -93,7 +97,7 @@ class Processes:
         # the loaded code has the queues of the first shard
         may_fork = self.code and "PUNCTUAL_SHARD" not in program.env and self.code.fits(program.env)
         if may_fork and launcher.is_python(program.command):
-            process.start(partial(forks.start, program.command))
+            process.start(partial(forks.start, program.command, arguments=program.arguments))
         else:
             process.start()
         return process

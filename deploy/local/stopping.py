@@ -5,7 +5,7 @@ import signal
 import socket
 import time
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from types import FrameType
 
@@ -28,7 +28,11 @@ MAX_RUNS = 200
 
 
 def stop(
-    processes: Collection[SupervisedProcess], address: ServerAddress, settings: Settings, *, is_service: bool
+    processes: Collection[SupervisedProcess],
+    find_running_tasks: Callable[[], list[str]],
+    settings: Settings,
+    *,
+    is_service: bool,
 ) -> None:
     """Return when all processes have ended. A further Ctrl-C ends the grace period at once."""
     interrupts: list[int] = []
@@ -42,7 +46,7 @@ def stop(
     for process in processes:
         if not process.program.name.startswith("web"):
             process.request_stop()
-    if names := _running_tasks(address, settings):
+    if names := find_running_tasks():
         hint = "" if is_service else " Ctrl-C again ends the wait."
         supervisor.print_event(
             "waiting", f"up to {settings.PUNCTUAL_SHUTDOWN_GRACE:g} s for {describe_runs(names)}.{hint}"
@@ -69,7 +73,7 @@ def _wait(processes: Collection[SupervisedProcess], end: float, interrupts: Coll
         time.sleep(supervisor.POLL_INTERVAL)
 
 
-def _running_tasks(address: ServerAddress, settings: Settings) -> list[str]:
+def running_tasks(address: ServerAddress, settings: Settings) -> list[str]:
     """Return the task of each run that this machine's worker executes, or none if the API does not answer."""
     with suppress(OSError, ValueError, KeyError):
         _, body = address.get(f"/api/v1/runs?state=running&limit={MAX_RUNS}", timeout=2)

@@ -1,6 +1,5 @@
 """Finds out how far new processes have started, and what old workers still do."""
 
-import socket
 from collections.abc import Collection
 from contextlib import suppress
 from typing import Any, NamedTuple
@@ -8,7 +7,7 @@ from typing import Any, NamedTuple
 import psutil
 from pydantic import SecretStr
 
-from app import messages
+from app import machine, messages
 from app.monitoring import nodes
 from app.settings import Settings
 from deploy.local.databases import database
@@ -18,7 +17,10 @@ WEB_PROCESS_TITLE = "gunicorn: worker"
 """Replaces the arguments of gunicorn's forks if the library setproctitle is installed."""
 
 _NODES = "SELECT name, details FROM nodes WHERE seen_at > now() - %s AND split_part(name, '@', 2) = %s"
-_READY_WORKERS = "SELECT name FROM nodes WHERE kind = 'worker' AND details ->> 'is_starting' = 'false'"
+_READY_WORKERS = """
+    SELECT name FROM nodes
+    WHERE kind = 'worker' AND details ->> 'is_starting' = 'false' AND split_part(name, '@', 2) = %s
+"""
 _RUNNING = "SELECT task_name FROM runs WHERE state = 'running' AND worker = ANY(%s) AND NOT starts_with(target, %s)"
 
 
@@ -38,20 +40,24 @@ def has_web_started(web: SupervisedProcess) -> bool:
     return False
 
 
+def has_database(settings: Settings) -> bool:
+    return database.query(settings.DATABASE_URL, "SELECT 1") is not None
+
+
 def find_nodes(processes: Collection[SupervisedProcess], settings: Settings) -> dict[SupervisedProcess, Node]:
     """Return the beats and workers among these processes that have announced themselves."""
     by_pid = {}
     for url in settings.database_urls:
-        for name, details in database.query(url, _NODES, nodes.MAX_SILENCE, socket.gethostname()) or ():
+        for name, details in database.query(url, _NODES, nodes.MAX_SILENCE, machine.name()) or ():
             by_pid[details.get("pid")] = Node(name, details)
     return {process: by_pid[process.pid] for process in processes if process.pid in by_pid}
 
 
 def ready_workers(database_urls: Collection[SecretStr]) -> set[str]:
-    """Return the workers that have announced their targets. Killed ones stay for a while."""
+    """Return the workers of this machine that have announced their targets. Killed ones stay for a while."""
     names: set[str] = set()
     for url in database_urls:
-        names.update(name for (name,) in database.query(url, _READY_WORKERS) or ())
+        names.update(name for (name,) in database.query(url, _READY_WORKERS, machine.name()) or ())
     return names
 
 

@@ -11,8 +11,9 @@ from dataclasses import replace
 from functools import partial
 
 from app import redaction
+from app.messages import CALLS_QUEUE, DEFAULT_QUEUE
 from app.notifications.transports import channel_urls
-from deploy.local import control, module_check, running_code, stopping, supervisor
+from deploy.local import control, module_check, stopping, supervisor
 from deploy.local.processes import Processes, of_command
 from deploy.local.settings.configuration import Configuration, Sources
 from deploy.local.supervisor import Program, StartError, SupervisedProcess
@@ -65,8 +66,7 @@ class Reloader:
         self._retire(old)
         self.config = config
         try:
-            running_code.record(self.sources.data, modules.digests)
-            config.write_client_settings(self.sources.data)
+            config.record(self.sources.data, modules.digests)
             self._replace_flower(old, programs)
         except (StartError, OSError) as exc:
             requests.report(f"warning: {exc}")
@@ -74,14 +74,17 @@ class Reloader:
 
     def _check(self, report: Callable[[str], None]) -> tuple[Configuration, module_check.Result]:
         report("  checking the settings and the task modules")
-        if self.processes.web_socket is None:
+        if self.processes.web_socket is None and not self.config.machine:
             raise StartError("the commands of another Procfile cannot be reloaded, so restart the server")
         if _list_migrations() != self.migrations:
-            raise StartError("Punctual was upgraded and must migrate its database, so restart the server")
+            duty = "" if self.config.machine else " and must migrate its database"
+            raise StartError(f"Punctual was upgraded{duty}, so restart the server")
         config = self.sources.read(self.config)
         before, after = vars(self.config.settings), vars(config.settings)
         if changed := [name for name in control.RESTART_SETTINGS if before[name] != after[name]]:
             raise StartError(f"{', '.join(changed)}: only a restart can change this. Restart, or undo the change")
+        if config.machine and not probes.has_database(config.settings):
+            raise StartError("this machine cannot reach its server. Run `punctual doctor`, and reload later")
         modules = module_check.run(config.env, needs_offer=True)
         self.on_check(modules)
         if modules.problems:
@@ -103,8 +106,11 @@ class Reloader:
         from deploy.reload import task_check  # noqa: PLC0415 - its imports read the settings
 
         pids = [worker.pid for worker in of_command(self.processes.all, "worker")]
+        offer = modules.offer
+        if config.queues != self.config.queues:
+            offer = offer | {"queues": config.queues or [DEFAULT_QUEUE, CALLS_QUEUE]}
         try:
-            found = task_check.compare(self.config.settings, modules.offer, pids, config.settings.PUNCTUAL_CHANNEL_NAME)
+            found = task_check.compare(self.config.settings, offer, pids, config.settings.PUNCTUAL_CHANNEL_NAME)
         except Exception as exc:  # no stored task may keep a correction from being deployed
             problem = task_check.describe_failure(exc)
             if request is control.Request.CHECK:
@@ -122,8 +128,9 @@ class Reloader:
                 "note: libraries or Python's variables have changed, so the server needs more memory until a restart"
             )
         # web first, because it checks further settings, and a new worker would already execute runs
-        [web] = [self.processes.start(program) for program in programs if program.command == "web"]
-        supervisor.wait_until(partial(probes.has_web_started, web), [web], timeout=READY_TIMEOUT, name="web")
+        webs = [self.processes.start(program) for program in programs if program.command == "web"]
+        for web in webs:
+            supervisor.wait_until(partial(probes.has_web_started, web), [web], timeout=READY_TIMEOUT, name="web")
         nodes = [self.processes.start(program) for program in programs if program.command in {"beat", "worker"}]
 
         def have_started() -> bool:
@@ -134,7 +141,7 @@ class Reloader:
             return len(found) == len(nodes) and not any(node.details.get("is_starting") for node in found.values())
 
         supervisor.wait_until(
-            have_started, [web, *nodes], timeout=READY_TIMEOUT, name="a beat or a worker", interval=QUERY_INTERVAL
+            have_started, [*webs, *nodes], timeout=READY_TIMEOUT, name="a beat or a worker", interval=QUERY_INTERVAL
         )
 
     def _retire(self, processes: Collection[SupervisedProcess]) -> None:

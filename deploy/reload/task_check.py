@@ -4,24 +4,24 @@ Import this module only after `forks.load_code`, because its imports read the se
 """
 
 import json
-import socket
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from fnmatch import fnmatchcase
 from typing import Any, NamedTuple
 
-from sqlalchemy import select
+from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
-from app import errors
+from app import errors, machine, models
+from app.enums import TaskState
 from app.messages import DEFAULT_QUEUE
-from app.models import Node
-from app.monitoring import offers
+from app.models import Node, Task
+from app.monitoring import nodes, obstacle, offers
 from app.monitoring.obstacle import Obstacle
 from app.monitoring.offers import Offer
 from app.obstacles import preview, rules, task_groups
 from app.queries import obstacles
-from app.queries.obstacles import Cause
+from app.queries.obstacles import Cause, Example
 from app.settings import Settings
 from deploy.local.databases import database
 from punctual.execution import output
@@ -50,6 +50,13 @@ def check_present(settings: Settings, ignored_workers: Collection[str]) -> list[
     return _describe(causes, "cannot run")
 
 
+def check_offer(settings: Settings, offer: Mapping[str, Any]) -> list[str]:
+    """Like `check_present`, for the queues of a joined machine whose worker will have this offer."""
+    with database.reading(settings.DATABASE_URL) as session:
+        setup = _setup([*offers.of_workers(session).values(), Offer.from_json(offer)], None)
+        return _describe(preview.compare(session, setup, setup).remaining, "cannot run")
+
+
 def compare(
     settings: Settings,
     offer: Mapping[str, Any],
@@ -66,10 +73,35 @@ def compare(
             present = offers.of_workers(session)
             coming = _replace(session, present, Offer.from_json(offer), replaced_pids)
             before = preview.Setup(list(present.values()), settings.PUNCTUAL_CHANNEL_NAME)
-            found = preview.compare(session, before, preview.Setup(coming, channels))
+            found = preview.compare(session, before, _setup(coming, channels))
+            new += _lose_workers(session, _queues(present.values()) - _queues(coming))
         new += found.new
         remaining += found.remaining
     return Comparison(_describe(new, BREAKS), _describe(remaining, "still cannot run"))
+
+
+def _setup(present: list[Offer], channels: Collection[str] | None) -> preview.Setup:
+    """Return the workers and channels to judge. A joined machine judges only its queues, and knows no channels."""
+    if not machine.joined_name():
+        return preview.Setup(present, channels)
+    own = _queues(offer for offer in present if offer.machine == machine.joined_name())
+    return preview.Setup([replace(offer, queues=sorted(own & _queues([offer]))) for offer in present], None)
+
+
+def _queues(workers: Iterable[Offer]) -> set[str]:
+    return {queue for offer in workers for queue in offer.queues or ()}
+
+
+def _lose_workers(session: Session, queues: Collection[str]) -> list[Cause]:
+    """Return the active tasks of the queues that will have no worker."""
+    causes = []
+    for queue in sorted(queues):
+        is_affected = (models.is_in_use(Task), ~models.is_system(Task), Task.state == TaskState.ACTIVE)
+        query = select(Task.id, Task.name, func.count().over()).where(*is_affected, Task.queue == queue)
+        if rows := session.execute(query.order_by(Task.name).limit(obstacles.MAX_EXAMPLES)).all():
+            examples = [Example(task_id, name) for task_id, name, _ in rows]
+            causes.append(Cause(obstacle=obstacle.no_worker(queue), count=rows[0][2], examples=examples))
+    return causes
 
 
 def describe_failure(exc: Exception) -> str:
@@ -83,9 +115,9 @@ def _replace(session: Session, present: Mapping[str, Offer], new: Offer, pids: C
     others = dict(present)
     queues: set[str] = set()
     for node in session.scalars(select(Node).where(Node.name.in_(present))).all():
-        if node.name.partition("@")[2] == socket.gethostname() and node.details.get("pid") in pids:
+        if nodes.host(node.name) == machine.name() and node.details.get("pid") in pids:
             old = others.pop(node.name)
-            queues.update(old.queues or ())
+            queues.update(new.queues or old.queues or ())
             queues.update(_queues_of_targets(session, set(old.external_targets) - set(new.external_targets)))
     return [replace(new, queues=sorted(queues or [DEFAULT_QUEUE])), *others.values()]
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from deploy.local import data_folder
 from deploy.local.databases import packages
-from deploy.local.supervisor import StartError
+from deploy.local.supervisor import StartError, data_files
 from deploy.service import units
 
 DEFAULT = "punctual"
@@ -37,6 +37,8 @@ def choose(name: str | None, data: Path, folder: Path) -> str:
         raise StartError(f"--user: there is no account {name}. Create it, or omit --user")
     if account and account.pw_uid == 0:
         raise StartError("--user: tasks must not run as root. Name another account, or omit --user")
+    if is_new_machine(data):  # the installation hands it over
+        return name
     if data.exists() and (account is None or files_of_others(data, account.pw_uid)):
         creation = "" if account else f"{' '.join(CREATE)} && "
         raise StartError(
@@ -46,9 +48,19 @@ def choose(name: str | None, data: Path, folder: Path) -> str:
     return name
 
 
+def is_new_machine(data: Path) -> bool:
+    """Return whether root has joined with this folder, and it contains nothing of the user's."""
+    if not data_folder.is_joined(data) or data.stat().st_uid != 0:
+        return False
+    own = {data_folder.JOIN_FILE, data_folder.SETTINGS, data_files.LOCK, ".gitignore", data_folder.LOGS}
+    own |= {data_folder.WORKER_LOG, data_folder.WORKER_LOG + data_folder.PREVIOUS_LOG_SUFFIX, "setup.lock"}
+    return all(str(path.relative_to(data)) in own for path in data.rglob("*"))
+
+
 def files_of_others(data: Path, uid: int) -> list[Path]:
     """Return the data folder and Punctual's files in it, as far as they belong to other accounts."""
     names = [*data_folder.COMMON_FILES, data_folder.LOGS, data_folder.BACKUPS, f"{data_folder.BACKUPS}/lock"]
+    names += [data_folder.MACHINES, data_folder.JOIN_FILE]
     names += [name for files in data_folder.SERVER_FILES.values() for name in files]
     found = []
     for path in (data, *(data / name for name in names)):

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from app import settings
 from deploy import embedded_stores, locations
+from deploy.joining import connection, join_file
 from deploy.local import data_folder, supervisor
 from deploy.local.databases import embedded_postgres, packages
 from deploy.local.settings import settings_file
@@ -31,6 +32,19 @@ START = (
     ("systemctl", "restart", units.SERVER),
     ("systemctl", "start", units.TIMER, units.BACKUP),  # the first backup shows that backups work
 )
+
+START_MACHINE = (
+    ("systemctl", "daemon-reload"),
+    ("systemctl", "enable", "--quiet", units.SERVER),
+    ("systemctl", "restart", units.SERVER),
+)
+
+INSTALLED_MACHINE = """
+The worker of {name} runs as {user}, and starts with the machine.
+
+  log        journalctl -u punctual, and {log}
+  check      punctual doctor
+"""
 
 INSTALLED = """
 Punctual runs as {user}, and starts with the machine. Each day it makes a backup, and keeps the newest {keep}.
@@ -60,6 +74,9 @@ def install(options: argparse.Namespace) -> None:
     if not options.dry_run:
         _require_systemd("install")
     service = _plan(options)
+    if data_folder.is_joined(service.data):
+        _install_machine(service, options)
+        return
     data, user = service.data, service.user
     stored = settings_file.read(data)
     port = options.port or _stored_port(stored)
@@ -77,14 +94,44 @@ def install(options: argparse.Namespace) -> None:
     embedded_stores.fetch_programs(data, servers, yes=True)  # now, because the service's account cannot do that
     _run(preparation)
     _prepare_data(data, user, port)
-    for path, text in _render(service).items():  # again, because programs may have been fetched
-        data_files.write_private_file(path, text)
-        path.chmod(0o644)
-        print(f"  wrote {path}", flush=True)
+    _write_units(_render(service))  # again, because programs may have been fetched
     print("  starting the service, and making a backup", flush=True)
     _run(START, remedy="`journalctl -u punctual -u punctual-backup -n 20` and `punctual doctor` show the reason")
     data_option = "" if data == locations.DATA.resolve() else f" --data {shlex.quote(str(data))}"
     print(INSTALLED.format(user=user, keep=service.keep, port=port, data=data, data_option=data_option))
+
+
+def _install_machine(service: units.Service, options: argparse.Namespace) -> None:
+    """Install the service of a joined machine, which has no databases, no port and no backups."""
+    data, user = service.data, service.user
+    if options.port or options.keep:
+        supervisor.print_event("note:", "--port and --keep have no effect on a joined machine.")
+    file = join_file.load(data)
+    _warn_of_environment(settings_file.read(data))
+    files = units.render(service)
+    preparation: list[Sequence[str]] = [] if accounts.find(user) else [accounts.CREATE]
+    if accounts.is_new_machine(data):
+        preparation.append(("chown", "-R", f"{user}:", str(data)))
+    if options.dry_run:
+        print(*(f"# {path}\n{text}" for path, text in files.items()), sep="\n")
+        print("# Commands", *map(shlex.join, [*preparation, *START_MACHINE]), sep="\n")
+        return
+    accounts.check_access(user, service.folder, data)
+    _check_unused(data)
+    _run(preparation)
+    _write_units(files)
+    print("  starting the service", flush=True)
+    _run(START_MACHINE, remedy="`journalctl -u punctual -n 20` and `punctual doctor` show the reason")
+    print(INSTALLED_MACHINE.format(name=file.name, user=user, log=data / data_folder.WORKER_LOG))
+    if problem := connection.database_problem(file, join_file.path(data)):
+        supervisor.print_event("warning:", f"the worker waits for its server: {problem}")
+
+
+def _write_units(files: Mapping[Path, str]) -> None:
+    for path, text in files.items():
+        data_files.write_private_file(path, text)
+        path.chmod(0o644)
+        print(f"  wrote {path}", flush=True)
 
 
 def _plan(options: argparse.Namespace) -> units.Service:
@@ -137,13 +184,19 @@ def _warn_of_environment(stored: Mapping[str, str]) -> None:
         )
 
 
+def _check_unused(data: Path) -> None:
+    """Raise StartError if another server than the service uses the data."""
+    if not data_folder.is_in_use(data):
+        return
+    if not units.installed() or subprocess.call(["systemctl", "is-active", "--quiet", units.SERVER]):  # noqa: S607
+        raise StartError(f"a server is running on {data}: stop it first")
+
+
 def _check_free(data: Path, stored: Mapping[str, str], port: int) -> None:
     """Raise StartError if the data or the port is in use, except by the service itself."""
-    if data_folder.is_in_use(data):
-        if not units.installed() or subprocess.call(["systemctl", "is-active", "--quiet", units.SERVER]):  # noqa: S607
-            raise StartError(f"a server is running on {data}: stop it first")
-        if port == _stored_port(stored):
-            return
+    _check_unused(data)
+    if data_folder.is_in_use(data) and port == _stored_port(stored):
+        return
     if supervisor.free_port(stored.get("HOST", "127.0.0.1"), port) != port:
         raise StartError(f"port {port} is in use: choose another one with --port")
 

@@ -143,6 +143,8 @@ def render(service: Service) -> dict[Path, str]:
         "stop_timeout": STOP_TIMEOUT,
     }
     texts = {SERVER: SERVER_TEXT, BACKUP: BACKUP_TEXT, TIMER: TIMER_TEXT}
+    if data_folder.is_joined(service.data):  # it has no database to back up
+        texts = {SERVER: SERVER_TEXT}
     return {FOLDER / name: MARK + text.format(**values) for name, text in texts.items()}
 
 

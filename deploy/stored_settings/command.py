@@ -27,7 +27,7 @@ def _default_folder(url: str | None) -> Path:
         raise StartError(
             f"no server has used {data.resolve()}, and the service uses {service.data}. Name the folder with --data"
         )
-    if url and not _is_served_from(data, url):
+    if url and not data_folder.is_joined(data) and not _is_served_from(data, url):
         raise StartError(
             f"PUNCTUAL_URL or --url names another server than that of {data.resolve()}. Secrets and channels cannot be"
             " set over the API. Run this command in the server's folder on its machine, or name its data folder with"
@@ -56,8 +56,9 @@ def main() -> int:
     """Run the command. `punctual.cli.commands.stored_settings` has checked the arguments, and has their help."""
     parser = argparse.ArgumentParser()
     parser.add_argument("kind", choices=("secrets", "channels"))
-    parser.add_argument("action", choices=("set", "unset"))
-    parser.add_argument("name")
+    parser.add_argument("action", choices=("list", "set", "unset"))
+    parser.add_argument("name", nargs="?")
+    parser.add_argument("--json", action="store_true")
     parser.add_argument("--host", action="append", default=[])
     parser.add_argument("--default", action=argparse.BooleanOptionalAction)
     parser.add_argument("--data", type=locations.path)
@@ -68,6 +69,10 @@ def main() -> int:
         accounts.leave_root(data)
         if data.is_dir():
             os.scandir(data).close()  # another account's folder would otherwise look as if it had no settings
+        if options.action == "list":
+            return secrets.list_secrets(data, as_json=options.json)
+        if options.kind == "channels":
+            data_folder.require_server(data, "`punctual channels`")
         if options.action == "unset":
             return (secrets.unset_secret if options.kind == "secrets" else channels.unset_channel)(data, options.name)
         if options.kind == "secrets":

@@ -3,14 +3,18 @@
 from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 from app import settings
+from app.secrets import SHELL
 from deploy import config, embedded_stores
 from deploy.local import control
 from deploy.local.settings import settings_file
 from deploy.local.settings.settings_file import Changes
 from deploy.local.supervisor import StartError
 from deploy.stored_settings import steps
+from punctual.cli.commands import stored_settings
+from punctual.cli.console import Console
 
 SECRETS = "PUNCTUAL_SECRETS"
 
@@ -57,6 +61,19 @@ def unset_secret(data: Path, name: str) -> int:
     config.save(data, plan)
     print(f"Removed {name} from {settings_file.path(data)}. Tasks that still use it will fail.")
     return int(steps.reload(data) is control.Outcome.FAILED)
+
+
+def list_secrets(data: Path, *, as_json: bool) -> int:
+    """Print the stored secrets of a joined machine, as the API lists those of a server. May raise StartError."""
+    rows: dict[str, dict[str, Any]] = {}
+    for name, receiver in config.check(settings_file.read(data)).PUNCTUAL_SECRETS:
+        row = rows.setdefault(name, {"name": name, "hosts": [], "shell": False})
+        if receiver == SHELL:
+            row["shell"] = True
+        else:
+            row["hosts"].append(receiver.removeprefix("https://"))
+    Console(url="", as_json=as_json).many(rows.values(), stored_settings.SECRETS)
+    return 0
 
 
 def _secret_name(typed: str) -> str:

@@ -45,6 +45,8 @@ SECTIONS = {
         ("config", "server", "Show or change its settings."),
         ("service", "server", "Install it as a systemd service."),
         ("doctor", "server", "Check the installation."),
+        ("machines", "server", "List, add and remove further machines."),
+        ("join", "server", "Make this machine a worker of another server."),
         ("backup", "server", "Back up the database."),
         ("restore", "server", "Restore a backup."),
         ("migrate", "server", "Create or update the tables."),

@@ -11,6 +11,9 @@ from punctual.text import text_files
 PATHS = (Path(".data/client.env"), Path("client.env"))
 """The file that `punctual server` writes, as seen from the folder where it starts, and from its data folder."""
 
+JOIN_FILE = "punctual-membership.txt"
+"""The file that makes a data folder a joined machine."""
+
 
 class Access(NamedTuple):
     url: str
@@ -29,6 +32,13 @@ def find() -> Access | None:
         if access := read(path):
             return access
     return None
+
+
+def find_joined() -> Path | None:
+    """Return the data folder of the joined machine here, unless the environment has a key for a server."""
+    if "PUNCTUAL_KEY" in os.environ or "PUNCTUAL_KEY_FILE" in os.environ:
+        return None
+    return next((path.parent for path in PATHS if os.path.lexists(path.with_name(JOIN_FILE))), None)
 
 
 def read(path: Path) -> Access | None:

@@ -26,6 +26,8 @@ PARSERS = {
     "buckets": "deploy/buckets.py",
     "config": "deploy/config.py",
     "doctor": "deploy/doctor/command.py",
+    "join": "deploy/joining/join_command.py",
+    "machines": "deploy/joining/machines_command.py",
     "reload": "deploy/reload/command.py",
     "restore": "deploy/restore.py",
     "server": "deploy/local_server.py",

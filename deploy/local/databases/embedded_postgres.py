@@ -1,4 +1,4 @@
-"""Runs the installed PostgreSQL on a separate data folder, reachable only through a socket."""
+"""Runs the installed PostgreSQL on a separate data folder, reachable only through a socket until machines join."""
 
 import hashlib
 import os
@@ -9,7 +9,7 @@ import stat
 import tempfile
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import psycopg
@@ -48,19 +48,68 @@ class Server:
     program: supervisor.Program
     is_ready: Callable[[], bool]
     url: str
+    sockets: Path
+
+
+class Running:
+    """A server that is restarted if it ends."""
+
+    def __init__(self, server: Server) -> None:
+        self.server = server
+        self.folder = server.program.cwd
+        self.process = supervisor.SupervisedProcess(server.program, supervisor.print_event)
+
+    @property
+    def path(self) -> Path:
+        """The path by which the server reaches its folder."""
+        return Account.of(self.folder).path_to(self.folder)
+
+    def start(self) -> None:
+        self.process.start()
+        supervisor.wait_until(self.server.is_ready, [self.process], timeout=START_TIMEOUT, name="PostgreSQL")
+
+    def reload(self) -> None:
+        """Make the server read its rules and certificates again."""
+        self.process.send_signal(signal.SIGHUP)
+
+    def restart(self, settings: Mapping[str, str]) -> None:
+        """Restart with settings that win over the usual ones. If that fails, undo it, and raise StartError."""
+        previous = self.process.program
+        options = [word for name, value in settings.items() for word in ("-c", f"{name}={value}")]
+        try:
+            self._replace(replace(previous, argv=[*self.server.program.argv, *options]))
+        except StartError:
+            self._replace(previous)
+            raise
+
+    def _replace(self, program: supervisor.Program) -> None:
+        supervisor.stop([self.process], time_limit=START_TIMEOUT)
+        ports = [word.removeprefix("port=") for word in program.argv if word.startswith("port=")]
+        if ports:  # the port also names the socket, and running processes and users' scripts know the usual name
+            link = self.server.sockets / f".s.PGSQL.{PORT}"
+            link.unlink(missing_ok=True)
+            link.symlink_to(f".s.PGSQL.{ports[-1]}")
+        self.process = supervisor.SupervisedProcess(program, supervisor.print_event)
+        self.start()
+
+
+@contextmanager
+def start(data: Path, **settings: str) -> Iterator[Running]:
+    """Run the server. The caller must hold the lock on `data`."""
+    with prepare(data, **settings) as server:
+        running = Running(server)
+        try:
+            running.start()
+            yield running
+        finally:
+            supervisor.stop([running.process])
 
 
 @contextmanager
 def run(data: Path, **settings: str) -> Iterator[str]:
-    """Run the server and yield the URL of its database. The caller must hold the lock on `data`."""
-    with prepare(data, **settings) as server:
-        process = supervisor.SupervisedProcess(server.program, supervisor.print_event)
-        try:
-            process.start()
-            supervisor.wait_until(server.is_ready, [process], timeout=START_TIMEOUT, name="PostgreSQL")
-            yield server.url
-        finally:
-            supervisor.stop([process])
+    """Like `start`, but yield the URL of the database."""
+    with start(data, **settings) as running:
+        yield running.server.url
 
 
 @contextmanager
@@ -81,6 +130,7 @@ def prepare(data: Path, **settings: str) -> Iterator[Server]:
             program=_program(folder, programs, account, sockets, settings),
             is_ready=lambda: _has_database(sockets),
             url=_url(sockets),
+            sockets=sockets,
         )
 
 

@@ -8,9 +8,11 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
+from app.machine import JOINED_VARIABLE
+from app.messages import CALLS_QUEUE
 from app.settings import PREFERRED_NAMES, PUBLIC_URL_PATTERN, Settings, as_defaults, read_setting
 from deploy import embedded_stores
-from deploy.local import data_folder, supervisor
+from deploy.local import data_folder, running_code, supervisor
 from deploy.local.address import ServerAddress
 from deploy.local.settings import settings_file
 from deploy.local.supervisor import StartError, data_files
@@ -33,12 +35,33 @@ class Configuration:
 
     env: Mapping[str, str]
     settings: Settings
-    address: ServerAddress
+    address: ServerAddress | None
+    """None on a joined machine, which has no web process."""
     read_at: float
     """The time of day before any setting or task module was read."""
 
-    def write_client_settings(self, data: Path) -> None:
-        """Write the file for the command line. It gets the time of the reading, for `doctor` to find later changes."""
+    @property
+    def machine(self) -> str | None:
+        """The name of a joined machine."""
+        return self.env.get(JOINED_VARIABLE) if self.address is None else None
+
+    @property
+    def queues(self) -> list[str]:
+        """The queues of the worker, or none if its command chooses them.
+
+        Only the server reads CALLS_QUEUE, and it always does, because the calls of apps need its settings.
+        """
+        chosen = [queue for queue in dict.fromkeys(self.settings.PUNCTUAL_SERVER_QUEUES) if queue != CALLS_QUEUE]
+        if self.machine:
+            return chosen or [self.machine]
+        return [*chosen, CALLS_QUEUE] if self.settings.PUNCTUAL_SERVER_QUEUES else []
+
+    def record(self, data: Path, digests: Mapping[str, str]) -> None:
+        """Write the files of a running server. They get the time of the reading, for `doctor` to find later changes."""
+        running_code.record(data, digests)
+        os.utime(data / data_folder.RUNNING_CODE, (self.read_at, self.read_at))
+        if self.address is None:
+            return
         # not BROKER_URL, because Celery's command would prefer it to the broker that an app names in its code
         broker = {"PUNCTUAL_BROKER_URL": read_setting("BROKER_URL", self.env) or ""}
         client = {"PUNCTUAL_URL": self.address.api, "PUNCTUAL_KEY": self.address.admin_key} | broker
@@ -65,17 +88,23 @@ class Sources:
     def read(self, previous: Configuration | None = None) -> Configuration:
         """Read the files. Ports that were chosen for `previous` stay. May raise StartError."""
         read_at = time.time()
-        stored = settings_file.read(self.data)
-        given = dict(self.inherited)
-        given |= {name: stored[name] for name in stored if not settings_file.overriding_variable(name, self.inherited)}
+        given = self.given()
         defaults = dict(SERVICE_DEFAULTS) if self.is_service else {}
         if previous:
             defaults |= {"PORT": str(previous.settings.PORT), "FLOWER_PORT": str(previous.settings.FLOWER_PORT)}
-        given |= as_defaults(_missing(defaults, given))
-        env = environment(self.data, _missing(self.embedded_urls, given), given)
+        given |= as_defaults(missing(defaults, given))
+        env = environment(self.data, missing(self.embedded_urls, given), given)
         address = _server_address(env)
-        env |= default_public_url(_settings(env), address)
-        return Configuration(env=env, settings=_settings(env), address=address, read_at=read_at)
+        env |= default_public_url(parse(env), address)
+        return Configuration(env=env, settings=parse(env), address=address, read_at=read_at)
+
+    def given(self) -> dict[str, str]:
+        """Return the user's variables, from the environment and the file. May raise StartError."""
+        stored = settings_file.read(self.data)
+        given = dict(self.inherited)
+        given |= {name: stored[name] for name in stored if not settings_file.overriding_variable(name, self.inherited)}
+        given.pop(JOINED_VARIABLE, None)  # a task of a joined machine may have started this server
+        return given
 
     def notes(self) -> list[str]:
         """Return a line for each setting in the file that has no effect."""
@@ -86,25 +115,31 @@ class Sources:
         ]
 
 
-def _missing(defaults: Mapping[str, str], env: Mapping[str, str]) -> dict[str, str]:
+def missing(defaults: Mapping[str, str], env: Mapping[str, str]) -> dict[str, str]:
     return {name: value for name, value in defaults.items() if not embedded_stores.is_set(name, env)}
 
 
-def environment(data: Path, urls: Mapping[str, str], given: Mapping[str, str] = os.environ) -> dict[str, str]:
-    """Return the settings of all processes, with generated values for missing ones. May raise StartError."""
+def with_stores(data: Path, urls: Mapping[str, str], given: Mapping[str, str]) -> dict[str, str]:
+    """Add the addresses of the databases, and the variables that each supervised process needs."""
     env = dict(given) | as_defaults(urls)
     env |= {PREFERRED_NAMES[name]: url for name, url in urls.items() if name in PREFERRED_NAMES}
     env |= {"PATH": f"{Path(sys.executable).parent}{os.pathsep}{env.get('PATH', os.defpath)}"}
     env |= {supervisor.DATA_VARIABLE: str(data), "PYTHONUNBUFFERED": "1"}
     env["SPT_NOENV"] = "1"  # otherwise setproctitle overwrites the variables by which leftovers are recognised
+    return env
+
+
+def environment(data: Path, urls: Mapping[str, str], given: Mapping[str, str] = os.environ) -> dict[str, str]:
+    """Return the settings of all processes, with generated values for missing ones. May raise StartError."""
+    env = with_stores(data, urls, given)
     generators: dict[str, Callable[[], str]] = {
         "SECRET_KEY": lambda: data_files.stored_secret(data / "secret_key"),
         "PUNCTUAL_ADMIN_KEY": lambda: data_files.stored_secret(data / "admin_key"),
         "FLOWER_BASIC_AUTH": lambda: f"admin:{data_files.stored_secret(data / 'flower_password')}",
         "LOG_FORMAT": lambda: "console",
         "PUNCTUAL_ASYNC_MIN_PROCESSES": lambda: "1",
-        "PORT": lambda: str(supervisor.free_port(_settings(env).HOST, 8000)),
-        "FLOWER_PORT": lambda: str(supervisor.free_port(_settings(env).HOST, 5555)),
+        "PORT": lambda: str(supervisor.free_port(parse(env).HOST, 8000)),
+        "FLOWER_PORT": lambda: str(supervisor.free_port(parse(env).HOST, 5555)),
     }
     for name, make in generators.items():
         if not embedded_stores.is_set(name, env):
@@ -112,7 +147,7 @@ def environment(data: Path, urls: Mapping[str, str], given: Mapping[str, str] = 
     return env
 
 
-def _settings(env: Mapping[str, str]) -> Settings:
+def parse(env: Mapping[str, str]) -> Settings:
     try:
         return Settings.read(env)
     except ValueError as exc:
@@ -130,7 +165,7 @@ def check_ports(settings: Settings) -> None:
 
 
 def _server_address(env: Mapping[str, str]) -> ServerAddress:
-    settings = _settings(env)
+    settings = parse(env)
     assert settings.PUNCTUAL_ADMIN_KEY is not None
     flower_login = env.get("FLOWER_BASIC_AUTH") or read_setting("FLOWER_BASIC_AUTH", env) or ""
     return ServerAddress(

@@ -1,11 +1,9 @@
 """The file `settings.env` in a data folder, which holds the server's settings. The environment wins over it."""
 
-import fcntl
 import io
 import os
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 
 from dotenv import parser
@@ -57,16 +55,31 @@ TEMPLATE = """\
 # PUNCTUAL_SHUTDOWN_GRACE=25
 """
 
+MACHINE_TEMPLATE = """\
+# The settings of this joined Punctual machine. Those of its server do not apply here.
+# Remove a # below, or run `punctual config set NAME=VALUE`. Then run `punctual reload`.
+
+# Allow tasks to run commands, and to call private addresses.
+# PUNCTUAL_SHELL=on
+# PUNCTUAL_HTTP_ALLOW_PRIVATE=on
+
+# Your Python modules with targets. They must be installed, or in the folder where the worker starts.
+# PUNCTUAL_TASK_MODULES=jobs
+
+# The queues of this machine. The default is its name.
+# PUNCTUAL_SERVER_QUEUES=web2,reports
+"""
+
 
 def path(data: Path) -> Path:
     return data / data_folder.SETTINGS
 
 
-def create(data: Path) -> None:
+def create(data: Path, template: str = TEMPLATE) -> None:
     """Write the commented file, unless the folder has one."""
-    with _locked(data):
+    with data_files.editing(data):
         if not os.path.lexists(path(data)):
-            _write(data, TEMPLATE)
+            _write(data, template)
 
 
 def read(data: Path) -> dict[str, str]:
@@ -131,7 +144,7 @@ def update(data: Path, changes: Changes) -> None:
 
 def change(data: Path, plan: Callable[[dict[str, str]], Changes]) -> None:
     """Like `update`, with the changes that `plan` derives from the stored settings, while no other writer is active."""
-    with _locked(data):
+    with data_files.editing(data):
         lines = _lines(data) if os.path.lexists(path(data)) else _parse(TEMPLATE)
         stored = _values(lines)
         changes = plan(dict(stored))
@@ -197,14 +210,3 @@ def _write(data: Path, text: str) -> None:
     if os.geteuid() == 0 and is_link and data.stat().st_uid not in {0, before.st_uid}:
         raise StartError(f"{path(data)} links to {file}, which belongs to another account. Replace the link by a copy")
     data_files.write_private_file(file, text, owner=(before.st_uid, before.st_gid) if os.geteuid() == 0 else None)
-
-
-@contextmanager
-def _locked(data: Path) -> Iterator[None]:
-    """Lock the folder itself, because two changes at once would both start from the old text."""
-    folder = os.open(data, os.O_RDONLY)
-    try:
-        fcntl.flock(folder, fcntl.LOCK_EX)
-        yield
-    finally:
-        os.close(folder)

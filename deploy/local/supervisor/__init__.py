@@ -53,6 +53,8 @@ class Program:
     stop_signal: signal.Signals = signal.SIGTERM
     descriptors: Sequence[int] = ()
     """Open files of this process that the program inherits."""
+    arguments: Sequence[str] = ()
+    """The words of `argv` that follow the line of the Procfile."""
 
     @property
     def command(self) -> str:

@@ -46,6 +46,17 @@ def lock_folder(data: Path) -> Iterator[None]:
         os.close(lock)
 
 
+@contextmanager
+def editing(data: Path) -> Iterator[None]:
+    """Lock the folder itself, because two changes of a file at once would both start from the old text."""
+    folder = os.open(data, os.O_RDONLY)
+    try:
+        fcntl.flock(folder, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(folder)
+
+
 def is_lock_file(path: Path) -> bool:
     """Return whether a file holds at most a process id, as that of `lock_folder` does."""
     if path.is_symlink() or not path.is_file():
@@ -59,6 +70,12 @@ def stored_secret(path: Path) -> str:
     if not path.exists():
         write_private_file(path, secrets.token_urlsafe(32))
     return path.read_text(encoding="ascii")
+
+
+def write_for_owner(path: Path, text: str) -> None:
+    """Write a private file. If root does that, it belongs to the owner of its folder, who must read it."""
+    folder = path.parent.stat()
+    write_private_file(path, text, owner=(folder.st_uid, folder.st_gid) if os.geteuid() == 0 else None)
 
 
 def write_private_file(path: Path, text: str, *, owner: tuple[int, int] | None = None) -> None:

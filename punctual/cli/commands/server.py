@@ -51,4 +51,6 @@ buckets = _command("buckets", "Spread the tasks over another number of buckets."
 shards = _command("shards", "Divide the tasks among several databases.", has_own_help=True)
 restore = _command("restore", "Restore a backup.", has_own_help=True)
 service = _command("service", "Install or uninstall the server as a systemd service.", has_own_help=True)
+machines = _command("machines", "List, add or remove the machines of this server.", has_own_help=True)
+join = _command("join", "Make this machine a worker of another server.", has_own_help=True)
 doctor = _command("doctor", "Check the installation on this machine, and suggest fixes.", has_own_help=True)

@@ -6,7 +6,7 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
-from punctual.cli import output
+from punctual.cli import local_server, output
 from punctual.cli.commands import server
 from punctual.cli.console import Command, Console, Group, json_option, pass_console
 
@@ -44,8 +44,12 @@ def _change(kind: str, action: str, name: str, data: str | None, options: Sequen
 @pass_console
 def secrets(console: Console, /) -> None:
     """List the secrets that tasks can use, and who may receive them."""
-    if click.get_current_context().invoked_subcommand is None:
-        console.many(console.api.items("/secrets", {}, is_sized=False), SECRETS)
+    if click.get_current_context().invoked_subcommand is not None:
+        return
+    if data := local_server.find_joined():
+        options = ["--json"] if console.as_json else []
+        server.launch("store", [f"--data={data}", *options, "secrets", "list"], typed="secrets")
+    console.many(console.api.items("/secrets", {}, is_sized=False), SECRETS)
 
 
 @secrets.command("set", cls=LocalCommand)

@@ -14,6 +14,7 @@ from support.ports import free_port
 from support.stores import ROOT
 
 from deploy.doctor import machine
+from deploy.joining import certificates, join_file
 from deploy.local.databases import embedded_postgres, packages
 from deploy.local.settings import settings_file
 from deploy.local.supervisor import StartError, data_files
@@ -271,3 +272,21 @@ def test_root_starts_a_server_on_the_data_of_the_service_as_its_account(service,
     )
     argv = [sys.executable, "-c", program, "--data", tmp_path / "data", folder]
     assert subprocess.check_output(argv, cwd=ROOT, text=True) == f"{ACCOUNT.pw_uid}\n"
+
+
+@pytest.mark.thorough
+def test_a_joined_machine_gets_only_the_unit_of_its_worker_and_its_folder_is_handed_over(service, folder, tmp_path):
+    data = tmp_path / "data"
+    data.mkdir()
+    authority, _ = certificates.create_authority()
+    fields = {"name": "web2", "address": "127.0.0.1", "database_port": 1, "redis_port": 1, "password": "p" * 43}
+    join_file.store(data, join_file.JoinFile(**fields, settings={}, authority=authority))
+    printed = service("install")
+    assert "The worker of web2 runs as" in printed
+    assert "the worker waits for its server: cannot connect to port 1" in printed
+    assert [path.name for path in folder.iterdir()] == [units.SERVER]
+    assert calls(folder) == ["daemon-reload", f"enable --quiet {units.SERVER}", f"restart {units.SERVER}"]
+    assert accounts.files_of_others(data, ACCOUNT.pw_uid) == []
+    assert settings_file.read(data) == {}
+    service("uninstall")
+    assert list(folder.iterdir()) == []

@@ -1,0 +1,46 @@
+"""The checks of a joined machine's connection and worker. The server's `doctor` checks everything else."""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+from sqlalchemy import func, select
+
+from app import errors
+from app.monitoring import clocks, machines
+from deploy.doctor.findings import Finding, ok, problem, skipped, warning
+from deploy.joining import connection, join_file
+from deploy.local import data_folder
+from deploy.local.databases import database
+from deploy.local.settings.configuration import Configuration
+
+
+def examine(data: Path, config: Configuration, *, is_running: bool) -> Iterator[Finding]:
+    file = join_file.load(data)
+    found = {
+        "PostgreSQL": connection.database_problem(file, join_file.path(data)),
+        "Redis": connection.redis_problem(file, join_file.path(data)),
+    }
+    for subject, text in found.items():
+        if text is None:
+            yield ok(subject, f"{file.address} accepts the login of {file.name} over TLS")
+        else:
+            cause, _, remedy = text.partition(". ")
+            yield problem(subject, cause, f"{remedy}.")
+    if found["PostgreSQL"] or not is_running:
+        yield skipped("queues", "the worker can be checked only while it runs and reaches its server")
+        return
+    try:
+        with database.reading(config.settings.DATABASE_URL) as session:
+            now = session.scalars(select(func.clock_timestamp())).one()
+            difference = abs(clocks.clock_difference(now))
+            contact = machines.contacts(session, now).get(file.name)
+    except errors.Unavailable as exc:
+        yield problem("PostgreSQL", str(exc), "Run `punctual doctor` on the server.")
+        return
+    if difference >= clocks.TOLERANCE:
+        text = f"the server's clock and this machine's differ by {difference.total_seconds():.0f} s"
+        yield warning("clock", text, "Synchronise both with a time server.")
+    if contact and contact.is_present:
+        yield ok("queues", f"the worker consumes {', '.join(contact.queues)}")
+    else:
+        yield problem("queues", "the worker does not report to the server", f"Read {data / data_folder.WORKER_LOG}.")

@@ -1,0 +1,174 @@
+"""The two ports on which a running server accepts its machines. They stay closed until it has one."""
+
+import math
+import os
+import socket
+from collections.abc import Callable, Collection, Mapping
+from contextlib import ExitStack
+from pathlib import Path
+from urllib.parse import urlsplit
+
+from app.db import keepalives
+from deploy import embedded_stores, launcher
+from deploy.joining import logins, names, register
+from deploy.joining.register import ALL_ADDRESSES, Register
+from deploy.local import data_folder, supervisor
+from deploy.local.databases import embedded_postgres
+from deploy.local.supervisor import StartError, SupervisedProcess, data_files
+
+MACHINES_PER_STEP = 10
+"""PostgreSQL gets connections for this many machines at a time, because more connections need a restart."""
+
+CERTIFICATE = "punctual-server.pem"
+RULES = "punctual_hba.conf"
+
+MACHINE_RULE = f"hostssl {embedded_postgres.DATABASE} +{logins.GROUP} all scram-sha-256\n"
+
+INSTEAD = (
+    "Give each further worker the URLs of your databases and your broker, and start it with `punctual worker -Q NAME`."
+    ' See "Queues and routing" in the manual'
+)
+
+
+def check_stores(external: Collection[str], *, has_shards: bool) -> None:
+    """Raise StartError unless machines can join a server. `external` are its settings that name no embedded server."""
+    if external:
+        raise StartError(
+            f"machines can join only the embedded PostgreSQL and Redis, but this server has {' and '.join(external)}."
+            f" {INSTEAD}"
+        )
+    if has_shards:
+        raise StartError(
+            f"machines cannot join a server with shards. Move the shards to your own PostgreSQL. {INSTEAD}"
+        )
+
+
+def listen(addresses: list[str], port: int, stack: ExitStack) -> list[socket.socket]:
+    """Open a port until the stack closes. May raise StartError."""
+    listeners = []
+    for address in addresses:
+        is_dual = address == ALL_ADDRESSES and socket.has_dualstack_ipv6()
+        family = socket.AF_INET6 if is_dual or ":" in address else socket.AF_INET
+        try:
+            listener = socket.create_server((address.strip(ALL_ADDRESSES), port), family=family, dualstack_ipv6=is_dual)
+        except OSError as exc:
+            raise StartError(f"cannot open port {port}: {os.strerror(exc.errno or 0)}. Free that port") from None
+        listeners.append(stack.enter_context(listener))
+    return listeners
+
+
+def _drop_dead_peers(listener: socket.socket) -> None:
+    """End the connections of a silent machine when PostgreSQL does. Accepted sockets inherit the options."""
+    listener.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    values = keepalives.PROBES | keepalives.SEND_TIMEOUT
+    for option, name in (
+        ("TCP_KEEPIDLE", "tcp_keepalives_idle"),
+        ("TCP_KEEPINTVL", "tcp_keepalives_interval"),
+        ("TCP_KEEPCNT", "tcp_keepalives_count"),
+        ("TCP_USER_TIMEOUT", "tcp_user_timeout"),
+    ):
+        if hasattr(socket, option):  # macOS lacks some
+            listener.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), int(values[name]))
+
+
+class Ports:
+    """Applies the register to the running databases.
+
+    Only a server does that, after its migration. So no machine can connect during a backup, a restore or an upgrade.
+    """
+
+    def __init__(self, data: Path, stores: embedded_stores.Stores, urls: Mapping[str, str]) -> None:
+        self.data = data
+        self.stores = stores
+        self.urls = urls
+        self.database_settings: dict[str, str] = {}
+        self.relay = ExitStack()
+        self.relay_serves: tuple[list[str], int, str] | None = None
+        """The addresses, port and authority of the running relay."""
+
+    def update(self, report: Callable[[str], None]) -> None:
+        """Let exactly the registered machines connect. May raise StartError or OSError."""
+        machines = register.read(self.data)
+        passwords = machines.passwords if machines else {}
+        external = [name for name in embedded_stores.SERVERS if name not in self.urls]
+        has_shards = "PUNCTUAL_SHARD_URLS" in self.urls
+        if passwords:
+            check_stores(external, has_shards=has_shards)
+        if "DATABASE_URL" not in external:
+            logins.update_database(self.urls["DATABASE_URL"], passwords)
+        if self.relay_serves or passwords:
+            logins.update_redis(self.data, passwords)
+        if machines and passwords:
+            self._open(machines, report)
+
+    def close(self) -> None:
+        self.relay_serves = None
+        self.relay.close()
+
+    def _open(self, machines: Register, report: Callable[[str], None]) -> None:
+        from deploy.joining import certificates  # noqa: PLC0415 - other servers do not need its 15 MB
+
+        postgres = self.stores.postgres
+        assert postgres is not None
+        serves = (machines.addresses, machines.redis_port, machines.authority)
+        if serves != self.relay_serves:
+            certificate = certificates.issue(machines.authority, machines.authority_key, machines.addresses)
+            data_files.write_for_owner(postgres.folder / CERTIFICATE, certificate)
+            postgres.reload()
+            self._start_relay(machines, certificate)
+            self.relay_serves = serves
+        wanted = self._database_settings(machines, postgres)
+        if wanted != self.database_settings:
+            if wanted["port"] != self.database_settings.get("port"):
+                with ExitStack() as stack:  # tried first, because a failure should not cost a restart
+                    listen(register.listening_addresses(machines.addresses), machines.database_port, stack)
+            _write_rules(postgres.folder)
+            report("Restarting PostgreSQL for the machines. That takes a few seconds, and running jobs continue.")
+            postgres.restart(wanted)
+            self.database_settings = wanted
+
+    def _database_settings(self, machines: Register, postgres: embedded_postgres.Running) -> dict[str, str]:
+        room = math.ceil(len(machines.passwords) / MACHINES_PER_STEP) * MACHINES_PER_STEP
+        needed = int(embedded_postgres.SETTINGS["max_connections"]) + room * logins.MAX_CONNECTIONS
+        present = int(self.database_settings.get("max_connections", 0))
+        return {
+            "listen_addresses": ",".join(register.listening_addresses(machines.addresses)),
+            "port": str(machines.database_port),
+            "ssl": "on",
+            "ssl_cert_file": CERTIFICATE,
+            "ssl_key_file": CERTIFICATE,
+            "hba_file": str(postgres.path / RULES),
+            "authentication_timeout": "10s",
+            "max_connections": str(max(needed, present)),  # a removal restarts nothing
+        }
+
+    def _start_relay(self, machines: Register, certificate: str) -> None:
+        self.close()
+        folder = self.data / data_folder.REDIS
+        data_files.write_private_file(folder / CERTIFICATE, certificate)
+        listeners = listen(register.listening_addresses(machines.addresses), machines.redis_port, self.relay)
+        for listener in listeners:
+            _drop_dead_peers(listener)
+        descriptors = [listener.fileno() for listener in listeners]
+        arguments = [folder / CERTIFICATE, urlsplit(self.urls["REDIS_URL"]).port, names.LOGIN_PREFIX, *descriptors]
+        env = {name: value for name, value in os.environ.items() if name.startswith(("PYTHON", "LD_"))}
+        env[supervisor.DATA_VARIABLE] = str(self.data)
+        env[supervisor.SERVER_VARIABLE] = os.environ.get(supervisor.SERVER_VARIABLE, "")
+        program = supervisor.Program(
+            name="the relay for Redis",
+            argv=[*launcher.argv("relay-redis"), *map(str, arguments)],
+            cwd=folder,
+            env=env,
+            log=self.data / "redis.log",
+            descriptors=descriptors,
+        )
+        process = SupervisedProcess(program, supervisor.print_event)
+        self.relay.callback(supervisor.stop, [process])
+        process.start()
+
+
+def _write_rules(folder: Path) -> None:
+    """Keep only the rules for the socket, because PostgreSQL's own file trusts every connection over loopback."""
+    lines = (folder / "pg_hba.conf").read_text(encoding="utf-8", errors="replace").splitlines()
+    local = [f"{line}\n" for line in lines if line.split()[:1] == ["local"]]
+    data_files.write_for_owner(folder / RULES, "".join([*local, MACHINE_RULE]))

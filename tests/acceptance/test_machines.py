@@ -1,0 +1,286 @@
+"""Machines join a real `punctual server` on loopback. `test_machines_guide.py` has the faults of a network."""
+
+import json
+import socket
+import ssl
+from contextlib import closing
+from dataclasses import replace
+
+import psutil
+import psycopg
+import pytest
+import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+from support.joined_machines import KEY, WITHIN, Machine, Server, command, ended, loopback_address, opened
+from support.stores import poll
+
+from deploy import backup
+from deploy.joining import certificates, join_file, logins
+from deploy.joining.connection import redis_problem
+from deploy.local import data_folder
+from deploy.local.databases import embedded_postgres
+
+pytestmark = pytest.mark.timeout(900)
+
+HOLD = "echo start >>held; until [ -e go ]; do sleep 0.1; done; pwd"
+
+
+def listening(server):
+    """Return the ports that the server's processes have opened beyond 127.0.0.1."""
+    pids = {process.pid for process in server.processes()}
+    sockets = [each for each in psutil.net_connections() if each.status == "LISTEN" and each.pid in pids]
+    return {each.laddr.port for each in sockets if each.laddr.ip != "127.0.0.1"}
+
+
+def statuses(server):
+    return {row["name"]: row["status"] for row in json.loads(server.call("machines", "--json").stdout)}
+
+
+def database(machine, **changes):
+    conninfo, env = backup.connection_options(machine.urls["DATABASE_URL"])
+    return psycopg.connect(conninfo, **{"password": env["PGPASSWORD"], "autocommit": True} | changes)
+
+
+def broker(machine):
+    return redis.Redis.from_url(machine.urls["BROKER_URL"], socket_timeout=30, retry=Retry(NoBackoff(), 0))
+
+
+def contents(folder):
+    return {path: path.read_bytes() for path in folder.glob("*") if path.is_file() and path.suffix != ".log"}
+
+
+@pytest.fixture(scope="module")
+def pair(tmp_path_factory):
+    """A server that has added web2 while a job was running, and that machine."""
+    root = tmp_path_factory.mktemp("machines")
+    with opened(Server, root / "server") as server, opened(Machine, root / "web2") as web2:
+        server.set(PUNCTUAL_QUEUE_PREFIX="punctual.q.", PUNCTUAL_SECRETS="OURS@shell")
+        server.set(PUNCTUAL_SECRET_OURS="a secret of the server")
+        server.start()
+        server.ports_before = listening(server)
+        server.held = command(server.api, "default", HOLD)
+        poll((server.folder / "held").exists, within=WITHIN)
+        server.addition = server.call("machines", "add", "web2", "--address", server.address)
+        (server.folder / "go").touch()
+        web2.join(server.addition.stdout)
+        web2.call("config", "set", "PUNCTUAL_SHELL=on")
+        web2.env |= {"DATABASE_URL": "postgresql://127.0.0.1:1/project", "BROKER_URL": "redis://127.0.0.1:1"}
+        web2.start()
+        yield server, web2
+
+
+@pytest.fixture
+def other(tmp_path):
+    with opened(Machine, tmp_path) as machine:
+        yield machine
+
+
+def test_a_machine_joins_and_runs_its_commands_while_a_job_of_the_server_survives(pair):
+    server, web2 = pair
+    assert (server.ports_before, listening(server)) == (set(), {7432, 7379})
+    assert "ports 7432 (PostgreSQL) and 7379 (Redis)" in server.addition.stderr
+    assert "Restarting PostgreSQL" in server.addition.stderr
+    held = ended(server.api, server.held)
+    assert (held["state"], held["attempt"], (server.folder / "held").read_text()) == ("succeeded", 1, "start\n")
+
+    run = ended(server.api, command(server.api, "web2", "pwd"))
+    assert (run["output"].strip(), run["worker"].partition("@")[2]) == (str(web2.folder), "web2")
+    assert statuses(server) == {"web2": "connected"}
+    assert "[queues] .> punctual.q.web2" in " ".join((web2.data / data_folder.WORKER_LOG).read_text().split())
+    assert "Problems: 0." in web2.call("doctor").stdout
+    assert {path.name for path in web2.data.iterdir()}.isdisjoint({"postgresql", "redis", "admin_key", "client.env"})
+    for secret in ("a secret of the server", KEY):
+        assert secret not in server.addition.stdout
+    logs = [path.read_text() for place in pair for path in place.data.rglob("*.log")]
+    assert web2.file.password not in "".join([*logs, server.output(), web2.output()])
+
+
+def test_the_ports_refuse_plain_connections_and_administrators(pair):
+    server, web2 = pair
+    with pytest.raises(psycopg.OperationalError, match="no encryption"):
+        database(web2, sslmode="disable")
+    for changes in ({"user": "postgres"}, {"user": "postgres", "sslmode": "disable"}, {"dbname": "postgres"}):
+        with pytest.raises(psycopg.OperationalError, match=r"no pg_hba\.conf entry"):
+            database(web2, **changes)
+    with pytest.raises(psycopg.OperationalError, match="password authentication failed"):
+        database(web2, password="wrong")
+    with database(web2) as connection:
+        for statement in (
+            "DELETE FROM runs",
+            "SELECT * FROM keys",
+            "UPDATE machines SET is_removed = false",
+            "CREATE TABLE own ()",
+            "CREATE TEMPORARY TABLE own ()",
+            "SET ROLE postgres",
+            "SELECT recount_tables()",
+        ):
+            with pytest.raises(psycopg.errors.InsufficientPrivilege):
+                connection.execute(statement)
+
+    with broker(web2) as client:
+        for words in (["FLUSHALL"], ["CONFIG", "GET", "requirepass"], ["ACL", "USERS"], ["SHUTDOWN"]):
+            with pytest.raises(redis.exceptions.NoPermissionError):
+                client.execute_command(*words)
+    password, login = (server.data / "redis_password").read_text(), "punctual_machine_web2"
+    context = ssl.create_default_context(cadata=web2.file.authority)
+    for commands in (
+        [["AUTH", password]],
+        [["AUTH", "default", password]],
+        [["HELLO", "3", "AUTH", "default", password]],
+        [["HELLO", "2", "AUTH", login, "wrong", "AUTH", "default", password]],
+        [["AUTH", login, "wrong"], ["AUTH", password]],
+    ):
+        with context.wrap_socket(
+            socket.create_connection((server.address, 7379), 30), server_hostname=server.address
+        ) as tls:
+            assert b"PONG" not in converse(tls, [*commands, ["PING"]])
+    with socket.create_connection((server.address, 7379), 30) as plain:
+        assert b"PONG" not in converse(plain, [["AUTH", login, web2.file.password], ["PING"]])
+
+
+def converse(connection, commands):
+    """Return all that Redis answers until the connection is closed."""
+    connection.sendall(b"".join(redis.Connection().pack_commands(commands)))
+    try:
+        with connection.makefile("rb") as answers:
+            return answers.read()
+    except ConnectionResetError:
+        return b""
+
+
+def test_a_failed_join_prints_one_line_and_writes_nothing(pair, other):
+    server, web2 = pair
+    file = web2.file
+    for text, cause in (
+        (file.render()[:-60], "is cut off"),
+        (replace(file, address=loopback_address()).render(), "cannot connect to port 7432"),
+        (replace(file, redis_port=1).render(), "cannot connect to port 1 "),
+        (replace(file, authority=certificates.create_authority()[0]).render(), "the certificate on port 7432"),
+        (replace(file, name="unknown").render(), "rejects the login of unknown"),
+    ):
+        [line] = other.join(text, code=1).stderr.splitlines()
+        assert cause in line
+        assert not other.data.exists()
+    for place, name, cause in ((server, "web2", "already has a server"), (web2, "web3", "has already joined as web2")):
+        before = contents(place.data)
+        [line] = place.call("join", "-", stdin=replace(file, name=name).render(), code=1).stderr.splitlines()
+        assert cause in line
+        assert contents(place.data) == before
+
+
+def test_redis_with_another_certificate_is_refused_even_if_the_system_trusts_it(pair, tmp_path, monkeypatch):
+    _, web2 = pair
+    (tmp_path / "other.pem").write_text(certificates.create_authority()[0])
+    monkeypatch.setenv("SSL_CERT_FILE", str(join_file.path(web2.data)))
+    assert "the certificate on port 7379" in redis_problem(web2.file, tmp_path / "other.pem")
+
+
+@pytest.mark.parametrize("words", [["backup"], ["restore", "x.dump"], ["machines"], ["channels", "set", "ops"]])
+def test_commands_of_a_server_create_no_database_on_a_machine(pair, words):
+    _, web2 = pair
+    assert "belongs to a joined machine" in web2.call(*words, code=1).stderr
+    assert not (web2.data / "postgresql").exists()
+
+
+def test_secrets_and_settings_concern_only_their_machine(pair):
+    server, web2 = pair
+    web2.call("secrets", "set", "THEIRS", "--host", "shell", stdin="a secret of web2")
+    env = {"kwargs": {"env": {"VALUE": "{{secret.THEIRS}}"}}}
+    assert ended(server.api, command(server.api, "web2", "echo ${#VALUE}", **env))["output"].strip() == "16"
+    assert "There is no secret 'THEIRS'" in str(command(server.api, "default", "true", **env)["warnings"])
+    [warning] = command(server.api, "web2", "true", kwargs={"env": {"VALUE": "{{secret.OURS}}"}})["warnings"]
+    assert "On the machine web2, run `punctual secrets set OURS --host shell`" in warning
+
+
+def test_a_reload_changes_the_queues_and_names_the_tasks_that_lose_their_worker(pair):
+    server, web2 = pair
+    yearly = {"type": "cron", "expression": "0 0 29 2 *"}
+    for place, queues, lost in ((server, "default,reports", "reports"), (web2, "web2,exports", "exports")):
+        place.set(PUNCTUAL_SERVER_QUEUES=queues)
+        place.call("reload")
+        assert ended(server.api, command(server.api, lost, "pwd"))["output"].strip() == str(place.folder)
+        task = command(server.api, lost, "true", name=f"in {lost}", schedule=yearly)
+        place.set(PUNCTUAL_SERVER_QUEUES=None)
+        output = place.call("reload", "--check", code=1).stdout
+        assert f'1 task would break: "in {lost}". Queue {lost} has no worker.' in output
+        server.api.delete_task(task["id"])
+        place.call("reload")
+    assert "punctual" in {queue["name"] for queue in server.api.get("/cluster")["queues"] if queue["processes"]}
+
+
+def test_logins_survive_a_crash_of_redis_and_of_its_relay(pair):
+    server, web2 = pair
+
+    def answers():
+        try:
+            with broker(web2) as client:
+                return client.ping()
+        except redis.RedisError:
+            return False
+
+    for word in ("redis-server", "valkey-server", "relay-redis"):
+        for process in [each for each in server.processes() if word in " ".join(each.cmdline())]:
+            process.kill()
+            poll(lambda: not process.is_running(), within=WITHIN)  # noqa: B023
+        poll(answers, within=WITHIN)
+
+
+def test_a_removed_machine_loses_its_connections_and_a_restore_does_not_bring_it_back(pair, other, tmp_path):
+    server, web2 = pair
+    other.join(server.add("web3"))
+    dump = server.call("backup", str(tmp_path / "backups")).stdout.strip()
+    assert "add --yes" in server.call("machines", "remove", "web3", code=1).stderr
+    with closing(database(other)) as connection, broker(other) as client:
+        session = client.client()
+        session.ping()
+        server.call("machines", "remove", "web3", "--yes")
+        with pytest.raises(psycopg.OperationalError):
+            connection.execute("SELECT 1")
+        with pytest.raises(redis.ConnectionError):
+            session.ping()
+        session.close()
+    server.add("web4")
+
+    server.stop()
+    server.call("restore", dump, "--force", "--no-hold")
+    server.start()
+    assert ended(server.api, command(server.api, "web2", "pwd"))["output"].strip() == str(web2.folder)
+    assert statuses(server) == {"web2": "connected", "web4": "never connected"}
+    assert "so the machine was probably removed" in other.call("doctor", code=1).stdout
+
+
+def test_a_machine_that_starts_first_waits_for_its_server_even_with_a_new_database(pair, tmp_path):
+    server, web2 = pair
+    web2.stop()
+    server.stop()
+    dump = server.call("backup", str(tmp_path)).stdout.strip()
+    (server.data / "postgresql").rename(tmp_path / "old")
+    server.call("restore", dump, "--no-hold")
+    web2.start(until="waiting for the server: cannot connect to port 7432")
+    server.start()
+    web2.wait_for("is ready as the machine web2")
+    assert ended(server.api, command(server.api, "web2", "true"))["state"] == "succeeded"
+
+
+def test_the_server_starts_although_another_program_has_a_port_of_its_machines(pair):
+    server, _ = pair
+    server.stop()
+    with socket.create_server((server.address, 7432)):
+        server.start()
+        assert "no machine can connect until the next start: cannot open port 7432" in server.output()
+        assert "cannot open port 7432" in server.call("machines", "add", "late", code=1).stderr
+        assert "late" not in statuses(server)
+    server.add("web2")
+    assert ended(server.api, command(server.api, "web2", "true"))["state"] == "succeeded"
+
+
+def test_ten_machines_fit_without_a_restart_and_the_eleventh_raises_the_limit(pair):
+    server, _ = pair
+    for number in range(len(statuses(server)), 10):
+        assert "Restarting" not in server.call("machines", "add", f"node{number}").stderr
+    assert "Restarting PostgreSQL" in server.call("machines", "add", "eleventh").stderr
+    with backup.connection(embedded_postgres.database_url(server.data)) as connection:
+        [(limit,)] = connection.execute("SHOW max_connections")
+    assert int(limit) >= 200 + 11 * logins.MAX_CONNECTIONS
+    assert ended(server.api, command(server.api, "web2", "true"))["state"] == "succeeded"
