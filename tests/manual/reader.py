@@ -91,9 +91,13 @@ def _lines(text):
 
 
 class Reader:
-    """A person with a shell and further terminals. `ports` replaces the fixed ports of a page by free ones."""
+    """A person with a shell and further terminals. `ports` replaces the fixed ports of a page by free ones.
 
-    def __init__(self, folder, env, ports=None):
+    `prefix` has the words that start a program on the person's machine.
+    """
+
+    def __init__(self, folder, env, ports=None, prefix=()):
+        self.shell = [*prefix, "bash", "-c"]
         self.folder = folder
         self.env = env
         self.ports = ports or {}
@@ -109,7 +113,7 @@ class Reader:
             if step["stop"]:
                 self.stop(step["stop"])
             elif action in {"file", "append"}:
-                self._run(f"cat {'>' if action == 'file' else '>>'}{name}", self._fill(code))
+                self.output_of(f"cat {'>' if action == 'file' else '>>'}{name}", self._fill(code))
             elif action == "terminal":
                 self.start(name, code)
             elif action == "shows":
@@ -123,7 +127,7 @@ class Reader:
     def type(self, command, shown):
         deadline = time.monotonic() + TIMEOUT
         while True:
-            printed = self._run(self._fill(command))
+            printed = self.output_of(self._fill(command))
             ids = compare(shown, printed)
             if ids is not None:
                 break
@@ -139,7 +143,7 @@ class Reader:
         script = "\n".join(self._fill(command) for command, _ in commands)
         with self._log(name).open("wb") as log:
             self.terminals[name] = subprocess.Popen(
-                ["bash", "-c", f". '{self._state}'\n{script}"],
+                [*self.shell, f". '{self._state}'\n{script}"],
                 env=self.env,
                 stdin=subprocess.DEVNULL,
                 stdout=log,
@@ -180,10 +184,10 @@ class Reader:
             text = re.sub(rf"\b{shown}\b", str(real), text)
         return text
 
-    def _run(self, command, stdin=""):
+    def output_of(self, command, stdin=""):
         """Return the output of a command. The folder and the variables stay for the next one."""
         script = f""". '{self._state}'\n{command}\n{{ export -p; printf 'cd %q\\n' "$PWD"; }} >'{self._state}'"""
-        run = partial(subprocess.run, ["bash", "-c", script], input=stdin, text=True, timeout=TIMEOUT, check=True)
+        run = partial(subprocess.run, [*self.shell, script], input=stdin, text=True, timeout=TIMEOUT, check=True)
         if not ON_TERMINAL.match(command):
             return run(env=self.env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT).stdout
         with terminals.opened(COLUMNS) as (terminal, text):

@@ -1,0 +1,197 @@
+"""A reader types the guide for joined machines on three machines, which then lose their network and their server.
+
+Each machine has its own network namespace and host name, and an account without privileges. No packet can leave their
+network. Punctual is installed from its wheel.
+"""
+
+import json
+import os
+import pwd
+import re
+import shlex
+import shutil
+import subprocess
+import tempfile
+import time
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+
+import psutil
+import pytest
+from manual.reader import Reader
+from support import installations
+from support.stores import ROOT, poll
+
+pytestmark = [
+    pytest.mark.package,
+    pytest.mark.timeout(1500),
+    pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("ip"), reason="needs root and iproute2"),
+]
+
+ADDRESSES = {"server": "10.89.0.1", "web2": "10.89.0.2", "web3": "10.89.0.3"}
+HOSTS = f"127.0.0.1 localhost\n{ADDRESSES['server']} server.example.com new.example.com\n"
+WITHIN = 120
+
+GUIDE = (ROOT / "docs/guides/operating/machines.md").read_text()
+SETUP, LAST_STEPS = GUIDE.split("## Remove a machine")
+
+SCP = '#!/bin/sh\nexec cp -p "$1" "$HOME/../${2%:}/"\n'
+
+SOCKETS = "ss --no-header --tcp --numeric state established dport = :{port}"
+
+
+class Network:
+    """The machines, and a switch in a namespace of its own."""
+
+    def __init__(self, root, venv, stack):
+        self.root, self.stack = root, stack
+        self.switch = self._namespace("switch")
+        self.shell(self.switch, "ip link add switch up type bridge")
+        (root / "hosts").write_text(HOSTS)
+        (root / "bin").mkdir()
+        (root / "bin/scp").write_text(SCP)
+        (root / "bin/scp").chmod(0o755)
+        self.readers = {name: self._machine(name, venv) for name in ADDRESSES}
+        self.server = self.readers["server"]
+
+    def _namespace(self, name):
+        script = f"hostname {name} && ip link set lo up && echo && exec cat"
+        argv = ["unshare", "--net", "--uts", "--mount", "sh", "-c", script]
+        holder = self.stack.enter_context(subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
+        assert holder.stdout.readline()
+        return holder.pid
+
+    def shell(self, pid, script):
+        subprocess.run(["nsenter", f"--target={pid}", "--net", "--mount", "sh", "-ec", script], check=True)
+
+    def _machine(self, name, venv):
+        pid, account, home = self._namespace(name), pwd.getpwnam("nobody"), self.root / name
+        self.shell(self.switch, f"ip link add {name} up master switch type veth peer name eth0 netns {pid}")
+        self.shell(pid, f"ip address add {ADDRESSES[name]}/24 dev eth0; ip link set eth0 up")
+        self.shell(pid, f"mount --bind {self.root}/hosts /etc/hosts")
+        home.mkdir()
+        enter = ["nsenter", f"--target={pid}", "--net", "--uts", "--mount"]
+        enter += [f"--setuid={account.pw_uid}", f"--setgid={account.pw_gid}"]
+        env = {"PATH": f"{self.root}/bin:{venv}/bin:{os.defpath}", "HOME": str(home), "LANG": "C.UTF-8"}
+        env |= {"PYTHONUNBUFFERED": "1", "HOST": "0.0.0.0"}  # as in a terminal; instead of a reverse proxy
+        reader = Reader(home, env, {"https://punctual.example.com": "http://server.example.com:8000"}, enter)
+        for path in (home, home / ".shell"):
+            os.chown(path, account.pw_uid, account.pw_gid)
+        return self.stack.enter_context(closing(reader))
+
+    def follow(self, text):
+        _, *parts = re.split(r"^<!-- machine: (\w+) -->$", text, flags=re.MULTILINE)
+        for name, steps in zip(parts[::2], parts[1::2], strict=True):
+            self.readers[name].follow(steps)
+
+    @contextmanager
+    def silent(self, name):
+        """Drop the packets of a machine, without any sign on its own side of the link."""
+        self.shell(self.switch, f"ip link set {name} nomaster")
+        yield
+        self.shell(self.switch, f"ip link set {name} master switch")
+
+    def ask(self, *words):
+        return json.loads(self.server.output_of(f"(punctual {shlex.join(words)} --json 2>/dev/null)"))
+
+    def start(self, queue, script):
+        """Start a script now, and return a function that reads its run."""
+        words = ["tasks", "create", "--now", "--queue", queue, "--json", "--", "sh", "-c", script]
+        task = json.loads(self.server.output_of(f"(punctual {shlex.join(words)})"))
+        [listed] = poll(lambda: self.ask("runs", "list", "--task", task["id"]), within=WITHIN)
+        return lambda: self.ask("runs", "show", listed["id"])
+
+    def run(self, queue, script):
+        return ended(self.start(queue, script))
+
+    def sockets(self, name, port):
+        return len(self.readers[name].output_of(SOCKETS.format(port=port)).splitlines())
+
+    def memory(self, name):
+        supervisor = psutil.Process(int((self.root / name / ".data/lock").read_text()))
+        return sum(each.memory_full_info().pss for each in (supervisor, *supervisor.children(recursive=True))) / 1e6
+
+
+def ended(read_run):
+    return poll(lambda: (run := read_run())["finished_at"] and run, within=WITHIN)
+
+
+@pytest.fixture(scope="module")
+def network():
+    with tempfile.TemporaryDirectory(prefix="punctual-machines-") as name, ExitStack() as stack:
+        root = Path(name)
+        root.chmod(0o755)
+        _, wheel = installations.build(root / "dist")
+        installations.create(root / "venv")
+        installations.pip_install(root / "venv", "--compile", f"{wheel}[server]")
+        network = Network(root, root / "venv", stack)
+        network.follow(SETUP)
+        yield network
+
+
+def test_each_command_runs_only_on_its_machine_on_time_and_can_be_cancelled(network):
+    for queue, name in {"default": "server", "web2": "web2", "web3": "web3"}.items():
+        run = network.run(queue, f"hostname; id -un; touch {queue}.done")
+        assert (run["output"].split(), run["attempt"]) == ([name, "nobody"], 1)
+        assert run["lateness_ms"] < 10_000
+        assert [path.parent.name for path in network.root.glob(f"*/{queue}.done")] == [name]
+
+        read_run = network.start(queue, "echo $$; exec sleep 600")
+        pid = int(poll(lambda: read_run()["output"], within=WITHIN))  # noqa: B023
+        network.ask("runs", "cancel", read_run()["id"])
+        assert ended(read_run)["state"] == "cancelled"
+        assert not psutil.pid_exists(pid)
+    [at_boot] = network.ask("runs", "list", "--task", "warm-up")
+    assert (at_boot["state"], at_boot["worker"].partition("@")[2]) == ("succeeded", "web2")
+
+
+def test_an_idle_machine_needs_little_memory_and_few_connections(network):
+    poll(lambda: network.memory("web3") <= 250 and network.sockets("web3", 7432) <= 10, within=WITHIN)
+    print(f"idle: {network.memory('web3'):.0f} MB, {network.sockets('web3', 7432)} connections")
+
+
+def test_a_machine_returns_after_a_silent_minute_for_which_an_incident_names_it(network):
+    def is_named():
+        return [each for each in network.ask("incidents") if "the machine web3" in (each["note"] or "")]
+
+    with network.silent("web3"):
+        end = time.monotonic() + 60
+        waiting = network.start("web3", "hostname")
+        assert network.run("web2", "hostname")["lateness_ms"] < 10_000
+        poll(is_named, within=WITHIN)
+        time.sleep(max(0, end - time.monotonic()))
+        assert waiting()["started_at"] is None
+    assert ended(waiting)["output"].strip() == "web3"
+    poll(lambda: not is_named(), within=WITHIN)
+    poll(lambda: receives_messages(network, "web3"), within=WITHIN)
+
+
+def receives_messages(network, queue):
+    """Return whether a run leaves no message behind. Without Redis, the worker would find it in PostgreSQL."""
+    assert network.run(queue, "true")["state"] == "succeeded"
+    [depth] = [each["depth"] for each in network.ask("system")["queues"] if each["name"] == queue]
+    return not depth
+
+
+@pytest.mark.parametrize("restores", [False, True])
+def test_machines_return_after_a_restart_or_a_restore_and_their_jobs_go_on(network, restores):
+    home, server = network.root / "web2", network.server
+    held = network.start("web2", f"echo start >>{restores}; until [ -e {restores}.go ]; do sleep 0.2; done")
+    poll((home / str(restores)).exists, within=WITHIN)
+    server.stop("server")
+    if restores:
+        assert "Restored" in server.output_of('punctual restore --force --no-hold "$(punctual backup)"')
+    server.start("server", "$ punctual server\nPunctual is ready. Ctrl-C stops all of it.\n")
+    for name in ("web2", "web3"):
+        assert network.run(name, "hostname")["output"].strip() == name
+        poll(lambda: receives_messages(network, name), within=WITHIN)  # noqa: B023
+    (home / f"{restores}.go").touch()
+    assert (ended(held)["state"], (home / str(restores)).read_text()) == ("succeeded", "start\n")
+
+
+def test_the_guide_removes_a_machine_and_changes_the_address(network):
+    network.follow(LAST_STEPS)
+    assert network.sockets("web3", 7432) <= 1  # it keeps trying to log in
+    assert network.run("web2", "hostname")["output"].strip() == "web2"
+    compared = sum(reader.compared for reader in network.readers.values())
+    assert compared >= len(re.findall(r"^```console$", GUIDE, re.MULTILINE))
