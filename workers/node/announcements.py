@@ -6,6 +6,7 @@ import platform
 import time
 from collections.abc import Iterable, Mapping
 from datetime import timedelta
+from pathlib import Path
 from typing import Any
 
 import celery
@@ -167,6 +168,7 @@ def _details(consumer: Any) -> dict[str, Any]:
         "offer": own_targets.offer,
         "draining": drain.starts_no_runs,
         "queues": queues(),
+        "directory": _directory(),
         "processes": processes,
         "event_loops": loops.size,
         "blocked_loops": sum(each.blocked_for > 0 for each in loops.processes),
@@ -178,6 +180,14 @@ def _details(consumer: Any) -> dict[str, Any]:
         "async_runs": loops.count,
         "versions": {"python": platform.python_version(), "celery": celery.__version__},
     }
+
+
+def _directory() -> str | None:
+    """Return the directory in which commands start, or None if a deploy has deleted it."""
+    try:
+        return str(outcomes.clean_value(str(Path.cwd())))
+    except OSError:
+        return None
 
 
 def _capacities(processes: int) -> dict[str, Any]:

@@ -2,6 +2,7 @@
 
 import re
 from datetime import timedelta
+from pathlib import Path
 from types import SimpleNamespace
 from uuid import UUID
 
@@ -134,6 +135,7 @@ def test_a_queue_is_shown_with_its_waiting_runs_and_the_age_of_the_oldest_one(cl
         "waiting": 0,
         "oldest_age": None,
         "processes": 0,
+        "machines": [],
         "canary_age": None,
     }
 
@@ -199,6 +201,15 @@ def test_a_queue_that_cannot_be_declared_is_reported_until_it_can(fields, publis
         connection.default_channel.queue_delete("test.odd")
 
 
+def test_a_worker_whose_directory_was_deleted_still_reports(client, monkeypatch, tmp_path):
+    consumer = SimpleNamespace(hostname="celery@a", pool=SimpleNamespace(num_processes=2), controller=SimpleNamespace())
+    with monkeypatch.context() as patch:
+        patch.chdir(tmp_path)
+        tmp_path.rmdir()
+        announcements.announce_worker(consumer, 0.0)
+    assert queue_of(client, "default")["machines"] == [{"name": "a", "directories": []}]
+
+
 def test_a_worker_updates_its_row_and_deletes_it_when_it_stops():
     consumer = SimpleNamespace(
         hostname="celery-1@a", pool=SimpleNamespace(num_processes=2), controller=SimpleNamespace()
@@ -209,6 +220,7 @@ def test_a_worker_updates_its_row_and_deletes_it_when_it_stops():
         details = session.get_one(Node, "celery-1@a").details
     assert details["queues"] == ["default", "punctual"]
     assert {"python", "celery"} <= details["versions"].keys()
+    assert details["directory"] == str(Path.cwd())
     announcements.leave("celery-1@a")
     assert names() == set()
 

@@ -6,7 +6,7 @@ from typing import Any
 
 from app import db, models, queries
 from app.broker import celery_app
-from app.monitoring import clocks, nodes
+from app.monitoring import clocks, nodes, queue_machines
 from app.shards import availability
 from app.tasks.system import canary, diagnosis
 from web.access import auth
@@ -26,13 +26,17 @@ def show() -> dict[str, Any]:
         found = diagnosis.find(session, cluster_)
         held_for = clocks.remaining_pause(session)
         canaries = {status.queue: status for status in canary.statuses(session, cluster_.now)}
+        machines = queue_machines.find(session, cluster_.now)
     # after the transaction, because it calls the broker
     depths = celery_app.depths(queue.name for queue in cluster_.queues)
     return {
         "beats": [_beat(node, cluster_.now) for node in cluster_.beats],
         "workers": [_node(node, cluster_.now) for node in cluster_.workers],
         "app_workers": [_node(node, cluster_.now) | {"name": node.details["worker"]} for node in cluster_.app_workers],
-        "queues": [_queue(queue, depths[queue.name], canaries.get(queue.name)) for queue in cluster_.queues],
+        "queues": [
+            _queue(queue, depths[queue.name], canaries.get(queue.name), machines.get(queue.name, []))
+            for queue in cluster_.queues
+        ],
         "shards": [summary._asdict() for summary in availability.summaries()],
         "deletions_held_for": round(held_for.total_seconds()),
         "obstacles": diagnosis.with_broker(found, depths),
@@ -60,13 +64,19 @@ def _beat(node: models.Node, now: datetime) -> dict[str, Any]:
     return _node(node, now) | {"last_tick_age": round(nodes.tick_age(node, now).total_seconds(), 3)}
 
 
-def _queue(queue: queries.Queue, depth: int | None, canary_status: canary.CanaryStatus | None) -> dict[str, Any]:
+def _queue(
+    queue: queries.Queue,
+    depth: int | None,
+    canary_status: canary.CanaryStatus | None,
+    machines: Sequence[queue_machines.Machine],
+) -> dict[str, Any]:
     return {
         "name": queue.name,
         "depth": depth,
         "waiting": queue.waiting,
         "oldest_age": None if queue.oldest is None else round(queue.oldest.total_seconds(), 3),
         "processes": queue.processes,
+        "machines": machines,
         "canary_age": None if canary_status is None else round(canary_status.age.total_seconds(), 3),
     }
 

@@ -50,6 +50,15 @@ class AppWorkerSchema(NodeSchema):
     queues = fields.List(fields.String(), metadata={"description": "The queues that it reads."})
 
 
+class QueueMachineSchema(Schema):
+    """A machine whose workers read a queue."""
+
+    name = fields.String(metadata={"description": "The part of the workers' names after the `@`."})
+    directories = fields.List(
+        fields.String(), metadata={"description": "The workers' working directories. Empty if they are unknown."}
+    )
+
+
 class QueueSchema(Schema):
     """A queue."""
 
@@ -67,6 +76,10 @@ class QueueSchema(Schema):
         allow_none=True, metadata={"description": "Seconds for which the oldest of them has waited."}
     )
     processes = fields.Integer(metadata={"description": "Pool processes of the workers that consume it."})
+    machines = fields.List(
+        fields.Nested(QueueMachineSchema),
+        metadata={"description": "The machines that accept its runs, without those of other apps."},
+    )
     canary_age = fields.Float(
         allow_none=True, metadata={"description": "Seconds since its canary last ran. null if it has none."}
     )
