@@ -1,5 +1,7 @@
 """Words that the pages, the notifications and the command line share."""
 
+from collections.abc import Sequence
+
 REWORDED_CAUSES = {"Schedulers were late": "Beats were late", "No scheduler was running": "No beat was running"}
 """Causes of incidents, and their texts for people. The stored texts stay, because all releases group by them."""
 
@@ -12,6 +14,14 @@ def count(number: int, noun: str) -> str:
     if number == 1:
         return f"1 {noun}"
     return f"{number:,} {noun}{'es' if noun.endswith('s') else 's'}"
+
+
+def listing(items: Sequence[str], maximum: int, separator: str = ", ") -> str:
+    """Join the first items, and count the others: `web1, web2, 3 more`."""
+    named = list(items[:maximum])
+    if len(items) > maximum:
+        named.append(f"{len(items) - maximum:,} more")
+    return separator.join(named)
 
 
 def cause(stored: str | None) -> str:

@@ -126,11 +126,9 @@ def test_duplicate_json_keys_are_refused():
     assert str(problem) == "f:1: invalid JSON: the key 'name' is given twice"
 
 
-def test_users_and_homes_in_a_crontab_are_reported():
+def test_users_in_a_crontab_are_reported():
     assert "--system" in crontab.convert("@daily postgres echo vacuum").problems[0].reason
     assert "--system" in crontab.convert("@daily shop-user /srv/clean").notes[0].reason
-    assert "set HOME" in crontab.convert("@daily $HOME/clean").notes[0].reason
-    assert crontab.convert("HOME=/srv\n@daily sh $HOME/clean").notes == []
 
 
 def from_dump(task, schedule=None, model="periodictask"):

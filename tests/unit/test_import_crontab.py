@@ -75,25 +75,6 @@ def test_variables_apply_to_the_lines_below_them():
     assert zones == ["Asia/Tokyo", "Europe/Paris", "Asia/Tokyo"]
 
 
-@pytest.mark.parametrize(
-    ("command", "is_noted"),
-    [
-        ("bin/backup", True),
-        ("./backup.sh", True),
-        ("cd app && make", True),
-        ("backup >>../log/backup.log", True),
-        ("/usr/bin/backup --to ~/backups", True),
-        ("cd /srv/app && curl https://example.com/x", False),
-        ("backup --all", False),
-    ],
-)
-def test_relative_paths_without_home_are_noted_once(command, is_noted):
-    notes = crontab.convert(f"@daily {command}\n@hourly {command}\n").notes
-    assert [note.place for note in notes] == ["crontab:1"] * is_noted
-    assert all("set HOME" in note.reason for note in notes)
-    assert crontab.convert(f"HOME=/home/me\n@daily {command}\n").notes == []
-
-
 def test_differences_from_cron_are_noted():
     result = crontab.convert('MAILTO=root\nMAILTO=""\nTZ=Europe/Paris\n@daily root a\n@daily root b\n', system=True)
     assert [str(note) for note in result.notes] == [

@@ -34,8 +34,6 @@ _SIXTH_FIELD = re.compile(r"[\d*?][\d*?/,#LW-]*|((SUN|MON|TUE|WED|THU|FRI|SAT)([
 _USERS = "root|www-data|nobody|postgres|apache|ubuntu|ec2-user|munin"
 _WITH_USER = re.compile(rf"^[ \t]*(?!#)(?:@\w+|(?:\S+[ \t]+){{4}}\S+)[ \t]+(?:{_USERS})[ \t]+[^\s-]", re.MULTILINE)
 """A line with a user before its command. None of these users has the name of a common command."""
-_RELATIVE_PATH = re.compile(r"(?:^|[\s;&|(<>])(?:\.{0,2}[\w-][\w.-]*/|\.\.?/|cd\s+[\w.]|~/)|\$\{?HOME\b")
-"""A word such as `bin/backup`, `~/backup` or `$HOME`, or `cd` to a folder below the current one."""
 _TEXT = re.compile(r"""\\.|'[^']*+'|"(?:\\.|[^"\\])*+"|(?<!\S)#.*""")
 """The parts of a command that are quoted, escaped or a comment."""
 _BACKGROUND = re.compile(r"(?<![&|<>])&(?![&>])(?!.*\bwait\b)")
@@ -75,8 +73,6 @@ class _State:
     users: set[str] = field(default_factory=set)
     unset_variables: set[str] = field(default_factory=set)
     """The variables that commands use without a setting. Each is noted once."""
-    has_relative_path: bool = False
-    """Whether a command without HOME has a relative path. This is noted once."""
 
 
 def convert(text: str, *, path: str = "crontab", timezone: str = "UTC", system: bool = False) -> Conversion:
@@ -109,15 +105,6 @@ def _convert_line(state: _State, line: str, place: str, conversion: Conversion, 
         conversion.add_problem(place, str(exc))
         return
     conversion.add_entry(place, fields.pop("name"), fields)
-    if (
-        not state.has_relative_path
-        and "cwd" not in fields["kwargs"]
-        and _RELATIVE_PATH.search(fields["kwargs"]["argv"][2])
-    ):
-        state.has_relative_path = True
-        conversion.note(
-            place, "cron starts commands in the user's home, shell.run in the worker's folder; set HOME above this line"
-        )
     command = fields["kwargs"]["argv"][2]
     for difference in _differences(command, state.shell):
         conversion.note(place, difference)

@@ -9,7 +9,16 @@ from punctual.cli import param_types, times
 from punctual.cli.commands.files import export
 from punctual.cli.console import Command, Console, pass_console
 from punctual.cli.errors import CliError
-from punctual.cli.importers import conversion, crontab, earlier_imports, inactive_entries, limit_entries, slips, upload
+from punctual.cli.importers import (
+    conversion,
+    crontab,
+    earlier_imports,
+    inactive_entries,
+    limit_entries,
+    placement,
+    slips,
+    upload,
+)
 from punctual.converters.drafts import Conversion, Draft
 from punctual.types import Json
 
@@ -97,7 +106,11 @@ def import_(console: Console, /, source: str, format_: str, **options: Any) -> N
     names = {draft.fields["name"] for draft in conversion_.drafts}
     if limits:
         _import_limits(console, limits, conversion_, dry_run=options["dry_run"])
-    _send(console, conversion_, calendars, options)
+    if format_ == "crontab" and names:
+        place = placement.describe_crontab(console.api, conversion_.drafts, options["queue"] or "default")
+        console.say(f"note: {place}")
+    outcome = _send(console, conversion_, calendars, options)
+    _warn_of_moves(console, outcome, format_, options)
     if format_ in OF_CELERY:
         owner = options["owner"] or dict(options["labels"]).get("owner")
         inactive_entries.follow(console, conversion_, prefix=options["prefix"], owner=owner, dry_run=options["dry_run"])
@@ -113,7 +126,7 @@ def _check_empty(console: Console, conversion_: Conversion, source: str, format_
         console.say(f"warning: {source} has no tasks, so nothing is imported or deleted")
 
 
-def _send(console: Console, conversion_: Conversion, calendars: list[Draft], options: Json) -> None:
+def _send(console: Console, conversion_: Conversion, calendars: list[Draft], options: Json) -> upload.Outcome:
     """Upload the drafts. `--prune` keeps the task of each entry that is disabled or skipped."""
     left_out = {*conversion_.disabled, *(problem.place for problem in conversion_.problems)}
     if options["skip_unconvertible"]:
@@ -129,7 +142,12 @@ def _send(console: Console, conversion_: Conversion, calendars: list[Draft], opt
         drafts += [draft for draft in spared if draft.fields["name"] not in names]
     elif options["prune"]:
         console.say("warning: --prune deletes nothing, because no task is imported")
-    upload.send(console, drafts, calendars=calendars, dry_run=options["dry_run"], owner=owner, prune=prune)
+    return upload.send(console, drafts, calendars=calendars, dry_run=options["dry_run"], owner=owner, prune=prune)
+
+
+def _warn_of_moves(console: Console, outcome: upload.Outcome, format_: str, options: Json) -> None:
+    for move in placement.describe_moves(outcome.updated, dry_run=options["dry_run"], is_crontab=format_ == "crontab"):
+        console.say(f"warning: {move}")
 
 
 def _take_omitted(console: Console, conversion_: Conversion) -> None:
