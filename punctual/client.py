@@ -71,7 +71,7 @@ class Client(CalendarMethods):
         return task if is_id(task) else self.get_task(task)["id"]
 
     def tasks(self, /, **filters: Any) -> Iterator[Task]:
-        """Yield tasks, newest first. Filters are `q`, `search`, `state`, `health`, `note`, `target` and `label`.
+        """Yield tasks, newest first. Filters: `q`, `search`, `state`, `health`, `note`, `target`, `queue`, `label`.
 
         `label` is `key:value`, or a list of such labels that must all match. `cannot_run=True` selects the active tasks
         that cannot run.

@@ -135,11 +135,11 @@ def _found(item: Json | None) -> Json:
 
 
 def _matches(item: Json, query: httpx.QueryParams) -> bool:
-    if query.keys() - {"limit", "q", "label", "state", "target", "task_id"}:
+    if query.keys() - {"limit", "q", "label", "state", "target", "queue", "task_id"}:
         raise NotImplementedError
     labels = [label.partition(":") for label in query.get_list("label") if label]
     return (
-        all(item.get(name) == query[name] for name in query.keys() & {"state", "target", "task_id"})
+        all(item.get(name) == query[name] for name in query.keys() & {"state", "target", "queue", "task_id"})
         and query.get("q", "").lower() in item.get("name", "").lower()
         and all(item.get("labels", {}).get(key) == value for key, _, value in labels)
     )

@@ -129,7 +129,7 @@ def _conditions(wanted: Filter) -> Iterator[ColumnElement[bool]]:
 def _narrow(session: Session, wanted: Filter, limit: int | None) -> list[ColumnElement[bool]]:
     """Return conditions that list the ids of a few candidates, if an index can find them."""
     conditions = []
-    candidates = queries.candidates(session, label=wanted.label, in_queue=wanted.queue)
+    candidates = queries.candidates(session, label=wanted.label, queue=wanted.queue)
     if candidates.are_few:
         conditions.append(candidates.include())
     if wanted.created_after is not None:

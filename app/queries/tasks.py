@@ -236,6 +236,7 @@ def task_filter(  # noqa: PLR0913 - one for each filter
     cause: str | None = None,
     ids: Collection[UUID] | None = None,
     target: str | None = None,
+    queue: str | None = None,
     label: Collection[tuple[str, str]] = (),
     note: str | None = None,
     maintenance: str | None = None,
@@ -260,12 +261,11 @@ def task_filter(  # noqa: PLR0913 - one for each filter
         condition &= Task.id.in_(select(Incident.task_id).where(Incident.cause == cause, Incident.closed_at.is_(None)))
     if ids is not None:
         condition &= Task.id.in_(select(func.unnest(literal(ids, ARRAY(Uuid())))))
-    if target:
-        condition &= Task.target == target
+    for column, wanted in ((Task.target, target), (Task.queue, queue), (Task.note, note)):
+        if wanted:
+            condition &= column == wanted
     for key, value in label:  # not as one object, which would keep only the last value of a repeated key
         condition &= _frequent(Task.labels.contains({key: value}))
-    if note:
-        condition &= Task.note == note
     if maintenance:
         condition &= (Task.note == maintenance) & Task.maintenance.is_not(None)
     return condition

@@ -35,6 +35,7 @@ ADVICE: dict[str, str | None] = {
     "--file": _ONE_CALL,
     "--slot": _ONE_CALL,
     "--q": _ONE_CALL,
+    "list --queue": _ONE_CALL,
     "--search": "Put all words into one value.",
     **dict.fromkeys(("--state", "--health", "--target", "--task", "forecast --queue", "resume --note"), _ONE_CALL),
     **dict.fromkeys(("--actor", "--action", "--subject", "--subject-id"), _ONE_CALL),

@@ -70,7 +70,7 @@ def candidates(
     search: str | None = None,
     target: str | None = None,
     label: Collection[tuple[str, str]] = (),
-    in_queue: str | None = None,
+    queue: str | None = None,
     **_other_filters: Any,
 ) -> Candidates:
     """Return the candidates for the filters of `task_filter` and the restrictions of the session's actor."""
@@ -81,10 +81,10 @@ def candidates(
     wanted |= {trigrams for word in words for trigrams in _trigrams(word)}
     if target:
         wanted.add((f"target {target}",))
-    if in_queue:
-        wanted.add((f"queue {in_queue}",))
+    if queue:
+        wanted.add((f"queue {queue}",))
     if actor and actor.queues:
-        wanted.add(tuple(f"queue {queue}" for queue in actor.queues))
+        wanted.add(tuple(f"queue {each}" for each in actor.queues))
     if not wanted:
         return Candidates()
     known: dict[frozenset[tuple[str, ...]], Candidates] = session.info.setdefault("candidates", {})

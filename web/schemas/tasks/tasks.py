@@ -50,6 +50,7 @@ class TasksQuerySchema(PageQuerySchema, TaskFilterSchema):
 
     search = Text(0, 200, metadata={"description": "Words of the name, description, labels, target, URL or program."})
     note = Text(0, 1000, metadata={"description": "Exact note of paused tasks."})
+    queue = Text(0, 255, metadata={"description": "Only tasks in this queue."})
     health = Choice(Health, metadata={"description": "Only tasks with this health."})
     cannot_run = YesNo(metadata={"description": "1: only active tasks that cannot run. 0: only the others."})
     with_last_runs = YesNo(load_default=False, metadata={"description": "Add `last_runs` to the page."})

@@ -51,6 +51,7 @@ def tasks() -> None:
 @tasks.command("list", only_reads=True, shows_times=True, sections={"Less common options": ["q"]})
 @filters.list_filters
 @click.option("--search", metavar="WORDS", help="Words of the name, description, labels, target, URL or program.")
+@click.option("--queue", help="Only tasks in this queue.")
 @click.option("--health", type=click.Choice(HEALTH), help="Only tasks with this health.")
 @click.option("--cannot-run", is_flag=True, default=None, help="Only active tasks that cannot run.")
 @limited
