@@ -37,7 +37,7 @@ def test_the_empty_form_stays_folded_after_a_preview(browser, send):
         ({"kwargs": {"url": URL, "body": "a"}}, ["Headers, body, placeholders"]),
         ({"target": "shell.run", "kwargs": {"argv": ["df"], "cwd": "/"}}, ["Variables, folder, placeholders"]),
         ({"schedule": {"type": "cron", "expression": "0 9 * * *", "also": ["5 8 * * *"]}}, ["More cron lines"]),
-        ({"retry": {"jitter": False}, "queue": "other"}, ["If it fails", "More"]),
+        ({"retry": {"jitter": False}, "priority": 7}, ["If it fails", "More"]),
         ({"timeout": 7, "notify": {"on": ["failed"]}}, ["If it fails", "Notify"]),
         ({"overlap": "allow"}, ["Overlap, missed runs"]),
     ],

@@ -24,6 +24,7 @@ FILTERED = (
     *("/tasks?health=cannot_run", "/tasks?due_with=daily-20", "/tasks?search=zz", "/runs?target=debug.sleep"),
     *("/runs?state=running", "/runs?state=waiting", "/runs?cause=crm+cannot+be+resolved"),
     *(f"{API}/tasks?{each}" for each in ("cannot_run=1", "cannot_run=0", "with_last_runs=1")),
+    *(f"{prefix}/tasks?queue={queue}" for prefix in ("", API) for queue in ("default", "rare", "no-such-queue")),
     *(f"{API}/tasks/export?{each}" for each in ("state=paused", "label=customer:7", "label=team:7")),
     *(f"{API}/runs?state={each}" for each in ("succeeded", "running", "pending", "cancelled")),
     *(f"{API}/audit?{each}" for each in ("actor=nobody", "action=revoke", "action=delete", "subject=calendar")),

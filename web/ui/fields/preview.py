@@ -12,6 +12,7 @@ from sqlalchemy.orm import Session
 
 from app import errors, json_values, schemas
 from app.enums import TaskState
+from app.messages import DEFAULT_QUEUE
 from app.models import Task
 from app.notifications import contacts
 from app.tasks import chains, columns, skips, upcoming
@@ -164,7 +165,9 @@ def call(form: forms.TaskForm, slot: datetime, planned_for: datetime | None = No
         return CallPreview(problems=[str(exc)])
 
 
-def setting_lines(session: Session, form: forms.TaskForm, now: datetime) -> dict[str, wording.Setting]:
+def setting_lines(
+    session: Session, form: forms.TaskForm, now: datetime, *, names_queue: bool
+) -> dict[str, wording.Setting]:
     """Return the settings in words, even while call and schedule are incomplete. Nothing if they are invalid."""
     fields = {"target": calls.TARGETS.get(form.card, "function"), "schedule": {"type": "now"}}
     if form.text("kind") == "after":
@@ -175,9 +178,11 @@ def setting_lines(session: Session, form: forms.TaskForm, now: datetime) -> dict
         fields |= form.call()
     with suppress(errors.Invalid):
         fields |= form.message_options()
+    if not names_queue:  # an unfinished name must not make the other settings look invalid
+        fields["queue"] = DEFAULT_QUEUE
     try:
         loaded = schemas.load(schemas.TaskSchema(), form.settings() | fields)
     except errors.Invalid:
         return {}
     draft = Task(**columns.from_fields(loaded, now), run_count=form.task.run_count if form.task else 0)
-    return wording.settings(draft, contacts.defaults(session))
+    return wording.settings(draft, contacts.defaults(session), names_queue=names_queue)

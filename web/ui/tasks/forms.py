@@ -54,6 +54,9 @@ ON_CLOSED = {
 SENDERS = {"punctual": "Punctual", "app": "The connected app, with apply_async"}
 UNITS = {"1": "seconds", "60": "minutes", "3600": "hours", "86400": "days"}
 DEFAULT_TIMEOUT = 300
+OTHER_QUEUE = "*"
+"""The choice for a queue whose name is typed. No queue can have this name."""
+
 ARGUMENT_PREFIX = "kw-"
 """Prefix of the names of argument fields."""
 
@@ -129,6 +132,7 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
     max_runs = _plain("max_runs", "Maximum runs")
     jitter = _plain("jitter", "Jitter")
     queue = _plain("queue", "Queue")
+    other_queue = StringField("Queue name")
     priority = _plain("priority", "Priority")
     limit = _plain("limit", "Limit")
     timeout = StringField("Timeout")
@@ -191,7 +195,11 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
             "timeout": self._timeout(),
             "notify": self.notify_settings(),
             **self._plain_settings(),
+            **self._typed_queue(),
         }
+
+    def _typed_queue(self) -> dict[str, str]:
+        return {"queue": self.text("other_queue")} if self.text("queue") == OTHER_QUEUE else {}
 
     def bounds(self) -> dict[str, str | None]:
         """Return `starts_at` and `ends_at`. May raise Invalid."""

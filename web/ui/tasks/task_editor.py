@@ -16,7 +16,7 @@ from app import clock, db, errors, models, queries, schemas, settings, shards
 from app.forecast import dry_run
 from app.forecast.dry_run import Effect
 from app.json_values import is_equal
-from app.messages import CALLS_QUEUE, DEFAULT_QUEUE, SYSTEM_PREFIX
+from app.messages import DEFAULT_QUEUE, SYSTEM_PREFIX
 from app.models import Limit, Task
 from app.monitoring import nodes
 from app.schedules import timezones
@@ -29,7 +29,7 @@ from web.access import auth
 from web.ui import once, rendering
 from web.ui.fields import argument_types, calls, curl, preview, stored, target_parameters
 from web.ui.rendering import PART, blp, page, redirect
-from web.ui.tasks import forms, wording
+from web.ui.tasks import forms, queue_choices, wording
 
 VERSION = re.compile(r"[0-9]{1,9}")
 LOAD_BLOCK = "load"
@@ -233,6 +233,9 @@ def _show(session: Session, form: forms.TaskForm, effect: Effect | None = None, 
     now, config, names = db.now(session), settings.load(), [each.target.name for each in offered]
     schedule = preview.schedule(session, form, now)
     functions = {*names} - {*calls.TARGETS.values()} | {form.text("target")} - {""}
+    queues = {} if PART in flask.request.headers else _queues(session, form)
+    # a submitted form keeps the layout that the user has filled in
+    asks_for_queue = len(queues) > 1 or bool(form.other_queue.raw_data)
     return page(
         "task_form",
         status=status,
@@ -244,7 +247,9 @@ def _show(session: Session, form: forms.TaskForm, effect: Effect | None = None, 
         has_commands=calls.TARGETS["command"] in names,
         patterns=[pattern for pattern, _ in config.PUNCTUAL_EXTERNAL_TARGETS],
         secrets=config.PUNCTUAL_SECRETS,
-        queues=sorted({DEFAULT_QUEUE, form.text("queue"), *nodes.processes(session)} - {"", CALLS_QUEUE}),
+        queues=queues,
+        asks_for_queue=asks_for_queue,
+        other_queue=forms.OTHER_QUEUE,
         limits=sorted(
             {form.text("limit"), *session.scalars(select(Limit.name).where(~Limit.name.startswith(SYSTEM_PREFIX)))}
             - {""}
@@ -254,7 +259,7 @@ def _show(session: Session, form: forms.TaskForm, effect: Effect | None = None, 
         groups=[first_parameters, [each for each in form.parameters if each not in first_parameters]],
         preview=schedule,
         call=preview.call(form, schedule.slots[0][0] if schedule.slots else now, schedule.planned_for),
-        lines=preview.setting_lines(session, form, now),
+        lines=preview.setting_lines(session, form, now, names_queue=not asks_for_queue),
         effect=effect,
         zones=sorted(timezones.names()),
         predecessors=[] if PART in flask.request.headers else _task_names(session, form.task),
@@ -262,6 +267,14 @@ def _show(session: Session, form: forms.TaskForm, effect: Effect | None = None, 
         examples=EXAMPLES,
         shell_advice=arguments.SHELL_ADVICE,
     )
+
+
+def _queues(session: Session, form: forms.TaskForm) -> dict[str, str]:
+    """Return the label of each queue to choose from, including the chosen one and that of the stored task."""
+    chosen = {form.text("queue")} - {forms.OTHER_QUEUE}
+    if form.task:
+        chosen.add(form.task.queue)
+    return queue_choices.for_form(session, chosen)
 
 
 @shards.reads_everywhere

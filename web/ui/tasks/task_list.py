@@ -26,7 +26,7 @@ from web.schemas import ids as id_schemas
 from web.schemas.tasks import tasks as task_schemas
 from web.ui import form_values, rendering
 from web.ui.rendering import blp, page
-from web.ui.tasks import skips, wording
+from web.ui.tasks import queue_choices, skips, wording
 
 LIMIT = 50
 
@@ -48,7 +48,7 @@ LAST_FINISHED = 3
 PROBLEMS_FIRST = "problems"
 """The order if no other is chosen: tasks with problems, then all others by name."""
 
-TASK_FILTERS = ("q", "search", "due_with", "cause", "target", "label", "note")
+TASK_FILTERS = ("q", "search", "due_with", "cause", "target", "queue", "label", "note")
 """The filters that also apply to the counts."""
 
 
@@ -89,6 +89,7 @@ def all_tasks() -> flask.Response:
             last_finished = queries.last_finished(session, LAST_FINISHED, **filters_)
     with auth.transaction() as session:  # on a replica that lags, all processes would seem silent
         outages = diagnosis.find_outages(session, db.now(session))
+        queues = queue_choices.for_list(session, [query.get("queue", ""), *(task.queue for task in task_page.items)])
     unfinished = sum(number for each, number in counts.items() if each != Health.FINISHED)
     total = counts.get(chosen.get("health", ""), unfinished if chosen["hide_finished"] else sum(counts.values()))
     if chosen.get("cannot_run"):
@@ -120,6 +121,7 @@ def all_tasks() -> flask.Response:
         query=query,
         problems=problems,
         targets=targets,
+        queues=queues,
         orders=queries.ORDERS,
         is_new=is_new,
     )

@@ -157,7 +157,7 @@ def time_limit(task: TaskLike) -> timedelta:
     return task.timeout
 
 
-def settings(task: Task, default_contacts: Sequence[str]) -> dict[str, Setting]:
+def settings(task: Task, default_contacts: Sequence[str], *, names_queue: bool = True) -> dict[str, Setting]:
     """Return the four lines of settings."""
     overlap = f"{OVERLAPS[task.overlap]} if still running. After an outage, {CATCHUPS[task.catchup_policy].lower()}"
     window = f", up to {filters.duration(task.catchup_window)} old" if task.catchup_window is not None else ""
@@ -170,7 +170,7 @@ def settings(task: Task, default_contacts: Sequence[str]) -> dict[str, Setting]:
         "failure": Setting("If it fails", _failure(task)),
         "notify": _notify(task.notify, default_contacts),
         "overlap": Setting("Overlap, missed runs", f"{overlap}{window}.{expires}"),
-        "more": Setting("More", _more(task)),
+        "more": Setting("More", _more(task, names_queue=names_queue)),
     }
 
 
@@ -218,10 +218,10 @@ def _notify(notify: Mapping[str, Any] | None, default_contacts: Sequence[str]) -
     return Setting("Notify", text)
 
 
-def _more(task: TaskLike) -> str:
+def _more(task: TaskLike, *, names_queue: bool) -> str:
     zone = rendering.zone().key
     parts = [
-        f"Queue {task.queue}, priority {task.priority}",
+        f"Queue {task.queue}, priority {task.priority}" if names_queue else f"Priority {task.priority}",
         f"limit {task.limit}" if task.limit else "no limit",
         task.jitter and f"jitter up to {filters.duration(task.jitter)}",
         task.starts_at and f"from {filters.exact(task.starts_at, zone)}",
