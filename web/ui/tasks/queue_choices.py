@@ -16,7 +16,7 @@ MAX_MACHINES = 3
 
 
 def for_list(session: Session, shown: Iterable[str]) -> list[str]:
-    """Return the queues for the filter, including those that the page shows."""
+    """Return the queues for the filter, including the shown queues."""
     served = queue_machines.find(session, db.now(session))
     return sorted({*_known(session, served.keys()), *shown} - {""})
 

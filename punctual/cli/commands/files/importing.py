@@ -106,11 +106,8 @@ def import_(console: Console, /, source: str, format_: str, **options: Any) -> N
     names = {draft.fields["name"] for draft in conversion_.drafts}
     if limits:
         _import_limits(console, limits, conversion_, dry_run=options["dry_run"])
-    if format_ == "crontab" and names:
-        place = placement.describe_crontab(console.api, conversion_.drafts, options["queue"] or "default")
-        console.say(f"note: {place}")
     outcome = _send(console, conversion_, calendars, options)
-    _warn_of_moves(console, outcome, format_, options)
+    _report_placement(console, conversion_.drafts, outcome, format_, options)
     if format_ in OF_CELERY:
         owner = options["owner"] or dict(options["labels"]).get("owner")
         inactive_entries.follow(console, conversion_, prefix=options["prefix"], owner=owner, dry_run=options["dry_run"])
@@ -145,8 +142,15 @@ def _send(console: Console, conversion_: Conversion, calendars: list[Draft], opt
     return upload.send(console, drafts, calendars=calendars, dry_run=options["dry_run"], owner=owner, prune=prune)
 
 
-def _warn_of_moves(console: Console, outcome: upload.Outcome, format_: str, options: Json) -> None:
-    for move in placement.describe_moves(outcome.updated, dry_run=options["dry_run"], is_crontab=format_ == "crontab"):
+def _report_placement(
+    console: Console, drafts: list[Draft], outcome: upload.Outcome, format_: str, options: Json
+) -> None:
+    """Name the machines of a crontab's commands, and the tasks that change their queue."""
+    is_crontab = format_ == "crontab"
+    if is_crontab and drafts:
+        place = placement.describe_crontab(console.api, drafts, options["queue"] or "default")
+        console.say(f"note: {place}")
+    for move in placement.describe_moves(outcome.updated, dry_run=options["dry_run"], is_crontab=is_crontab):
         console.say(f"warning: {move}")
 
 
