@@ -210,27 +210,6 @@ def redis_urls(data: Path) -> dict[str, str]:
     return {name: f"{base}/{number}" for name, number in REDIS_DATABASES.items()}
 
 
-def set_redis_users(data: Path, prefix: str, rules: Mapping[str, str]) -> None:
-    """Replace the users with this prefix in the running Redis. Deleted ones lose their connections.
-
-    May raise StartError.
-    """
-    file = data / data_folder.REDIS / "redis.conf"
-    # also in the file, because Redis reads it if it is restarted
-    lines = [line for line in file.read_text(encoding="utf-8").splitlines() if not line.startswith(f"user {prefix}")]
-    lines += [f"user {name} {rule}" for name, rule in rules.items()]
-    data_files.write_private_file(file, "".join(f"{line}\n" for line in lines))
-    try:
-        with redis.Redis.from_url(redis_urls(data)["REDIS_URL"], socket_timeout=5, decode_responses=True) as client:
-            for name in client.execute_command("ACL", "USERS"):
-                if name.startswith(prefix) and name not in rules:
-                    client.acl_deluser(name)
-            for name, rule in rules.items():
-                client.execute_command("ACL", "SETUSER", name, "resetpass", *rule.split())
-    except redis.RedisError as exc:
-        raise StartError(f"cannot update the logins in Redis: {exc}") from None
-
-
 def _redis_port(folder: Path) -> int:
     """Return the port of the previous start if it is free, because connected apps have it in their broker's URL."""
     previous = 0

@@ -151,9 +151,9 @@ def _open_ports(ports: Ports) -> None:
         return
     start_report.step("admitting the joined machines")
     try:
-        ports.update(lambda _: None)
+        ports.admit(lambda _: None)
     except (StartError, OSError) as exc:
-        supervisor.print_event("warning:", f"no machine can connect until the next start: {exc}")
+        supervisor.print_event("warning:", f"machines cannot connect: {exc}, and restart the server")
 
 
 def _prepare_database(data: Path, config: Configuration, processes: Processes) -> None:

@@ -185,6 +185,14 @@ def _check_shards(**_: Any) -> None:
 
 
 @signals.worker_init.connect  # type: ignore[untyped-decorator]
+def _keep_calls_on_machine(**_: Any) -> None:
+    """Send the `.delay()` calls of a joined machine's targets to itself, because the server lacks its modules."""
+    if name := machine.joined_name():
+        queues = announcements.queues()
+        celery_app.conf.task_default_queue = name if name in queues else queues[0]
+
+
+@signals.worker_init.connect  # type: ignore[untyped-decorator]
 def _require_processes(sender: Any, **_: Any) -> None:
     """End the worker if its command line chooses a pool without processes, because all runs would fail."""
     if not issubclass(sender.pool_cls, prefork.TaskPool):

@@ -30,7 +30,7 @@ def update_incidents(session: Session, now: datetime) -> int:
             since = f"{contact.seen_at.astimezone(UTC):%Y-%m-%d %H:%M} UTC"
             reasons[task_name] = (
                 f"There has been no contact with the machine {name} since {since}. Run `punctual doctor` there."
-                f" If it is gone for good, run `punctual machines remove {name}` on the server."
+                f" If it will not return, run `punctual machines remove {name}` on the server."
             )
     description = "Paused while a joined machine is absent."
     return problem_tasks.update_all(session, now, reasons, target=MACHINE, description=description)

@@ -14,7 +14,7 @@ import psutil
 import psycopg
 
 from app import clock
-from app.settings import Settings, as_defaults, session_keys
+from app.settings import Settings, as_defaults, hints, session_keys
 from deploy import embedded_stores, locations
 from deploy.doctor import machine
 from deploy.doctor.findings import Finding, Level, ok, problem, skipped, warning
@@ -72,6 +72,8 @@ def _add_embedded_urls(data: Path) -> set[str]:
     urls = never_started | embedded_stores.redis_urls(data) | {"DATABASE_URL": embedded_postgres.database_url(data)}
     missing = {name: url for name, url in urls.items() if not embedded_stores.is_set(name, os.environ)}
     os.environ.update(as_defaults(missing))
+    if missing:  # remedies then name the settings of `punctual server`, as those of its own processes do
+        os.environ.setdefault(hints.INVOCATION_VARIABLE, "{}")
     if "DATABASE_URL" in missing and not embedded_stores.is_set("PUNCTUAL_SHARD_URLS", os.environ):
         with suppress(psycopg.Error):  # the server is stopped, or the check of the database reports it
             os.environ.update(embedded_postgres.shard_setting(missing["DATABASE_URL"]))

@@ -1,5 +1,6 @@
 """Checks whether a machine can use its server, and names the cause if it cannot."""
 
+import os
 import socket
 from pathlib import Path
 
@@ -16,6 +17,9 @@ from deploy.joining.join_file import JoinFile
 TIMEOUT = 5
 """Seconds for each step of a check."""
 
+REDIRECTING_VARIABLES = ("PGHOSTADDR", "PGSERVICE")
+"""Variables of a project that libpq applies even to a complete URL."""
+
 
 def database_problem(file: JoinFile, authority: Path) -> str | None:
     """Return why the machine cannot use PostgreSQL, and the remedy."""
@@ -28,7 +32,9 @@ def database_problem(file: JoinFile, authority: Path) -> str | None:
             revision = schema.revision(connection.execute)
     except psycopg.Error as exc:
         return _explain(file, file.database_port, connections.reason(exc))
-    if revision is None or revision < max(schema.recorded()):
+    if revision is None:
+        return "the server's database has no tables of Punctual. Run `punctual doctor` on the server"
+    if revision < max(schema.recorded()):
         return "this machine has a newer release than the server. Upgrade the server, or install its release here"
     return None
 
@@ -58,7 +64,7 @@ def _port_problem(file: JoinFile, port: int) -> str | None:
     except OSError as exc:
         return (
             f"cannot connect to port {port} of {file.address}: {exc.strerror or 'no answer'}. Check that the server"
-            f" runs, and that its firewall lets this machine reach the ports {file.database_port} and {file.redis_port}"
+            f" runs without a warning, and that its firewall lets this machine reach the ports {file.database_port} and {file.redis_port}"
         )
     return None
 
@@ -73,4 +79,7 @@ def _explain(file: JoinFile, port: int, reason: str) -> str:
         )
     if any(text in reason for text in ("pg_hba.conf", "authentication failed", "invalid username", "log in")):
         return f"the server rejects the login of {file.name}, so the machine was probably removed. {renewal}"
-    return f"cannot log in on port {port} of {file.address}: {reason.rstrip('.')}. Run `punctual doctor` on the server"
+    remedy = "Run `punctual doctor` on the server"
+    if variables := [name for name in REDIRECTING_VARIABLES if os.environ.get(name)]:
+        remedy = f"Start Punctual without the variable {variables[0]}"
+    return f"cannot log in on port {port} of {file.address}: {reason.rstrip('.')}. {remedy}"

@@ -62,7 +62,13 @@ class JoinFile:
             host=self.address,
             port=self.database_port,
             database=embedded_postgres.DATABASE,
-            query={"sslmode": "verify-full", "sslrootcert": str(authority), "gssencmode": "disable"},
+            # the last two replace a project's PG variables
+            query={
+                "sslmode": "verify-full",
+                "sslrootcert": str(authority),
+                "gssencmode": "disable",
+                "options": "-csearch_path=public",
+            },
         )
         urls = {"DATABASE_URL": database.render_as_string(hide_password=False)}
         host = f"[{self.address}]" if ":" in self.address else self.address

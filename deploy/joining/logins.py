@@ -6,13 +6,15 @@ from pathlib import Path
 from typing import Any
 
 import psycopg
+import redis
 from psycopg import sql
 
 from app.db import rights
 from deploy import backup, embedded_stores
 from deploy.joining import names
+from deploy.local import data_folder
 from deploy.local.databases import embedded_postgres
-from deploy.local.supervisor import StartError
+from deploy.local.supervisor import StartError, data_files
 
 GROUP = "punctual_machines"
 """The role that has the rights of a worker. Each login is a member of it."""
@@ -92,4 +94,22 @@ def update_redis(data: Path, passwords: Mapping[str, str]) -> None:
     rules = {}
     for machine, password in passwords.items():
         rules[names.login(machine)] = f"on #{hashlib.sha256(password.encode()).hexdigest()} {REDIS_RIGHTS}"
-    embedded_stores.set_redis_users(data, names.LOGIN_PREFIX, rules)
+    _store_redis_users(data / data_folder.REDIS / "redis.conf", rules)
+    url = embedded_stores.redis_urls(data)["REDIS_URL"]
+    try:
+        with redis.Redis.from_url(url, socket_timeout=5, decode_responses=True) as client:
+            for user in client.execute_command("ACL", "USERS"):
+                if user.startswith(names.LOGIN_PREFIX) and user not in rules:
+                    client.acl_deluser(user)
+            for user, rule in rules.items():
+                client.execute_command("ACL", "SETUSER", user, "resetpass", *rule.split())
+    except redis.RedisError as exc:
+        raise StartError(f"cannot update the logins in Redis: {exc}") from None
+
+
+def _store_redis_users(file: Path, rules: Mapping[str, str]) -> None:
+    """Replace the users in the file that Redis reads if it is restarted."""
+    lines = file.read_text(encoding="utf-8").splitlines()
+    kept = [line for line in lines if not line.startswith(f"user {names.LOGIN_PREFIX}")]
+    users = [f"user {user} {rule}" for user, rule in rules.items()]
+    data_files.write_private_file(file, "".join(f"{line}\n" for line in (*kept, *users)))

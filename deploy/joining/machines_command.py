@@ -46,7 +46,7 @@ def add(data: Path, name: str, address: str | None) -> JoinFile:
             f" and {after.redis_port} (Redis). Open these in your firewall only for your machines."
         )
         register.write(data, after)
-        if not _apply(data):
+        if not _apply(data, control.Request.ADMIT_MACHINES):
             _undo(data, before)
             raise StartError(f"{name} was not added")
     if before and name in before.passwords:
@@ -83,13 +83,16 @@ def _check_name(name: str, given: dict[str, str]) -> None:
     if name == socket.gethostname():
         raise StartError(f"{name} is the name of this server. Choose another name for the machine")
     try:
-        problem = Settings.read(config.EMBEDDED_URLS | given).queue_problem(name)
+        stored = Settings.read(config.EMBEDDED_URLS | given)
     except ValueError as exc:
         raise StartError(str(exc)) from None  # the chain could show a secret
+    problem = stored.queue_problem(name)
     if name == DEFAULT_QUEUE or name.endswith(ASYNC_SUFFIX):
         problem = f"{name!r} is reserved"
     if problem:
         raise StartError(f"a machine reads the queue with its name, but {problem}. Choose another name")
+    if name in stored.PUNCTUAL_SERVER_QUEUES:
+        _say(f"warning: the server reads the queue {name} too. Remove it from PUNCTUAL_SERVER_QUEUES to move its jobs.")
 
 
 def _with_machine(before: Register | None, name: str, address: str | None) -> Register:
@@ -131,19 +134,24 @@ def _undo(data: Path, before: Register | None) -> None:
     else:
         register.write(data, before)
     with redirect_stderr(io.StringIO()):  # it may repeat the error
-        _apply(data)
+        _apply(data, control.Request.REVOKE_MACHINES)
 
 
 def remove(data: Path, name: str, *, yes: bool) -> None:
     """End the access of a machine. May raise StartError or OSError."""
-    _containing(data, name)
+    try:
+        _containing(data, name)
+    except StartError:
+        if data_folder.is_in_use(data) and register.read(data):  # an earlier removal may have been interrupted
+            _apply(data, control.Request.REVOKE_MACHINES)
+        raise
     if not yes:
         _confirm(name)
     with data_files.editing(data):
         machines = _containing(data, name)
         del machines.passwords[name]
         register.write(data, machines)
-        if data_folder.is_in_use(data) and not _apply(data):
+        if data_folder.is_in_use(data) and not _apply(data, control.Request.REVOKE_MACHINES):
             raise StartError(f"{name} is removed, but can still connect. Restart the server to end its access")
     print(f"Removed {name}. Its tasks stay, so move them to another queue or delete them.")
 
@@ -156,7 +164,9 @@ def _containing(data: Path, name: str) -> Register:
 
 
 def _confirm(name: str) -> None:
-    consequence = f"{name} loses its access at once, and its running jobs count as lost."
+    consequence = (
+        f"{name} loses its access at once, and its running jobs count as lost, but go on until its worker stops."
+    )
     if not prompts.may_ask():
         raise StartError(f"{consequence} To remove it, add --yes")
     try:
@@ -167,9 +177,9 @@ def _confirm(name: str) -> None:
         raise StartError(f"{name} was not removed")
 
 
-def _apply(data: Path) -> bool:
+def _apply(data: Path, request: control.Request) -> bool:
     with redirect_stdout(sys.stderr):  # standard output is the join file
-        return control.update_machines(data)
+        return control.update_machines(data, request)
 
 
 def _say(text: str) -> None:
@@ -236,5 +246,7 @@ def main() -> int:
         print(f"punctual: {exc}", file=sys.stderr)
         return 1
     except KeyboardInterrupt:
+        if options.action != "list":
+            print("punctual: interrupted. The change may be incomplete, so repeat the command", file=sys.stderr)
         return 130
     return 0

@@ -41,7 +41,12 @@ class Request(StrEnum):
     RELOAD = auto()
     RELOAD_UNLESS_TASKS_BREAK = auto()
     CHECK = auto()
-    UPDATE_MACHINES = auto()
+    ADMIT_MACHINES = auto()
+    REVOKE_MACHINES = auto()
+
+    @property
+    def is_about_machines(self) -> bool:
+        return self in {Request.ADMIT_MACHINES, Request.REVOKE_MACHINES}
 
 
 class Outcome(Enum):
@@ -73,9 +78,9 @@ def check(data: Path) -> Outcome:
     return _request(data, Request.CHECK, set())
 
 
-def update_machines(data: Path) -> bool:
+def update_machines(data: Path, request: Request) -> bool:
     """Let the running server apply its register of machines, and print its answer. Return whether it has."""
-    return _request(data, Request.UPDATE_MACHINES, printed={""}) is Outcome.RELOADED
+    return _request(data, request, printed={""}) is Outcome.RELOADED
 
 
 def _confirm() -> bool:
@@ -101,7 +106,7 @@ def _request(data: Path, request: Request, printed: set[str]) -> Outcome:
             connection.sendall(request.encode())
             return _print_answer(connection, request, printed, is_quiet=_shares_journal(data))
     except (FileNotFoundError, ConnectionRefusedError):
-        action = "a change of its machines" if request is Request.UPDATE_MACHINES else "a reload"
+        action = "a change of its machines" if request.is_about_machines else "a reload"
         problem = (
             f"no server accepts {action} on {data}. It is starting or stopping, belongs to an earlier release, or a"
             " backup or restore uses the folder. Try again, or restart the server"
@@ -148,7 +153,7 @@ def _print_answer(connection: socket.socket, request: Request, printed: set[str]
                     print(answer["text"].encode(encoding, "backslashreplace").decode(encoding), flush=True)
             if answer.get("succeeded"):
                 return Outcome.CHECKED if request is Request.CHECK else Outcome.RELOADED
-    if request is Request.UPDATE_MACHINES:
+    if request.is_about_machines:
         print("punctual: the server has stopped, or still runs an earlier release. Restart it", file=sys.stderr)
     else:
         print("punctual: the server has stopped before the reload was complete", file=sys.stderr)
@@ -174,7 +179,7 @@ class Requests:
         for client in select.select(self.unread, [], [], 0)[0]:
             self._read(client)
         request = next(iter(self.waiting), None)
-        self.subject = "machines:" if request is Request.UPDATE_MACHINES else "reload:"
+        self.subject = "machines:" if request and request.is_about_machines else "reload:"
         if request:
             self.clients = self.waiting.pop(request)
         return request

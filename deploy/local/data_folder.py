@@ -78,7 +78,7 @@ def prepare(data: Path, servers: Collection[str]) -> None:
 
 def ignore(data: Path, name: str) -> None:
     """Make git ignore a file that only some folders have."""
-    git_ignore.add(data, [name])
+    git_ignore.add_later(data, name)
 
 
 def is_joined(data: Path) -> bool:

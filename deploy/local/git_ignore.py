@@ -29,6 +29,16 @@ def add(folder: Path, patterns: Sequence[str]) -> None:
         )
 
 
+def add_later(folder: Path, pattern: str) -> None:
+    """Like `add`, but extend a `.gitignore` that Punctual has written."""
+    file = folder / ".gitignore"
+    text = file.read_text(encoding="utf-8", errors="replace") if file.is_file() and not file.is_symlink() else ""
+    if text.startswith(HEADING) and f"/{pattern}" not in text.splitlines():
+        with file.open("a", encoding="utf-8") as output:
+            output.write(f"/{pattern}\n" if text.endswith("\n") else f"\n/{pattern}\n")
+    add(folder, [pattern])
+
+
 def _exclude(folder: Path, patterns: Sequence[str]) -> None:
     """Append to the list of ignored files that belongs to this clone and is never committed."""
     file = folder / _git(folder, "rev-parse", "--git-path", "info/exclude")

@@ -53,8 +53,8 @@ def supervise(
         request = requests.wait(BUSY_INTERVAL if watcher or reloader.has_old_processes else LOG_CHECK_INTERVAL)
         if request in {None, control.Request.RELOAD} and watcher and watcher.take_change():
             request = control.Request.RELOAD
-        if request is control.Request.UPDATE_MACHINES:
-            _update_machines(ports, requests)
+        if request and request.is_about_machines:
+            _update_machines(ports, requests, request)
         elif request:
             reloader.reload(requests, request)
         reloader.clean_up()
@@ -63,11 +63,15 @@ def supervise(
             data_folder.rotate_logs(reloader.sources.data)
 
 
-def _update_machines(ports: Ports | None, requests: control.Requests) -> None:
+def _update_machines(ports: Ports | None, requests: control.Requests, request: control.Request) -> None:
+    if ports is None:
+        requests.finish("a joined machine has no machines", succeeded=False)
+        return
     try:
-        if ports is None:
-            raise StartError("a joined machine has no machines")  # noqa: TRY301 - answered like the other refusals
-        ports.update(requests.report)
+        if request is control.Request.ADMIT_MACHINES:
+            ports.admit(requests.report)
+        else:
+            ports.revoke()
     except (StartError, OSError) as exc:
         requests.finish(str(exc), succeeded=False)
     except Exception as exc:  # noqa: BLE001 - it would stop the server, and with it all runs

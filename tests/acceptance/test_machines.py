@@ -25,6 +25,19 @@ pytestmark = pytest.mark.timeout(900)
 
 HOLD = "echo start >>held; until [ -e go ]; do sleep 0.1; done; pwd"
 
+JOBS = """
+import pathlib
+from celery import shared_task
+
+@shared_task(name="child")
+def child():
+    pathlib.Path("called").touch()
+
+@shared_task(name="parent")
+def parent():
+    child.delay()
+"""
+
 
 def listening(server):
     """Return the ports that the server's processes have opened beyond 127.0.0.1."""
@@ -66,6 +79,7 @@ def pair(tmp_path_factory):
         web2.join(server.addition.stdout)
         web2.call("config", "set", "PUNCTUAL_SHELL=on")
         web2.env |= {"DATABASE_URL": "postgresql://127.0.0.1:1/project", "BROKER_URL": "redis://127.0.0.1:1"}
+        web2.env |= {"PGOPTIONS": "-c search_path=project", "PGSSLMODE": "disable"}
         web2.start()
         yield server, web2
 
@@ -193,6 +207,25 @@ def test_secrets_and_settings_concern_only_their_machine(pair):
     assert "On the machine web2, run `punctual secrets set OURS --host shell`" in warning
 
 
+def test_a_call_of_a_target_stays_on_its_machine(pair):
+    server, web2 = pair
+    (web2.folder / "jobs.py").write_text(JOBS)
+    web2.set(PUNCTUAL_TASK_MODULES="jobs")
+    web2.call("reload")
+    server.api.post("/tasks", {"target": "parent", "queue": "web2", "schedule": {"type": "now"}})
+    poll((web2.folder / "called").exists, within=WITHIN)
+
+
+def test_the_doctor_of_a_server_names_the_setting_for_a_queue_without_a_worker(pair):
+    server, _ = pair
+    task = command(server.api, "unread", "true")
+    poll(lambda: "Queue unread has no worker." in str(server.api.get("/cluster")["obstacles"]), within=WITHIN)
+    printed = server.call("doctor", code=1).stdout
+    assert "PUNCTUAL_SERVER_QUEUES" in printed
+    assert "punctual worker -Q" not in printed
+    server.api.delete_task(task["id"])
+
+
 def test_a_reload_changes_the_queues_and_names_the_tasks_that_lose_their_worker(pair):
     server, web2 = pair
     yearly = {"type": "cron", "expression": "0 0 29 2 *"}
@@ -268,11 +301,21 @@ def test_the_server_starts_although_another_program_has_a_port_of_its_machines(p
     server.stop()
     with socket.create_server((server.address, 7432)):
         server.start()
-        assert "no machine can connect until the next start: cannot open port 7432" in server.output()
+        assert "machines cannot connect: cannot open port 7432" in server.output()
         assert "cannot open port 7432" in server.call("machines", "add", "late", code=1).stderr
         assert "late" not in statuses(server)
     server.add("web2")
     assert ended(server.api, command(server.api, "web2", "true"))["state"] == "succeeded"
+
+
+def test_machines_work_and_can_be_removed_although_another_program_has_the_port_of_redis(pair):
+    server, _ = pair
+    server.add("brief")
+    server.stop()
+    with socket.create_server((server.address, 7379)):
+        server.start()
+        assert ended(server.api, command(server.api, "web2", "true"))["state"] == "succeeded"
+        server.call("machines", "remove", "brief", "--yes")
 
 
 def test_ten_machines_fit_without_a_restart_and_the_eleventh_raises_the_limit(pair):

@@ -2,6 +2,7 @@
 
 import io
 import ssl
+import subprocess
 from dataclasses import replace
 from datetime import UTC, datetime
 
@@ -10,6 +11,7 @@ from cryptography import x509
 
 from app.settings import Settings, hints
 from deploy.joining import certificates, join_file, names, ports, register
+from deploy.local import data_folder
 from deploy.local.supervisor import StartError
 
 AUTHORITY, KEY = certificates.create_authority()
@@ -119,6 +121,16 @@ def test_a_certificate_is_valid_for_its_addresses_and_never_expires(tmp_path):
         shake_hands("other.example.com")
     for text in (AUTHORITY, issued):
         assert x509.load_pem_x509_certificate(text.encode()).not_valid_after_utc > datetime(9999, 1, 1, tzinfo=UTC)
+
+
+def test_git_ignores_the_files_with_logins_in_a_folder_that_the_user_has_created(tmp_path, capsys):
+    data_folder.prepare(tmp_path, ())
+    fields = {"addresses": ["a"], "database_port": 1, "redis_port": 2, "passwords": {}}
+    register.write(tmp_path, register.Register(**fields, authority=AUTHORITY, authority_key=KEY))
+    join_file.store(tmp_path, FILE)
+    assert capsys.readouterr().err == ""
+    subprocess.run(["git", "init", "--quiet"], cwd=tmp_path, check=True)
+    assert subprocess.check_output(["git", "status", "--short"], cwd=tmp_path) == b"?? .gitignore\n"
 
 
 def test_a_damaged_register_is_reported_without_its_passwords(tmp_path):

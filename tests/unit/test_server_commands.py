@@ -38,6 +38,9 @@ def test_every_server_command_rejects_every_blank_value(name, monkeypatch, capsy
     assert with_value
     for action in with_value:
         others = [each for each in with_value if each.required and each.nargs != "*" and each is not action]
+        if not action.option_strings:  # an optional word before it would get the blank
+            earlier = with_value[: with_value.index(action)]
+            others += [each for each in earlier if each.nargs == "?" and not each.option_strings]
         required = [each.choices[0] if each.choices else "8" for each in others]
         for blank in BLANKS:
             with pytest.raises(SystemExit, match="2"):

@@ -101,6 +101,13 @@ def test_a_restricted_key_gets_the_note(punctual, make_key):
     assert "on web2 (queue web2), in /srv/app" in note
 
 
+def test_a_restricted_key_sees_no_directory_of_another_queue(punctual, make_key):
+    add_worker("celery@central", directory="/srv/private")
+    key = make_key("viewer", queues=["web2"])["key"]
+    assert "/srv/private" in punctual("system", "--json").stdout
+    assert "/srv/private" not in punctual("system", "--json", PUNCTUAL_KEY=key).stdout
+
+
 def test_control_characters_of_a_directory_do_not_reach_the_terminal(punctual):
     add_worker("celery@central", directory="/srv/\x1b[2Japp")
     [note] = notes(punctual(*IMPORT, stdin=LINES))

@@ -5,6 +5,7 @@ from datetime import datetime
 from typing import Any
 
 from app import db, models, queries
+from app.access import actors
 from app.broker import celery_app
 from app.monitoring import clocks, nodes, queue_machines
 from app.shards import availability
@@ -27,6 +28,9 @@ def show() -> dict[str, Any]:
         held_for = clocks.remaining_pause(session)
         canaries = {status.queue: status for status in canary.statuses(session, cluster_.now)}
         machines = queue_machines.find(session, cluster_.now)
+        actor = actors.current(session)
+        if actor and actor.queues is not None:
+            machines = {queue: machines.get(queue, []) for queue in actor.queues}
     # after the transaction, because it calls the broker
     depths = celery_app.depths(queue.name for queue in cluster_.queues)
     return {
