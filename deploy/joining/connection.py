@@ -64,7 +64,8 @@ def _port_problem(file: JoinFile, port: int) -> str | None:
     except OSError as exc:
         return (
             f"cannot connect to port {port} of {file.address}: {exc.strerror or 'no answer'}. Check that the server"
-            f" runs without a warning, and that its firewall lets this machine reach the ports {file.database_port} and {file.redis_port}"
+            " runs without a warning, and that its firewall lets this machine reach the ports"
+            f" {file.database_port} and {file.redis_port}"
         )
     return None
 

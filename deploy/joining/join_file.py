@@ -87,6 +87,8 @@ def read(source: str | BinaryIO, label: str) -> JoinFile:
     except text_files.Unreadable as exc:
         raise StartError(f"{label} cannot be read: {exc}") from None
     lines = [line.strip() for line in text.splitlines() if line.strip()]
+    if not lines:
+        raise StartError(f"{label} is empty. Check whether `punctual machines add` has printed an error")
     pairs = [line.partition("=") for line in lines]
     values = {name.strip(): value.strip() for name, _, value in pairs}
     if values.get("format", FORMAT) != FORMAT and re.fullmatch(r"[0-9]+", values["format"]):

@@ -9,7 +9,8 @@ from functools import partial
 from pathlib import Path
 
 from app import machine
-from app.settings import PREFERRED_NAMES, as_defaults, without_task_secrets
+from app.monitoring import nodes
+from app.settings import PREFERRED_NAMES, Settings, as_defaults, without_task_secrets
 from deploy import embedded_stores
 from deploy.joining import connection, join_file
 from deploy.joining.join_file import JoinFile
@@ -74,6 +75,7 @@ def serve(data: Path, mode: serving.Mode) -> None:
         stack.callback((data / data_folder.RUNNING_CODE).unlink, missing_ok=True)
         sources.read()  # a wrong setting must not wait for the server
         file = _wait_for_server(data, manager)
+        _wait_for_namesake(file, sources.read().settings, manager)
         processes = Processes(serving.commands(None), data / data_folder.LOGS)
         reloader = Reloader(sources, sources.read(), processes)
         watcher = serving.watch(reloader, stack) if mode.watches else None
@@ -111,6 +113,18 @@ def _wait_for_server(data: Path, manager: notifications.Manager) -> JoinFile:
     if problem := connection.redis_problem(file, join_file.path(data)):
         supervisor.print_event("warning:", f"runs will start a few seconds late: {problem}")
     return file
+
+
+def _wait_for_namesake(file: JoinFile, settings: Settings, manager: notifications.Manager) -> None:
+    """Return when no other worker has this machine's name, because the two would share its jobs."""
+    warn_at = time.monotonic() + nodes.MAX_SILENCE.total_seconds()  # until then, it may be a killed predecessor
+    while probes.has_live_worker(settings, file.name):
+        if time.monotonic() > warn_at:
+            warn_at = math.inf
+            problem = f"another machine is connected as {file.name}. Each machine needs its own name and join file"
+            supervisor.print_event("waiting:", problem)
+            manager.report_ready()
+        time.sleep(RETRY_INTERVAL)
 
 
 def _start(reloader: Reloader) -> None:

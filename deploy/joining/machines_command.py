@@ -97,6 +97,9 @@ def _check_name(name: str, given: dict[str, str]) -> None:
 
 def _with_machine(before: Register | None, name: str, address: str | None) -> Register:
     after = before.model_copy(deep=True) if before else _new_register(address)
+    for known in after.passwords:
+        if known != name and known.lower() == name.lower():
+            raise StartError(f"there is already a machine {known}. Write its name in that way, or choose another one")
     if address:
         after.addresses = [*(each for each in after.addresses if each != address), address]
     after.passwords.setdefault(name, secrets.token_urlsafe(32))

@@ -44,6 +44,10 @@ def has_database(settings: Settings) -> bool:
     return database.query(settings.DATABASE_URL, "SELECT 1") is not None
 
 
+def has_live_worker(settings: Settings, joined_machine: str) -> bool:
+    return bool(database.query(settings.DATABASE_URL, _NODES, nodes.MAX_SILENCE, joined_machine))
+
+
 def find_nodes(processes: Collection[SupervisedProcess], settings: Settings) -> dict[SupervisedProcess, Node]:
     """Return the beats and workers among these processes that have announced themselves."""
     by_pid = {}

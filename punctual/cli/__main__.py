@@ -131,7 +131,7 @@ def main(ctx: click.Context, /, **_options: str) -> None:
     from punctual.cli import connection, console  # noqa: PLC0415 - `--help` needs no client
 
     url, key = connection.access(ctx)
-    ctx.obj = console.Console(url=url, key=key)
+    ctx.obj = console.Console(url=url, key=key, is_joined=connection.is_joined(ctx))
     ctx.call_on_close(ctx.obj.close)
 
 

@@ -24,11 +24,19 @@ SHORT_ID = re.compile(r"[0-9a-f]{8}(-[0-9a-f-]{0,26})?", re.IGNORECASE)
 def access(root: click.Context) -> tuple[str, str | None]:
     """Return the address of the server, and its key if that does not come from the environment."""
     url = root.params["url"]
-    is_default = root.get_parameter_source("url") == ParameterSource.DEFAULT and "PUNCTUAL_URL" not in os.environ
     local = local_server.find()
-    if local and (is_default or local.is_at(url)):
+    if local and (_has_default_url(root) or local.is_at(url)):
         return local.url, local.key
     return url, None
+
+
+def is_joined(root: click.Context) -> bool:
+    """Return whether this is the folder of a joined machine. The default port may belong to another program there."""
+    return _has_default_url(root) and local_server.find_joined() is not None
+
+
+def _has_default_url(root: click.Context) -> bool:
+    return root.get_parameter_source("url") == ParameterSource.DEFAULT and "PUNCTUAL_URL" not in os.environ
 
 
 class Api(Client):

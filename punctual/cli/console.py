@@ -13,6 +13,7 @@ from punctual.cli.commands import completion
 from punctual.cli.connection import Api
 from punctual.cli.errors import clean_json, for_command_line
 from punctual.cli.terminal import cells, screen, task_views
+from punctual.errors import Misconfigured
 from punctual.text import blanks
 from punctual.types import Json
 
@@ -28,9 +29,16 @@ class Console:
     url: str
     as_json: bool = False
     key: str | None = field(default=None, repr=False)
+    is_joined: bool = False
+    """Whether the command runs in the folder of a joined machine, without the address of a server."""
 
     @cached_property
     def api(self) -> Api:
+        if self.is_joined:
+            raise Misconfigured(
+                "this is a joined machine, which has no API. Run this command on its server, or set PUNCTUAL_URL and"
+                " PUNCTUAL_KEY"
+            )
         return Api(self.url or None, self.key)  # `Command` rejects an empty address unless it only reads
 
     def close(self) -> None:

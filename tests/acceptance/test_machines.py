@@ -3,6 +3,7 @@
 import json
 import socket
 import ssl
+import subprocess
 from contextlib import closing
 from dataclasses import replace
 
@@ -20,6 +21,7 @@ from deploy.joining import certificates, join_file, logins
 from deploy.joining.connection import redis_problem
 from deploy.local import data_folder
 from deploy.local.databases import embedded_postgres
+from punctual.errors import Rejected
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -167,6 +169,7 @@ def test_a_failed_join_prints_one_line_and_writes_nothing(pair, other):
     server, web2 = pair
     file = web2.file
     for text, cause in (
+        ("", "is empty"),
         (file.render()[:-60], "is cut off"),
         (replace(file, address=loopback_address()).render(), "cannot connect to port 7432"),
         (replace(file, redis_port=1).render(), "cannot connect to port 1 "),
@@ -199,12 +202,27 @@ def test_commands_of_a_server_create_no_database_on_a_machine(pair, words):
 
 def test_secrets_and_settings_concern_only_their_machine(pair):
     server, web2 = pair
-    web2.call("secrets", "set", "THEIRS", "--host", "shell", stdin="a secret of web2")
-    env = {"kwargs": {"env": {"VALUE": "{{secret.THEIRS}}"}}}
+    web2.call("secrets", "set", "LOCAL", "--host", "shell", stdin="a secret of web2")
+    env = {"kwargs": {"env": {"VALUE": "{{secret.LOCAL}}"}}}
     assert ended(server.api, command(server.api, "web2", "echo ${#VALUE}", **env))["output"].strip() == "16"
-    assert "There is no secret 'THEIRS'" in str(command(server.api, "default", "true", **env)["warnings"])
+    assert "There is no secret 'LOCAL'" in str(command(server.api, "default", "true", **env)["warnings"])
+    with pytest.raises(Rejected, match="For a task of a joined machine, run these commands there"):
+        command(server.api, "web2", "true", kwargs={"env": {"VALUE": "{{secret.UNKNOWN}}"}})
+    listed = subprocess.check_output(web2.argv("secrets", "--json")[:-2], cwd=web2.data, env=web2.env)
+    assert json.loads(listed) == [{"name": "LOCAL", "hosts": [], "shell": True}]
     [warning] = command(server.api, "web2", "true", kwargs={"env": {"VALUE": "{{secret.OURS}}"}})["warnings"]
     assert "On the machine web2, run `punctual secrets set OURS --host shell`" in warning
+
+
+def test_a_copy_of_a_machine_takes_no_runs_and_its_commands_call_no_default_port(pair, other):
+    server, web2 = pair
+    other.join(web2.file.render())
+    other.start(until="another machine is connected as web2")
+    assert sum(each["name"].endswith("@web2") for each in server.api.get("/cluster")["workers"] if each["present"]) == 1
+    assert "there is already a machine web2" in server.call("machines", "add", "Web2", code=1).stderr
+    argv = other.argv("tasks", "list")[:-2]
+    result = subprocess.run(argv, cwd=other.data, env=other.env, capture_output=True, text=True, check=False)
+    assert (result.returncode, "this is a joined machine" in result.stderr) == (2, True)
 
 
 def test_a_call_of_a_target_stays_on_its_machine(pair):

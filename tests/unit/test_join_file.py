@@ -49,7 +49,7 @@ def test_a_join_file_is_read_as_it_was_written(content):
 
 
 def test_a_file_that_is_cut_off_anywhere_is_refused_without_showing_its_password():
-    for length in range(len(TEXT.rstrip())):
+    for length in range(1, len(TEXT.rstrip())):
         with pytest.raises(StartError, match="the file is cut off") as error:
             read(TEXT[:length].encode())
         assert "ppp" not in str(error.value)

@@ -16,6 +16,7 @@ from app.monitoring.offers import Offer
 from app.obstacles import rules
 from app.runs import limits
 from app.schemas import signatures
+from app.settings import hints
 from app.tasks import manual
 from app.tasks.checks import message_options
 
@@ -142,9 +143,8 @@ def find_errors(session: Session, calls: Sequence[Fields]) -> Mapping[int, Mappi
     for index, call in enumerate(calls):
         is_shown = rules.is_only_shown(call["sent_by"], call["message_headers"])
         problem = {} if is_shown else _call_errors(parameters_by_target, call)
-        # A joined machine has its own secrets and permissions. The task's obstacles show if its queue lacks them.
-        if problem and any(not _call_errors(parameters_by_target, call, offer) for offer in of_machines()):
-            problem = {}
+        if problem and of_machines():
+            problem = _with_machines(problem, parameters_by_target, call, of_machines())
         problem = {**problem, **message_options.find_errors(call)}
         if call["limit"] in unknown_limits:
             problem = {**problem, "limit": [f"Unknown limit {call['limit']!r}. GET /limits lists the existing limits."]}
@@ -154,6 +154,23 @@ def find_errors(session: Session, calls: Sequence[Fields]) -> Mapping[int, Mappi
         if problem:
             problems[index] = problem
     return problems
+
+
+def _with_machines(
+    problem: Fields, parameters_by_target: Mapping[str, Any], call: Fields, machines: Sequence[Offer]
+) -> Fields:
+    """Accept a call if a joined machine has its secrets and permissions. Obstacles show if its queue lacks them."""
+    if any(not _call_errors(parameters_by_target, call, offer) for offer in machines):
+        return {}
+    extended: Fields = _mention_machines(problem)
+    return extended
+
+
+def _mention_machines(messages: Any) -> Any:
+    if isinstance(messages, Mapping):
+        return {name: _mention_machines(inner) for name, inner in messages.items()}
+    advice = "For a task of a joined machine, run these commands there instead."
+    return [f"{text} {advice}" if hints.ON_SERVER in text else text for text in messages]
 
 
 def _find_parameters(session: Session, target_names: set[str]) -> dict[str, Any]:

@@ -144,6 +144,12 @@ def test_the_same_line_of_another_machine_is_reported_as_a_move(punctual):
     ]
 
 
+def test_the_tasks_of_another_machine_are_not_suggested_for_deletion(punctual):
+    punctual(*IMPORT, "--queue", "web1", stdin="@daily ls\n")
+    assert "has no line" not in punctual(*IMPORT, "--queue", "web2", stdin="@daily pwd\n").stderr
+    assert "'ls (@daily)' has no line" in punctual(*IMPORT, "--queue", "web1", stdin="@daily id\n").stderr
+
+
 def test_moves_of_other_formats_are_reported_together(punctual):
     task = {"target": "debug.echo", "schedule": {"type": "manual"}}
     tasks = json.dumps([task | {"name": name} for name in "abcdefg"])

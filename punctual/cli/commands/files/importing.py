@@ -176,9 +176,11 @@ def _check_calls(console: Console, conversion_: Conversion, source: str, options
 
 
 def _note_removed_lines(console: Console, source: str, names: set[str], options: Json) -> None:
-    """Name the active tasks of an earlier import with the same source, prefix and labels that have no line now."""
+    """Name the active tasks of an earlier import with the same source, prefix, labels and queue that have no line."""
     origin = crontab.origin(source)
     for task in console.api.items("/tasks", {"target": "shell.run", "state": "active", "q": origin[:100]}):
+        if task["queue"] != (options["queue"] or "default"):  # the crontab of another machine has the same file name
+            continue
         is_same_source = task["description"].removesuffix(".").partition(", where it ran as ")[0] == origin
         has_labels = dict(options["labels"]).items() <= task["labels"].items()
         if is_same_source and has_labels and task["name"].startswith(options["prefix"]) and task["name"] not in names:
