@@ -13,6 +13,7 @@ from sqlalchemy import make_url
 from app.db import connections, schema
 from app.redis import private_authority
 from deploy.joining.join_file import JoinFile
+from deploy.local.databases import database
 
 TIMEOUT = 5
 """Seconds for each step of a check."""
@@ -26,9 +27,9 @@ def database_problem(file: JoinFile, authority: Path) -> str | None:
     if problem := _port_problem(file, file.database_port):
         return problem
     url = make_url(file.urls(authority)["DATABASE_URL"])
-    parameters = url.get_dialect()().create_connect_args(url)[1]
+    parameters = {**url.get_dialect()().create_connect_args(url)[1], **database.CONNECT_OPTIONS}
     try:
-        with psycopg.connect(**parameters, connect_timeout=TIMEOUT, tcp_user_timeout=TIMEOUT * 1000) as connection:
+        with psycopg.connect(**parameters) as connection:
             revision = schema.revision(connection.execute)
     except psycopg.Error as exc:
         return _explain(file, file.database_port, connections.reason(exc))

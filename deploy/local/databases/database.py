@@ -11,9 +11,13 @@ from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
 
 from app import errors
+from app.db.engine import CONNECT_ARGS
 
-CONNECT_OPTIONS = {"connect_timeout": 3, "prepare_threshold": None}
-"""Statements are not prepared, because PgBouncer shares sessions."""
+CONNECT_OPTIONS: dict[str, Any] = {**CONNECT_ARGS, "application_name": None, "prepare_threshold": None}
+"""The timeouts end a query if a joined machine loses its link.
+
+Statements are not prepared, because PgBouncer shares sessions.
+"""
 
 _LIMIT_STATEMENTS = "SET LOCAL statement_timeout = '5s'; SET LOCAL jit = off"
 
