@@ -86,6 +86,16 @@ def lost_worker(system, _task):
 
 
 @contextmanager
+def absent_machine(system, _task):
+    with db.transaction() as session:
+        session.execute(text("INSERT INTO machines (name, seen_at) VALUES ('web2', now() - interval '1 hour')"))
+    system.run_until(lambda: system.get("/cluster")["problems"]["paused_tasks"], within=60, step=3)
+    yield
+    with db.transaction() as session:
+        session.execute(text("UPDATE machines SET is_removed = true"))
+
+
+@contextmanager
 def no_broker(system, task):
     with system.broker.outage():
         system.post(f"/tasks/{task['id']}/run")

@@ -16,6 +16,7 @@ from support.system.worker import TARGETS
 from app import db
 from app.enums import NodeKind
 from app.monitoring import nodes
+from app.settings import hints
 from workers.node import announcements
 
 pytestmark = pytest.mark.thorough
@@ -77,7 +78,7 @@ def prepare(client, example):
     known = {each.name: each for each in (*TARGETS, target("shell.run", command))}
     own = [target(name, anything) for name in named("target", example) if name not in known]
     offer = announcements.announce_targets([*known.values(), *own])
-    details = {"queues": ["default"], "processes": 2, "offer": offer}
+    details = {"queues": ["default", "web2", "web3"], "processes": 2, "offer": offer}
     nodes.announce(None, NodeKind.WORKER, "celery@manual", timedelta(minutes=5), details)
     for name in named("calendar", example):
         client.put(f"/api/v1/calendars/{name}", json={})
@@ -87,8 +88,9 @@ def prepare(client, example):
         client.post("/api/v1/tasks", json=UPSTREAM | {"name": name})
 
 
-def test_the_examples_of_the_manual_cause_no_warning(punctual, client, configure, tmp_path):
+def test_the_examples_of_the_manual_cause_no_warning(punctual, client, configure, tmp_path, monkeypatch):
     configure(**SETTINGS)
+    monkeypatch.setenv(hints.INVOCATION_VARIABLE, "{}")  # the manual shows the remedies of `punctual server`
     unexpected = []
     found = list(examples())
     assert len(found) > 50

@@ -42,6 +42,7 @@ STATES = [
     State("broken_module", "problem targets", states.unused_broken_module, stops_task=False),
     State("no_bucket", "problem beats", states.reported("beat", buckets=[]), stops_task=False),
     State("no_contact", "warning workers", states.lost_worker, stops_task=False),
+    State("machine_absent", "problem machines", states.absent_machine, stops_task=False),
     State("old_snapshot", "warning snapshot", states.old_snapshot, stops_task=False),
     State("auto_paused", "warning tasks", states.unreadable_task, stops_task=False),
     State("no_worker", "problem queues"),
