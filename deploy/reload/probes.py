@@ -18,8 +18,8 @@ WEB_PROCESS_TITLE = "gunicorn: worker"
 
 _NODES = "SELECT name, details FROM nodes WHERE seen_at > now() - %s AND split_part(name, '@', 2) = %s"
 _READY_WORKERS = """
-    SELECT name FROM nodes
-    WHERE kind = 'worker' AND details ->> 'is_starting' = 'false' AND split_part(name, '@', 2) = %s
+    SELECT nodes.name FROM nodes LEFT JOIN machines ON machines.name = split_part(nodes.name, '@', 2)
+    WHERE kind = 'worker' AND details ->> 'is_starting' = 'false' AND coalesce(machines.name, '') = %s
 """
 _RUNNING = "SELECT task_name FROM runs WHERE state = 'running' AND worker = ANY(%s) AND NOT starts_with(target, %s)"
 
@@ -58,10 +58,13 @@ def find_nodes(processes: Collection[SupervisedProcess], settings: Settings) -> 
 
 
 def ready_workers(database_urls: Collection[SecretStr]) -> set[str]:
-    """Return the workers of this machine that have announced their targets. Killed ones stay for a while."""
+    """Return the workers that have announced their targets, except those of other joined machines.
+
+    Killed ones stay for a while. The host name cannot identify a server's worker, because a Procfile may change it.
+    """
     names: set[str] = set()
     for url in database_urls:
-        names.update(name for (name,) in database.query(url, _READY_WORKERS, machine.name()) or ())
+        names.update(name for (name,) in database.query(url, _READY_WORKERS, machine.joined_name()) or ())
     return names
 
 

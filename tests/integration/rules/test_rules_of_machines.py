@@ -1,11 +1,15 @@
 """An absent machine opens an incident, and a removed one leaves nothing behind."""
 
+from datetime import timedelta
+
 import pytest
 from sqlalchemy import text
 from support import receivers
 from support.system.worker import Worker
 
-from app import db
+from app import db, machine, settings
+from app.monitoring import nodes
+from deploy.reload import probes
 
 
 def execute(statement):
@@ -96,3 +100,12 @@ def test_the_server_sends_notifications_although_a_machine_reads_the_default_que
     with db.transaction() as session:
         senders = session.execute(text("SELECT queue, worker FROM runs WHERE target = 'punctual.webhook'")).all()
     assert senders == [("punctual", system.worker.name)]
+
+
+def test_a_start_waits_for_its_own_worker_even_if_a_procfile_names_it(database, monkeypatch):
+    execute("INSERT INTO machines (name) VALUES ('web2'), ('web3')")
+    for host in ("reports", "web2", "web3"):
+        nodes.announce(None, "worker", f"celery-1@{host}", timedelta(0), {"is_starting": False})
+    assert probes.ready_workers(settings.load().database_urls) == {"celery-1@reports"}
+    monkeypatch.setenv(machine.JOINED_VARIABLE, "web2")
+    assert probes.ready_workers(settings.load().database_urls) == {"celery-1@web2"}
