@@ -72,7 +72,7 @@ def _add_embedded_urls(data: Path) -> set[str]:
     urls = never_started | embedded_stores.redis_urls(data) | {"DATABASE_URL": embedded_postgres.database_url(data)}
     missing = {name: url for name, url in urls.items() if not embedded_stores.is_set(name, os.environ)}
     os.environ.update(as_defaults(missing))
-    if missing:  # remedies then name the settings of `punctual server`, as those of its own processes do
+    if missing:  # use the same remedies as the processes of `punctual server`
         os.environ.setdefault(hints.INVOCATION_VARIABLE, "{}")
     if "DATABASE_URL" in missing and not embedded_stores.is_set("PUNCTUAL_SHARD_URLS", os.environ):
         with suppress(psycopg.Error):  # the server is stopped, or the check of the database reports it

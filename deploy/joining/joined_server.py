@@ -1,4 +1,4 @@
-"""`punctual server` on a joined machine, where it runs only a worker."""
+"""Runs `punctual server` on a joined machine, which has only a worker."""
 
 import math
 import os

@@ -29,7 +29,7 @@ class Register(BaseModel):
 
 
 def listening_addresses(addresses: list[str]) -> list[str]:
-    """Return where the ports must be open. Behind NAT, the server's address belongs to none of its interfaces."""
+    """Return the addresses to listen on. Behind NAT, the server's address belongs to none of its interfaces."""
     found = {names.loopback_address(address) or ALL_ADDRESSES for address in addresses}
     return [ALL_ADDRESSES] if ALL_ADDRESSES in found else sorted(found)
 

@@ -41,7 +41,7 @@ SOCKETS = "ss --no-header --tcp --numeric state established dport = :{port}"
 
 
 class Network:
-    """The machines, and a switch in a namespace of its own."""
+    """The machines and their switch, each in a separate namespace."""
 
     def __init__(self, root, venv, stack):
         self.root, self.stack = root, stack

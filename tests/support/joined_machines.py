@@ -22,7 +22,7 @@ WITHIN = 120
 
 
 def loopback_address():
-    """Return an address of its own, on which the usual ports of machines are free."""
+    """Return a random loopback address, so that parallel servers can use the same ports."""
     return f"127.{secrets.randbelow(200) + 20}.{secrets.randbelow(250)}.{secrets.randbelow(250) + 1}"
 
 

@@ -61,7 +61,7 @@ class Running:
 
     @property
     def path(self) -> Path:
-        """The path by which the server reaches its folder."""
+        """The path of the data folder for PostgreSQL's account."""
         return Account.of(self.folder).path_to(self.folder)
 
     def start(self) -> None:

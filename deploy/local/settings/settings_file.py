@@ -63,7 +63,7 @@ MACHINE_TEMPLATE = """\
 # PUNCTUAL_SHELL=on
 # PUNCTUAL_HTTP_ALLOW_PRIVATE=on
 
-# Your Python modules with targets. They must be installed, or in the folder where the worker starts.
+# Your Python modules with targets. They must be installed, or in the worker's folder.
 # PUNCTUAL_TASK_MODULES=jobs
 
 # The queues of this machine. The default is its name.

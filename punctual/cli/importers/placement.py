@@ -1,4 +1,4 @@
-"""Describe where imported tasks run: the machines and directories of a crontab, and moves to another queue."""
+"""Describe the machines and directories of a crontab's commands, and the tasks that change their queue."""
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
