@@ -313,17 +313,15 @@ def test_a_queue_with_other_arguments_is_reported_and_loses_no_run(stack, task_o
     try:
         poll(second.ready, within=60, every=0.1)
         now = {"type": "now"}
-        waiting, [run] = (
-            task_of(queue=deviating_queue, schedule=now),
-            stack.ended(task_of(queue=normal_queue, schedule=now), within=20),
-        )
-        assert run["state"] == "succeeded"
+        for queue in (deviating_queue, normal_queue):  # the worker's sweep takes the run that has no message
+            [run] = stack.ended(task_of(queue=queue, schedule=now), within=20)
+            assert (run["state"], run["attempt"]) == ("succeeded", 1)
         poll(lambda: f"queue {deviating_queue} cannot be consumed" in second.logs())
         queues = poll(lambda: stack.api.get("/cluster").json()["problems"]["undeclared_queues"])
         assert {(each["name"], "PRECONDITION_FAILED" in each["reason"]) for each in queues} == {(deviating_queue, True)}
-        assert [each["state"] for each in poll(lambda: stack.runs(waiting))] == ["pending"]
         delete_queue(stack, deviating_queue)
-        [run] = stack.ended(waiting, within=20)
+        poll(lambda: f"queue {deviating_queue} can be consumed now" in second.logs(), within=30)
+        [run] = stack.ended(task_of(queue=deviating_queue, schedule=now), within=20)
         assert (run["state"], run["attempt"]) == ("succeeded", 1)
     finally:
         stack.stop("worker", 2)
