@@ -61,7 +61,9 @@ def idle_system(frozen_clock, run):
 
 
 def chores_with_work():
-    return work.find_rescues() | work.find_repairs() | work.find_chores()
+    found = work.find_rescues() | work.find_repairs() | work.find_chores()
+    # PostgreSQL may count the inserts of an earlier test after the tables were emptied. See test_recounting.py.
+    return found - {"outgrown_tables"}
 
 
 def test_without_work_no_chore_runs(idle_system):
