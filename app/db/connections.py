@@ -1,7 +1,7 @@
 """Open connections to PostgreSQL with Punctual's settings, directly or through a pooler such as PgBouncer.
 
 A pooler rejects settings in the startup message, and may give each transaction another server connection. So behind
-one, each transaction repeats the settings, and no setting, lock or prepared statement outlives it.
+one, each transaction repeats the settings, and no setting or lock outlives it.
 """
 
 import logging
@@ -32,6 +32,23 @@ ADDRESSES_PER_HOST = 3
 DRIVER_OPTIONS = ("autocommit", "prepare_threshold", "context", "row_factory", "cursor_factory")
 """The arguments of `connect` that are not meant for libpq."""
 
+DEFAULTS = {
+    "default_transaction_isolation": "read committed",  # a statement must see the change that it has waited for
+    "idle_in_transaction_session_timeout": "0",
+    "idle_session_timeout": "0",  # another client could take the place of a reserved connection
+    "transaction_timeout": "0",  # migrations and the retention job hold their lock in an open transaction
+    "datestyle": "ISO",
+    "intervalstyle": "postgres",
+    "extra_float_digits": "1",
+    "standard_conforming_strings": "on",
+    "array_nulls": "on",
+    "quote_all_identifiers": "off",
+}
+"""PostgreSQL's own defaults on which Punctual relies. A server, a database or a user may have others."""
+
+FIRST_VERSIONS = {"idle_session_timeout": 14_00_00, "transaction_timeout": 17_00_00}
+"""The settings that older servers reject."""
+
 log = logging.getLogger(__name__)
 
 _refusals: dict[str, set[str]] = {}
@@ -58,7 +75,7 @@ class Connection(psycopg.Connection[Any]):
         """Connect as psycopg does. Among several addresses, leave out the silent hosts."""
         options = {name: parameters.pop(name) for name in DRIVER_OPTIONS if name in parameters}
         open_one: Callable[..., Self] = partial(super().connect, **options)
-        attempts = conninfo_attempts(conninfo_to_dict(conninfo, **parameters))
+        attempts = conninfo_attempts(conninfo_to_dict(conninfo, **parameters | {"client_encoding": "UTF8"}))
         if len(attempts) == 1:
             return open_one(**attempts[0])
         connection, server = failover.connect(attempts, open_one)
@@ -74,7 +91,9 @@ class Connection(psycopg.Connection[Any]):
             liveness.mark("after a wait for PostgreSQL")
 
     def configure(self, settings: Settings, *, has_session: bool = False) -> None:
-        """Apply settings to all later statements. Set `has_session` if a pooler is known to pool whole sessions."""
+        """Apply DEFAULTS and settings to all later statements. Set `has_session` if a pooler pools whole sessions."""
+        wanted, version = {**DEFAULTS, **settings}, self.info.server_version
+        settings = {name: value for name, value in wanted.items() if FIRST_VERSIONS.get(name, 0) <= version}
         was_autocommit, self.autocommit = self.autocommit, True
         with _logged(f"behind {self.info.host}"):  # a pooler reports the server's refusal at the first statement
             [(pid, is_hidden)] = self.execute(_INSPECT)
@@ -85,8 +104,7 @@ class Connection(psycopg.Connection[Any]):
             settings = {**settings, "search_path": "public"}
         if is_pooled and not has_session:
             self.execute(_set({"timezone": "UTC", "application_name": POOLED_NAME}))  # PgBouncer keeps them per client
-            # without prepared statements no plan is reused, and a generic one would cover all partitions
-            self.local_settings = _set({**settings, "plan_cache_mode": "auto"}, "LOCAL")
+            self.local_settings = _set(_for_transaction(settings), "LOCAL")
             self.prepare_threshold, self.cursor_factory = None, _PooledCursor
         else:
             self.execute(_set(settings))
@@ -197,6 +215,16 @@ def shares_sessions(connection: psycopg.Connection[Any], open_another: Callable[
 def _pid(connection: psycopg.Connection[Any]) -> int:
     [(pid,)] = connection.execute("SELECT pg_backend_pid()")
     return int(pid)
+
+
+def _for_transaction(settings: Settings) -> Settings:
+    """Return the settings that take effect within a transaction that has just begun."""
+    local = dict(settings)
+    local.pop("idle_session_timeout", None)
+    local["transaction_isolation"] = local.pop("default_transaction_isolation")
+    # without prepared statements no plan is reused, and a generic one would cover all partitions
+    local["plan_cache_mode"] = "auto"
+    return local
 
 
 def _set(settings: Settings, scope: str = "SESSION") -> str:
