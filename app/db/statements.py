@@ -14,7 +14,7 @@ from sqlalchemy.exc import DBAPIError, IntegrityError
 from sqlalchemy.orm import Session
 from sqlalchemy.types import TypeEngine
 
-from app.db import engine
+from app.db import connections, engine, pooled_plans
 
 MAX_KEPT_ROWS = 4
 """A cursor keeps its last parameters and rows in memory. So it is not reused after a statement with more rows."""
@@ -55,7 +55,7 @@ def poll(query: str, *, reads_tables: bool = False) -> dict[str, Any]:
     pool = engines.lookups if reads_tables else engines.default
     with engine.driver_connection(pool) as connection:
         row: dict[str, Any]
-        [row] = _fetch(connection, query, {}, dict_row)
+        [row] = _fetch(connection, query, {}, dict_row, is_poll=reads_tables)
     return row
 
 
@@ -102,10 +102,13 @@ class DriverStatement:
 
     It must find its rows by their keys, see LOOKUP_OPTIONS. Use it for statements that are executed for every
     run. SQLAlchemy takes several times as long: see docs/explanation/decisions/throughput.md.
+
+    Set `is_poll` if an idle process repeats it, and its parameters contain no secret: see `pooled_plans`.
     """
 
-    def __init__(self, statement: ClauseElement) -> None:
+    def __init__(self, statement: ClauseElement, *, is_poll: bool = False) -> None:
         self.statement = statement
+        self.is_poll = is_poll
         self._cached: tuple[str, Mapping[str, Any]] | None = None
 
     # Not `cached_property`: in Python 3.11 it holds one lock for all statements. If a worker forked meanwhile, the new
@@ -124,7 +127,7 @@ class DriverStatement:
         if session is not None:
             return _fetch_in(session, text, {**constants, **parameters})
         with engine.driver_connection(engine.thread_engines().lookups) as connection:
-            return _fetch(connection, text, {**constants, **parameters})
+            return _fetch(connection, text, {**constants, **parameters}, is_poll=self.is_poll)
 
 
 def _fetch_in(session: Session, text: str, parameters: Mapping[str, Any]) -> list[tuple[Any, ...]]:
@@ -150,8 +153,12 @@ def _fetch(
     text: str,
     parameters: Mapping[str, Any],
     row_factory: RowFactory[Any] = tuple_row,
+    *,
+    is_poll: bool = False,
 ) -> list[Any]:
     """Execute a statement with the cursor of its last execution, which has the adapters for its types already."""
+    if is_poll and isinstance(connection, connections.Connection) and connection.local_settings:
+        return pooled_plans.fetch(connection, text, parameters, row_factory)
     cursors = getattr(connection, "cursors", {})  # tools also use plain connections
     cursor = cursors.pop(text, None) or connection.cursor(row_factory=row_factory)
     cursor.execute(text, parameters, prepare=True, binary=True)

@@ -273,4 +273,4 @@ def _claim_statement(in_months: str) -> db.DriverStatement:
 
 @lru_cache(maxsize=2)
 def _search_statement(in_months: str) -> db.DriverStatement:
-    return db.DriverStatement(text(_FIND_LINES.replace(_IN_MONTHS, in_months)))
+    return db.DriverStatement(text(_FIND_LINES.replace(_IN_MONTHS, in_months)), is_poll=True)
