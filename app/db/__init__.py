@@ -5,8 +5,10 @@ from app.db.engine import CONNECT_TIMEOUT as CONNECT_TIMEOUT
 from app.db.engine import DEFAULT_OPTIONS as DEFAULT_OPTIONS
 from app.db.engine import PRIMARY as PRIMARY
 from app.db.engine import READ_ONLY as READ_ONLY
+from app.db.engine import ReservedConnection as ReservedConnection
 from app.db.engine import discard_connections as discard_connections
 from app.db.engine import engines as engines
+from app.db.engine import keep_lookups_open as keep_lookups_open
 from app.db.engine import limit_connections as limit_connections
 from app.db.engine import long_connection as long_connection
 from app.db.engine import make_engine as make_engine

@@ -6,7 +6,7 @@ import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import cache, partial
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 import psycopg
 from psycopg.types.array import ListBinaryDumper
@@ -17,9 +17,9 @@ from sqlalchemy.exc import DisconnectionError, InterfaceError, OperationalError
 from sqlalchemy.exc import TimeoutError as PoolTimeout
 
 from app import errors, settings
-from app.db import connections, libpq_variables, shards, stalls
+from app.db import connection_limits, connections, libpq_variables, shards, stalls
 from app.db.guard import WAIT_LIMIT, TransactionGuard, count_if_abandoned, watch_once
-from app.db.idle_connections import IdleConnections
+from app.db.pools import Pool, PoolSize
 from app.process import liveness
 from app.telemetry import metrics
 
@@ -50,6 +50,10 @@ _COMMON_OPTIONS = {
     "timezone": "UTC",
     "random_page_cost": "1.1",
     "jit": "off",
+    "enable_nestloop": "on",
+    "enable_indexscan": "on",
+    "enable_partition_pruning": "on",
+    "gin_fuzzy_search_limit": "0",  # a search would miss tasks
 }
 
 DEFAULT_OPTIONS = _COMMON_OPTIONS | {"plan_cache_mode": "force_custom_plan"}
@@ -112,15 +116,6 @@ class Engines(NamedTuple):
             pool.dispose(close=close)
 
 
-class PoolSize(NamedTuple):
-    """The connections that a pool keeps, and those that it opens for a moment if these are in use."""
-
-    kept: int
-    extra: int = 0
-    timeout: float | None = 3
-    """Seconds to wait for a connection that is in use."""
-
-
 USUAL_SIZE = PoolSize(5, 10)
 
 LOOKUPS_SIZE = PoolSize(2, 10)
@@ -181,12 +176,26 @@ def _find_problem(shard: int, connection: connections.Connection) -> str | None:
     return shards.contradiction(found, shard, shards.count(), settings.load().PUNCTUAL_BUCKETS)
 
 
-def find_membership(shard: int) -> shards.Membership | None:
-    """Return the place that a shard's database has recorded, or None if it does not answer. Logs nothing."""
+def find_refusal(shard: int) -> str | None:
+    """Return PostgreSQL's message if a connection limit keeps this process out. Logs nothing."""
+    try:
+        _connect_once(shard).close()
+    except psycopg.OperationalError as exc:
+        if connection_limits.is_refusal(exc):
+            return connections.reason(exc).rpartition("FATAL: ")[2]
+    return None
+
+
+def _connect_once(shard: int) -> connections.Connection:
     url = make_url(settings.load().database_urls[shard].get_secret_value())
     _, from_url = url.get_dialect()().create_connect_args(url)
+    return connections.Connection.connect(**_parameters(from_url, PRIMARY), autocommit=True)
+
+
+def find_membership(shard: int) -> shards.Membership | None:
+    """Return the place that a shard's database has recorded, or None if it does not answer. Logs nothing."""
     try:
-        connection = connections.Connection.connect(**_parameters(from_url, PRIMARY), autocommit=True)
+        connection = _connect_once(shard)
         with connection, watch_once(connection):
             return shards.read_membership(connection)
     except DRIVER_ERRORS:
@@ -203,17 +212,14 @@ def make_engine(
     """Create an engine with its own connection pool and its own `TransactionGuard`."""
     engine = create_engine(
         url.get_secret_value(),
-        pool_size=size.kept,
-        max_overflow=size.extra,
-        pool_timeout=size.timeout,
-        pool_use_lifo=True,
+        poolclass=Pool,
+        bounds=size,
         use_native_hstore=False,  # no column has that type, and looking it up takes three round trips
         json_deserializer=_read_json,
         hide_parameters=True,  # arguments of tasks may contain secrets, and errors are logged
     )
     event.listen(engine, "connect", _send_binary_lists)
-    idle = IdleConnections()
-    guard = TransactionGuard(idle.close_old)
+    guard = TransactionGuard(lambda: _pool_of(engine).close_idle())
 
     def connect(_dialect: Any, record: Any, _args: Any, from_url: dict[str, Any]) -> connections.Connection:
         connection = connections.connect(**_parameters(from_url, server))
@@ -224,29 +230,22 @@ def make_engine(
             connection.configure(options)
             connection.require(find_problem)
             on_error.pop_all()
-        record.info["pool"] = engine.pool
         # Before the checkout, SQLAlchemy inspects the server with the first connection of an engine. If another thread
         # has that connection, this one waits for it.
         guard.begin(connection, record, None)
         liveness.mark("waiting for the first connection", WAIT_LIMIT)
         return connection
 
-    def close_if_disposed(connection: connections.Connection | None, record: Any) -> None:
-        # `dispose` races with threads that use a connection. They return it to the old pool, where it would stay open
-        # until the garbage collector runs.
-        if connection is not None and record.info["pool"] is not engine.pool:
-            record.invalidate()
-
     event.listen(engine, "do_connect", connect)
-    event.listen(engine, "checkout", idle.remove)
     event.listen(engine, "checkout", _replace_if_closed)
     event.listen(engine, "checkout", guard.begin)
     event.listen(engine, "checkin", guard.end)
-    event.listen(engine, "checkin", idle.add)
-    event.listen(engine, "checkin", close_if_disposed)
-    event.listen(engine, "close", idle.remove)  # two threads must not close one connection at once
     event.listen(engine, "invalidate", guard.end)
     return engine
+
+
+def _pool_of(engine: Engine) -> Pool:
+    return cast("Pool", engine.pool)
 
 
 def _parameters(from_url: Mapping[str, Any], server: str) -> dict[str, Any]:
@@ -320,10 +319,32 @@ def limit_connections(lookups: int) -> None:
     _sizes.update(default=PoolSize(1, 1), lookups=PoolSize(lookups, timeout=None))
 
 
+class ReservedConnection:
+    """A connection with LOOKUP_OPTIONS for one thread, so that it never waits for other threads."""
+
+    def __init__(self) -> None:
+        own = _primary(LOOKUP_OPTIONS, PoolSize(1))
+        self.engines = _variants(own, lookups=own)
+
+    def use(self) -> None:
+        """Make it the connection of the calling thread."""
+        _this_thread.engines = self.engines
+
+    def open(self) -> None:
+        """Open it from any thread, or keep it open for another while. May raise Unavailable."""
+        if not _pool_of(self.engines.lookups).keep_open():
+            with driver_connection(self.engines.lookups):
+                pass
+
+
 def reserve_connection() -> None:
-    """Reserve a connection with LOOKUP_OPTIONS for this thread, so that it never waits for other threads."""
-    own = _primary(LOOKUP_OPTIONS, PoolSize(1))
-    _this_thread.engines = _variants(own, lookups=own)
+    """Give this thread a `ReservedConnection`, which is opened at its first use."""
+    ReservedConnection().use()
+
+
+def keep_lookups_open() -> None:
+    """Keep a shared connection for lookups from being closed as idle. It never waits for PostgreSQL."""
+    _pool_of(engines().lookups).keep_open()
 
 
 @contextmanager

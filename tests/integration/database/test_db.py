@@ -18,7 +18,7 @@ from sqlalchemy.exc import DataError, InternalError
 from support import executor
 
 from app import db, errors
-from app.db import engine, guard, idle_connections, replica
+from app.db import engine, guard, pools, replica
 from app.messages import RunReference
 from app.models import AuditEntry
 
@@ -294,7 +294,7 @@ def test_a_spare_connection_is_closed_after_a_while_and_one_in_use_is_not(monkey
         with db.statement() as spare:
             spare_pid = spare.scalar(pid)
         db.set_time_limit(used, db.BULK_LIMIT)
-        monkeypatch.setattr(idle_connections, "IDLE_TIMEOUT", 0)
+        monkeypatch.setattr(pools, "IDLE_TIMEOUT", 0)
         eventually(lambda: not used.scalar(is_open, {"pid": spare_pid}))
         assert used.scalar(pid) == used_pid
     for _ in range(3):
