@@ -42,6 +42,7 @@ from workers.apps import report_inbox
 from workers.apps.app_claims import AppClaims
 from workers.apps.deferred_calls import DeferredCallRouter, DeferredCalls
 from workers.attempt import child_processes, isolation, output, replaced_handlers, stop_signal
+from workers.attempt.kept_connections import kept_connections
 from workers.attempt.task_class import TargetTask
 from workers.attempt.write_queue import WriteQueue
 from workers.celery_internals import forks, pool_internals
@@ -234,6 +235,7 @@ def _prepare_to_fork(sender: Any, **_: Any) -> None:
     shared memory."""
     machine.allow_many_files()
     db.limit_connections(lookups=MAIN_CONNECTIONS)
+    kept_connections.reserve()
     db.prepare_fork()
     django_connections.close_all(with_pools=True)  # a task module may have queried at its import
     forks.prepare(celery_app)

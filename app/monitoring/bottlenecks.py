@@ -18,3 +18,4 @@ PROCESSORS = "The workers' processors are fully used: give them more processors 
 POOL = "All pool processes are busy: add a worker, or declare functions that wait with threaded=True."
 PLACES = "The event loops have no free place: raise PUNCTUAL_ASYNC_RUNS or add a worker."
 HOST = "A slow host has all its places: lower the timeout, raise PUNCTUAL_ASYNC_RUNS_PER_HOST or add a worker."
+CONNECTIONS = "PostgreSQL's connection limit has kept the workers out: raise it, or close other connections."

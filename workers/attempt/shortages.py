@@ -2,6 +2,8 @@
 
 import time
 
+from app.db import pools
+from app.monitoring import bottlenecks
 from app.monitoring.bottlenecks import Capacity
 
 RECENT = 60.0
@@ -15,4 +17,6 @@ def note(capacity: Capacity, bottleneck: str) -> None:
 
 
 def recent() -> dict[Capacity, str]:
+    if pools.was_refused(within=RECENT):  # the runs then wait although there are places
+        return dict.fromkeys(Capacity, bottlenecks.CONNECTIONS)
     return {capacity: text for capacity, (at, text) in tuple(_latest.items()) if time.monotonic() - at < RECENT}

@@ -7,8 +7,6 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Generic, TypeVar
 
-from app import db
-
 log = logging.getLogger(__name__)
 
 Item = TypeVar("Item")
@@ -18,7 +16,7 @@ class Writer(threading.Thread, Generic[Item]):
     """Collects runs and writes them together: each call of `write` receives all runs since the previous call.
 
     After an error, each run is written alone. If that fails too, `give_up` is called with the run. The thread waits
-    `interval` seconds after each call.
+    `interval` seconds after each call. `prepare` is called once, in the new thread.
     """
 
     def __init__(
@@ -28,13 +26,13 @@ class Writer(threading.Thread, Generic[Item]):
         give_up: Callable[[Item], None],
         interval: float = 0.0,
         *,
-        has_connection: bool = False,
+        prepare: Callable[[], None] = lambda: None,
     ) -> None:
         super().__init__(name=name, daemon=True)
         self.write = write
         self.give_up = give_up
         self.interval = interval
-        self.has_connection = has_connection
+        self.prepare = prepare
         self.pending: deque[Item] = deque()
         self.wake = threading.Event()
 
@@ -44,8 +42,7 @@ class Writer(threading.Thread, Generic[Item]):
             self.wake.set()
 
     def run(self) -> None:
-        if self.has_connection:
-            db.reserve_connection()
+        self.prepare()
         while True:
             self.wake.wait()
             self.wake.clear()

@@ -12,6 +12,7 @@ from app.dispatch import batching, sweep
 from app.messages import LineKey, Message, RunKey
 from app.runs import attempts
 from workers.attempt.claim_ids import ClaimIds
+from workers.attempt.kept_connections import kept_connections
 from workers.event_loop import groups
 from workers.event_loop.demand import Turn
 
@@ -44,6 +45,7 @@ class Claimer:
         try:
             self.ids.undo_doubtful()
             if turn.places:
+                kept_connections.require()
                 with self.ids.new() as claim_id:
                     self.report(claim_id=str(claim_id))  # so that the worker can undo it if this process dies
                     found = self._claim(turn, claim_id)

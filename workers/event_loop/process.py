@@ -123,6 +123,8 @@ class EventLoop:
             os._exit(0)
         self.page.beat()
         self.places.forget_unused(time.monotonic())
+        if self.running:  # their outcomes need the connection of their claim, and PostgreSQL may refuse a new one
+            db.keep_lookups_open()
         if self.claimer.ids.doubtful and not self.is_claiming:
             self.is_claiming = True
             self.claims.put([Turn([], {}, {}, {})])  # it only undoes them

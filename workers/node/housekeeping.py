@@ -8,6 +8,7 @@ from typing import Any
 from app import db
 from app.process.routine import Routine
 from app.runs import attempts
+from workers.attempt.kept_connections import kept_connections
 from workers.event_loop.parent.pool import loops
 from workers.node import announcements, heartbeat
 from workers.pool import durations, requests
@@ -23,8 +24,9 @@ def routines(consumer: Any) -> list[Routine]:
     """Return the threads of a worker that is ready."""
     worker = consumer.hostname
     routine = partial(Routine, log=log, retry_interval=RETRY_INTERVAL)
+    renew_leases = partial(heartbeat.beat, worker)
     return [
-        routine("heartbeat", attempts.RENEW_INTERVAL, partial(heartbeat.beat, worker), prepare=db.reserve_connection),
+        routine("heartbeat", attempts.RENEW_INTERVAL, renew_leases, prepare=kept_connections.use_for_leases),
         routine("supervision", 0.5, _supervise),
         routine("batches", 0.5, requests.requeue_behind_slow_runs),
         routine("forgotten attempts", 2, heartbeat.ForgottenAttempts(worker).check),

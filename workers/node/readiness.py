@@ -9,6 +9,7 @@ from typing import Any
 from celery.worker.control import inspect_command
 
 from app.monitoring import readiness
+from workers.attempt.kept_connections import kept_connections
 from workers.event_loop.parent.pool import loops
 from workers.node.drain import drain
 from workers.pool.recorder import recorder
@@ -47,7 +48,10 @@ class WorkerState:
         self.has_consumed = True
         if is_stalled():
             return {"process": [STALLED]}
-        return self.readiness.problems()
+        problems = self.readiness.problems()
+        if not problems and kept_connections.are_missing:
+            return {"database": ["no connections for leases and results. Check the log, and the connection limit"]}
+        return problems
 
     def loop_age(self) -> float:
         """Return the seconds since the last turn of Celery's event loop, unless the worker waits for the broker."""

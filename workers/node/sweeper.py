@@ -14,6 +14,7 @@ from app.broker.celery_app import celery_app
 from app.dispatch import sweep
 from app.dispatch.sweep import OVERDUE_AFTER, Line
 from workers.attempt import task_class
+from workers.attempt.kept_connections import kept_connections
 from workers.event_loop.parent.pool import loops
 from workers.node import announcements
 from workers.node.handover import Handover
@@ -55,6 +56,7 @@ class Sweeper:
 
     def turn(self) -> None:
         try:
+            kept_connections.open()
             if clock.monotonic() >= self._search_at():
                 self.search()
             self._serve_pool()

@@ -10,6 +10,7 @@ from uuid import UUID
 from app import db
 from app.runs.output import Part
 from workers.attempt import outcomes, output
+from workers.attempt.kept_connections import kept_connections
 from workers.attempt.outcomes import EndedAttempt
 from workers.attempt.writer import Writer
 
@@ -28,7 +29,9 @@ class Recorder:
 
     def __init__(self) -> None:
         self.worker = ""
-        self.writer = Writer[_Entry]("records", self._write, lambda entry: entry.is_recorded.set(), has_connection=True)
+        self.writer = Writer[_Entry](
+            "records", self._write, lambda entry: entry.is_recorded.set(), prepare=kept_connections.use_for_results
+        )
         self.writing_since: float | None = None
         self.parts: dict[tuple[UUID, int, int], Part] = {}
         """The newest version of each part of output that is not stored yet."""
