@@ -14,6 +14,7 @@ from sqlalchemy import DateTime, Text, bindparam, delete, func, or_, select, tex
 from sqlalchemy.orm import Session
 
 from app import clock, db
+from app.db import connection_limits
 from app.enums import IncidentKind, NodeKind
 from app.models import Incident, Node, Rollup
 from app.monitoring import bursts, capacities, causes, database_outages, nodes, offers, snapshots
@@ -147,6 +148,7 @@ def _report_late(session: Session, now: datetime, minute: datetime) -> int:
     shortages = capacities.shortages(session, now) if rows else {}
     beats = nodes.present(session, NodeKind.BEAT, now) if rows else []
     snapshot = snapshots.find_old(session) if rows else None
+    limit = connection_limits.find_too_low(session.connection().exec_driver_sql) if rows else None
     problems = [
         Problem(
             task_id=row.task_id,
@@ -154,7 +156,7 @@ def _report_late(session: Session, now: datetime, minute: datetime) -> int:
             slot=row.slot,
             last_slot=row.last_slot,
             count=row.number,
-            note=_explain_delay(row.stage, shortages.get((row.queue, row.target)), snapshot),
+            note=_explain_delay(row.stage, shortages.get((row.queue, row.target)), snapshot, limit),
             cause=_find_cause(row, beats, served),
         )
         for row in rows
@@ -178,13 +180,17 @@ def _stage(late: Any, beats: Sequence[Node]) -> str:
     return str(late.stage)
 
 
-def _explain_delay(stage: str, shortage: str | None, snapshot: snapshots.OldSnapshot | None) -> str | None:
+def _explain_delay(
+    stage: str, shortage: str | None, snapshot: snapshots.OldSnapshot | None, limit: connection_limits.Limit | None
+) -> str | None:
     if stage == "held":
         return causes.HELD_NOTE
     sentences = []
     if snapshot:
         sentences.append(f"In PostgreSQL, {snapshot.text}. {snapshot.remedy}")
-    if shortage and stage == "started":
+    if limit:  # a further worker would need more connections
+        sentences.append(f"{limit.text} {connection_limits.REMEDY}")
+    elif shortage and stage == "started":
         sentences.append(shortage)
     return " ".join(sentences) or None
 

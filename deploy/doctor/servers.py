@@ -13,7 +13,7 @@ from sqlalchemy.orm import Session
 
 from app import db, errors, queries, settings
 from app.broker import celery_app
-from app.db import engine, schema, shards
+from app.db import connection_limits, engine, schema, shards
 from app.enums import ObstacleKind
 from app.monitoring import clocks, nodes
 from app.notifications import contacts, deliveries
@@ -145,6 +145,8 @@ def database(remedy: str, logs: str) -> Iterator[Finding]:
     except errors.Unavailable:
         if contradiction := _find_contradiction():
             yield problem("PostgreSQL", "does not fit the settings, so no process uses it", f"{contradiction}.")
+        elif refusal := engine.find_refusal(shards.current()):
+            yield problem("PostgreSQL", f"its connection limit is reached: {refusal}", connection_limits.REMEDY)
         else:
             yield problem("PostgreSQL", "does not answer, so processes and queues were not checked", remedy)
 

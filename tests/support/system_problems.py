@@ -4,12 +4,15 @@ from contextlib import contextmanager
 from datetime import timedelta
 from unittest import mock
 
+import psycopg
 from sqlalchemy import text, update
 
 from app import db
 from app.db import stalls
 from app.models import Node, Task
 from app.monitoring import nodes, snapshots
+from support.capped_users import capped_user
+from support.replicas import plain
 
 
 def change_nodes(kind, **values):
@@ -131,6 +134,14 @@ def unused_broken_module(system, _task):
     system.run_until(lambda: system.get("/cluster")["problems"]["paused_tasks"], within=60, step=3)
     yield
     system.worker.broken_modules = {}
+
+
+@contextmanager
+def reached_connection_limit(_system, _task):
+    """Another process of Punctual has a user with a single connection."""
+    url = db.engines().default.url.render_as_string(hide_password=False)
+    with capped_user(url, 1) as user, psycopg.connect(plain(user.url), application_name="punctual"):
+        yield
 
 
 @contextmanager

@@ -14,7 +14,7 @@ from sqlalchemy.orm import Session
 from app import errors, messages, settings, shards
 from app.access import actors
 from app.broker import celery_app
-from app.db import run_conditions
+from app.db import connection_limits, run_conditions
 from app.enums import NodeKind, ObstacleKind, RunState
 from app.models import Node, Run
 from app.monitoring import clocks, database_outages, nodes, snapshots
@@ -149,7 +149,17 @@ def _examine(session: Session, cluster: Cluster) -> list[Problem]:
         found.append(problems.CLOCK_SKEW)
     if snapshot := snapshots.find_old(session):
         found.append(problems.old_snapshot(snapshot))
+    if limit := connection_limits.find_too_low(session.connection().exec_driver_sql):
+        found = [_blame_limit(problem, limit) for problem in found]
+        found.append(problems.connection_limit(limit))
     return found
+
+
+def _blame_limit(problem: Problem, limit: connection_limits.Limit) -> Problem:
+    """Replace the advice to add a worker, because that would need more connections."""
+    if problem.kind in {Kind.QUEUE_BEHIND, Kind.QUEUE_STUCK}:
+        return replace(problem, remedy=f"{limit.text} {connection_limits.REMEDY}")
+    return problem
 
 
 def _of_path(session: Session, processes: _Processes) -> list[Problem]:

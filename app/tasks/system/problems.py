@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from app import shards
+from app.db import connection_limits
 from app.enums import TaskState
 from app.models import Task
 from app.monitoring import obstacle
@@ -39,6 +40,7 @@ class Kind(StrEnum):
     NO_BUCKET = "no_bucket"
     NO_CONTACT = "no_contact"
     MACHINE_ABSENT = "machine_absent"
+    CONNECTION_LIMIT = "connection_limit"
     OLD_SNAPSHOT = "old_snapshot"
     AUTO_PAUSED = "auto_paused"
 
@@ -193,6 +195,17 @@ def behind(queue: str) -> Problem:
         label="Behind",
         is_warning=True,
         queue=queue,
+    )
+
+
+def connection_limit(limit: connection_limits.Limit) -> Problem:
+    return Problem(
+        kind=Kind.CONNECTION_LIMIT,
+        message=limit.text,
+        remedy=connection_limits.REMEDY,
+        part=Part.DATABASE,
+        label="Connection limit",
+        is_warning=True,
     )
 
 
