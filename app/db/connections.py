@@ -46,6 +46,9 @@ DEFAULTS = {
 }
 """PostgreSQL's own defaults on which Punctual relies. A server, a database or a user may have others."""
 
+ENCODING = {"client_encoding": "UTF8"}
+"""A parameter of the connection, because a pooler keeps it for each client."""
+
 FIRST_VERSIONS = {"idle_session_timeout": 14_00_00, "transaction_timeout": 17_00_00}
 """The settings that older servers reject."""
 
@@ -75,7 +78,7 @@ class Connection(psycopg.Connection[Any]):
         """Connect as psycopg does. Among several addresses, leave out the silent hosts."""
         options = {name: parameters.pop(name) for name in DRIVER_OPTIONS if name in parameters}
         open_one: Callable[..., Self] = partial(super().connect, **options)
-        attempts = conninfo_attempts(conninfo_to_dict(conninfo, **parameters | {"client_encoding": "UTF8"}))
+        attempts = conninfo_attempts(conninfo_to_dict(conninfo, **parameters | ENCODING))
         if len(attempts) == 1:
             return open_one(**attempts[0])
         connection, server = failover.connect(attempts, open_one)
@@ -92,8 +95,7 @@ class Connection(psycopg.Connection[Any]):
 
     def configure(self, settings: Settings, *, has_session: bool = False) -> None:
         """Apply DEFAULTS and settings to all later statements. Set `has_session` if a pooler pools whole sessions."""
-        wanted, version = {**DEFAULTS, **settings}, self.info.server_version
-        settings = {name: value for name, value in wanted.items() if FIRST_VERSIONS.get(name, 0) <= version}
+        settings = {**_known_defaults(self), **settings}
         was_autocommit, self.autocommit = self.autocommit, True
         with _logged(f"behind {self.info.host}"):  # a pooler reports the server's refusal at the first statement
             [(pid, is_hidden)] = self.execute(_INSPECT)
@@ -104,7 +106,8 @@ class Connection(psycopg.Connection[Any]):
             settings = {**settings, "search_path": "public"}
         if is_pooled and not has_session:
             self.execute(_set({"timezone": "UTC", "application_name": POOLED_NAME}))  # PgBouncer keeps them per client
-            self.local_settings = _set(_for_transaction(settings), "LOCAL")
+            # without prepared statements no plan is reused, and a generic one would cover all partitions
+            self.local_settings = local_statements(self, {**settings, "plan_cache_mode": "auto"})
             self.prepare_threshold, self.cursor_factory = None, _PooledCursor
         else:
             self.execute(_set(settings))
@@ -217,14 +220,17 @@ def _pid(connection: psycopg.Connection[Any]) -> int:
     return int(pid)
 
 
-def _for_transaction(settings: Settings) -> Settings:
-    """Return the settings that take effect within a transaction that has just begun."""
-    local = dict(settings)
+def local_statements(connection: psycopg.Connection[Any], settings: Settings) -> str:
+    """Return the first statements of a transaction, which apply DEFAULTS and settings until its end."""
+    local = {**_known_defaults(connection), **settings}
     local.pop("idle_session_timeout", None)
     local["transaction_isolation"] = local.pop("default_transaction_isolation")
-    # without prepared statements no plan is reused, and a generic one would cover all partitions
-    local["plan_cache_mode"] = "auto"
-    return local
+    return _set(local, "LOCAL")
+
+
+def _known_defaults(connection: psycopg.Connection[Any]) -> Settings:
+    version = connection.info.server_version
+    return {name: value for name, value in DEFAULTS.items() if FIRST_VERSIONS.get(name, 0) <= version}
 
 
 def _set(settings: Settings, scope: str = "SESSION") -> str:

@@ -11,15 +11,21 @@ from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
 
 from app import errors
+from app.db import connections
 from app.db.engine import CONNECT_ARGS
 
-CONNECT_OPTIONS: dict[str, Any] = {**CONNECT_ARGS, "application_name": None, "prepare_threshold": None}
+CONNECT_OPTIONS: dict[str, Any] = {
+    **CONNECT_ARGS,
+    **connections.ENCODING,
+    "application_name": None,
+    "prepare_threshold": None,
+}
 """The timeouts end a query if a joined machine loses its link.
 
 Statements are not prepared, because PgBouncer shares sessions.
 """
 
-_LIMIT_STATEMENTS = "SET LOCAL statement_timeout = '5s'; SET LOCAL jit = off"
+SETTINGS = {"statement_timeout": "5s", "jit": "off"}
 
 
 def query(database_url: SecretStr, text: str, *parameters: object) -> list[Any] | None:
@@ -28,7 +34,7 @@ def query(database_url: SecretStr, text: str, *parameters: object) -> list[Any] 
     options = {**url.get_dialect()().create_connect_args(url)[1], **CONNECT_OPTIONS}
     try:
         with psycopg.connect(**options) as connection:
-            connection.execute(_LIMIT_STATEMENTS)
+            connection.execute(connections.local_statements(connection, SETTINGS))
             return connection.execute(text, parameters).fetchall()
     except psycopg.Error:
         return None
@@ -41,7 +47,8 @@ def reading(database_url: SecretStr) -> Iterator[Session]:
     engine = create_engine(database_url.get_secret_value(), poolclass=NullPool, connect_args=CONNECT_OPTIONS)
     try:
         with Session(engine) as session:
-            session.connection().exec_driver_sql(_LIMIT_STATEMENTS)
+            driver: Any = session.connection().connection.driver_connection
+            session.connection().exec_driver_sql(connections.local_statements(driver, SETTINGS))
             yield session
     except DBAPIError as exc:
         raise errors.Unavailable(f"a query of PostgreSQL failed with {type(exc.orig).__name__}") from exc

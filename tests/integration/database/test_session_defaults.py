@@ -7,6 +7,7 @@ from uuid import uuid4
 
 import psycopg
 import pytest
+from pydantic import SecretStr
 from sqlalchemy import text
 from support.odd_databases import ODD_DEFAULTS, set_defaults
 from support.replicas import plain
@@ -17,6 +18,7 @@ from app.db import engine, schema
 from app.dispatch import sweep
 from beat.chores import work
 from deploy import embedded_stores, restore
+from deploy.local.databases import database
 from drill import pgbouncer
 
 pytestmark = [pytest.mark.real_clock, pytest.mark.thorough]
@@ -69,6 +71,13 @@ def test_every_kind_of_connection_reads_the_same_values(used):
     for connect in (lambda: engine.driver_connection(db.engines().lookups), db.long_connection):
         with connect() as connection:
             assert connection.execute(VALUES).fetchone() == EXPECTED
+
+
+def test_the_supervisor_reads_the_same_values(url):
+    query = VALUES.replace(", current_setting('enable_nestloop')", "")
+    assert database.query(SecretStr(url), query) == [EXPECTED[:-1]]
+    with database.reading(SecretStr(url)) as session:
+        assert session.connection().exec_driver_sql(query).all() == [EXPECTED[:-1]]
 
 
 def test_the_schema_fits(used):
