@@ -93,11 +93,12 @@ class Pool(sqlalchemy.Pool):
     def connect(self) -> PoolProxiedConnection:
         """Borrow a connection. If PostgreSQL refuses a further one, wait for another thread's."""
         while True:
+            has_rivals = self.limit > 1  # then a simultaneous try may get the last connection
             try:
                 borrowed = super().connect()
                 break
             except psycopg.OperationalError as exc:
-                if not connection_limits.is_refusal(exc) or not self._shrink():
+                if not connection_limits.is_refusal(exc) or not self._shrink(has_rivals=has_rivals):
                     raise
         try:
             if self._needs_count(borrowed):
@@ -107,14 +108,13 @@ class Pool(sqlalchemy.Pool):
             raise
         return borrowed
 
-    def _shrink(self) -> bool:
+    def _shrink(self, *, has_rivals: bool) -> bool:
         """Make do with the open connections after a refusal. Return whether another try can succeed."""
         with self.changed:
-            had_rivals = self.limit > 1  # a simultaneous try may have got the last connection
             self.limit, self.is_scarce, self.counted_at = max(1, self._count_open()), True, time.monotonic()
             if threading.get_ident() in self.holders.values():
                 return False
-            if had_rivals or self.opening or self._count_open():
+            if has_rivals or self._count_open():
                 return True
         _Refusals.last_at[:] = _TIME.pack(time.monotonic())
         return False
