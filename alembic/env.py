@@ -3,8 +3,8 @@
 import logging
 import os
 import time
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from typing import Any
 
@@ -14,17 +14,14 @@ from sqlalchemy.exc import DBAPIError
 
 from alembic import context
 from app import db, models, settings
-from app.db import connections, placeholder_texts, revision_0014, schema, shards
+from app.db import blockers, connections, migration_locks, placeholder_texts, revision_0014, schema, shards
 from app.monitoring import nodes, releases
 
-LOCK_TIMEOUT = "200ms"
-"""How long a migration waits to lock a table. Other transactions queue up behind it during that time."""
-
-RETRY_DELAY = 1.0
-"""Seconds between two attempts, in which other transactions can continue."""
-
-TIMEOUT_SECONDS = 600.0
-"""Seconds after which the next attempt is the last one. A backup locks tables for as long as it runs."""
+SETTINGS = {
+    "application_name": blockers.APPLICATION_NAME,
+    "lock_timeout": migration_locks.LOCK_TIMEOUT,
+    "statement_timeout": "0",
+}
 
 log = logging.getLogger(__name__)  # Alembic's own log lines are not shown
 
@@ -67,13 +64,13 @@ def upgrade_shards(urls: list[str]) -> None:
 
 
 def run_command(url: URL, further_shards: Sequence[str] = ()) -> None:
-    end = time.monotonic() + TIMEOUT_SECONDS
-    with connect(url) as lock:
-        take_turns(lock, end)
-        with create_engine(url, poolclass=NullPool, creator=lambda: connect(url)).connect() as connection:
-            while not try_command(connection, further_shards, is_last=time.monotonic() > end):
-                log.warning("a table is in use, retrying the migration in %g s", RETRY_DELAY)
-                time.sleep(RETRY_DELAY)
+    started = time.monotonic()
+    with errors_in_one_line(), connect(url) as lock:
+        take_turns(lock, started + migration_locks.TIMEOUT)
+        engine = create_engine(url, poolclass=NullPool, creator=lambda: connect(url))
+        with engine.connect() as connection, blockers.Watcher(lambda: connect(url)) as watcher:
+            locks = migration_locks.Locks(connection, watcher)
+            locks.retry(lambda: run_alembic(locks, further_shards), started)
 
 
 def connect(url: URL) -> connections.Connection:
@@ -84,9 +81,7 @@ def connect(url: URL) -> connections.Connection:
         connection = connections.Connection.connect(**parameters)
     except psycopg.OperationalError as exc:
         raise SystemExit(f"punctual: cannot connect to PostgreSQL: {connections.reason(exc)}") from None
-    connection.configure(
-        {"application_name": "punctual-migration", "lock_timeout": LOCK_TIMEOUT, "statement_timeout": "0"}
-    )
+    connection.configure(SETTINGS)
     connection.wraps_statements = False  # CREATE INDEX CONCURRENTLY cannot run in a transaction
     if problem := schema.search_path_problem(connection.execute):
         connection.close()
@@ -107,43 +102,51 @@ def take_turns(lock: connections.Connection, end: float) -> None:
     while not db.try_hold(lock, db.Lock.MIGRATE):
         if time.monotonic() > end:
             raise SystemExit("punctual: another process is still migrating this database. Try again after its end")
-        time.sleep(RETRY_DELAY)
+        time.sleep(migration_locks.RETRY_DELAY)
 
 
-def try_command(connection: Connection, further_shards: Sequence[str], *, is_last: bool) -> bool:
-    """Run Alembic's command. Return False if a table is in use."""
+def run_alembic(locks: migration_locks.Locks, further_shards: Sequence[str]) -> None:
+    configure(locks)
+    if context.get_context().opts["fn"].__name__ == "upgrade":
+        upgrade(locks, further_shards)
+    elif schema.revision(locks.connection.exec_driver_sql) == revision_0014.REVISION:
+        raise SystemExit("punctual: this database has revision 0014. Run `alembic upgrade head` first")
+    else:
+        run_scripts(locks)
+
+
+@contextmanager
+def errors_in_one_line() -> Iterator[None]:
+    """End without a traceback if the operator can remove the cause."""
     try:
-        configure(connection)
-        if context.get_context().opts["fn"].__name__ == "upgrade":
-            upgrade(connection, further_shards)
-        elif schema.revision(connection.exec_driver_sql) == revision_0014.REVISION:
-            raise SystemExit("punctual: this database has revision 0014. Run `alembic upgrade head` first")
-        else:
-            run_scripts(connection)
+        yield
     except (DBAPIError, psycopg.Error) as exc:
         cause = getattr(exc, "orig", exc)
         if isinstance(cause, psycopg.errors.DuplicateTable | psycopg.errors.DuplicateFunction):
             advice = "If it belongs to another app, give Punctual its own database"
-            raise SystemExit(f"punctual: cannot migrate: {cause.diag.message_primary}. {advice}") from None
-        if is_last or not isinstance(cause, psycopg.errors.LockNotAvailable):
+        elif isinstance(cause, psycopg.errors.InsufficientPrivilege):
+            advice = "Migrate as the owner of Punctual's tables"
+        elif isinstance(cause, psycopg.OperationalError):
+            advice = "Correct this, then migrate again"
+        else:
             raise
-        connection.rollback()
-        return False
-    return True
+        reason = cause.diag.message_primary or connections.reason(cause)
+        raise SystemExit(f"punctual: cannot migrate: {reason}. {advice}") from None
 
 
-def upgrade(connection: Connection, further_shards: Sequence[str]) -> None:
+def upgrade(locks: migration_locks.Locks, further_shards: Sequence[str]) -> None:
     """Run the remaining migrations. Check the schema before and afterwards."""
+    connection = locks.connection
     revision = schema.revision(connection.exec_driver_sql)
     if revision is not None and revision > str(context.get_head_revision()):
         log.warning("not migrating: revision %s of this database belongs to a newer release", revision)
         return  # after an upgrade, the previous release can be used again with the new schema
     if revision is not None and revision < "0100":
-        upgrade_0014(connection, revision)
+        upgrade_0014(locks, revision)
     check_schema(connection)
     refuse_old_processes(connection, further_shards)
     schema.adopt_revision(connection.exec_driver_sql)
-    run_scripts(connection)
+    run_scripts(locks)
     check_schema(connection)
 
 
@@ -163,7 +166,8 @@ def refuse_old_processes(connection: Connection, further_shards: Sequence[str]) 
         )
 
 
-def upgrade_0014(connection: Connection, revision: str) -> None:
+def upgrade_0014(locks: migration_locks.Locks, revision: str) -> None:
+    connection = locks.connection
     if revision != revision_0014.REVISION:
         raise SystemExit(
             f"punctual: revision {revision} of this database belongs to no release."
@@ -172,8 +176,10 @@ def upgrade_0014(connection: Connection, revision: str) -> None:
     check_schema(connection)
     if revision_0014.is_in_use(connection.exec_driver_sql):
         raise SystemExit("punctual: processes of revision 0014 are running. Stop all of them, then migrate again")
-    revision_0014.upgrade(connection.connection.driver_connection)
+    with locks.watcher.watching():
+        revision_0014.upgrade(connection.connection.driver_connection)
     connection.commit()
+    locks.end_revision()
     log.warning("migrated revision 0014: %s", revision_0014.NOTE)
 
 
@@ -184,14 +190,15 @@ def check_schema(connection: Connection) -> None:
         raise SystemExit(f"punctual: {message}")
 
 
-def run_scripts(connection: Connection) -> None:
+def run_scripts(locks: migration_locks.Locks) -> None:
     """Let Alembic do its work, each migration in a separate transaction."""
-    configure(connection)
+    configure(locks)
     with context.begin_transaction():
         context.run_migrations()
 
 
-def configure(connection: Connection) -> None:
+def configure(locks: migration_locks.Locks) -> None:
+    connection = locks.connection
     table = schema.version_table(connection.exec_driver_sql) or schema.VERSION_TABLE
     connection.commit()  # Alembic would not commit a transaction that it has not begun
     context.configure(
@@ -201,7 +208,7 @@ def configure(connection: Connection) -> None:
         include_name=is_ours,
         compare_type=True,
         transaction_per_migration=True,
-        on_version_apply=keep_texts,
+        on_version_apply=(keep_texts, locks.end_revision),
     )
 
 

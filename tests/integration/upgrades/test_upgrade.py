@@ -5,9 +5,8 @@ import re
 import shutil
 import subprocess
 import sys
-import threading
 import time
-from contextlib import closing, contextmanager
+from contextlib import closing
 
 import psycopg
 import pytest
@@ -16,6 +15,7 @@ from alembic.config import Config
 from releases import old_tests
 from sqlalchemy import Engine, event, make_url
 from support import database_timeouts
+from support.migrations import copy_with_migration, migrating
 from support.stores import DATABASE, ROOT, SLOWDOWN, fetched, need, new_database, poll
 
 from alembic import command
@@ -185,24 +185,10 @@ def test_no_migration_since_the_previous_release_breaks_it(previous, empty, monk
     )
 
 
-SECOND = f"""
-from alembic import op
-
-revision, down_revision, branch_labels, depends_on = "0999", "{newest(ROOT)}", None, None
-
-
-def upgrade():
-    op.execute("ALTER TABLE tasks ADD COLUMN other text")
-"""
-
-
 @pytest.fixture
 def with_a_second_migration(tmp_path):
     """Copy the migrations and add one that needs an exclusive lock on the table `tasks`."""
-    shutil.copytree(ROOT / "alembic", tmp_path / "alembic", ignore=shutil.ignore_patterns("__pycache__"))
-    (tmp_path / "alembic/versions/0999_second.py").write_text(SECOND)
-    shutil.copy(ROOT / "alembic.ini", tmp_path)
-    return tmp_path
+    return copy_with_migration(tmp_path, "op.execute('ALTER TABLE tasks ADD COLUMN other text')")
 
 
 @pytest.mark.slow
@@ -275,22 +261,6 @@ def test_the_migration_of_the_previous_release_accepts_its_database_after_an_upg
     upgrade(empty, monkeypatch, "head")
     with migrating(empty, previous) as (job, lines):
         assert job.wait(60 * SLOWDOWN) == 0, lines
-
-
-@contextmanager
-def migrating(url, folder):
-    """Run a migration job in a folder. Yield its process and the lines that it prints."""
-    words = [sys.executable, "-P", "-m", "alembic", "upgrade", "head"]
-    env = os.environ | {"DATABASE_URL": url, "PYTHONPATH": str(ROOT)}
-    lines = []
-    with subprocess.Popen(words, cwd=folder, env=env, stderr=subprocess.PIPE, text=True) as job:
-        reading = threading.Thread(target=lambda: lines.extend(job.stderr))
-        reading.start()
-        try:
-            yield job, lines
-        finally:
-            job.kill()
-            reading.join()
 
 
 def keep_updating(connection, seconds):
