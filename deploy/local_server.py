@@ -6,12 +6,13 @@ The processes run with the same commands as under any other supervisor. Their ou
 import argparse
 import errno
 import http.client
+import io
 import json
 import os
 import subprocess
 import sys
 from collections.abc import Callable, Collection, Mapping
-from contextlib import ExitStack, closing, nullcontext, suppress
+from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -191,12 +192,36 @@ def _check_tasks(reloader: Reloader, earlier_workers: set[str]) -> None:
 
 def migrate(line: str, env: Mapping[str, str], root: Path = ROOT, log: Path | None = None) -> None:
     """Bring the database up to date with the code at `root`. May raise StartError."""
-    with log.open("ab") if log else nullcontext() as output:
-        result = subprocess.run(
-            shell(line), cwd=root, env=env, check=False, start_new_session=True, stdout=output, stderr=output
+    with ExitStack() as stack:
+        # not a pipe, because the migration must survive if this process is killed
+        output = stack.enter_context(log.open("ab")) if log else None
+        reader = stack.enter_context(log.open(errors="replace") if log else io.StringIO())
+        reader.seek(0, os.SEEK_END)
+        process = stack.enter_context(
+            subprocess.Popen(shell(line), cwd=root, env=env, start_new_session=True, stdout=output, stderr=output)
         )
-    if result.returncode:
-        raise StartError(f"the migration failed with code {result.returncode}; see {log or 'its output above'}")
+        stack.callback(process.kill)
+        error = _follow_migration(process, reader)
+    if process.returncode and error:
+        raise StartError(f"the migration failed with code {process.returncode}: {error} (see {log})")
+    if process.returncode:
+        raise StartError(f"the migration failed with code {process.returncode}; see {log or 'its output above'}")
+
+
+def _follow_migration(process: subprocess.Popen[bytes], log: io.TextIOBase) -> str | None:
+    """Print the waits of a migration until it ends. Return its error message, if it has logged one."""
+    error, unread, has_ended = None, "", False
+    while not has_ended:
+        with suppress(subprocess.TimeoutExpired):
+            process.wait(0.2)
+        has_ended = process.returncode is not None  # before the log is read, so that its last line is complete
+        *lines, unread = (unread + log.read()).split("\n")
+        for line in lines:
+            if line.startswith("waiting"):
+                start_report.step(line)
+            elif line.startswith("punctual: "):
+                error = line.removeprefix("punctual: ")
+    return error
 
 
 def is_ready(address: ServerAddress, report_unavailable: Callable[[str], None] = lambda _: None) -> bool:

@@ -236,6 +236,24 @@ def test_a_failed_start_names_the_reason_and_leaves_no_process(server, data, lin
     assert running(data) == []
 
 
+@pytest.mark.thorough
+def test_the_waits_and_the_error_of_the_migration_are_shown(server, tmp_path, eventually):
+    script, gate = tmp_path / "migrate.sh", tmp_path / "gate"
+    script.write_text(f"""
+        echo 'waiting, because a table is in use' >&2
+        until [ -e {gate} ]; do sleep 0.1; done
+        echo 'punctual: the migration gave up' >&2
+        exit 1
+    """)
+    with server({"release": f"sh {script}"}) as process:
+        try:
+            eventually(lambda: "waiting, because a table is in use" in process.says(), within=20)
+        finally:
+            gate.touch()
+        assert process.wait(60) == 1
+        assert "the migration gave up" in process.says().splitlines()[-1]
+
+
 @pytest.mark.slow
 def test_a_configured_port_that_is_in_use_is_an_error(server, data):
     with supervisor.socket.create_server(("127.0.0.1", 0)) as blocker:
