@@ -5,7 +5,7 @@
 
 import json
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -33,9 +33,14 @@ MAX_NAMED = 10
 
 def search_path_problem(execute: Execute) -> str | None:
     """Return why no tables may be created, or None. The functions of the released migrations name `public`."""
-    [(current,)] = execute("SELECT current_schema()")
+    [(current, user, may_use)] = execute(_FIND_SCHEMA)
     if current == "public":
         return None
+    if current is None and may_use is False:
+        return (
+            f"the database user {user} may not use the schema public. Nothing was changed."
+            f" Let the database's owner run `GRANT USAGE, CREATE ON SCHEMA public TO {user}`"
+        )
     return (
         f"only the schema public is supported, but the search path selects {current or 'none'}. Nothing was changed."
         " Set search_path to public, or give Punctual its own database"
@@ -93,36 +98,50 @@ def has_table(objects: Objects, table: str) -> bool:
     return table == VERSION_TABLE or f"table {table}" in objects or "PARTITION BY" in objects.get(f"table {parent}", "")
 
 
+def table_of(name: str, definition: str) -> str | None:
+    """Return the table that an object is or belongs to. A function has none."""
+    kind, _, own_name = name.partition(" ")
+    if kind == "function":
+        return None
+    if kind == "index":
+        return definition.partition(" ON ")[2].partition(" ")[0]
+    return own_name.partition(".")[0]
+
+
 def describe(execute: Execute, tables: Iterable[str] = (".*",)) -> dict[str, str]:
     """Return the functions of the database and the objects of these tables. It needs no permissions."""
     return {row[0]: row[1] for row in execute(_DESCRIBE.format(tables="|".join(tables)))}
 
 
-def differences(execute: Execute, number: str) -> list[str]:
-    """Return how the database differs from a recorded revision.
+def differences(execute: Execute, number: str, without: Collection[str] = ()) -> list[str]:
+    """Return how the database differs from a recorded revision, apart from the tables in `without`.
 
     Operators may add indexes and optional columns. Changes of the next revision are accepted too, because a migration
     that builds an index concurrently commits in steps, and may have been interrupted.
     """
-    expected = recorded()[number]
+    expected = {name: text for name, text in recorded()[number].items() if table_of(name, text) not in without}
     following = next((objects for later, objects in recorded().items() if later > number), expected)
     actual = describe(execute, names(expected, "table"))
     accepted = (expected, following) if number >= "0100" else (expected,)
     found = [
         f"{name} differs" if name in actual else f"{name} is missing"
         for name in sorted(expected, key=lambda name: not name.startswith("table "))
-        if _comparable(actual.get(name)) not in {_comparable(objects.get(name)) for objects in accepted}
+        if comparable(actual.get(name)) not in {comparable(objects.get(name)) for objects in accepted}
     ]
     required = [name for name, text in actual.items() if name.startswith("column ") and text.endswith("NOT NULL")]
     return found + [f"{name} is unknown" for name in required if all(name not in objects for objects in accepted)]
 
 
-def mismatch(execute: Execute, number: str) -> str | None:
+def mismatch(execute: Execute, number: str, without: Collection[str] = ()) -> str | None:
     """Return a sentence that names the differences from a recorded revision, or None if there are none."""
-    found = differences(execute, number)
-    more = f", and {len(found) - MAX_NAMED} more" if len(found) > MAX_NAMED else ""
-    listed = ", ".join(found[:MAX_NAMED]) + more
-    return f"the schema differs from revision {number}: {listed}. See docs/upgrading.md" if found else None
+    found = differences(execute, number, without)
+    return f"the schema differs from revision {number}: {shorten(found)}. See docs/upgrading.md" if found else None
+
+
+def shorten(items: list[str]) -> str:
+    """List the first items for a message, and count the others."""
+    more = f", and {len(items) - MAX_NAMED} more" if len(items) > MAX_NAMED else ""
+    return ", ".join(items[:MAX_NAMED]) + more
 
 
 def pending_migration(execute: Execute) -> str | None:
@@ -152,10 +171,14 @@ def problem(execute: Execute) -> str | None:
     return message
 
 
-def _comparable(definition: str | None) -> str | None:
+def comparable(definition: str | None) -> str | None:
     """Remove casts and parentheses, because PostgreSQL prints them differently after a restore or an upgrade."""
     return definition and re.sub(r"::[a-z ]+(\[\])?|[() ]", "", definition)
 
+
+_FIND_SCHEMA = """
+    SELECT current_schema(), quote_ident(current_user), has_schema_privilege(to_regnamespace('public'), 'USAGE')
+"""
 
 _FIND_VERSION_TABLES = """
     SELECT to_regclass('punctual_version') IS NOT NULL,

@@ -13,7 +13,7 @@ from sqlalchemy import ARRAY, DateTime, Executable, Uuid, bindparam, delete, fun
 from sqlalchemy.orm import Session
 
 from app import db, models, settings
-from app.db import revision_0014
+from app.db import ownership, revision_0014
 from app.enums import OPEN
 from app.messages import SYSTEM_PREFIX
 from app.models import Run, Target, Task
@@ -213,11 +213,10 @@ def _array(ids: Sequence[UUID]) -> object:
 
 
 # Includes months that were detached but not yet dropped.
-_LIST_MONTHS = """
-    SELECT replace(right(relname, 7), '_', '-') FROM pg_class
-    WHERE relnamespace = current_schema()::regnamespace AND relkind = 'r' AND relname ~ '^runs_\\d{4}_\\d{2}$'
-    ORDER BY relname
-"""
+_LIST_MONTHS = f"""
+    SELECT replace(right(relname, 7), '_', '-') FROM ({ownership.LIST_MONTHS}) AS months
+    WHERE relname ~ '^runs_' ORDER BY relname
+"""  # noqa: S608 - a constant
 
 # SQL statements, built once at import.
 _until = bindparam("until", type_=DateTime(timezone=True))

@@ -79,3 +79,16 @@ def test_each_table_with_rows_for_tasks_or_runs_is_recounted(database):
         recounted = session.scalars(text("SELECT tgrelid::regclass::text FROM pg_trigger WHERE tgname = 'recount'"))
         tables = models.Base.metadata.tables.values()
         assert {table.name for table in tables if {"task_id", "run_id"} & {*table.columns.keys()}} <= {*recounted}
+
+
+@pytest.mark.thorough
+def test_the_table_of_another_app_with_a_trigger_of_the_same_name_is_not_recounted(database):
+    with db.transaction() as session:
+        session.execute(text("CREATE TABLE orders AS SELECT generate_series(1, 1000) AS id"))
+        function = "suppress_redundant_updates_trigger()"
+        session.execute(
+            text(f"CREATE TRIGGER recount BEFORE UPDATE ON orders FOR EACH ROW EXECUTE FUNCTION {function}")
+        )
+        outgrown = session.scalars(text("SELECT outgrown_tables()::regclass::text")).all()
+        session.rollback()
+    assert "orders" not in outgrown

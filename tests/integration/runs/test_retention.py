@@ -288,6 +288,15 @@ def test_a_slot_whose_run_was_deleted_does_not_run_again(client, register, chang
     assert count("runs") == 3
 
 
+@pytest.mark.thorough
+def test_the_table_of_another_app_is_no_expired_month(database):
+    with db.transaction() as session:
+        session.execute(text(f"CREATE TABLE runs_{OLD:%Y_%m} (id int PRIMARY KEY, miles int)"))
+        months = retention.expired_months(session, db.now(session))
+        session.rollback()
+    assert months == []
+
+
 def test_a_month_that_is_not_detached_cannot_be_dropped(old):
     with pytest.raises(DBAPIError, match="is in use"), db.transaction() as session:
         session.execute(text("SELECT drop_month(:month)"), {"month": OLD})
