@@ -14,7 +14,17 @@ from sqlalchemy.exc import DBAPIError
 
 from alembic import context
 from app import db, models, settings
-from app.db import blockers, connections, migration_locks, placeholder_texts, revision_0014, schema, shards
+from app.db import (
+    blockers,
+    connections,
+    migration_checks,
+    migration_locks,
+    ownership,
+    placeholder_texts,
+    revision_0014,
+    schema,
+    shards,
+)
 from app.monitoring import nodes, releases
 
 SETTINGS = {
@@ -137,17 +147,32 @@ def errors_in_one_line() -> Iterator[None]:
 def upgrade(locks: migration_locks.Locks, further_shards: Sequence[str]) -> None:
     """Run the remaining migrations. Check the schema before and afterwards."""
     connection = locks.connection
+    if refusal := migration_checks.find_refusal(connection.exec_driver_sql, target_revision()):
+        raise SystemExit(f"punctual: cannot migrate: {refusal}")
     revision = schema.revision(connection.exec_driver_sql)
     if revision is not None and revision > str(context.get_head_revision()):
         log.warning("not migrating: revision %s of this database belongs to a newer release", revision)
         return  # after an upgrade, the previous release can be used again with the new schema
     if revision is not None and revision < "0100":
         upgrade_0014(locks, revision)
-    check_schema(connection)
+    missing_tables = []
+    if revision in schema.recorded():
+        missing_tables = ownership.missing_tables(connection.exec_driver_sql, revision)
+    check_schema(connection, without=missing_tables)
     refuse_old_processes(connection, further_shards)
+    for table in missing_tables:
+        ownership.create_table(connection.exec_driver_sql, str(revision), table)
+        connection.commit()
+        log.warning("created the missing table %s", table)
     schema.adopt_revision(connection.exec_driver_sql)
     run_scripts(locks)
     check_schema(connection)
+
+
+def target_revision() -> str | None:
+    """Return the revision that the command names, or None if it is relative or not recorded."""
+    target = context.get_context().opts["destination_rev"]
+    return str(target) if target in schema.recorded() else None
 
 
 def refuse_old_processes(connection: Connection, further_shards: Sequence[str]) -> None:
@@ -183,10 +208,10 @@ def upgrade_0014(locks: migration_locks.Locks, revision: str) -> None:
     log.warning("migrated revision 0014: %s", revision_0014.NOTE)
 
 
-def check_schema(connection: Connection) -> None:
+def check_schema(connection: Connection, without: Sequence[str] = ()) -> None:
     """End with one line if the schema differs from its revision."""
     revision = schema.revision(connection.exec_driver_sql)
-    if revision in schema.recorded() and (message := schema.mismatch(connection.exec_driver_sql, revision)):
+    if revision in schema.recorded() and (message := schema.mismatch(connection.exec_driver_sql, revision, without)):
         raise SystemExit(f"punctual: {message}")
 
 

@@ -21,7 +21,7 @@ from psycopg.conninfo import make_conninfo
 from sqlalchemy import make_url
 
 from app import clock, settings
-from app.db import connections, schema, shards
+from app.db import connections, ownership, schema, shards
 from deploy import embedded_stores, locations
 from deploy.local import data_folder, supervisor
 from deploy.local.databases import embedded_postgres, postgres_tools
@@ -171,14 +171,21 @@ def _selection(server: psycopg.Connection[Any]) -> list[str]:
     revision = schema.revision(server.execute)
     if revision is None:
         raise StartError("this database has no tables of Punctual: check DATABASE_URL")
-    objects = schema.recorded().get(revision)
-    if objects is None or schema.differences(server.execute, revision):
-        return ["--schema=public"]  # any table may be ours
-    present = set(relations(server))  # read once, because a beat may add a partition at any time
-    own = {name for name in present if schema.has_table(objects, name)}
-    own |= {name for name, table in server.execute(LIST_SEQUENCES) if table in own}
-    others = present - own - {schema.version_table(server.execute)}
+    others = _other_relations(server, revision)
     return ["--schema=public", *(f"--exclude-table={sql.Identifier('public', name).as_string()}" for name in others)]
+
+
+def _other_relations(server: psycopg.Connection[Any], revision: str) -> set[str]:
+    if revision not in schema.recorded():
+        return set()  # any table may be ours
+    adopted = set(ownership.adopted_tables(server.execute, revision))
+    if schema.differences(server.execute, revision, without=adopted):
+        return adopted  # any other table may be ours
+    # A beat may add or drop a partition at any time. A partition that is added after this line is saved.
+    present = set(relations(server))
+    own = ownership.own_tables(server.execute, revision) - adopted
+    own |= {name for name, table in server.execute(LIST_SEQUENCES) if table in own}
+    return present - own - {schema.version_table(server.execute)}
 
 
 def backups(folder: Path) -> Sequence[Path]:

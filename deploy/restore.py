@@ -15,7 +15,7 @@ from typing import Any
 import psycopg
 from psycopg import sql
 
-from app.db import connections, revision_0014, schema, shards
+from app.db import connections, migration_checks, ownership, revision_0014, schema, shards
 from app.runs import retention
 from deploy import backup, locations
 from deploy.backups import dumps, overdue
@@ -76,7 +76,7 @@ def restore(url: str, file: Path, *, force: bool = False) -> None:
         except psycopg.Error as exc:
             if connection.broken:  # the commit may have arrived
                 raise
-            reason = " / ".join(filter(None, (exc.diag.message_primary, _dependents(exc))))
+            reason = " / ".join(filter(None, (exc.diag.message_primary, _advice(exc))))
             raise StartError(f"cannot restore, nothing was changed: {reason}") from None
     try:
         migrate(url)
@@ -130,9 +130,14 @@ def migrate(url: str, revision: str = "head") -> None:
 def _replace(connection: psycopg.Connection[Any], dump: dumps.Dump, revision: str, *, force: bool) -> None:
     present = schema.revision(connection.execute)
     _check_replaceable(connection, present, force=force)
-    _drop(connection, schema.recorded()[present] if present else {})
+    links.drop(connection)
+    if present:
+        _drop(connection, present)
+    if refusal := migration_checks.check_load(connection.execute, revision, was_in_use=present is not None):
+        raise StartError(f"cannot restore: {refusal}")
     _load(connection, dump, revision)
-    if message := schema.mismatch(connection.execute, revision):
+    missing_tables = ownership.missing_tables(connection.execute, revision)  # the migration creates them
+    if message := schema.mismatch(connection.execute, revision, without=missing_tables):
         if present:
             raise StartError(f"nothing was changed, because in this backup {message}")
         # nothing is lost in an empty database, and the operator can repair the schema there
@@ -170,18 +175,22 @@ def _check_replaceable(connection: psycopg.Connection[Any], revision: str | None
         raise StartError(f"this database has the unknown revision {revision}: use its release, or an empty database")
 
 
-def _drop(connection: psycopg.Connection[Any], objects: schema.Objects) -> None:
-    """Drop these objects. Without CASCADE, because that would also drop views and foreign keys of other apps."""
+def _drop(connection: psycopg.Connection[Any], revision: str) -> None:
+    """Drop Punctual's objects. Without CASCADE, because that would also drop views and foreign keys of other apps."""
+    if refusal := migration_checks.check_drop(connection.execute, revision):
+        raise StartError(f"cannot restore: {refusal}")
     schema.adopt_revision(connection.execute)
-    links.drop(connection)
-    if tables := [sql.Identifier(name) for name in backup.relations(connection) if schema.has_table(objects, name)]:
-        connection.execute(sql.SQL("DROP TABLE {}").format(sql.SQL(", ").join(tables)))
-    for signature in schema.names(objects, "function"):
+    tables = map(sql.Identifier, sorted(ownership.own_tables(connection.execute, revision)))
+    connection.execute(sql.SQL("DROP TABLE {}").format(sql.SQL(", ").join(tables)))
+    for signature in schema.names(schema.recorded()[revision], "function"):
         connection.execute(sql.SQL("DROP FUNCTION IF EXISTS {}").format(sql.SQL(signature)))
 
 
-def _dependents(exc: psycopg.Error) -> str:
-    """Name the objects that prevent a DROP. The details of other errors may contain rows."""
+def _advice(exc: psycopg.Error) -> str:
+    """Name the objects that prevent a DROP, or another remedy. The details of other errors may contain rows."""
+    # an earlier release may have saved an app's table that looks like a month
+    if isinstance(exc, psycopg.errors.DuplicateTable):
+        return migration_checks.NAME_REMEDY
     if not isinstance(exc, psycopg.errors.DependentObjectsStillExist):
         return ""
     return f"{', '.join((exc.diag.message_detail or '').splitlines())}. Drop these first, or use an empty database"

@@ -9,7 +9,7 @@ import psycopg
 from sqlalchemy import make_url
 
 from app import db
-from app.db import connections, schema, shards
+from app.db import connections, migration_checks, schema, shards
 from app.db.shards import Membership
 from app.enums import ShardState
 from app.shards import layout
@@ -126,6 +126,8 @@ def _inspect(number: int, url: str, opened: Connection, before: int) -> Database
         raise database.refusal(
             f"its revision is {revision or 'missing'}. Run `punctual migrate` with this release first"
         )
+    if kind == Kind.EMPTY and (refusal := migration_checks.find_refusal(opened.execute)):
+        raise database.refusal(str(refusal))
     if revision and (mismatch := schema.mismatch(opened.execute, revision)):
         raise database.refusal(mismatch)
     if is_owner is False:

@@ -104,10 +104,3 @@ def test_the_revision_of_another_app_is_neither_used_nor_changed(empty, execute,
         restore.migrate(empty)
     assert schema.problem(execute) is None
     assert execute("TABLE alembic_version").fetchall() == [(theirs,)]
-
-
-def test_a_table_of_another_app_with_one_of_our_names_stops_the_migration(empty, execute):
-    execute("CREATE TABLE tasks ()")
-    with pytest.raises(SystemExit, match=r'"tasks" already exists.*its own database'):
-        restore.migrate(empty)
-    assert list(schema.describe(execute)) == ["table tasks"]

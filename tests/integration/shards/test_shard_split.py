@@ -170,6 +170,15 @@ def test_a_split_refuses_an_incomplete_copy(filled, damage, message):
     assert filled.count(0, "runs") == 48
 
 
+@pytest.mark.thorough
+def test_a_split_refuses_a_new_database_in_which_an_app_has_one_of_our_names(databases):
+    databases.add()
+    databases.execute(1, "CREATE TABLE nodes AS SELECT 'mine' AS name")
+    with pytest.raises(StartError, match=r"table nodes.*its own database"):
+        databases.split()
+    assert databases.execute(1, "TABLE nodes") == [("mine",)]
+
+
 def test_a_split_refuses_an_outdated_copy(filled, client):
     filled.add_copy(0)
     create_in(client, 0)
