@@ -37,6 +37,14 @@ DEAD_PORT = 1
 """An address on which no server listens."""
 
 
+@pytest.fixture(autouse=True)
+def _long_leases():
+    """Keep the leases of beats through a stall. Redis has a real clock, and a beat with a still one would not renew."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("beat.leases.TTL", 600.0)
+        yield
+
+
 @pytest.fixture(scope="session")
 def app(migrated):
     from web import main  # noqa: PLC0415 - only after the environment stands

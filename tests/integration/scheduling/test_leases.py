@@ -110,7 +110,7 @@ def test_a_beat_that_was_paused_for_longer_than_its_leases_holds_none(beats, red
     settle(paused)
     for bucket in range(BUCKETS):
         expire(redis_client, bucket)
-    clock.time += 10
+    clock.time += leases.TTL + 1
     assert paused.held_buckets() == set()
     other.renew()
     paused.renew()

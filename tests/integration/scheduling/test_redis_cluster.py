@@ -34,7 +34,6 @@ def cluster(tmp_path_factory):
 @pytest.fixture
 def connect(cluster, configure, monkeypatch):
     """Return a function that connects as the user of a process."""
-    monkeypatch.setattr("beat.leases.TTL", 600.0)
     for node in cluster.nodes:
         node.empty()
     with ExitStack() as opened:
@@ -121,9 +120,8 @@ def test_changing_the_buckets_deletes_only_our_old_entries(connect, cluster, mon
     assert entries.buckets_to_rebuild(BUCKETS) == BUCKETS
 
 
-def test_shards_behind_a_proxy_get_separate_calls_after_their_first_refusal(tmp_path, configure, monkeypatch):
+def test_shards_behind_a_proxy_get_separate_calls_after_their_first_refusal(tmp_path, configure):
     """A node with all slots and without HELLO acts like such a proxy: it hides its mode, and refuses mixed slots."""
-    monkeypatch.setattr("beat.leases.TTL", 600.0)
     options = f'cluster-enabled yes\ncluster-port {free_port()}\nrename-command HELLO ""\n'
     with redis_cluster.server(tmp_path / "node", options) as node:
         configure(REDIS_URL=f"redis://127.0.0.1:{node.port}/0")

@@ -31,7 +31,6 @@ def start(redis_client, postbox, still_clock, monkeypatch):
         client = beat.entries.client
         beat.create_parts(client, leases.Leases(client, beat.leases.buckets, clock.monotonic, name), postbox)
         monkeypatch.setattr(beat, "_wait_for_wakeup", wait)
-        monkeypatch.setattr(leases, "TTL", 600)  # Redis has a real clock
         started.append(beat)
         return beat
 
