@@ -16,7 +16,7 @@ import psycopg
 from sqlalchemy import URL, make_url
 
 from deploy.local import data_folder, supervisor
-from deploy.local.databases import packages, postgres_tools
+from deploy.local.databases import packages, postgres_files, postgres_tools
 from deploy.local.databases.postgres_account import Account
 from deploy.local.supervisor import StartError, data_files
 
@@ -35,7 +35,12 @@ SOCKET_PATH_BYTES = 103
 """The kernel's limit: 107 on Linux, 103 on macOS."""
 
 START_TIMEOUT = 60.0  # recovery after a crash may take a while
-SETTINGS = {"listen_addresses": "", "unix_socket_permissions": "0700", "max_connections": "200"}
+SETTINGS = {
+    "listen_addresses": "",
+    "unix_socket_permissions": "0700",
+    "max_connections": "200",
+    "dynamic_shared_memory_type": "mmap",  # not in /dev/shm, which a logout empties and a job may fill
+}
 SCRATCH_SETTINGS = {"fsync": "off"}
 """Settings for data that need not survive a crash of the machine. Without them, dropping a database waits until the
 disk has written the files of all databases, which took minutes on a busy machine."""
@@ -125,7 +130,10 @@ def prepare(data: Path, **settings: str) -> Iterator[Server]:
         )
     if not folder.exists():
         _initialise(folder, programs, account)
+    postgres_files.require_stopped(folder, _socket_folder_for(folder))  # first, because the block deletes that folder
+    postgres_files.disable_machine_settings(folder)
     with _socket_folder(folder, account) as sockets:
+        postgres_files.remove_locks(folder, sockets)
         yield Server(
             program=_program(folder, programs, account, sockets, settings),
             is_ready=lambda: _has_database(sockets),
@@ -222,9 +230,8 @@ def _initialise(folder: Path, programs: Path, account: Account) -> None:
         raise StartError(f"cannot run PostgreSQL's programs: {exc}") from exc
     if result.returncode:
         lines = (result.stderr.strip() or result.stdout.strip()).splitlines()
-        raise StartError(
-            f"cannot create PostgreSQL's data in {new_folder}: {lines[-1] if lines else result.returncode}"
-        )
+        causes = [line for line in lines if "FATAL:" in line] or lines or [str(result.returncode)]
+        raise StartError(f"cannot create PostgreSQL's data in {new_folder}: {causes[-1]}")
     new_folder.rename(folder)
 
 

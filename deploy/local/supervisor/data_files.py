@@ -58,11 +58,14 @@ def editing(data: Path) -> Iterator[None]:
 
 
 def is_lock_file(path: Path) -> bool:
-    """Return whether a file holds at most a process id, as that of `lock_folder` does."""
+    """Return whether a file holds at most a process id, as that of `lock_folder` does.
+
+    A loss of power may leave zeros in its place.
+    """
     if path.is_symlink() or not path.is_file():
         return False
     with path.open("rb") as file:
-        return bool(re.fullmatch(rb"\d{0,10}", file.read(11)))
+        return bool(re.fullmatch(rb"\d{0,10}|\x00{1,10}", file.read(11)))
 
 
 def stored_secret(path: Path) -> str:
