@@ -41,17 +41,26 @@ def _parent() -> Path:
     return shared if shared.is_dir() and os.access(shared, os.W_OK) else Path(tempfile.gettempdir())
 
 
-def _make_folder() -> Path:
-    """Create this process's folder, and remove the abandoned folders of processes that were killed."""
+def _new_folder() -> Path:
+    """Name this process's folder, and remove the abandoned folders of processes that were killed."""
     parent = _parent()
-    folder = Path(tempfile.mkdtemp(prefix=PREFIX, dir=parent))
-    descriptor = os.open(folder / "new", os.O_CREAT | os.O_RDWR, 0o600)
-    fcntl.flock(descriptor, fcntl.LOCK_EX)
-    (folder / "new").rename(folder / LOCK)  # already locked, so that no other process considers it abandoned
-    for other in parent.glob(f"{PREFIX}*"):
-        if other != folder and _is_abandoned(other):
-            shutil.rmtree(other, ignore_errors=True)
-    return folder
+    with contextlib.suppress(OSError):
+        for other in parent.glob(f"{PREFIX}*"):
+            if _is_abandoned(other):
+                shutil.rmtree(other, ignore_errors=True)
+    return parent / f"{PREFIX}{os.urandom(8).hex()}"
+
+
+def _lock(folder: Path) -> int:
+    """Hold a shared lock on a folder for as long as this process or a child lives. Return the inode of the lock."""
+    is_new = not (folder / LOCK).exists()
+    path = folder / (f".{os.getpid()}.db" if is_new else LOCK)
+    descriptor = os.open(path, os.O_CREAT | os.O_RDWR, 0o600)
+    fcntl.flock(descriptor, fcntl.LOCK_SH)
+    if is_new:
+        # Already locked, so that no other process considers it abandoned. If two processes race here, one lock wins.
+        path.rename(folder / LOCK)
+    return os.fstat(descriptor).st_ino
 
 
 def _is_abandoned(folder: Path) -> bool:
@@ -74,11 +83,26 @@ class _Process:
 
     name: str | None = None
     owner = os.getpid()
-    folder = _make_folder()
+    folder = _new_folder()
+    lock_inode = 0
 
     @classmethod
     def location(cls) -> tuple[Path, str]:
         return cls.folder, cls.name or str(os.getpid())
+
+    @classmethod
+    def claim_folder(cls) -> bool:
+        """Create the folder and lock it, also after a logout has deleted it. Return False if that fails."""
+        try:
+            cls.folder.mkdir(mode=0o700, exist_ok=True)
+            if cls.folder.lstat().st_uid != os.geteuid():  # any account can take the name of a deleted folder
+                return False
+            lock = cls.folder / LOCK
+            if not (lock.exists() and lock.stat().st_ino == cls.lock_inode):
+                cls.lock_inode = _lock(cls.folder)
+        except OSError:
+            return False
+        return True
 
 
 def reuse_name(name: str) -> None:
@@ -91,7 +115,9 @@ def reuse_name(name: str) -> None:
 
 def use_new_folder() -> None:
     """Separate the metrics of this forked process and its children from those of its parent."""
-    _Process.owner, _Process.folder = os.getpid(), _make_folder()
+    _Process.owner, _Process.folder = os.getpid(), _new_folder()
+    _Process.lock_inode = 0
+    _Process.claim_folder()  # now, so that the children inherit the lock
 
 
 def folder() -> Path:
@@ -111,6 +137,7 @@ def _remove_folder() -> None:
 
 
 metric_files.Value.locate = _Process.location
+metric_files.Value.claim_folder = _Process.claim_folder
 values.ValueClass = metric_files.Value
 
 # Runs. The process that changes a run's state counts it after its commit.

@@ -52,8 +52,7 @@ def gauge(name: str, text: str, value: float | Mapping[str, float], label_name: 
 def registry(kind: str, *reads: Callable[[], Iterable[Metric]]) -> CollectorRegistry:
     """Return all metrics of a process of this kind."""
     collectors = old_metrics.Registry()
-    multiprocess.MultiProcessCollector(collectors, path=str(metrics.folder()))  # type: ignore[no-untyped-call]
-    for read in (lambda: _info(kind), _processes, *reads):
+    for read in (_stored, lambda: _info(kind), _processes, *reads):
         collectors.register(GaugeCollector(read))
     return collectors
 
@@ -99,6 +98,13 @@ def _listen(host: str, port: int, application: WSGIApplication) -> None:
     # A child that outlives this process must not keep the port from its successor.
     os.register_at_fork(after_in_child=server.socket.close)
     threading.Thread(target=server.serve_forever, name="metrics", daemon=True).start()
+
+
+def _stored() -> Iterable[Metric]:
+    """Yield the values in the files. Their folder may be missing, or be deleted meanwhile by a logout."""
+    with contextlib.suppress(FileNotFoundError):
+        files = [str(path) for path in metrics.folder().glob("[!.]*.db")]
+        yield from multiprocess.MultiProcessCollector.merge(files)  # type: ignore[no-untyped-call]
 
 
 def _info(kind: str) -> Iterable[Metric]:
