@@ -45,7 +45,7 @@ from workers.attempt import child_processes, isolation, output, replaced_handler
 from workers.attempt.kept_connections import kept_connections
 from workers.attempt.task_class import TargetTask
 from workers.attempt.write_queue import WriteQueue
-from workers.celery_internals import forks, pool_internals
+from workers.celery_internals import forks, pool_internals, result_counters
 from workers.celery_internals.split_consumer import DISCONNECT_TIMEOUT, work_begins
 from workers.event_loop import process
 from workers.event_loop.parent.consumer import AsyncRuns
@@ -239,6 +239,7 @@ def _prepare_to_fork(sender: Any, **_: Any) -> None:
     db.prepare_fork()
     django_connections.close_all(with_pools=True)  # a task module may have queried at its import
     forks.prepare(celery_app)
+    result_counters.install()
     pool_internals.before_first_job(_prepare_for_targets)
     with contextlib.suppress(OSError):
         billiard.util.get_pdeathsig()  # imports a parser for C, which each pool process would otherwise load for itself

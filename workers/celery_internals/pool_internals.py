@@ -88,7 +88,7 @@ class Unblocker:
         # of a job, and it forgets jobs that were acknowledged too late.
         if not self.pool._cache:
             for counter in tuple(self.pool._on_ready_counters.values()):
-                counter.get_obj().value = ALL_RESULTS  # without the lock, which a killed process may hold
+                counter.value = ALL_RESULTS
 
     def _has_reader(self, queue: Any) -> bool:
         """Check the current processes, because the replacement of a dead one may have inherited its queue."""
