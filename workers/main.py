@@ -45,7 +45,7 @@ from workers.attempt import child_processes, isolation, output, replaced_handler
 from workers.attempt.kept_connections import kept_connections
 from workers.attempt.task_class import TargetTask
 from workers.attempt.write_queue import WriteQueue
-from workers.celery_internals import forks, pool_internals, result_counters
+from workers.celery_internals import forks, pool_exits, pool_internals, result_counters
 from workers.celery_internals.split_consumer import DISCONNECT_TIMEOUT, work_begins
 from workers.event_loop import process
 from workers.event_loop.parent.consumer import AsyncRuns
@@ -267,9 +267,10 @@ def _prepare_for_targets() -> None:
 
 
 @signals.worker_process_shutdown.connect  # type: ignore[untyped-decorator]
-def _stop_pool_process(**_: Any) -> None:
+def _stop_pool_process(exitcode: int, **_: Any) -> None:
     tracing.stop()
     stop_signal.unshield_pool_process()
+    pool_exits.keep_signal_in_exit_code(exitcode)
 
 
 @work_begins.connect  # type: ignore[untyped-decorator]

@@ -16,9 +16,9 @@ from app.enums import Reason
 from app.messages import RunReference
 from app.runs import attempts
 from app.telemetry import outages
-from workers.attempt import outcomes, output, output_memory, write_queue
+from workers.attempt import lost_processes, outcomes, output, output_memory, write_queue
 from workers.attempt.outcomes import EndedAttempt, Outcome
-from workers.celery_internals import pool_internals
+from workers.celery_internals import pool_exits, pool_internals
 from workers.celery_internals.requests import RunRequest
 from workers.pool import batch_progress, durations, execution, recycling
 from workers.pool.batch_progress import Progress
@@ -106,7 +106,7 @@ class PoolRequest(RunRequest):
         if isinstance(error, WorkerLostError):
             if self.worker_pid:
                 tracking.kill_programs(self.worker_pid, current_runs([self]))
-            self._record(Reason.LOST, attempts.LOST_ERROR)
+            self._record(Reason.LOST, lost_processes.error(pool_exits.exit_code(error)))
         # Celery sends no event for a dead process, because it expects the message to return
         super().on_failure(exc_info, send_failed_event=False, return_ok=return_ok)
         self.ended(type(error).__name__, 0.0)

@@ -21,6 +21,7 @@ from app.messages import RunReference
 from app.runs import attempts
 from app.runs.attempts import Failure, Verdict
 from workers import cancellation, programs
+from workers.attempt import lost_processes
 from workers.event_loop import wire
 from workers.event_loop.groups import Group
 from workers.programs import tracking
@@ -272,7 +273,9 @@ class LoopProcess:
     def settle(self) -> None:
         """Fail the runs that may have caused the death of the process, and requeue the others."""
         culprit = self.page.run
-        error = BLOCKING_ERROR if culprit is not None and culprit == self.blocking_run else attempts.LOST_ERROR
+        error = lost_processes.error(self.process.exitcode)
+        if culprit is not None and culprit == self.blocking_run:
+            error = BLOCKING_ERROR
         suspects = [
             Failure(
                 reference=reference,
