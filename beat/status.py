@@ -17,7 +17,7 @@ from prometheus_client import Metric
 from app import clock, db
 from app.broker import publisher
 from app.enums import NodeKind
-from app.monitoring import bursts, nodes
+from app.monitoring import bursts, disks, nodes
 from app.notifications import contacts
 from app.telemetry import metrics_server
 from beat import pacing
@@ -51,6 +51,7 @@ class BeatStatus:
         self.clock_ahead = timedelta(0)
         """By how much PostgreSQL's clock is ahead of this machine's, at least. Negative if it is behind."""
         self.busy = pacing.BusyPeriod()
+        self.disks = disks.Watch()
         self.has_write_error = False
 
     def now(self) -> datetime:
@@ -96,6 +97,7 @@ class BeatStatus:
         clock_ahead = round(self.clock_ahead.total_seconds(), 3)
         details = self.health() | {"problems": problems, "clock_ahead": clock_ahead, **contacts.announcement()}
         details["lacks_broker"] = _lacks_broker(self.publishers)
+        details |= self.disks.announcement()
         if busy_since := self.busy.since(time_):
             details[bursts.BUSY_SINCE] = busy_since.timestamp()
         nodes.announce(None, NodeKind.BEAT, NAME, uptime, details)

@@ -14,7 +14,7 @@ from app.dispatch import firing, publishing
 from app.enums import NodeKind
 from app.monitoring import clocks, database_outages, incidents, nodes, recovery, vanished
 from app.monitoring.statistics import durations, rollups
-from app.notifications import clock_incident, machine_incidents, module_incidents, reminders, sender
+from app.notifications import clock_incident, disk_incident, machine_incidents, module_incidents, reminders, sender
 from app.runs import retention
 from app.sources import health
 from app.tasks.calendars import retiming
@@ -39,6 +39,7 @@ class Chores(ChoreThread):
             Chore(name="watch_sources", interval=5, step=self.watch_sources, max_share=0.5, required_work="sources"),
             Chore(name="watch_modules", interval=2, step=watch_modules, max_share=0.5, required_work="broken_modules"),
             Chore(name="watch_machines", interval=2, step=watch_machines, max_share=0.5, required_work="machines"),
+            Chore(name="watch_disk", interval=2, step=watch_disk, required_work="disk_shortages"),
             Chore(name="watch_vanished", interval=2, step=watch_vanished, required_work="vanished_nodes"),
             Chore(name="keep_canaries", interval=5, idle_interval=15, step=keep_canaries, max_share=0.5),
             Chore(name="find_late", interval=5, step=find_late, max_share=0.1),
@@ -156,6 +157,12 @@ def watch_machines() -> TurnResult:
     """Record the last contact of each joined machine, and open or close its incident."""
     with db.transaction() as session:
         return batch_result(machine_incidents.update_incidents(session, db.now(session)), problem_tasks.BATCH)
+
+
+def watch_disk() -> TurnResult:
+    """Open and close the incident about a nearly full disk."""
+    with db.transaction() as session:
+        return TurnResult(disk_incident.update_incident(session, db.now(session)))
 
 
 def watch_vanished() -> TurnResult:

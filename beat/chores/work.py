@@ -13,7 +13,7 @@ from app.db import run_conditions
 from app.dispatch import firing, held_tasks, outbox
 from app.enums import Wait
 from app.models import Calendar, DueFollower, Incident, Run, Source, Task, VanishedNode
-from app.notifications import machine_incidents, module_incidents
+from app.notifications import disk_incident, machine_incidents, module_incidents
 from app.runs import expiry, recent_months
 from app.runs.attempts import backstop, leases
 from app.tasks.calendars import retiming
@@ -97,6 +97,7 @@ def _chores_query() -> str:
         idle_tasks=_has_first(Task.id, retiming.IS_IDLE),
         sources=exists().select_from(Source),
         broken_modules=module_incidents.NEEDS_UPDATE,
+        disk_shortages=disk_incident.NEEDS_UPDATE,
         machines=machine_incidents.NEEDS_UPDATE,
         vanished_nodes=exists().select_from(VanishedNode),
         unsealed_entries=exists().where(audit_log.IS_UNSEALED),

@@ -34,9 +34,11 @@ def examine(data: Path, backups: Path) -> Iterator[Finding]:
     if data.exists() and not os.access(data, os.R_OK | os.W_OK | os.X_OK):
         yield problem("files", f"this account cannot use {data}", "Run this command as its owner, or with sudo.")
         return
+    of_disk: list[Finding] = []
     if data.exists():
         yield from _guarded("files", machine.owners(data))
-        yield from _guarded("disk", machine.disk(data))
+        of_disk += _guarded("disk", machine.disk(data))
+        yield from of_disk
         yield from _guarded("Redis", machine.unreadable_redis_files(data))
     yield from machine.time_sync()
     if data_folder.is_joined(data):
@@ -55,7 +57,10 @@ def examine(data: Path, backups: Path) -> Iterator[Finding]:
         yield warning("settings", text, "Use only PUNCTUAL_SESSION_KEY and PUNCTUAL_SESSION_KEY_FALLBACK.")
     if "DATABASE_URL" in embedded and (data / data_folder.POSTGRESQL).exists():
         yield from _guarded("versions", machine.programs(data))
-    yield from _guarded("server", _servers(data, config, embedded))
+    for finding in _guarded("server", _servers(data, config, embedded)):
+        is_repeated = any(each.text.startswith(finding.text) for each in of_disk)  # the beats watch the same disk
+        if not is_repeated:
+            yield finding
 
 
 def _guarded(subject: str, findings: Iterable[Finding]) -> Iterator[Finding]:

@@ -1,7 +1,6 @@
 """The checks that work without valid settings."""
 
 import http.client
-import os
 import platform
 import pwd
 import shutil
@@ -14,6 +13,7 @@ from pathlib import Path
 
 from packaging.requirements import Requirement
 
+from app.monitoring import disks
 from deploy import backup, locations
 from deploy.doctor.findings import Finding, ok, problem, skipped, warning
 from deploy.local import data_folder
@@ -22,8 +22,7 @@ from deploy.service import accounts, units
 from punctual.cli import version
 
 MIN_FREE_BYTES = 200_000_000
-LOW_FREE_BYTES = 1_000_000_000
-MIN_FREE_FILES = 1_000
+"""A nearly full disk with less is a problem, and no longer a warning."""
 
 MAX_BACKUP_AGE = timedelta(hours=26)
 """A day, and time for the next backup to finish."""
@@ -83,20 +82,15 @@ def owners(data: Path) -> Iterator[Finding]:
 
 
 def disk(folder: Path) -> Iterator[Finding]:
-    usage, status = shutil.disk_usage(folder), os.statvfs(folder)
-    text = f"{usage.free / 1e9:.2f} of {usage.total / 1e9:.2f} GB are free for {folder}"
-    remedy = (
-        "Enlarge the disk, or move old backups away. To store less, lower PUNCTUAL_RETENTION_DAYS."
-        " Never delete files in the folders postgresql and redis."
-    )
-    if usage.free < MIN_FREE_BYTES:
-        yield problem("disk", text, remedy)
-    elif status.f_files and status.f_favail < MIN_FREE_FILES:  # some file systems have no limit, and report 0
-        yield problem("disk", f"only {status.f_favail} more files fit into {folder}", "Delete files on this disk.")
-    elif usage.free < LOW_FREE_BYTES:
-        yield warning("disk", text, remedy)
+    usage = shutil.disk_usage(folder)
+    text = f"{usage.free / 1e9:.2f} of {usage.total / 1e9:.2f} GB are free"
+    shortage = disks.find_shortage(folder)
+    if shortage is None:
+        yield ok("disk", f"{text} for {folder}")
+    elif usage.free < MIN_FREE_BYTES or disks.lacks_files(folder):
+        yield problem("disk", f"{shortage} {text}", disks.REMEDY)
     else:
-        yield ok("disk", text)
+        yield warning("disk", f"{shortage} {text}", disks.REMEDY)
 
 
 def unreadable_redis_files(data: Path) -> Iterator[Finding]:

@@ -208,6 +208,8 @@ def _finding(found: Problem, logs: str) -> Finding:
     remedy = found.remedy.replace("the logs.", f"{logs}.")
     if found.kind in FAILING_KINDS:
         return problem(FAILING_KINDS[found.kind], message, remedy)
+    if found.kind == Kind.DISK_NEARLY_FULL:
+        return warning("disk", message, remedy)
     subject = "snapshot" if found.kind == Kind.OLD_SNAPSHOT else found.part.lower()
     return warning(subject, message, remedy)
 

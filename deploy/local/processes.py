@@ -1,5 +1,6 @@
 """The web, beat, worker and Flower processes of a server: their commands and settings, and how they are started."""
 
+import json
 import math
 import re
 import socket
@@ -7,6 +8,7 @@ from collections.abc import Collection, Mapping
 from functools import partial
 from pathlib import Path
 
+from app.monitoring import disks
 from app.settings import DEFAULT_PREFIX, without_task_secrets
 from deploy import launcher
 from deploy.local import data_folder, forks, supervisor
@@ -74,6 +76,9 @@ class Processes:
             # The modules were checked before. A process that is restarted later must not end over a new mistake.
             env.pop("PUNCTUAL_SKIP_BROKEN_MODULES_FILE", None)
             env["PUNCTUAL_SKIP_BROKEN_MODULES"] = "on"
+        if command == "beat" and not own_env:  # all shards share the disk, so only the first one reports it
+            data = Path(env[supervisor.DATA_VARIABLE])
+            env[disks.FOLDERS_VARIABLE] = json.dumps([str(data), str(data / data_folder.POSTGRESQL)])
         if command == "web" and self.web_socket:
             descriptors = (self.web_socket.fileno(),)
             grace = math.ceil(config.settings.PUNCTUAL_SHUTDOWN_GRACE)

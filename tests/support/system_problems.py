@@ -2,6 +2,8 @@
 
 from contextlib import contextmanager
 from datetime import timedelta
+from pathlib import Path
+from types import SimpleNamespace
 from unittest import mock
 
 import psycopg
@@ -96,6 +98,17 @@ def absent_machine(system, _task):
     yield
     with db.transaction() as session:
         session.execute(text("UPDATE machines SET is_removed = true"))
+
+
+@contextmanager
+def nearly_full_disk(system, _task):
+    for beat in system.beats:
+        beat.scheduler.node.disks.shortages[Path("/")] = None
+    with mock.patch("shutil.disk_usage", return_value=SimpleNamespace(total=10**10, free=10**8)):
+        system.run_until(lambda: system.get("/cluster")["problems"]["paused_tasks"], within=60, step=3)
+        yield
+    for beat in system.beats:
+        beat.scheduler.node.disks.shortages.clear()
 
 
 @contextmanager

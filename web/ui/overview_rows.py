@@ -48,7 +48,7 @@ def _repeats(row: incidents.Problem, problem: Problem) -> bool:
     first = row.group.incidents[0]
     if problem.kind == ObstacleKind.BROKEN_MODULE and first.task_name.startswith(messages.BROKEN_MODULE):
         return (first.note or "").startswith(problem.message)
-    if problem.kind == Kind.MACHINE_ABSENT:
+    if problem.kind in {Kind.MACHINE_ABSENT, Kind.DISK_NEARLY_FULL}:
         return first.note == problem.text
     if problem.kind == Kind.BROKER_UNAVAILABLE:
         return first.task_name == messages.BROKER

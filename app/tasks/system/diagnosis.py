@@ -33,7 +33,7 @@ START_GRACE = 2 * canary.INTERVAL
 MAX_CAUSES = 100
 """Obstacles of tasks that are listed. Each task may have one of its own."""
 
-OWN_PROBLEMS = frozenset({messages.BROKEN_MODULE, messages.BROKER, messages.MACHINE})
+OWN_PROBLEMS = frozenset({messages.BROKEN_MODULE, messages.BROKER, messages.DISK, messages.MACHINE})
 """The targets of system tasks that are not listed as paused, because their cause is a problem of its own."""
 
 
@@ -78,6 +78,8 @@ def find(session: Session, cluster: Cluster) -> list[Problem]:
     for task in cluster.paused_tasks:
         if task.target == messages.MACHINE:
             found.append(problems.absent_machine(task.auto_pause_reason or ""))
+        if task.target == messages.DISK:
+            found.append(problems.nearly_full_disk(task.auto_pause_reason or ""))
     if paused := [task.name for task in cluster.paused_tasks if task.target not in OWN_PROBLEMS]:
         found.append(problems.auto_paused(paused))
     by_message = {problem.message: problem for problem in found}

@@ -7,7 +7,7 @@ from app import shards
 from app.db import connection_limits
 from app.enums import TaskState
 from app.models import Task
-from app.monitoring import obstacle
+from app.monitoring import disks, obstacle
 from app.monitoring.obstacle import Obstacle
 from app.monitoring.snapshots import OldSnapshot
 from app.queries.obstacles import Cause
@@ -41,6 +41,7 @@ class Kind(StrEnum):
     NO_CONTACT = "no_contact"
     MACHINE_ABSENT = "machine_absent"
     CONNECTION_LIMIT = "connection_limit"
+    DISK_NEARLY_FULL = "disk_nearly_full"
     OLD_SNAPSHOT = "old_snapshot"
     AUTO_PAUSED = "auto_paused"
 
@@ -161,6 +162,18 @@ def absent_machine(reason: str) -> Problem:
     """Return the problem for the note of a machine's incident."""
     message, _, remedy = reason.partition(". ")
     return Problem(kind=Kind.MACHINE_ABSENT, message=f"{message}.", remedy=remedy, part=Part.WORKERS, label="Absent")
+
+
+def nearly_full_disk(reason: str) -> Problem:
+    """Return the problem for the note of the disk's incident."""
+    return Problem(
+        kind=Kind.DISK_NEARLY_FULL,
+        message=reason.removesuffix(f" {disks.REMEDY}"),
+        remedy=disks.REMEDY,
+        part=Part.DATABASE,
+        label="Disk nearly full",
+        is_warning=True,
+    )
 
 
 def broken_module(error: str) -> Problem:

@@ -43,6 +43,7 @@ WITHOUT_ITEMS = {
     "make_partitions": "a fixed number of months",
     "recount_tables": "a fixed number of tables",
     "watch_broker": "changes one incident",
+    "watch_disk": "changes one incident",
     "watch_machines": "a single server has few machines, and their incidents change in batches",
     "watch_reports": "reads one canary",
     "watch_vanished": "compares a fixed number of processes",

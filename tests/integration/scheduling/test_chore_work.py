@@ -37,6 +37,10 @@ SIGNS = {
         "INSERT INTO nodes (name, kind, started_at, seen_at, details)"
         """ VALUES ('w', 'worker', now(), now(), '{"broken_modules": {}}')"""
     ),
+    "disk_shortages": (
+        "INSERT INTO nodes (name, kind, started_at, seen_at, details)"
+        """ VALUES ('b', 'beat', now(), now(), '{"disk_shortage": ""}')"""
+    ),
     "machines": "INSERT INTO machines (name) VALUES ('web2')",
     "vanished_nodes": "INSERT INTO vanished_nodes VALUES ('w', 'worker', now(), now(), '[]', '[]')",
     "unsealed_entries": "UPDATE audit SET position = NULL",

@@ -14,7 +14,7 @@ from app.db import run_conditions
 from app.dispatch import firing
 from app.enums import OPEN, RunState, TaskState
 from app.forecast.outlook import SOON_MINUTES
-from app.messages import BROKER, MACHINE
+from app.messages import BROKER, DISK, MACHINE
 from app.models import Run, Task
 from app.monitoring import incidents, nodes
 from app.monitoring.statistics import rollups
@@ -109,7 +109,7 @@ def _nodes(cluster: queries.Cluster) -> Iterable[Metric]:
         oldest,
     )
     # these only carry an incident
-    paused = [task for task in cluster.paused_tasks if task.target not in {BROKER, MACHINE}]
+    paused = [task for task in cluster.paused_tasks if task.target not in {BROKER, DISK, MACHINE}]
     yield gauge("punctual_tasks_auto_paused", "Tasks that Punctual has paused, at most 100.", len(paused))
 
 
