@@ -1,4 +1,4 @@
-"""A `punctual server` with a small /dev/shm and a small disk of its own, and the events that happen to them."""
+"""A `punctual server` with a small private /dev/shm and disk, and the events that happen to them."""
 
 import errno
 import os

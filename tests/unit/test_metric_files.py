@@ -1,4 +1,4 @@
-"""The files of the metrics: those that a project declares, and those in a folder that is full or was emptied."""
+"""The files of the metrics, for the metrics of a project and in a folder that is full or was emptied."""
 
 import os
 import subprocess
