@@ -2,7 +2,7 @@
 
 image:
   repository: ""
-  # The default is the chart's appVersion.
+  # The default is the chart's appVersion. Quote a tag of digits, or Helm reads 1.0 as 1.
   tag: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []

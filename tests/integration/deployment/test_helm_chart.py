@@ -186,6 +186,55 @@ def test_a_missing_or_wrong_value_gets_a_clear_error(values, message):
     assert message in helm(values, "template", "punctual").stderr
 
 
+def install(text, *words):
+    """Render the chart with its notes. The values stay YAML text, because their spelling matters."""
+    argv = [fetched(programs.conda, "kubernetes-helm=4") / "helm", "install", "punctual", CHART, "--dry-run=client"]
+    argv += ["--set=image.repository=example/punctual,existingSecret=punctual", "--values=-", *words]
+    return subprocess.run(argv, input=text, env={"KUBECONFIG": os.devnull}, capture_output=True, text=True, check=False)
+
+
+@pytest.mark.parametrize(
+    ("values", "name"),
+    [
+        ("settings: {PUNCTUAL_OIDC_CLIENT_ID: 123456789012345678}", "settings.PUNCTUAL_OIDC_CLIENT_ID"),
+        ("settings: {CHAT: -9007199254740993}", "settings.CHAT"),
+        ("settings: {CLIENT: 1234567890123.1234567890123}", "settings.CLIENT"),
+        ("image: {tag: 1234e56}", "image.tag"),
+        ("image: {tag: 1.10}", "image.tag"),
+        ("image: {tag: 000}", "image.tag"),
+        ("workers: [{name: default, image: {tag: 20260102030405060}}]", "workers[0].image.tag"),
+    ],
+)
+def test_a_number_that_would_change_is_named_with_its_fix(values, name):
+    result = install(values)
+    assert result.returncode == 1
+    assert f"{name}: Helm reads this as the number" in result.stderr
+    assert "in quotes" in result.stderr
+
+
+@pytest.mark.parametrize(
+    ("values", "words", "text"),
+    [
+        ("settings: {ID: 9007199254740991}", [], "9007199254740991"),
+        ("settings: {ID: '123456789012345678'}", [], "123456789012345678"),
+        ("{}", ["--set=settings.ID=123456789012345678"], "123456789012345678"),
+        ("settings: {ID: 0.25}", [], "0.25"),
+        ("settings: {ID: 0.3333333333333333}", [], "0.3333333333333333"),
+        ("settings: {ID: 0}", [], "0"),
+        ("{settings: {ID: 1}, global: {ofAnotherChart: 123456789012345678}}", [], "1"),
+    ],
+)
+def test_an_exact_number_is_passed_on(values, words, text):
+    result = install(values, *words)
+    assert re.search(rf'- name: ID\s+value: "{text}"', result.stdout), result.stderr
+
+
+def test_the_notes_print_each_image():
+    result = install("{image: {tag: 20260102}, workers: [{name: default}, {name: reports, image: {tag: 0123456}}]}")
+    notes = result.stdout.partition("NOTES:")[2]
+    assert re.findall(r"example/punctual:\S+", notes) == ["example/punctual:20260102", "example/punctual:42798"]
+
+
 def test_the_default_tag_is_the_version_of_the_image():
     version = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["hatch"]["version"]["fallback-version"]
     assert pod_of("{}", "web")[1]["image"] == f"example/punctual:{version}"

@@ -57,15 +57,19 @@ volumes:
   {{- end }}
 {{- end }}
 
-{{- define "punctual.container" -}}
-{{- $all := .root.Values }}
-{{- $image := merge dict (.values.image | default dict) $all.image }}
+{{- define "punctual.image" -}}
+{{- $image := merge dict (.values.image | default dict) .root.Values.image }}
 {{- if regexMatch `:[^/]*$` ($image.repository | default "") }}
 {{- fail "image.repository contains a tag or digest. Move it to image.tag, such as v1 or v1@sha256:…" }}
 {{- end }}
 {{- $repository := required "image.repository is missing. Build and push the image, and add --set image.repository=REGISTRY/NAME" $image.repository -}}
-image: "{{ $repository }}:{{ include "punctual.text" ($image.tag | default .root.Chart.AppVersion) }}"
-imagePullPolicy: {{ $image.pullPolicy }}
+{{ $repository }}:{{ include "punctual.text" ($image.tag | default .root.Chart.AppVersion) }}
+{{- end }}
+
+{{- define "punctual.container" -}}
+{{- $all := .root.Values -}}
+image: "{{ include "punctual.image" . }}"
+imagePullPolicy: {{ (.values.image).pullPolicy | default $all.image.pullPolicy }}
 securityContext:
   {{- toYaml $all.securityContext | nindent 2 }}
 resources:
