@@ -32,8 +32,10 @@ BATCH = 500
 _EXPIRY = func.statement_timestamp() - SEND_TIMEOUT
 _MUST_BE_SENT = run_conditions.in_state(RunState.PENDING) & Run.waits_for.is_(None)
 
-IS_UNSENT = _MUST_BE_SENT & (func.coalesce(Run.published_at, Run.fired_at) < _EXPIRY)
-"""Selects pending runs that were fired or last sent more than SEND_TIMEOUT ago."""
+_IS_FROM_FUTURE = Run.published_at.is_(None) & (Run.fired_at > func.statement_timestamp() + SEND_TIMEOUT)
+
+IS_UNSENT = _MUST_BE_SENT & ((func.coalesce(Run.published_at, Run.fired_at) < _EXPIRY) | _IS_FROM_FUTURE)
+"""Selects pending runs that were fired or last sent more than SEND_TIMEOUT ago, or before the clock was set back."""
 
 IS_STILL_QUEUED = run_conditions.in_state(RunState.QUEUED) & (Run.published_at < _EXPIRY)
 """Selects queued runs that were sent more than SEND_TIMEOUT ago."""

@@ -323,7 +323,7 @@ class Run(Base):
     which no worker pulls it, see `sweep.RETURN_TIME`."""
     time_limit: Mapped[timedelta | None]
     """The time after `attempt_started_at` in which the claimed execution must end, see `app.runs.attempts.backstop`.
-    Null while Punctual knows no limit."""
+    Null while Punctual knows no limit. It includes the jumps of the clock, see `app.runs.clock_jumps`."""
     heartbeat_at: Mapped[datetime | None]
     """The last sign of life in runs that 0.2.0 has left, before leases. For a queued run, the time until which an app
     holds its message, see `run_conditions.IS_HELD_BY_APP`."""

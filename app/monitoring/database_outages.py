@@ -25,6 +25,9 @@ MARGIN = policies.START_TOLERANCE
 RECOVERY_TIME = timedelta(seconds=30)
 """Time after an outage in which all processes and apps have reconnected."""
 
+MAX_STEP = timedelta(seconds=3)
+"""A larger step of PostgreSQL's clock between two probes, in either direction, may be a jump."""
+
 DELAYS = (IncidentKind.LATE, IncidentKind.MISSED)
 
 BATCH = 500
@@ -42,14 +45,29 @@ class Outage(NamedTuple):
         return slot is not None and self.start - MARGIN <= slot <= self.end + MARGIN
 
 
-def probe(failing_since: datetime | None) -> datetime:
-    """Commit a write and return PostgreSQL's time, or raise Unavailable. Record an outage that has just ended.
+class Gap(NamedTuple):
+    """PostgreSQL's time at the last probe of any beat, and now. The end is earlier if the clock was set back."""
 
-    `failing_since` is when the caller's probes began to fail, if its last one did.
+    start: datetime
+    end: datetime
+
+
+def probe(failing_since: datetime | None) -> datetime | None:
+    """Commit a write and return PostgreSQL's time, or raise Unavailable.
+
+    `failing_since` is when the caller's probes began to fail, if its last one did. Return None if the last probe is
+    more than MAX_STEP away. The caller must then use `close_gap`.
     """
-    time: datetime
-    [(time,)] = _PROBE({"failing_since": failing_since})
-    return time
+    rows = _PROBE({"failing_since": failing_since, "closes_gap": False})
+    return rows[0][0] if rows else None
+
+
+def close_gap(session: Session, failing_since: datetime | None) -> Gap:
+    """Write a probe after a gap, and record an outage that has just ended."""
+    # Beats race for a gap. The first one gets it, and the others wait for its commit and then read its probe.
+    start = session.scalar(select(WriteProbe.written_at).with_for_update())
+    [(end,)] = _PROBE({"failing_since": failing_since, "closes_gap": True}, session)
+    return Gap(start or end, end)
 
 
 def is_stalled(session: Session) -> bool:
@@ -111,6 +129,8 @@ _PROBE = db.DriverStatement(
                         (gap_start - probe.outage_until BETWEEN '0' AND {db.interval(MARGIN)}) IS TRUE AS continues_last
                 ) AS gap
         )
+        WHERE :closes_gap OR clock_timestamp() - probe.written_at
+            BETWEEN -{db.interval(MAX_STEP)} AND {db.interval(MAX_STEP)}
         RETURNING written_at
     """)  # noqa: S608 - constants
 )

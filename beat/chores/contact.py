@@ -1,4 +1,4 @@
-"""The contact of a beat with PostgreSQL."""
+"""The contact of a beat with PostgreSQL, and the jumps of PostgreSQL's clock."""
 
 import logging
 import math
@@ -6,9 +6,10 @@ import threading
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
-from app import clock, errors
+from app import clock, db, errors
 from app.monitoring import database_outages
 from app.process.routine import Routine
+from app.runs import clock_jumps
 
 MAX_GAP = 3.0
 """If this beat has committed no probe for so many seconds, workers may have failed to record heartbeats too."""
@@ -17,6 +18,9 @@ CHECK_INTERVAL = 1.0
 
 MIN_JUMP = 1.0
 """Seconds by which PostgreSQL's clock must jump to interrupt the contact."""
+
+MAX_ERROR = database_outages.MAX_STEP
+"""A smaller jump moves no deadline, because a slow commit looks the same."""
 
 log = logging.getLogger(__name__)
 
@@ -48,13 +52,44 @@ class DatabaseContact:
         seconds."""
         started_at = clock.monotonic()
         try:
-            time = database_outages.probe(self.failing_since)
+            time = database_outages.probe(self.failing_since) or self._close_gap()
         except errors.Unavailable:
             with self.lock:
                 self._note_failure(started_at)
             raise
         with self.lock:  # the chores check too, so that they never act on an outage that began a moment ago
             return self._note_commit(time, started_at)
+
+    def _close_gap(self) -> datetime:
+        """Probe after a gap. The deadlines move in the same transaction, so that all beats count a jump only once."""
+        with db.transaction() as session:
+            gap = database_outages.close_gap(session, self.failing_since)
+            with self.lock:
+                jump = self._measure_jump(gap)
+            if abs(jump) <= MAX_ERROR:
+                return gap.end
+            moved = clock_jumps.move_deadlines(session, jump)
+        if moved:
+            seconds = jump.total_seconds()
+            log.warning("the clock jumped by %.0f s, or no beat ran: moved the deadlines of %d runs", seconds, moved)
+        return gap.end
+
+    def _measure_jump(self, gap: database_outages.Gap) -> timedelta:
+        """Return the part of a gap that this beat's monotonic clock has not counted.
+
+        Without an earlier reading of the same clock, a sleep looks like a time without beats. The whole gap then counts
+        as a jump, because ending a stuck attempt late does less harm than stopping a healthy one.
+        """
+        length = gap.end - gap.start
+        if self.time is None or abs(length) <= database_outages.MAX_STEP:
+            return length
+        # PostgreSQL has read its clock at an unknown moment of the last check
+        least_awake = timedelta(seconds=clock.monotonic() - self.last)
+        most_awake = timedelta(seconds=clock.monotonic() - self.last_started_at)
+        if not -MAX_ERROR <= gap.start - self.time <= most_awake + MAX_ERROR:
+            return length  # another beat has counted a jump since that check
+        passed = gap.end - self.time
+        return passed - min(max(passed, least_awake), most_awake)
 
     def _note_failure(self, started_at: float) -> None:
         self.since = math.inf

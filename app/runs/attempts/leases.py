@@ -126,16 +126,26 @@ def expired_runs() -> str:
     """Return the FROM and WHERE clauses for running runs whose leases have expired. The column `lease` is the length.
 
     A run that 0.2.0 has left in this state has a `heartbeat_at`, and no `lease_until`.
+
+    After the clock was set back, a start in the future hides the age of an attempt, which then gets the longest lease.
+    A heartbeat from the future is the last one before that jump, and proves nothing. But an idle worker sends none, so
+    a run that it has just claimed keeps its first lease.
     """
     shortest, longest = map(db.interval, (MIN_LEASE, timedelta(seconds=settings.load().PUNCTUAL_LOST_AFTER)))
+    future = f"clock_timestamp() + {shortest}"
     return f"""
         FROM runs
         LEFT JOIN heartbeats ON heartbeats.worker = runs.worker,
         LATERAL (
-            SELECT least({longest}, {shortest} + {LEASE_GROWTH} * greatest(seen_at - attempt_started_at, '0')) AS lease
+            SELECT CASE
+                WHEN attempt_started_at > {future} AND seen_at < attempt_started_at THEN {longest}
+                ELSE least({longest}, {shortest} + {LEASE_GROWTH} * greatest(seen_at - attempt_started_at, '0'))
+            END AS lease
         ) AS length
-        WHERE state = 'running'
-            AND greatest(lease_until, heartbeat_at + {shortest}, seen_at + lease) < statement_timestamp()
+        WHERE state = 'running' AND (
+            greatest(lease_until, heartbeat_at + {shortest}, seen_at + lease) < statement_timestamp()
+            OR seen_at > {future} AND lease_until NOT BETWEEN statement_timestamp() AND {future} + {shortest}
+        )
     """
 
 

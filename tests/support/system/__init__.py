@@ -53,7 +53,7 @@ class System:
     # Steps
 
     def advance(self, seconds):
-        """Move the clocks. No part works meanwhile, as if the machine had been suspended."""
+        """Move the clocks. No part works meanwhile, as if all processes had been stopped."""
         self.clock.advance(seconds)
 
     def tick(self):

@@ -32,6 +32,7 @@ class Clock:
         tomorrow = datetime.now(UTC) + timedelta(days=1)
         self.start = start or tomorrow.replace(hour=12, minute=0, second=0, microsecond=0)
         self.elapsed = timedelta(0)
+        self.jumped = timedelta(0)
         self.advance(0)
         monkeypatch.setattr(clock, "now", self.now)
         monkeypatch.setattr(clock, "monotonic", self.monotonic)
@@ -39,7 +40,7 @@ class Clock:
         monkeypatch.setattr(sender, "time", _TimeModule(self))  # the client package cannot import `app.clock`
 
     def now(self):
-        return self.start + self.elapsed
+        return self.start + self.elapsed + self.jumped
 
     def monotonic(self):
         return UPTIME + self.elapsed.total_seconds()
@@ -51,6 +52,11 @@ class Clock:
     def advance(self, seconds):
         self.elapsed += timedelta(seconds=seconds)
         _execute_in_all("UPDATE test_clock.moment SET value = %s", self.now())
+
+    def jump(self, seconds):
+        """Move only the time of day, as a sleep of the machine or a correction of its clock does."""
+        self.jumped += timedelta(seconds=seconds)
+        self.advance(0)
 
 
 class _TimeModule:
