@@ -9,7 +9,7 @@ from flask.sessions import SecureCookieSessionInterface, SessionMixin
 
 from app import settings
 from app.telemetry import tracing
-from web import errors, middleware, openapi, ui
+from web import errors, middleware, openapi, path_prefix, ui
 from web.access import auth, rate_limits
 from web.api import audit, calendars, ids, incidents, keys, limits, notifications, runs, targets
 from web.api.system import cluster, forecast, health, metrics, stats
@@ -56,6 +56,13 @@ class Sessions(SecureCookieSessionInterface):
     def get_cookie_secure(self, app: flask.Flask) -> bool:  # noqa: ARG002 - Flask's own signature
         return flask.request.is_secure
 
+    def get_cookie_path(self, app: flask.Flask) -> str:  # noqa: ARG002
+        return path_prefix.cookie_path()
+
+    def get_cookie_name(self, app: flask.Flask) -> str:
+        """Include the prefix, because a browser also sends a cookie of the same name that is set for the whole host."""
+        return super().get_cookie_name(app) + path_prefix.public().replace("/", ".")
+
 
 def create_app() -> flask.Flask:
     """Create an app. Exits with an error message if a required setting is missing."""
@@ -75,6 +82,7 @@ def create_app() -> flask.Flask:
     app.url_map.converters |= {"string": SegmentConverter, "name": NameConverter}
     app.session_interface = Sessions()
     errors.register(app)
+    app.wsgi_app = path_prefix.PathPrefix(app.wsgi_app, app.url_map)  # type: ignore[method-assign]
     middleware.register(app)
     rate_limits.register(app)
     app.before_request(auth.check_access)

@@ -134,7 +134,19 @@ class Api(flask_smorest.Api):  # type: ignore[misc]
 
     def _openapi_json(self) -> flask.Response:
         document = openapi_clients.adapt(self.spec.to_dict())
+        if prefix := flask.request.script_root:
+            document = document | {"servers": [{"url": prefix}]}
         return flask.Response(flask.json.dumps(document, indent=2, sort_keys=False), mimetype="application/json")
+
+    def _openapi_swagger_ui(self) -> str:
+        """Render the library's page, whose files would otherwise lack a proxy's path prefix."""
+        return flask.render_template(
+            "swagger_ui.html",
+            title=self.spec.title,
+            spec_url=flask.url_for("api-docs.openapi_json"),
+            swagger_ui_url=flask.request.script_root + self._swagger_ui_url,
+            swagger_ui_config=CONFIG["OPENAPI_SWAGGER_UI_CONFIG"],
+        )
 
 
 def register(app: flask.Flask) -> Api:

@@ -146,6 +146,8 @@ class Fields(BaseModel):
     """The sender address of emails. It is required if tasks name email addresses."""
     PUNCTUAL_PUBLIC_URL: str = ""
     """The address of the web UI, for single sign-on and for links in notifications: `https://punctual.example.com`.
+    It may end with a proxy's
+    [path prefix](docs/guides/operating/small-server.md#serve-punctual-under-a-path-prefix-with-nginx).
     Without a sign-in provider, `punctual server` defaults to its own address."""
     PUNCTUAL_HEALTH_PATH: Path | None = None
     """The file that a beat writes for [health checks](docs/guides/operating/monitoring.md#health-checks). Give each

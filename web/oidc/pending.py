@@ -9,6 +9,7 @@ import flask
 from itsdangerous import BadData, URLSafeTimedSerializer
 
 from app import settings
+from web import path_prefix
 
 COOKIE_PREFIX = "punctual-sign-in-"
 
@@ -32,12 +33,19 @@ class SignIn:
 
 def store(response: flask.Response, sign_in: SignIn) -> None:
     value = _signer().dumps(asdict(sign_in))
+    path = path_prefix.cookie_path()
     size = len(value)
     for name, older in reversed(list(flask.request.cookies.items())):  # browsers send the oldest first
         if name.startswith(COOKIE_PREFIX) and (size := size + len(name) + len(older)) > MAX_COOKIE_BYTES:
-            response.delete_cookie(name)
+            response.delete_cookie(name, path=path)
     response.set_cookie(
-        COOKIE_PREFIX + sign_in.state, value, MAX_AGE, secure=flask.request.is_secure, httponly=True, samesite="Lax"
+        COOKIE_PREFIX + sign_in.state,
+        value,
+        MAX_AGE,
+        path=path,
+        secure=flask.request.is_secure,
+        httponly=True,
+        samesite="Lax",
     )
 
 
@@ -50,7 +58,7 @@ def pop(state: str) -> SignIn | None:
 
     @flask.after_this_request
     def delete(response: flask.Response) -> flask.Response:
-        response.delete_cookie(COOKIE_PREFIX + sign_in.state)
+        response.delete_cookie(COOKIE_PREFIX + sign_in.state, path=path_prefix.cookie_path())
         return response
 
     return sign_in if sign_in.state == state else None

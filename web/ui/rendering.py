@@ -23,6 +23,7 @@ from werkzeug.datastructures import MultiDict
 
 from app import clock, errors, queries
 from app.schedules import timezones
+from web import path_prefix
 from web.access import auth
 from web.ui import filters
 
@@ -98,7 +99,7 @@ def check_form() -> flask.Response | None:
         csrf.protect()
     except CSRFError as exc:
         if urlsplit(flask.request.referrer or "").netloc == flask.request.host and PART not in flask.request.headers:
-            return redirect(NOT_SAVED, form_page() or "/", "lasting unsaved")
+            return redirect(NOT_SAVED, form_page() or flask.url_for("ui.overview"), "lasting unsaved")
         raise errors.Malformed(
             "This form belongs to an expired session. Go back, reload the page and send it again."
         ) from exc
@@ -174,10 +175,17 @@ def form_page() -> str | None:
 
 
 def safe_address(address: str | None) -> str | None:
-    """Return an address on this site unchanged, else None, because a form must not redirect to another host."""
+    """Return an address if it is on this site, else None, because a form must not redirect to another host."""
     if not address or not address.startswith("/") or address.startswith(("//", "/\\")):
         return None
-    return address if not urlsplit(address).netloc and address.isprintable() else None
+    if urlsplit(address).netloc or not address.isprintable():
+        return None
+    return path_prefix.confine(address)
+
+
+@blp.app_template_global()
+def cookie_path() -> str:
+    return path_prefix.cookie_path()
 
 
 def asset(endpoint: str, name: str) -> str:

@@ -19,7 +19,7 @@ def sign_in() -> flask.typing.ResponseReturnValue:
     if link is not None and flask.request.method == "GET":
         if sessions.start_by_link(link) or sessions.exists():
             return flask.redirect(flask.url_for("ui.overview"), 303)
-        return page("sign_in", status=401, wrong=False, expired=True, back="/", unsaved=None)
+        return page("sign_in", status=401, wrong=False, expired=True, back=flask.url_for("ui.overview"), unsaved=None)
     unsaved = flask.request.values.get("unsaved")
     if flask.request.method == "POST":
         if sessions.start(flask.request.form.get("key", "").strip()):

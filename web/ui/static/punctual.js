@@ -6,6 +6,7 @@ const TYPING_DELAY = 250;
 const PART_HEADER = "X-Part";
 const UNITS = [["d", 86400], ["h", 3600], ["min", 60], ["s", 1]];
 const MESSAGE_DURATION = 6 * SECOND;
+const COOKIE_OPTIONS = `path=${document.currentScript.dataset.value}; max-age=31536000; samesite=lax`;
 
 /* Set the theme before the browser draws the page, so that it does not flash. */
 const theme = (document.cookie.match(/(?:^|; )theme=(\w+)/) || [])[1]
@@ -14,7 +15,7 @@ document.documentElement.dataset.bsTheme = theme;
 
 /* The server draws the axes of charts in this time zone. */
 const zone = Intl.DateTimeFormat().resolvedOptions().timeZone || "UTC";
-document.cookie = `zone=${zone}; path=/; max-age=31536000; samesite=lax`;
+document.cookie = `zone=${zone}; ${COOKIE_OPTIONS}`;
 
 function roundedDuration(seconds) {
   const [name, size] = UNITS.find(([, each]) => seconds >= each) || ["s", 1];
@@ -430,7 +431,7 @@ function openLinkedSheet() {
 function switchTheme() {
   const theme = document.documentElement.dataset.bsTheme === "dark" ? "light" : "dark";
   document.documentElement.dataset.bsTheme = theme;
-  document.cookie = `theme=${theme}; path=/; max-age=31536000; samesite=lax`;
+  document.cookie = `theme=${theme}; ${COOKIE_OPTIONS}`;
 }
 
 /* Call `step` at once if the whole element with this ID has arrived, otherwise at the end of the page. */
