@@ -1,4 +1,7 @@
-"""nginx as the receiver of HTTPS calls, on loopback. It answers `/100` after 100 ms, and logs each call."""
+"""nginx as the receiver of HTTPS calls, on loopback. It answers `/100` after 100 ms, and logs each call.
+
+It can also be a reverse proxy.
+"""
 
 import getpass
 import socket
@@ -49,6 +52,26 @@ http {{
 }}
 """
 
+PROXY_CONFIG = """
+daemon off;
+master_process off;
+user {user};
+pid nginx.pid;
+events {{}}
+http {{
+    client_body_temp_path temp;
+    proxy_temp_path temp;
+    fastcgi_temp_path temp;
+    uwsgi_temp_path temp;
+    scgi_temp_path temp;
+    access_log off;
+    server {{
+        listen 127.0.0.1:{port};
+        {locations}
+    }}
+}}
+"""
+
 
 class Call(NamedTuple):
     key: str
@@ -95,14 +118,29 @@ def running(hosts: Sequence[str] = ("127.0.0.1",), *, http2: bool, directives: s
         options = "ssl http2" if http2 else "ssl"
         listen = " ".join(f"listen {host}:{nginx.port} {options} backlog=4096;" for host in hosts)
         config = CONFIG.format(root=root(), user=getpass.getuser(), listen=listen, directives=directives)
-        (nginx.folder / "nginx.conf").write_text(config)
-        command = [str(root() / "usr/sbin/nginx"), "-p", folder, "-c", "nginx.conf", "-e", "error.log"]
-        with subprocess.Popen(command) as process:
-            try:
-                _wait_until_listening(process, hosts[-1], nginx.port)
-                yield nginx
-            finally:
-                process.kill()
+        with _started(nginx.folder, config, hosts[-1], nginx.port):
+            yield nginx
+
+
+@contextmanager
+def proxying(port: int, locations: str) -> Iterator[None]:
+    """Run nginx without TLS, with these `location` blocks."""
+    with tempfile.TemporaryDirectory() as folder:
+        config = PROXY_CONFIG.format(user=getpass.getuser(), port=port, locations=locations)
+        with _started(Path(folder), config, "127.0.0.1", port):
+            yield
+
+
+@contextmanager
+def _started(folder: Path, config: str, host: str, port: int) -> Iterator[None]:
+    (folder / "nginx.conf").write_text(config)
+    command = [str(root() / "usr/sbin/nginx"), "-p", str(folder), "-c", "nginx.conf", "-e", "error.log"]
+    with subprocess.Popen(command) as process:
+        try:
+            _wait_until_listening(process, host, port)
+            yield
+        finally:
+            process.kill()
 
 
 def make_certificate(folder: Path, hosts: Sequence[str]) -> None:
