@@ -1,4 +1,4 @@
-"""Tell Punctual's tables from those of other apps that have the same names.
+"""Distinguishes Punctual's tables from those of other apps that have the same names.
 
 Releases up to 0.7.0 adopted such a table if their migration used `CREATE TABLE IF NOT EXISTS`.
 """

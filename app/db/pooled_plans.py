@@ -1,6 +1,6 @@
 """Keeps the plans of polls behind a pooler. With a year of partitions, planning would be most of an idle system's cost.
 
-A poll is prepared in whichever server connection the transaction gets, unless that has it already. Its name is a digest
+A poll is prepared in the server connection of its transaction, unless that has it already. Its name is a digest
 of its text, so every client means the same by it.
 """
 

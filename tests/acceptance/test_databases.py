@@ -29,7 +29,7 @@ SERIALIZABLE = {"default_transaction_isolation": "serializable"}
 
 class Database(NamedTuple):
     statements: tuple[str, ...] = ()
-    """What the administrator executes in the empty database `shop`, which belongs to the user `owner`."""
+    """The administrator executes them in the empty database `shop`, which belongs to the user `owner`."""
     server: tuple[tuple[str, str], ...] = ()
     defaults: tuple[tuple[str, str], ...] = ()
     is_pooled: bool = False
