@@ -109,8 +109,8 @@ ALTER ROLE punctual_beat_second LOGIN PASSWORD :'beat_second';
 ALTER ROLE punctual_worker_second LOGIN PASSWORD :'worker_second';
 \endif
 
--- Only these roles may use the database and its schema. Tables of another owner, such as the superuser of an older
--- installation, get the right owner.
+-- Only these roles may use the database and its schema. Tables and functions of another owner, such as the superuser of
+-- an older installation, get the right owner, because migrations change them.
 REVOKE ALL ON DATABASE :"database" FROM PUBLIC;
 GRANT CONNECT ON DATABASE :"database" TO punctual_owner, punctual_web, punctual_beat, punctual_worker, punctual_backup;
 ALTER SCHEMA :"schema" OWNER TO punctual_owner;
@@ -130,7 +130,8 @@ BEGIN
     END LOOP;
     FOR owned_object IN
         SELECT oid::regprocedure AS name FROM pg_proc
-        WHERE pronamespace = current_schema()::regnamespace AND prosecdef AND proowner <> 'punctual_owner'::regrole
+        WHERE pronamespace = current_schema()::regnamespace AND proowner <> 'punctual_owner'::regrole
+            AND (prosecdef OR prokind = 'f' AND pg_has_role(proowner, 'USAGE'))
             AND NOT EXISTS (SELECT FROM pg_depend WHERE objid = pg_proc.oid AND deptype = 'e')
     LOOP
         EXECUTE format('ALTER FUNCTION %s OWNER TO punctual_owner', owned_object.name);

@@ -154,6 +154,17 @@ def test_the_backup_user_can_make_a_backup_and_the_owner_can_restore_it(database
             assert beat.execute("SELECT delete_task_rows('{}')").fetchone() == (0,)
 
 
+def test_the_owner_can_upgrade_a_database_that_a_superuser_has_migrated(databases, files):
+    with new_database(f"{DATABASE}_taken_over") as url:
+        urls = urls_for(databases, url)
+        restore.migrate(url, "0141")
+        create_users(files, url, ROLES_ONLY="on")
+        restore.migrate(urls["owner"])
+        create_users(files, url)
+        with connect(urls["beat"]) as beat:
+            assert beat.execute("SELECT count(*) FROM outgrown_tables()").fetchone() == (0,)
+
+
 def test_a_process_can_use_its_second_user_while_a_password_is_set_for_it(databases, files):
     second = make_url(databases["worker"]).set(username=f"{PREFIX}worker_second", password="new")
     with pytest.raises(psycopg.OperationalError, match="not permitted to log in"):
