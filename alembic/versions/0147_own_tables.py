@@ -28,6 +28,7 @@ CREATE OR REPLACE FUNCTION outgrown_tables() RETURNS SETOF oid
 """  # noqa: S608 - constants
 
 # `app.db.ownership.LIST_MONTHS` makes the same decision. A detached month has the key and the columns of its parent.
+# If it was detached at revision 0014, it also has two former columns.
 IS_MONTH_PARTITION = """
 CREATE FUNCTION is_month_partition(table_name text) RETURNS boolean
     LANGUAGE sql STABLE
@@ -40,7 +41,8 @@ CREATE FUNCTION is_month_partition(table_name text) RETURNS boolean
                 ELSE (SELECT pg_get_constraintdef(oid) FROM pg_constraint WHERE conrelid = month.oid AND contype = 'p')
                     = (SELECT pg_get_constraintdef(oid) FROM pg_constraint WHERE conrelid = parent AND contype = 'p')
                     AND NOT EXISTS (
-                        SELECT attname, atttypid FROM pg_attribute WHERE attrelid = month.oid AND NOT attisdropped
+                        SELECT attname, atttypid FROM pg_attribute
+                        WHERE attrelid = month.oid AND NOT attisdropped AND attname NOT IN ('held', 'pack_id')
                         EXCEPT SELECT attname, atttypid FROM pg_attribute WHERE attrelid = parent
                     )
             END

@@ -27,12 +27,16 @@ LIST_MONTHS = r"""
             ELSE (SELECT pg_get_constraintdef(oid) FROM pg_constraint WHERE conrelid = month.oid AND contype = 'p')
                 = (SELECT pg_get_constraintdef(oid) FROM pg_constraint WHERE conrelid = parent.oid AND contype = 'p')
                 AND NOT EXISTS (
-                    SELECT attname, atttypid FROM pg_attribute WHERE attrelid = month.oid AND NOT attisdropped
+                    SELECT attname, atttypid FROM pg_attribute
+                    WHERE attrelid = month.oid AND NOT attisdropped AND attname NOT IN ('held', 'pack_id')
                     EXCEPT SELECT attname, atttypid FROM pg_attribute WHERE attrelid = parent.oid
                 )
         END
 """
-"""Lists Punctual's partitions of months. A detached one is known by the primary key and the columns of its parent."""
+"""Lists Punctual's partitions of months. A detached one is known by the primary key and the columns of its parent.
+
+No migration changes a detached month, so it may still have the columns `held` and `pack_id` of revision 0014.
+"""
 
 
 class Relation(NamedTuple):

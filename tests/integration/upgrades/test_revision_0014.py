@@ -64,6 +64,18 @@ def test_stored_tasks_and_runs_send_their_braces_unchanged(old, execute):
     assert execute("SELECT DISTINCT kwargs FROM tasks WHERE target = 'debug.echo'").fetchall() == [(kwargs,)]
 
 
+def test_a_month_that_was_detached_before_the_migration_is_saved_and_dropped(old, execute, tmp_path):
+    execute("CREATE TABLE runs_2020_01 PARTITION OF runs FOR VALUES FROM ('2020-01-01') TO ('2020-02-01')")
+    execute("SELECT detach_month('2020-01-01')")
+    restore.migrate(old)
+    with new_database(f"{DATABASE}_copy") as url:
+        restore.restore(url, backup.make_backup(old, tmp_path))
+        with backup.connection(url) as copy:
+            assert "runs_2020_01" in backup.relations(copy)
+            copy.execute("SELECT drop_month('2020-01-01')")
+            assert "runs_2020_01" not in backup.relations(copy)
+
+
 def test_hourly_statistics_count_once_whether_or_not_their_runs_exist(old, execute):
     execute("DELETE FROM runs; DELETE FROM summaries")
     for days, runs_left in ((30, 0), (20, 2), (10, 5)):
