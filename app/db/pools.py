@@ -186,7 +186,9 @@ class Pool(sqlalchemy.Pool):
             is_kept = is_wanted and record.dbapi_connection is not None
             if is_kept:
                 self.idle.append(_Idle(record, time.monotonic()))
-            self.changed.notify()
+                self.changed.notify()
+            else:  # only a thread that has another connection may have room now
+                self.changed.notify_all()
         if not is_kept:
             record.close()
 

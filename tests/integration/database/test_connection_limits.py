@@ -1,5 +1,6 @@
 """Pools grow only while PostgreSQL has free connections, and a reached limit is named."""
 
+import math
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -127,6 +128,30 @@ def test_a_thread_never_waits_for_its_own_connection(user, make_engine):
     bind = make_engine(engine.USUAL_SIZE)
     with bind.connect():
         assert ask(bind) == 1
+
+
+def test_a_thread_that_needs_a_second_connection_is_woken_although_another_waits_longer(make_engine):
+    bind = make_engine(pools.PoolSize(2, timeout=120))
+    waiters, may_ask = bind.pool.changed._waiters, threading.Event()
+
+    def ask_while_holding():
+        with bind.connect():
+            may_ask.wait(60)
+            return ask(bind)
+
+    with ThreadPoolExecutor(2) as threads:
+        with bind.connect():
+            nested = threads.submit(ask_while_holding)
+            poll(lambda: bind.pool.checkedout() == 2)
+            bind.pool.limit, bind.pool.counted_at = 1, math.inf  # as if connections had become scarce
+            threads.submit(ask, bind)
+            poll(lambda: len(waiters) == 1)
+            may_ask.set()
+            poll(lambda: len(waiters) == 2)
+        try:
+            assert nested.result(timeout=30) == 1
+        finally:
+            bind.dispose()  # wakes all threads
 
 
 def test_a_refused_first_connection_is_an_outage_that_the_process_remembers(user, make_engine):
