@@ -24,7 +24,7 @@ IDLE_TIMEOUT = 60.0
 """Seconds without use after which a connection is closed, because each takes memory in PostgreSQL."""
 
 SPARE_TIMEOUT = 3.0
-"""Replaces IDLE_TIMEOUT for all but the last connection of a pool, while connections are scarce."""
+"""Replaces IDLE_TIMEOUT while connections are scarce. The last connection of a pool then stays open."""
 
 COUNT_INTERVAL = 5.0
 """Seconds after which a busy pool counts the free connections again."""
@@ -207,10 +207,10 @@ class Pool(sqlalchemy.Pool):
             return
         expired = []
         with self.changed:
-            while self.idle:
-                is_spare = self.is_scarce and self._count_open() > 1
-                if time.monotonic() <= self.idle[0].since + (SPARE_TIMEOUT if is_spare else IDLE_TIMEOUT):
-                    break
+            timeout, least = IDLE_TIMEOUT, 0
+            if self.is_scarce:  # another client could take the place of the last one
+                timeout, least = SPARE_TIMEOUT, 1
+            while self.idle and self._count_open() > least and time.monotonic() > self.idle[0].since + timeout:
                 expired.append(self.idle.pop(0).record)
             if self.is_scarce:
                 self.limit = min(self.limit, self._count_open() + 1)

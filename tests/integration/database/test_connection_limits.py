@@ -115,12 +115,16 @@ def test_a_pool_grows_again_when_connections_become_free(user, make_engine, monk
 
 
 @pytest.mark.thorough
-def test_a_pool_returns_its_spare_connections_soon_if_few_are_free(user, make_engine, monkeypatch):
+def test_if_few_are_free_a_pool_soon_closes_its_spare_connections_but_never_its_last(user, make_engine, monkeypatch):
     monkeypatch.setattr(pools, "IDLE_TIMEOUT", 3600)
     bind = make_engine()
     ask(bind)
     hold_together(bind, 4)
     poll(lambda: user.count() == 1)
+    monkeypatch.setattr(pools, "IDLE_TIMEOUT", 0)
+    bind.pool.close_idle()
+    with user.other_app():
+        assert ask(bind) == 1
 
 
 def test_a_thread_never_waits_for_its_own_connection(user, make_engine):
