@@ -19,14 +19,18 @@ from app.messages import MAX_APP_ABSENCE
 from app.runs.apps import external
 from app.runs.attempts import leases
 
-MAX_WAITING_RUNS = 20_000
-"""Waiting runs that one statement moves, because it delays the beats. Further runs wait for the clock."""
+MAX_RUNS = 20_000
+"""Runs that one statement moves at most, because it delays the beats. Further runs keep their deadlines."""
 
 
-def move_deadlines(session: Session, jump: timedelta) -> int:
-    """Move the deadlines by the `jump`, which is negative if the clock was set back. Return the number of attempts."""
-    values = {"jump": jump, "app_lease": external.lease(), "external_queues": list(settings.load().external_queues)}
-    _lock_attempts(session)
+def move_deadlines(session: Session, jump: timedelta, limit: int) -> int:
+    """Move the deadlines by the `jump`, which is negative if the clock was set back. Return the number of attempts.
+
+    Each statement moves at most `limit` runs.
+    """
+    queues = list(settings.load().external_queues)
+    values = {"jump": jump, "limit": limit, "app_lease": external.lease(), "external_queues": queues}
+    _lock_attempts(session, limit)
     moved = db.execute(session, _MOVE_ATTEMPTS, values).rowcount
     if jump > timedelta(0):
         db.execute(session, _POSTPONE_ANSWERS, values)
@@ -36,12 +40,12 @@ def move_deadlines(session: Session, jump: timedelta) -> int:
     return moved
 
 
-def _lock_attempts(session: Session) -> None:
+def _lock_attempts(session: Session, limit: int) -> None:
     """Wait briefly for the locks of workers. A run that stays locked is skipped, or else no beat could continue."""
     with suppress(OperationalError), session.begin_nested():
         # This races with workers that lock runs in another order. The wait ends before PostgreSQL would abort one.
         session.execute(text("SET LOCAL lock_timeout = '500ms'"))
-        session.execute(_LOCK_ATTEMPTS)
+        session.execute(_LOCK_ATTEMPTS, {"limit": limit})
 
 
 def _moved(deadline: str, of_new_attempt: str) -> str:
@@ -58,7 +62,7 @@ def _aged(stamp: str) -> str:
 def _update_waiting(values: str, condition: str) -> str:
     return f"""
         UPDATE runs SET {values} WHERE (id, scheduled_for) IN (
-            SELECT id, scheduled_for FROM runs WHERE {condition} LIMIT {MAX_WAITING_RUNS} FOR UPDATE SKIP LOCKED
+            SELECT id, scheduled_for FROM runs WHERE {condition} LIMIT :limit FOR UPDATE SKIP LOCKED
         )
     """  # noqa: S608 - constants
 
@@ -71,7 +75,7 @@ _IS_EXTERNAL = "queue = ANY(CAST(:external_queues AS text[]))"
 _APP_LEASE_END = f"{_NOW} + CAST(:app_lease AS interval)"
 _MOVED_HEARTBEAT = _moved("heartbeat_at", f"{_APP_LEASE_END} - {_MIN_LEASE}")
 
-_LOCK_ATTEMPTS = text("SELECT FROM runs WHERE state = 'running' ORDER BY id FOR UPDATE")
+_LOCK_ATTEMPTS = text("SELECT FROM runs WHERE state = 'running' ORDER BY id LIMIT :limit FOR UPDATE")
 
 # The start stays, because the worker reports the end by the clock of its claim. For the same reason, a run that waits
 # in a batch counts from its claim. The timeout of the task may have been shortened since the claim.
@@ -81,7 +85,7 @@ _MOVE_ATTEMPTS = text(f"""
             CASE WHEN {_JUMP} > '0' THEN greatest(timeout, time_limit) ELSE timeout END AS allowed
         FROM runs JOIN tasks ON tasks.id = task_id, coalesce(attempt_started_at, lease_until - {_MIN_LEASE}) AS start
         WHERE runs.state = 'running'
-        FOR UPDATE OF runs SKIP LOCKED
+        ORDER BY runs.id LIMIT :limit FOR UPDATE OF runs SKIP LOCKED
     )
     UPDATE runs SET
         time_limit = coalesce({_moved("deadline", f"{_NOW} + allowed")} - start, time_limit),

@@ -22,6 +22,9 @@ MIN_JUMP = 1.0
 MAX_ERROR = database_outages.MAX_STEP
 """A smaller jump moves no deadline, because a slow commit looks the same."""
 
+MIN_MOVE_LIMIT = 100
+"""Runs whose deadlines a beat still tries to move after several moves have failed."""
+
 log = logging.getLogger(__name__)
 
 
@@ -41,6 +44,8 @@ class DatabaseContact:
     """PostgreSQL's clock at the last check."""
     failing_since: datetime | None = None
     """PostgreSQL's estimated time at the first of the checks that have failed since then."""
+    move_limit: int = clock_jumps.MAX_RUNS
+    """Runs that the next move of deadlines may change. It shrinks with each move, until a probe is committed."""
     lock: threading.Lock = field(default_factory=threading.Lock)
 
     def routine(self) -> Routine:
@@ -66,9 +71,11 @@ class DatabaseContact:
             gap = database_outages.close_gap(session, self.failing_since)
             with self.lock:
                 jump = self._measure_jump(gap)
-            if abs(jump) <= MAX_ERROR:
-                return gap.end
-            moved = clock_jumps.move_deadlines(session, jump)
+                if abs(jump) <= MAX_ERROR:
+                    return gap.end
+                # A move that exceeds its time limit must not be repeated unchanged, or no probe would ever commit.
+                limit, self.move_limit = self.move_limit, max(self.move_limit // 8, MIN_MOVE_LIMIT)
+            moved = clock_jumps.move_deadlines(session, jump, limit)
         if moved:
             seconds = jump.total_seconds()
             log.warning("the clock jumped by %.0f s, or no beat ran: moved the deadlines of %d runs", seconds, moved)
@@ -105,7 +112,7 @@ class DatabaseContact:
         if self.since == math.inf or now - self.last > MAX_GAP or self._has_jumped(time, started_at, now):
             self.since = now
         self.last_started_at, self.last, self.time = started_at, now, time
-        self.failing_since = None
+        self.failing_since, self.move_limit = None, clock_jumps.MAX_RUNS
         return timedelta(seconds=now - self.since)
 
     def _has_jumped(self, time: datetime, started_at: float, now: float) -> bool:

@@ -1,5 +1,6 @@
 """A jump of the time of day, as after a sleep, neither stops a healthy run nor keeps a dead one open."""
 
+from contextlib import suppress
 from datetime import timedelta
 
 import pytest
@@ -7,7 +8,7 @@ from sqlalchemy import select, text
 from support.system.beat import Beat
 from support.system.connected_app import QUEUE
 
-from app import db
+from app import db, errors
 from app.enums import NodeKind
 from app.models import Run
 from app.monitoring import nodes
@@ -175,6 +176,44 @@ def test_a_locked_run_does_not_keep_a_beat_from_moving_the_other_deadlines(syste
         system.clock.jump(HOUR)
         system.beat.contact.check()
     assert_overrun_after(system, task, DEADLINE - 10)
+
+
+@pytest.fixture
+def slow_updates(system):
+    """Let each update of more than 200 runs end as it does at the statement timeout."""
+    with db.transaction() as session:
+        session.connection().exec_driver_sql("""
+            CREATE FUNCTION cancel_update() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+                IF (SELECT count(*) FROM changed) > 200 THEN RAISE query_canceled; END IF;
+                RETURN NULL;
+            END $$;
+            CREATE TRIGGER cancel_update AFTER UPDATE ON runs REFERENCING NEW TABLE AS changed
+                EXECUTE FUNCTION cancel_update()
+        """)
+    yield
+    with db.transaction() as session:
+        session.execute(text("DROP FUNCTION cancel_update CASCADE"))
+
+
+@pytest.mark.thorough
+@pytest.mark.usefixtures("slow_updates")
+def test_a_beat_regains_its_contact_although_moving_all_deadlines_takes_too_long(system):
+    start(system, HOUR)
+    with db.transaction() as session:
+        session.execute(
+            text("""
+                INSERT INTO runs SELECT copy.* FROM runs, generate_series(1, 300) AS number, jsonb_populate_record(
+                    runs, jsonb_build_object('id', gen_random_uuid(), 'scheduled_for', scheduled_for + number * :step)
+                ) AS copy
+                WHERE runs.state = 'running'
+            """),
+            {"step": timedelta(milliseconds=1)},
+        )
+    system.clock.jump(HOUR)
+    for _ in range(5):
+        with suppress(errors.TimedOut):
+            system.beat.contact.check()
+    system.beat.contact.check()
 
 
 @pytest.mark.parametrize(("seconds", "within"), [(-1500, 35), (-20, 55), (HOUR, 35)])
