@@ -133,6 +133,23 @@ def test_single_sign_on_returns_to_the_requested_page_and_sets_no_cookie_for_oth
     assert cookies == {(name, "/punctual") for name in ("punctual.punctual", "theme", "zone")}
 
 
+@pytest.mark.parametrize("url", ["passes"], indirect=True)
+def test_an_open_page_shows_a_maintenance_that_starts(page, url):
+    page.goto(f"{url}/")
+    sign_in(page)
+    expect(page).to_have_title(re.compile("Overview"))
+    with httpx.Client(base_url=f"{url}/api/v1", headers={"Authorization": f"Bearer {KEY}"}, timeout=60) as client:
+        body = {"target": "debug.echo", "schedule": {"type": "cron", "expression": "0 9 1 1 *"}}
+        client.post("/tasks", json=body).raise_for_status()
+    other = page.context.new_page()
+    other.goto(f"{url}/maintenance")
+    other.get_by_label("Reason").fill("Database upgrade")
+    other.get_by_role("button", name="Pause all tasks").click()
+    expect(other.locator(".banner")).to_contain_text("Database upgrade")
+    other.close()
+    expect(page.locator(".banner")).to_contain_text("Database upgrade")
+
+
 def test_a_browser_also_works_without_the_proxy(chromium, stack):
     with new_context(chromium, base_url=f"http://127.0.0.1:{stack.port}") as context:
         page = context.new_page()

@@ -6,6 +6,7 @@ const TYPING_DELAY = 250;
 const PART_HEADER = "X-Part";
 const UNITS = [["d", 86400], ["h", 3600], ["min", 60], ["s", 1]];
 const MESSAGE_DURATION = 6 * SECOND;
+const BANNER_ADDRESS = new URL("../maintenance", document.currentScript.src);  // keeps a proxy's path prefix
 const COOKIE_OPTIONS = `path=${document.currentScript.dataset.value}; max-age=31536000; samesite=lax`;
 
 /* Set the theme before the browser draws the page, so that it does not flash. */
@@ -138,7 +139,7 @@ function updateBanner(hash) {
   const banner = document.getElementById("banner");
   if (hash === null || hash === banner.dataset.value) return;
   banner.dataset.value = hash;
-  refresh("banner", "/maintenance");
+  refresh("banner", BANNER_ADDRESS);
 }
 
 function showConnectionProblem(text) {
