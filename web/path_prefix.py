@@ -39,7 +39,7 @@ class PathPrefix:
         if path == prefix and not self._is_route(path):
             return "/"
         rest = path.removeprefix(prefix)
-        if not path.startswith(f"{prefix}/") or rest == METRICS:
+        if not path.startswith(f"{prefix}/") or f"/{rest.lstrip('/')}" == METRICS:  # the router ignores extra slashes
             return path
         if self._is_route(rest) or not self._is_route(path):
             return rest

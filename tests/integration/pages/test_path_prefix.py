@@ -113,6 +113,7 @@ def test_the_prefix_is_no_way_around_a_proxy_that_blocks_the_metrics(app, visit)
     visit()
     client = app.test_client()
     assert [client.get(path).status_code for path in ("/metrics", "/punctual/metrics")] == [200, 404]
+    assert client.get("/punctual//metrics", follow_redirects=True).status_code == 404
 
 
 @pytest.mark.parametrize("public_path", ["", "/punctual", "/other"])
