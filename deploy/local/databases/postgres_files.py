@@ -54,7 +54,7 @@ def disable_machine_settings(folder: Path) -> None:
     file = folder / "postgresql.conf"
     if file.is_symlink() or not file.exists():  # the user manages the settings elsewhere
         return
-    text, count = MACHINE_SETTINGS.subn("#", file.read_text(encoding="utf-8", errors="replace"))
+    text, count = MACHINE_SETTINGS.subn("#", file.read_text(encoding="utf-8", errors="surrogateescape"))
     if count:
         data_files.write_for_owner(file, text)
 

@@ -85,7 +85,8 @@ def write_private_file(path: Path, text: str, *, owner: tuple[int, int] | None =
     """Write a file atomically that only its owner may read. `owner` has the ids of another user and a group."""
     new_path = path.with_name(TEMPORARY_PREFIX + path.name)
     new_path.unlink(missing_ok=True)
-    with os.fdopen(os.open(new_path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="utf-8") as file:
+    descriptor = os.open(new_path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    with os.fdopen(descriptor, "w", encoding="utf-8", errors="surrogateescape") as file:
         if owner:
             os.fchown(file.fileno(), *owner)
         file.write(text)

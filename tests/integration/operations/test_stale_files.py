@@ -15,7 +15,7 @@ from support.stores import ROOT, need, poll
 
 from deploy import embedded_stores
 from deploy.local import supervisor
-from deploy.local.databases import embedded_postgres
+from deploy.local.databases import embedded_postgres, postgres_files
 from deploy.local.databases.postgres_account import Command
 from deploy.local.supervisor import data_files, leftovers
 
@@ -82,6 +82,14 @@ def test_a_zone_and_a_locale_that_are_gone_are_disabled_and_other_settings_stay(
     with connected(data) as connection:
         assert connection.execute("SHOW work_mem").fetchone() == ("7MB",)
         assert connection.execute("SHOW timezone_abbreviations").fetchone() == ("India",)
+
+
+def test_settings_in_another_encoding_keep_their_bytes(tmp_path):
+    own = "archive_command = 'cp %p /données/%f'\n".encode("latin-1")
+    file = tmp_path / "postgresql.conf"
+    file.write_bytes(b"timezone = 'US/Gone'\n" + own)
+    postgres_files.disable_machine_settings(tmp_path)
+    assert file.read_bytes() == b"#timezone = 'US/Gone'\n" + own
 
 
 @pytest.mark.slow
