@@ -135,6 +135,12 @@ class Locked(Unavailable):
     reason = "another transaction held a lock for too long"
 
 
+class NoConnection(Unavailable):
+    """PostgreSQL's connection limit is reached. Nothing was changed; try again, or run `punctual doctor`."""
+
+    reason = "PostgreSQL's connection limit is reached"
+
+
 class WrongClock(Unavailable):
     """PostgreSQL's clock is wrong."""
 

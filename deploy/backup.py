@@ -21,7 +21,7 @@ from psycopg.conninfo import make_conninfo
 from sqlalchemy import make_url
 
 from app import clock, settings
-from app.db import connections, ownership, schema, shards
+from app.db import connection_limits, connections, ownership, schema, shards
 from deploy import embedded_stores, locations
 from deploy.local import data_folder, supervisor
 from deploy.local.databases import embedded_postgres, postgres_tools
@@ -131,6 +131,8 @@ def connection(url: str) -> Iterator[psycopg.Connection[Any]]:
                 raise StartError(problem)
             yield server
     except psycopg.OperationalError as exc:
+        if refusal := connection_limits.describe_refusal(exc):
+            raise StartError(f"{refusal} {connection_limits.REMEDY}") from None
         raise StartError(f"cannot connect to PostgreSQL: {connections.reason(exc)}") from None
 
 

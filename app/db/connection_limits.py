@@ -38,7 +38,15 @@ class Limit(NamedTuple):
 
 
 def is_refusal(exc: Exception) -> bool:
-    return any(words in str(exc) for words in REFUSALS)
+    return describe_refusal(exc) is not None
+
+
+def describe_refusal(exc: Exception) -> str | None:
+    """Return a sentence with the server's own words if a limit has caused this error."""
+    for line in str(exc).splitlines():
+        if any(words in line for words in REFUSALS):
+            return f"PostgreSQL's connection limit is reached: {line.rpartition('FATAL:')[2].strip()}."
+    return None
 
 
 def read(execute: Callable[[str], Iterable[Any]]) -> list[Limit]:

@@ -177,12 +177,11 @@ def _find_problem(shard: int, connection: connections.Connection) -> str | None:
 
 
 def find_refusal(shard: int) -> str | None:
-    """Return PostgreSQL's message if a connection limit keeps this process out. Logs nothing."""
+    """Return a sentence if a connection limit keeps this process out. Logs nothing."""
     try:
         _connect_once(shard).close()
     except psycopg.OperationalError as exc:
-        if connection_limits.is_refusal(exc):
-            return connections.reason(exc).rpartition("FATAL: ")[2]
+        return connection_limits.describe_refusal(exc)
     return None
 
 
@@ -385,6 +384,8 @@ def unavailable(exc: Exception | None = None, message: str | None = None) -> err
         shard_engines().dispose()
         thread_engines().dispose()
     metrics.UNAVAILABLE.inc()
+    if exc and connection_limits.is_refusal(exc):
+        return errors.NoConnection(message)
     return errors.Unavailable(message)
 
 
@@ -410,7 +411,7 @@ def driver_connection(pool: Engine) -> Iterator[psycopg.Connection[Any]]:
     try:
         pooled = pool.raw_connection()
     except (*CONNECTION_ERRORS, *DRIVER_ERRORS) as exc:
-        raise unavailable() from exc
+        raise unavailable(exc if connection_limits.is_refusal(exc) else None) from exc
     try:
         connection: psycopg.Connection[Any] = pooled.driver_connection  # type: ignore[assignment]
         connection.autocommit = True

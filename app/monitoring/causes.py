@@ -79,6 +79,7 @@ MISSED_CAUSE = "No scheduler was running"
 
 LATE_BEATS = "Schedulers were late"
 LATE_BROKER = "The broker did not accept messages in time"
+NO_CONNECTIONS = "PostgreSQL had no free connections"
 NO_WRITES = "PostgreSQL accepted no writes"
 
 
@@ -90,4 +91,4 @@ def outage_cause(length: timedelta) -> str:
 
 def is_of_punctual(cause: str | None) -> bool:
     """Return whether a pause of its tasks would not relieve a cause."""
-    return cause is not None and cause.startswith((MISSED_CAUSE, LATE_BEATS, LATE_BROKER, NO_WRITES))
+    return cause is not None and cause.startswith((MISSED_CAUSE, LATE_BEATS, LATE_BROKER, NO_CONNECTIONS, NO_WRITES))

@@ -157,7 +157,7 @@ def _report_late(session: Session, now: datetime, minute: datetime) -> int:
             last_slot=row.last_slot,
             count=row.number,
             note=_explain_delay(row.stage, shortages.get((row.queue, row.target)), snapshot, limit),
-            cause=_find_cause(row, beats, served),
+            cause=_find_cause(row, beats, served, limit),
         )
         for row in rows
     ]
@@ -165,8 +165,15 @@ def _report_late(session: Session, now: datetime, minute: datetime) -> int:
     return len(problems)
 
 
-def _find_cause(late: Any, beats: Sequence[Node], served: Mapping[str, Sequence[offers.Offer]]) -> str | None:
+def _find_cause(
+    late: Any,
+    beats: Sequence[Node],
+    served: Mapping[str, Sequence[offers.Offer]],
+    limit: connection_limits.Limit | None,
+) -> str | None:
     stage = _stage(late, beats)
+    if limit and limit.is_reached and stage not in {"stopped", "held"}:
+        return causes.NO_CONNECTIONS
     if not offers.is_missing(late.target, served.get(late.queue, ())):
         return causes.late_run_cause(stage, late.queue, served)
     is_misrouted = any(late.target in offer.targets for offered in served.values() for offer in offered)

@@ -152,7 +152,7 @@ def database(remedy: str, logs: str) -> Iterator[Finding]:
         if contradiction := _find_contradiction():
             yield problem("PostgreSQL", "does not fit the settings, so no process uses it", f"{contradiction}.")
         elif refusal := engine.find_refusal(shards.current()):
-            yield problem("PostgreSQL", f"its connection limit is reached: {refusal}", connection_limits.REMEDY)
+            yield problem("PostgreSQL", refusal, connection_limits.REMEDY)
         else:
             yield problem("PostgreSQL", "does not answer, so processes and queues were not checked", remedy)
 

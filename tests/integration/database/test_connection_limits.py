@@ -16,8 +16,10 @@ from support.stores import poll
 from app import db, errors
 from app.db import engine, pools
 from app.models import Run
-from app.monitoring import bottlenecks
+from app.monitoring import bottlenecks, causes
+from deploy import backup
 from deploy.doctor import servers
+from deploy.local.supervisor import StartError
 
 pytestmark = pytest.mark.real_clock
 
@@ -205,6 +207,7 @@ def test_the_doctor_and_a_late_incident_name_a_low_or_reached_limit(
     if expected is None:
         assert (findings, incident["note"]) == ([], bottlenecks.POOL)
         return
+    assert incident["cause"] == (causes.NO_CONNECTIONS if others else "Queue default is behind")
     [finding] = findings
     for sentences in (f"{finding.text} {finding.remedy}", incident["note"]):
         assert expected in sentences
@@ -217,3 +220,12 @@ def test_the_doctor_names_the_limit_if_it_gets_no_connection(user, as_user):
         [finding] = about_connections()
     assert f'too many connections for role "{user.name}"' in finding.text
     assert "20" in finding.remedy
+
+
+def test_a_request_and_a_backup_name_the_limit_if_they_get_no_connection(client, user, as_user, tmp_path):
+    with user.other_app():
+        answer = client.get("/api/v1/tasks")
+        with pytest.raises(StartError, match="Raise the limit"):
+            backup.make_backup(user.url, tmp_path)
+    assert (answer.status_code, answer.json["code"]) == (503, "unavailable")
+    assert "connection limit" in answer.json["message"]
