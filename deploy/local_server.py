@@ -34,6 +34,7 @@ from deploy.local import (
     supervisor,
 )
 from deploy.local.address import ServerAddress
+from deploy.local.databases import database
 from deploy.local.databases import shards as local_shards
 from deploy.local.processes import Processes, shell
 from deploy.local.serving import Mode
@@ -140,7 +141,7 @@ def _start(reloader: Reloader, ports: Ports, mode: Mode, *, has_own_commands: bo
     earlier_workers = set() if sources.is_shared else probes.ready_workers(config.settings.database_urls)
     for program in programs:
         processes.start(program)
-    _wait_until_ready(_address(config), processes.all)
+    _wait_until_ready(config, processes.all)
     if has_own_commands:
         _check_tasks(reloader, earlier_workers)
     config.record(sources.data, modules.digests)
@@ -166,8 +167,12 @@ def _prepare_database(data: Path, config: Configuration, processes: Processes) -
     local_shards.split(data, config.env)
 
 
-def _wait_until_ready(address: ServerAddress, processes: Collection[SupervisedProcess]) -> None:
+def _wait_until_ready(config: Configuration, processes: Collection[SupervisedProcess]) -> None:
+    address = _address(config)
+    limit = database.LimitWatch(config.settings.DATABASE_URL, start_report.step)
+
     def has_started() -> bool:
+        limit.check()
         if not is_ready(address, start_report.unavailable):
             return False
         return not has_shards or local_shards.have_processes(address)

@@ -14,6 +14,7 @@ from app import redaction
 from app.messages import CALLS_QUEUE, DEFAULT_QUEUE
 from app.notifications.transports import channel_urls
 from deploy.local import control, module_check, stopping, supervisor
+from deploy.local.databases import database
 from deploy.local.processes import Processes, of_command
 from deploy.local.settings.configuration import Configuration, Sources
 from deploy.local.supervisor import Program, StartError, SupervisedProcess
@@ -28,6 +29,12 @@ READY_TIMEOUT = 300.0
 
 DRAIN_TIMEOUT = 30.0
 """Seconds to wait until the old workers confirm that they start no further run."""
+
+LIMIT_TIMEOUT = 75.0
+"""Seconds for which new processes may wait at PostgreSQL's connection limit. They keep other clients out meanwhile.
+
+Idle connections of the old processes close after a minute, which may make enough room.
+"""
 
 QUERY_INTERVAL = 0.2
 
@@ -132,8 +139,12 @@ class Reloader:
         for web in webs:
             supervisor.wait_until(partial(probes.has_web_started, web), [web], timeout=READY_TIMEOUT, name="web")
         nodes = [self.processes.start(program) for program in programs if program.command in {"beat", "worker"}]
+        limit = database.LimitWatch(config.settings.DATABASE_URL, lambda line: report(f"  {line}"))
 
         def have_started() -> bool:
+            if limit.check() > LIMIT_TIMEOUT:
+                advice = "A reload needs twice the connections: raise the limit, or restart the server"
+                raise StartError(f"{limit.refusal} {advice}")
             found = probes.find_nodes(nodes, config.settings)
             for node in found.values():
                 for problem in node.details.get("broken_modules", {}).values():  # it has changed since the check

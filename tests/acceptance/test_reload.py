@@ -12,13 +12,15 @@ import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from uuid import uuid4
 
 import httpx
 import psutil
 import pytest
 from support import refusals, terminals
+from support.capped_users import capped_user
 from support.ports import free_port
-from support.stores import ROOT, poll
+from support.stores import ROOT, new_database, poll
 
 from deploy import backup, embedded_stores, launcher
 from deploy.local.databases import embedded_postgres
@@ -521,3 +523,31 @@ def test_a_worker_that_restarts_after_sighup_ignores_the_projects_variables(stop
         os.kill(pid, signal.SIGHUP)
         poll(lambda: server.workers().keys() - names, within=WITHIN)
         assert server.ended(server.create("parent"))["result"] == pid  # the supervisor did not have to step in
+
+
+def test_a_start_and_a_reload_name_the_connection_limit_that_stops_them(tmp_path, template):
+    with (
+        new_database(f"punctual_test_{uuid4().hex}", template) as url,
+        capped_user(url, 3) as user,
+        new_server(tmp_path) as server,
+        ThreadPoolExecutor(1) as other_thread,
+    ):
+
+        def raise_limit():
+            poll(lambda: "connection limit is reached" in server.output(), within=WITHIN)
+            user.set_limit(40)
+
+        server.set(DATABASE_URL=user.url)
+        (tmp_path / "output").touch()
+        raised = other_thread.submit(raise_limit)
+        with server.started():
+            raised.result()
+            assert server.version() == "first"
+            user.set_limit(1)  # open connections stay
+            server.write("second")
+            code, output = server.call("reload")
+            assert code == 1
+            assert "connection limit is reached" in output
+            assert "restart the server" in output
+            user.set_limit(40)
+            assert server.version() == "first"

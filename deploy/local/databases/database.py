@@ -1,6 +1,7 @@
 """Single queries of the supervisor. It keeps no connection, because its forks would inherit it."""
 
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
@@ -11,7 +12,7 @@ from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
 
 from app import errors
-from app.db import connections
+from app.db import connection_limits, connections
 from app.db.engine import CONNECT_ARGS
 
 CONNECT_OPTIONS: dict[str, Any] = {
@@ -27,13 +28,48 @@ Statements are not prepared, because PgBouncer shares sessions.
 
 SETTINGS = {"statement_timeout": "5s", "jit": "off"}
 
+LIMIT_CHECK_INTERVAL = 2.0
+"""Seconds between two checks of the connection limit, because each takes a connection for a moment."""
+
+
+class LimitWatch:
+    """Notices a reached connection limit while the supervisor waits for new processes."""
+
+    def __init__(self, database_url: SecretStr, report: Callable[[str], None]) -> None:
+        self.database_url = database_url
+        self.report = report
+        self.checked_at = self.accepted_at = time.monotonic()
+        self.refusal: str | None = None
+
+    def check(self) -> float:
+        """Report the first refusal. Return the seconds for which all connections have been refused."""
+        if time.monotonic() >= self.checked_at + LIMIT_CHECK_INTERVAL:
+            refusal = self._find_refusal()
+            self.checked_at = time.monotonic()
+            if refusal is None:
+                self.accepted_at = self.checked_at
+            elif self.refusal is None:
+                self.refusal = refusal
+                self.report(f"waiting. {refusal} {connection_limits.REMEDY}")
+        return self.checked_at - self.accepted_at
+
+    def _find_refusal(self) -> str | None:
+        try:
+            _connect(self.database_url).close()
+        except psycopg.Error as exc:
+            return connection_limits.describe_refusal(exc)
+        return None
+
+
+def _connect(database_url: SecretStr) -> psycopg.Connection[Any]:
+    url = make_url(database_url.get_secret_value())
+    return psycopg.connect(**{**url.get_dialect()().create_connect_args(url)[1], **CONNECT_OPTIONS})
+
 
 def query(database_url: SecretStr, text: str, *parameters: object) -> list[Any] | None:
     """Return the rows, or None if the database does not answer in time."""
-    url = make_url(database_url.get_secret_value())
-    options = {**url.get_dialect()().create_connect_args(url)[1], **CONNECT_OPTIONS}
     try:
-        with psycopg.connect(**options) as connection:
+        with _connect(database_url) as connection:
             connection.execute(connections.local_statements(connection, SETTINGS))
             return connection.execute(text, parameters).fetchall()
     except psycopg.Error:
