@@ -20,7 +20,7 @@ from app.queries import obstacles
 from app.runs import limits
 from app.tasks.calendars import calendars
 from app.tasks.system import diagnosis
-from app.tasks.system.problems import Problem
+from app.tasks.system.problems import Kind, Problem
 from web.access import auth
 from web.ui import charts, incidents, overview_rows, rendering
 from web.ui.filters import count
@@ -147,22 +147,25 @@ def _affected(session: Session) -> dict[Health, int]:
 def _verdict(found: Sequence[Problem], blocked: int, tasks: Mapping[str, Any]) -> list[str]:
     """Return the headline and the sentences below it. During an outage, no task is called healthy."""
     outage = next((problem for problem in found if problem.is_outage), None)
+    # the incident of each of these problems belongs to a paused task of Punctual
+    own_tasks = sum(problem.kind in {Kind.DISK_NEARLY_FULL, Kind.MACHINE_ABSENT} for problem in found)
+    affected = tasks["affected"] | {Health.PAUSED: max(0, tasks["affected"][Health.PAUSED] - own_tasks)}
     sentences = []
     if outage:
         sentences.append(outage.message.removesuffix("."))
-    if affected := _affected_text(tasks["affected"]):
-        sentences.append(affected)
+    if text := _affected_text(affected):
+        sentences.append(text)
     if blocked:
         sentences.append(f"{count(blocked, 'task')} cannot run")
     if found and not sentences:
         sentences.append("The system needs attention")
-    if not outage and (healthy := _healthy_text(tasks["counts"], tasks["affected"], blocked)):
+    if not outage and (healthy := _healthy_text(tasks["counts"], affected, blocked)):
         sentences.append(healthy)
     return sentences or ["All tasks have finished"]
 
 
 def _affected_text(affected: Mapping[Health, int]) -> str:
-    """Return how many tasks have open incidents. The sum is the number in the navigation."""
+    """Return how many tasks have open incidents."""
     kinds = {health: number for health, number in affected.items() if number}
     if len(kinds) > 1:
         parts = ", ".join(f"{number:,} {health}" for health, number in kinds.items())

@@ -204,3 +204,12 @@ def test_runs_that_catch_up_after_a_stop_name_it_and_offer_no_pause(system, view
     overview = views.page("/")
     assert cause in overview
     assert "Pause 2 tasks" not in overview
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("state", [states.nearly_full_disk, states.absent_machine])
+def test_the_overview_counts_no_paused_task_for_the_incident_of_a_system_problem(system, views, task, browser, state):
+    with state(system, task):
+        overview = browser.get("/").text
+    assert "The system needs attention" in overview
+    assert "paused with open incidents" not in overview
