@@ -23,8 +23,8 @@ RECOVERY_FACTOR = 1.25
 """A shortage ends only this far above the limit, so that a disk near the limit does not notify again and again."""
 
 REMEDY = (
-    "Enlarge the disk, or move old backups away. To store less, lower PUNCTUAL_RETENTION_DAYS."
-    " Never delete files in the folders postgresql and redis."
+    "Enlarge the disk, move old backups away, or lower PUNCTUAL_RETENTION_DAYS."
+    " Never delete files in postgresql/ or redis/."
 )
 
 

@@ -341,7 +341,9 @@ def _about_incident(incident: Notice, notice: Notice, site_url: str) -> _Paragra
     if incident["occurrences"] > 1:
         facts["times"] = f"{incident['occurrences']:,}"
     if incident["why"]:
-        facts["why"] = single_line(redaction.without_secrets(incident["why"]))
+        why = redaction.without_secrets(incident["why"])
+        is_error = incident["kind"] == "failed"  # other notes end with their remedy
+        facts["why"] = single_line(why) if is_error else single_line(why, MAX_CAUSE)
     elif incident["cause"]:
         facts["why"] = _cause(incident)
     return _Paragraph(f"{name}: {OPENED_TEXTS[_kind(incident)]}", facts, links, _descriptions([incident]))

@@ -153,6 +153,7 @@ def nearly_full_disk(server):
     [problem] = [each for each in server.api.get("/cluster")["obstacles"] if each["kind"] == "disk_nearly_full"]
     assert str(server.data) in problem["message"]
     assert problem["message"] in notifications()[0]
+    assert "…" not in json.dumps(json.loads(notifications()[0]), ensure_ascii=False)
     findings = json.loads(server.call("doctor", "--json", code=1).stdout)
     [finding] = [each for each in findings if each["subject"] == "disk"]
     assert finding["text"].startswith(problem["message"])
