@@ -11,7 +11,7 @@ from zoneinfo import ZoneInfo
 import flask
 from sqlalchemy.orm import Session
 
-from app import db, forecast, queries
+from app import forecast, queries
 from app.enums import Health, RunState, TaskState
 from app.json_values import format_time
 from app.monitoring import nodes
@@ -63,8 +63,8 @@ PERIODS = {
 def overview() -> flask.Response:
     """Show what is wrong, then the figures of a period."""
     with auth.transaction() as session:
-        now = db.now(session)
-        usual = "24h" if rollups.exist_before(session, now - NEW_FOR) else "1h"
+        first_minute, now = rollups.span(session)
+        usual = "24h" if now - first_minute > NEW_FOR else "1h"
         period = PERIODS.get(flask.request.args.get("period", usual), PERIODS[usual])
         system = _system(session, now)
         system["calendar_warnings"] = calendars.ending_warnings(session, now)

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
 
-from sqlalchemy import delete, select, text
+from sqlalchemy import delete, func, select, text
 from sqlalchemy.orm import Session
 
 from app import clock, db
@@ -154,9 +154,11 @@ def parameters(session: Session, now: datetime) -> dict[str, Any]:
     return {"now": now, "unconnected_queues": nodes.unconnected_queues(session)}
 
 
-def exist_before(session: Session, instant: datetime) -> bool:
-    """Return whether there are rollups of minutes before this time."""
-    return bool(session.scalar(select(select(Rollup).where(Rollup.start < instant).exists())))
+def span(session: Session) -> tuple[datetime, datetime]:
+    """Return the first minute with a rollup, and PostgreSQL's time. Without rollups, both are that time."""
+    first = select(func.min(Rollup.start)).scalar_subquery()
+    start, now = session.execute(select(first, func.clock_timestamp())).one()
+    return start or now, now
 
 
 def volumes(session: Session, start: datetime, step: timedelta, count: int) -> list[Volume]:
