@@ -34,7 +34,7 @@ EXTERNAL = {
     *("control.broadcast", "TaskRevokedError", "CONN_HEALTH_CHECKS"),
     *("app.control.enable_events", "app.send_task", "client.get", "client.post", "client.tasks", "requests.get"),
     *("send_report", "sum_orders", "monitor_beat_tasks"),
-    *("idle_transaction_timeout", "max_standby_streaming_delay", "manage_etc_hosts"),
+    *("idle_transaction_timeout", "max_standby_streaming_delay", "manage_etc_hosts", "pg_read_all_stats"),
     *("DatabaseAway", "FailedElsewhere", "NoAnswer", "NotTaken", "TasksSetAside", "too_many"),
 }
 """Names that belong to the reader's project, to other programs or to an earlier release."""

@@ -30,6 +30,7 @@ def test_a_worker_logs_once_that_the_database_is_unavailable(no_database, log_me
 
     running = RunReference(task=uuid4(), run=uuid4(), slot=datetime.now(UTC), attempt=1)
     monkeypatch.setattr("workers.node.heartbeat.loops.in_hand", lambda: [running])
+    monkeypatch.setitem(housekeeping.kept_connections.reserved, "leases", db.ReservedConnection())
     consumer = SimpleNamespace(hostname="celery-1@a", sweeper=SimpleNamespace(step=None))
     heartbeat = housekeeping.routines(consumer)[0]
     stops = iter([False, False, False, True])

@@ -286,6 +286,7 @@ def test_without_redis_a_tick_raises_no_error_and_suspends_the_leases(beat, monk
 
 @pytest.mark.slow
 def test_a_beat_that_cannot_reach_postgresql_loses_its_buckets_to_another_one(start, eventually, monkeypatch):
+    monkeypatch.setattr("beat.leases.TTL", 4.0)  # its leases must expire
     cut_off, other = start(), start()
     cut_off.tick()
     assert len(cut_off.leases.held_buckets()) == cut_off.leases.buckets
