@@ -60,6 +60,7 @@ def schedule(
     calendar: str | None = None,
     on_closed: str | None = None,
     working_day: int | None = None,
+    from_end: bool = False,
     **fields: Any,
 ) -> Callable[[Target], Target]:
     """Declare that Punctual runs the Celery task below this decorator. `punctual apply` creates the schedule.
@@ -69,7 +70,7 @@ def schedule(
     `name` is that of the target, so a target with several schedules needs a `name` for each.
 
     A cron expression can have a `timezone`, further expressions in `also`, and a `calendar` with `on_closed` or
-    `working_day`.
+    `working_day`. With `from_end`, an interval counts from the end of each run.
     """
     options = {"timezone": timezone, "also": also, "calendar": calendar, "on_closed": on_closed}
     given: Json = {name: value for name, value in options.items() if value}
@@ -83,6 +84,10 @@ def schedule(
         schedule_ = dict(when)
     else:
         schedule_ = {"type": "interval", "every": when.total_seconds() if isinstance(when, timedelta) else when}
+    if from_end:
+        if schedule_.get("type") != "interval":
+            raise ValueError("from_end: only an interval can count from the end of a run")
+        schedule_["from_end"] = True
 
     def declare(target: Target) -> Target:
         if type(target) is FunctionType:  # `isinstance` would create the Celery app of a `shared_task`

@@ -108,6 +108,10 @@ SCHEDULES = [
         "every",
         every={"type": "number", "minimum": 1, "description": "Seconds between two slots."},
         anchor=NULLABLE_TIME | {"description": "The time from which the intervals count."},
+        from_end={
+            "type": ["boolean", "null"],
+            "description": "Wait `every` seconds after the end of each run. Responses omit the default, false.",
+        },
     ),
     schedule_type(
         "rrule",

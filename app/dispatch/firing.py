@@ -36,7 +36,7 @@ from sqlalchemy import (
 from sqlalchemy.orm import Session
 
 from app import clock, db, errors
-from app.dispatch import held_tasks, planning, positions, publishing, recording
+from app.dispatch import from_end, held_tasks, planning, positions, publishing, recording
 from app.enums import IncidentKind, TaskState
 from app.messages import Message
 from app.models import Run, Task, TaskLike
@@ -204,7 +204,9 @@ def _record_due(
         due = [task for task in due if not task.is_held]
     on_time_from = now - policies.START_TOLERANCE
     is_behind = any(task.next_run_at < on_time_from for task in due)
-    plans = planning.plan_all(due, now, bursts.busy_since(session, now) if is_behind else None)
+    fixed = [task for task in due if not from_end.is_used(task.schedule)]
+    plans = planning.plan_all(fixed, now, bursts.busy_since(session, now) if is_behind else None)
+    plans.ready.extend(from_end.plan_all(session, now, [task for task in due if from_end.is_used(task.schedule)]))
     _auto_pause(session, now, plans.invalid)
     new_runs, run_counts = recording.record(session, now, plans.ready, queues_own=queues_own)
     unlocked = {*task_ids}.difference(task.id for task in locked)

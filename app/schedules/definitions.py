@@ -50,6 +50,8 @@ class Interval:
 
     every: timedelta
     anchor: datetime
+    from_end: bool = False
+    """Whether only the first slot follows this rule, see `app.dispatch.from_end`."""
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -91,7 +91,8 @@ def dump(schedule: definitions.Schedule) -> dict[str, Any]:  # noqa: PLR0911 - o
         case definitions.Interval():
             millis = schedule.every // _MILLISECOND
             every = millis / 1000 if millis % 1000 else millis // 1000
-            return {"type": "interval", "every": every, "anchor": _format_time(schedule.anchor)}
+            fields = {"type": "interval", "every": every, "anchor": _format_time(schedule.anchor)}
+            return fields | ({"from_end": True} if schedule.from_end else {})
         case definitions.Rrule():
             starts = _format_time(schedule.starts)
             fields = {"type": "rrule", "rule": schedule.rule, "starts": starts, "timezone": schedule.timezone}
@@ -246,6 +247,12 @@ def _outcome(value: Any) -> str:
     return value
 
 
+def _boolean(value: Any) -> bool:
+    if not isinstance(value, bool):
+        raise errors.Invalid("Must be true or false.")
+    return value
+
+
 def _every(value: Any) -> timedelta:
     return _seconds(value, minimum=1)
 
@@ -305,7 +312,11 @@ _SCHEDULE_TYPES: Mapping[str, _ScheduleType] = {
     ),
     "interval": _ScheduleType(
         make=definitions.Interval,
-        fields={"every": _Field(read=_every), "anchor": _Field(read=parse_time, default=_default_now)},
+        fields={
+            "every": _Field(read=_every),
+            "anchor": _Field(read=parse_time, default=_default_now),
+            "from_end": _Field(read=_boolean, default=lambda _: False),
+        },
     ),
     "rrule": _ScheduleType(
         make=_rrule,

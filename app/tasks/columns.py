@@ -11,7 +11,7 @@ from sqlalchemy.orm import Session, object_session
 from app import errors, json_values, schedules, settings, shards
 from app.access import actors
 from app.arguments import placeholders
-from app.dispatch import planning, positions
+from app.dispatch import from_end, planning, positions
 from app.enums import IncidentKind, TaskState
 from app.messages import DEFAULT_QUEUE
 from app.models import Task, TaskLike
@@ -86,6 +86,7 @@ def build(session: Session, now: datetime, fields: Fields) -> Task:
         synced_version=0,
     )
     task = cast("Task", values)
+    from_end.check(task)
     actors.require_visible(session, task)
     return task
 

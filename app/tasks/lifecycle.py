@@ -17,7 +17,7 @@ from sqlalchemy.orm.attributes import flag_modified
 
 from app import db, errors, models, shards
 from app.access import actors, api_keys, audit_log
-from app.dispatch import firing, outbox, positions, wakeup
+from app.dispatch import firing, from_end, outbox, positions, wakeup
 from app.enums import IN_USE, Action, Reason, TaskState
 from app.messages import SYSTEM_PREFIX, resource_of
 from app.models import SourceEntry, Task
@@ -139,11 +139,13 @@ def change(
             for column, value in changed.items():
                 setattr(task, column, value)
                 flag_modified(task, column)  # SQLAlchemy considers {"n": 1} and {"n": true} equal
+            from_end.check(task)
             actors.require_visible(session, task)
             calendars.attach(session, task, is_unchanged=keeps_schedule)
             retiming.enter_schedule(task, now, left)
             if must_retime:
                 columns.set_next_slot(task, now, since)
+                from_end.retime(session, now, task)
             retiming.follow_jitter(task, now, previous_jitter if keeps_schedule else task.jitter)
             mark_changed(session, task, now)
     except IntegrityError as exc:

@@ -13,7 +13,7 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from app import db, errors, schedules, shards
-from app.dispatch import planning
+from app.dispatch import from_end, planning
 from app.enums import IN_USE, RunState, Trigger
 from app.json_values import format_time
 from app.models import Calendar, Run, Task
@@ -85,7 +85,7 @@ def preview(
         calendar=working_days.decode(calendar.working_days) if calendar else None,
         limit=planning.MAX_TIME,
     )
-    next_slots = list(islice(slots(timetable, now), count))
+    next_slots = list(islice(slots(timetable, now), 1 if from_end.is_used(schedule) else count))
     warnings = schedules.warnings(timetable, now=now)
     if next_slots[0] <= now:  # other warnings are about future slots, and there are none
         warnings = [] if isinstance(timetable.schedule, schedules.Now) else [PASSED_WARNING]
@@ -113,6 +113,8 @@ def future_slots(task: Task, now: datetime, limit: int) -> list[datetime]:
     count = limit if task.max_runs is None else min(limit, task.max_runs - task.run_count)
     if first is None or count <= 0:
         return []
+    if from_end.is_used(task.schedule):  # later slots depend on the durations of its runs
+        return [max(first, task.resumes_at or first)]
     timetable = planning.timetable(present, now)
     if task.resumes_at is not None and task.resumes_at > first:
         return list(islice(timetable.upcoming(task.resumes_at - planning.MICROSECOND), count))
@@ -137,10 +139,12 @@ def slots_without_runs(session: Session, now: datetime, task: Task, since: datet
     """Return the slots of a task between `since` and `until` that have no run, or only a skipped one.
 
     Raise Invalid if there are too many, or if runs of that age may have been deleted: without their records, slots
-    would run a second time. Raise Conflict if the task has no schedule.
+    would run a second time. Raise Conflict if the task has no fixed slots.
     """
     if manual.is_manual(task.schedule):
         raise errors.Conflict(manual.BACKFILL_ERROR)
+    if from_end.is_used(task.schedule):
+        raise errors.Conflict(from_end.BACKFILL_ERROR)
     timetable = _past_timetable(task, now)
     if task.predecessor_id:
         past_slots = _slots_of_predecessor(session, task, since, until)

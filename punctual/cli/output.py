@@ -83,7 +83,7 @@ def schedule(value: Json) -> str:
         case {"type": "cron", "expression": str(expression)}:
             return f"{'; '.join([expression, *value.get('also', ())])} {value.get('timezone', 'UTC')}{_calendar(value)}"
         case {"type": "interval", "every": every}:
-            return f"every {every} s"
+            return f"every {every} s{' from the end' if value.get('from_end') else ''}"
         case {"type": "after", "task": task, "on": on}:
             return f"after {task} {on}"
         case {"type": "once", "at": at}:

@@ -43,7 +43,7 @@ def describe(schedule: definitions.Schedule, *, names_utc: bool = False) -> str:
         case definitions.After():
             return f"After {schedule.task} has {schedule.on}"
         case definitions.Interval():
-            return _describe_interval(schedule.every)
+            return _describe_interval(schedule.every) + (", from the end of each run" if schedule.from_end else "")
         case definitions.Cron():
             first, *others = map(_describe_cron, schedule.expressions)
             text = first + "".join(f"; also {other[0].lower()}{other[1:]}" for other in others)

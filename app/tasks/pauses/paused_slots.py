@@ -10,7 +10,7 @@ from sqlalchemy import text, update
 from sqlalchemy.orm import Session
 
 from app import db, errors
-from app.dispatch import followers, planning, positions, wakeup
+from app.dispatch import followers, from_end, planning, positions, wakeup
 from app.enums import Catchup, Reason, Trigger
 from app.models import Run, Task
 from app.runs import expiry, kept_slots, transitions
@@ -42,7 +42,9 @@ def settle(session: Session, now: datetime, locked: Sequence[Task], *, catches_u
         retiming.retime_locked(session, now, task)
         if task.next_run_at is None or task.next_run_at > now:
             continue
-        if one_time.has_one_slot(task, now):
+        if from_end.is_used(task.schedule):  # it has missed no slot, and continues once its interval is over
+            from_end.retime(session, now, task)
+        elif one_time.has_one_slot(task, now):
             _run_missed_slot(session, now, task, task.next_run_at)
         elif not catches_up:
             key = planning.timing(task)

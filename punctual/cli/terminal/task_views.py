@@ -26,7 +26,7 @@ SUMMARIZED = (
 def schedule(fields: Mapping[str, Any]) -> str:
     match fields:
         case {"type": "interval", "every": int() | float() as every}:
-            return f"every {times.duration(every)}"
+            return f"every {times.duration(every)}{' from the end' if fields.get('from_end') else ''}"
         case {"type": "once", "at": str(at)}:
             return f"once, {times.brief(at)}"
         case {"type": "now"}:

@@ -26,6 +26,7 @@ PARTS = {
     "working_day": RULES,
     "starts": ("rrule",),
     "anchor": ("every",),
+    "from_end": ("every",),
     "on": ("after",),
 }
 """The options for one field of a schedule, and the kinds that have it. Each kind but `every` is also a `type`."""
@@ -54,6 +55,11 @@ def add_all(function: Function) -> Function:
                 metavar="TIME",
                 help="First scheduled time of --every, from which the intervals count. It may be in the past. "
                 "Default: now.",
+            ),
+            click.option(
+                "--from-end/--no-from-end",
+                default=None,
+                help="Wait for the interval of --every after the end of each run. Default: a fixed rate.",
             ),
             click.option(
                 "--at",
@@ -193,7 +199,7 @@ def replaced_expressions(options: Json, present: Json) -> list[str]:
 
 def parts(options: Json) -> Json:
     """Return the fields of a schedule that have their own options."""
-    given = {name: options[name] for name in PARTS if options.get(name)}
+    given = {name: options[name] for name in PARTS if options.get(name) or options.get(name) is False}
     has_local_time = any(isinstance(value, times.FromLocal) for value in options.values())
     has_delay = bool(options.get("at")) and param_types.is_duration(options["at"])
     if (has_local_time or has_delay) and _kind(options) not in RULES:
