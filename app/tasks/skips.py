@@ -49,19 +49,13 @@ def running_slots(session: Session, task: Task, now: datetime, limit: int) -> li
     return [each.slot for each in slots if not each.skipped_by][:limit]
 
 
-def has_fixed_slots(session: Session, task: Task) -> bool:
-    """Return whether a skip would hit its slot. A follower has the slots of the first task of its chain."""
-    first = [task, *chains.predecessors(session, task)][-1]
-    return not from_end.is_used(first.schedule)
-
-
 def skip(session: Session, now: datetime, task_id: UUID, slot: datetime | None, *, version: int | None = None) -> Task:
     """Skip a coming slot, by default the next one. Repeating this changes nothing.
 
     Raise NotFound, PreconditionFailed, Forbidden, Invalid, or Conflict if no slot is coming.
     """
     task = lifecycle.lock(session, task_id, version)
-    if not has_fixed_slots(session, task):
+    if any(from_end.is_used(each.schedule) for each in (task, *chains.predecessors(session, task))):
         raise errors.Conflict(from_end.SKIP_ERROR)
     _follow_edits(session, now, task)
     slot = _choose(session, now, task, slot)

@@ -13,6 +13,7 @@ import flask_bootstrap
 from markupsafe import Markup
 
 from app import clock, json_values, links, redaction, schemas
+from app.dispatch import from_end
 from app.enums import Health, Reason, RunState, TaskState
 from app.messages import SYSTEM_PREFIX
 from app.monitoring import causes, nodes
@@ -243,6 +244,7 @@ FILTERS = {
 TESTS = {
     "system": lambda task: task.target.startswith(SYSTEM_PREFIX),
     "manual": lambda task: manual.is_manual(task.schedule),
+    "from_end": lambda task: from_end.is_used(task.schedule),
 }
 
 GLOBALS = {"badge": badge, "icon": icon, "strip": strip, "time": time}

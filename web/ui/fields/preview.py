@@ -10,7 +10,8 @@ from typing import Any
 import marshmallow as ma
 from sqlalchemy.orm import Session
 
-from app import errors, json_values, schemas
+from app import errors, json_values
+from app.dispatch import from_end
 from app.enums import TaskState
 from app.messages import DEFAULT_QUEUE
 from app.models import Task
@@ -57,6 +58,8 @@ def schedule(session: Session, form: forms.TaskForm, now: datetime) -> ScheduleP
         return SchedulePreview(words="", slots=[], warnings=[], added=[], removed=[], problems=problems)
     if chains.is_follower(timing["schedule"]):
         return _follower(timing["schedule"], plan.description, now)
+    if form.task and from_end.is_used(timing["schedule"]):  # its next slot depends on its last run
+        return SchedulePreview(words=plan.description, slots=[], warnings=[], added=[], removed=[], problems=[])
     added, removed = _difference(session, form.task, plan.slots, now)
     slots = [
         (slot, filters.exact(slot, zone).removesuffix(f" {zone}").removesuffix(":00")) for slot in plan.slots[:SLOTS]

@@ -59,7 +59,7 @@ def from_call(
     return form
 
 
-def _schedule_values(schedule: Mapping[str, Any], zone: str) -> dict[str, str]:
+def _schedule_values(schedule: Mapping[str, Any], zone: str) -> dict[str, Any]:
     unit, every = _split_interval(schedule.get("every"))
     return {
         "kind": schedule["type"],
@@ -68,6 +68,7 @@ def _schedule_values(schedule: Mapping[str, Any], zone: str) -> dict[str, str]:
         "every": every,
         "unit": unit,
         "anchor": _local(schedule.get("anchor"), zone),
+        "from_end": schedule.get("from_end", False),
         "at": _local(schedule.get("at"), zone),
         "predecessor": schedule.get("task", ""),
         "outcome": schedule.get("on", "succeeded"),

@@ -121,6 +121,7 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
     every = StringField("Every", default="15")
     unit = SelectField("Unit", choices=_choices(UNITS), default="60")
     anchor = StringField("First run at")
+    from_end = BooleanField("Count from the end of each run")
     at = StringField("Date and time")
     rule = StringField("Rule", default="FREQ=MONTHLY;BYDAY=-1FR")
     starts = StringField("First run at")
@@ -314,7 +315,7 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
                 anchor = form_values.parse_local_time(self.text("anchor"), zone, "anchor")
                 anchor = periods.anchor(anchor, self.bounds()["starts_at"], self.task)
                 seconds = round(every * self._unit_seconds(), 3) if isinstance(every, int | float) else every
-                return {"type": "interval", "every": seconds, "anchor": anchor}
+                return {"type": "interval", "every": seconds, "anchor": anchor, "from_end": bool(self.from_end.data)}
             case "once":
                 return {"type": "once", "at": form_values.parse_local_time(self.text("at"), zone, "at")}
             case "rrule":

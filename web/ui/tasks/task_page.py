@@ -11,6 +11,7 @@ from markupsafe import Markup
 
 from app import db, errors, queries, redaction, schemas
 from app.bulk_runs.retries import Selection
+from app.dispatch import from_end
 from app.enums import IncidentKind, Role, RunState, TaskState
 from app.models import Run
 from app.monitoring.statistics import durations
@@ -67,7 +68,8 @@ def show_task(task_id: UUID) -> flask.Response:
         lines = wording.settings(task, contacts.defaults(session))
         slow = durations.slow_tasks(session, now, task_id)
         coming = skips.coming(session, task, now)
-        predecessor = next(iter(chains.predecessors(session, task)), None)
+        earlier = chains.predecessors(session, task)
+        predecessor = next(iter(earlier), None)
         followers = chains.followers(session, task_id, FOLLOWERS + 1)
         chain = [each.id for each in (predecessor, *followers) if each]
         chain_health = queries.health(session, chain)
@@ -95,6 +97,8 @@ def show_task(task_id: UUID) -> flask.Response:
         notified=notified,
         coming=[(each, filters.exact(each.slot, zone)) for each in coming],
         next_run=next((each.slot for each in coming if not each.skipped_by), None),
+        can_skip=not any(from_end.is_used(each.schedule) for each in (task, *earlier)),
+        unsaved=_unsaved_repair(task, runs),
         predecessor=predecessor,
         followers=followers,
         chain_health=chain_health,
