@@ -16,7 +16,7 @@ from app import clock, json_values, links, redaction, schemas
 from app.dispatch import from_end
 from app.enums import Health, Reason, RunState, TaskState
 from app.messages import SYSTEM_PREFIX
-from app.monitoring import causes, nodes
+from app.monitoring import causes, error_pages, nodes
 from app.schedules import policies, timezones
 from app.tasks import manual
 from punctual.text import wording
@@ -194,7 +194,7 @@ def error_line(error: Mapping[str, Any]) -> str:
 
     This is the status of a failed HTTP request, or the last line of a failed program.
     """
-    message = str(error["message"])
+    message = error_pages.readable_message(error)
     text, is_answer = re.subn(r"^([A-Z]+ \S+) answered (\d+)", r"\2 from \1", message)
     return text if is_answer or error["type"] == "ProgramFailed" else f"{error['type']}: {message}"
 
@@ -237,6 +237,7 @@ FILTERS = {
     "split_links": links.split,
     "masked": redaction.mask_thoroughly,
     "body_text": body_text,
+    "readable_message": error_pages.readable_message,
     "tick_age": nodes.tick_age,
     "is_present": nodes.is_present,
 }
