@@ -170,3 +170,10 @@ def requeue_values(state: RunState) -> dict[str, Any]:
         "reason": Run.cancel_reason,
         "finished_at": case((is_cancelled, func.statement_timestamp())),
     }
+
+
+def is_cause_of(run: Run) -> ColumnElement[bool]:
+    """Return the condition for the upstream run of a run. They share a slot, unless the run repeats another one."""
+    if run.trigger == Trigger.MANUAL:
+        return Run.id == run.caused_by
+    return (Run.id == run.caused_by) & (Run.scheduled_for == run.scheduled_for)

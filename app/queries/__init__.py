@@ -26,6 +26,7 @@ from app.queries.matching.task_terms import candidates as candidates
 from app.queries.output import Output as Output
 from app.queries.output import Progress as Progress
 from app.queries.output import arguments as arguments
+from app.queries.output import cause as cause
 from app.queries.output import output as output
 from app.queries.output import own_arguments as own_arguments
 from app.queries.pagination import Page as Page

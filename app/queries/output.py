@@ -13,6 +13,7 @@ from sqlalchemy.orm import Session
 from app import db, models, redaction, shards
 from app.access import actors, audit_log
 from app.arguments import placeholders
+from app.db import run_conditions
 from app.messages import SYSTEM_PREFIX
 from app.models import Attempt, Duration, Run, Task
 from app.runs.output import split_by_mark
@@ -184,19 +185,19 @@ def _call(session: Session, run: Run) -> str:
         scheduled_for=slot,
         planned_for=(run.planned_for or slot).astimezone(slot.tzinfo),
         attempt=run.attempt,
-        caused_by=_cause(session, run),
+        caused_by=cause(session, run),
     )
     url = placeholders.fill_masked(url, current_run)
     return f"{kwargs.get('method', 'GET')} {redaction.without_secrets(url)}: "
 
 
-def _cause(session: Session, run: Run) -> Cause | None:
+def cause(session: Session, run: Run) -> Cause | None:
     """Return the outcome of the predecessor's run, if the actor may read that run."""
     if not run.handover:
         return None
     actor = actors.current(session)
     if actor and actor.is_restricted:
-        visible = select(Run.id).where(Run.id == run.caused_by, Run.scheduled_for == run.scheduled_for)
+        visible = select(Run.id).where(run_conditions.is_cause_of(run))
         with shards.everywhere(session):
             if session.scalar(visible) is None:
                 return None

@@ -69,7 +69,7 @@ class NewRun(NamedTuple):
     args: list[Any] | None = None
     kwargs: dict[str, Any] | None = None
     planned_for: datetime | None = None
-    """The original time, if a calendar has moved the slot."""
+    """The original time, if a calendar has moved the slot, or if the run repeats another one."""
 
     @property
     def expires_at(self) -> datetime | None:
@@ -159,6 +159,7 @@ def record_manual(
     kwargs: dict[str, Any] | None,
     *,
     started_by: str | None = None,
+    planned_for: datetime | None = None,
 ) -> NewRun:
     """Record a run that is due now, independent of the schedule.
 
@@ -167,6 +168,7 @@ def record_manual(
     first = now.replace(microsecond=now.microsecond // 1000 * 1000 + 1)
     for slot in (first + timedelta(milliseconds=n) for n in itertools.count()):
         new = NewRun(id=uuid4(), task=task, slot=slot, trigger=Trigger.MANUAL, args=args, kwargs=kwargs)
+        new = new._replace(planned_for=planned_for)
         if record(session, now, [new], started_by=started_by):  # otherwise another run of the task has this slot
             break
     return new

@@ -47,7 +47,7 @@ class RunSchema(RowSchema):
     planned_for = Time(
         metadata={
             "description": "Its scheduled time before jitter or a calendar moved it. A downstream run inherits this "
-            "time from its upstream run."
+            "time from its upstream run, and a retry with other arguments from the run that it repeats."
         }
     )
     caused_by = fields.UUID(

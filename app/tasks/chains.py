@@ -18,6 +18,7 @@ from sqlalchemy.orm import Session, aliased
 
 from app import db, errors, models, queries, shards
 from app.access import actors
+from app.db import run_conditions
 from app.enums import IN_USE, RunState, TaskState
 from app.messages import SYSTEM_PREFIX
 from app.models import DueFollower, Run, Task
@@ -215,7 +216,7 @@ def find_stranded(session: Session, tasks: Sequence[Task]) -> set[UUID]:
 def neighbours(session: Session, run: Run) -> tuple[Run | None, Sequence[Run]]:
     """Return the run that caused a run, and the runs that it caused for its present followers."""
     of_slot = select(Run).where(Run.scheduled_for == run.scheduled_for)
-    cause = session.scalar(of_slot.where(Run.id == run.caused_by)) if run.caused_by else None
+    cause = session.scalar(select(Run).where(run_conditions.is_cause_of(run))) if run.caused_by else None
     task_ids = [task.id for task in followers(session, run.task_id, MAX_LINKED)]
     caused = of_slot.where(Run.task_id.in_(task_ids), Run.caused_by == run.id).order_by(Run.task_name)
     return cause, session.scalars(caused).all() if task_ids else []

@@ -8,7 +8,7 @@ from uuid import UUID
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from app import errors
+from app import errors, queries
 from app.access import actors, audit_log
 from app.dispatch import followers, wakeup
 from app.enums import Action, Role, Trigger
@@ -31,6 +31,7 @@ def run(
 
     Raise Forbidden if an actor below the role `editor` gives arguments, because they decide what a worker executes.
     Raise Invalid if the arguments do not fit the target. Their masks stand for the secrets of `shown`, if given.
+    If `shown` is a run, the new run repeats it, and so gets its original time and its upstream result.
     """
     arguments_: dict[str, Any] = {
         name: value for name, value in (("args", args), ("kwargs", kwargs)) if value is not None
@@ -47,10 +48,25 @@ def run(
         arguments.require_complete(session, task, "Give args or kwargs for this run, which requires the role editor.")
     # if one of the two is given, the run keeps both, because the target of the task may change before it is sent again
     own = {"args": task.args, "kwargs": task.kwargs} | arguments_ if arguments_ else {"args": None, "kwargs": None}
-    new_run = transitions.record_manual(session, now, task, **own, started_by=actor.name if actor else None)
+    repeated = shown if isinstance(shown, Run) else None
+    planned_for = (repeated.planned_for or repeated.scheduled_for) if repeated else None
+    started_by = actor.name if actor else None
+    new_run = transitions.record_manual(session, now, task, **own, started_by=started_by, planned_for=planned_for)
     audit_log.record(session, now, Action.RUN, [task], [(None, {"run": str(new_run.id), **arguments_})])
     wakeup.send(session, task.bucket, new_run.id)
-    return session.scalars(select(Run).where(Run.id == new_run.id, Run.scheduled_for == new_run.slot)).one()
+    started = session.scalars(select(Run).where(Run.id == new_run.id, Run.scheduled_for == new_run.slot)).one()
+    if repeated:
+        _inherit_cause(session, started, repeated)
+    return started
+
+
+def _inherit_cause(session: Session, new: Run, repeated: Run) -> None:
+    """Copy the upstream result, if the actor may read it. The new arguments could send it anywhere."""
+    # read again under the task's lock, because a change of the schedule may just have removed the result
+    session.refresh(repeated, ["handover"])
+    if queries.cause(session, repeated):
+        new.caused_by, new.handover = repeated.caused_by, repeated.handover
+        session.flush()
 
 
 def backfill(

@@ -146,6 +146,7 @@ EDITOR = dict.fromkeys(
         "ui.deleted_tasks",
         "ui.edit_calendar",
         "ui.edit_task",
+        "ui.save_arguments",
         "ui.new_calendar",
         "ui.new_task",
         "ui.restore_task",

@@ -144,7 +144,8 @@ def cancel(query: Fields, run_id: UUID) -> tuple[models.Run, dict[str, str]]:
 def retry(query: Fields, fields: Fields, run_id: UUID) -> tuple[models.Run, dict[str, str]]:
     """Retry a failed run with another attempt under the same ID, or execute a skipped run.
 
-    With `args` or `kwargs`, start a new run instead, because the arguments of a run never change.
+    With `args` or `kwargs`, start a new run instead, because the arguments of a run never change. The new run
+    inherits `planned_for` and the upstream result. The task keeps its arguments.
     """
     with auth.transaction() as session:
         run = retries.retry_one(session, db.now(session), run_id, **fields, tag=query["tag"])

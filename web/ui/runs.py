@@ -11,23 +11,25 @@ from uuid import UUID
 
 import flask
 
-from app import clock, db, errors, queries, schemas
+from app import clock, db, errors, models, queries, schemas
 from app.bulk_runs import cancellations, retries
 from app.enums import OPEN, Role, RunState
 from app.json_values import format_time
 from app.monitoring import nodes
 from app.monitoring.statistics import durations
-from app.runs import transitions
+from app.runs import other_arguments, transitions
 from app.schemas.fields import Choice, Text
-from app.tasks import chains
+from app.tasks import chains, lifecycle
+from app.tasks.checks import near_misses
 from web.access import auth
 from web.incoming import lists
 from web.schemas import common as web_schemas
 from web.shards import bulk as shard_bulk
 from web.ui import charts, form_values, once, rendering, timelines
 from web.ui.fields import run_dialog
-from web.ui.filters import count, error_kind
+from web.ui.filters import count, error_kind, exact
 from web.ui.rendering import blp, page, redirect, redirect_back
+from web.ui.tasks import task_actions
 
 LIMIT = 50
 
@@ -152,6 +154,9 @@ def show_run(run_id: UUID) -> flask.Response:
         "usual": usual,
         "call": SimpleNamespace(target=run.target, args=args, kwargs=kwargs),
         "form": form,
+        "planned_for": exact(run.planned_for or run.scheduled_for, models.timezone_of(task)),
+        "uses_scheduled_for": "scheduled_for" in str(arguments).lower(),
+        "has_other_arguments": other_arguments.differ(run, task),
         "is_open": run.state in OPEN,
         "has_worker": has_worker,
         "tab": flask.request.args.get("tab"),
@@ -182,6 +187,21 @@ def retry_run(run_id: UUID) -> flask.Response:
         if started == run_id
         else redirect("Run started.", _address(started))
     )
+
+
+@blp.post("/runs/<uuid:run_id>/save-arguments")
+def save_arguments(run_id: UUID) -> flask.Response:
+    """Give a task the arguments of one of its runs, unless the task has changed since the page was shown."""
+    version = flask.request.args.get("version", type=int)
+    with auth.transaction() as session:
+        run = queries.run(session, run_id).run
+        task = lifecycle.lock(session, run.task_id, version)
+        if not other_arguments.differ(run, task):
+            raise errors.Conflict("This run has no other arguments than its task. Nothing was changed.")
+        lifecycle.change(session, db.now(session), task.id, queries.own_arguments(run))
+        [saved] = near_misses.of_tasks(session, [task])
+    task_actions.flash_warnings(saved.warnings)
+    return redirect(f"{task.name} saved.", flask.url_for("ui.show_task", task_id=task.id))
 
 
 @blp.post("/runs/cancel")

@@ -13,9 +13,10 @@ from app import db, errors, queries, redaction, schemas
 from app.bulk_runs.retries import Selection
 from app.dispatch import from_end
 from app.enums import IncidentKind, Role, RunState, TaskState
-from app.models import Run
+from app.models import Run, Task
 from app.monitoring.statistics import durations
 from app.notifications import contacts, deliveries
+from app.runs import other_arguments
 from app.sources import health as source_health
 from app.tasks import chains, extra_runs, lifecycle, upcoming
 from app.tasks.checks import near_misses
@@ -182,6 +183,19 @@ def backfill_task(task_id: UUID) -> flask.Response:
             return page("backfill", task=task, slots=slots, since=form["since"], until=form["until"], zone=zone)
         extra_runs.backfill(session, db.now(session), task_id, slots)
     return redirect_back(f"{filters.count(len(slots), 'run')} will start within seconds.", _address(task_id))
+
+
+def _unsaved_repair(task: Task, runs: Sequence[Run]) -> Run | None:
+    """Return the run that has succeeded with other arguments, if the last run with those of the task failed."""
+    repair = None
+    for run in runs:
+        if run.state not in {RunState.SUCCEEDED, RunState.FAILED}:
+            continue
+        if not other_arguments.differ(run, task):
+            return repair if run.state == RunState.FAILED else None
+        if repair is None and run.state == RunState.SUCCEEDED and run.fired_at > task.updated_at:
+            repair = run
+    return None
 
 
 def _repeats(runs: Sequence[Run]) -> dict[UUID, list[Run]]:
