@@ -5,7 +5,8 @@ from dataclasses import dataclass, field, replace
 from uuid import UUID
 
 from app import messages, queries
-from app.enums import IncidentKind, ObstacleKind, TaskState
+from app.enums import Health, ObstacleKind, TaskState
+from app.tasks.system import problems
 from app.tasks.system.problems import Kind, Part, Problem
 from web.ui import incidents
 
@@ -29,6 +30,10 @@ def arrange(
     for problem in found:
         if problem.is_outage:
             rows.outages.append(problem)
+            continue
+        if problem.kind == Kind.AUTO_PAUSED:
+            if unlisted := _unlisted_names(problem, rows.failures):
+                rows.others.append(problems.auto_paused(unlisted))
             continue
         shown = _shown_tasks(problem, rows.failures, health)
         cause = problem.tasks
@@ -55,6 +60,13 @@ def _repeats(row: incidents.Problem, problem: Problem) -> bool:
     return problem.is_outage and row.is_delay and f"{row.group.cause}." == problem.message
 
 
+def _unlisted_names(auto_paused: Problem, failures: Sequence[incidents.Problem]) -> list[str]:
+    """Return the tasks that Punctual has paused, and that no row shows as paused."""
+    rows = [row for row in failures if row.status == Health.PAUSED]
+    listed = {incident.task_name for row in rows for incident in row.group.incidents}
+    return [name for name in auto_paused.paused_names if name not in listed]
+
+
 def _shown_tasks(
     problem: Problem, failures: Sequence[incidents.Problem], health: Mapping[UUID, queries.TaskHealth]
 ) -> dict[UUID, int]:
@@ -63,11 +75,7 @@ def _shown_tasks(
     for index, row in enumerate(failures):
         for incident in row.group.incidents if row.group.is_open else ():
             its = health.get(incident.task_id)
-            if problem.kind == Kind.AUTO_PAUSED:
-                has_it = row.group.kind == IncidentKind.PAUSED and f" {incident.task_name}" in problem.message
-            else:
-                obstacles = its.obstacles if its and its.state == TaskState.ACTIVE else []
-                has_it = any(each.message == problem.message for each in obstacles)
-            if has_it:
+            obstacles = its.obstacles if its and its.state == TaskState.ACTIVE else []
+            if any(each.message == problem.message for each in obstacles):
                 shown.setdefault(incident.task_id, index)
     return shown

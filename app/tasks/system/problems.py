@@ -55,6 +55,8 @@ class Problem(Obstacle):
     """The state of that part, in a few words."""
     is_warning: bool = False
     """Whether runs still succeed, at worst late."""
+    paused_names: tuple[str, ...] = ()
+    """The tasks of the kind `auto_paused`."""
     is_outage: bool = False
     """Whether it stops all tasks of its queue and its shard."""
     queue: str | None = None
@@ -241,6 +243,7 @@ def auto_paused(names: list[str]) -> Problem:
         remedy="Correct the cause that the System page and `punctual system` list for each.",
         part=Part.TASKS,
         label="Auto-paused",
+        paused_names=tuple(names),
         is_warning=True,
     )
 

@@ -38,6 +38,18 @@ def test_an_incident_appears_on_the_overview_and_on_the_page_of_its_task(browser
     assert "<h2>Incidents</h2>" not in browser.get(f"/tasks/{other['id']}").text
 
 
+@pytest.mark.parametrize("kind", [IncidentKind.FAILED, IncidentKind.PAUSED])
+def test_a_task_that_punctual_has_paused_is_listed_once(browser, register, kind):
+    listed, unlisted = register(name="with-incident"), register(name="without-incident")
+    add_node("beat", role="active", buckets=[0])
+    with db.transaction() as session:
+        for task in (listed, unlisted):
+            session.execute(update(Task).where(Task.id == task["id"]).values(state="paused", auto_pause_reason="why"))
+        incidents.report(session, kind, [incidents.Problem(task_id=UUID(listed["id"]))])
+    text = re.sub("<[^>]*>", "|", browser.get("/").text)
+    assert (text.count("with-incident"), text.count("without-incident"), "|Auto-paused|" in text) == (1, 1, True)
+
+
 def _fail(*tasks, cause=None, runs=3):
     """Record failed runs of each task and an incident that includes them."""
     with db.transaction() as session:
