@@ -41,6 +41,14 @@ def scripts(argv: object) -> Iterator[str]:
         previous = word
 
 
+def shebang(script: str) -> list[str]:
+    """Return the interpreter in the `#!` line of a script, and its options. The list is empty without such a line."""
+    if not script.startswith("#!"):
+        return []
+    words = script[2:].partition("\n")[0].partition("#")[0].split()
+    return [word for word in words if word not in {"-", "--"}]  # these would turn a later `-c` into a file name
+
+
 def check_name(argv: object, name: str) -> None:
     """Raise ValueError if a shell would interpret characters of the name."""
     if not PLAIN_NAME.fullmatch(name) and contains_name(argv):

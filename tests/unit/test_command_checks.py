@@ -45,3 +45,21 @@ def test_a_file_is_missed_only_for_a_worker_of_the_same_server(tmp_path, monkeyp
     assert files.find_problem(arguments, worker) == problem
     assert files.find_problem(arguments, worker | {"server": "elsewhere"}) is None
     assert files.find_problem(arguments, {}) is None
+
+
+@pytest.mark.parametrize(
+    ("shell", "script", "warning"),
+    [
+        ("sh", "#!/bin/bash\ndf", "has no effect"),
+        ("bash -o pipefail", "#!/bin/bash -e\ndf", "has no effect"),
+        ("bash", "#!/bin/sh\ndf", None),
+        ("/usr/bin/env bash -eu", "#!/usr/bin/env bash -eu # strict\ndf", None),
+        ("bash -o pipefail", "ps ax | grep -iq cron", "grep stops reading"),
+        ("bash -o pipefail", "grep -q cron list || echo '| grep -q'", None),
+        ("bash", "ps ax | grep -q cron", None),
+        ("bash", "ps ax | sort | grep -q cron", "Only the last command"),
+    ],
+)
+def test_a_script_is_warned_of_if_its_shell_changes_its_meaning(shell, script, warning):
+    found = pipelines.warnings([*shell.split(), "-c", script])
+    assert [warning in each for each in found] == ([True] if warning else [])

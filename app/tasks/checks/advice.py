@@ -44,8 +44,7 @@ def warnings(target: str, args: Sequence[Any], kwargs: Mapping[str, Any], schedu
         found += _unfilled_warnings(target, [list(args), dict(kwargs)])
     if redaction.contains_inner_mask([list(args), dict(kwargs)]):
         found.append(f"An argument has {redaction.MASK} in the place of a secret. Replace it with the actual value.")
-    if pipelines.hide_failures(arguments.get("argv")):
-        found.append(pipelines.WARNING)
+    found += pipelines.warnings(arguments.get("argv"))
     if shell_scripts.contains_name(arguments.get("argv")):
         found.append(f"The shell reads the name of the task as a part of its script. {shell_scripts.ADVICE}")
     return list(islice(dict.fromkeys(found), MAX_WARNINGS))

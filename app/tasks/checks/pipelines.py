@@ -1,12 +1,18 @@
-"""Finds shell pipelines whose exit code hides the failure of a command."""
+"""Finds shell scripts that succeed although they went wrong: by their pipelines, or by an ignored `#!` line."""
 
 import re
+from pathlib import PurePosixPath
 
 from app.arguments import shell_scripts
 
 WARNING = (
     "Only the last command of a pipeline decides whether the run succeeds, so an earlier failure goes unnoticed."
     " Run the script with bash -o pipefail -c."
+)
+
+QUIET_GREP_WARNING = (
+    "With pipefail, `| grep -q` can count a match as a failure, because grep stops reading, and the command before it"
+    " then fails. Write `| grep PATTERN >/dev/null` instead."
 )
 
 _TEXT = re.compile(r"""\\.|'[^']*'|"(?:\\.|[^"\\])*+"|(?<!\S)#[^\n]*""", re.DOTALL)
@@ -18,17 +24,44 @@ _ALTERNATIVES = re.compile(r"(?:\bin\s|;;)\s*+\(?[^();\n]{1,200}\)|\(\([^()]*\)\
 """Patterns of `case`, arithmetic and conditions, in which a bar is no pipe."""
 
 _PIPE = re.compile(r"(?<![|>])\|(?!\|)")
+_QUIET_GREP = re.compile(r"(?<![|>])\|\s*[ef]?grep\s[^|;&\n]{0,200}?(?<!\S)(-[a-zA-Z]*q|--quiet|--silent)")
+
+
+def warnings(argv: object) -> list[str]:
+    """Return the warnings about the scripts of a command."""
+    found = []
+    for script in shell_scripts.scripts(argv):
+        if _ignores_shebang(argv, script):
+            line = script.partition("\n")[0][:100]
+            found.append(
+                f"The line {line} has no effect, because the command chooses the shell and its options."
+                " Change the shell, or save the script as a file and run that."
+            )
+        if "pipefail" in str(argv) and _QUIET_GREP.search(_code(script)):
+            found.append(QUIET_GREP_WARNING)
+    if hide_failures(argv):
+        found.append(WARNING)
+    return found
 
 
 def hide_failures(argv: object) -> bool:
     """Return whether a command passes a pipeline to a shell that ignores its earlier exit codes."""
     if re.search("pipe_?fail|pipestatus", str(argv), re.IGNORECASE):
         return False
-    for script in shell_scripts.scripts(argv):
-        code = _ALTERNATIVES.sub("", _TEXT.sub(_keep_commands, script))
-        if _PIPE.search(code):
-            return True
-    return False
+    # a test with `grep -q` is better off without pipefail
+    return any(_PIPE.search(_QUIET_GREP.sub("", _code(script))) for script in shell_scripts.scripts(argv))
+
+
+def _ignores_shebang(argv: object, script: str) -> bool:
+    """Return whether a `#!` line names an interpreter or an option that the command lacks. Any shell will do for sh."""
+    assert isinstance(argv, list)
+    given = {PurePosixPath(str(word)).name for word in argv}
+    wanted = {PurePosixPath(word).name for word in shell_scripts.shebang(script)}
+    return bool(wanted - given - {"env", "-S", "sh"})
+
+
+def _code(script: str) -> str:
+    return _ALTERNATIVES.sub("", _TEXT.sub(_keep_commands, script))
 
 
 def _keep_commands(text: re.Match[str]) -> str:

@@ -16,7 +16,8 @@ from workers.targets import http, shell
 
 WAYS = ("form", "cli", "rest", "file")
 YEARLY = {"type": "cron", "expression": "30 23 1 7 *", "timezone": "UTC"}
-BASH = ["bash", "-o", "pipefail", "-c"]
+BASH = ["bash", "-e", "-o", "pipefail", "-c"]
+PIPEFAIL = ["bash", "-o", "pipefail", "-c"]
 OMITTED = {"Idempotency-Key": None, "user-agent": None, "Origin": "null"}
 
 
@@ -105,6 +106,10 @@ ROWS = {
     "words without a shell": command(["printf", "%s,", "a b", "$HOME"], "succeeded: a b,$HOME,"),
     "pipeline": command([*BASH, "echo dump | tr a-z A-Z"], "succeeded: DUMP"),
     "broken pipeline": command([*BASH, "false | cat"], "failed: bash ended with code 1"),
+    "first error": command([*BASH, "cd /missing; echo done"], "failed: bash: line 1: cd"),
+    "quiet grep": command([*BASH, "yes | grep -q y || echo missing"], "succeeded: missing", "grep stops reading"),
+    "remedy for a quiet grep": command([*BASH, "seq 200000 | grep 5 >/dev/null && echo found"], "succeeded: found"),
+    "other interpreter": command([*BASH, "#!/usr/bin/perl\necho bash"], "succeeded: bash", "has no effect"),
     "SIGPIPE": command([*BASH, "yes | head -1"], "code 141). SIGPIPE ends a program"),
     "remedy for SIGPIPE": command([*BASH, "seq 100000 | { head -1; cat >/dev/null; }"], "succeeded: 1"),
     "misspelt placeholder": command(["echo", "{{ task }}"], "succeeded: {{ task }}", "{{ task }}"),
@@ -190,7 +195,7 @@ def test_each_entrance_gives_the_same_call_and_the_same_warnings(system, enter, 
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("start", [["sh", "-c"], ["/bin/sh", "-c"], BASH])
+@pytest.mark.parametrize("start", [["sh", "-c"], ["/bin/sh", "-c"], ["bash", "-c"], PIPEFAIL, BASH])
 def test_a_stored_command_keeps_its_shell_in_an_edit_a_copy_and_a_run(system, submit, start):
     argv = [*start, "date\nfalse | cat"]
     task = system.create(target="shell.run", kwargs={"argv": argv}, schedule=YEARLY)
@@ -200,10 +205,17 @@ def test_a_stored_command_keeps_its_shell_in_an_edit_a_copy_and_a_run(system, su
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("typed", [{"command": "df | cat"}, {"command": "df", "use_bash": "y"}])
-def test_a_new_text_or_a_tick_switches_a_stored_command_to_bash(system, submit, typed):
-    task = system.create(target="shell.run", kwargs={"argv": ["sh", "-c", "df"]}, schedule=YEARLY)
-    assert system.get(submit(f"/tasks/{task['id']}/edit", **typed))["kwargs"] == {"argv": [*BASH, typed["command"]]}
+@pytest.mark.parametrize(
+    ("stored", "typed", "shell"),
+    [(["sh", "-c"], {}, ["sh", "-c"]), (["sh", "-c"], {"use_bash": "y"}, PIPEFAIL), (PIPEFAIL, {}, PIPEFAIL)],
+)
+def test_a_form_that_was_opened_before_an_upgrade_keeps_its_shell(system, browser, stored, typed, shell):
+    task = system.create(target="shell.run", kwargs={"argv": [*stored, "df"]}, schedule=YEARLY)
+    page = f"/tasks/{task['id']}"
+    shown = form_values_of(browser.get(f"{page}/edit").text)
+    earlier = {name: shown[name] for name in shown.keys() - {"stop_on_error", "stored_shell", "keep_shell"}}
+    browser.post(f"{page}/edit", data=earlier | typed | {"save": "yes", "cwd": "/"})
+    assert system.get(page)["kwargs"] == {"argv": [*shell, "df"], "cwd": "/"}
 
 
 @pytest.mark.thorough

@@ -1,6 +1,5 @@
 """The fields of "Call a URL" and "Run a command", and the arguments that they stand for."""
 
-import hashlib
 import json
 import re
 import shlex
@@ -11,19 +10,13 @@ from typing import Any
 from app import errors, json_values
 from app.arguments import placeholders
 from app.messages import COMMAND
-from web.ui.fields import bodies
+from web.ui.fields import bodies, scripts
 
 Texts = Mapping[str, Any]
 
 REQUEST = "http.request"
 TARGETS = {"url": REQUEST, "command": COMMAND}
 METHODS = ("GET", "POST", "PUT", "PATCH", "DELETE", "HEAD", "OPTIONS")
-
-BASH = ["bash", "-o", "pipefail", "-c"]
-"""The shell of a new script. Without `pipefail`, a pipeline succeeds if its last program does."""
-
-SH = ["sh", "-c"]
-"""The shell that a stored script keeps while its text is unchanged."""
 
 FIELDS = {
     "url": {"url": "url", "method": "method", "headers": "headers", "json": "body", "body": "body", "expect": "expect"},
@@ -102,18 +95,9 @@ def _request_texts(kwargs: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-def sh_digest(argv: object) -> str:
-    """Return the text by which a form recognizes a stored script of `sh`. It is empty for other commands."""
-    if not isinstance(argv, list) or argv[:-1] != SH:
-        return ""
-    return hashlib.sha256(json.dumps(argv).encode()).hexdigest()
-
-
 def _command(texts: Texts) -> dict[str, Any]:
-    is_stored = texts.get("sh_digest") == sh_digest([*SH, texts["command"]])
-    shell = SH if is_stored and not texts.get("use_bash") else BASH
     try:
-        argv = _argv(texts["command"], shell, in_shell=bool(texts["in_shell"]))
+        argv = _argv(texts)
     except ValueError as exc:
         raise errors.Invalid(errors={"command": [f"{exc}."]}) from exc
     return {"argv": argv, "env": _pairs(texts["env"], "=", "env", "LANG=C"), "cwd": texts["cwd"]}
@@ -125,16 +109,17 @@ def _expansion(command: str) -> re.Match[str] | None:
     return re.search(r"\$[\w({]\w*|`", active)
 
 
-def _argv(text: str, shell: list[str], *, in_shell: bool) -> list[str]:
+def _argv(texts: Texts) -> list[str]:
+    text = texts["command"]
     if not text:
         raise ValueError("Enter the command, such as df -h")
-    if in_shell:
+    if texts["in_shell"]:
         if placeholders.PLACEHOLDER.search(text):
             raise ValueError(
                 'A shell would execute the text of a placeholder. Use "$PUNCTUAL_TASK", "$PUNCTUAL_RUN" or'
                 ' "$PUNCTUAL_PLANNED_FOR", or put the placeholder into a variable'
             )
-        return [*shell, text]
+        return scripts.to_argv(texts)
     text = text.replace("\\\n", "")
     argv = shlex.split(text)
     if syntax := _SHELL_SYNTAX.search(_QUOTED.sub("_", text)) or _expansion(text):
@@ -143,12 +128,10 @@ def _argv(text: str, shell: list[str], *, in_shell: bool) -> list[str]:
 
 
 def _command_texts(kwargs: Mapping[str, Any]) -> dict[str, Any]:
-    *start, last = kwargs["argv"]
-    in_shell = start == SH or (start == BASH and not placeholders.PLACEHOLDER.search(last))
     return {
-        "command": last if in_shell else shlex.join(kwargs["argv"]),
-        "in_shell": in_shell,
-        "sh_digest": sh_digest(kwargs["argv"]),
+        "command": shlex.join(kwargs["argv"]),
+        "in_shell": False,
+        **scripts.texts_of(kwargs["argv"]),
         "env": "\n".join(f"{name}={value}" for name, value in (kwargs.get("env") or {}).items()),
         "cwd": kwargs.get("cwd") or "",
     }

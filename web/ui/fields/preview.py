@@ -15,8 +15,8 @@ from app.dispatch import from_end
 from app.enums import TaskState
 from app.messages import DEFAULT_QUEUE
 from app.models import Task
-from app.notifications import contacts
-from app.tasks import chains, columns, skips, upcoming
+from app.tasks import chains, skips, upcoming
+from app.tasks.checks import pipelines
 from punctual import CurrentRun
 from web.access import auth
 from web.ui import filters, form_values, rendering
@@ -145,6 +145,7 @@ class CallPreview:
     text: str = ""
     name: str = ""
     problems: Sequence[str] = ()
+    warnings: Sequence[str] = ()
 
 
 def call(form: forms.TaskForm, slot: datetime, planned_for: datetime | None = None) -> CallPreview:
@@ -161,7 +162,8 @@ def call(form: forms.TaskForm, slot: datetime, planned_for: datetime | None = No
         if planned_for:
             run = replace(run, planned_for=planned_for.astimezone(local_slot.tzinfo))
         json_values.check_json(vars(draft))
-        return CallPreview(text=wording.call_text(draft, run, is_masked=False), name=name)
+        warnings = pipelines.warnings(draft.kwargs.get("argv")) if form.card == "command" else []
+        return CallPreview(text=wording.call_text(draft, run, is_masked=False), name=name, warnings=warnings)
     except errors.Invalid as exc:
         return CallPreview(problems=[sentence for _, sentence in flat(exc.errors)])
     except (ValueError, TypeError, ma.ValidationError) as exc:

@@ -30,6 +30,7 @@ def read(session: Session, task_id: UUID) -> dict[str, Any]:
         return form_values.arguments(flask.request.form)
     target = queries.task(session, task_id).target
     form = TaskForm()
+    form.adopt_earlier_shell()
     form.parameters = target_parameters.of_target(session, target)
     call = form.call()
     if call.pop("target") != target:

@@ -27,7 +27,7 @@ from app.tasks import columns
 from punctual import _time_limits
 from punctual.text import durations
 from web.ui import form_values
-from web.ui.fields import argument_types, bodies, calls, periods, pickers, plain
+from web.ui.fields import argument_types, bodies, calls, periods, pickers, plain, scripts
 from web.ui.form_values import parse_number
 from web.ui.rendering import flat
 from web.ui.tasks import wording
@@ -101,8 +101,9 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
     expect = StringField("Expected status")
     command = TextAreaField("Command")
     in_shell = BooleanField("Run in a shell, for pipes, wildcards and variables")
-    use_bash = BooleanField("Switch from sh to bash with pipefail. A changed command always switches")
-    sh_digest = HiddenField()
+    stop_on_error = BooleanField("Stop at the first error", default=True)
+    keep_shell = BooleanField("Keep the shell that it was saved with")
+    stored_shell = HiddenField()
     env = TextAreaField("Variables, one per line")
     cwd = StringField("Folder")
     target = StringField("Target")
@@ -173,6 +174,13 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
         self.other_problems: list[str] = []
         self.task: Task | None = None
         """The task that is being changed, or None for a new one."""
+
+    def adopt_earlier_shell(self) -> None:
+        """Show the shell that a page of the previous release stood for. Call this once `task` is set."""
+        if not self.stored_shell.raw_data:
+            stored_argv = self.task.kwargs.get("argv") if self.task else None
+            self.stored_shell.data = scripts.shell_of_earlier_form(flask.request.form, stored_argv)
+            self.keep_shell.data = True
 
     def to_json(self) -> dict[str, Any]:
         """Return the task as JSON for the API's schema. Raise Invalid if a field cannot be parsed."""
@@ -270,9 +278,7 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
             args = form_values.parse_json(self.text("args") or "[]", "args")
             return {"target": self.text("target"), "args": args, "kwargs": self.arguments()}
         texts = {field.name: self.text(field.name) for field in self}
-        texts |= {"in_shell": self.in_shell.data, "use_bash": self.use_bash.data}
-        if self.task and not texts["sh_digest"]:  # the form was opened before an upgrade
-            texts["sh_digest"] = calls.sh_digest(self.task.kwargs.get("argv"))
+        texts |= {field.name: field.data for field in self if isinstance(field, BooleanField)}
         kwargs = calls.arguments(self.card, texts | {"body": self.exact_text("body")})
         if self.card == "url" and self.text("timeout"):
             kwargs = _time_limits.request_arguments(kwargs, self._time_limit())

@@ -21,8 +21,8 @@ from app.tasks.system.problems import Problem
 from punctual import CurrentRun, _time_limits
 from punctual.text import wording as shared_wording
 from web.ui import filters, rendering
-from web.ui.fields import plain
-from web.ui.fields.calls import BASH, REQUEST, SH
+from web.ui.fields import plain, scripts
+from web.ui.fields.calls import REQUEST
 from web.ui.rendering import blp
 
 OVERLAPS = {"skip": "Skip", "queue": "Wait", "cancel": "Cancel the previous run", "allow": "Start anyway"}
@@ -68,7 +68,8 @@ def call_line(task: TaskLike) -> str:
         address = re.split("[?#]", redaction.without_passwords(str(arguments.get("url", ""))).split("://", 1)[-1])[0]
         return f"{arguments.get('method', 'GET')} {_TOKEN.sub('…', address)}"
     if task.target == COMMAND and isinstance(argv := arguments.get("argv"), list):
-        return redaction.without_secrets(str(argv[-1]) if argv[:-1] in (SH, BASH) else shlex.join(map(str, argv)))
+        script = scripts.texts_of(argv).get("command")
+        return redaction.without_secrets(re.sub(r"^#!.*\n\s*", "", script) if script else shlex.join(map(str, argv)))
     return str(task.target)
 
 

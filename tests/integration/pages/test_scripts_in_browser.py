@@ -1,0 +1,90 @@
+"""Scripts that are typed into the form in Chromium, and then executed."""
+
+import re
+import subprocess
+
+import pytest
+from playwright.sync_api import expect
+from support.tabs import assert_accessible, signed_in_tab
+
+from app import db
+from app.models import Target
+
+TASKS = "/api/v1/tasks"
+SEARCH = "if seq 1 200000 | grep -q 5; then echo found; else echo missing; fi"
+
+
+@pytest.fixture
+def page(chromium, url, client):
+    with db.transaction() as session:
+        known = {"queue": "default", "documentation": "", "signature": "()", "last_seen_at": db.now(session)}
+        session.merge(Target(name="shell.run", **known))
+    with signed_in_tab(chromium, url) as page:
+        yield page
+
+
+def type_script(page, script):
+    page.goto("/tasks/new?target=shell.run")
+    page.get_by_label("Command", exact=True).fill(script)
+    expect(page.get_by_label("Stop at the first error")).to_be_hidden()
+    page.get_by_label("Run in a shell").check()
+
+
+def save(page, client):
+    page.locator("button.primary[name=save]").click()
+    page.wait_for_url(lambda url: not url.endswith("/edit") and "/new" not in url)
+    return client.get(f"{TASKS}/{page.url.rpartition('/')[2]}").json
+
+
+def outcome(task, folder):
+    done = subprocess.run(task["kwargs"]["argv"], capture_output=True, text=True, cwd=folder, check=False)
+    return done.returncode, done.stdout.strip()
+
+
+@pytest.mark.parametrize(
+    ("script", "stops", "expected"),
+    [
+        ("cd /missing\ntouch backup.tgz\necho backup done", True, (1, "")),
+        ("cd /missing\necho goes on", False, (0, "goes on")),
+        ("#!/bin/bash -e\nfalse\necho done", False, (1, "")),
+        ("#!/usr/bin/env bash\nfalse\necho as written", True, (0, "as written")),
+        (f"#!/bin/sh\n{SEARCH}", True, (0, "found")),
+        (SEARCH, False, (0, "found")),
+    ],
+)
+def test_a_script_runs_as_the_form_shows_it(*, page, client, tmp_path, script, stops, expected):
+    type_script(page, script)
+    expect(page.get_by_label("Stop at the first error")).to_be_checked()
+    page.get_by_label("Stop at the first error").set_checked(stops)
+    task = save(page, client)
+    assert not re.search("has no effect|pipefail", " ".join(page.locator(".lasting").all_inner_texts()))
+    assert (outcome(task, tmp_path), list(tmp_path.glob("*.tgz"))) == (expected, [])
+    page.goto(f"/tasks/{task['id']}/edit")
+    expect(page.get_by_label("Command", exact=True)).to_have_value(script)
+    assert save(page, client)["version"] == task["version"]
+
+
+@pytest.mark.parametrize(
+    ("script", "warning"), [(SEARCH, "can count a match as a failure"), ("#!/usr/bin/python3\nprint", "has no effect")]
+)
+def test_the_preview_and_the_saved_task_warn_of_a_catch(page, client, script, warning):
+    type_script(page, script)
+    expect(page.locator("#preview")).to_contain_text(warning)
+    assert_accessible(page)
+    save(page, client)
+    expect(page.get_by_text(warning)).to_be_visible()
+
+
+@pytest.mark.parametrize("shell", [["sh", "-c"], ["bash", "-o", "pipefail", "-c"]], ids=["0.6.0", "0.7.0"])
+def test_a_script_of_an_earlier_release_keeps_its_shell_until_that_is_unticked(page, client, register, shell):
+    script = "#!/bin/bash -e\nfalse\necho done"
+    task = register(target="shell.run", kwargs={"argv": [*shell, script]})
+    page.goto(f"/tasks/{task['id']}/edit")
+    expect(page.get_by_label("Stop at the first error")).to_be_hidden()
+    assert save(page, client)["version"] == task["version"]
+    page.goto(f"/tasks/{task['id']}/edit")
+    page.get_by_label("Command", exact=True).fill(f"{script} today")
+    assert save(page, client)["kwargs"] == {"argv": [*shell, f"{script} today"]}
+    page.goto(f"/tasks/{task['id']}/edit")
+    page.get_by_label("Keep the shell").uncheck()
+    assert save(page, client)["kwargs"] == {"argv": ["/bin/bash", "-e", "-c", f"{script} today"]}

@@ -1,0 +1,45 @@
+"""The shell that runs a script of the form: the one in its `#!` line, bash, or the one that it was saved with."""
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from app.arguments import placeholders, shell_scripts
+
+BASH = ["bash", "-c"]
+STRICT_BASH = ["bash", "-e", "-o", "pipefail", "-c"]
+
+EARLIER_SHELLS = {"sh": ["sh", "-c"], "bash -o pipefail": ["bash", "-o", "pipefail", "-c"]}
+"""The shells that the forms of earlier releases chose. A stored script keeps its shell until the user releases it."""
+
+
+def to_argv(texts: Mapping[str, Any]) -> list[str]:
+    """Return the command for the fields of a script."""
+    script = texts["command"]
+    if texts.get("keep_shell") and texts.get("stored_shell") in EARLIER_SHELLS:
+        return [*EARLIER_SHELLS[texts["stored_shell"]], script]
+    argv = [*shell_scripts.shebang(script), "-c", script]
+    if script in shell_scripts.scripts(argv):
+        return argv
+    return [*(STRICT_BASH if texts.get("stop_on_error") else BASH), script]
+
+
+def texts_of(argv: Sequence[Any]) -> dict[str, Any]:
+    """Return the fields of a script, or nothing unless they stand for exactly this command."""
+    if not argv or not isinstance(argv[-1], str) or placeholders.PLACEHOLDER.search(argv[-1]):
+        return {}
+    *shell, script = argv
+    stored_shell = next((name for name, words in EARLIER_SHELLS.items() if words == shell), "")
+    texts = {
+        "command": script,
+        "in_shell": True,
+        "stop_on_error": shell != BASH,
+        "stored_shell": stored_shell,
+        "keep_shell": bool(stored_shell),
+    }
+    return texts if to_argv(texts) == list(argv) else {}
+
+
+def shell_of_earlier_form(sent: Mapping[str, str], stored_argv: object) -> str:
+    """Return the choice of a page that was opened before an upgrade from 0.7.0."""
+    was_sh = "sh_digest" in sent or (isinstance(stored_argv, list) and stored_argv[:-1] == EARLIER_SHELLS["sh"])
+    return "sh" if was_sh and "use_bash" not in sent else "bash -o pipefail"
