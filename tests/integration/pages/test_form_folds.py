@@ -51,3 +51,21 @@ def test_a_fold_with_an_error_is_open(send):
     response = send("/tasks/new", **FORM | {"kind": "weekly", "time": "09:00", "days": "MON", "working_day": "3"})
     assert response.status_code == 422
     assert "Working days and holidays" in open_folds(response)
+
+
+@pytest.mark.parametrize(
+    ("typed", "key", "label"),
+    [
+        ({"max_attempts": "many"}, "failure", "Attempts"),
+        ({"timeout": "soon"}, "failure", "Timeout"),
+        ({"notify_webhook": "ftp://a"}, "notify", "Webhook"),
+        ({"expires": "-1"}, "overlap", "Skip a run"),
+        ({"starts_at": "then"}, "more", "Starts at"),
+    ],
+)
+def test_a_wrong_field_marks_only_its_own_line(browser, send, typed, key, label):
+    empty = browser.get("/tasks/new").text
+    wrong = send("/tasks/new", **form_values_of(empty) | typed | {"url": URL}, look="yes").text
+    before, after = (dict(re.findall(r'id="line-(\w+)">(.*?)</span>', text)) for text in (empty, wrong))
+    assert after.pop(key).startswith(f'<span class="warning">{label}')
+    assert after == {name: line for name, line in before.items() if name != key}
