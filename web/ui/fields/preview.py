@@ -1,4 +1,4 @@
-"""The preview beside the task form: the next runs, the first call, and the settings in words."""
+"""The preview beside the task form: the next runs and the first call."""
 
 from collections.abc import Sequence
 from contextlib import suppress
@@ -13,14 +13,13 @@ from sqlalchemy.orm import Session
 from app import errors, json_values
 from app.dispatch import from_end
 from app.enums import TaskState
-from app.messages import DEFAULT_QUEUE
 from app.models import Task
 from app.tasks import chains, skips, upcoming
 from app.tasks.checks import pipelines
 from punctual import CurrentRun
 from web.access import auth
 from web.ui import filters, form_values, rendering
-from web.ui.fields import calls, curl, stored
+from web.ui.fields import curl, stored
 from web.ui.rendering import flat
 from web.ui.tasks import forms, wording
 
@@ -168,26 +167,3 @@ def call(form: forms.TaskForm, slot: datetime, planned_for: datetime | None = No
         return CallPreview(problems=[sentence for _, sentence in flat(exc.errors)])
     except (ValueError, TypeError, ma.ValidationError) as exc:
         return CallPreview(problems=[str(exc)])
-
-
-def setting_lines(
-    session: Session, form: forms.TaskForm, now: datetime, *, names_queue: bool
-) -> dict[str, wording.Setting]:
-    """Return the settings in words, even while call and schedule are incomplete. Nothing if they are invalid."""
-    fields = {"target": calls.TARGETS.get(form.card, "function"), "schedule": {"type": "now"}}
-    if form.text("kind") == "after":
-        fields["schedule"] = {"type": "after", "task": "any"}
-    elif form.text("kind") == "manual":
-        fields["schedule"] = {"type": "manual"}
-    with suppress(errors.Invalid):
-        fields |= form.call()
-    with suppress(errors.Invalid):
-        fields |= form.message_options()
-    if not names_queue:  # an unfinished name must not make the other settings look invalid
-        fields["queue"] = DEFAULT_QUEUE
-    try:
-        loaded = schemas.load(schemas.TaskSchema(), form.settings() | fields)
-    except errors.Invalid:
-        return {}
-    draft = Task(**columns.from_fields(loaded, now), run_count=form.task.run_count if form.task else 0)
-    return wording.settings(draft, contacts.defaults(session), names_queue=names_queue)

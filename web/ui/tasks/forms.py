@@ -1,7 +1,7 @@
 """The task form: its fields, their conversion to and from the API's JSON, and the field of each error."""
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -31,6 +31,9 @@ from web.ui.fields import argument_types, bodies, calls, periods, pickers, plain
 from web.ui.form_values import parse_number
 from web.ui.rendering import flat
 from web.ui.tasks import wording
+
+Part = Callable[[], Mapping[str, Any]]
+"""Returns some fields of the API's JSON. May raise Invalid."""
 
 KINDS = {
     "now": "Now",
@@ -184,28 +187,34 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
 
     def to_json(self) -> dict[str, Any]:
         """Return the task as JSON for the API's schema. Raise Invalid if a field cannot be parsed."""
-        fields: dict[str, Any] = {}
-        problems: dict[str, Any] = {}
-        for part in (self.call, lambda: {"schedule": self.schedule()}, self.settings, self.message_options):
-            try:
-                fields |= part()
-            except errors.Invalid as exc:
-                problems |= exc.errors
+        fields, problems = self.read(self.call, lambda: {"schedule": self.schedule()}, *self.setting_parts())
         if problems:
             raise errors.Invalid(errors=problems)
         return fields
 
-    def settings(self) -> dict[str, Any]:
-        """Return all fields but the call and the schedule. May raise Invalid."""
-        return {
-            "name": self.text("name") or (self.task.name if self.task else None),
-            "labels": self._labels(),
-            **self.bounds(),
-            "timeout": self._timeout(),
-            "notify": self.notify_settings(),
-            **self._plain_settings(),
-            **self._typed_queue(),
-        }
+    @staticmethod
+    def read(*parts: Part) -> tuple[dict[str, Any], dict[str, Any]]:
+        """Return the fields of the valid parts, and the errors of the others."""
+        fields: dict[str, Any] = {}
+        problems: dict[str, Any] = {}
+        for part in parts:
+            try:
+                fields |= part()
+            except errors.Invalid as exc:
+                problems |= exc.errors
+        return fields, problems
+
+    def setting_parts(self) -> list[Part]:
+        """Return the readers of all fields but the call and the schedule."""
+        return [
+            lambda: {"name": self.text("name") or (self.task.name if self.task else None), "labels": self._labels()},
+            self.bounds,
+            lambda: {"timeout": self._timeout()},
+            lambda: {"notify": self.notify_settings()},
+            self._plain_settings,
+            self._typed_queue,
+            self.message_options,
+        ]
 
     def _typed_queue(self) -> dict[str, str]:
         return {"queue": self.text("other_queue")} if self.text("queue") == OTHER_QUEUE else {}
@@ -435,6 +444,10 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
                 self[name].errors = [*self[name].errors, sentence]
             else:
                 self.other_problems.append(f"{'.'.join(path)}: {sentence}")
+
+    def label_of_error(self, path: tuple[str, ...]) -> str:
+        name = _field_of_error(path)
+        return str(self[name].label.text) if name in self else ".".join(path)
 
     @property
     def has_problems(self) -> bool:

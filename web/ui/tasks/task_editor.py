@@ -27,7 +27,7 @@ from app.tasks.calendars import calendars
 from app.tasks.checks import arguments, losses, near_misses
 from web.access import auth
 from web.ui import once, rendering
-from web.ui.fields import argument_types, calls, curl, preview, stored, target_parameters
+from web.ui.fields import argument_types, calls, curl, preview, setting_lines, stored, target_parameters
 from web.ui.rendering import PART, blp, page, redirect
 from web.ui.tasks import forms, queue_choices, wording
 
@@ -260,7 +260,7 @@ def _show(session: Session, form: forms.TaskForm, effect: Effect | None = None, 
         groups=[first_parameters, [each for each in form.parameters if each not in first_parameters]],
         preview=schedule,
         call=preview.call(form, schedule.slots[0][0] if schedule.slots else now, schedule.planned_for),
-        lines=preview.setting_lines(session, form, now, names_queue=not asks_for_queue),
+        lines=setting_lines.of_form(session, form, now, names_queue=not asks_for_queue),
         effect=effect,
         zones=sorted(timezones.names()),
         predecessors=[] if PART in flask.request.headers else _task_names(session, form.task),
