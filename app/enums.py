@@ -136,6 +136,14 @@ class OnClosed(StrEnum):
     PREVIOUS = "previous"
 
 
+class ReportedRuns(StrEnum):
+    """The runs whose end is notified."""
+
+    NONE = "none"
+    WITH_OUTPUT = "with_output"
+    ALL = "all"
+
+
 class Subject(StrEnum):
     """The kind of object that was changed."""
 

@@ -58,6 +58,7 @@ class Lock(IntEnum):
     NAMES = 7_403_211
     SPLIT = 7_403_212
     VANISHED_NODES = 7_403_214
+    REPORT_RUNS = 7_403_220
 
 
 def transaction(actor: object = None) -> AbstractContextManager[Session]:

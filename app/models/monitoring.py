@@ -148,7 +148,9 @@ class Incident(Base):
     last_seen_at: Mapped[datetime]
     """When it last affected a run or slot."""
     last_slot: Mapped[datetime | None]
-    """The latest affected slot."""
+    """The latest affected slot. A run that is only slow does not count."""
+    slow_at: Mapped[datetime | None]
+    """When the latest slow run exceeded `notify.slow_after`, see `app.monitoring.slow_runs`."""
     closed_at: Mapped[datetime | None]
     resolution: Mapped[str | None]
     notify_pending: Mapped[bool] = mapped_column(server_default=true())
@@ -179,6 +181,27 @@ class Incident(Base):
         Index("ix_incidents_task", "task_id", "kind", "opened_at"),
         Index("ix_incidents_closed", "closed_at", postgresql_where=text("closed_at IS NOT NULL")),
     )
+
+
+class DueReport(Base):
+    """The end of a run whose task has `notify.runs`, see `app.notifications.run_reports`.
+
+    A trigger on `runs` writes it together with the outcome. It has copies, because a retry may change the run.
+    """
+
+    __tablename__ = "due_reports"
+
+    task_id: Mapped[UUID] = mapped_column(primary_key=True)
+    slot: Mapped[datetime] = mapped_column(primary_key=True)
+    attempt: Mapped[int] = mapped_column(SmallInteger, primary_key=True)
+    state: Mapped[str] = mapped_column(primary_key=True)
+    run_id: Mapped[UUID]
+    run_name: Mapped[str]
+    error: Mapped[JSON | None] = mapped_column(JSONB(none_as_null=True))
+    finished_at: Mapped[datetime]
+    due_at: Mapped[datetime] = mapped_column(index=True)
+    is_sent: Mapped[bool] = mapped_column(server_default=false())
+    """Whether the row only keeps its task from another notification until `due_at`."""
 
 
 class StoredForecast(Base):

@@ -274,7 +274,10 @@ _REPORT = text("""
     SET occurrences = existing.occurrences + excluded.occurrences,
         last_seen_at = excluded.last_seen_at,
         last_slot = greatest(existing.last_slot, excluded.last_slot),
-        note = excluded.note,
+        -- a run that waits for a slow one must not hide it
+        note = CASE
+            WHEN existing.note = :slow_note AND excluded.cause IS NULL THEN existing.note ELSE excluded.note
+        END,
         cause = excluded.cause,
         -- a task that had no contacts may have some now
         notify_pending = existing.notify_pending OR existing.notified IS NOT DISTINCT FROM 'nothing',
@@ -282,7 +285,7 @@ _REPORT = text("""
             WHEN existing.notified = 'nothing' AND NOT existing.notify_pending THEN excluded.changed_at
             ELSE existing.changed_at
         END
-""").bindparams(bindparam("kind", type_=Text()), reopen_within=REOPEN_WITHIN)
+""").bindparams(bindparam("kind", type_=Text()), reopen_within=REOPEN_WITHIN, slow_note=causes.SLOW_NOTE)
 
 _LATE_MINUTES = (
     select(Rollup.start, Rollup.computed_at)
@@ -343,7 +346,7 @@ _FIND_LATE_TASKS = text(f"""
             (
                 SELECT last_slot
                 FROM incidents
-                WHERE task_id = late.task_id AND kind = 'late'
+                WHERE task_id = late.task_id AND kind = 'late' AND last_slot IS NOT NULL
                 ORDER BY opened_at DESC
                 LIMIT 1
             ),

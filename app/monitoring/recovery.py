@@ -10,7 +10,7 @@ from sqlalchemy import text
 from sqlalchemy.orm import Session
 
 from app import db
-from app.monitoring import causes, nodes
+from app.monitoring import causes, nodes, slow_runs
 from app.monitoring.incidents import REOPEN_WITHIN
 from app.monitoring.statistics import rollups
 from app.schedules import policies
@@ -112,6 +112,7 @@ _FIND_RESOLUTIONS = text(f"""
         WHERE closed_at IS NULL
             AND kind = 'late'
             AND note IS DISTINCT FROM :held_note -- a run that waited for its own task says nothing about the queue
+            AND note IS DISTINCT FROM :slow_note
             AND last_seen_at > statement_timestamp() - CAST(:punctual_for AS interval)
     )
     SELECT
@@ -119,13 +120,14 @@ _FIND_RESOLUTIONS = text(f"""
         incidents.occurrences,
         CASE
             WHEN tasks.state = 'deleted' THEN 'task_deleted'
+            WHEN {slow_runs.HAS_SLOW_RUN} THEN NULL
             WHEN (
                     incidents.reopened = 0
                     OR incidents.last_seen_at < statement_timestamp() - CAST(:reopen_within AS interval)
                 )
                 AND CASE incidents.kind
                     WHEN 'failed' THEN {HAS_SUCCEEDED}
-                    WHEN 'late' THEN EXISTS (
+                    WHEN 'late' THEN (incidents.slow_at IS NOT NULL AND incidents.last_slot IS NULL) OR EXISTS (
                         SELECT FROM runs
                         WHERE task_id = incidents.task_id
                             AND scheduled_for >= incidents.last_slot
@@ -179,6 +181,7 @@ _FIND_RESOLUTIONS = text(f"""
     expiry=EXPIRY,
     punctual_for=PUNCTUAL_FOR,
     held_note=causes.HELD_NOTE,
+    slow_note=causes.SLOW_NOTE,
 )
 
 # Skip incidents that another transaction is reporting, to avoid deadlocks. `IS TRUE` makes PostgreSQL hash the locked

@@ -23,6 +23,10 @@ RECENT = timedelta(days=7)
 MAX_RECENT = 100
 """Maximum number of deliveries to list for each system task."""
 
+PRIORITY, REPORT_PRIORITY = 9, 2
+"""Notifications about ended runs have their own system tasks. Their priority is below that of ordinary runs, and no
+query for an alert reads their runs."""
+
 TIME_BASED = 7
 """The version of UUIDs that begin with their time, see RFC 9562."""
 
@@ -138,7 +142,7 @@ _OF_NOTIFICATIONS = text(f"""
         WHERE task_id = tasks.id AND scheduled_for BETWEEN wanted.start AND wanted.start + interval '11 minutes'
         OFFSET 0
     ) AS runs
-    WHERE {_IS_DELIVERY} AND runs.kwargs -> 'notice' ->> 'id' = wanted.id
+    WHERE {_IS_DELIVERY} AND tasks.priority <> {REPORT_PRIORITY} AND runs.kwargs -> 'notice' ->> 'id' = wanted.id
     ORDER BY channel, email
 """)  # noqa: S608 - constants
 _RECENT = text(f"""

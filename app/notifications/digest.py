@@ -48,6 +48,9 @@ REMINDER = "incident.reminder"
 OBSTACLE = "obstacle.found"
 """The type of a notification about obstacles, and the key of its audience, so that it delays no incident."""
 
+RUN_ENDED = "run.ended"
+"""The type of a notification about the end of a run, and the key of its audience, so that it delays no incident."""
+
 MAX_MESSAGE = 300
 """Maximum number of characters of an incident's reason, such as the error message of its run."""
 

@@ -12,7 +12,8 @@ from app import links as text_links
 from app import redaction
 from app.enums import Notified
 from app.messages import SYSTEM_PREFIX
-from app.notifications import digest
+from app.monitoring import causes
+from app.notifications import digest, excerpts
 from app.schedules import timezones
 from punctual.text import wording
 
@@ -30,6 +31,7 @@ BLOCKED_TASKS = "/tasks?health=cannot_run"
 SUBJECTS = {
     "failed": "failed",
     "late": "is late",
+    "slow": "is slow",
     "missed": "missed {slots}",
     "paused": "is paused",
     "system": "has a problem",
@@ -42,6 +44,7 @@ GROUP_SUBJECTS = {"failed": "failed", "late": "are late", "missed": "missed slot
 REMINDER_SUBJECTS = {
     "failed": "still fails",
     "late": "is still late",
+    "slow": "is still slow",
     "missed": "still misses slots",
     "paused": "is still paused",
     "system": "still has a problem",
@@ -51,6 +54,7 @@ REMINDER_SUBJECTS = {
 OPENED_TEXTS = {
     "failed": "a run failed and no attempt is left",
     "late": "a run did not start within 10 s of its slot",
+    "slow": "a run has not ended in time, and continues",
     "missed": "slots passed without a run",
     "paused": "Punctual paused the task; resume it when the cause is fixed",
     "system": "Punctual found a problem",
@@ -59,6 +63,7 @@ OPENED_TEXTS = {
 CLOSED_TEXTS = {
     "failed": "a run succeeded again",
     "late": "runs start on time again, or no run is waiting",
+    "slow": "no run exceeds notify.slow_after now",
     "missed": "slots fire on time again",
     "paused": "the task was resumed",
     "system": "the problem has ended",
@@ -86,6 +91,8 @@ class _Paragraph(NamedTuple):
     facts: Mapping[str, str]
     links: Mapping[str, str]
     descriptions: Sequence[str] = ()
+    output: Sequence[str] = ()
+    """The lines that a run has printed."""
 
 
 def webhook_body(notice: Notice, site_url: str) -> dict[str, Any]:
@@ -95,6 +102,8 @@ def webhook_body(notice: Notice, site_url: str) -> dict[str, Any]:
     """
     message = chat_message(notice, site_url)
     data = {name: notice[name] for name in ("id", "tasks", "total", "kinds", "causes", "obstacles") if name in notice}
+    if notice["type"] == digest.RUN_ENDED:
+        data["run"] = notice["run"] | _urls(notice["run"], site_url)
     return {
         "type": notice["type"],
         "timestamp": notice["at"],
@@ -119,6 +128,8 @@ def main_link(notice: Notice, site_url: str) -> str | None:
         return None
     if notice["type"] == digest.OBSTACLE:
         return f"{site_url}{BLOCKED_TASKS}"
+    if notice["type"] == digest.RUN_ENDED:
+        return _run_url(notice["run"], site_url)
     if notice["total"] != 1:
         return f"{site_url}/incidents"
     return next(iter(_links(notice["incidents"][0], notice, site_url).values()))
@@ -131,6 +142,9 @@ def mail_subject(notice: Notice) -> str:
 
 def mail_text(notice: Notice, site_url: str) -> str:
     """Return the text of a mail."""
+    if notice["type"] == digest.RUN_ENDED:
+        paragraph = _about_run(notice, site_url, excerpts.MAX_LENGTH)
+        return "\n".join([_as_mail_text(paragraph), "", *(paragraph.output or ["No output."]), ""])
     paragraphs = [_headline(notice)] if notice["total"] > 1 else []
     paragraphs += map(_as_mail_text, _paragraphs(notice, site_url, _groups(notice)))
     if site_url and notice["type"] != digest.OBSTACLE:
@@ -140,6 +154,9 @@ def mail_text(notice: Notice, site_url: str) -> str:
 
 
 def _bodies(notice: Notice, site_url: str, render: Callable[[_Paragraph], str]) -> list[str]:
+    if notice["type"] == digest.RUN_ENDED:
+        versions = [_about_run(notice, site_url, length) for length in excerpts.CHAT_LENGTHS]
+        return [*map(render, versions), render(versions[-1]._replace(output=()))]
     groups = _groups(notice)
     bodies: list[str] = []
     for count in range(len(groups), 0, -1):
@@ -159,6 +176,8 @@ def _as_mail_text(paragraph: _Paragraph) -> str:
 def _as_chat_text(paragraph: _Paragraph) -> str:
     lines = [f"{label.capitalize()}: {value}" for label, value in {**paragraph.facts, **paragraph.links}.items()]
     lines += [f"About: {_with_plain_links(description)}" for description in paragraph.descriptions]
+    if paragraph.output:  # Slack and Discord format plain text too, except in a code block
+        lines += ["```", *(line.replace("`", "`\N{ZERO WIDTH SPACE}") for line in paragraph.output), "```"]
     return "\n".join([paragraph.heading, *lines]).translate(MARKUP)
 
 
@@ -195,6 +214,8 @@ def _as_markdown(paragraph: _Paragraph) -> str:
     if paragraph.links:
         lines.append("- " + " · ".join(f"[{label.capitalize()}]({url})" for label, url in paragraph.links.items()))
     lines += [f"- About: {_with_markdown_links(description)}" for description in paragraph.descriptions]
+    if paragraph.output:  # not every service has code blocks. After the bar, no line can start a heading or a list
+        lines += ["", *(f"│ {_escape(line)}  " for line in paragraph.output)]
     return "\n".join([_escape(paragraph.heading), "", *lines]).rstrip()
 
 
@@ -236,6 +257,20 @@ def _about_obstacles(notice: Notice, site_url: str, obstacles: Sequence[Notice])
     return paragraphs
 
 
+def _about_run(notice: Notice, site_url: str, max_length: int) -> _Paragraph:
+    run = notice["run"]
+    facts = {"slot": _time(run, "scheduled_for"), "ended": _time(run, "finished_at")}
+    if run["why"]:
+        facts["why"] = single_line(run["why"])
+    if run["other_runs"]:
+        facts["also"] = f"{wording.count(run['other_runs'], 'other run')} ended since the last message"
+    if run["is_cut"] or len(run["output"]) > max_length:
+        source = "the run's page" if site_url else f"punctual runs output {run['run_id']}"
+        facts["note"] = f"The output is cut. For more, see {source}"
+    output = excerpts.lines(excerpts.cut(run["output"], max_length)) if run["output"] else ()
+    return _Paragraph(_headline(notice), facts, _links(run, notice, site_url), output=output)
+
+
 def _summary_of_obstacles(notice: Notice) -> str:
     if notice["causes"] > 1:
         return f"Tasks cannot run, for {notice['causes']:,} reasons"
@@ -257,6 +292,8 @@ def _headline(notice: Notice) -> str:
         return "Test notification"
     if notice["type"] == digest.OBSTACLE:
         return _summary_of_obstacles(notice)
+    if notice["type"] == digest.RUN_ENDED:
+        return f"Run of {single_line(notice['run']['task_name'], MAX_NAME)} {notice['run']['state']}"
     if notice["type"] != digest.REMINDER:
         return _news(notice)
     if notice["total"] > 1:
@@ -270,7 +307,8 @@ def _news(notice: Notice) -> str:
     if not is_closed and first["cause"] and first["same_cause"] == notice["total"] > 1:
         return _summary_of_cause(first)
     if notice["total"] == 1:
-        return f"{single_line(first['task_name'], MAX_NAME)} {'recovered' if is_closed else _summary(first)}"
+        ending = "is no longer slow" if _kind(first) == "slow" else "recovered"  # the slow run may have failed
+        return f"{single_line(first['task_name'], MAX_NAME)} {ending if is_closed else _summary(first)}"
     tasks = wording.count(notice["tasks"], "task")
     if is_closed:
         return f"{tasks} recovered"
@@ -285,6 +323,8 @@ def _kind(incident: Notice) -> str:
     """Return the key of an incident's texts. A system task is paused only to show a problem, and cannot be resumed."""
     if incident["kind"] == "paused" and incident["task_name"].startswith(SYSTEM_PREFIX):
         return "system"
+    if incident["kind"] == "late" and incident["why"] == causes.SLOW_NOTE:
+        return "slow"
     return str(incident["kind"])
 
 
@@ -336,7 +376,7 @@ def _about_incident(incident: Notice, notice: Notice, site_url: str) -> _Paragra
     if _is_closed(notice):
         return _Paragraph(f"{name}: {CLOSED_TEXTS[_kind(incident)]}", _past_facts(incident), links)
     facts = {"since": _time(incident, "opened_at")}
-    if incident["scheduled_for"]:
+    if incident["scheduled_for"] and _kind(incident) != "slow":  # it may be the slot of an earlier, late run
         facts["slot"] = _time(incident, "scheduled_for")
     if incident["occurrences"] > 1:
         facts["times"] = f"{incident['occurrences']:,}"
@@ -378,11 +418,15 @@ def _last_line(notice: Notice) -> str:
 
 def _incident_json(incident: Notice, site_url: str) -> dict[str, Any]:
     why = incident["why"] and redaction.without_secrets(incident["why"])
-    links = {
-        "task_url": _task_url(incident, site_url) if site_url else None,
-        "run_url": _run_url(incident, site_url) if site_url and incident["run_id"] else None,
-    }
+    links = _urls(incident, site_url)
     return {**incident, "why": why, **links, "count": incident["occurrences"]}  # `count` is its old name
+
+
+def _urls(subject: Notice, site_url: str) -> dict[str, str | None]:
+    return {
+        "task_url": _task_url(subject, site_url) if site_url else None,
+        "run_url": _run_url(subject, site_url) if site_url and subject["run_id"] else None,
+    }
 
 
 def _task_url(incident: Notice, site_url: str) -> str:

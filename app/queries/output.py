@@ -5,8 +5,10 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
+from uuid import UUID
 from zoneinfo import ZoneInfo
 
+import sqlalchemy
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
@@ -80,6 +82,10 @@ class Output:
                     unfinished[piece.stream] = line
         return all_lines
 
+    @property
+    def is_cut(self) -> bool:
+        return any(piece.stream == OMITTED for piece in self.pieces)
+
     def text(self, after: int = 0) -> tuple[str, int]:
         """Return the text after this number of bytes, and the number of bytes up to its end."""
         texts, end = [], after
@@ -120,6 +126,19 @@ def output(session: Session, run: Run, attempt: int | None = None) -> Output:
     if has_only_warnings and run.target == "http.request" and not is_past and run.finished_at is not None:
         pieces.append(_request(session, run, start=sum(len(piece.text.encode()) for piece in pieces)))
     return Output(pieces=pieces, progress=progress)
+
+
+def read_stored(session: Session, attempts: Sequence[tuple[UUID, datetime, int]]) -> list[Output]:
+    """Return what attempts have printed and logged, by run, slot and number.
+
+    The line about an `http.request` is missing, because what it may show depends on the reader.
+    """
+    parts: dict[tuple[UUID, datetime, int], list[Any]] = {attempt: [] for attempt in attempts}
+    if attempts:
+        run_ids, slots, numbers = zip(*attempts, strict=True)
+        for row in db.execute(session, _STORED, db.table_values("wanted", id=run_ids, slot=slots, attempt=numbers)):
+            parts[row.run_id, row.scheduled_for, row.attempt].append(row)
+    return [Output(pieces=list(_pieces(parts[attempt], None))) for attempt in attempts]
 
 
 def _pieces(rows: Sequence[models.Output], started_at: datetime | None) -> Iterator[Piece]:
@@ -215,3 +234,16 @@ def _remaining(session: Session, run: Run, fraction: float) -> float | None:
     if usual_duration is not None and usual_duration > elapsed:
         return usual_duration - elapsed
     return elapsed * (1 - fraction) / fraction if fraction else None
+
+
+_STORED = sqlalchemy.text(f"""
+    SELECT output.*
+    FROM unnest(
+        CAST(:wanted_id AS uuid[]), CAST(:wanted_slot AS timestamptz[]), CAST(:wanted_attempt AS smallint[])
+    ) AS wanted (id, slot, attempt), LATERAL (
+        SELECT * FROM output
+        WHERE run_id = wanted.id AND scheduled_for = wanted.slot AND attempt = wanted.attempt AND part <> {PROGRESS}
+        OFFSET 0
+    ) AS output
+    ORDER BY start, part
+""")  # noqa: S608 - a constant

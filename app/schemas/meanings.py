@@ -37,7 +37,7 @@ DISABLED_REASON = {
 
 HEALTH = {
     "failing": "Its last run failed.",
-    "late": "Its last run started late or was missed.",
+    "late": "Its last run started late or was missed, or a run exceeds `notify.slow_after`.",
     "healthy": "It has no open incident. It may still have `obstacles`.",
     "paused": "It is paused.",
     "finished": "Its schedule has ended, and its last run did not fail within the last day.",
@@ -84,7 +84,7 @@ TRIGGER = {
 
 INCIDENT_KIND = {
     "failed": "A run failed with no attempt left.",
-    "late": "A run had not started 10 s after its scheduled time.",
+    "late": "A run had not started 10 s after its scheduled time, or has exceeded `notify.slow_after`.",
     "missed": "A scheduled time passed without a run, or the run expired.",
     "paused": "Punctual paused the task.",
 }

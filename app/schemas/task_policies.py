@@ -7,7 +7,7 @@ import marshmallow as ma
 from marshmallow import validate
 
 from app import settings
-from app.enums import Catchup, IncidentKind
+from app.enums import Catchup, IncidentKind, ReportedRuns
 from app.outgoing import safe_http
 from app.schemas import meanings
 from app.schemas.fields import (
@@ -26,6 +26,7 @@ DAY = 86_400
 YEAR = 366 * DAY
 WEBHOOK = r"https?://(?![^/?#]*@)[!-~]+"
 WEBHOOK_RULE = "Must be an address that begins with http:// or https://, without spaces and without a password."
+NOTIFY_DURATIONS = ("remind_after", "slow_after")
 ADDRESS = rf"(?!.*=\?){settings.EMAIL_PATTERN.pattern}"  # text after "=?" would be decoded to another address
 
 
@@ -98,7 +99,8 @@ class RetrySchema(RowSchema):
 class NotifySchema(RowSchema):
     """Which incidents of a task are notified, and to whom.
 
-    Without a channel, webhook or address, the default contacts are notified. An empty `on` disables notifications.
+    Without a channel, webhook or address, the default contacts are notified. An empty `on` disables notifications about
+    incidents. A change that omits `runs` or `slow_after` keeps the stored value.
     """
 
     on = ShortList(
@@ -107,7 +109,7 @@ class NotifySchema(RowSchema):
         validate=validate.Length(max=len(IncidentKind)),
         error_messages={"invalid": "Must be an array."},
         metadata={
-            "description": "The kinds of incidents to notify about. An empty array turns notifications off.",
+            "description": "The kinds of incidents to notify about. An empty array turns these notifications off.",
             "default": [str(kind) for kind in IncidentKind],
             "uniqueItems": True,
         },
@@ -165,13 +167,34 @@ class NotifySchema(RowSchema):
             " null means a day for mail and chat, and never for webhooks and paging services."
         },
     )
+    runs = Choice(
+        ReportedRuns,
+        metadata={
+            "description": "Send a message with the output when a run succeeds or fails: never, if the run has printed"
+            " or logged something, or always. Paging services and the default webhook get none.",
+            "default": str(ReportedRuns.NONE),
+        },
+    )
+    slow_after = Seconds(
+        1,
+        YEAR,
+        allow_none=True,
+        metadata={
+            "description": "Open a `late` incident if a run has not ended this long after its start. The run"
+            " continues.",
+            "default": None,
+        },
+    )
 
     @ma.pre_dump
     def _add_defaults(self, notify: Fields, **_: Any) -> Fields:
         # earlier releases stored no `channels` and no `after_failures`, and an empty object as it was sent
         defaults = {"on": list(IncidentKind), "webhook": None, "email": [], "channels": [], "after_failures": 1}
-        seconds = notify.get("remind_after")
-        return {**defaults, **notify, "remind_after": None if seconds is None else timedelta(seconds=seconds)}
+        filled = {**defaults, "runs": ReportedRuns.NONE.value, **notify}
+        for name in NOTIFY_DURATIONS:
+            seconds = notify.get(name)
+            filled[name] = None if seconds is None else timedelta(seconds=seconds)
+        return filled
 
     @ma.validates("on", "email", "channels")
     def _check_duplicates(self, value: list[str], **_: Any) -> None:

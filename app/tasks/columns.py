@@ -16,7 +16,8 @@ from app.enums import IncidentKind, TaskState
 from app.messages import DEFAULT_QUEUE
 from app.models import Task, TaskLike
 from app.schemas import read_only
-from app.tasks import chains, manual, queues, sent_back, upcoming
+from app.schemas.task_policies import NOTIFY_DURATIONS
+from app.tasks import added_parts, chains, manual, queues, sent_back, upcoming
 from app.tasks.calendars import calendars
 from app.tasks.one_time import is_one_time
 from punctual.text import wording
@@ -36,7 +37,7 @@ NOTIFY_DEFAULTS: Fields = {
     "after_failures": 1,
     "remind_after": None,
 }
-"""Values for the parts of `notify` that a client omits."""
+"""Values for the parts of `notify` that a client omits, except those in `added_parts`."""
 
 
 def new(session: Session, now: datetime, fields: Fields) -> Task:
@@ -61,7 +62,7 @@ def build(session: Session, now: datetime, fields: Fields) -> Task:
     """
     task_id = fields.get("id") or shards.new_task_id()  # only a deferred call brings its own
     actor = actors.current(session)
-    columns = from_fields(fields, now) | actors.imposed_limit(session, fields.get("limit"))
+    columns = from_fields({"notify": None, **fields}, now) | actors.imposed_limit(session, fields.get("limit"))
     # 64 random bits, because 32 would collide among a hundred thousand unnamed tasks
     columns["name"] = columns.get("name") or f"{fields['target']}-{task_id.hex[:16]}"
     _check_name(columns)
@@ -96,6 +97,7 @@ def merge(task: Task, fields: Fields, now: datetime) -> dict[str, Any]:
 
     A schedule of the same type keeps the parts that `fields` omits.
     """
+    fields = added_parts.with_stored(fields, task)
     if "schedule" in fields:
         fields = {**fields, "schedule": schedules.with_stored_fields(fields["schedule"], task.schedule)}
     columns = from_fields(fields, now)
@@ -170,12 +172,13 @@ def from_fields(fields: Fields, now: datetime) -> dict[str, Any]:
     retry = dict(fields.get("retry", {}))
     if "jitter" in retry:
         columns["backoff_jitter"] = retry.pop("jitter")
-    return columns | retry
+    return added_parts.without_defaults(columns | retry)
 
 
 def _notify(given: Fields) -> dict[str, Any]:
     """Return `notify` as it is stored."""
     notify = {**NOTIFY_DEFAULTS, **given}
-    if notify["remind_after"] is not None:
-        notify["remind_after"] = json_values.seconds_number(notify["remind_after"])
+    for name in NOTIFY_DURATIONS:
+        if isinstance(notify.get(name), timedelta):  # a part that was kept is a number already
+            notify[name] = json_values.seconds_number(notify[name])
     return notify

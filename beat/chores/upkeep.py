@@ -12,9 +12,17 @@ from app.access import audit_log
 from app.broker import publisher
 from app.dispatch import firing, publishing
 from app.enums import NodeKind
-from app.monitoring import clocks, database_outages, incidents, nodes, recovery, vanished
+from app.monitoring import clocks, database_outages, incidents, nodes, recovery, slow_runs, vanished
 from app.monitoring.statistics import durations, rollups
-from app.notifications import clock_incident, disk_incident, machine_incidents, module_incidents, reminders, sender
+from app.notifications import (
+    clock_incident,
+    disk_incident,
+    machine_incidents,
+    module_incidents,
+    reminders,
+    run_reports,
+    sender,
+)
 from app.runs import retention
 from app.sources import health
 from app.tasks.calendars import retiming
@@ -43,6 +51,7 @@ class Chores(ChoreThread):
             Chore(name="watch_vanished", interval=2, step=watch_vanished, required_work="vanished_nodes"),
             Chore(name="keep_canaries", interval=5, idle_interval=15, step=keep_canaries, max_share=0.5),
             Chore(name="find_late", interval=5, step=find_late, max_share=0.1),
+            Chore(name="find_slow", interval=2, step=find_slow, max_share=0.1, required_work="slow_runs"),
             Chore(
                 name="close_incidents",
                 interval=2,
@@ -52,6 +61,7 @@ class Chores(ChoreThread):
             ),
             Chore(name="notify", interval=1, step=self.notify, max_share=0.5, required_work="new_incidents"),
             Chore(name="remind", interval=5, step=self.remind, max_share=0.1, required_work="open_incidents"),
+            Chore(name="report_runs", interval=1, step=self.report_runs, max_share=0.1, required_work="due_reports"),
             Chore(name="seal_audit", interval=1, step=seal_audit, required_work="unsealed_entries"),
             Chore(
                 name="retime_tasks", interval=0.5, step=retime_tasks, max_share=0.5, required_work="edited_calendars"
@@ -104,6 +114,13 @@ class Chores(ChoreThread):
             notices = reminders.create(session, db.now(session))
         publishing.send(self.publisher.publish, notices)
         return TurnResult(len(notices), more=bool(notices))
+
+    def report_runs(self) -> TurnResult:
+        """Send notifications about the runs that have ended."""
+        with db.transaction() as session:
+            notices, tasks = run_reports.create(session, db.now(session))
+        publishing.send(self.publisher.publish, notices)
+        return TurnResult(tasks, more=tasks > 0)
 
     def watch_sources(self) -> TurnResult:
         """Open and close the incidents about the schedules of apps. After an outage, all apps seem to be silent."""
@@ -181,6 +198,11 @@ def find_late() -> TurnResult:
     """Open incidents for tasks whose runs are late."""
     with db.transaction() as session:
         return TurnResult(*incidents.find_late(session, db.now(session)))
+
+
+def find_slow() -> TurnResult:
+    """Open incidents for tasks whose runs exceed `notify.slow_after`."""
+    return batch_result(db.run_in_transaction(slow_runs.report), slow_runs.BATCH)
 
 
 def seal_audit() -> TurnResult:

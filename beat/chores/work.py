@@ -13,7 +13,8 @@ from app.db import run_conditions
 from app.dispatch import firing, held_tasks, outbox
 from app.enums import Wait
 from app.models import Calendar, DueFollower, Incident, Run, Source, Task, VanishedNode
-from app.notifications import disk_incident, machine_incidents, module_incidents
+from app.monitoring import slow_runs
+from app.notifications import disk_incident, machine_incidents, module_incidents, run_reports
 from app.runs import expiry, recent_months
 from app.runs.attempts import backstop, leases
 from app.tasks.calendars import retiming
@@ -93,6 +94,8 @@ def _chores_query() -> str:
     return _combine(
         open_incidents=exists().where(Incident.closed_at.is_(None)),
         new_incidents=exists().where(Incident.notify_pending),
+        slow_runs=slow_runs.MAY_EXIST,
+        due_reports=run_reports.ARE_DUE,
         edited_calendars=exists().where(Calendar.is_retiming),
         idle_tasks=_has_first(Task.id, retiming.IS_IDLE),
         sources=exists().select_from(Source),

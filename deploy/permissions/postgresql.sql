@@ -243,6 +243,8 @@ BEGIN
                 ' is_retiming)'),
             ('punctual_beat', 'task_versions', 'SELECT (task_id, version, replaced_at), DELETE'),
             ('punctual_beat', 'due_followers', 'SELECT, DELETE'),
+            ('punctual_beat', 'due_reports', 'SELECT, INSERT, UPDATE (due_at), DELETE'),
+            ('punctual_beat', 'output', 'SELECT'),
             ('punctual_beat', 'runs', 'SELECT, INSERT, UPDATE (target, queue, "limit", priority, state, reason, waits_for,'
                 ' limited_for, cancel_reason, attempt, worker, published_at, batch_id, started_at, attempt_started_at,'
                 ' finished_at, heartbeat_at, claim_id, lease_until, overflow, retry_at, result, error, resends,'

@@ -65,7 +65,7 @@ def _default(field):
         return {}  # its parts have their own defaults
     if isinstance(value, timedelta):
         return int(value.total_seconds())
-    return None if value is ma.missing else value
+    return field.metadata.get("default") if value is ma.missing else value
 
 
 def _source(value):

@@ -172,6 +172,8 @@ def _default(field):
     if field.required:
         return "required"
     value = field.load_default() if callable(field.load_default) else field.load_default
+    if value is ma.missing:
+        value = field.metadata.get("default", value)
     if value is ma.missing or (isinstance(field, ma.fields.Nested) and value):
         return ""
     if isinstance(value, timedelta):

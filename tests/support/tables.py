@@ -11,6 +11,7 @@ TABLES = (
     "source_gates",
     "app_queues",
     "due_followers",
+    "due_reports",
     "followed_tasks",
     "outgoing_outcomes",
     "shard_membership",

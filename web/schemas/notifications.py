@@ -15,7 +15,8 @@ class DeliverySchema(ma.Schema):
     contact = fields.String(metadata={"description": "A channel, an email address or a webhook, in words."})
     type = fields.String(
         metadata={
-            "description": "`incident.opened`, `incident.reminder`, `incident.closed`, `obstacle.found` or `test`."
+            "description": "`incident.opened`, `incident.reminder`, `incident.closed`, `obstacle.found`, `run.ended`"
+            " or `test`."
         }
     )
     created_at = Time(metadata={"description": "When the notification was created."})

@@ -24,6 +24,7 @@ MESSAGE_TYPES = {
     "incident.closed": "success",
     digest.OBSTACLE: "warning",
     digest.TEST: "info",
+    digest.RUN_ENDED: "info",
 }
 """Apprise's type for each type of notification. It decides about colour and severity."""
 
@@ -58,6 +59,8 @@ def send(notice: text.Notice, channel: str) -> dict[str, Any]:
         return {"sent": False, "why": "Not sent, because paging services need `remind_after` and an open alert."}
     if answer["outcome"] == "skipped" and notice["type"] == digest.OBSTACLE:
         return {"sent": False, "why": "Not sent, because paging services get no obstacles."}
+    if answer["outcome"] == "skipped" and notice["type"] == digest.RUN_ENDED:
+        return {"sent": False, "why": "Not sent, because paging services get no messages about ended runs."}
     if answer["outcome"] == "skipped":
         return {"sent": False, "why": "Not sent, because related incidents are still open."}
     if answer["outcome"] == "invalid":
@@ -71,7 +74,7 @@ def send(notice: text.Notice, channel: str) -> dict[str, Any]:
 
 def _alerts(notice: text.Notice) -> list[str]:
     """Return the keys of the alerts that a paging service must open, repeat or resolve."""
-    if notice["type"] == digest.OBSTACLE:
+    if notice["type"] in {digest.OBSTACLE, digest.RUN_ENDED}:
         return []
     if notice["type"] != digest.REMINDER:
         return list(notice.get("resolves", [notice["id"]]))

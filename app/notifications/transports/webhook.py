@@ -57,6 +57,9 @@ def _task_url(notice: text.Notice) -> str | None:
         examples = [task["task_id"] for each in notice["obstacles"] for task in each["examples"]]
         with db.transaction() as session, shards.everywhere(session):
             return sender.current_webhook(session, notice["webhook"], examples)
-    tasks = [incident["task_id"] for incident in notice["incidents"]] or [notice["tested_task"]]
+    if notice["type"] == digest.RUN_ENDED:
+        tasks = [notice["run"]["task_id"]]
+    else:
+        tasks = [incident["task_id"] for incident in notice["incidents"]] or [notice["tested_task"]]
     with db.transaction() as session:
         return sender.current_webhook(session, notice["webhook"], tasks)

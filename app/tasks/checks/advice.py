@@ -3,6 +3,7 @@
 import difflib
 import re
 from collections.abc import Iterator, Mapping, Sequence
+from datetime import timedelta
 from itertools import islice
 from typing import Any
 
@@ -78,6 +79,15 @@ def uses_planned_for(target: str, args: Sequence[Any], kwargs: Mapping[str, Any]
 def notify_warnings(notify: Mapping[str, Any] | None, schedule: Mapping[str, Any]) -> Iterator[str]:
     if notify and notify.get("after_failures", 1) > 1 and schedule.get("type") in {"now", "once"}:
         yield "This task runs only once, so with after_failures above 1 nobody is notified of its failure."
+
+
+def slow_after_warnings(notify: Mapping[str, Any] | None, timeout: timedelta, max_attempts: int) -> Iterator[str]:
+    if not notify or not notify.get("slow_after"):
+        return
+    if max_attempts == 1 and notify["slow_after"] >= timeout.total_seconds():
+        yield f"The timeout of {timeout.total_seconds():,.0f} s stops a run before slow_after. Raise the timeout."
+    if notify["on"] and "late" not in notify["on"]:
+        yield "Nobody is notified of a slow run. Add late to notify.on."
 
 
 def _misspellings(text: str) -> Iterator[str]:

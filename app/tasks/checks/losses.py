@@ -27,6 +27,7 @@ def remember(task: Task) -> Before:
 def warnings(before: Before, task: Task, now: datetime, sent: Fields | None = None) -> list[str]:
     """Return the warnings about a changed task. `sent` are the fields of a change that is no complete definition."""
     found = _dropped_contacts(before.notify, task.notify or {})
+    found += _redirected_output(before.notify, task.notify or {})
     found += _lost_skips(before.skips, task, now)
     if sent and "schedule" in sent:
         found += _dropped_parts(before.schedule, sent["schedule"], task.schedule)
@@ -39,6 +40,12 @@ def _dropped_contacts(before: Fields, after: Fields) -> list[str]:
     kept = _contacts(after)
     dropped = [contact for contact in _contacts(before) if contact not in kept]
     return [f"The task no longer has these contacts: {', '.join(dropped)}."] if dropped else []
+
+
+def _redirected_output(before: Fields, after: Fields) -> list[str]:
+    if "runs" in after and _contacts(before) and not _contacts(after):
+        return ["The default contacts now get the output of its runs. To stop that, set notify.runs to none."]
+    return []
 
 
 def _contacts(notify: Fields) -> list[str]:

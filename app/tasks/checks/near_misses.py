@@ -32,6 +32,7 @@ def of_tasks(session: Session, tasks: Sequence[Task]) -> list[Saved]:
         found += target_options.request_warnings(task)
         found += advice.warnings(task.target, task.args, task.kwargs, task.schedule)
         found += advice.notify_warnings(task.notify, task.schedule)
+        found += advice.slow_after_warnings(task.notify, task.timeout, task.max_attempts)
         found += date_warnings.get(task.id, ())
         is_aware = advice.uses_planned_for(task.target, task.args, task.kwargs)
         found += schedule_warnings.of_task(session, task, now, uses_planned_for=is_aware)

@@ -14,10 +14,13 @@ from support.notifying import PAGES, deliver, fail, notify, recover, start_sendi
 from support.stores import ROOT, poll
 
 from app import db, settings
+from app.db import run_conditions
 from app.enums import NodeKind
 from app.models import Incident, Run, Task
 from app.monitoring import nodes
-from app.notifications import contacts, reminders
+from app.notifications import contacts, reminders, run_reports
+from app.notifications.transports import channel
+from app.runs import output
 
 TASK = {"target": "debug.echo", "schedule": {"type": "interval", "every": 60}}
 TEST = "/api/v1/notifications/test"
@@ -257,3 +260,27 @@ def test_no_server_process_imports_apprise(database):
     modules = "web.main, beat.scheduler, workers.main, workers.targets.notifications"
     code = f"import sys, {modules}; sys.exit('apprise' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], cwd=ROOT, check=False).returncode == 0
+
+
+@pytest.mark.slow
+def test_the_output_of_a_run_stays_text_in_a_chat_and_pages_nobody(services, configure, create, client):
+    configure(PUNCTUAL_CHANNEL_TEAMS=f"https://{chat_services.PATHS['teams']}?sig={TOKEN}")
+    task = create(notify={"channels": ["discord", "pager", "slack", "teams"], "runs": "with_output"})
+    run_id = client.post(f"/api/v1/tasks/{task.id}/run").json["id"]
+    printed = "a line\n" * 2_000 + "```\n# @everyone <!channel> [pay](https://evil.example) **now**\n"
+    with db.transaction() as session:
+        reference = run_conditions.reference(session.scalars(select(Run)).one())
+        output.store(session, [output.Part(reference, 0, 0, f"\x1e0.00 stdout\x1f{printed}")])
+        session.execute(update(Run).values(state="succeeded", finished_at=func.now()))
+    with db.transaction() as session:
+        messages, _ = run_reports.create(session, db.now(session))
+    sent = {message.kwargs["channel"]: channel.send(**message.kwargs)["sent"] for message in messages}
+    assert sent == {"discord": True, "pager": False, "slack": True, "teams": True}
+    assert sorted(services.accepted) == ["discord", "slack", "teams"]
+    for [message] in services.accepted.values():
+        shown = json.dumps(message)
+        assert [part for part in ("@everyone", "<!", "](https://evil") if part in shown] == []
+        assert all(part in shown for part in ("The output is cut.", f"{PAGES}/runs/{run_id}", "evil.example"))
+    _, block, rest = services.accepted["discord"][0]["content"].split("```")
+    assert ("**now**" in block, rest) == (True, "")
+    assert "**now**" not in json.dumps(services.accepted["teams"])

@@ -29,6 +29,11 @@ SIGNS = {
     "expired_runs": "UPDATE runs SET expires_at = now() - interval '0.1 s'",
     "open_incidents": "UPDATE incidents SET closed_at = NULL, notify_pending = false",
     "new_incidents": "UPDATE incidents SET closed_at = now(), notify_pending = true",
+    "slow_runs": (
+        """WITH watched AS (UPDATE tasks SET notify = '{"slow_after": 1}')"""
+        " UPDATE runs SET state = 'retrying', retry_at = 'infinity', started_at = now() - interval '2 s'"
+    ),
+    "due_reports": "INSERT INTO due_reports SELECT task_id, now(), 1, 'failed', id, '', NULL, now(), now() FROM runs",
     "edited_calendars": "INSERT INTO calendars VALUES ('c', NULL, NULL, '[]', '[]', NULL, now(), '', now(), true)",
     "idle_tasks": "UPDATE tasks SET state = 'active', calendar_name = 'c', next_run_at = NULL",
     "sources": "INSERT INTO sources VALUES ('shop-beat', '{}', 'beat', now(), 0, now())",

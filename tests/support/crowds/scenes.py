@@ -103,6 +103,17 @@ def restored_runs(crowd):
     crowd.finish("watch_clock", f"{TASKS} AND last_run_at <= now()")
 
 
+def slow_and_reported_runs(crowd):
+    _create_daily(crowd, limit=None)
+    crowd.execute("""UPDATE tasks SET notify = notify || '{"runs": "all", "slow_after": 2}' WHERE name = queue""")
+    _fire(crowd)
+    crowd.execute(START)
+    crowd.advance(3)
+    crowd.finish("find_slow", "incidents WHERE slow_at IS NOT NULL")
+    crowd.execute(SUCCEED)
+    crowd.finish("report_runs", f"{DELIVERIES} 'run.ended'")
+
+
 def bulk_retries(crowd):
     """Each queue has its own limit for runs that were retried together."""
     _create_daily(crowd)
@@ -220,6 +231,7 @@ ALL = {
     lost_workers: 1,
     waiting_runs: 1,
     restored_runs: 1,
+    slow_and_reported_runs: 1,
     bulk_retries: 1,
     skipped_and_unreadable_slots: 1,
     edited_calendars: 1,

@@ -86,7 +86,7 @@ def do_due_work(meter, system, name, url):
     _hold_restored_run(system)
     _lose_worker(meter, system)
     system.worker.durations["debug.sleep"] = 36
-    system.create(target="debug.sleep", args=[0], timeout=1)
+    system.create(target="debug.sleep", args=[0], timeout=1, notify={"webhook": url, "runs": "all", "slow_after": 3})
     system.run_for(39, step=STEP)
     system.worker.durations.clear()
     with meter.case("worker: forgotten attempts"):

@@ -25,6 +25,8 @@ from web.ui.fields import plain, scripts
 from web.ui.fields.calls import REQUEST
 from web.ui.rendering import blp
 
+REPORTED_RUNS = {"with_output": "A message for each run with output.", "all": "A message for each run."}
+
 OVERLAPS = {"skip": "Skip", "queue": "Wait", "cancel": "Cancel the previous run", "allow": "Start anyway"}
 CATCHUPS = {"latest": "Run only the latest", "all": "Run all missed runs", "none": "Run none"}
 
@@ -200,14 +202,25 @@ def _interruption(task: Task) -> str:
 
 
 def _notify(notify: Mapping[str, Any] | None, default_contacts: Sequence[str]) -> Setting:
+    setting = _contacts(notify, default_contacts)
+    if notify and notify.get("slow_after"):
+        slow_after = filters.duration(timedelta(seconds=notify["slow_after"]))
+        return setting._replace(text=f"{setting.text} A run counts as late if it takes longer than {slow_after}.")
+    return setting
+
+
+def _contacts(notify: Mapping[str, Any] | None, default_contacts: Sequence[str]) -> Setting:
     """A webhook shows only its host, because its path may be secret."""
-    if notify and not notify["on"]:
+    reported = REPORTED_RUNS.get((notify or {}).get("runs", ""))
+    if notify and not notify["on"] and not reported:
         return Setting("Notify", "Nobody is notified.")
     own = [f"{urlsplit(notify['webhook']).hostname} by webhook"] if notify and notify["webhook"] else []
     channels = [f"channel {name}" for name in (notify or {}).get("channels", ())]
     contacts = [*channels, *own, *(notify["email"] if notify else ())] or default_contacts
     if not contacts:
         return Setting("Notify", "Nobody is notified. No default contacts are set.", is_warning=True)
+    if notify and not notify["on"]:
+        return Setting("Notify", f"{', '.join(contacts)}. {reported} No messages about incidents.")
     text = ", ".join(contacts) + (f", if {', '.join(notify['on'])}." if notify else ".")
     if notify and notify.get("after_failures", 1) > 1:
         text += f" Failures only after {notify['after_failures']} in a row."
@@ -216,7 +229,7 @@ def _notify(notify: Mapping[str, Any] | None, default_contacts: Sequence[str]) -
         text += " No reminders."
     elif remind_after:
         text += f" Reminders every {filters.duration(timedelta(seconds=remind_after))}."
-    return Setting("Notify", text)
+    return Setting("Notify", f"{text} {reported}" if reported else text)
 
 
 def _more(task: TaskLike, *, names_queue: bool) -> str:

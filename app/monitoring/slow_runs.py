@@ -1,0 +1,113 @@
+"""Reports the runs that exceed `notify.slow_after`.
+
+Their incident has the kind `late`, because generated clients reject a new kind. A task has only one open incident of
+that kind, so late and slow runs may share it. Only late runs set its `last_slot`, and only slow ones its `slow_at`.
+"""
+
+from sqlalchemy import and_, exists, func, literal_column, select, text
+from sqlalchemy.orm import Session
+
+from app import db
+from app.db import run_conditions
+from app.enums import IncidentKind, RunState
+from app.models import Run, Task
+from app.monitoring import causes, incidents
+
+BATCH = 500
+"""Maximum number of tasks to report in one transaction."""
+
+# Every task with `slow_after` would be a lookup, so the search starts at the runs. Without such a task it reads none.
+MAY_EXIST = and_(
+    select(Task.id).where(text("notify ? 'slow_after'")).order_by(Task.id).limit(1).scalar_subquery().is_not(None),
+    exists().where(
+        run_conditions.in_state(RunState.RUNNING, RunState.RETRYING),
+        Run.started_at < func.statement_timestamp() - literal_column("interval '1 second'"),
+    ),
+)
+"""The condition that a run may be slow."""
+
+# Only a run that a person has retried has `respects_overlap`, and only the audit log has the time of that retry.
+_SLOW_AT = """(
+    CASE WHEN runs.respects_overlap IS NULL THEN runs.started_at ELSE (
+        SELECT min(starts.started_at)
+        FROM (
+            SELECT runs.attempt_started_at AS started_at WHERE runs.state <> 'retrying'
+            UNION ALL
+            SELECT started_at FROM attempts WHERE run_id = runs.id AND scheduled_for = runs.scheduled_for
+        ) AS starts
+        WHERE starts.started_at >= (
+            SELECT max(at) FROM audit WHERE subject_id = CAST(runs.id AS text) AND action = 'retry'
+        )
+    ) END + CAST(tasks.notify -> 'slow_after' AS float) * interval '1 second'
+)"""
+
+HAS_SLOW_RUN = f"""
+    (incidents.slow_at IS NOT NULL AND EXISTS (
+        SELECT FROM runs
+        WHERE task_id = incidents.task_id AND finished_at IS NULL AND {_SLOW_AT} < statement_timestamp()
+    ))
+"""
+"""The SQL condition that an incident is about slow runs, and that its row of `tasks` still has one."""
+
+
+def report(session: Session) -> int:
+    """Report each slow run once. Return the number of tasks. Do nothing while another beat reports late runs."""
+    if not db.try_lock(session, db.Lock.FIND_LATE):
+        return 0
+    rows = db.execute(session, _FIND, {"limit": BATCH}).all()
+    if not rows:
+        return 0
+    problems = [
+        incidents.Problem(task_id=row.task_id, run_id=row.run_id, count=row.number, note=causes.SLOW_NOTE)
+        for row in rows
+    ]
+    incidents.report(session, IncidentKind.LATE, problems)
+    names = ("task_id", "run_id", "slot", "slow_at", "is_news")
+    columns = {name: [getattr(row, name) for row in rows] for name in names}
+    db.execute(session, _MARK, db.table_values("slow", **columns))
+    return len(rows)
+
+
+# An incident that has recovered hides no run, because a shorter `slow_after` makes runs slow in the past.
+_FIND = text(f"""
+    WITH started AS MATERIALIZED (
+        SELECT task_id, runs.id, scheduled_for, {_SLOW_AT} AS slow_at
+        FROM runs, LATERAL (
+            SELECT notify FROM tasks
+            WHERE id = runs.task_id AND notify ? 'slow_after' AND state IS DISTINCT FROM 'deleted'
+            OFFSET 0
+        ) AS tasks
+        WHERE runs.state IN ('running', 'retrying')
+    )
+    SELECT DISTINCT ON (task_id)
+        task_id, id AS run_id, scheduled_for AS slot, started.slow_at, count(*) OVER (PARTITION BY task_id) AS number,
+        newest.note IS DISTINCT FROM :note AS is_news
+    FROM started LEFT JOIN LATERAL (
+        SELECT note, slow_at, resolution FROM incidents
+        WHERE task_id = started.task_id AND kind = 'late'
+        ORDER BY opened_at DESC
+        LIMIT 1
+    ) AS newest ON true
+    WHERE started.slow_at < statement_timestamp()
+        AND (newest.slow_at IS NULL OR newest.slow_at < started.slow_at OR newest.resolution <> 'dismissed')
+    ORDER BY task_id, started.slow_at DESC
+    LIMIT :limit
+""").bindparams(note=causes.SLOW_NOTE)  # noqa: S608 - constants
+
+# Contacts who know only of late runs are notified again.
+_MARK = text("""
+    UPDATE incidents
+    SET slow_at = slow.slow_at,
+        run_id = slow.run_id,
+        scheduled_for = coalesce(scheduled_for, slow.slot),
+        notify_pending = notify_pending OR is_news,
+        changed_at = CASE WHEN is_news AND NOT notify_pending THEN statement_timestamp() ELSE changed_at END
+    FROM unnest(
+        CAST(:slow_task_id AS uuid[]),
+        CAST(:slow_run_id AS uuid[]),
+        CAST(:slow_slot AS timestamptz[]),
+        CAST(:slow_slow_at AS timestamptz[]),
+        CAST(:slow_is_news AS boolean[])
+    ) AS slow (task_id, run_id, slot, slow_at, is_news)
+    WHERE incidents.task_id = slow.task_id AND kind = 'late' AND closed_at IS NULL
+""")

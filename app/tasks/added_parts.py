@@ -1,0 +1,64 @@
+"""The parts of a task's fields that clients of earlier releases do not know. Pure.
+
+Such a client drops them when it reads a task and saves it. So a change that omits one keeps the stored value.
+A part is stored and exported only if it differs from its default, so that the tasks of earlier releases stay equal.
+"""
+
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+from app.enums import ReportedRuns
+from app.models import Task
+
+Fields = Mapping[str, Any]
+
+
+class Part(NamedTuple):
+    field: str
+    name: str
+    default: Any
+    type: str | None = None
+    """The only `type` of the field that has this part, if the field has types."""
+
+    def fits(self, value: Any) -> bool:
+        """Return whether a value of the field can have this part."""
+        return isinstance(value, Mapping) and value.get("type") == self.type
+
+
+PARTS = (
+    Part("notify", "runs", ReportedRuns.NONE.value),
+    Part("notify", "slow_after", None),
+)
+
+
+def with_stored(fields: Fields, task: Task, *, is_definition: bool = False) -> dict[str, Any]:
+    """Fill the omitted parts from the task. A field that is null loses them.
+
+    A definition replaces the fields that it omits too, so it also gets their parts.
+    """
+    filled = dict(fields)
+    for part in PARTS:
+        stored = getattr(task, part.field) or {}
+        given: Any = filled.get(part.field, {} if is_definition else None)
+        if part.name in stored and part.fits(given):
+            filled[part.field] = {part.name: stored[part.name], **given}
+    return filled
+
+
+def with_defaults(fields: Fields) -> dict[str, Any]:
+    """Fill the omitted parts with their defaults, for a definition in which an omission means the default."""
+    filled = dict(fields)
+    for part in PARTS:
+        if part.fits(filled.get(part.field)):
+            filled[part.field] = {part.name: part.default, **filled[part.field]}
+    return filled
+
+
+def without_defaults(fields: Fields) -> dict[str, Any]:
+    """Remove the parts that have their defaults."""
+    short = dict(fields)
+    for part in PARTS:
+        value = short.get(part.field)
+        if value and part.fits(value) and value.get(part.name) == part.default:
+            short[part.field] = {name: each for name, each in value.items() if name != part.name}
+    return short
