@@ -75,10 +75,22 @@ def test_variables_apply_to_the_lines_below_them():
     assert zones == ["Asia/Tokyo", "Europe/Paris", "Asia/Tokyo"]
 
 
+def test_mailto_applies_to_the_lines_below_it():
+    lines = ["@daily a", "@daily b", "MAILTO=x@example.com, root,y@example.com", "@daily c", 'MAILTO=""', "@daily d"]
+    result = crontab.convert("\n".join(lines), mail=True)
+    to_defaults = {"email": [], "runs": "with_output"}
+    to_addresses = {"email": ["x@example.com", "y@example.com"], "runs": "with_output"}
+    assert [draft.fields.get("notify") for draft in result.drafts] == [to_defaults, to_defaults, to_addresses, None]
+    assert [str(note) for note in result.notes] == [
+        "crontab:1: MAILTO has no address for this line, so the default contacts get the output",
+        "crontab:3: no mail is sent to root, because an address needs a domain",
+    ]
+
+
 def test_differences_from_cron_are_noted():
     result = crontab.convert('MAILTO=root\nMAILTO=""\nTZ=Europe/Paris\n@daily root a\n@daily root b\n', system=True)
     assert [str(note) for note in result.notes] == [
-        "crontab:1: no mail is sent to root; the output is stored with each run",
+        "crontab:1: no mail is sent to root; the output is stored with each run. --mail sends it",
         "crontab:3: TZ applies only to the commands, as in Debian's cron; their times use UTC",
         "crontab:4: shell.run executes it as the worker's user, not as root",
     ]

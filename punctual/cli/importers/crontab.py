@@ -55,6 +55,7 @@ _SHELL_WORDS = {
     ".",
 }
 _UNSET_NOTE = "${} is not set above this line, and shell.run does not pass it on from the worker's environment"
+_NO_ADDRESS_NOTE = "MAILTO has no address for this line, so the default contacts get the output"
 _SYSTEM_PATHS = ("/etc/crontab", "/etc/cron.d/")
 _START = datetime(2000, 1, 1)  # noqa: DTZ001 - a wall-clock time, from which the first match of a line is searched
 
@@ -67,6 +68,11 @@ class _State:
     timezone: str
     has_users: bool
     """Whether this is a system crontab that is imported as a user's one."""
+    mails: bool
+    """Whether MAILTO is converted."""
+    addresses: list[str] | None = field(default_factory=list)
+    """The addresses in MAILTO. None if it is empty, which turns mails off."""
+    has_noted_contacts: bool = False
     shell: str = SHELL
     env: dict[str, str] = field(default_factory=dict)
     comment: str | None = None
@@ -75,10 +81,12 @@ class _State:
     """The variables that commands use without a setting. Each is noted once."""
 
 
-def convert(text: str, *, path: str = "crontab", timezone: str = "UTC", system: bool = False) -> Conversion:
-    """Convert a crontab. With `system`, each line has a user before its command."""
+def convert(
+    text: str, *, path: str = "crontab", timezone: str = "UTC", system: bool = False, mail: bool = False
+) -> Conversion:
+    """Convert a crontab. With `system`, each line has a user before its command. With `mail`, output is mailed."""
     has_users = not system and (path.startswith(_SYSTEM_PATHS) or _WITH_USER.search(text) is not None)
-    conversion, state = Conversion(), _State(origin=origin(path), timezone=timezone, has_users=has_users)
+    conversion, state = Conversion(), _State(origin=origin(path), timezone=timezone, has_users=has_users, mails=mail)
     for number, line in enumerate(text.split("\n"), 1):
         place, line_text = f"{path}:{number}", line.strip()
         setting = _SETTING.fullmatch(line_text)
@@ -104,6 +112,11 @@ def _convert_line(state: _State, line: str, place: str, conversion: Conversion, 
     except Unconvertible as exc:
         conversion.add_problem(place, str(exc))
         return
+    if state.mails and state.addresses is not None:
+        fields["notify"] = {"email": state.addresses, "runs": "with_output"}
+        if not state.addresses and not state.has_noted_contacts:
+            state.has_noted_contacts = True
+            conversion.note(place, _NO_ADDRESS_NOTE)
     conversion.add_entry(place, fields.pop("name"), fields)
     command = fields["kwargs"]["argv"][2]
     for difference in _differences(command, state.shell):
@@ -165,14 +178,23 @@ def _apply_setting(state: _State, setting: re.Match[str], place: str, conversion
         case "SHELL":
             state.shell = value or SHELL
         case "MAILTO":
-            if value:
-                conversion.note(place, f"no mail is sent to {value}; the output is stored with each run")
+            _apply_mailto(state, value, place, conversion)
         case _:
             state.env[name] = value
             if name == "TZ" and value != state.timezone:
                 conversion.note(
                     place, f"TZ applies only to the commands, as in Debian's cron; their times use {state.timezone}"
                 )
+
+
+def _apply_mailto(state: _State, value: str, place: str, conversion: Conversion) -> None:
+    recipients = list(dict.fromkeys(value.replace(",", " ").split()))
+    state.addresses = [each for each in recipients if "@" in each] if recipients else None
+    state.has_noted_contacts = False
+    if value and not state.mails:
+        conversion.note(place, f"no mail is sent to {value}; the output is stored with each run. --mail sends it")
+    elif users := [each for each in recipients if "@" not in each]:
+        conversion.note(place, f"no mail is sent to {', '.join(users)}, because an address needs a domain")
 
 
 def _parse_line(line: str, state: _State, *, system: bool) -> tuple[Json, str | None]:

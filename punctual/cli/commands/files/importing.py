@@ -52,6 +52,7 @@ CLEANUP_NOTE = (
     "--skip-unconvertible", is_flag=True, help="Skip tasks that cannot be converted or that the server rejects."
 )
 @click.option("--system", is_flag=True, help="The crontab has a column with users, as /etc/crontab.")
+@click.option("--mail", is_flag=True, help="Mail the output of each run of a crontab to its MAILTO, as cron does.")
 @click.option("--timezone", metavar="ZONE", help="Time zone of a crontab. Default: that of this machine.")
 @click.option("--key-prefix", metavar="TEXT", help="Prefix of the keys of RedBeat. Default: redbeat:")
 @click.option("--prefix", default="", metavar="TEXT", help="Text before each name, such as the machine's name.")
@@ -208,6 +209,8 @@ def _check_options(format_: str, options: Json) -> None:
         raise click.UsageError("--prune would delete the tasks of the lines that --skip-unconvertible skips. Use one.")
     if options["system"] and format_ != "crontab":
         raise click.UsageError("--system requires --from crontab.")
+    if options["mail"] and format_ != "crontab":
+        raise click.UsageError("--mail requires --from crontab.")
     if options["timezone"] and format_ not in WITH_TIMEZONE:
         raise click.UsageError(f"--timezone requires --from {' or '.join(WITH_TIMEZONE)}.")
     if options["key_prefix"] and format_ != "redbeat":
@@ -262,7 +265,9 @@ def _redbeat(source: str, options: Json) -> Conversion:
 def _crontab(source: str, options: Json) -> Conversion:
     zone = options["timezone"] or local_zone()
     text = param_types.read_text(source, has_comments=True)
-    conversion_ = crontab.convert(text, path=source, timezone=zone, system=options["system"])
+    conversion_ = crontab.convert(text, path=source, timezone=zone, system=options["system"], mail=options["mail"])
+    for draft in conversion_.drafts:  # otherwise `notify.runs` of an earlier import would stay, without its addresses
+        draft.fields.setdefault("notify", None)
     if conversion_.problems and not conversion_.drafts:
         slips.reject_other_format(source, text, expected=slips.CRONTAB)
     if not options["timezone"]:
