@@ -28,7 +28,10 @@ CREATE OR REPLACE FUNCTION note_due_followers() RETURNS trigger
                 SELECT FROM tasks WHERE predecessor_id = run.task_id AND state IN ('active', 'paused') OFFSET 0
             ) AS follower
             WHERE run.state IN ('succeeded', 'failed')
-        ), EXISTS (
+        ), EXISTS (SELECT FROM new_runs WHERE state IN ('succeeded', 'failed'))
+        -- if no task wants reports, one lookup replaces that for each run
+        AND (SELECT id FROM tasks WHERE notify ? 'runs' ORDER BY id LIMIT 1) IS NOT NULL
+        AND EXISTS (
             SELECT FROM new_runs AS run, LATERAL (
                 SELECT FROM tasks WHERE id = run.task_id AND notify ? 'runs' OFFSET 0
             ) AS task
