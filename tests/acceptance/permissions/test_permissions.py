@@ -146,23 +146,6 @@ def test_a_beat_reports_a_failure_and_a_worker_sends_the_notification(stack, sto
     assert find_refusals(stack, stores) == []
 
 
-@pytest.mark.slow
-def test_slow_and_ended_runs_are_reported_without_any_refused_access(stack, stores):
-    with receivers.slow() as receiver, receivers.sink() as sink:
-        notify = {"webhook": sink.url, "runs": "all", "slow_after": 1}
-        call = {"target": "http.request", "kwargs": {"url": receiver.url, "timeout": 200}}
-        task = stack.create(**call, schedule={"type": "now"}, notify=notify)
-
-        def incidents():
-            return stack.api.get("/incidents", params={"task_id": task["id"], "open": 1}).json()["items"]
-
-        assert [each["kind"] for each in poll(incidents, within=60, every=0.1)] == ["late"]
-        receiver.may_answer.set()
-        poll(lambda: any(b'"run.ended"' in body for _, _, body in sink.posts), within=60, every=0.1)
-        poll(lambda: not incidents(), within=60, every=0.1)
-    assert find_refusals(stack, stores) == []
-
-
 def create_many(stack, count, **fields):
     response = stack.api.post("/tasks/bulk", json={"items": [{"target": "debug.echo"} | fields] * count})
     return [task["id"] for task in response.raise_for_status().json()["items"]]

@@ -387,6 +387,47 @@ def test_each_process_can_do_its_work_on_obstacles(separate_databases):
         assert server.execute("SELECT kind FROM obstacles").fetchall() == [("unknown_target",)]
 
 
+REPORTING = """
+from app import db
+from app.monitoring import recovery, slow_runs
+from app.notifications import reminders, run_reports
+with db.transaction() as session:
+    now = db.now(session)
+    slow = slow_runs.report(session)
+    messages, _ = run_reports.create(session, now)
+    reminders.create(session, now)
+    print(slow, [each.kwargs["notice"]["run"]["output"] for each in messages], recovery.close(session)[1])
+"""
+
+
+@pytest.mark.thorough
+def test_each_process_can_do_its_work_on_slow_and_ended_runs(separate_databases):
+    def report():
+        return run(sys.executable, "-c", REPORTING, DATABASE_URL=separate_databases["beat"]).splitlines()[-1]
+
+    with connect(separate_databases["admin"]) as server:
+        server.execute(
+            "INSERT INTO targets (name, queue, signature, documentation, last_seen_at)"
+            " VALUES ('t', 'default', '', '', now())"
+        )
+        run(sys.executable, "-c", ANNOUNCING, DATABASE_URL=separate_databases["worker"])
+        notify = '{"on": [], "webhook": null, "email": ["a@example.com"], "runs": "with_output", "slow_after": 1}'
+        server.execute("UPDATE tasks SET notify = %s", [notify])
+        server.execute("""
+            INSERT INTO runs (
+                id, task_id, scheduled_for, task_name, target, queue, trigger, missed, state, attempt, fired_at,
+                started_at
+            )
+            SELECT id, id, now(), name, target, queue, 'manual', 0, 'running', 1, now(), now() - interval '1 min'
+            FROM tasks
+        """)
+    assert report() == "1 [] 0"
+    with connect(separate_databases["worker"]) as worker:
+        worker.execute("INSERT INTO output SELECT id, scheduled_for, 1, 0, 0, %s FROM runs", ["\x1e0 stdout\x1fhello"])
+        worker.execute("UPDATE runs SET state = 'succeeded', finished_at = now()")
+    assert report() == "0 ['hello'] 1"
+
+
 def test_each_process_can_do_its_work_on_the_schedules_of_apps(separate_databases):
     def execute(user, statements):
         code = f"{SOURCE_IMPORTS}with db.transaction() as session: {statements}"

@@ -96,7 +96,8 @@ def test_setting_a_part_keeps_the_other_parts(ask, save):
     save(notify=NOTIFY, retry={"max_attempts": 4})
     parts = ("--set", "notify.remind_after=4h", "--set", 'notify.on=["failed"]', "--set", "retry.backoff=7")
     task = ask("tasks", "change", "pay", *parts)
-    assert task["notify"] == NOTIFY | {"remind_after": 14_400, "on": ["failed"], "channels": []}
+    defaults = {"channels": [], "runs": "none", "slow_after": None}
+    assert task["notify"] == NOTIFY | {"remind_after": 14_400, "on": ["failed"]} | defaults
     assert (task["retry"]["max_attempts"], task["retry"]["backoff"]) == (4, 7)
     assert "warnings" not in task
 

@@ -76,7 +76,7 @@ def test_every_field_of_the_form_reaches_the_task(client, send, browser):
         "overlap": "allow", "catchup": {"policy": "all", "window": 60}, "pause_after_failures": 4, "expires": 540,
         "message_headers": {"tenant": "acme"}, "message_priority": 3,
         "notify": {"on": ["failed", "late"], "webhook": "https://example.com/hook", "email": [], "channels": []}
-        | {"after_failures": 1, "remind_after": 4 * 3600},
+        | {"after_failures": 1, "remind_after": 4 * 3600, "runs": "none", "slow_after": None},
         "retry": {"max_attempts": 3, "max_lost": 0, "backoff": 0.5, "backoff_max": 60, "jitter": False},
     }  # fmt: skip
     assert {name: task[name] for name in expected} == expected
