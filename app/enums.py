@@ -89,6 +89,7 @@ class ObstacleKind(StrEnum):
     PREDECESSOR_FAILING = "predecessor_failing"
     PREDECESSOR_PAUSED = "predecessor_paused"
     PREDECESSOR_DELETED = "predecessor_deleted"
+    AWAITED_TASK = "awaited_task"
 
 
 class Wait(StrEnum):

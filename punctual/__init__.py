@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any
 
 from punctual import _old_modules
 from punctual.context import Cause, CurrentRun, current_run, progress, running
-from punctual.declarations import after, manual, schedule
+from punctual.declarations import after, manual, schedule, wait_for
 from punctual.exceptions import PermanentFailure, ReceiverBusy, RetryLater
 
 if TYPE_CHECKING:
@@ -25,6 +25,7 @@ __all__ = [
     "progress",
     "running",
     "schedule",
+    "wait_for",
 ]
 
 _old_modules.install()

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
-from types import FunctionType
+from types import FunctionType, SimpleNamespace
 from typing import Any, TypeVar
 
 from punctual.types import Json
@@ -24,7 +24,10 @@ class Declaration:
         schedule_ = self.fields["schedule"]
         if hasattr(schedule_.get("task"), "apply_async"):
             schedule_ = schedule_ | {"task": _declared_name(schedule_["task"])}
-        return {"name": target, "target": target} | self.fields | {"schedule": schedule_}
+        task = {"name": target, "target": target} | self.fields | {"schedule": schedule_}
+        if awaited := getattr(self.target, "awaited_tasks", None):
+            task["kwargs"] = {"tasks": [each if isinstance(each, str) else _declared_name(each) for each in awaited]}
+        return task
 
 
 declared: list[Declaration] = []
@@ -96,3 +99,18 @@ def schedule(
         return target
 
     return declare
+
+
+def wait_for(
+    *tasks: Any, name: str, when: str | float | timedelta | Mapping[str, Any] | None = None, **fields: Any
+) -> str:
+    """Declare a task that waits until these tasks have succeeded for the same period. Return its name, for `after`.
+
+    `tasks` are names or decorated functions. The other arguments are those of `schedule`, and `timeout` is the
+    deadline. Without `when`, it starts after the first of the tasks.
+    """
+    if not tasks or not all(isinstance(task, str) or callable(task) for task in tasks):
+        raise TypeError("wait_for: give one or more task names or decorated functions, each as its own argument")
+    target = SimpleNamespace(name="upstream.wait", awaited_tasks=tasks)
+    schedule(after(tasks[0]) if when is None else when, name=name, **fields)(target)
+    return name

@@ -18,6 +18,7 @@ from app.broker.celery_app import celery_app
 from app.settings import session_keys
 from workers import import_path
 from workers.import_path import OUR_PACKAGES
+from workers.targets import upstream
 
 MAX_ERROR_LENGTH = 300
 
@@ -63,6 +64,7 @@ def load(
             on_error(exc)
     if problems:
         _remove_incomplete_targets()
+    upstream.register()
     return problems
 
 

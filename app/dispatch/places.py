@@ -109,6 +109,7 @@ class Places(ABC):
     def __init__(self, limit: int, *, has_reserve: bool = True) -> None:
         reserve = limit - ordinary(limit) if has_reserve else 0
         part_size = int(reserve * PART_SIZE)
+        self.limit = limit
         self.all = _Part(limit)
         """Counts each place a second time, by resource and priority."""
         self.ordinary = _Part(limit - reserve)
@@ -123,6 +124,10 @@ class Places(ABC):
     @property
     def free(self) -> int:
         return self.all.free
+
+    @property
+    def used(self) -> int:
+        return self.limit - self.free
 
     def count(self, name: str) -> int:
         """Return the number of places that a resource has."""

@@ -153,7 +153,9 @@ def _select(
     host = case((Task.target == messages.HTTP_REQUEST, func.concat(messages.HOST_PREFIX, func.lower(authority))))
     is_call = (Task.target == messages.HTTP_REQUEST) & (Duration.target == Task.target)
     host_seconds = func.avg(Duration.seconds).filter(is_call).over(partition_by=host.collate("C"))
-    seconds = func.coalesce(own_seconds, host_seconds, mean.c.seconds)
+    # a wait occupies no place. Its usual duration only delays its followers, see `followers.chains`
+    is_wait = (Task.target == messages.UPSTREAM_WAIT) & Task.wait_scope.is_not(None)
+    seconds = case((is_wait, 0.0), else_=func.coalesce(own_seconds, host_seconds, mean.c.seconds))
     # workers measure the processor time of a target, and its longer tasks have more of it
     scaled = Target.processor_seconds * func.coalesce(seconds / func.nullif(mean.c.seconds, 0), 1)
     # the last measured runs may have been those of a much longer task

@@ -23,6 +23,7 @@ from sqlalchemy.dialects.postgresql import ARRAY, JSONB
 from sqlalchemy.orm import Mapped, column_property, mapped_column
 
 from app import enums
+from app.messages import UPSTREAM_WAIT
 from app.models.base import IN_USE_STATES, JSON, OPEN_STATES, SYSTEM_TARGET, UNSUCCESSFUL_STATES, Base, audited, one_of
 from app.models.calendars import Calendar
 
@@ -47,6 +48,8 @@ class Task(Base):
     """The task that a schedule of the type `after` names, see `app.tasks.chains`."""
     inherited_timezone: Mapped[str | None]
     """For a follower, the time zone of the first task of its chain."""
+    wait_scope: Mapped[JSON | None] = mapped_column(JSONB(none_as_null=True))
+    """The `awaited.Scope` of a task that was saved with the built-in `upstream.wait`. Other targets ignore it."""
     calendar_name: Mapped[str | None] = mapped_column()
     """The calendar that the schedule names."""
     calendar_days: Mapped[str | None] = column_property(
@@ -208,6 +211,11 @@ class Task(Base):
         Index("ix_tasks_slow_after", "id", postgresql_where=text("notify ? 'slow_after'")),
         Index("ix_tasks_system", "target", postgresql_where=text(SYSTEM_TARGET)),
     )
+
+    @property
+    def is_wait(self) -> bool:
+        """Whether it calls the built-in target that waits for other tasks."""
+        return self.target == UPSTREAM_WAIT and self.wait_scope is not None
 
     @property
     def has_pause(self) -> bool:

@@ -11,6 +11,7 @@ from sqlalchemy.orm import Session
 
 from app import clock, db, models
 from app.enums import ObstacleKind
+from app.messages import UPSTREAM_WAIT
 from app.models import Survey, Task, TaskObstacle
 from app.monitoring import offers
 from app.monitoring.obstacle import Obstacle
@@ -188,7 +189,8 @@ def _check(session: Session, now: datetime, survey: Survey, ids: Sequence[UUID])
     """Replace the obstacles of these tasks, keeping the age of those that stay. Return the postponed tasks."""
     by_queue = offers.load_by_queue(session, survey.known_offers)
     found: set[tuple[UUID, Obstacle]] = set()
-    rows = iter(db.execute(session, _CALLS_BY_ID, {"ids": ids}).all())
+    calls = db.execute(session, _CALLS_BY_ID, {"ids": ids}).all()
+    rows = iter(calls)
     deadline = clock.monotonic() + MAX_BATCH_SECONDS
     for row in rows:
         call = rules.Call._make(row)
@@ -198,7 +200,9 @@ def _check(session: Session, now: datetime, survey: Survey, ids: Sequence[UUID])
             break
     postponed = [row.id for row in rows]
     stored = _stored(session, list(set(ids).difference(postponed)))
-    remove(session, [(task_id, obstacle.kind) for task_id, obstacle in stored.keys() - found])
+    ended = {(task_id, obstacle.kind) for task_id, obstacle in stored.keys() - found}
+    # `app.obstacles.waits` keeps these current, as long as the task has this target
+    remove(session, ended - {(call.id, ObstacleKind.AWAITED_TASK) for call in calls if call.target == UPSTREAM_WAIT})
     add(session, [{"task_id": task_id, "since": now, **vars(obstacle)} for task_id, obstacle in found - stored.keys()])
     return postponed
 

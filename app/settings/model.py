@@ -327,6 +327,10 @@ class Settings(Fields):
             queues += ["celery", *Settings.announced_queues().usable] if queue == formats.ANY_QUEUE else [queue]
         return list(dict.fromkeys(queues))
 
+    def names_external(self, target: str) -> bool:
+        """Return whether a pattern that does not begin with * leaves a target to another app."""
+        return any(fnmatchcase(target, name) for name, _ in self.PUNCTUAL_EXTERNAL_TARGETS if not name.startswith("*"))
+
     def queue_patterns(self, target: str) -> list[str]:
         """Return the queues that the setting lists for a target, possibly with `*`.
 

@@ -20,9 +20,11 @@ from app import db, errors, models, queries, shards
 from app.access import actors
 from app.db import run_conditions
 from app.enums import IN_USE, RunState, TaskState
-from app.messages import SYSTEM_PREFIX
+from app.messages import SYSTEM_PREFIX, UPSTREAM_WAIT
 from app.models import DueFollower, Run, Task
 from app.tasks import one_time
+from app.tasks.checks import waits as wait_checks
+from app.upstream import awaited
 from punctual import chain_order
 
 MAX_LENGTH = 5_000
@@ -43,8 +45,31 @@ def link(session: Session, tasks: Sequence[Any]) -> dict[int, Any]:
     """Link the followers among these saved tasks with their predecessors. Return the errors by position.
 
     The predecessors may be among the tasks, in any order. After an error, the caller must roll back.
-    A follower that has a link keeps it. The actor must be able to read each predecessor.
+    A follower that has a link keeps it. The actor must be able to read each predecessor, and each task of a wait.
     """
+    if problems := wait_checks.approve(session, tasks) or _link_followers(session, tasks):
+        return problems
+    return _find_waiting_cycles(session, tasks)
+
+
+def require_no_cycle(session: Session, task: Task) -> None:
+    """Raise Invalid if a renamed task would wait for itself, because a wait before it names it."""
+    if _find_waiting_cycles(session, [task]):
+        raise errors.Invalid(errors={"name": ["With this name, the task would wait for itself. Choose another one."]})
+
+
+def _find_waiting_cycles(session: Session, tasks: Sequence[Any]) -> dict[int, Any]:
+    """Check the waits among linked tasks, and the followers that come after a wait."""
+    after_wait: set[UUID] = set()
+    followers_ = [task.id for task in tasks if task.predecessor_id]
+    for row in _earlier(session, followers_).values() if followers_ else ():
+        if row.target == UPSTREAM_WAIT or row.predecessor_id in after_wait:
+            after_wait.add(row.id)
+    chosen = {i: task for i, task in enumerate(tasks) if task.target == UPSTREAM_WAIT or task.id in after_wait}
+    return wait_checks.find_cycles(session, chosen)
+
+
+def _link_followers(session: Session, tasks: Sequence[Any]) -> dict[int, Any]:
     positions = [index for index, task in enumerate(tasks) if is_follower(task.schedule)]
     if not positions:
         return {}
@@ -154,6 +179,13 @@ def followers(session: Session, task_id: UUID, limit: int) -> Sequence[Task]:
     """Return the active and paused followers of a task, by name."""
     query = select(Task).where(Task.predecessor_id == task_id, models.is_in_use(Task))
     return session.scalars(query.order_by(Task.name).limit(limit)).all()
+
+
+def awaited_tasks(session: Session, kwargs: Mapping[str, Any]) -> dict[str, Task | None]:
+    """Return the tasks that a wait names. None stands for a task that is missing or not visible."""
+    keys = awaited.keys_of(kwargs)
+    found = _find(session, set(keys))
+    return {key: found.get(key) for key in keys}
 
 
 @shards.reads_everywhere
@@ -326,11 +358,12 @@ def _problem(message: str) -> dict[str, Any]:
 # SQL statements, built once at import. UNION ends the recursion in a cycle.
 _EARLIER = text("""
     WITH RECURSIVE earlier AS (
-        SELECT id, predecessor_id, state, schedule, run_count FROM public.tasks WHERE id = ANY (CAST(:ids AS uuid[]))
+        SELECT id, predecessor_id, state, schedule, run_count, target FROM public.tasks
+        WHERE id = ANY (CAST(:ids AS uuid[]))
         UNION
         SELECT task.* FROM earlier, LATERAL (
             -- OFFSET keeps the lookup by key. A plan for a small table would read all tasks at each step.
-            SELECT id, predecessor_id, state, schedule, run_count FROM public.tasks
+            SELECT id, predecessor_id, state, schedule, run_count, target FROM public.tasks
             WHERE id = earlier.predecessor_id OFFSET 0
         ) AS task
     )

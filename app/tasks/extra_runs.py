@@ -16,6 +16,7 @@ from app.models import Run, Task
 from app.runs import transitions
 from app.tasks import chains, lifecycle, run_masks, upcoming
 from app.tasks.checks import arguments
+from app.tasks.checks import waits as wait_checks
 
 
 def run(
@@ -47,7 +48,10 @@ def run(
     else:
         arguments.require_complete(session, task, "Give args or kwargs for this run, which requires the role editor.")
     # if one of the two is given, the run keeps both, because the target of the task may change before it is sent again
-    own = {"args": task.args, "kwargs": task.kwargs} | arguments_ if arguments_ else {"args": None, "kwargs": None}
+    own: dict[str, Any] = {"args": None, "kwargs": None}
+    if arguments_:
+        own = {"args": task.args, "kwargs": task.kwargs} | arguments_
+        own["kwargs"] = wait_checks.approve_run(session, task, own["args"], own["kwargs"])
     repeated = shown if isinstance(shown, Run) else None
     planned_for = (repeated.planned_for or repeated.scheduled_for) if repeated else None
     started_by = actor.name if actor else None

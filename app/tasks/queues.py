@@ -12,18 +12,23 @@ from app.broker import queue_names
 from app.broker.apps import app_queues
 from app.db import run_conditions
 from app.enums import CLAIMABLE
-from app.messages import DEFAULT_QUEUE
+from app.messages import DEFAULT_QUEUE, UPSTREAM_WAIT
 from app.models import Run, Target, Task
 from app.monitoring import nodes
 
 
-def choose(session: Session | None, target: str, queue: str, *, is_given: bool) -> str:
-    """Return the queue for a target. Raise Invalid if a client gave a queue that the target may not use."""
+def choose(session: Session | None, target: str, queue: str, *, is_given: bool, names_tasks: bool = True) -> str:
+    """Return the queue for a target. Raise Invalid if a client gave a queue that the target may not use.
+
+    `names_tasks` is false if the call lacks the argument of the built-in `upstream.wait`.
+    """
     allowed = settings.load().allowed_queues(target)
     if not allowed:
         return _own_queue(queue, is_given=is_given)
     if queue in allowed:
         return queue
+    if target == UPSTREAM_WAIT and names_tasks and not _is_wait_of_app(session, allowed):
+        return _own_queue(queue, is_given=is_given)
     if is_given and queue != DEFAULT_QUEUE:
         names = " or ".join(map(repr, allowed))
         advice = f"{target} uses the queue {names}. Change this in PUNCTUAL_EXTERNAL_TARGETS, or omit the queue."
@@ -33,6 +38,12 @@ def choose(session: Session | None, target: str, queue: str, *, is_given: bool) 
         allowed += app_queues.load().known
     announced = session.get(Target, target) if session and len(allowed) > 1 else None
     return announced.queue if announced and announced.queue in allowed else allowed[0]
+
+
+def _is_wait_of_app(session: Session | None, allowed: Sequence[str]) -> bool:
+    """Return whether another app has its own `upstream.wait`. A pattern that matches every name does not show that."""
+    announced = session.get(Target, UPSTREAM_WAIT) if session else None
+    return settings.load().names_external(UPSTREAM_WAIT) or (announced is not None and announced.queue in allowed)
 
 
 def _own_queue(queue: str, *, is_given: bool) -> str:

@@ -5,7 +5,7 @@ from app.broker import publisher
 from app.dispatch import publishing
 from app.monitoring import bursts
 from app.notifications import delivery_runs, obstacle_notices
-from app.obstacles import files, predecessors, survey
+from app.obstacles import files, predecessors, survey, waits
 from beat.chores.turns import Chore, ChoreThread, TurnResult, batch_result
 
 START_DELAY = 15.0
@@ -65,8 +65,8 @@ def recheck_files() -> TurnResult:
 
 
 def check_predecessors() -> TurnResult:
-    """Check the followers of tasks in other shards."""
-    return TurnResult(sum(map(predecessors.update_remote, shards.others())))
+    """Check the followers of tasks in other shards, and the tasks that waits name."""
+    return TurnResult(sum(map(predecessors.update_remote, shards.others())) + waits.update())
 
 
 def _is_in_burst() -> bool:

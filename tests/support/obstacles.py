@@ -20,6 +20,7 @@ from sqlalchemy import text
 from app import db, shards
 from beat.chores.obstacles import find_obstacles
 from support.system.worker import TARGETS
+from workers.targets import upstream
 
 MONTHLY = {"type": "interval", "every": 30 * 86_400}
 BROKEN = "staff cannot be imported: KeyError: rate (staff.py, line 3)."
@@ -27,8 +28,8 @@ SECRET = {"PUNCTUAL_SECRETS": "BANK@bank.example.com", "PUNCTUAL_SECRET_BANK": "
 WITH_SECRET = {"url": "https://bank.example.com/pay", "headers": {"X-Key": "{{secret.BANK}}"}}
 
 
-def target(name, function):
-    return Celery(set_as_current=False).task(name=name, shared=False, lazy=False)(function)
+def target(name, function, **options):
+    return Celery(set_as_current=False).task(name=name, shared=False, lazy=False, **options)(function)
 
 
 def _pay(month):
@@ -168,6 +169,15 @@ def _predecessor_deleted(system, _configure):
     return Case(follower, message, lambda: system.patch(f"/tasks/{follower['id']}", schedule=MONTHLY))
 
 
+def _awaited_task(system, _configure):
+    first = system.create(name="timesheets", schedule=MONTHLY)
+    deploy(system, target("upstream.wait", upstream.wait_for_tasks, only_waits=True))
+    wait = system.create(target="upstream.wait", kwargs={"tasks": ["timesheets"]}, schedule=MONTHLY)
+    system.patch(f"/tasks/{first['id']}", name="hours")
+    message = "There is no task 'timesheets' to wait for."
+    return Case(wait, message, lambda: system.patch(f"/tasks/{first['id']}", name="timesheets"))
+
+
 def _waiting(kind, arrange):
     def arrange_and_wait(system, configure):
         def repair():
@@ -209,6 +219,7 @@ _ARRANGEMENTS = {
     "predecessor_failing": _predecessor_failing,
     "predecessor_paused": _predecessor_paused,
     "predecessor_deleted": _predecessor_deleted,
+    "awaited_task": _awaited_task,
 }
 
 CASES = {kind: _waiting(kind, arrange) for kind, arrange in _ARRANGEMENTS.items()}

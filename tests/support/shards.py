@@ -81,19 +81,23 @@ class Databases:
     def count(self, shard, table):
         return self.execute(shard, f"SELECT count(*) FROM {table}")[0][0]
 
-    @contextmanager
     def stopped(self, shard):
-        """Make a shard refuse all connections."""
-        name = make_url(self.urls[shard]).database
-        with connect(GIVEN["DATABASE_URL"]) as server:
-            server.execute(f'ALTER DATABASE "{name}" ALLOW_CONNECTIONS false')
-            _terminate(name)
+        return stopped(self.urls[shard])
+
+
+@contextmanager
+def stopped(url):
+    """Make a shard refuse all connections."""
+    name = make_url(url).database
+    with connect(GIVEN["DATABASE_URL"]) as server:
+        server.execute(f'ALTER DATABASE "{name}" ALLOW_CONNECTIONS false')
+        _terminate(name)
+        clear_caches()
+        try:
+            yield
+        finally:
+            server.execute(f'ALTER DATABASE "{name}" ALLOW_CONNECTIONS true')
             clear_caches()
-            try:
-                yield
-            finally:
-                server.execute(f'ALTER DATABASE "{name}" ALLOW_CONNECTIONS true')
-                clear_caches()
 
 
 class Installations(ExitStack):

@@ -17,7 +17,7 @@ import pytest
 
 from app import enums
 
-TARGETS = ("debug.echo", "debug.fail", "debug.sleep", "http.request", "shell.run")
+TARGETS = ("debug.echo", "debug.fail", "debug.sleep", "http.request", "shell.run", "upstream.wait")
 ROOT = Path(__file__).parent.parent.parent
 PAGES = [ROOT / name for name in ("README.md", "CONTRIBUTING.md", "CHANGELOG.md", "SECURITY.md")] + sorted(
     (ROOT / "docs").rglob("*.md")

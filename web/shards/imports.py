@@ -22,11 +22,13 @@ from sqlalchemy.orm import Session
 from app import db, errors, models, queries, shards
 from app.access import actors, api_keys
 from app.across_shards import copies, routing
+from app.messages import UPSTREAM_WAIT
 from app.models import JSON, SourceEntry, Task
 from app.shards import followers, sessions
 from app.tasks import chains
 from app.tasks.calendars import calendars
 from app.tasks.import_export import definitions
+from app.upstream import awaited
 from punctual import chain_order
 from web.access import auth
 from web.shards import bulk as shard_bulk
@@ -106,6 +108,9 @@ def _import(session: Session, request: Import, *, is_dry: bool) -> dict[str, Any
 def _rehearse(request: Import, session: Session, _now: datetime) -> dict[str, Any]:
     keys = [item["name"] for item in request.items]
     keys += [item["schedule"]["task"] for item in request.items if chains.is_follower(item["schedule"])]
+    keys += [
+        key for item in request.items if item["target"] == UPSTREAM_WAIT for key in awaited.keys_of(item["kwargs"])
+    ]
     ids = _parse_ids(keys)
     of_owner = select(SourceEntry.__table__).where(SourceEntry.source == request.owner)
     entries = shards.ask_each(session, lambda each: each.execute(of_owner).all()) if request.owner else []

@@ -130,6 +130,7 @@ def show_run(run_id: UUID) -> flask.Response:
         earlier = [(past.attempt, queries.output(session, run, past.attempt)) for past in detail.attempts[-PRINTED:]]
         args, kwargs = queries.arguments(session, run, task)
         cause, caused = chains.neighbours(session, run)
+        awaited = chains.awaited_tasks(session, kwargs) if task.is_wait and run.target == task.target else {}
         arguments: dict[str, Any] = {"args": task.args, "kwargs": task.kwargs} | queries.own_arguments(run)
         form = run_dialog.fill(session, task.target, **arguments) if run.state == RunState.FAILED else None
     place = next(number for number, each in enumerate(history) if each.id == run.id)
@@ -150,6 +151,7 @@ def show_run(run_id: UUID) -> flask.Response:
         "causes": causes,
         "cause": cause,
         "caused": caused,
+        "awaited": awaited,
         "response": _response(run),
         "usual": usual,
         "call": SimpleNamespace(target=run.target, args=args, kwargs=kwargs),

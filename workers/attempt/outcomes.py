@@ -64,6 +64,9 @@ class Outcome(NamedTuple):
 INTERRUPTED = Outcome(reason=Reason.LOST, error=failures.REQUEUED_ERROR, retry_after=programs.GRACE)
 """The outcome of an attempt whose program was ended by the worker's stop signal."""
 
+HANDED_OVER = INTERRUPTED._replace(retry_after=0.0)
+"""The outcome of an attempt that only waits, and leaves that to another worker."""
+
 
 class EndedAttempt(NamedTuple):
     """An attempt that has ended, with its start and end by PostgreSQL's clock."""
@@ -134,7 +137,7 @@ def _ending(ended: EndedAttempt, worker: str) -> attempts.Success | Failure:
         retry_after=outcome.retry_after,
         started_at=started_at,
         worker=worker,
-        is_requeued=outcome.had_no_room or outcome == INTERRUPTED,
+        is_requeued=outcome.had_no_room or outcome in (INTERRUPTED, HANDED_OVER),
         is_unstarted=outcome.had_no_room,
     )
 

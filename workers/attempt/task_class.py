@@ -43,6 +43,11 @@ def is_async(task: Any) -> bool:
     return inspect.iscoroutinefunction(inspect.unwrap(task.run))
 
 
+def only_waits(task: Any) -> bool:
+    """Return whether the runs of a target need no place, and continue in another worker without a loss."""
+    return bool(getattr(task, "only_waits", False))
+
+
 def is_supervised(task: Any) -> bool:
     """Return whether an event loop supervises this target in a thread or as a program."""
     return not is_async(task) and (task.name == COMMAND or bool(getattr(task, "threaded", False)))

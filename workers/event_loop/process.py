@@ -142,7 +142,13 @@ class EventLoop:
         for number, position, reason in command.get("interrupt", ()):
             if each := self.running.get((number, position)):
                 each.interrupt(Reason(reason))
+        if "stop" in command:
+            self._hand_over_waits()
         self._schedule_claim()
+
+    def _hand_over_waits(self) -> None:
+        for each in self.running.values():
+            each.hand_over()
 
     def _receive(self, headers: dict[str, Any], queue: str, body: str) -> None:
         try:
@@ -194,17 +200,21 @@ class EventLoop:
 
     def _start(self, turn: Turn, claimed: Sequence[Claimed]) -> None:
         """Start the claimed runs, and free the other places of their turn."""
+        waiting = {line for line in turn.places if resources.only_waits(line.target)}
         for key, line, message, claim in claimed:
-            each = Execution(key, message, turn.places[line].pop(0), self._finish, self._report_damage)
+            place = None if line in waiting else turn.places[line].pop(0)
+            each = Execution(key, message, place, self._finish, self._report_damage)
             each.started, each.started_at = time.monotonic(), claim.now()
             self.running[key] = each
             each.start(self.worker, self.page)
+        if self.is_stopping:  # the stop has overtaken this claim
+            self._hand_over_waits()
         self.loop.call_later(QUICK_RUN, self._watch_timeouts, [each.key for each in claimed])
         for places in turn.places.values():
             for place in places:
                 self.places.withdraw(place)
         self.demand.end_turn(turn, Counter(each.line for each in claimed))
-        pause = min(PAUSE_PER_RUN * len(self.running), MAX_PAUSE) if turn.shares else 0.0
+        pause = min(PAUSE_PER_RUN * self.places.used, MAX_PAUSE) if turn.shares else 0.0
         self.records.interval = RECORD_INTERVAL + 2 * pause
         if pause:
             self.loop.call_later(pause, self._end_claim)
@@ -223,8 +233,9 @@ class EventLoop:
     def _finish(self, each: Execution) -> None:
         self.page.beat()
         del self.running[each.key]
-        self.places.release(each.place, time.monotonic(), has_timed_out=each.outcome.has_timed_out)
-        if each.outcome.had_no_room:
+        if each.place:
+            self.places.release(each.place, time.monotonic(), has_timed_out=each.outcome.has_timed_out)
+        if each.place and each.outcome.had_no_room:
             resources.note_shortage(each.place.resource, self.places.count(each.place.resource))
         self.records.put([each])
         self._schedule_claim()

@@ -89,6 +89,10 @@ def bottleneck(resource: str, *, has_maximum: bool) -> tuple[Capacity, str]:
     return Capacity.LOOPS, reason if _is_threaded(resource) else bottlenecks.PLACES
 
 
+def only_waits(target: str) -> bool:
+    return task_class.only_waits(celery_app.tasks.get(target))
+
+
 def _is_threaded(resource: str) -> bool:
     return resource in celery_app.tasks and task_class.needs_thread(celery_app.tasks[resource])
 

@@ -33,6 +33,9 @@ QUICK_RUN = 1.0
 MAX_TIMER_DELAY = 0.5
 """The loop was blocked if a timer fires this many seconds late."""
 
+WAIT_GRACE = 5.0
+"""Seconds after its timeout in which a run that only waits may fail by itself, with its own message."""
+
 _UNKNOWN = datetime.min.replace(tzinfo=UTC)
 _NO_OUTCOME = Outcome()
 _tasks = cache(lambda: celery_app.tasks)  # each reading of this property takes a lock
@@ -110,7 +113,8 @@ class Execution:
     key: tuple[int, int]
     """The number of its group, and its position in the group. The worker's main process identifies it by this key."""
     message: Message
-    place: Place
+    place: Place | None
+    """None for a run that only waits."""
     ended: "Callable[[Execution], None]"
     """Called once, when the outcome is known."""
     report_damage: Callable[[], None] = lambda: None
@@ -129,6 +133,7 @@ class Execution:
     has_ended: bool = False
     is_abandoned: bool = False
     has_failed_by_sigterm: bool = False
+    is_handed_over: bool = False
     outcome: Outcome = _NO_OUTCOME
 
     def __str__(self) -> str:
@@ -141,6 +146,8 @@ class Execution:
         self.task = asyncio.Task(TrackedCoroutine(self._execute(worker), self.message.id, page), loop=loop)
         self.task.add_done_callback(self._end)
         timeout = self.message.timeout.total_seconds()
+        if self.place is None:
+            timeout += WAIT_GRACE
         self.deadline = loop.time() + timeout
         if timeout <= QUICK_RUN:
             self.watch_timeout()
@@ -160,6 +167,11 @@ class Execution:
                 self.thread.interrupt(SoftTimeLimitExceeded if reason == Reason.TIMEOUT else Cancelled)
             _after_pause(self._ask_programs)
             self._set_timer(asyncio.get_running_loop().time() + STOP_TIMEOUT[reason], self._end)
+
+    def hand_over(self) -> None:
+        """End a run that only waits, so that another worker continues it."""
+        if self.place is None and self.interrupt_reason is None and self.task is not None and not self.is_handed_over:
+            self.is_handed_over = self.task.cancel()
 
     async def _execute(self, worker: str) -> Any:
         message = self.message
@@ -254,6 +266,8 @@ class Execution:
         if not task.done():
             log.warning("run %s ignores its cancellation, and is abandoned until its process ends", self.message.id)
             return self._failure(asyncio.CancelledError())
+        if self.is_handed_over and task.cancelled():
+            return outcomes.HANDED_OVER
         try:
             # `task.result` would raise the exception. Its traceback would then lead to this frame, and so to the task,
             # which has the exception: such a circle stays in memory until the garbage collector runs.

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import celery
+from sqlalchemy import ARRAY, Text, all_, any_, literal
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.orm import Session
 
@@ -132,12 +133,18 @@ def store_targets(session: Session, rows: Iterable[dict[str, Any]], *, describes
     ordered_rows = [outcomes.clean_value(row) | timestamp for row in sorted(rows, key=lambda row: row["name"])]
     statement = insert(Target)
     new_values = {name: statement.excluded[name] for name in (TARGET_COLUMNS if describes else timestamp)}
+    external = literal(list(settings.load().external_queues), ARRAY(Text))
+    is_of_app = (Target.name == messages.UPSTREAM_WAIT) & (Target.queue == any_(external))
+    keeps_row = is_of_app & (statement.excluded.queue != all_(external))  # the built-in target yields its name
+    upsert = statement.on_conflict_do_update(index_elements=["name"], set_=new_values, where=~keeps_row)
     if ordered_rows:
-        session.execute(statement.on_conflict_do_update(index_elements=["name"], set_=new_values), ordered_rows)
+        session.execute(upsert, ordered_rows)
 
 
 def _target_row(task: Any) -> dict[str, Any]:
     signature, parameters = signatures.describe_task(task)
+    if parameters and task_class.only_waits(task):
+        parameters[0][messages.NAMES_TASKS] = True
     queue = getattr(task, "queue", None) or DEFAULT_QUEUE
     return {
         "name": task.name,

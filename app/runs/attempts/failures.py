@@ -21,7 +21,7 @@ from app import db, errors, settings
 from app.access import audit_log
 from app.db import run_conditions
 from app.enums import Action, IncidentKind, Reason, RunState, TaskState
-from app.messages import BUILT_IN_TARGETS, MAX_APP_ABSENCE, SYSTEM_PREFIX, RunReference
+from app.messages import BUILT_IN_TARGETS, MAX_APP_ABSENCE, SYSTEM_PREFIX, UPSTREAM_WAIT, RunReference
 from app.models import Attempt, Run, Task
 from app.monitoring import causes, incidents
 from app.monitoring.incidents import Problem
@@ -214,11 +214,13 @@ def archive(session: Session, references: Sequence[RunReference]) -> None:
 
 
 # SQL statements, built once at import. After the position, the columns are those of `Facts`. The silence of an app that
-# is not connected proves no crash. Built-in targets avoid batches only because they may be slow.
+# is not connected proves no crash. Built-in targets avoid batches only because they may be slow. A wait for other
+# tasks has no effect and keeps its deadline, so each of its attempts may be lost.
 _LOCK_RUNS = text(f"""
     SELECT position, runs.id, runs.state, runs.worker, cancel_reason, runs."limit",
         attempt_started_at IS NOT NULL OR is_external, tasks.state, tasks.name, tasks.target, tasks.max_attempts,
         CASE
+            WHEN runs.target = '{UPSTREAM_WAIT}' AND wait_scope IS NOT NULL THEN runs.attempt
             WHEN max_lost IS NOT NULL THEN max_lost
             WHEN is_external AND (last_seen_at > now() - {db.interval(MAX_APP_ABSENCE)}) IS NOT TRUE THEN 0
             WHEN NOT is_batchable AND runs.target <> ALL(CAST(:built_in AS text[])) THEN 0

@@ -9,6 +9,7 @@ from app import clock
 from app.models import Task
 from app.obstacles import inspection
 from app.tasks.checks import advice, jittered_dates, schedule_warnings, target_options
+from app.tasks.checks import waits as wait_checks
 
 
 @dataclass(frozen=True)
@@ -25,6 +26,7 @@ def of_tasks(session: Session, tasks: Sequence[Task]) -> list[Saved]:
     options = target_options.read(session, (task.target for task in tasks))
     now = clock.now()
     date_warnings = jittered_dates.of_tasks(session, tasks, now)
+    wait_warnings = wait_checks.warnings(session, tasks, now)
     saved = []
     for task in tasks:
         found = [finding.text for finding in findings[task.id]]
@@ -33,6 +35,7 @@ def of_tasks(session: Session, tasks: Sequence[Task]) -> list[Saved]:
         found += advice.warnings(task.target, task.args, task.kwargs, task.schedule)
         found += advice.notify_warnings(task.notify, task.schedule)
         found += advice.slow_after_warnings(task.notify, task.timeout, task.max_attempts)
+        found += wait_warnings.get(task.id, ())
         found += date_warnings.get(task.id, ())
         is_aware = advice.uses_planned_for(task.target, task.args, task.kwargs)
         found += schedule_warnings.of_task(session, task, now, uses_planned_for=is_aware)

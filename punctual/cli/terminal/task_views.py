@@ -80,6 +80,8 @@ def _call(task: Task) -> str:
             return f"{task['kwargs'].get('method', 'GET')} {url}"
         case "shell.run", {"argv": list(argv)}:
             return shlex.join(map(str, argv))
+        case "upstream.wait", {"tasks": list(tasks)}:
+            return f"wait for {', '.join(map(str, tasks))}"
     return str(task["target"])
 
 

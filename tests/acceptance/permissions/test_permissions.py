@@ -88,6 +88,15 @@ def test_followers_skips_and_timed_pauses_work_without_any_refused_access(stack,
     assert find_refusals(stack, stores) == []
 
 
+def test_a_wait_for_a_chain_succeeds_without_any_refused_access(stack, stores):
+    first = stack.create(schedule={"type": "interval", "every": 3600})
+    second = stack.create(schedule={"type": "after", "task": first["id"]})
+    wait = stack.create(target="upstream.wait", kwargs={"tasks": [second["name"]]}, schedule={"type": "now"})
+    assert stack.api.post(f"/tasks/{first['id']}/run").is_success
+    assert stack.ended(wait, within=60)[0]["state"] == "succeeded"
+    assert find_refusals(stack, stores) == []
+
+
 def test_a_follower_catches_up_after_a_maintenance_without_any_refused_access(stack, stores):
     first = stack.create(schedule={"type": "manual"})
     second = stack.create(schedule={"type": "after", "task": first["id"]}, expires=600)

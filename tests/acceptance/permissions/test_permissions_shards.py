@@ -165,6 +165,14 @@ def test_a_follower_in_another_shard_runs_and_gets_the_new_name(api, stack, shar
     poll(lambda: api.get(f"/tasks/{second['id']}").json()["schedule"]["task"] == f"renamed-{shard}", within=30)
 
 
+def test_a_wait_reads_the_runs_of_another_shard(api, stack):
+    first = create_in(api, 0, schedule={"type": "manual"})
+    wait = create_in(api, 1, target="upstream.wait", kwargs={"tasks": [first["name"]]}, schedule={"type": "manual"})
+    for task in (wait, first):
+        assert api.post(f"/tasks/{task['id']}/run").is_success
+    assert stack.ended(wait, within=60)[0]["state"] == "succeeded"
+
+
 def test_a_key_has_one_quota_and_an_app_can_call_each_shard(api, stack, brokers):
     key = api.post("/keys", json={"name": "k", "role": "editor", "max_tasks": 2}).json()["key"]
     with httpx.Client(base_url=api.base_url, headers={"Authorization": f"Bearer {key}"}, timeout=60) as own:

@@ -72,7 +72,8 @@ def show_task(task_id: UUID) -> flask.Response:
         earlier = chains.predecessors(session, task)
         predecessor = next(iter(earlier), None)
         followers = chains.followers(session, task_id, FOLLOWERS + 1)
-        chain = [each.id for each in (predecessor, *followers) if each]
+        awaited = chains.awaited_tasks(session, task.kwargs) if task.is_wait else {}
+        chain = [each.id for each in (predecessor, *followers, *awaited.values()) if each]
         chain_health = queries.health(session, chain)
         source = source_health.of_task(session, now, task)
         last_changes = changes.latest(session, task_id, CHANGES) if may_audit else []
@@ -102,6 +103,7 @@ def show_task(task_id: UUID) -> flask.Response:
         unsaved=_unsaved_repair(task, runs),
         predecessor=predecessor,
         followers=followers,
+        awaited=awaited,
         chain_health=chain_health,
         max_followers=FOLLOWERS,
         zone=zone,

@@ -12,12 +12,13 @@ from urllib.parse import urlsplit
 from app import errors, redaction, schedules
 from app.arguments import placeholders
 from app.enums import Health, RunState
-from app.messages import COMMAND
+from app.messages import COMMAND, UPSTREAM_WAIT
 from app.models import Task, TaskLike
 from app.queries import TaskHealth
 from app.settings import load as load_settings
 from app.tasks import manual
 from app.tasks.system.problems import Problem
+from app.upstream import awaited
 from punctual import CurrentRun, _time_limits
 from punctual.text import wording as shared_wording
 from web.ui import filters, rendering
@@ -72,6 +73,8 @@ def call_line(task: TaskLike) -> str:
     if task.target == COMMAND and isinstance(argv := arguments.get("argv"), list):
         script = scripts.texts_of(argv).get("command")
         return redaction.without_secrets(re.sub(r"^#!.*\n\s*", "", script) if script else shlex.join(map(str, argv)))
+    if task.target == UPSTREAM_WAIT and (keys := awaited.keys_of(task.kwargs)):
+        return f"wait for {', '.join(keys)}"
     return str(task.target)
 
 

@@ -22,7 +22,7 @@ from app.runs import attempts
 from app.runs.attempts import Failure, Verdict
 from workers import cancellation, programs
 from workers.attempt import lost_processes
-from workers.event_loop import wire
+from workers.event_loop import resources, wire
 from workers.event_loop.groups import Group
 from workers.programs import tracking
 
@@ -129,6 +129,12 @@ class LoopProcess:
     def is_busy(self) -> bool:
         # in this order, because a group is reported before the command that caused it is settled
         return self.submitted > self.settled or bool(self.groups or self.doubtful)
+
+    @property
+    def has_work(self) -> bool:
+        """Whether it is busy with more than runs that only wait."""
+        is_working = any(not resources.only_waits(group.target) for group in tuple(self.groups.values()))
+        return self.submitted > self.settled or is_working or bool(self.doubtful)
 
     @property
     def count(self) -> int:

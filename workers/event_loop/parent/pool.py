@@ -138,7 +138,7 @@ class LoopPool:
         usable = self.usable(kind)
         if kind == Kind.COMMANDS:
             return not usable
-        if not all(each.is_busy for each in usable):
+        if not all(each.has_work for each in usable):
             return False
         if kind == Kind.ASYNC:
             return self.min_size <= self._count_async() < self.size

@@ -47,6 +47,11 @@ HELP_SECTIONS = {
 
 ATTEMPTS_HELP = "Attempts of a run, including the first. 3 retries a failed run twice. New tasks have `1`."
 
+WAIT_HELP = (
+    "Instead of a target: wait until this task has succeeded for the same period, or fail at --timeout."
+    " Can be repeated. A new task without a schedule starts after the first of them."
+)
+
 TIMEOUT_ADVICE = "For a URL, it sets the request's timeout instead of 30 s, and the task gets 5 s more."
 
 TIMEOUT_POSITION = 6
@@ -64,6 +69,7 @@ def add_all(function: Function) -> Function:
     for option in reversed(
         (
             _field_option("target"),
+            click.option("--wait-for", multiple=True, metavar="TASK", help=WAIT_HELP),
             _field_option("kwargs", type=param_types.OBJECT, metavar="JSON"),
             _field_option("description"),
             click.option("--attempts", type=click.IntRange(min=1), metavar="N", help=ATTEMPTS_HELP),
@@ -99,7 +105,10 @@ def add_all(function: Function) -> Function:
 
 def task(options: Json) -> Json:
     """Return the fields of a new task."""
-    return _fields(options, _read_file(options), schedule_options.new(options), {})
+    fields = _fields(options, _read_file(options), schedule_options.new(options), {})
+    if options["wait_for"]:
+        fields.setdefault("schedule", {"type": "after", "task": options["wait_for"][0]})
+    return fields
 
 
 def _read_file(options: Json) -> Json:
@@ -119,6 +128,8 @@ def _fields(options: Json, file_fields: Json, schedule: Json | None, present: Ma
     for name in sorted(option_fields.keys() & set_fields.keys()):
         click.echo(f"warning: --set {name} replaces the value of another option.", err=True)
     fields = file_fields | option_fields | set_fields
+    if options["wait_for"]:
+        fields = _with_wait(fields, options)
     if _sets_part_of_notify(options):  # the API replaces it as a whole, but merges the other policies
         fields.setdefault("notify", present.get("notify"))
     _set_parts(fields, options)
@@ -130,6 +141,15 @@ def _fields(options: Json, file_fields: Json, schedule: Json | None, present: Ma
             raise click.UsageError("--attempts sets `max_attempts`. `retry` must be a JSON object without it.")
         fields["retry"] = retry | {"max_attempts": options["attempts"]}
     return fields
+
+
+def _with_wait(fields: Json, options: Json) -> Json:
+    if options["url"] or options.get("command") or fields.get("target", "upstream.wait") != "upstream.wait":
+        raise click.UsageError(
+            "A task with --wait-for only waits, so it takes no other target, URL or command."
+            " Put the job into a second task, with --after and the name of the waiting task."
+        )
+    return {"args": []} | _with_argument(fields, "--wait-for", "upstream.wait", "tasks", list(options["wait_for"]))
 
 
 def _sets_part_of_notify(options: Json) -> bool:

@@ -92,6 +92,7 @@ def create(console: Console, /, *, replace: bool, dry_run: bool, **options: Any)
     No shell interprets the program's arguments, but placeholders such as {{task}} are replaced. For pipes and
     variables, use `-- bash -o pipefail -c '…'`.
     """
+    options["wait_for"] = [_complete(console, each) for each in options["wait_for"]]
     fields = task_options.with_call(_with_predecessor(console, task_options.task(options)), options)
     fields = task_options.with_time_limit(fields, options, {})
     if len(options["command"]) == 1 and " " in options["command"][0]:
@@ -125,10 +126,14 @@ def _note_utc(console: Console, task: Task, options: Json) -> None:
 def _with_predecessor(console: Console, fields: Json) -> Json:
     """Complete the short ID of the task that a follower waits for."""
     match fields.get("schedule"):
-        case {"type": "after", "task": str(task)} if SHORT_ID.fullmatch(task):
-            if not console.api.named_task(task):
-                return fields | {"schedule": fields["schedule"] | {"task": console.api.full_id(task, "task")}}
+        case {"type": "after", "task": str(task)}:
+            return fields | {"schedule": fields["schedule"] | {"task": _complete(console, task)}}
     return fields
+
+
+def _complete(console: Console, task: str) -> str:
+    is_short_id = SHORT_ID.fullmatch(task) and not console.api.named_task(task)
+    return console.api.full_id(task, "task") if is_short_id else task
 
 
 @tasks.command(may_be_empty=["description"], sections=task_options.HELP_SECTIONS)
@@ -151,6 +156,7 @@ def _with_predecessor(console: Console, fields: Json) -> Json:
 @pass_console
 def change(console: Console, /, task: str, if_version: int | None, *, dry_run: bool, **options: Any) -> None:
     """Change fields of a task. Other fields stay as they are, and so do the other parts of its schedule."""
+    options["wait_for"] = [_complete(console, each) for each in options["wait_for"]]
     present = console.api.get_task(task) if task_options.needs_present(options) else None
     fields = _with_predecessor(console, task_options.change(options, present))
     if present:

@@ -1,0 +1,173 @@
+"""Checks waits that are being saved or started manually. A user's own target of the same name is left alone."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from datetime import datetime, timedelta
+from functools import partial
+from itertools import islice
+from typing import Any
+from uuid import UUID
+
+from sqlalchemy import select
+from sqlalchemy.orm import Session
+
+from app import db, errors, settings, shards
+from app.access import actors
+from app.messages import NAMES_TASKS, UPSTREAM_WAIT
+from app.models import Task
+from app.obstacles import waits as wait_obstacles
+from app.tasks.checks.target_options import DEFAULT_TASK_TIMEOUT
+from app.upstream import awaited, periods
+from app.upstream.awaited import Scope
+
+DEFAULT_TIMEOUT_WARNING = (
+    f"It fails after waiting for {DEFAULT_TASK_TIMEOUT // 60} minutes, the default timeout."
+    " If its tasks may take longer, set timeout, for example to 2h."
+)
+
+
+def find_waits(session: Session, tasks: Sequence[Any]) -> dict[int, Any]:
+    """Return the tasks that call the built-in target, by position."""
+    external = settings.load().external_queues
+    waits = {i: task for i, task in enumerate(tasks) if task.target == UPSTREAM_WAIT and task.queue not in external}
+    announced = shards.find_targets(session, [UPSTREAM_WAIT]).get(UPSTREAM_WAIT) if waits else None
+    if announced is None:  # a complete import may come before the first worker
+        return {index: task for index, task in waits.items() if awaited.keys_of(task.kwargs)}
+    if announced.queue not in external and NAMES_TASKS not in (announced.parameters or [{}])[0]:
+        return {}
+    return waits
+
+
+def approve(session: Session, tasks: Sequence[Any]) -> dict[int, Any]:
+    """Check the waits among saved tasks, and let them read what the actor may read. Return the errors by position."""
+    ids = [task.id for task in tasks if task.target == UPSTREAM_WAIT]
+    if not ids:
+        return {}
+    waits = find_waits(session, tasks)
+    scope = Scope.of_actor(actors.current(session))
+    scopes = {task.id: scope._asdict() for task in waits.values()}
+    for row in session.scalars(select(Task).where(Task.id.in_(ids))):  # a task of a bulk request is no row of the ORM
+        row.wait_scope = scopes.get(row.id)
+    found = _find(session, [key for task in waits.values() for key in awaited.keys_of(task.kwargs)])
+    problems = {}
+    for index, task in waits.items():
+        if messages := list(_call_errors(task.args, task.kwargs, found, scope)):
+            problems[index] = {"kwargs": {"tasks": messages}}
+    return problems
+
+
+def approve_run(session: Session, task: Task, args: Sequence[Any], kwargs: dict[str, Any]) -> dict[str, Any]:
+    """Return the `kwargs` to store for a manual run with its own arguments. May raise Invalid.
+
+    A restricted key's names become IDs, because the run has the scope of its task, which may be wider.
+    """
+    if not find_waits(session, [task]):
+        return kwargs
+    actor = actors.current(session)
+    keys = awaited.keys_of(kwargs)
+    found = _find(session, keys)
+    messages = list(_call_errors(args, kwargs, found, Scope.of_actor(actor)))
+    if messages := messages + [_unreadable(key) for key in keys if key not in found.by_key]:
+        raise errors.Invalid(errors={"kwargs": {"tasks": messages}})
+    return {"tasks": [str(found.by_key[key].id) for key in keys]} if actor and actor.is_restricted else kwargs
+
+
+def _find(session: Session, keys: Sequence[str]) -> awaited.Tasks:
+    session.flush()
+    return awaited.find(partial(shards.ask_each, session), set(keys))
+
+
+def _call_errors(args: Sequence[Any], kwargs: Mapping[str, Any], found: awaited.Tasks, scope: Scope) -> Iterator[str]:
+    keys = awaited.keys_of(kwargs)
+    if args or len(kwargs) > 1 or not keys:
+        yield awaited.INVALID
+    for key in keys:
+        if key in found.by_key and not found.get(key, scope):
+            yield _unreadable(key)
+
+
+def _unreadable(key: str) -> str:
+    return f"{awaited.unknown(key)} Give the name or ID of a task that exists, and that your key can read."
+
+
+def find_cycles(session: Session, tasks: Mapping[int, Any]) -> dict[int, Any]:
+    """Return an error for each of these saved tasks that would wait for itself.
+
+    It reads after the lock, so of two changes that close a cycle together, the second sees the first.
+    """
+    if not tasks:
+        return {}
+    session.flush()
+    db.lock(shards.coordinator(session), db.Lock.CHAINS)
+    graph, asked = awaited.Tasks(), set[str]()
+    keys = {str(task.id) for task in tasks.values()}
+    while keys:
+        found = _find(session, list(keys))
+        graph.by_key |= found.by_key
+        graph.by_id |= found.by_id
+        asked |= keys
+        keys = {key for row in found.by_id.values() for key in awaited.keys_of(row.wait_kwargs)} - asked
+    problems: dict[int, Any] = {}
+    for index, task in tasks.items():
+        row = graph.by_id.get(task.id)
+        for key in awaited.keys_of(row.wait_kwargs) if row else ():
+            if key in graph.by_key and _needs(graph, graph.by_key[key].id, task.id):
+                problems[index] = {"kwargs": {"tasks": [_cycle(key)]}}
+        if row and _needs(graph, row.predecessor_id, task.id):
+            problems.setdefault(index, {"schedule": {"task": [_cycle(row.schedule["task"])]}})
+    return problems
+
+
+def _needs(graph: awaited.Tasks, start: UUID | None, needed: UUID) -> bool:
+    """Return whether a task is another one, or cannot succeed before it."""
+    seen, remaining = set(), [start]
+    while remaining:
+        task_id = remaining.pop()
+        if task_id and task_id not in seen and (row := graph.by_id.get(task_id)):
+            seen.add(task_id)
+            remaining.append(row.predecessor_id)
+            remaining += [graph.by_key[key].id for key in awaited.keys_of(row.wait_kwargs) if key in graph.by_key]
+    return needed in seen
+
+
+def _cycle(key: str) -> str:
+    return f"With {key}, the task would wait for itself in a cycle. Choose another task."
+
+
+def warnings(session: Session, tasks: Sequence[Any], now: datetime) -> dict[UUID, list[str]]:
+    """Return the warnings about the waits among saved tasks."""
+    waits = list(find_waits(session, tasks).values())
+    if not waits:
+        return {}
+    keys = [key for task in waits for key in awaited.keys_of(task.kwargs)]
+    found = _find(session, keys + [task.schedule["task"] for task in waits if "task" in task.schedule])
+    scope = Scope.of_actor(actors.current(session))
+    result: dict[UUID, list[str]] = {}
+    for task in waits:
+        lines = result[task.id] = [each.text for each in wait_obstacles.of_call(task.kwargs, found, scope)]
+        if task.timeout == timedelta(seconds=DEFAULT_TASK_TIMEOUT):
+            lines.append(DEFAULT_TIMEOUT_WARNING)
+        timed = found.get(task.schedule["task"], scope) if "task" in task.schedule else task
+        for key in awaited.keys_of(task.kwargs):
+            other = found.get(key, scope)
+            if timed and other and _is_just_after(found.first_of(other), found.first_of(timed), now):
+                lines.append(
+                    f"{key} is due after this task, so its previous run counts, such as yesterday's."
+                    f" Schedule this task after {key}."
+                )
+    return result
+
+
+def _is_just_after(task: Any, wait: Any, now: datetime) -> bool:
+    """Return whether a task runs about as rarely as a wait, and is due sooner after it than before it."""
+    with suppress(errors.Invalid, errors.TooSlow, ValueError):  # also if fewer than two slots are left
+        at, next_at = _two_slots(wait, now)
+        slot, next_slot = _two_slots(task, at)
+        gap = next_slot - slot
+        return 2 * gap > next_at - at and 2 * (slot - at) < gap
+    return False
+
+
+def _two_slots(task: Any, after: datetime) -> list[datetime]:
+    return list(islice(replace(periods.timetable(task, after), jitter=timedelta(0)).upcoming(after), 2))

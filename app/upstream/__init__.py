@@ -1,0 +1,1 @@
+"""The built-in target `upstream.wait`: the tasks that it names, and their runs that count."""

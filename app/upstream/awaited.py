@@ -1,0 +1,132 @@
+"""Finds the tasks that a wait names, in any shard. Callers must apply a `Scope`, because no key restricts this."""
+
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, NamedTuple, Self
+from uuid import UUID
+
+from sqlalchemy import text
+from sqlalchemy.orm import Session
+
+from app import db
+from app.access.actors import Actor
+from app.enums import TaskState
+from app.messages import SYSTEM_PREFIX, UPSTREAM_WAIT
+
+MAX_TASKS = 100
+
+INVALID = f'{UPSTREAM_WAIT} needs a list of 1 to {MAX_TASKS} task names or IDs, such as {{"tasks": ["import"]}}.'
+
+Ask = Callable[[Callable[[Session], Sequence[Any]]], Iterable[Sequence[Any]]]
+"""Returns the rows of a query in each shard."""
+
+
+class Scope(NamedTuple):
+    """The tasks that a wait may read: those that the key could read which saved it."""
+
+    queues: Sequence[str] | None
+    labels: Mapping[str, str]
+
+    @classmethod
+    def of_actor(cls, actor: Actor | None) -> Self:
+        return cls(actor.queues, dict(actor.labels)) if actor else cls(None, {})
+
+    @classmethod
+    def of_task(cls, task: Any) -> Self:
+        """If an earlier release has saved the task, permit only the tasks that all its readers can read."""
+        return cls(**task.wait_scope) if task.wait_scope else cls([task.queue], task.labels)
+
+    def includes(self, task: Any) -> bool:
+        return (self.queues is None or task.queue in self.queues) and self.labels.items() <= task.labels.items()
+
+
+@dataclass
+class Tasks:
+    """Rows of named tasks, and of all tasks before them in their chains."""
+
+    by_key: dict[str, Any] = field(default_factory=dict)
+    by_id: dict[UUID, Any] = field(default_factory=dict)
+
+    def get(self, key: str, scope: Scope) -> Any | None:
+        task = self.by_key.get(key)
+        return task if task and scope.includes(task) else None
+
+    def first_of(self, task: Any) -> Any:
+        """Return the first known task of a task's chain."""
+        for _ in self.by_id:  # not `while`, because the restore of one shard may leave a cycle
+            if task.predecessor_id not in self.by_id:
+                break
+            task = self.by_id[task.predecessor_id]
+        return task
+
+    def has_ended(self, task: Any) -> bool:
+        """Return whether a recurring task gets no further runs. The success of a one-time task counts for ever."""
+        first = self.first_of(task)
+        return TaskState.COMPLETED in {task.state, first.state} and not runs_once(first)
+
+
+def runs_once(task: Any) -> bool:
+    return task.schedule["type"] in {"now", "once"}
+
+
+def keys_of(kwargs: Mapping[str, Any]) -> list[str]:
+    """Return the names and IDs in the arguments of a wait, or none if they are invalid."""
+    keys = kwargs.get("tasks")
+    if not isinstance(keys, list) or len(keys) > MAX_TASKS:
+        return []
+    if not all(isinstance(key, str) and key and "\0" not in key for key in keys):
+        return []
+    return list(dict.fromkeys(keys))
+
+
+def unknown(key: str) -> str:
+    return f"There is no task {key[:200]!r} to wait for."
+
+
+def find(ask: Ask, keys: Collection[str]) -> Tasks:
+    """Find tasks by name or ID. A name refers to the active or paused task, or else to the newest completed one."""
+    found = Tasks()
+    ids = {}
+    for key in keys:
+        with suppress(ValueError):
+            ids[key] = UUID(key)
+    names, missing, asked = list(keys), set(ids.values()), set[UUID]()
+    while names or missing:  # again if a chain continues in another shard
+        for rows in ask(partial(_read, names, missing)):
+            found.by_id |= {row.id: row for row in rows}
+        asked |= missing
+        names = []
+        missing = {row.predecessor_id for row in found.by_id.values()} - {None, *asked, *found.by_id}
+    ranked = sorted(found.by_id.values(), key=lambda row: (row.state != TaskState.COMPLETED, row.created_at))
+    by_name = {row.name: row for row in ranked}
+    for key in keys:
+        task = by_name.get(key) or (key in ids and found.by_id.get(ids[key]))
+        if task:
+            found.by_key[key] = task
+    return found
+
+
+def _read(names: list[str], ids: Collection[UUID], session: Session) -> Sequence[Any]:
+    return db.execute(session, _TASKS, {"names": names, "ids": list(ids)}).all()
+
+
+# OFFSET keeps each lookup by key. Only waits return their arguments, because those of other tasks may be large.
+_TASKS = text(f"""
+    WITH RECURSIVE chained (id) AS (
+        SELECT named.id FROM unnest(CAST(:names AS text[])) AS wanted (name), LATERAL (
+            SELECT id FROM public.tasks WHERE name = wanted.name AND state <> 'deleted'
+            ORDER BY state = 'completed', created_at DESC LIMIT 1
+        ) AS named
+        UNION SELECT unnest(CAST(:ids AS uuid[]))
+        UNION SELECT (SELECT predecessor_id FROM public.tasks WHERE id = chained.id) FROM chained WHERE id IS NOT NULL
+    )
+    SELECT task.* FROM chained, LATERAL (
+        SELECT id, name, state, queue, labels, target, created_at, predecessor_id, schedule, jitter,
+            (SELECT working_days FROM calendars WHERE name = calendar_name) AS calendar_days,
+            CASE WHEN target = '{UPSTREAM_WAIT}' AND wait_scope IS NOT NULL THEN kwargs ELSE '{{}}' END AS wait_kwargs
+        FROM public.tasks WHERE id = chained.id OFFSET 0
+    ) AS task
+    WHERE state <> 'deleted' AND NOT starts_with(target, '{SYSTEM_PREFIX}')
+""")  # noqa: S608 - constants

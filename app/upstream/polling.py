@@ -1,0 +1,203 @@
+"""Checks running waits. The number of statements depends on the shards, and not on the number of waits."""
+
+from collections import defaultdict
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+from functools import partial
+from typing import Any
+from uuid import UUID
+
+from sqlalchemy import TextClause, text
+from sqlalchemy.orm import Session
+
+from app import db, errors, shards
+from app.enums import RunState, TaskState
+from app.shards import availability
+from app.upstream import awaited, periods
+from app.upstream.periods import Period
+
+UNCHECKED = "unknown, because its database is unavailable"
+
+MAX_REPAIRS = 10
+"""The latest manual runs of a period that are read."""
+
+
+@dataclass(eq=False, kw_only=True)
+class Wait:
+    """An attempt of a wait, and its progress."""
+
+    task_id: UUID
+    run_id: UUID
+    slot: datetime
+    keys: list[str]
+    missing: dict[str, str]
+    """The state of each task that has not succeeded yet."""
+    run: Any = None
+    """Its row of `_RUNS`."""
+    periods: list[Period] = field(default_factory=list)
+    """Those of the missing tasks. Each attempt looks up the names once."""
+    problem: str | None = None
+    """Why it cannot succeed."""
+
+    @property
+    def earlier_seconds(self) -> float:
+        """The part of its timeout that had passed before this attempt."""
+        return float(self.run.earlier.total_seconds()) if self.run else 0.0
+
+
+@db.relayed
+def poll(waits: list[Wait]) -> list[Wait]:
+    """Update waits. They are returned too, because a pool process only passes copies."""
+    _read_runs([wait for wait in waits if not wait.run])
+    _find_periods([wait for wait in waits if wait.run and wait.missing and not (wait.periods or wait.problem)])
+    states = _read_states([period for wait in waits for period in wait.periods])
+    for wait in waits:
+        if wait.periods:
+            wait.periods = [period for period in wait.periods if states.get(period) != RunState.SUCCEEDED]
+            wait.missing = {period.name: states.get(period, UNCHECKED) for period in wait.periods}
+    return waits
+
+
+def _read_runs(waits: Sequence[Wait]) -> None:
+    rows = _read_each(_RUNS, {(wait.task_id, wait.slot, wait.run_id) for wait in waits})
+    for wait in waits:
+        wait.run = next(iter(rows.get((wait.task_id, wait.slot, wait.run_id), ())), None)
+
+
+def _find_periods(waits: Sequence[Wait]) -> None:
+    absent: set[int] = set()
+
+    def ask(query: Callable[[Session], Sequence[Any]]) -> list[Sequence[Any]]:
+        answers = []
+        for shard in range(shards.count()):
+            try:
+                answers.append(_ask(shard, query))
+            except errors.Unavailable:
+                absent.add(shard)
+        return answers
+
+    tasks = awaited.find(ask, {key for wait in waits for key in wait.keys})
+    for wait in waits:
+        named = {key: tasks.get(key, awaited.Scope.of_task(wait.run)) for key in wait.keys}
+        if absent and not all(_is_certain(task, tasks) for task in named.values()):
+            continue
+        if unknown := [awaited.unknown(key) for key, task in named.items() if task is None]:
+            wait.problem = f"{' '.join(unknown)} Edit the waiting task, with a key that can read all its tasks."
+            continue
+        try:
+            wait.periods = [_period(wait, task, tasks.first_of(task)) for task in named.values()]
+        except (errors.Invalid, errors.TooSlow, ValueError, OverflowError):
+            wait.problem = "The scheduled times of an awaited task cannot be computed. Check its schedule."
+
+
+def _is_certain(task: Any, tasks: awaited.Tasks) -> bool:
+    """Return whether an unavailable shard can have neither another task of this name, nor the start of its chain."""
+    return bool(task) and task.state != TaskState.COMPLETED and tasks.first_of(task).predecessor_id is None
+
+
+def _period(wait: Wait, task: Any, first: Any) -> Period:
+    at = periods.time_of(wait.run)
+    return Period(name=task.name, task_id=task.id, first=first, at=at, previous_end=wait.run.previous_end)
+
+
+def _read_states(wanted: Sequence[Period]) -> dict[Period, str]:
+    """Return the state of each awaited task, unless a shard that it needs is unavailable."""
+    spans = {period: (period.first.id, period.due_by, period.end) for period in wanted}
+    nearest = _read_each(_NEAREST_RUNS, set(spans.values()))
+    chosen = {period: period.choose(nearest[span]) for period, span in spans.items() if span in nearest}
+    spans = {}
+    for period, runs in chosen.items():
+        if period.task_id != period.first.id:
+            slots = [period.at, period.end, *(run.scheduled_for for run in runs)]
+            spans[period] = period.task_id, min(slots), max(slots)
+    downstream = _read_each(_RUNS_BETWEEN, set(spans.values()))
+    for period, span in spans.items():
+        first_runs = chosen.pop(period)
+        if span in downstream:
+            chosen[period] = period.choose_downstream(first_runs, downstream[span])
+    return {period: periods.describe(runs) for period, runs in chosen.items()}
+
+
+def _read_each(statement: TextClause, questions: Collection[tuple[UUID, datetime, Any]]) -> dict[Any, list[Any]]:
+    """Return the rows for each task and its two values. Omit those whose shard is unavailable."""
+    by_shard = defaultdict(list)
+    for question in questions:
+        by_shard[shards.of_task(question[0])].append(question)
+    answers: dict[Any, list[Any]] = {}
+    for shard, own in by_shard.items():
+        with suppress(errors.Unavailable):
+            rows = _ask(shard, partial(_execute, statement, own))
+            answers |= {question: [] for question in own}
+            for row in rows:
+                answers[own[row.position - 1]].append(row)
+    return answers
+
+
+def _execute(statement: TextClause, questions: Sequence[Any], session: Session) -> Sequence[Any]:
+    ids, times, others = map(list, zip(*questions, strict=True))
+    return db.execute(session, statement, {"ids": ids, "times": times, "others": others}).all()
+
+
+def _ask(shard: int, query: Callable[[Session], Sequence[Any]]) -> Sequence[Any]:
+    def step() -> Sequence[Any]:
+        with db.statement() as session:
+            return query(session)
+
+    return availability.attempt(shard, step)
+
+
+_WANTED = "unnest(CAST(:ids AS uuid[]), CAST(:times AS timestamptz[]), CAST(:others AS {}[])) WITH ORDINALITY AS wanted"
+
+# A target does not learn the microsecond that distinguishes the slot of a manual run. A wait fails for good, so only a
+# manual retry follows an attempt that was neither lost nor requeued. The timeout starts again there.
+_RUNS = text(f"""
+    SELECT position, run.* FROM {_WANTED.format("uuid")} (task, slot, id, position), LATERAL (
+        SELECT scheduled_for, planned_for, wait_scope, tasks.queue, labels,
+            greatest('0', coalesce(attempt_started_at, statement_timestamp()) - (
+                SELECT min(started_at) FROM attempts
+                WHERE run_id = own.id AND scheduled_for = own.scheduled_for AND attempt > ALL (
+                    SELECT attempt FROM attempts
+                    WHERE run_id = own.id AND scheduled_for = own.scheduled_for AND outcome NOT IN ('lost', 'requeued')
+                )
+            )) AS earlier,
+            coalesce((
+                SELECT finished_at FROM runs
+                WHERE task_id = task AND scheduled_for < slot AND state IN ('succeeded', 'failed')
+                    AND (trigger <> 'manual' OR own.trigger = 'manual')
+                ORDER BY scheduled_for DESC LIMIT 1
+            ), created_at) AS previous_end
+        FROM runs AS own JOIN tasks ON tasks.id = task
+        WHERE own.id = wanted.id AND scheduled_for BETWEEN slot AND slot + {db.interval(timedelta(milliseconds=1))}
+        OFFSET 0
+    ) AS run
+""")  # noqa: S608 - constants
+
+_OF_TASK = "SELECT scheduled_for, state, reason, trigger, missed FROM runs WHERE task_id = task AND kwargs IS NULL"
+_DUE = f"{_OF_TASK} AND trigger <> 'manual' AND scheduled_for <= due_by"
+
+# The latest due run, the latest one that was not skipped for an overlap, the next one, and the manual ones.
+_NEAREST_RUNS = text(f"""
+    SELECT position, run.* FROM {_WANTED.format("timestamptz")} (task, due_by, until, position), LATERAL (
+        WITH due AS ({_DUE} ORDER BY scheduled_for DESC LIMIT 1)
+        TABLE due
+        UNION ALL (
+            {_DUE} AND (SELECT reason FROM due) = 'overlap' AND reason IS DISTINCT FROM 'overlap'
+            ORDER BY scheduled_for DESC LIMIT 1
+        )
+        UNION ALL ({_OF_TASK} AND trigger = 'schedule' AND scheduled_for > due_by ORDER BY scheduled_for LIMIT 1)
+        UNION ALL (
+            {_OF_TASK} AND trigger = 'manual' AND scheduled_for < until
+                AND scheduled_for > coalesce((SELECT scheduled_for FROM due), '-infinity')
+            ORDER BY scheduled_for DESC LIMIT {MAX_REPAIRS}
+        )
+    ) AS run
+    ORDER BY scheduled_for
+""")  # noqa: S608 - constants
+
+_RUNS_BETWEEN = text(f"""
+    SELECT position, run.* FROM {_WANTED.format("timestamptz")} (task, since, until, position), LATERAL (
+        {_OF_TASK} AND scheduled_for BETWEEN since AND until ORDER BY scheduled_for DESC LIMIT {3 * MAX_REPAIRS}
+    ) AS run
+""")  # noqa: S608 - constants

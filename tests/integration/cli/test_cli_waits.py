@@ -1,0 +1,66 @@
+"""`upstream.wait` in the command line, task files and the decorator."""
+
+import pytest
+from support.chains import after
+from support.obstacles import target
+
+from punctual import declarations
+from workers.node import announcements
+from workers.targets import upstream
+
+DECLARED = """
+import punctual
+from celery import Celery
+
+app = Celery(set_as_current=False)
+
+@punctual.schedule("0 2 * * *", name="orders")
+@app.task(name="debug.echo", shared=False)
+def orders(): pass
+
+ready = punctual.wait_for(orders, "rates", name="ready", timeout=7200)
+punctual.wait_for("orders", name="deadline", when="0 6 * * *", timezone="Europe/Berlin", timeout=60)
+
+@punctual.schedule(punctual.after(ready), name="report")
+@app.task(name="debug.fail", shared=False)
+def report(): pass
+"""
+
+
+@pytest.fixture(autouse=True)
+def _offered(register):
+    announcements.announce_targets([target("upstream.wait", upstream.wait_for_tasks, only_waits=True)])
+    for name in ("import", "rates"):
+        register(name=name, schedule={"type": "cron", "expression": "0 2 * * *"})
+
+
+def test_one_command_sets_up_a_join_and_another_changes_its_tasks(ask, punctual):
+    created = punctual("tasks", "create", "--name", "ready", "--wait-for", "import", "--wait-for", "rates")
+    assert "the default timeout" in created.output
+    ready = ask("tasks", "show", "ready")
+    assert (ready["target"], ready["kwargs"]) == ("upstream.wait", {"tasks": ["import", "rates"]})
+    assert ready["schedule"] == after("import")
+    rates = ask("tasks", "show", "rates")["id"]
+    changed = ask("tasks", "change", "ready", "--wait-for", rates[:8], "--timeout", "2h")
+    assert (changed["kwargs"], changed["timeout"]) == ({"tasks": [rates]}, 7200)
+    assert changed["schedule"] == after("import")
+
+
+@pytest.mark.thorough
+def test_a_wait_keeps_its_own_schedule_and_takes_no_other_call(ask, punctual):
+    assert ask("tasks", "create", "--wait-for", "import", "--cron", "30 8 * * *")["schedule"]["type"] == "cron"
+    for words in (("--target", "debug.echo"), ("--url", "https://example.com/"), ("--", "true")):
+        assert "into a second task" in punctual("tasks", "create", "--wait-for", "import", *words, code=2).output
+
+
+@pytest.mark.thorough
+def test_the_decorator_declares_a_join_and_its_export_applies_unchanged(ask, punctual, tmp_path, monkeypatch):
+    monkeypatch.setattr(declarations, "declared", [])
+    (tmp_path / "joined.py").write_text(DECLARED)
+    applied = ask("apply", str(tmp_path / "joined.py"), "--owner", "etl")
+    assert set(applied["created"]) == {"orders", "ready", "deadline", "report"}
+    ready = ask("tasks", "show", "ready")
+    assert (ready["kwargs"], ready["schedule"]) == ({"tasks": ["orders", "rates"]}, after("orders"))
+    assert ask("tasks", "show", "report")["schedule"] == after("ready")
+    (tmp_path / "tasks.yaml").write_text(punctual("export", "--yaml", "--label", "owner:etl").stdout)
+    assert len(ask("apply", str(tmp_path / "tasks.yaml"), "--owner", "etl")["unchanged"]) == 4
