@@ -66,7 +66,9 @@ def build(session: Session, now: datetime, fields: Fields) -> Task:
     # 64 random bits, because 32 would collide among a hundred thousand unnamed tasks
     columns["name"] = columns.get("name") or f"{fields['target']}-{task_id.hex[:16]}"
     _check_name(columns)
-    columns["queue"] = queues.choose(session, fields["target"], columns["queue"], is_given="queue" in fields)
+    columns["queue"] = queues.choose(
+        session, fields["target"], columns["queue"], is_given="queue" in fields, names_tasks="tasks" in fields["kwargs"]
+    )
     columns["catchup_window"] = _window(columns["schedule"], columns.get("catchup_window"))
     values = SimpleNamespace(
         id=task_id,
