@@ -52,12 +52,6 @@ def link(session: Session, tasks: Sequence[Any]) -> dict[int, Any]:
     return _find_waiting_cycles(session, tasks)
 
 
-def require_no_cycle(session: Session, task: Task) -> None:
-    """Raise Invalid if a renamed task would wait for itself, because a wait before it names it."""
-    if _find_waiting_cycles(session, [task]):
-        raise errors.Invalid(errors={"name": ["With this name, the task would wait for itself. Choose another one."]})
-
-
 def _find_waiting_cycles(session: Session, tasks: Sequence[Any]) -> dict[int, Any]:
     """Check the waits among linked tasks, and the followers that come after a wait."""
     after_wait: set[UUID] = set()

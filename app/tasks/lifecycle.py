@@ -156,19 +156,12 @@ def change(
     _update_open_runs(session, task, fields, previous_destination)
     if was_completed and task.state in IN_USE:
         api_keys.add_tasks(session, task.created_by, 1)
-    if links:
-        _check_links(session, task, fields, is_renamed=task.name != passed_on[0])
+    # a new call could send the predecessor's result elsewhere, so it also requires the right to read that task
+    if links and fields.keys() & {*TIMING_FIELDS, *columns.CALL_COLUMNS, "queue", "message_headers", "sent_by"}:
+        chains.link_one(session, task)
     if (task.name, models.timezone_of(task)) != passed_on:
         chains.pass_on(session, task)
     return task
-
-
-def _check_links(session: Session, task: Task, fields: Fields, *, is_renamed: bool) -> None:
-    # a new call could send the predecessor's result elsewhere, so it also requires the right to read that task
-    if fields.keys() & {*TIMING_FIELDS, *columns.CALL_COLUMNS, "queue", "message_headers", "sent_by"}:
-        chains.link_one(session, task)
-    elif is_renamed:
-        chains.require_no_cycle(session, task)
 
 
 def _affects_timing(task: Task, fields: Fields, changed: Fields) -> bool:
