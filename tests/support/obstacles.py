@@ -171,8 +171,8 @@ def _predecessor_deleted(system, _configure):
 
 def _awaited_task(system, _configure):
     first = system.create(name="timesheets", schedule=MONTHLY)
-    deploy(system, target("upstream.wait", upstream.wait_for_tasks, only_waits=True))
-    wait = system.create(target="upstream.wait", kwargs={"tasks": ["timesheets"]}, schedule=MONTHLY)
+    deploy(system, target("upstream.wait", upstream.wait, only_waits=True))
+    wait = system.create(name="payroll", target="upstream.wait", kwargs={"tasks": ["timesheets"]}, schedule=MONTHLY)
     system.patch(f"/tasks/{first['id']}", name="hours")
     message = "There is no task 'timesheets' to wait for."
     return Case(wait, message, lambda: system.patch(f"/tasks/{first['id']}", name="timesheets"))

@@ -132,8 +132,11 @@ def _rows(section):
 
 def _kwargs(target):
     module, function = target.split(".")
-    run = getattr(importlib.import_module(f"workers.targets.{module}"), function).run
-    parameters = [p for p in inspect.signature(run).parameters.values() if p.kind == p.POSITIONAL_OR_KEYWORD]
+    task = getattr(importlib.import_module(f"workers.targets.{module}"), function)
+    run = getattr(task, "run", task)  # `upstream.wait` is registered after the task modules
+    parameters = [
+        p for p in inspect.signature(run).parameters.values() if p.kind not in {p.VAR_POSITIONAL, p.VAR_KEYWORD}
+    ]
     return [(parameter.name, parameter.default is parameter.empty) for parameter in parameters]
 
 

@@ -81,7 +81,7 @@ def _polled(wait: Wait) -> Iterator[asyncio.Event]:
             _pollers.pop(loop).task.cancel()
 
 
-async def wait_for_tasks(*, tasks: list[str]) -> None:
+async def wait(*, tasks: list[str]) -> None:
     """Wait until the latest due run of each task has succeeded. Fail at the timeout."""
     run = run_context.current()
     if run is None:
@@ -89,18 +89,18 @@ async def wait_for_tasks(*, tasks: list[str]) -> None:
     if not (keys := awaited.keys_of({"tasks": tasks})):
         raise punctual.PermanentFailure(awaited.INVALID)
     unchecked = dict.fromkeys(keys, polling.UNCHECKED)
-    wait = Wait(task_id=UUID(run.task_id), run_id=UUID(run.id), slot=run.scheduled_for, keys=keys, missing=unchecked)
+    state = Wait(task_id=UUID(run.task_id), run_id=UUID(run.id), slot=run.scheduled_for, keys=keys, missing=unchecked)
     end = asyncio.get_running_loop().time() + run_context.deadline.get() - time.monotonic() - MARGIN
-    with _polled(wait) as changed, contextlib.suppress(TimeoutError):
+    with _polled(state) as changed, contextlib.suppress(TimeoutError):
         async with asyncio.timeout_at(end) as timeout:
-            while wait.missing and not wait.problem:
+            while state.missing and not state.problem:
                 await changed.wait()
                 changed.clear()
-                timeout.reschedule(end - wait.earlier_seconds)
-                if wait.missing and not wait.problem:
-                    punctual.progress(1 - len(wait.missing) / len(keys), f"Waiting for {_describe(wait)}")
-    if wait.missing:
-        raise UpstreamMissing(wait.problem or f"Still waiting at the timeout for {_describe(wait)}.")
+                timeout.reschedule(end - state.earlier_seconds)
+                if state.missing and not state.problem:
+                    punctual.progress(1 - len(state.missing) / len(keys), f"Waiting for {_describe(state)}")
+    if state.missing:
+        raise UpstreamMissing(state.problem or f"Still waiting at the timeout for {_describe(state)}.")
     punctual.progress(1)
 
 
@@ -111,4 +111,4 @@ def _describe(wait: Wait) -> str:
 def register() -> None:
     """Add the target after the task modules, unless one of them or another app has its name."""
     if UPSTREAM_WAIT not in celery_app.tasks and not settings.load().names_external(UPSTREAM_WAIT):
-        celery_app.task(name=UPSTREAM_WAIT, batchable=False, only_waits=True, shared=False)(wait_for_tasks)
+        celery_app.task(name=UPSTREAM_WAIT, batchable=False, only_waits=True, shared=False)(wait)

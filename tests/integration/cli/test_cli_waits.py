@@ -29,7 +29,7 @@ def report(): pass
 
 @pytest.fixture(autouse=True)
 def _offered(register):
-    announcements.announce_targets([target("upstream.wait", upstream.wait_for_tasks, only_waits=True)])
+    announcements.announce_targets([target("upstream.wait", upstream.wait, only_waits=True)])
     for name in ("import", "rates"):
         register(name=name, schedule={"type": "cron", "expression": "0 2 * * *"})
 

@@ -18,6 +18,7 @@ from app.enums import NodeKind
 from app.monitoring import nodes
 from app.settings import hints
 from workers.node import announcements
+from workers.targets import upstream
 
 pytestmark = pytest.mark.thorough
 
@@ -30,6 +31,7 @@ SETTINGS = {
     "PUNCTUAL_MAIL_FROM": "punctual@example.com",
     "PUNCTUAL_SMTP_URL": "smtp://127.0.0.1:1",  # no task runs, so nothing is sent
 }
+WAIT = target("upstream.wait", upstream.wait, only_waits=True)
 UPSTREAM = {"target": "debug.echo", "schedule": {"type": "manual"}}
 
 
@@ -75,7 +77,7 @@ def prepare(client, example):
     """Provide everything that an example refers to."""
     with db.transaction() as session:
         session.execute(text("UPDATE tasks SET state = 'deleted'"))
-    known = {each.name: each for each in (*TARGETS, target("shell.run", command))}
+    known = {each.name: each for each in (*TARGETS, target("shell.run", command), WAIT)}
     own = [target(name, anything) for name in named("target", example) if name not in known]
     offer = announcements.announce_targets([*known.values(), *own])
     details = {"queues": ["default", "web2", "web3"], "processes": 2, "offer": offer}
@@ -84,7 +86,8 @@ def prepare(client, example):
         client.put(f"/api/v1/calendars/{name}", json={})
     for name in named("limit", example):
         client.put(f"/api/v1/limits/{name}", json={"concurrency": 1})
-    for name in named("--after|task", example):
+    awaited = example.get("kwargs", {}).get("tasks", []) if isinstance(example, dict) else []
+    for name in named("--after|--wait-for|task", example) + awaited:
         client.post("/api/v1/tasks", json=UPSTREAM | {"name": name})
 
 

@@ -59,6 +59,7 @@ STATES = [
     State("predecessor_failing", "warning tasks"),
     State("predecessor_paused", "warning tasks"),
     State("predecessor_deleted", "warning tasks"),
+    State("awaited_task", "warning tasks"),
 ]
 
 
