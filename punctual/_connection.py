@@ -1,24 +1,46 @@
 """The base of `Client`: a connection that sends any request to the API."""
 
+import functools
+import logging
 import time
-from collections.abc import Iterator, Mapping
-from typing import Any, Self
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
 import httpx
 
-from punctual import _http
+from punctual import _deadlines, _http
 from punctual._http import PAGE, Request
 from punctual.errors import BlankValue
 
 Fields = Mapping[str, Any]
+Given = ParamSpec("Given")
+Result = TypeVar("Result")
+Owner = TypeVar("Owner", bound="Connection")
+
+log = logging.getLogger("punctual")
+
+
+def one_call(method: Callable[Concatenate[Owner, Given], Result]) -> Callable[Concatenate[Owner, Given], Result]:
+    """Mark a method with several requests, so that they share the client's timeout."""
+
+    @functools.wraps(method)
+    def call(self: Owner, /, *args: Given.args, **options: Given.kwargs) -> Result:
+        with _deadlines.limit(self._timeout):
+            return method(self, *args, **options)
+
+    return call
 
 
 class Connection:
     """Sends requests, repeats them while the server is busy, and reads lists and streams."""
 
     _has_empty_url = False
+    _timeout: float | None = None
 
-    def __init__(self, url: str | None = None, key: str | None = None) -> None:
+    def __init__(self, url: str | None = None, key: str | None = None, *, timeout: float | None = None) -> None:
+        _deadlines.check(timeout)
+        self._timeout = timeout
         self._has_empty_url = url == ""
         self.server, options = _http.connection(url, key)
         self._http = httpx.Client(**options)
@@ -67,7 +89,7 @@ class Connection:
     def lines(self, path: str, query: Fields) -> Iterator[str]:
         """Yield the lines of a streamed response as they arrive."""
         request = Request(method="GET", path=path, query=query)
-        with _http.translate_errors(self.server), self._http.stream(**request.options) as response:
+        with _http.translate_errors(self.server), self._stream(request) as response:
             if response.is_error:
                 response.read()
                 _http.parse_response(self.server, response)
@@ -84,11 +106,31 @@ class Connection:
         if self._has_empty_url and request.method != "GET":  # the default server may not be the intended one
             raise BlankValue("url")
         attempt = 0
-        while True:
-            attempt += 1
+        with _deadlines.limit(self._timeout and self._timeout + request.wait):
+            while True:
+                attempt += 1
+                response = self._fetch(request)
+                delay = _http.retry_delay(request, response, attempt)
+                if delay is None or not _deadlines.allows_pause(delay):
+                    return _http.parse_response(self.server, response)
+                log.warning("%s asked to wait, retrying in %g s", self.server, delay)
+                time.sleep(delay)
+
+    @one_call
+    def _fetch(self, request: Request) -> httpx.Response:
+        try:
             with _http.translate_errors(self.server):
-                response = self._http.request(**request.options)
-            delay = _http.retry_delay(self.server, request, response, attempt)
-            if delay is None:
-                return _http.parse_response(self.server, response)
-            time.sleep(delay)
+                return _deadlines.fetch(self._http, request)
+        except TimeoutError:
+            if self._timeout is None:  # raised by a signal handler of the program
+                raise
+            raise _http.timed_out(self.server, self._timeout, request) from None
+
+    @contextmanager
+    def _stream(self, request: Request) -> Iterator[httpx.Response]:
+        """Open a response. The client's timeout does not apply to one that follows a run, because it has no end."""
+        if self._timeout is None or request.query.get("follow"):
+            with self._http.stream(**request.options) as response:
+                yield response
+        else:
+            yield self._fetch(request)

@@ -2,7 +2,6 @@
 
 import ipaddress
 import json
-import logging
 import os
 import re
 from collections.abc import Iterator, Mapping
@@ -34,8 +33,6 @@ TIMEOUT = 45.0
 ANY_VERSION = "*"
 """An ETag that matches any version, for requests that require one."""
 
-log = logging.getLogger("punctual")
-
 
 @dataclass(frozen=True, kw_only=True)
 class Request:
@@ -47,6 +44,8 @@ class Request:
     body: Any = None
     headers: Mapping[str, str | None] = field(default_factory=dict)
     timeout: float = TIMEOUT
+    wait: float = 0.0
+    """Seconds for which the server is asked to delay its response. They do not count toward a client's timeout."""
     is_repeatable: bool = True
     """Whether it may be repeated even if the server has processed it."""
 
@@ -113,14 +112,13 @@ def page(server: str, content: Any) -> tuple[list[Any], str | None]:
     return content["items"], content.get("next")
 
 
-def retry_delay(server: str, request: Request, response: httpx.Response, attempt: int) -> float | None:
+def retry_delay(request: Request, response: httpx.Response, attempt: int) -> float | None:
     """Return the seconds to wait before the next attempt, or None if this response is final."""
     busy = {HTTPStatus.TOO_MANY_REQUESTS} | ({HTTPStatus.SERVICE_UNAVAILABLE} if request.is_repeatable else set())
     retry_after = response.headers.get("Retry-After", "")
     seconds = float(retry_after) if retry_after.isdecimal() else float(2 ** (attempt - 1))
     if response.status_code not in busy or attempt == MAX_TRIES or seconds > MAX_PAUSE:
         return None
-    log.warning("%s asked to wait, retrying in %g s", server, seconds)
     return seconds
 
 
@@ -142,6 +140,14 @@ def parse_response(server: str, response: httpx.Response) -> Any:
 def invalid_response(server: str, detail: str = "") -> PunctualError:
     """Return the error for a response of something else than Punctual."""
     return PunctualError(f"{server}: {detail}the response is not from Punctual's API")
+
+
+def timed_out(server: str, seconds: float, request: Request) -> Unreachable:
+    """Return the error for a request that has reached the timeout of its client."""
+    message = f"{server} did not respond within the client's timeout of {seconds:g} s."
+    if request.method != "GET":
+        message += " The task or change may have been saved all the same."
+    return Unreachable(message)
 
 
 @contextmanager

@@ -19,12 +19,14 @@ import itertools
 import time
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextvars import copy_context
 from datetime import datetime
 from http import HTTPStatus
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
-from punctual import _http
+from punctual import _deadlines, _http
 from punctual._calendars import CalendarMethods
+from punctual._connection import one_call
 from punctual._http import PAGE, TIMEOUT, Request, is_id, run_id, segment
 from punctual.errors import BlankValue, Rejected, Unreachable
 from punctual.types import ChangedRuns, ChangedTasks, Delivery, Imported, Json, Run, Task
@@ -55,6 +57,7 @@ class Client(CalendarMethods):
         _http.require_values({"name": name})
         return self.put(f"/tasks/by-name/{segment(name)}", task)
 
+    @one_call
     def get_task(self, task: str) -> Task:
         """Return a task. Raise Rejected with `status` 404 if there is none."""
         paths = [f"/tasks/{task}"] if is_id(task) else []
@@ -78,18 +81,22 @@ class Client(CalendarMethods):
         """
         return self.items("/tasks", filters)
 
+    @one_call
     def change_task(self, task: str, changes: Fields, *, version: int | None = None) -> Task:
         """Change some fields of a task. If it does not have the given version, raise Rejected with `status` 412."""
         return self.patch(self._path_to_change(task), changes, version=version)
 
+    @one_call
     def delete_task(self, task: str) -> None:
         """Delete a task. Its runs are kept."""
         self.delete(self._path_to_change(task))
 
+    @one_call
     def task_versions(self, task: str) -> list[Json]:
         """Return the earlier definitions of a task, newest first, each with the change that replaced it."""
         return list(self.get(f"/tasks/{self._id_even_if_deleted(task)}/versions")["items"])
 
+    @one_call
     def restore_task(self, task: str, version: int | None = None) -> Task:
         """Restore a deleted task, or give a task an earlier definition.
 
@@ -97,19 +104,23 @@ class Client(CalendarMethods):
         """
         return self.post(f"/tasks/{self._id_even_if_deleted(task)}/restore", {"version": version})
 
+    @one_call
     def pause_task(self, task: str, note: str | None = None, *, until: datetime | str | None = None) -> Task:
         """Pause a task until it is resumed, or until a time. Without a note, a paused task keeps its note."""
         body = ({} if note is None else {"note": note}) | _time("until", until)
         return self.post(f"{self._path_to_change(task)}/pause", body)
 
+    @one_call
     def skip_slot(self, task: str, slot: datetime | str | None = None) -> Task:
         """Skip one upcoming run of a task, by default the next one."""
         return self.post(f"{self._path_to_change(task)}/skip", _time("slot", slot))
 
+    @one_call
     def unskip_slot(self, task: str, slot: datetime | str | None = None) -> Task:
         """Undo the skip of an upcoming run, by default of the first skipped one."""
         return self.post(f"{self._path_to_change(task)}/unskip", _time("slot", slot))
 
+    @one_call
     def resume_task(self, task: str, since: str | None = None) -> Task:
         """Resume a paused task. `now` skips the runs missed during the pause, and `last` applies its catch-up policy.
 
@@ -117,10 +128,12 @@ class Client(CalendarMethods):
         """
         return self.post(f"{self._path_to_change(task)}/resume", {"from": since} if since else {})
 
+    @one_call
     def run_task(self, task: str, args: Sequence[Any] | None = None, kwargs: Fields | None = None) -> Run:
         """Start a run now. Arguments replace those of the task for this run."""
         return self.post(f"{self._path_to_change(task)}/run", {"args": args, "kwargs": kwargs})
 
+    @one_call
     def send_test_notification(self, *, channel: str | None = None, task: str | None = None) -> list[Delivery]:
         """Start a test to a channel, a task's contacts or the default contacts. `wait_for_run` returns each outcome."""
         _http.require_given({"channel": channel, "task": task})
@@ -136,7 +149,8 @@ class Client(CalendarMethods):
         while True:
             started = time.monotonic()
             wait = int(min(max(end - started, 0.0), MAX_WAIT))
-            request = Request(method="GET", path=f"/runs/{run_id(run)}", query={"wait": wait}, timeout=TIMEOUT + wait)
+            path = f"/runs/{run_id(run)}"
+            request = Request(method="GET", path=path, query={"wait": wait}, timeout=TIMEOUT + wait, wait=wait)
             run_: Run = self.send(request)
             if run_["state"] in ENDED or time.monotonic() >= end:
                 return run_
@@ -264,13 +278,17 @@ def _dry(*, dry_run: bool) -> Json:
 
 
 def _awaitable(
-    method: Callable[Concatenate[Client, Given], Result],
+    method: Callable[Concatenate[Client, Given], Result], *, waits: bool = False
 ) -> Callable[Concatenate["AsyncClient", Given], Coroutine[Any, Any, Result]]:
-    """Return the method of `AsyncClient` that calls a method of `Client` in a thread."""
+    """Return the method of `AsyncClient` that calls a method of `Client` in a thread.
+
+    The wait for a thread counts toward the timeout. If the method `waits` on purpose, each request has its own timeout.
+    """
 
     @functools.wraps(method)
     async def call(self: "AsyncClient", /, *args: Given.args, **options: Given.kwargs) -> Result:
-        return await self.in_thread(method, self.client, *args, **options)
+        with _deadlines.limit(None if waits else self._timeout):
+            return await self.in_thread(method, self.client, *args, **options)
 
     return call
 
@@ -298,8 +316,9 @@ class AsyncClient:
 
     THREADS = 16
 
-    def __init__(self, url: str | None = None, key: str | None = None) -> None:
-        self.client = Client(url, key)
+    def __init__(self, url: str | None = None, key: str | None = None, *, timeout: float | None = None) -> None:
+        self.client = Client(url, key, timeout=timeout)
+        self._timeout = timeout
         self._threads = ThreadPoolExecutor(self.THREADS, "punctual-client")
 
     async def __aenter__(self) -> Self:
@@ -315,9 +334,15 @@ class AsyncClient:
 
     async def in_thread(self, call: Callable[Given, Result], /, *args: Given.args, **options: Given.kwargs) -> Result:
         """Call a blocking function in a thread of this client."""
-        return await asyncio.get_running_loop().run_in_executor(
-            self._threads, functools.partial(call, *args, **options)
-        )
+        job = self._threads.submit(copy_context().run, functools.partial(call, *args, **options))
+        result = asyncio.wrap_future(job)
+        try:
+            await asyncio.wait([result], timeout=self._timeout)
+            if job.cancel():  # only possible before its start; a started call ends at its own deadline
+                raise Unreachable("All threads of the client were busy until its timeout. Nothing was sent.")
+            return await result
+        finally:
+            result.cancel()
 
     create_task = _awaitable(Client.create_task)
     put_task = _awaitable(Client.put_task)
@@ -340,7 +365,7 @@ class AsyncClient:
     delete_calendar = _awaitable(Client.delete_calendar)
     send_test_notification = _awaitable(Client.send_test_notification)
     get_run = _awaitable(Client.get_run)
-    wait_for_run = _awaitable(Client.wait_for_run)
+    wait_for_run = _awaitable(Client.wait_for_run, waits=True)
     output = _async_iterator(Client.output, 1)
     runs = _async_iterator(Client.runs)
     cancel_run = _awaitable(Client.cancel_run)

@@ -4,7 +4,7 @@ PunctualError
 ├── Unreachable    the server did not answer
 ├── Rejected       the server rejected the request: `status`, `errors` for each field
 │   └── BlankValue  the client rejected an empty name or filter of a change; also a ValueError
-└── Misconfigured  the address or the key is unusable
+└── Misconfigured  the address, the key or the timeout is unusable
 """
 
 from collections.abc import Iterator, Mapping
@@ -23,7 +23,7 @@ class Unreachable(PunctualError):
 
 
 class Misconfigured(PunctualError):
-    """The address or the key of the server is missing or unusable."""
+    """The address or the key of the server is missing or unusable, or the timeout is not valid."""
 
 
 class Rejected(PunctualError):

@@ -32,7 +32,7 @@ class Request(NamedTuple):
 class RecordingClient(Client):
     """Keeps tasks and runs in memory. It does not check schedules or targets, and never executes a run."""
 
-    def __init__(self, url: str | None = None, key: str | None = None) -> None:  # noqa: ARG002 - as `Client`
+    def __init__(self, url: str | None = None, key: str | None = None, *, timeout: float | None = None) -> None:  # noqa: ARG002 - as `Client`
         self.requests: list[Request] = []
         self.responses: dict[str, Any] = {}
         """Prepared responses by method and path, such as `GET /stats`."""

@@ -19,7 +19,8 @@ with punctual.Client() as client:
     client.put_task("tea", {"target": "debug.echo", "schedule": {"type": "interval", "every": 300}})
 ```
 
-`Client(url=None, key=None)` reads `PUNCTUAL_URL` and `PUNCTUAL_KEY` or `PUNCTUAL_KEY_FILE`, unless you pass the values.
+`Client(url=None, key=None, *, timeout=None)` reads `PUNCTUAL_URL` and `PUNCTUAL_KEY` or `PUNCTUAL_KEY_FILE`, unless you
+pass the values. [`timeout`](../guides/python.md#set-a-timeout) limits the seconds of each call.
 `AsyncClient` has the same methods for asyncio, except `lines` and `send`. [Tasks](tasks.md) and [runs](runs.md) are
 dictionaries. If a method refers to an existing task, `task` is its name or its ID.
 """

@@ -14,7 +14,7 @@ def remind(user, text, due_at):
     }
 
     def create_task():
-        with punctual.Client() as client:
+        with punctual.Client(timeout=2) as client:
             client.put_task(f"reminder/{reminder.pk}", task)
 
     transaction.on_commit(create_task, robust=True)
@@ -23,7 +23,7 @@ def remind(user, text, due_at):
 
 def cancel(user, reminder_id):
     def delete_task():
-        with punctual.Client() as client:
+        with punctual.Client(timeout=2) as client:
             client.delete_task(f"reminder/{reminder_id}")
 
     deleted, _ = Reminder.objects.filter(user=user, pk=reminder_id).delete()

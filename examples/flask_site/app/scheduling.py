@@ -16,11 +16,11 @@ def remind(user_id, text, due_at):
         "retry": {"max_attempts": 5},
     }
     try:
-        with punctual.Client() as client:
+        with punctual.Client(timeout=2) as client:
             client.put_task(f"reminder/{reminder_id}", task)
     except PunctualError:
         current_app.logger.exception(
-            "cannot schedule reminder %s, it will be sent late", reminder_id
+            "cannot schedule reminder %s, it may be sent late", reminder_id
         )
     return reminder_id
 
@@ -32,7 +32,7 @@ def cancel(user_id, reminder_id):
     db.session.commit()
     if deleted:
         try:
-            with punctual.Client() as client:
+            with punctual.Client(timeout=2) as client:
                 client.delete_task(f"reminder/{reminder_id}")
         except PunctualError as error:
             current_app.logger.warning(
