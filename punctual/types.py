@@ -72,7 +72,7 @@ class Task(TypedDict):
 
 
 class Run(TypedDict):
-    """A run. Only `get_run` and `wait_for_run` return the last five fields."""
+    """A run. Only `get_run` and `wait_for_run` return the fields from `attempts` to `kwargs`."""
 
     id: str
     task_id: str
@@ -109,6 +109,8 @@ class Run(TypedDict):
     args: NotRequired[list[Any]]
     kwargs: NotRequired[dict[str, Any]]
     """Both are absent unless the run was started by hand with arguments."""
+    warnings: NotRequired[list[str]]
+    """Probable mistakes in these arguments. Only `run_task` and `retry_run` return them."""
 
 
 class Delivery(TypedDict):

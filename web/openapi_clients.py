@@ -25,6 +25,7 @@ OPTIONAL = {
     ("RunDetail", "args"),
     ("RunDetail", "kwargs"),
     ("SavedTask", "warnings"),
+    ("StartedRun", "warnings"),
     ("TaskPage", "last_runs"),
 }
 """The schemas and names of fields that only some responses have."""

@@ -29,6 +29,10 @@ class FailureSchema(Schema):
     traceback = fields.String(allow_none=True, metadata={"description": "Python's traceback, if there is one."})
 
 
+COMPUTED_FIELDS = {"lateness_ms", "limited_ms", "attempts", "cancelling", "progress", "output", "warnings"}
+"""The fields of the schemas for runs that are not columns."""
+
+
 class RunSchema(RowSchema):
     """A run."""
 
@@ -119,7 +123,7 @@ class RunSchema(RowSchema):
         return self._row(run)
 
     def _row(self, run: models.Run) -> Fields:
-        columns = self.fields.keys() - {"lateness_ms", "limited_ms", "attempts", "cancelling", "progress", "output"}
+        columns = self.fields.keys() - COMPUTED_FIELDS
         cancelling = run.cancel_reason is not None and run.finished_at is None
         return {name: getattr(run, name) for name in columns} | {
             "lateness_ms": lateness(run),

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-from punctual.execution import unwrapping
+from punctual.execution import annotations, unwrapping
 
 
 def describe_task(task: Any) -> tuple[str, list[dict[str, Any]] | None]:
@@ -14,13 +14,18 @@ def describe_task(task: Any) -> tuple[str, list[dict[str, Any]] | None]:
     signature, parameters = describe(function)
     if task.typing is False:
         return signature, None
+    is_direct = not _has_own_call(task)
+    if parameters:
+        own = unwrapping.read_signature(function).parameters.values()
+        is_certain = is_direct and not hasattr(function, "__wrapped__")
+        parameters = [_typed_parameter(function, each, is_certain=is_certain) for each in own]
     if parameters and parameters[-1]["kind"] == "var_keyword" and hasattr(function, "__wrapped__"):
         with suppress(Exception):  # annotations and defaults run the target's own code
             inner, is_certain = unwrapping.unwrap(function)
             # nested, because a server rejects arguments that do not fit the outer parameters
             parameters[-1]["wrapped"] = {
-                "parameters": [_parameter(each) for each in inner],
-                "is_certain": is_certain and not _has_own_call(task),
+                "parameters": [_typed_parameter(function, each, is_certain=is_certain and is_direct) for each in inner],
+                "is_certain": is_certain and is_direct,
             }
     return signature, parameters
 
@@ -57,6 +62,10 @@ def describe(function: Callable[..., Any]) -> tuple[str, list[dict[str, Any]] | 
         return str(signature), [_parameter(parameter) for parameter in signature.parameters.values()]
     except Exception:  # noqa: BLE001 - the repr of a default value runs the target's own code
         return "(...)", None
+
+
+def _typed_parameter(function: Any, parameter: inspect.Parameter, *, is_certain: bool) -> dict[str, Any]:
+    return _parameter(parameter) | {"type": annotations.describe(function, parameter, is_certain=is_certain)}
 
 
 def _parameter(parameter: inspect.Parameter) -> dict[str, Any]:

@@ -50,13 +50,26 @@ def unwrap(function: Any) -> Unwrapped:
     if not is_wrapper or not any(each.kind == Parameter.VAR_KEYWORD for each in own):
         return Unwrapped(own, is_certain=True)
     inner = unwrap(function.__wrapped__)
-    module = function.__globals__.get("__name__", "")  # `wraps` has replaced `__module__`
-    if module.startswith("celery.") and function.__code__.co_qualname.startswith("pydantic_wrapper."):
+    if is_celery_pydantic(function):
         return inner
-    if module.startswith("pydantic.") and hasattr(function, "raw_function"):
+    if is_validate_call(function):
         return Unwrapped(_validated(function, inner.parameters), inner.is_certain)
     forwarding = wrappers.read(function)
     return Unwrapped(_combine(own, inner.parameters, forwarding), inner.is_certain and forwarding.is_certain)
+
+
+def is_celery_pydantic(wrapper: Any) -> bool:
+    """Return whether a function is the wrapper that Celery adds for `pydantic=True`."""
+    return _module(wrapper).startswith("celery.") and wrapper.__code__.co_qualname.startswith("pydantic_wrapper.")
+
+
+def is_validate_call(wrapper: Any) -> bool:
+    return _module(wrapper).startswith("pydantic.") and hasattr(wrapper, "raw_function")
+
+
+def _module(wrapper: Any) -> str:
+    """Return the module that defines a wrapper. `wraps` has replaced its `__module__`."""
+    return str(getattr(wrapper, "__globals__", {}).get("__name__", ""))
 
 
 def _without_leading(parameters: list[Parameter], count: int) -> list[Parameter]:

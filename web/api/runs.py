@@ -20,12 +20,14 @@ from app.enums import OPEN, RunState
 from app.process import deadline
 from app.runs import transitions
 from app.shards import sessions
+from app.tasks.checks import near_misses
 from punctual.text import wording
 from web.access import auth
 from web.blueprint import ETAG, Blueprint
 from web.incoming import lists
 from web.schemas import bulk as bulk_schemas
 from web.schemas import common as web_schemas
+from web.schemas.tasks import tasks as task_schemas
 from web.shards import bulk as shard_bulk
 
 Fields = dict[str, Any]
@@ -139,9 +141,9 @@ def cancel(query: Fields, run_id: UUID) -> tuple[models.Run, dict[str, str]]:
 @blp.view("POST", "/runs/<uuid:run_id>/retry")
 @blp.arguments(web_schemas.IfMatchRunSchema, location="headers")
 @blp.arguments(schemas.RunNowSchema, required=False)
-@blp.response(200, schemas.RunSchema, headers=ETAG)
+@blp.response(200, task_schemas.StartedRunSchema, headers=ETAG)
 @blp.error_responses(404, 409, 412, 428)
-def retry(query: Fields, fields: Fields, run_id: UUID) -> tuple[models.Run, dict[str, str]]:
+def retry(query: Fields, fields: Fields, run_id: UUID) -> tuple[near_misses.Started, dict[str, str]]:
     """Retry a failed run with another attempt under the same ID, or execute a skipped run.
 
     With `args` or `kwargs`, start a new run instead, because the arguments of a run never change. The new run
@@ -149,7 +151,8 @@ def retry(query: Fields, fields: Fields, run_id: UUID) -> tuple[models.Run, dict
     """
     with auth.transaction() as session:
         run = retries.retry_one(session, db.now(session), run_id, **fields, tag=query["tag"])
-    return run, tag(run)
+        started = near_misses.of_run(session, run)
+    return started, tag(run)
 
 
 @blp.view("POST", "/runs/bulk/retry")

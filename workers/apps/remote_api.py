@@ -29,6 +29,7 @@ from app.schemas.fields import Text, VisibleText
 from app.schemas.task_actions import ResumeFromSchema
 from app.shards import availability, sessions
 from app.tasks import extra_runs, lifecycle, sent_back
+from app.tasks.checks import argument_warnings
 from punctual.errors import by_field
 from workers.apps import shard_calls
 
@@ -174,7 +175,8 @@ def _register(use_case: Callable[..., Any], run: Callable[..., Any]) -> Any:
 @write_call
 def create_task(session: Session, now: datetime, fields: Fields) -> Fields:
     """Create a task."""
-    return _dump_task(lifecycle.create(session, now, schemas.load(schemas.TaskSchema(), fields)))
+    task = lifecycle.create(session, now, schemas.load(schemas.TaskSchema(), fields))
+    return _with_warnings(_dump_task(task), argument_warnings.of_task(session, task))
 
 
 @write_call
@@ -183,8 +185,8 @@ def change_task(session: Session, now: datetime, fields: Fields) -> Fields:
     task_id = _pop_task_id(session, fields)
     changes = schemas.load(schemas.TaskChangeSchema(), fields)
     warnings = sent_back.change_warnings(changes, lifecycle.lock(session, task_id))
-    changed = _dump_task(lifecycle.change(session, now, task_id, changes))
-    return {**changed, "warnings": warnings} if warnings else changed
+    task = lifecycle.change(session, now, task_id, changes)
+    return _with_warnings(_dump_task(task), [*warnings, *argument_warnings.of_task(session, task)])
 
 
 @write_call
@@ -217,7 +219,7 @@ def run_task(session: Session, now: datetime, fields: Fields) -> Fields:
     task_id = _pop_task_id(session, fields)
     arguments = schemas.load(schemas.RunNowSchema(), fields)
     new_run = extra_runs.run(session, now, task_id, arguments["args"], arguments["kwargs"])
-    return dict(schemas.RunSchema().dump(new_run))
+    return _with_warnings(dict(schemas.RunSchema().dump(new_run)), argument_warnings.of_run(session, new_run))
 
 
 @read_call
@@ -268,6 +270,10 @@ def _pop_task_id(session: Session, fields: Fields, schema: type[ma.Schema] = Cha
 
 def _dump_task(task: Any) -> Fields:
     return dict(schemas.TaskSchema().dump(task))
+
+
+def _with_warnings(answer: Fields, warnings: list[str]) -> Fields:
+    return {**answer, "warnings": warnings} if warnings else answer
 
 
 def _caller(call: Task) -> Actor:

@@ -5,10 +5,10 @@ from dataclasses import dataclass
 
 from sqlalchemy.orm import Session
 
-from app import clock
-from app.models import Task
+from app import clock, shards
+from app.models import Run, Task
 from app.obstacles import inspection
-from app.tasks.checks import advice, jittered_dates, schedule_warnings, target_options
+from app.tasks.checks import advice, argument_warnings, jittered_dates, schedule_warnings, target_options
 from app.tasks.checks import waits as wait_checks
 
 
@@ -20,17 +20,31 @@ class Saved:
     warnings: list[str]
 
 
+@dataclass(frozen=True)
+class Started:
+    """A run that was just started, with the warnings about its own arguments."""
+
+    run: Run
+    warnings: list[str]
+
+
+def of_run(session: Session, run: Run) -> Started:
+    return Started(run, argument_warnings.of_run(session, run))
+
+
 def of_tasks(session: Session, tasks: Sequence[Task]) -> list[Saved]:
     """Return each task with its warnings."""
     findings = inspection.of_tasks(session, tasks)
-    options = target_options.read(session, (task.target for task in tasks))
+    targets = shards.find_targets(session, {task.target for task in tasks})
     now = clock.now()
     date_warnings = jittered_dates.of_tasks(session, tasks, now)
     wait_warnings = wait_checks.warnings(session, tasks, now)
     saved = []
     for task in tasks:
         found = [finding.text for finding in findings[task.id]]
-        found += target_options.warnings(task.target, options[task.target], task.timeout, task.max_attempts)
+        target = targets.get(task.target)
+        found += argument_warnings.of_known_target(task, target)
+        found += target_options.warnings(task.target, target_options.read(target), task.timeout, task.max_attempts)
         found += target_options.request_warnings(task)
         found += advice.warnings(task.target, task.args, task.kwargs, task.schedule)
         found += advice.notify_warnings(task.notify, task.schedule)

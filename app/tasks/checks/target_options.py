@@ -3,13 +3,10 @@
 The task decides, so a function with `time_limit=7200` would otherwise be stopped after 300 s without a hint.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator
 from datetime import timedelta
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-from sqlalchemy.orm import Session
-
-from app import shards
 from app.json_values import seconds_number
 from app.messages import HTTP_REQUEST
 from app.models import Task
@@ -28,11 +25,9 @@ class Options(NamedTuple):
     max_attempts: int | None = None
 
 
-def read(session: Session, targets: Iterable[str]) -> Mapping[str, Options]:
-    """Return the options of each of these targets. A target that no worker has announced has none."""
-    options = dict.fromkeys(targets, Options())
-    rows = shards.find_targets(session, options).values()
-    return options | {row.name: Options(row.own_time_limit, row.own_max_attempts) for row in rows}
+def read(target: Any) -> Options:
+    """Return the options in the row of a target. A target that no worker has announced has no row."""
+    return Options(target.own_time_limit, target.own_max_attempts) if target else Options()
 
 
 def warnings(target: str, options: Options, timeout: timedelta, max_attempts: int) -> Iterator[str]:

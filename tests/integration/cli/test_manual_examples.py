@@ -1,5 +1,6 @@
 """The tasks in the manual cause no warning, unless their page shows it."""
 
+import ast
 import json
 import re
 import shlex
@@ -73,12 +74,24 @@ def anything(*args, **kwargs): ...
 def command(argv, env=None, cwd=None): ...
 
 
-def prepare(client, example):
+def function_of(page, name):
+    """Return a function with the signature that a page gives a target, or one that accepts anything."""
+    for block in re.findall(r"```python\n(.*?)```", page.read_text("utf-8"), re.DOTALL):
+        for node in ast.parse(block).body if f'name="{name}"' in block else ():
+            decorators = "".join(map(ast.unparse, getattr(node, "decorator_list", ())))
+            if f"name='{name}'" in decorators and "bind=True" not in decorators:
+                namespace = {"__name__": "manual"}
+                exec(f"from __future__ import annotations\ndef function({ast.unparse(node.args)}): ...", namespace)
+                return namespace["function"]
+    return anything
+
+
+def prepare(client, page, example):
     """Provide everything that an example refers to."""
     with db.transaction() as session:
         session.execute(text("UPDATE tasks SET state = 'deleted'"))
     known = {each.name: each for each in (*TARGETS, target("shell.run", command), WAIT)}
-    own = [target(name, anything) for name in named("target", example) if name not in known]
+    own = [target(name, function_of(page, name)) for name in named("target", example) if name not in known]
     offer = announcements.announce_targets([*known.values(), *own])
     details = {"queues": ["default", "web2", "web3"], "processes": 2, "offer": offer}
     nodes.announce(None, NodeKind.WORKER, "celery@manual", timedelta(minutes=5), details)
@@ -97,8 +110,9 @@ def test_the_examples_of_the_manual_cause_no_warning(punctual, client, configure
     unexpected = []
     found = list(examples())
     assert len(found) > 50
+    assert function_of(ROOT / "docs/guides/targets.md", "export").__annotations__ == {"pages": "int"}
     for page, block, example in found:
-        prepare(client, example)
+        prepare(client, page, example)
         words = example
         if isinstance(example, dict):
             (tmp_path / "task.yaml").write_text(yaml.safe_dump([{"name": "example"} | example]))

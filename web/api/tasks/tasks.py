@@ -263,13 +263,14 @@ def unskip(query: Fields, fields: Fields, task_id: UUID) -> tuple[models.Task, d
 
 @blp.view("POST", "/tasks/<uuid:task_id>/run")
 @blp.arguments(schemas.RunNowSchema, required=False)
-@blp.response(202, schemas.RunSchema, headers=LOCATION)
+@blp.response(202, task_schemas.StartedRunSchema, headers=LOCATION)
 @blp.error_responses(404)
-def run(fields: Fields, task_id: UUID) -> tuple[models.Run, dict[str, str]]:
+def run(fields: Fields, task_id: UUID) -> tuple[near_misses.Started, dict[str, str]]:
     """Run a task now, regardless of its schedule."""
     with auth.transaction() as session:
         new_run = extra_runs.run(session, db.now(session), task_id, fields["args"], fields["kwargs"])
-    return new_run, {"Location": flask.url_for("runs.show", run_id=new_run.id)}
+        started = near_misses.of_run(session, new_run)
+    return started, {"Location": flask.url_for("runs.show", run_id=new_run.id)}
 
 
 @blp.view("POST", "/tasks/<uuid:task_id>/backfill")

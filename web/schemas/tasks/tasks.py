@@ -9,6 +9,7 @@ from app.enums import Health, RunState, TaskState
 from app.schemas import (
     BackfillSchema,
     ListedTaskSchema,
+    RunSchema,
     Schema,
     SkippedSlotSchema,
     TaskSchema,
@@ -66,6 +67,24 @@ class SavedTaskSchema(TaskSchema):
     @ma.pre_dump
     def _nest(self, saved: near_misses.Saved, **_: Any) -> Fields:
         return self._row(saved.task) | {"warnings": saved.warnings}
+
+    @ma.post_dump
+    def _omit_empty(self, data: Fields, **_: Any) -> Fields:
+        if not data["warnings"]:
+            del data["warnings"]
+        return data
+
+
+class StartedRunSchema(RunSchema):
+    """A run that was just started."""
+
+    warnings = fields.List(
+        fields.String(), metadata={"description": "Probable mistakes in the given arguments. Absent if there are none."}
+    )
+
+    @ma.pre_dump
+    def _derive(self, started: near_misses.Started, **_: Any) -> Fields:
+        return self._row(started.run) | {"warnings": started.warnings}
 
     @ma.post_dump
     def _omit_empty(self, data: Fields, **_: Any) -> Fields:

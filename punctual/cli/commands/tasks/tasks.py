@@ -264,6 +264,8 @@ def run(console: Console, /, task: str, args: Any, kwargs: Any, wait: float | No
     if follow and wait not in {None, math.inf}:
         raise click.UsageError("--follow continues until the run has ended. It cannot be combined with --wait SECONDS.")
     run_ = console.api.run_task(task, args, kwargs)
+    for warning in run_.get("warnings", ()):
+        console.say(f"warning: {warning}")
     _warn_of_missing_cause(console, run_["task_id"])
     if wait is None and not follow:
         console.one(run_, partial(run_views.queued, "Started run"))
