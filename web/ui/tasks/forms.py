@@ -22,7 +22,7 @@ from app import errors
 from app.enums import IncidentKind
 from app.models import Task
 from app.schedules import timezones
-from app.schemas.signatures import Parameter
+from app.schemas.signatures import REQUIRED, Parameter
 from app.tasks import columns
 from punctual import _time_limits
 from punctual.text import durations
@@ -370,15 +370,21 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
 
     def arguments(self) -> dict[str, Any]:
         """Return the named arguments: some have their own fields, the JSON field has the others. May raise Invalid."""
+        texts = {each["name"]: self.typed(each["name"]) for each in self.parameters}
+        by_field, problems = argument_types.parse_all(self.parameters, texts)
+        if problems:  # the checks of the API are not reached, so their most common error is added here
+            raise errors.Invalid(errors={"kwargs": problems | self._missing_arguments()})
         others = form_values.parse_json(self.exact_text("kwargs").strip() or "{}", "kwargs")
         if not isinstance(others, dict):
             raise errors.Invalid(errors={"kwargs": ["Must be an object."]})
-        by_field = {
-            each["name"]: argument_types.of_parameter(each).parse(text)
-            for each in self.parameters
-            if (text := self.typed(each["name"])).strip()
-        }
         return others | by_field
+
+    def _missing_arguments(self) -> dict[str, list[str]]:
+        if self.text("kind") == "manual":  # each run may give them
+            return {}
+        required = [each["name"] for each in self.parameters if each["default"] is None]
+        missing = [name for name in required if not self.typed(name).strip() and not self.is_in_json(name)]
+        return {name: [f"{self.text('target')} {REQUIRED}"] for name in missing}
 
     @staticmethod
     def argument_field(name: str) -> str:
