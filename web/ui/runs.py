@@ -184,6 +184,7 @@ def retry_run(run_id: UUID) -> flask.Response:
             started = UUID(once.act(lambda: str(retries.retry_one(session, db.now(session), run_id, **fields).id)))
     except errors.Invalid as exc:
         return rendering.back_to_dialog(exc)
+    task_actions.flash_run_warnings(started)
     return (
         redirect_back("Retry started.", _address(run_id))
         if started == run_id

@@ -13,6 +13,7 @@ from app import db, errors, queries, schemas, shards
 from app.enums import Role
 from app.obstacles import inspection
 from app.tasks import chains, extra_runs, lifecycle
+from app.tasks.checks import near_misses
 from web.access import auth
 from web.shards import routes
 from web.ui import filters, form_values, once, rendering
@@ -65,6 +66,12 @@ def _resume(versions: Mapping[UUID, int], session: Session, now: datetime, task_
     lifecycle.resume_all(session, now, [task], resume_from())
     flash_warnings(inspection.summarize(session, [task]))
     return True
+
+
+def flash_run_warnings(run_id: UUID) -> None:
+    """Show the warnings about the arguments of a run that was just started."""
+    with auth.transaction() as session:
+        flash_warnings(near_misses.of_run(session, queries.run(session, run_id).run).warnings)
 
 
 def flash_warnings(warnings: Sequence[str]) -> None:

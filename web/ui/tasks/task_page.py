@@ -158,6 +158,7 @@ def run_task(task_id: UUID) -> flask.Response:
             run_id = once.act(lambda: str(start(shown=lifecycle.lock(session, task_id)).id))
     except errors.Invalid as exc:
         return rendering.back_to_dialog(exc)
+    task_actions.flash_run_warnings(UUID(run_id))
     return redirect("Run started.", flask.url_for("ui.show_run", run_id=run_id))
 
 
