@@ -313,6 +313,61 @@ def pay():
 """
 
 
+INSTALLED_COMMAND = f"""#!{sys.executable}
+import sys
+sys.path.append({str(ROOT)!r})
+from punctual.cli.__main__ import main
+sys.exit(main())
+"""
+
+SHOP = """
+import punctual
+from celery import shared_task
+
+from shop import NAME
+
+@punctual.schedule("0 0 29 2 *")
+@shared_task(name=NAME)
+def job():
+    return NAME
+"""
+
+
+def test_the_guide_applies_the_schedules_of_the_new_release_in_the_servers_folder(shared):
+    guide = (ROOT / "docs/guides/operating/deploy.md").read_text()
+    [switch] = re.findall(r"^\$ (ln -sfn .*)", guide, re.MULTILINE)
+    [(apply, printed)] = re.findall(r"^\$ (.*punctual apply .*)\n(.*)", guide, re.MULTILINE)
+    package = shared.folder / "releases/v42/shop"
+    package.mkdir(parents=True)
+    (package / "__init__.py").write_text("NAME = 'shop.new'")
+    (package / "tasks.py").write_text(SHOP)
+    programs = shared.folder / "bin"
+    programs.mkdir()
+    (programs / "punctual").write_text(INSTALLED_COMMAND)
+    (programs / "punctual").chmod(0o755)
+    (shared.folder / ".data").symlink_to(shared.data)
+    env = shared.env | {"PATH": f"{programs}:{os.environ['PATH']}"}
+    assert (shared.data / "client.env").exists(), "the command would call port 8000"
+
+    def type_(command):
+        done = subprocess.run(
+            ["sh", "-c", command], cwd=shared.folder, env=env, capture_output=True, text=True, check=False
+        )
+        assert done.returncode == 0, done.stderr
+        return done.stdout + done.stderr
+
+    try:
+        type_(switch)
+        shared.set(PUNCTUAL_TASK_MODULES="jobs,shop.tasks")
+        shared.reload()
+        assert printed in type_(apply)
+        assert shared.api.wait_for_run(shared.api.run_task("shop.new")["id"])["result"] == "shop.new"
+        shared.api.delete_task("shop.new")
+    finally:
+        shared.set(PUNCTUAL_TASK_MODULES="jobs")
+        (shared.folder / ".data").unlink()
+
+
 def test_a_switched_link_reaches_neither_a_running_job_nor_a_restarted_worker_and_doctor_notices_a_rollback(shared):
     def switch(release):
         (shared.folder / "current").unlink(missing_ok=True)
