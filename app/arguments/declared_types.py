@@ -59,10 +59,8 @@ class Variant:
     def permits(self, value: Any) -> bool:
         if isinstance(value, dict) and value.keys() == {"__type__", "__value__"}:  # Celery decodes it to an object
             return self.kind in {object, dict}
-        if self.is_class:
-            return False
         if self.kind is object or (self.kind is float and type(value) is int):
-            return True
+            return not self.is_class
         if type(value) is not self.kind:
             return False
         if self.literals:
