@@ -45,6 +45,12 @@ again."""
 MAX_SECONDS = 0.25
 """Seconds after which a transaction stops searching for late runs. The next transaction continues."""
 
+FAILED_CALL_PREFIX = "The Celery call "
+"""The start of the note of a `failed` incident whose run has sent a call that failed: see `app.runs.failed_calls`."""
+
+IS_FAILED_CALL = f"coalesce(starts_with(incidents.note, '{FAILED_CALL_PREFIX}'), false)"
+"""The same as an SQL condition."""
+
 TIME = DateTime(timezone=True)
 
 

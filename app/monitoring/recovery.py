@@ -11,7 +11,7 @@ from sqlalchemy.orm import Session
 
 from app import db
 from app.monitoring import causes, nodes, slow_runs
-from app.monitoring.incidents import REOPEN_WITHIN
+from app.monitoring.incidents import IS_FAILED_CALL, REOPEN_WITHIN
 from app.monitoring.statistics import rollups
 from app.schedules import policies
 
@@ -25,13 +25,25 @@ PUNCTUAL_FOR = timedelta(minutes=5)
 BATCH = 1_000
 """Maximum number of incidents that one transaction checks."""
 
-HAS_SUCCEEDED = """
+# After a failed call, a success counts only once its own calls have had time to fail: as long as the failed call took,
+# and REOPEN_WITHIN more. Otherwise each run would close the incident, and its calls would open it again.
+_CALLS_HAVE_SUCCEEDED = f"""
+    attempt_started_at > incidents.last_seen_at
+    AND finished_at < statement_timestamp() - interval '{REOPEN_WITHIN.total_seconds()} seconds' - (
+        SELECT greatest(incidents.last_seen_at - max(caller.finished_at), interval '0')
+        FROM runs AS caller
+        WHERE caller.task_id = incidents.task_id AND caller.scheduled_for = incidents.last_slot
+    )
+"""  # noqa: S608 - constants
+
+HAS_SUCCEEDED = f"""
     EXISTS (
         SELECT FROM runs
         WHERE task_id = incidents.task_id
             AND scheduled_for >= incidents.last_slot
             AND state = 'succeeded'
             AND finished_at > incidents.last_seen_at
+            AND (NOT {IS_FAILED_CALL} OR {_CALLS_HAVE_SUCCEEDED})
     )
 """
 """The SQL condition that a run has succeeded since the last failure of an incident."""
