@@ -13,6 +13,7 @@ from app import redaction
 from app.enums import Notified
 from app.messages import SYSTEM_PREFIX
 from app.monitoring import causes
+from app.monitoring.incidents import FAILED_CALL_PREFIX
 from app.notifications import digest, excerpts
 from app.schedules import timezones
 from punctual.text import wording
@@ -386,7 +387,9 @@ def _about_incident(incident: Notice, notice: Notice, site_url: str) -> _Paragra
         facts["why"] = single_line(why) if is_error else single_line(why, MAX_CAUSE)
     elif incident["cause"]:
         facts["why"] = _cause(incident)
-    return _Paragraph(f"{name}: {OPENED_TEXTS[_kind(incident)]}", facts, links, _descriptions([incident]))
+    is_call = facts.get("why", "").startswith(FAILED_CALL_PREFIX)
+    event = "a run has sent a Celery call that failed" if is_call else OPENED_TEXTS[_kind(incident)]
+    return _Paragraph(f"{name}: {event}", facts, links, _descriptions([incident]))
 
 
 def _past_facts(incident: Notice) -> dict[str, str]:
