@@ -13,6 +13,7 @@ from app import db, errors, shards
 from app.access import actors
 from app.enums import Health, ObstacleKind, TaskState
 from app.models import Survey, Task, TaskObstacle
+from app.monitoring.incidents import IS_FAILED_CALL
 from app.monitoring.obstacle import Obstacle
 from app.obstacles import survey as surveys
 from app.queries.health import STATUS
@@ -131,9 +132,10 @@ def _replace(
 _STORED = select(*(column for column in TaskObstacle.__table__.columns if column.name != "since")).where(
     TaskObstacle.predecessor_queue.is_not(None)
 )
-_FAILING_DIGEST = text("""
-    SELECT concat(sum(uuid_hash_extended(task_id, 0))) FROM incidents WHERE closed_at IS NULL AND kind = 'failed'
-""")
+_FAILING_DIGEST = text(f"""
+    SELECT concat(sum(uuid_hash_extended(task_id, 0))) FROM incidents
+    WHERE closed_at IS NULL AND kind = 'failed' AND NOT {IS_FAILED_CALL}
+""")  # noqa: S608 - a constant
 _FOLLOWED = text("""
     SELECT DISTINCT predecessor_id FROM tasks WHERE predecessor_id IS NOT NULL AND state IN ('active', 'paused')
 """)
@@ -149,5 +151,8 @@ _TROUBLES = text(f"""
         SELECT name, queue, labels, CASE state WHEN 'deleted' THEN state ELSE {STATUS} END AS status
         FROM tasks WHERE tasks.id = followed.id OFFSET 0
     ) AS predecessors ON true
-    WHERE status IS NULL OR status IN ('{Health.FAILING}', '{Health.PAUSED}', '{TaskState.DELETED}')
+    WHERE status IS NULL OR status IN ('{Health.PAUSED}', '{TaskState.DELETED}') OR status = '{Health.FAILING}' AND (
+        -- a failed call does not fail its run, so the followers still run
+        SELECT NOT {IS_FAILED_CALL} FROM incidents WHERE task_id = followed.id AND kind = 'failed' AND closed_at IS NULL
+    )
 """)  # noqa: S608 - constants
