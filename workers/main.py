@@ -41,7 +41,7 @@ from workers import cancellation, task_modules
 from workers.apps import report_inbox
 from workers.apps.app_claims import AppClaims
 from workers.apps.deferred_calls import DeferredCallRouter, DeferredCalls
-from workers.attempt import child_processes, isolation, output, replaced_handlers, stop_signal
+from workers.attempt import child_processes, isolation, output, replaced_handlers, sent_calls, stop_signal
 from workers.attempt.kept_connections import kept_connections
 from workers.attempt.task_class import TargetTask
 from workers.attempt.write_queue import WriteQueue
@@ -88,6 +88,7 @@ celery_app.conf.update(
     worker_max_tasks_per_child=settings.load().PUNCTUAL_WORKER_MAX_TASKS_PER_CHILD,
     worker_max_memory_per_child=settings.load().PUNCTUAL_WORKER_MAX_MEMORY_PER_CHILD,
 )
+sent_calls.install(celery_app)
 
 # Celery warns about running tasks after a lost connection, but app/broker/celery_app.py already configures this.
 warnings.filterwarnings("ignore", category=CPendingDeprecationWarning, module="celery")
@@ -97,7 +98,7 @@ celery_app.steps["consumer"].add(AsyncRuns)
 _reports = report_inbox.ReportInbox()
 RunConsumer.inboxes = dict.fromkeys(report_inbox.NAMES, _reports.put)
 
-_threads: list[Any] = [WriteQueue(), _reports]
+_threads: list[Any] = [WriteQueue(), _reports, sent_calls.FailureWriter()]
 """The threads that need only PostgreSQL."""
 
 _broker_clients: list[Any] = [DeferredCalls(), AppClaims(), OldRedisKeys()]

@@ -13,6 +13,7 @@ from app import db, models, shards
 from app.access import actors
 from app.enums import Health
 from app.monitoring import nodes
+from app.monitoring.incidents import FAILED_CALL_PREFIX
 from app.monitoring.obstacle import Obstacle, no_worker
 
 STATUS = """
@@ -50,7 +51,7 @@ class TaskHealth:
     run_id: UUID | None
     """The last failed run."""
     error: dict[str, Any] | None
-    """The error of that run."""
+    """The error of that run, or of a Celery call that it has sent."""
     paused_by: str | None
     """The name of the actor who paused the task, `Punctual` if it did so by itself, or None if this is unknown."""
     paused_by_id: str | None
@@ -104,7 +105,12 @@ _HEALTH = text(f"""
         ) AS since,
         coalesce(failing.occurrences, 0) AS failures,
         last_failure.id AS run_id,
-        last_failure.error,
+        coalesce(
+            last_failure.error,
+            CASE WHEN starts_with(failing.note, '{FAILED_CALL_PREFIX}')
+                THEN jsonb_build_object('type', 'FailedCall', 'message', failing.note, 'traceback', NULL)
+            END
+        ) AS error,
         (
             SELECT finished_at
             FROM (

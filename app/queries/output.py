@@ -16,8 +16,10 @@ from app import db, models, redaction, shards
 from app.access import actors, audit_log
 from app.arguments import placeholders
 from app.db import run_conditions
+from app.enums import RunState
 from app.messages import SYSTEM_PREFIX
 from app.models import Attempt, Duration, Run, Task
+from app.runs import failed_calls
 from app.runs.output import split_by_mark
 from punctual import Cause, CurrentRun
 from punctual.execution.output import PROGRESS
@@ -58,6 +60,8 @@ class Piece(NamedTuple):
     at: datetime | None
     stream: str
     text: str
+    is_counted: bool = True
+    """False if its bytes have no position in the output, because its text may change."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -90,7 +94,7 @@ class Output:
         """Return the text after this number of bytes, and the number of bytes up to its end."""
         texts, end = [], after
         for piece in self.pieces:
-            if piece.stream == OMITTED:
+            if not piece.is_counted:
                 texts += [piece.text] if after <= piece.start else []
                 continue
             data = piece.text.encode()
@@ -121,7 +125,9 @@ def output(session: Session, run: Run, attempt: int | None = None) -> Output:
             at = started_at + timedelta(seconds=seconds)
             remaining = None if is_past else _remaining(session, run, float(fraction))
             progress = Progress(fraction=float(fraction), text=text, at=at, remaining=remaining)
-    pieces = list(_pieces([row for row in rows if row.part != PROGRESS], started_at))
+    pieces = list(_pieces([row for row in rows if row.part < PROGRESS], started_at))
+    if is_past or run.state != RunState.RUNNING:  # only at the end, because a client may follow the output by position
+        pieces += [_failed_calls(row, pieces) for row in rows if row.part == failed_calls.PART]
     has_only_warnings = all(piece.stream == "warning" for piece in pieces)
     if has_only_warnings and run.target == "http.request" and not is_past and run.finished_at is not None:
         pieces.append(_request(session, run, start=sum(len(piece.text.encode()) for piece in pieces)))
@@ -145,11 +151,17 @@ def _pieces(rows: Sequence[models.Output], started_at: datetime | None) -> Itera
     end = 0
     for row in rows:
         if row.start > end:
-            yield Piece(end, None, OMITTED, f"\n… {row.start - end} bytes left out …\n")
+            yield Piece(end, None, OMITTED, f"\n… {row.start - end} bytes left out …\n", is_counted=False)
             end = row.start
         for seconds, stream, text in split_by_mark(row.content):
             yield Piece(end, started_at and started_at + timedelta(seconds=seconds), stream, text)
             end += len(text.encode())
+
+
+def _failed_calls(row: models.Output, earlier: Sequence[Piece]) -> Piece:
+    text, end = Output(pieces=earlier).text()
+    separator = "\n" if text and not text.endswith("\n") else ""
+    return Piece(end, None, "error", separator + failed_calls.describe(row.content), is_counted=False)
 
 
 def _request(session: Session, run: Run, start: int) -> Piece:

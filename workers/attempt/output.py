@@ -62,6 +62,11 @@ class Output:
     As a context manager, it captures the output of the code in its block, and of the threads and tasks that it starts.
     """
 
+    last_line: object = None
+    """Its text is added when the run ends."""
+    open_stream: str | None = None
+    """The stream of the last text, if that ends within a line."""
+
     def __init__(self, reference: RunReference) -> None:
         self.reference = reference
         self.started_at = time.monotonic()
@@ -76,6 +81,12 @@ class Output:
 
     def __exit__(self, *_: object) -> None:
         _current.reset(self.previous)
+        if self.last_line:
+            with _lock:
+                self.collect(0)  # so that unfinished lines come first
+                if self.open_stream:
+                    self.write(self.open_stream, "\n")
+                self.write("info", f"{self.last_line}\n")
         self.end()
 
     def write(self, stream: str, text: str) -> bool:
@@ -133,10 +144,16 @@ class Output:
         if self.parts is None:
             page = _Process.page
             self.parts = Parts(ProcessMemory() if page is None else SharedMemory(self.reference, page))
+        self.open_stream = None if text.endswith("\n") else stream
         self.parts.add(time.monotonic() - self.started_at, stream, secrets.mask(clean(text)))
 
 
 _current: ContextVar[Output | None] = ContextVar("output", default=None)
+
+
+def current() -> Output | None:
+    """Return the output of the run that this code belongs to."""
+    return _current.get()
 
 
 def skip(stream: str, size: int) -> None:

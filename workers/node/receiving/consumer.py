@@ -188,6 +188,7 @@ class RunConsumer(QueueConsumer):
         self.dead_letter(message, error)
         properties = message.properties
         caller = Context(reply_to=properties.get("reply_to"), correlation_id=properties.get("correlation_id"))
+        caller.update(task=message.headers.get("task"), headers=message.headers)  # for the run that has sent the call
         # sends an answer only if the message has a `reply_to`
         self.app.backend.mark_as_failure(message.headers.get("id"), error, request=caller)
 

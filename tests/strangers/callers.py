@@ -1,0 +1,74 @@
+"""Targets that send ordinary Celery calls."""
+
+import threading
+import time
+
+from celery import Task, chord, current_app, group, shared_task
+
+
+@shared_task(name="callers.part")
+def part(error=None):
+    if error:
+        raise RuntimeError(error)
+
+
+@shared_task(name="callers.report")
+def report(): ...
+
+
+@shared_task(name="callers.hang", base=Task, time_limit=0.2)
+def hang():
+    time.sleep(60)
+
+
+@shared_task(name="callers.forward")
+def forward():
+    part.delay("second hand")
+
+
+@shared_task(name="callers.recover", bind=True)
+def recover(self):
+    if not self.request.retries:
+        raise self.retry(exc=RuntimeError("only once"), countdown=0)
+    part.delay("after the retry")
+
+
+def send(error):
+    print("no line break", end="")
+    part.delay(error)
+
+
+@shared_task(name="callers.in_pool")
+def in_pool(error):
+    send(error)
+
+
+@shared_task(name="callers.in_thread", threaded=True)
+def in_thread(error):
+    send(error)
+
+
+@shared_task(name="callers.on_loop")
+async def on_loop(error):
+    send(error)
+
+
+@shared_task(name="callers.in_own_thread")
+def in_own_thread(error):
+    thread = threading.Thread(target=send, args=(error,))
+    thread.start()
+    thread.join()
+
+
+@shared_task(name="callers.canvas")
+def canvas(size):
+    (part.si() | forward.si() | report.si()).delay()
+    group(part.si("broken") for _ in range(size)).delay()
+    hang.delay()
+    recover.delay()
+    current_app.send_task("callers.missing")
+
+
+@shared_task(name="callers.join")
+def join():
+    chord([part.si(), part.si()])(report.si())
