@@ -128,7 +128,7 @@ class Connection:
 
     @contextmanager
     def _stream(self, request: Request) -> Iterator[httpx.Response]:
-        """Open a response. The client's timeout does not apply to one that follows a run, because it has no end."""
+        """Open a response. The client's timeout does not apply while it follows a run, which may take hours."""
         if self._timeout is None or request.query.get("follow"):
             with self._http.stream(**request.options) as response:
                 yield response

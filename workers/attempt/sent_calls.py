@@ -1,4 +1,4 @@
-"""Follows the ordinary Celery calls that a run sends, as with `other.delay()`. They have no run of their own.
+"""Follows the ordinary Celery calls that a run sends, as with `other.delay()`. These calls have no run.
 
 A header names the calling run, and passes from a call to the calls that follow it. The run's output counts the calls.
 The worker that executes a call reports its failure: see `app.runs.failed_calls`.
@@ -67,7 +67,7 @@ _count_lock = threading.RLock()
 
 
 def install(app: Celery) -> None:
-    """Follow the calls of all Celery apps in this process, because a project may have an app of its own.
+    """Follow the calls of all Celery apps in this process, because a project may define a further app.
 
     Celery's signals are not used, because they would swallow a timeout, and slow down runs that send no calls.
     """

@@ -469,6 +469,40 @@ app_inquiries.answer({"source": "s", "is_ordinary": True, "with_runs": True, "at
 """
 
 
+FAILED_CALL = """
+from app import db, schemas
+from app.messages import RunReference
+from app.runs import failed_calls
+from app.tasks import extra_runs, lifecycle
+
+with db.transaction() as session:
+    now = db.now(session)
+    task = lifecycle.create(session, now, schemas.TaskSchema().load({"target": "t", "schedule": {"type": "manual"}}))
+    run = extra_runs.run(session, now, task.id, None, None)
+    caller = RunReference(task=task.id, run=run.id, slot=run.scheduled_for, attempt=1)
+    for _ in range(2):
+        failed_calls.store(session, caller, {"resize": failed_calls.Failures(1, "OSError")})
+"""
+RECOVERY = """
+from app import db
+from app.monitoring import recovery
+
+db.run_in_transaction(recovery.close)
+"""
+
+
+def test_a_worker_can_report_a_failed_call_and_a_beat_can_check_its_incident(separate_databases):
+    with connect(separate_databases["admin"]) as server:
+        server.execute(
+            "INSERT INTO targets (name, queue, signature, documentation, last_seen_at)"
+            " VALUES ('t', 'default', '', '', now())"
+        )
+        run(sys.executable, "-c", FAILED_CALL, DATABASE_URL=separate_databases["worker"])
+        run(sys.executable, "-c", RECOVERY, DATABASE_URL=separate_databases["beat"])
+
+        assert server.execute("SELECT kind, occurrences, closed_at FROM incidents").fetchall() == [("failed", 1, None)]
+
+
 def test_a_worker_can_give_an_unsent_run_back_to_an_ordinary_beat(separate_databases):
     with connect(separate_databases["admin"]) as server:
         server.execute(
