@@ -28,6 +28,7 @@ class Part(NamedTuple):
 PARTS = (
     Part("notify", "runs", ReportedRuns.NONE.value),
     Part("notify", "slow_after", None),
+    Part("schedule", "from_end", default=False, type="interval"),
 )
 
 

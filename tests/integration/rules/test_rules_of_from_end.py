@@ -186,6 +186,19 @@ def test_only_its_next_slot_is_known(client, register):
     assert (preview["description"], len(preview["slots"])) == ("Every 5 seconds, from the end of each run", 1)
 
 
+def test_a_put_keeps_an_omitted_field_but_an_owner_and_a_restore_reset_it(client, register):
+    task = register(name="poll", schedule=LOOP | {"from_end": False}, labels={"owner": "shop"})
+    fixed = {"name": "poll", "target": "debug.echo", "schedule": task["schedule"], "labels": task["labels"]}
+    for address, body in (
+        (path(task, "/restore"), {"version": task["version"]}),
+        ("/tasks/import", {"items": [fixed], "owner": "shop"}),
+    ):
+        client.patch(API + path(task), json={"schedule": LOOP})
+        assert client.put(f"{API}/tasks/by-name/poll", json=fixed).json["schedule"]["from_end"] is True
+        assert client.post(API + address, json=body).status_code == 200
+        assert client.get(API + path(task)).json["schedule"] == task["schedule"]
+
+
 def test_a_stored_skip_is_dropped_with_a_warning(client, register):
     task = register(schedule={"type": "interval", "every": 3600})
     client.post(API + path(task, "/skip"), json={})
