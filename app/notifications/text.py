@@ -308,12 +308,17 @@ def _news(notice: Notice) -> str:
     if not is_closed and first["cause"] and first["same_cause"] == notice["total"] > 1:
         return _summary_of_cause(first)
     if notice["total"] == 1:
-        ending = "is no longer slow" if _kind(first) == "slow" else "recovered"  # the slow run may have failed
-        return f"{single_line(first['task_name'], MAX_NAME)} {ending if is_closed else _summary(first)}"
+        return f"{single_line(first['task_name'], MAX_NAME)} {_ending(first) if is_closed else _summary(first)}"
     tasks = wording.count(notice["tasks"], "task")
     if is_closed:
         return f"{tasks} recovered"
     return f"{tasks}: {', '.join(f'{number:,} {kind}' for kind, number in _by_count(notice['kinds']))}"
+
+
+def _ending(incident: Notice) -> str:
+    if _kind(incident) == "slow":
+        return "is no longer slow"  # the slow run may have failed
+    return "succeeded, but still has its old arguments" if incident.get("has_old_arguments") else "recovered"
 
 
 def _by_count(kinds: Mapping[str, int]) -> Sequence[tuple[str, int]]:
@@ -354,7 +359,8 @@ def _about_cause(group: Sequence[Notice], notice: Notice, site_url: str) -> _Par
     links.pop("task", None)
     if _is_closed(notice):
         links = {"all": f"{site_url}/incidents"} if site_url else {}
-        return _Paragraph(f"{wording.count(count, 'task')} recovered", {"tasks": names, **_past_facts(first)}, links)
+        facts = {"tasks": names, **_past_facts(first), **_old_arguments(group)}
+        return _Paragraph(f"{wording.count(count, 'task')} recovered", facts, links)
     facts = {"since": _time(first, "opened_at"), "tasks": names}
     return _Paragraph(_summary_of_cause(first), facts, links, _descriptions(group))
 
@@ -375,7 +381,8 @@ def _descriptions(group: Sequence[Notice]) -> list[str]:
 def _about_incident(incident: Notice, notice: Notice, site_url: str) -> _Paragraph:
     name, links = single_line(incident["task_name"]), _links(incident, notice, site_url)
     if _is_closed(notice):
-        return _Paragraph(f"{name}: {CLOSED_TEXTS[_kind(incident)]}", _past_facts(incident), links)
+        facts = _past_facts(incident) | _old_arguments([incident])
+        return _Paragraph(f"{name}: {CLOSED_TEXTS[_kind(incident)]}", facts, links)
     facts = {"since": _time(incident, "opened_at")}
     if incident["scheduled_for"] and _kind(incident) != "slow":  # it may be the slot of an earlier, late run
         facts["slot"] = _time(incident, "scheduled_for")
@@ -390,6 +397,14 @@ def _about_incident(incident: Notice, notice: Notice, site_url: str) -> _Paragra
     is_call = facts.get("why", "").startswith(FAILED_CALL_PREFIX)
     event = "a run has sent a Celery call that failed" if is_call else OPENED_TEXTS[_kind(incident)]
     return _Paragraph(f"{name}: {event}", facts, links, _descriptions([incident]))
+
+
+def _old_arguments(group: Sequence[Notice]) -> dict[str, str]:
+    names = [single_line(each["task_name"], MAX_NAME) for each in group if each.get("has_old_arguments")]
+    if not names:
+        return {}
+    advice = "The next run gets the old ones, unless you save the new ones on the task's page"
+    return {"note": f"{', '.join(names)} succeeded with other arguments. {advice}"}
 
 
 def _past_facts(incident: Notice) -> dict[str, str]:

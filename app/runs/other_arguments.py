@@ -1,9 +1,15 @@
 """Runs with other arguments than their task. Their success does not show that the task works."""
 
+from collections.abc import Collection
 from typing import Any
+from uuid import UUID
 
-from app.enums import IN_USE
+from sqlalchemy import select
+from sqlalchemy.orm import Bundle, Session
+
+from app.enums import IN_USE, RunState
 from app.json_values import is_equal
+from app.models import Run, Task
 
 
 def differ(run: Any, task: Any) -> bool:
@@ -13,3 +19,13 @@ def differ(run: Any, task: Any) -> bool:
     if task.next_run_at is None and task.predecessor_id is None:  # each run of a manual task may have its own
         return False
     return not is_equal([run.args, run.kwargs], [task.args, task.kwargs])
+
+
+def find_tasks(session: Session, task_ids: Collection[UUID]) -> set[UUID]:
+    """Return those of the tasks whose latest success had other arguments. Each must have succeeded recently."""
+    if not task_ids:
+        return set()
+    successes = select(Run.target, Run.args, Run.kwargs).where(Run.task_id == Task.id, Run.state == RunState.SUCCEEDED)
+    latest = successes.order_by(Run.scheduled_for.desc()).limit(1).lateral()
+    query = select(Task, Bundle("run", *latest.c)).join_from(Task, latest, latest.c.args.is_not(None))
+    return {task.id for task, run in session.execute(query.where(Task.id.in_(task_ids))) if differ(run, task)}

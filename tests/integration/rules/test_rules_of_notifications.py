@@ -59,6 +59,22 @@ def verified(post):
     return json.loads(body)
 
 
+@pytest.mark.thorough
+@pytest.mark.parametrize("is_saved", [False, True])
+def test_a_recovery_with_other_arguments_says_whether_the_task_has_them(system, box, is_saved):
+    task = system.create(name="export", target="debug.fail", schedule=HOURLY)
+    failed = run_by_hand(system, task)
+    system.run_until(lambda: box.mails, within=30, step=2)
+    assert "scheduled for " in box.mails[0][1].get_content()
+    system.post(f"/runs/{failed['id']}/retry", kwargs={"times": 0})
+    if is_saved:
+        system.patch(f"/tasks/{task['id']}", kwargs={"times": 0})
+    _, (_, mail) = system.run_until(lambda: box.mails[1:] and box.mails, within=40, step=2)
+    ending = "recovered" if is_saved else "succeeded, but still has its old arguments"
+    assert mail["Subject"] == f"[Punctual] export {ending}"
+    assert ("export succeeded with other arguments" in mail.get_content()) != is_saved
+
+
 def test_a_failure_and_the_recovery_are_each_notified_once_by_mail_and_webhook(system, box, sink, caplog):
     box.refusals = ["451 4.7.1 Greylisted, come again"]
     task = system.create(name="nightly-report", target="debug.fail", schedule=HOURLY)
