@@ -14,6 +14,7 @@ from typing import Any
 
 from app import json_values, links, redaction
 from app.enums import IncidentKind, Notified
+from app.monitoring import error_pages
 from app.settings import Settings
 
 MAX_LISTED = 20
@@ -209,7 +210,7 @@ def _incident(row: Any, same_cause: int, error: Mapping[str, Any] | None) -> dic
 
 def _reason(row: Any, error: Mapping[str, Any] | None) -> str | None:
     if row.kind == IncidentKind.FAILED and error:
-        return f"{error['type']}: {error['message']}".strip()[:MAX_MESSAGE]
+        return f"{error['type']}: {error_pages.readable_message(error)}".strip()[:MAX_MESSAGE]
     return None if row.note is None else row.note[:MAX_MESSAGE]
 
 

@@ -33,20 +33,20 @@ SUBJECTS = {
     "failed": "failed",
     "late": "is late",
     "slow": "is slow",
-    "missed": "missed {slots}",
+    "missed": "missed {runs}",
     "paused": "is paused",
     "system": "has a problem",
 }
 """The text after the name of a task in a subject, by kind of incident."""
 
-GROUP_SUBJECTS = {"failed": "failed", "late": "are late", "missed": "missed slots", "paused": "are paused"}
+GROUP_SUBJECTS = {"failed": "failed", "late": "are late", "missed": "missed runs", "paused": "are paused"}
 """The text after the number of tasks whose incidents have the same cause, by kind of incident."""
 
 REMINDER_SUBJECTS = {
     "failed": "still fails",
     "late": "is still late",
     "slow": "is still slow",
-    "missed": "still misses slots",
+    "missed": "still misses runs",
     "paused": "is still paused",
     "system": "still has a problem",
 }
@@ -54,9 +54,9 @@ REMINDER_SUBJECTS = {
 
 OPENED_TEXTS = {
     "failed": "a run failed and no attempt is left",
-    "late": "a run did not start within 10 s of its slot",
+    "late": "a run did not start within 10 s of its scheduled time",
     "slow": "a run has not ended in time, and continues",
-    "missed": "slots passed without a run",
+    "missed": "scheduled times passed without a run",
     "paused": "Punctual paused the task; resume it when the cause is fixed",
     "system": "Punctual found a problem",
 }
@@ -65,7 +65,7 @@ CLOSED_TEXTS = {
     "failed": "a run succeeded again",
     "late": "runs start on time again, or no run is waiting",
     "slow": "no run exceeds notify.slow_after now",
-    "missed": "slots fire on time again",
+    "missed": "runs are no longer missed",
     "paused": "the task was resumed",
     "system": "the problem has ended",
 }
@@ -260,7 +260,7 @@ def _about_obstacles(notice: Notice, site_url: str, obstacles: Sequence[Notice])
 
 def _about_run(notice: Notice, site_url: str, max_length: int) -> _Paragraph:
     run = notice["run"]
-    facts = {"slot": _time(run, "scheduled_for"), "ended": _time(run, "finished_at")}
+    facts = {"scheduled for": _time(run, "scheduled_for"), "ended": _time(run, "finished_at")}
     if run["why"]:
         facts["why"] = single_line(run["why"])
     if run["other_runs"]:
@@ -335,9 +335,9 @@ def _kind(incident: Notice) -> str:
 
 
 def _summary(incident: Notice) -> str:
-    slots = "a slot" if incident["occurrences"] == 1 else f"{incident['occurrences']:,} slots"
+    runs = "a run" if incident["occurrences"] == 1 else f"{incident['occurrences']:,} runs"
     again = " again" if incident["reopened"] else ""
-    return SUBJECTS[_kind(incident)].format(slots=slots) + again
+    return SUBJECTS[_kind(incident)].format(runs=runs) + again
 
 
 def _summary_of_cause(incident: Notice) -> str:
@@ -385,7 +385,7 @@ def _about_incident(incident: Notice, notice: Notice, site_url: str) -> _Paragra
         return _Paragraph(f"{name}: {CLOSED_TEXTS[_kind(incident)]}", facts, links)
     facts = {"since": _time(incident, "opened_at")}
     if incident["scheduled_for"] and _kind(incident) != "slow":  # it may be the slot of an earlier, late run
-        facts["slot"] = _time(incident, "scheduled_for")
+        facts["scheduled for"] = _time(incident, "scheduled_for")
     if incident["occurrences"] > 1:
         facts["times"] = f"{incident['occurrences']:,}"
     if incident["why"]:
