@@ -10,7 +10,11 @@ from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import expect
 from support.browsing import KEY
 from support.chains import TASKS, after, fire_followers, start, succeed
+from support.obstacles import target
 from support.tabs import new_context
+
+from workers.node import announcements
+from workers.targets import upstream
 
 ZONE = ZoneInfo("Asia/Tokyo")
 SCREENSHOTS = Path(__file__).parents[3] / ".data" / "screenshots"
@@ -129,3 +133,35 @@ def test_the_form_of_a_follower_inserts_the_whole_output(page):
     page.locator("#url").fill("https://example.com/?file=")
     button.click()
     expect(page.locator("#url")).to_have_value("https://example.com/?file={{caused_by.result.stdout:whole}}")
+
+
+def test_a_join_is_picked_from_the_tasks_and_links_to_them(page, client, register, extract):
+    rates = register(name="rates")
+    announcements.announce_targets([target("upstream.wait", upstream.wait, only_waits=True)])
+    page.reload()
+    page.get_by_text("Wait for other tasks").click()
+    for name in ("extract", "rates", "rates"):
+        page.get_by_label("Add a task").fill(name)
+        page.get_by_label("Add a task").press("Enter")
+    expect(page.get_by_label("Tasks to wait for")).to_have_value("extract\nrates")
+    page.get_by_label("Wait at most").fill("2h")
+    expect(page.locator("#line-failure")).to_contain_text("within 2 h")
+    check_layout(page, "wait-form")
+    page.get_by_role("button", name="Create task").click()
+    for task in (extract, rates):
+        expect(page.get_by_role("link", name=task["name"], exact=True)).to_have_attribute(
+            "href", f"/tasks/{task['id']}"
+        )
+    check_layout(page, "wait-task")
+    address = f"{TASKS}/{page.url.rpartition('/')[2]}"
+    saved = client.get(address).json
+    assert (saved["target"], saved["kwargs"], saved["timeout"]) == (
+        "upstream.wait",
+        {"tasks": ["extract", "rates"]},
+        7200,
+    )
+    page.get_by_role("link", name="Edit").click()
+    expect(page.get_by_label("Tasks to wait for")).to_have_value("extract\nrates")
+    page.get_by_role("button", name="Save").click()
+    expect(page.get_by_role("link", name="Edit")).to_be_visible()
+    assert client.get(address).json["version"] == saved["version"]

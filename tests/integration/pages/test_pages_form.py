@@ -360,3 +360,22 @@ def test_the_form_names_a_contact_that_it_removes(send, browser):
     shown = form_values_of(browser.get(f"{address}/edit").text)
     send(f"{address}/edit", **shown | {"notify_webhook": "", "save": "yes"})
     assert "no longer has these contacts: example.com by webhook." in browser.get(address).text
+
+
+@pytest.mark.parametrize("kinds", [["failed", "late"], []])
+def test_the_form_sets_keeps_and_removes_from_end_reports_and_slow_after(client, browser, send, register, kinds):
+    task = register(schedule={"type": "interval", "every": 60}, notify={"on": kinds})
+    address = f"/tasks/{task['id']}"
+
+    def save(without=(), **typed):
+        shown = form_values_of(browser.get(f"{address}/edit").text)
+        fields = {name: value for name, value in shown.items() if name not in without}
+        assert send(f"{address}/edit", **fields | typed, save="yes").status_code == 303
+        saved = client.get(f"/api/v1{address}").json
+        return saved["schedule"].get("from_end"), saved["notify"]["runs"], saved["notify"]["slow_after"]
+
+    typed = {"from_end": "y", "notify_runs": "all", "notify_slow_after": "2m", "notify": "default", "notify_on": kinds}
+    assert save(**typed) == (True, "all", 120)
+    assert save(every="7", notify_remind_after="1h") == (True, "all", 120)
+    assert not re.search("Skip next run|Backfill", browser.get(address).text)
+    assert save(["from_end"], notify_runs="none", notify_slow_after="") == (None, "none", None)

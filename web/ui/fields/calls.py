@@ -1,4 +1,4 @@
-"""The fields of "Call a URL" and "Run a command", and the arguments that they stand for."""
+"""The fields of "Call a URL", "Run a command" and "Wait for other tasks", and the arguments that they stand for."""
 
 import json
 import re
@@ -9,18 +9,19 @@ from typing import Any
 
 from app import errors, json_values
 from app.arguments import placeholders
-from app.messages import COMMAND
+from app.messages import COMMAND, UPSTREAM_WAIT
 from web.ui.fields import bodies, scripts
 
 Texts = Mapping[str, Any]
 
 REQUEST = "http.request"
-TARGETS = {"url": REQUEST, "command": COMMAND}
+TARGETS = {"url": REQUEST, "command": COMMAND, "wait": UPSTREAM_WAIT}
 METHODS = ("GET", "POST", "PUT", "PATCH", "DELETE", "HEAD", "OPTIONS")
 
 FIELDS = {
     "url": {"url": "url", "method": "method", "headers": "headers", "json": "body", "body": "body", "expect": "expect"},
     "command": {"argv": "command", "env": "env", "cwd": "cwd"},
+    "wait": {"tasks": "wait"},
 }
 """The form field of each argument."""
 
@@ -30,7 +31,8 @@ _SHELL_SYNTAX = re.compile(r"[|&;<>`$*\n]|^\w+=|(?<!\S)~")
 
 def arguments(what: str, texts: Texts) -> dict[str, Any]:
     """Return the `kwargs` for the typed fields. May raise Invalid."""
-    return _without_defaults(_request(texts) if what == "url" else _command(texts))
+    read = {"url": _request, "command": _command, "wait": _wait}[what]
+    return _without_defaults(read(texts))
 
 
 def texts_of(target: str, args: list[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
@@ -39,7 +41,7 @@ def texts_of(target: str, args: list[Any], kwargs: Mapping[str, Any]) -> dict[st
     # arguments of any shape may be stored
     with suppress(errors.Invalid, LookupError, TypeError, AttributeError, ValueError):
         if what is not None:
-            texts = _request_texts(kwargs) if what == "url" else _command_texts(kwargs)
+            texts = {"url": _request_texts, "command": _command_texts, "wait": _wait_texts}[what](kwargs)
             stored = _without_defaults({name: value for name, value in kwargs.items() if name != "timeout"})
             stripped = [str(text) for name, text in texts.items() if name != "body"]
             is_typable = all(text == "\n".join(text.splitlines()).strip() for text in stripped)
@@ -135,6 +137,17 @@ def _command_texts(kwargs: Mapping[str, Any]) -> dict[str, Any]:
         "env": "\n".join(f"{name}={value}" for name, value in (kwargs.get("env") or {}).items()),
         "cwd": kwargs.get("cwd") or "",
     }
+
+
+def _wait(texts: Texts) -> dict[str, Any]:
+    names = [line.strip() for line in texts["wait"].splitlines() if line.strip()]
+    if not names:
+        raise errors.Invalid(errors={"wait": ["Choose at least one task."]})
+    return {"tasks": names}
+
+
+def _wait_texts(kwargs: Mapping[str, Any]) -> dict[str, Any]:
+    return {"wait": "\n".join(kwargs["tasks"])}
 
 
 def _pairs(text: str, separator: str, field: str, example: str) -> dict[str, str | None]:

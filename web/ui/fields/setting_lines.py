@@ -19,7 +19,7 @@ LINES_BY_FIELD = {
     **dict.fromkeys(("retry", "timeout", "pause_after_failures"), "failure"),
     **dict.fromkeys(("overlap", "catchup", "expires"), "overlap"),
     **dict.fromkeys(("name", "labels", "target", "args", "kwargs", "timezone")),
-    "notify": "notify",
+    **dict.fromkeys(("notify", "notify_runs"), "notify"),
 }
 """The line of each field of the API, or None if the field is outside of the folds. All others belong to "More"."""
 

@@ -6,11 +6,12 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from app.json_values import seconds_number
+from app.messages import UPSTREAM_WAIT
 from app.models import Task
 from app.schedules import timezones
 from app.schemas.signatures import Parameter
 from web.ui import form_values, rendering
-from web.ui.fields import argument_types, calls, periods, pickers, plain
+from web.ui.fields import argument_types, calls, periods, pickers, plain, target_parameters
 from web.ui.tasks import wording
 from web.ui.tasks.forms import INCIDENT_KINDS, UNITS, TaskForm
 
@@ -28,7 +29,10 @@ def from_task(task: Task, parameters: Sequence[Parameter]) -> TaskForm:
     }
     data |= _schedule_values(task.schedule, zone) | _plain_values(task) | _notify_values(task.notify)
     form = from_call(task.target, task.args, task.kwargs, parameters, data)
-    if form.card != "celery":
+    if form.card == "wait":
+        form.wait_limit.data = _text(seconds_number(task.timeout))
+        form.timeout.data = ""
+    elif form.card != "celery":
         form.timeout.data = _text(seconds_number(wording.time_limit(task)))
     form.task = task
     return form
@@ -51,7 +55,8 @@ def from_call(
         "args": json.dumps(args) if args else "",
         "kwargs": json.dumps(others, indent=2, ensure_ascii=False) if others else "",
     }
-    if texts := calls.texts_of(target, args, kwargs):
+    is_own_target = target == UPSTREAM_WAIT and not target_parameters.is_wait(parameters)
+    if not is_own_target and (texts := calls.texts_of(target, args, kwargs)):
         data |= texts | {"target": "", "kwargs": ""}
     form = TaskForm(formdata=None, data=data)  # without `formdata`, it would read the current request
     form.parameters = parameters
@@ -87,9 +92,14 @@ def _plain_values(task: Task) -> dict[str, Any]:
 
 def _notify_values(notify: Mapping[str, Any] | None) -> dict[str, Any]:
     """Return the values of the notification fields."""
-    if notify is None or not any(notify.get(name) for name in ("on", "channels", "webhook", "email")):
-        return {"notify": "default" if notify is None else "nobody", "notify_on": list(INCIDENT_KINDS)}
+    if notify is None:
+        return {"notify": "default", "notify_on": list(INCIDENT_KINDS)}
+    slow_after = {"notify_slow_after": _text(notify.get("slow_after"))}
+    if not any(notify.get(name) for name in ("on", "channels", "webhook", "email", "runs")):
+        return {"notify": "nobody", "notify_on": list(INCIDENT_KINDS), **slow_after}
     return {
+        **slow_after,
+        "notify_runs": notify.get("runs", "none"),
         "notify": "default",
         "notify_on": notify["on"],
         "notify_channels": notify.get("channels", []),

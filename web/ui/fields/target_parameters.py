@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from sqlalchemy.orm import Session
 
 from app import queries
+from app.messages import NAMES_TASKS
 from app.models import Target
 from app.schemas import signatures
 from app.schemas.signatures import Parameter
@@ -25,3 +26,8 @@ def find_target(offered: Sequence[queries.TargetDetail], name: str) -> Target | 
 def named(target: Target | None) -> list[Parameter]:
     parameters = target.parameters if target else None
     return [each for each in parameters or [] if each["kind"] in signatures.NAMED]
+
+
+def is_wait(parameters: Sequence[Parameter]) -> bool:
+    """Return whether these are the parameters of the built-in `upstream.wait`, and not of a user's own target."""
+    return any(each.get(NAMES_TASKS) for each in parameters)

@@ -74,4 +74,22 @@ function watchMethod(form) {
   });
 }
 
-for (const watch of [watchFollower, watchMethod, watchPreview, watchButtons, watchPaste]) watch(document.querySelector("form[data-draft]"));
+/* A chosen name moves into the list of tasks to wait for. Enter must not send the form meanwhile. */
+function watchTaskPicker(form) {
+  const picker = document.getElementById("pick-task");
+  const list = form.elements.wait;
+  const add = () => {
+    const names = [...list.value.split("\n"), picker.value].map((name) => name.trim()).filter(Boolean);
+    list.value = [...new Set(names)].join("\n");
+    picker.value = "";
+    list.dispatchEvent(new Event("input", {bubbles: true}));
+  };
+  picker.addEventListener("change", add);
+  picker.addEventListener("keydown", (event) => {
+    if (event.key !== "Enter") return;
+    event.preventDefault();
+    add();
+  });
+}
+
+for (const watch of [watchTaskPicker, watchFollower, watchMethod, watchPreview, watchButtons, watchPaste]) watch(document.querySelector("form[data-draft]"));

@@ -49,6 +49,7 @@ KINDS = {
 OUTCOMES = {"succeeded": "succeeded", "failed": "failed", "ended": "succeeded or failed"}
 INCIDENT_KINDS = {str(each): str(each) for each in IncidentKind}
 RECIPIENTS = {"default": "The contacts below, or else the default contacts", "nobody": "Nobody"}
+REPORTED_RUNS = {"none": "Never", "with_output": "After each run that has output", "all": "After each run"}
 ON_CLOSED = {
     "skip": "Skip the run",
     "next": "Run on the next working day",
@@ -69,6 +70,8 @@ FIELDS_BY_PATH: dict[tuple[str, ...], str] = {
     ("schedule", "on"): "outcome",
     ("notify", "after_failures"): "notify_after_failures",
     ("notify", "remind_after"): "notify_remind_after",
+    ("notify", "runs"): "notify_runs",
+    ("notify", "slow_after"): "notify_slow_after",
     ("notify", "on"): "notify_on",
     ("notify", "channels"): "notify_channels",
     ("notify", "webhook"): "notify_webhook",
@@ -109,6 +112,8 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
     stored_shell = HiddenField()
     env = TextAreaField("Variables, one per line")
     cwd = StringField("Folder")
+    wait = TextAreaField("Tasks to wait for, one per line")
+    wait_limit = StringField("Wait at most", default="1h")
     target = StringField("Target")
     args = TextAreaField("Positional arguments")
     kwargs = TextAreaField("More arguments (JSON object)")
@@ -165,6 +170,8 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
     notify_email = TextAreaField("E-mail")
     notify_after_failures = StringField("Notify of failures after this many in a row", default="1")
     notify_remind_after = StringField("Remind after")
+    notify_runs = SelectField("Send a message with the output", choices=_choices(REPORTED_RUNS), default="none")
+    notify_slow_after = StringField("Report a run that takes longer than")
     version = HiddenField()
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
@@ -260,23 +267,32 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
         """Return the notification settings, or None for the default contacts."""
         webhook, email = self.text("notify_webhook"), self.text("notify_email").replace(",", "\n").split()
         channels = sorted(self.notify_channels.data or ())
+        runs, slow_after = self.text("notify_runs") or "none", parse_number(self.text("notify_slow_after"), None)
         if self.text("notify") == "nobody":
             if webhook or email or channels:
                 raise errors.Invalid(errors={"notify": ["To notify nobody, also remove the contacts below."]})
-            return {"on": []}
+            if runs != "none":
+                raise errors.Invalid(errors={"notify_runs": ["To notify nobody, choose “Never”."]})
+            return {"on": [], "runs": runs, "slow_after": slow_after}
         kinds = self.notify_on.data or []
         after_failures = parse_number(self.text("notify_after_failures"), 1)
         remind_after = parse_number(self.text("notify_remind_after"), None)
-        has_options = after_failures != 1 or remind_after is not None
+        options = {
+            "after_failures": after_failures,
+            "remind_after": remind_after,
+            "runs": runs,
+            "slow_after": slow_after,
+        }
+        has_options = (after_failures, remind_after, runs, slow_after) != (1, None, "none", None)
         has_all_kinds = set(kinds) == set(INCIDENT_KINDS) or (not self.notify.raw_data and not kinds)
         if has_all_kinds and not (webhook or email or channels or has_options):
             return None
         contacts = {"webhook": webhook or None, "email": email, "channels": channels}
-        return {"on": kinds, **contacts, "after_failures": after_failures, "remind_after": remind_after}
+        return {"on": kinds, **contacts, **options}
 
     @property
     def card(self) -> str:
-        """The kind of call: `url`, `command` or `celery`."""
+        """The kind of call: `url`, `command`, `wait` or `celery`."""
         return self.text("what") if self.text("what") in calls.TARGETS else "celery"
 
     def call(self) -> dict[str, Any]:
@@ -304,7 +320,7 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
     def _timeout(self) -> Any:
         if self.card == "url" and self.text("timeout"):
             return _time_limits.task_timeout(self._time_limit())
-        return parse_number(self.text("timeout"), DEFAULT_TIMEOUT)
+        return parse_number(self.text("wait_limit" if self.card == "wait" else "timeout"), DEFAULT_TIMEOUT)
 
     def _time_limit(self) -> float:
         """Return the seconds of the typed time limit. May raise Invalid."""
@@ -444,6 +460,8 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
             name = _field_of_error(path)
             if self.card != "celery" and name in {"target", "args", "kwargs"}:
                 name = (calls.FIELDS[self.card] | {"timeout": "timeout"}).get(path[-1], self.card)
+            if self.card == "wait" and name == "timeout":
+                name = "wait_limit"
             if name == "kwargs" and len(path) > 1 and path[1] in named_arguments:
                 self.argument_problems.setdefault(path[1], []).append(sentence)
             elif name in self:

@@ -16,7 +16,7 @@ from app import clock, db, errors, models, queries, schemas, settings, shards
 from app.forecast import dry_run
 from app.forecast.dry_run import Effect
 from app.json_values import is_equal
-from app.messages import DEFAULT_QUEUE, SYSTEM_PREFIX
+from app.messages import DEFAULT_QUEUE, SYSTEM_PREFIX, UPSTREAM_WAIT
 from app.models import Limit, Task
 from app.monitoring import nodes
 from app.schedules import timezones
@@ -233,7 +233,11 @@ def _show(session: Session, form: forms.TaskForm, effect: Effect | None = None, 
     ]
     now, config, names = db.now(session), settings.load(), [each.target.name for each in offered]
     schedule = preview.schedule(session, form, now)
-    functions = {*names} - {*calls.TARGETS.values()} | {form.text("target")} - {""}
+    has_waits = target_parameters.is_wait(
+        target_parameters.named(target_parameters.find_target(offered, UPSTREAM_WAIT))
+    )
+    with_cards = {name for name in calls.TARGETS.values() if has_waits or name != UPSTREAM_WAIT}
+    functions = {*names} - with_cards | {form.text("target")} - {""}
     queues = {} if PART in flask.request.headers else _queues(session, form)
     # a submitted form keeps the layout that the user has filled in
     asks_for_queue = len(queues) > 1 or bool(form.other_queue.raw_data)
@@ -246,6 +250,7 @@ def _show(session: Session, form: forms.TaskForm, effect: Effect | None = None, 
         has_curl=curl.is_command(form.exact_text("url")),
         functions=sorted(functions, key=lambda name: (name.startswith("debug."), name)),
         has_commands=calls.TARGETS["command"] in names,
+        has_waits=has_waits,
         patterns=[pattern for pattern, _ in config.PUNCTUAL_EXTERNAL_TARGETS],
         secrets=config.PUNCTUAL_SECRETS,
         queues=queues,
@@ -280,6 +285,6 @@ def _queues(session: Session, form: forms.TaskForm) -> dict[str, str]:
 
 @shards.reads_everywhere
 def _task_names(session: Session, own: Task | None) -> list[str]:
-    """Return the names to suggest as a predecessor."""
+    """Return the names to suggest as a predecessor, or as a task to wait for."""
     query = select(Task.name).where(models.is_in_use(Task), ~models.is_system(Task)).order_by(Task.name)
     return [name for name in session.scalars(query.limit(MAX_SUGGESTED)) if not own or name != own.name]
