@@ -29,7 +29,7 @@ CREATE OR REPLACE FUNCTION note_due_followers() RETURNS trigger
             ) AS follower
             WHERE run.state IN ('succeeded', 'failed')
         ), EXISTS (SELECT FROM new_runs WHERE state IN ('succeeded', 'failed'))
-        -- if no task wants reports, one lookup replaces that for each run
+        -- if no task has `notify.runs`, one lookup replaces that for each run
         AND (SELECT id FROM tasks WHERE notify ? 'runs' ORDER BY id LIMIT 1) IS NOT NULL
         AND EXISTS (
             SELECT FROM new_runs AS run, LATERAL (

@@ -135,9 +135,9 @@ def output(session: Session, run: Run, attempt: int | None = None) -> Output:
 
 
 def read_stored(session: Session, attempts: Sequence[tuple[UUID, datetime, int]]) -> list[Output]:
-    """Return what attempts have printed and logged, by run, slot and number.
+    """Return the stored output of attempts, by run, slot and number.
 
-    The line about an `http.request` is missing, because what it may show depends on the reader.
+    The line about an `http.request` is missing, because it may show values that only some keys may read.
     """
     parts: dict[tuple[UUID, datetime, int], list[Any]] = {attempt: [] for attempt in attempts}
     if attempts:

@@ -3,10 +3,12 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from app import clock, shards
-from app.models import Run, Task
+from app.enums import NodeKind
+from app.models import Node, Run, Task
 from app.obstacles import inspection
 from app.tasks.checks import advice, argument_warnings, jittered_dates, schedule_warnings, target_options
 from app.tasks.checks import waits as wait_checks
@@ -50,8 +52,21 @@ def of_tasks(session: Session, tasks: Sequence[Task]) -> list[Saved]:
         found += advice.notify_warnings(task.notify, task.schedule)
         found += advice.slow_after_warnings(task.notify, task.timeout, task.max_attempts)
         found += wait_warnings.get(task.id, ())
+        found += _report_warnings(session, task)
         found += date_warnings.get(task.id, ())
         is_aware = advice.uses_planned_for(task.target, task.args, task.kwargs)
         found += schedule_warnings.of_task(session, task, now, uses_planned_for=is_aware)
         saved.append(Saved(task, found))
     return saved
+
+
+def _report_warnings(session: Session, task: Task) -> list[str]:
+    """Warn if `notify.runs` relies on the default contacts, and the beats have no default address or channel."""
+    notify = task.notify or {}
+    if "runs" not in notify or any(notify.get(name) for name in ("webhook", "email", "channels")):
+        return []
+    of_beats = select(Node.details["audience"]).where(Node.kind == NodeKind.BEAT)
+    default = session.scalar(of_beats.order_by(Node.seen_at.desc()).limit(1))
+    if not default or default["email"] or default["channels"]:
+        return []
+    return ["No contact gets the messages of notify.runs. Add one, or set a default address or channel."]

@@ -161,7 +161,10 @@ def test_likely_mistakes_cause_warnings(client, path):
     def warnings(**fields):
         return " ".join(client.patch(path, json=fields).json.get("warnings", ()))
 
-    assert "slow" not in warnings(notify={"webhook": "https://example.com/hook"})
+    only_webhook = {"webhook": "default", "email": [], "channels": []}
+    add_node("beat", "beat@test", release=releases.CURRENT, audience=only_webhook)
+    assert "No contact gets the messages of notify.runs" in warnings(priority=1)
+    assert "notify.runs" not in warnings(notify={"webhook": "https://example.com/hook"})
     assert "The default contacts now get the output" in warnings(notify={"on": []})
     assert "Add late to notify.on" in warnings(notify={"on": ["failed"]})
     assert "The timeout of 300 s stops a run before slow_after" in warnings(timeout=300)
