@@ -24,7 +24,7 @@ Ask = Callable[[Callable[[Session], Sequence[Any]]], Iterable[Sequence[Any]]]
 
 
 class Scope(NamedTuple):
-    """The tasks that a wait may read: those that the key could read which saved it."""
+    """The restrictions of the key that saved a wait. The wait reads only tasks within them."""
 
     queues: Sequence[str] | None
     labels: Mapping[str, str]

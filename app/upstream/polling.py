@@ -150,8 +150,8 @@ def _ask(shard: int, query: Callable[[Session], Sequence[Any]]) -> Sequence[Any]
 
 _WANTED = "unnest(CAST(:ids AS uuid[]), CAST(:times AS timestamptz[]), CAST(:others AS {}[])) WITH ORDINALITY AS wanted"
 
-# A target does not learn the microsecond that distinguishes the slot of a manual run. A wait fails for good, so only a
-# manual retry follows an attempt that was neither lost nor requeued. The timeout starts again there.
+# A target does not learn the microsecond that distinguishes the slot of a manual run. A wait's failure is permanent, so
+# only a manual retry follows an attempt that was neither lost nor requeued. The timeout starts again there.
 _RUNS = text(f"""
     SELECT position, run.* FROM {_WANTED.format("uuid")} (task, slot, id, position), LATERAL (
         SELECT scheduled_for, planned_for, wait_scope, tasks.queue, labels,
@@ -177,7 +177,7 @@ _RUNS = text(f"""
 _OF_TASK = "SELECT scheduled_for, state, reason, trigger, missed FROM runs WHERE task_id = task AND kwargs IS NULL"
 _DUE = f"{_OF_TASK} AND trigger <> 'manual' AND scheduled_for <= due_by"
 
-# The latest due run, the latest one that was not skipped for an overlap, the next one, and the manual ones.
+# The latest due run, the run that it overlapped, the next run, and the manual runs.
 _NEAREST_RUNS = text(f"""
     SELECT position, run.* FROM {_WANTED.format("timestamptz")} (task, due_by, until, position), LATERAL (
         WITH due AS ({_DUE} ORDER BY scheduled_for DESC LIMIT 1)

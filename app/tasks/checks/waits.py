@@ -40,7 +40,7 @@ def find_waits(session: Session, tasks: Sequence[Any]) -> dict[int, Any]:
 
 
 def approve(session: Session, tasks: Sequence[Any]) -> dict[int, Any]:
-    """Check the waits among saved tasks, and let them read what the actor may read. Return the errors by position."""
+    """Check the waits among saved tasks, and give them the actor's scope. Return the errors by position."""
     ids = [task.id for task in tasks if task.target == UPSTREAM_WAIT]
     if not ids:
         return {}
