@@ -25,6 +25,8 @@ def time_of(run: Any) -> datetime:
     """Return the time for which a run waits: its slot without jitter, but on the day to which a calendar moved it."""
     slot: datetime = run.scheduled_for
     planned: datetime = run.planned_for or slot
+    if slot.microsecond % 1000:  # the slot of a manual run, which has an earlier time if it repeats another run
+        return planned
     return planned if timedelta(0) <= slot - planned < MIN_CALENDAR_MOVE else slot
 
 

@@ -192,6 +192,19 @@ def test_a_manual_run_repairs_a_failed_one_unless_it_has_its_own_arguments(syste
 
 
 @slow
+def test_a_repeat_of_yesterdays_wait_does_not_count_todays_success(system):
+    system.broken.add("import")
+    task = job(system, "import", daily(system, 1))
+    ready = wait(system, "import", schedule=daily(system, 2, every=7 * DAY))
+    assert outcome(system, ready) == "import (failed)."
+    system.broken.clear()
+    go_to(system, DAY + HOUR)
+    assert system.ended(task)[-1]["state"] == "succeeded"
+    system.post(f"/runs/{system.runs(ready)[0]['id']}/retry", kwargs={"tasks": ["import"]})
+    assert outcome(system, ready) == "import (failed)."
+
+
+@slow
 def test_a_manual_run_after_the_next_slot_repairs_nothing(system):
     system.broken.add("import")
     task = job(system, "import", daily(system, 0, every=5))
