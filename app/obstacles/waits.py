@@ -58,13 +58,14 @@ def update() -> int:
     return len(changed)
 
 
-# The queues and the states let it use `ix_tasks_groups`.
+# It finds each group in `ix_tasks_groups`. With only `state IN`, PostgreSQL would read all entries of a queue.
 _WAITS = text(f"""
     SELECT wait.*, (SELECT message FROM obstacles WHERE task_id = wait.id AND kind = '{KIND}')
-    FROM survey, jsonb_object_keys(known_offers) AS known (name), LATERAL (
+    FROM survey, jsonb_object_keys(known_offers) AS known (name), unnest(ARRAY['active', 'paused']) AS in_use,
+    LATERAL (
         SELECT id, kwargs, wait_scope FROM tasks
-        WHERE queue = known.name AND state IN ('active', 'paused') AND target = '{UPSTREAM_WAIT}'
-            AND NOT {SYSTEM_TARGET} AND wait_scope IS NOT NULL
+        WHERE queue = known.name AND state = in_use AND target = '{UPSTREAM_WAIT}'
+            AND state IN ('active', 'paused') AND NOT {SYSTEM_TARGET} AND wait_scope IS NOT NULL
         OFFSET 0
     ) AS wait
 """)  # noqa: S608 - constants
