@@ -7,9 +7,12 @@ from uuid import UUID
 from sqlalchemy import select
 from sqlalchemy.orm import Bundle, Session
 
-from app.enums import IN_USE, RunState
+from app.enums import IN_USE, RunState, Trigger
 from app.json_values import is_equal
 from app.models import Run, Task
+
+SEARCHED_RUNS = 100
+"""Number of a task's latest runs among which the repeats of a run are found. No index lists them."""
 
 
 def differ(run: Any, task: Any) -> bool:
@@ -27,5 +30,15 @@ def find_tasks(session: Session, task_ids: Collection[UUID]) -> set[UUID]:
         return set()
     successes = select(Run.target, Run.args, Run.kwargs).where(Run.task_id == Task.id, Run.state == RunState.SUCCEEDED)
     latest = successes.order_by(Run.scheduled_for.desc()).limit(1).lateral()
-    query = select(Task, Bundle("run", *latest.c)).join_from(Task, latest, latest.c.args.is_not(None))
+    columns: Bundle[Any] = Bundle("run", *latest.c)
+    query = select(Task, columns).join_from(Task, latest, latest.c.args.is_not(None))
     return {task.id for task, run in session.execute(query.where(Task.id.in_(task_ids))) if differ(run, task)}
+
+
+def find_repeat(session: Session, run: Run) -> Any:
+    """Return the id and the state of the latest retry with other arguments of a run, or None."""
+    columns = (Run.id, Run.state, Run.trigger, Run.scheduled_for, Run.planned_for)
+    later = select(*columns).where(Run.task_id == run.task_id, Run.scheduled_for > run.scheduled_for)
+    latest = later.order_by(Run.scheduled_for.desc()).limit(SEARCHED_RUNS).subquery().c
+    repeats = (latest.trigger == Trigger.MANUAL) & (latest.planned_for == (run.planned_for or run.scheduled_for))
+    return session.execute(select(latest.id, latest.state).where(repeats).order_by(latest.scheduled_for.desc())).first()

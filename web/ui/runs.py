@@ -133,6 +133,7 @@ def show_run(run_id: UUID) -> flask.Response:
         awaited = chains.awaited_tasks(session, kwargs) if task.is_wait and run.target == task.target else {}
         arguments: dict[str, Any] = {"args": task.args, "kwargs": task.kwargs} | queries.own_arguments(run)
         form = run_dialog.fill(session, task.target, **arguments) if run.state == RunState.FAILED else None
+        repeat = other_arguments.find_repeat(session, run) if run.state == RunState.FAILED else None
     place = next(number for number, each in enumerate(history) if each.id == run.id)
     attempts = [*detail.attempts, *(SimpleNamespace(**each) for each in schemas.current_attempt(detail))]
     values: dict[str, Any] = {
@@ -158,6 +159,7 @@ def show_run(run_id: UUID) -> flask.Response:
         "form": form,
         "planned_for": exact(run.planned_for or run.scheduled_for, models.timezone_of(task)),
         "uses_scheduled_for": "scheduled_for" in str(arguments).lower(),
+        "repeat": repeat,
         "has_other_arguments": other_arguments.differ(run, task),
         "is_open": run.state in OPEN,
         "has_worker": has_worker,

@@ -134,6 +134,7 @@ def test_the_pages_offer_to_save_the_arguments_that_have_succeeded(chain, system
     assert 'class="primary" popovertarget="retry-0"' in browser.get(chain.path).text
     repeat = chain.submit(chain.run_path, f"{chain.run_path}/retry", expect="")
     system.ended(chain.task)
+    assert f'{repeat}">repeated with other arguments' in browser.get(chain.run_path).text
     version = system.get(chain.path)["version"]
     for page in (repeat, chain.path):
         assert f"{repeat}/save-arguments?version={version}" in browser.get(page).text
