@@ -17,7 +17,7 @@ from app.access import actors, audit_log
 from app.arguments import placeholders
 from app.db import run_conditions
 from app.enums import RunState
-from app.messages import SYSTEM_PREFIX
+from app.messages import SYSTEM_PREFIX, UPSTREAM_WAIT
 from app.models import Attempt, Duration, Run, Task
 from app.runs import failed_calls
 from app.runs.output import split_by_mark
@@ -238,6 +238,8 @@ def cause(session: Session, run: Run) -> Cause | None:
 def _remaining(session: Session, run: Run, fraction: float) -> float | None:
     """Estimate the time left from earlier runs. If this run takes longer than usual, use its own progress."""
     if run.attempt_started_at is None or run.finished_at is not None:
+        return None
+    if run.target == UPSTREAM_WAIT:  # its progress counts tasks, and says nothing about time
         return None
     elapsed = (db.now(session) - run.attempt_started_at).total_seconds()
     usual_duration = session.scalar(
