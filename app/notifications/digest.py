@@ -14,7 +14,7 @@ from typing import Any
 
 from app import json_values, links, redaction
 from app.enums import IncidentKind, Notified
-from app.monitoring import error_pages
+from app.monitoring import causes, error_pages
 from app.settings import Settings
 
 MAX_LISTED = 20
@@ -205,7 +205,7 @@ def _incident(row: Any, same_cause: int, error: Mapping[str, Any] | None) -> dic
         "cause": row.cause,
         "same_cause": same_cause,
         "why": _reason(row, error),
-    }
+    } | ({"slow_after": (row.notify or {}).get("slow_after")} if row.note == causes.SLOW_NOTE else {})
 
 
 def _reason(row: Any, error: Mapping[str, Any] | None) -> str | None:

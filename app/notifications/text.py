@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Callable, Mapping, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from itertools import groupby
 from typing import Any, NamedTuple
 from urllib.parse import quote
@@ -388,7 +388,9 @@ def _about_incident(incident: Notice, notice: Notice, site_url: str) -> _Paragra
         facts["scheduled for"] = _time(incident, "scheduled_for")
     if incident["occurrences"] > 1:
         facts["times"] = f"{incident['occurrences']:,}"
-    if incident["why"]:
+    if incident.get("slow_after"):
+        facts["why"] = f"A run takes longer than {timedelta(seconds=incident['slow_after'])}, its notify.slow_after."
+    elif incident["why"]:
         why = redaction.without_secrets(incident["why"])
         is_error = incident["kind"] == "failed"  # other notes end with their remedy
         facts["why"] = single_line(why) if is_error else single_line(why, MAX_CAUSE)

@@ -72,6 +72,7 @@ def test_a_hanging_run_is_reported_once_until_it_ends(system, box):
     end_runs(system)
     system.run_until(lambda: len(box.mails) == 2, within=20, step=2)
     assert subjects(box) == ["sync is slow", "sync is no longer slow"]
+    assert "A run takes longer than 0:00:" in box.mails[0][1].get_content()
     assert health(system, task) == "healthy"
 
 
