@@ -11,6 +11,7 @@ MAX_TEXT = 200
 _ANSWER = re.compile(
     r"([A-Z]+ \S+ answered \d+): (\s*<(?:!doctype html|!--|html|head|body|h1).*)", re.IGNORECASE | re.DOTALL
 )
+_INLINE = re.compile(r"</?(?:a|b|i|em|strong|span|code)\b[^<>]*>", re.IGNORECASE)
 # The message ends in the middle of the page, so each kind of markup may lack its end.
 _MARKUP = re.compile(r"<(script|style)\b.*?(?:</\1>|$)|<!--.*?(?:-->|$)|<[^>]*>?", re.IGNORECASE | re.DOTALL)
 
@@ -22,8 +23,8 @@ def readable_message(error: Mapping[str, Any]) -> str:
     if match is None:
         return message
     page = (error.get("response") or {}).get("body") or match[2]
-    parts = [" ".join(html.unescape(part).split()) for part in _MARKUP.sub("\0", page).split("\0")]
-    text = " ".join(dict.fromkeys(part for part in parts if part))  # the heading usually repeats the title
+    parts = [" ".join(html.unescape(part).split()) for part in _MARKUP.sub("\0", _INLINE.sub("", page)).split("\0")]
+    text = " · ".join(dict.fromkeys(part for part in parts if part))  # the heading usually repeats the title
     if len(text) > MAX_TEXT:
         text = f"{text[: MAX_TEXT - 1]}…"
     return f"{match[1]}: {text}".removesuffix(": ")

@@ -7,14 +7,15 @@ from app.monitoring import error_pages
 START = "GET https://shop.example/a answered 502"
 PAGE = (
     "<!DOCTYPE html>\n<html><head><title>Bad gateway</title><style>p { color: red }</style></head>"
-    "<body><!-- <b>note</b> --><h1>Bad gateway</h1><script>alert(1)</script><p>Try  again &amp; wait.</p></body></html>"
+    "<body><!-- <b>note</b> --><h1>Bad gateway</h1><script>alert(1)</script>"
+    "<p>Try  <b>again</b> &amp; wait.</p></body></html>"
 )
 
 
 @pytest.mark.parametrize(
     ("error", "text"),
     [
-        ({"message": f"{START}: {PAGE[:20]}", "response": {"body": PAGE}}, ": Bad gateway Try again & wait."),
+        ({"message": f"{START}: {PAGE[:20]}", "response": {"body": PAGE}}, ": Bad gateway · Try again & wait."),
         ({"message": f"{START}: {PAGE[:75]}"}, ": Bad gateway"),
         ({"message": f"{START}: <html lang="}, ""),
         ({"message": f"{START}: <error>1 < 2</error>"}, ": <error>1 < 2</error>"),
