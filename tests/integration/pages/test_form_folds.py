@@ -69,3 +69,9 @@ def test_a_wrong_field_marks_only_its_own_line(browser, send, typed, key, label)
     before, after = (dict(re.findall(r'id="line-(\w+)">(.*?)</span>', text)) for text in (empty, wrong))
     assert after.pop(key).startswith(f'<span class="warning">{label}')
     assert after == {name: line for name, line in before.items() if name != key}
+
+
+def test_one_save_marks_all_wrong_settings(browser, send):
+    typed = {"url": URL, "timeout": "soon", "max_attempts": "three", "backoff": "-1"}
+    page = send("/tasks/new", **form_values_of(browser.get("/tasks/new").text) | typed, save="yes").text
+    assert set(re.findall(r'id="(\w+)-problem"', page)) == typed.keys() - {"url"}

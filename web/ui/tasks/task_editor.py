@@ -167,8 +167,20 @@ def _free_name(session: Session, fields: Mapping[str, Any]) -> str | None:
     return next((each for each in names if each not in taken), None)
 
 
+def _read_all(form: forms.TaskForm) -> dict[str, Any]:
+    """Return the task as JSON. If a field cannot be parsed, raise Invalid with the errors of the other settings too."""
+    try:
+        return form.to_json()
+    except errors.Invalid as exc:
+        settings_, _ = form.read(*form.setting_parts())
+        others = schemas.TaskChangeSchema().validate(
+            {name: each for name, each in settings_.items() if each is not None}
+        )
+        raise errors.Invalid(errors={**others, **exc.errors}) from exc
+
+
 def _write(form: forms.TaskForm) -> Task:
-    input_fields = form.to_json()
+    input_fields = _read_all(form)
     fields = schemas.load(schemas.TaskSchema(), input_fields)
     if form.task is None:
         with auth.transaction() as session:
