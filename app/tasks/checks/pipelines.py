@@ -35,7 +35,7 @@ def warnings(argv: object) -> list[str]:
             line = script.partition("\n")[0][:100]
             found.append(
                 f"The line {line} has no effect, because the command chooses the shell and its options."
-                " Change the shell, or save the script as a file and run that."
+                " To apply it, save the script as a file, and run that file."
             )
         if "pipefail" in str(argv) and _QUIET_GREP.search(_code(script)):
             found.append(QUIET_GREP_WARNING)

@@ -149,7 +149,7 @@ def test_a_join_is_picked_from_the_tasks_and_links_to_them(page, client, registe
     check_layout(page, "wait-form")
     page.get_by_role("button", name="Create task").click()
     for task in (extract, rates):
-        expect(page.get_by_role("link", name=task["name"], exact=True)).to_have_attribute(
+        expect(page.get_by_role("link", name=task["name"], exact=True).last).to_have_attribute(
             "href", f"/tasks/{task['id']}"
         )
     check_layout(page, "wait-task")
@@ -160,6 +160,7 @@ def test_a_join_is_picked_from_the_tasks_and_links_to_them(page, client, registe
         {"tasks": ["extract", "rates"]},
         7200,
     )
+    assert saved["schedule"] == after("extract") | {"on": "succeeded"}
     page.get_by_role("link", name="Edit").click()
     expect(page.get_by_label("Tasks to wait for")).to_have_value("extract\nrates")
     page.get_by_role("button", name="Save").click()

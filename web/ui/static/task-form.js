@@ -74,14 +74,21 @@ function watchMethod(form) {
   });
 }
 
-/* A chosen name moves into the list of tasks to wait for. Enter must not send the form meanwhile. */
+/* A chosen name moves into the list of tasks to wait for. Enter must not send the form meanwhile.
+   Unless the user has chosen a schedule, the task starts after the first one, as on the command line. */
 function watchTaskPicker(form) {
   const picker = document.getElementById("pick-task");
   const list = form.elements.wait;
+  let hasSchedule = form.elements.version.value !== "" || form.elements.kind.value !== "weekly";
+  document.getElementById("kind").closest("fieldset").addEventListener("input", () => { hasSchedule = true; });
   const add = () => {
     const names = [...list.value.split("\n"), picker.value].map((name) => name.trim()).filter(Boolean);
     list.value = [...new Set(names)].join("\n");
     picker.value = "";
+    if (!hasSchedule && names.length) {
+      form.elements.kind.value = "after";
+      form.elements.predecessor.value = names[0];
+    }
     list.dispatchEvent(new Event("input", {bubbles: true}));
   };
   picker.addEventListener("change", add);
@@ -92,4 +99,11 @@ function watchTaskPicker(form) {
   });
 }
 
-for (const watch of [watchTaskPicker, watchFollower, watchMethod, watchPreview, watchButtons, watchPaste]) watch(document.querySelector("form[data-draft]"));
+/* A shell's #! line replaces "Stop at the first error", which must not look ticked then. */
+function watchShebang(form) {
+  const update = () => { form.querySelector(".for-shebang").hidden = !/^\s*#!.*[/ ](a|ba|da|k|z)?sh\b/.test(form.elements.command.value); };
+  form.elements.command.addEventListener("input", update);
+  update();
+}
+
+for (const watch of [watchShebang, watchTaskPicker, watchFollower, watchMethod, watchPreview, watchButtons, watchPaste]) watch(document.querySelector("form[data-draft]"));

@@ -181,6 +181,8 @@ def settings(task: Task, default_contacts: Sequence[str], *, names_queue: bool =
 
 
 def _failure(task: Task) -> str:
+    if task.target == UPSTREAM_WAIT and awaited.keys_of(task.kwargs or {}):
+        return f"Its tasks must succeed within {filters.duration(task.timeout)}. No retry."
     waits = f"{filters.duration(task.backoff)} to {filters.duration(task.backoff_max)} apart"
     expect = task.kwargs.get("expect")
     statuses = " or ".join(map(str, expect)) if expect and isinstance(expect, list) else "2xx"
