@@ -22,7 +22,7 @@ ADVICE: dict[str, str | None] = {
     "--cron": "Give each further expression with --also.",
     "--rrule": _ONE_TASK,
     "--at": _ONE_TASK,
-    "--after": "A task follows one other task. To wait for two, let the second follow the first.",
+    "--after": "A task follows one other task. To wait for two, put a task with --wait-for between them.",
     "--on": "Use --on ended for both outcomes.",
     "--calendar": "A schedule has one calendar. Close the days of both in one calendar.",
     "--working-day": _ONE_TASK,
