@@ -53,13 +53,17 @@ class Tasks:
         task = self.by_key.get(key)
         return task if task and scope.includes(task) else None
 
-    def first_of(self, task: Any) -> Any:
-        """Return the first known task of a task's chain."""
+    def chain_of(self, task: Any) -> list[Any]:
+        """Return a task and the known tasks before it, nearest first."""
+        chain = [task]
         for _ in self.by_id:  # not `while`, because the restore of one shard may leave a cycle
-            if task.predecessor_id not in self.by_id:
+            if chain[-1].predecessor_id not in self.by_id:
                 break
-            task = self.by_id[task.predecessor_id]
-        return task
+            chain.append(self.by_id[chain[-1].predecessor_id])
+        return chain
+
+    def first_of(self, task: Any) -> Any:
+        return self.chain_of(task)[-1]
 
     def has_ended(self, task: Any) -> bool:
         """Return whether a recurring task gets no further runs. The success of a one-time task counts for ever."""

@@ -11,7 +11,7 @@ from typing import Any
 from uuid import UUID
 
 from app import schedules
-from app.dispatch import planning
+from app.dispatch import from_end, planning
 from app.enums import Reason, RunState, Trigger
 from app.schedules import timezones
 from app.schedules.calendars import working_days
@@ -20,14 +20,30 @@ from app.upstream import awaited
 MIN_CALENDAR_MOVE = timedelta(hours=23)
 """A calendar moves a slot by whole days, and a day may have 23 hours."""
 
+RECORDING_DELAY = timedelta(minutes=1)
+"""A run may still cause an overlap for so long after its end, because its outcome is recorded later."""
 
-def time_of(run: Any) -> datetime:
-    """Return the time for which a run waits: its slot without jitter, but on the day to which a calendar moved it."""
+
+def is_manual(slot: datetime) -> bool:
+    """Return whether a slot is that of a manual run. Its downstream runs share it."""
+    return bool(slot.microsecond % 1000)
+
+
+def is_repeat(run: Any) -> bool:
+    """Return whether a run, or one before it in its chain, repeats a scheduled run with other arguments."""
+    return is_manual(run.scheduled_for) and not is_manual(run.planned_for or run.scheduled_for)
+
+
+def time_of(run: Any, first: Any | None) -> datetime:
+    """Return the time for which a run waits: its slot without jitter, but on the day to which a calendar moved it.
+
+    `first` is the first task of its own chain. Only a repeat needs it.
+    """
     slot: datetime = run.scheduled_for
     planned: datetime = run.planned_for or slot
-    if slot.microsecond % 1000:  # the slot of a manual run, which has an earlier time if it repeats another run
-        return planned
-    return planned if timedelta(0) <= slot - planned < MIN_CALENDAR_MOVE else slot
+    if first and is_repeat(run) and (open_slots := timetable(first, planned).open_slots):
+        return open_slots.slot_of(planned) or planned
+    return planned if is_manual(slot) or timedelta(0) <= slot - planned < MIN_CALENDAR_MOVE else slot
 
 
 def timetable(task: Any, at: datetime) -> schedules.Timetable:
@@ -51,6 +67,8 @@ class Period:
     """See `time_of`."""
     previous_end: datetime
     """When the previous run of the wait ended. It begins the period of a task that has no further slots."""
+    shares_start: bool = False
+    """Whether one manual run has started both the wait and this task. Its slot is `at`, and earlier runs are old."""
     due_by: datetime = field(init=False)
     """The latest slot that is due for the wait. It is after `at` if jitter delays it, or if it is the only slot."""
     end: datetime = field(init=False)
@@ -58,15 +76,26 @@ class Period:
     next_slots: dict[datetime, datetime | None] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        table = timetable(self.first, self.at)
         self.due_by = self.at
+        if self.gap:
+            self.end = self.at + self.gap
+            return
+        table = timetable(self.first, self.at)
         slot = table.next_after(self.at)
         if slot and (awaited.runs_once(self.first) or table.nominal(slot) <= self.at):
             self.due_by, slot = slot, table.next_after(slot)
         self.end = slot or timezones.MAX_TIME
 
-    def includes(self, slot: datetime) -> bool:
-        """Return whether no further slot was due for the wait after this one."""
+    @property
+    def gap(self) -> timedelta | None:
+        """The interval of a first task with `from_end`, whose timetable does not know its slots."""
+        return timedelta(seconds=self.first.schedule["every"]) if from_end.is_used(self.first.schedule) else None
+
+    def includes(self, run: Any) -> bool:
+        """Return whether no further slot was due for the wait after this run."""
+        slot: datetime = run.scheduled_for
+        if self.gap:
+            return slot < self.end and _was_open(run, self.at - self.gap)
         if slot not in self.next_slots:
             self.next_slots[slot] = timetable(self.first, self.at).next_after(slot)
         if following := self.next_slots[slot]:
@@ -76,23 +105,37 @@ class Period:
     def choose(self, runs: Sequence[Any]) -> list[Any]:
         """Return those runs of the first task that count. `runs` are the nearest ones, by slot."""
         manual = [run for run in runs if self._is_repair(run)]
-        if any(run.scheduled_for == self.at for run in manual):  # it has started the wait too, so earlier runs are old
+        if self.shares_start:
             return [run for run in manual if run.scheduled_for >= self.at]
         scheduled = [run for run in runs if run.trigger != Trigger.MANUAL]
         due = [run for run in scheduled if run.scheduled_for <= self.due_by]
-        if due and self.includes(due[-1].scheduled_for):
-            # if the slot was skipped because an earlier run was still open, that run counts
-            return [run for run in due if run.reason != Reason.OVERLAP] + manual
-        # after an outage, a later run replaces the missed slot
-        return [run for run in scheduled if run.scheduled_for > self.due_by and run.missed] + manual
+        if due and self.includes(due[-1]):
+            return (_overlapped(due[-1], runs) or [due[-1]]) + manual
+        # a later run replaces the slot that an outage has missed, or that `from_end` has moved
+        later = [run for run in scheduled if run.scheduled_for > self.due_by]
+        return [run for run in later if run.missed or (self.gap and self.includes(run))] + manual
 
     def choose_downstream(self, first_runs: Sequence[Any], runs: Sequence[Any]) -> list[Any]:
-        """Return those runs of a downstream task that count, given the chosen runs of the first task."""
+        """Return those runs of the awaited task that count, given the chosen runs of the first task."""
         slots = {run.scheduled_for for run in first_runs}
+        if self.shares_start:
+            slots.add(self.at)
         return [run for run in runs if run.scheduled_for in slots or self._is_repair(run)]
 
     def _is_repair(self, run: Any) -> bool:
-        return run.trigger == Trigger.MANUAL and self.includes(run.scheduled_for)
+        return run.trigger == Trigger.MANUAL and self.includes(run)
+
+
+def _overlapped(due: Any, runs: Sequence[Any]) -> list[Any]:
+    """Return the runs for which a slot was skipped. One that had ended, such as yesterday's, is not among them."""
+    if due.reason != Reason.OVERLAP:
+        return []
+    earlier = [run for run in runs if run.scheduled_for < due.scheduled_for]
+    return [run for run in earlier if _was_open(run, due.scheduled_for - RECORDING_DELAY)]
+
+
+def _was_open(run: Any, time: datetime) -> bool:
+    return run.finished_at is None or run.finished_at > time
 
 
 def describe(runs: Sequence[Any]) -> str:

@@ -1,11 +1,12 @@
 """Checks running waits. The number of statements depends on the shards, and not on the number of waits."""
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from functools import partial
+from itertools import chain
 from typing import Any
 from uuid import UUID
 
@@ -78,18 +79,33 @@ def _find_periods(waits: Sequence[Wait]) -> None:
                 absent.add(shard)
         return answers
 
-    tasks = awaited.find(ask, {key for wait in waits for key in wait.keys})
+    repeats = {str(wait.task_id) for wait in waits if periods.is_repeat(wait.run)}
+    tasks = awaited.find(ask, {key for wait in waits for key in wait.keys} | repeats)
+    ready = {}
     for wait in waits:
         named = {key: tasks.get(key, awaited.Scope.of_task(wait.run)) for key in wait.keys}
-        if absent and not all(_is_certain(task, tasks) for task in named.values()):
+        own = [tasks.by_id.get(wait.task_id)] if periods.is_repeat(wait.run) else []
+        if absent and not all(_is_certain(task, tasks) for task in (*named.values(), *own)):
             continue
         if unknown := [awaited.unknown(key) for key, task in named.items() if task is None]:
             wait.problem = f"{' '.join(unknown)} Edit the waiting task, with a key that can read all its tasks."
+        else:
+            ready[wait] = list(named.values())
+    questions = {wait: [_starts(wait, task, tasks) for task in found] for wait, found in ready.items()}
+    starts = _read_each(_RUNS_BETWEEN, {each for lists in questions.values() for each in chain(*lists)})
+    for wait, found in ready.items():
+        if not all(each in starts for each in chain(*questions[wait])):
             continue
         try:
-            wait.periods = [_period(wait, task, tasks.first_of(task)) for task in named.values()]
+            wait.periods = [_period(wait, task, tasks, starts) for task in found]
         except (errors.Invalid, errors.TooSlow, ValueError, OverflowError):
             wait.problem = "The scheduled times of an awaited task cannot be computed. Check its schedule."
+
+
+def _starts(wait: Wait, task: Any, tasks: awaited.Tasks) -> list[tuple[UUID, datetime, datetime]]:
+    """Return the questions that find a manual run in a task's chain which has started the wait too."""
+    slot = wait.run.scheduled_for
+    return [(each.id, slot, slot) for each in tasks.chain_of(task)] if periods.is_manual(slot) else []
 
 
 def _is_certain(task: Any, tasks: awaited.Tasks) -> bool:
@@ -97,9 +113,17 @@ def _is_certain(task: Any, tasks: awaited.Tasks) -> bool:
     return bool(task) and task.state != TaskState.COMPLETED and tasks.first_of(task).predecessor_id is None
 
 
-def _period(wait: Wait, task: Any, first: Any) -> Period:
-    at = periods.time_of(wait.run)
-    return Period(name=task.name, task_id=task.id, first=first, at=at, previous_end=wait.run.previous_end)
+def _period(wait: Wait, task: Any, tasks: awaited.Tasks, starts: Mapping[Any, list[Any]]) -> Period:
+    shares_start = any(starts[question] for question in _starts(wait, task, tasks))
+    own = tasks.by_id.get(wait.task_id)
+    return Period(
+        name=task.name,
+        task_id=task.id,
+        first=tasks.first_of(task),
+        at=wait.run.scheduled_for if shares_start else periods.time_of(wait.run, own and tasks.first_of(own)),
+        previous_end=wait.run.previous_end,
+        shares_start=shares_start,
+    )
 
 
 def _read_states(wanted: Sequence[Period]) -> dict[Period, str]:
@@ -109,7 +133,7 @@ def _read_states(wanted: Sequence[Period]) -> dict[Period, str]:
     chosen = {period: period.choose(nearest[span]) for period, span in spans.items() if span in nearest}
     spans = {}
     for period, runs in chosen.items():
-        if period.task_id != period.first.id:
+        if period.task_id != period.first.id or period.shares_start:
             slots = [period.at, period.end, *(run.scheduled_for for run in runs)]
             spans[period] = period.task_id, min(slots), max(slots)
     downstream = _read_each(_RUNS_BETWEEN, set(spans.values()))
@@ -174,30 +198,37 @@ _RUNS = text(f"""
     ) AS run
 """)  # noqa: S608 - constants
 
-_OF_TASK = "SELECT scheduled_for, state, reason, trigger, missed FROM runs WHERE task_id = task AND kwargs IS NULL"
+_ALL_OF_TASK = "SELECT scheduled_for, finished_at, state, reason, trigger, missed FROM runs WHERE task_id = task"
+_OF_TASK = f"{_ALL_OF_TASK} AND kwargs IS NULL"
 _DUE = f"{_OF_TASK} AND trigger <> 'manual' AND scheduled_for <= due_by"
 
-# The latest due run, the run that it overlapped, the next run, and the manual runs.
+# The latest due run, the run that it may have overlapped, the next run, and the manual runs since the earlier one.
 _NEAREST_RUNS = text(f"""
     SELECT position, run.* FROM {_WANTED.format("timestamptz")} (task, due_by, until, position), LATERAL (
-        WITH due AS ({_DUE} ORDER BY scheduled_for DESC LIMIT 1)
-        TABLE due
-        UNION ALL (
+        WITH due AS ({_DUE} ORDER BY scheduled_for DESC LIMIT 1),
+        overlapped AS (
             {_DUE} AND (SELECT reason FROM due) = 'overlap' AND reason IS DISTINCT FROM 'overlap'
             ORDER BY scheduled_for DESC LIMIT 1
         )
+        TABLE due UNION ALL TABLE overlapped
         UNION ALL ({_OF_TASK} AND trigger = 'schedule' AND scheduled_for > due_by ORDER BY scheduled_for LIMIT 1)
         UNION ALL (
             {_OF_TASK} AND trigger = 'manual' AND scheduled_for < until
-                AND scheduled_for > coalesce((SELECT scheduled_for FROM due), '-infinity')
+                AND scheduled_for > coalesce(
+                    (SELECT scheduled_for FROM due WHERE reason IS DISTINCT FROM 'overlap'),
+                    (SELECT scheduled_for FROM overlapped),
+                    '-infinity'
+                )
             ORDER BY scheduled_for DESC LIMIT {MAX_REPAIRS}
         )
     ) AS run
     ORDER BY scheduled_for
 """)  # noqa: S608 - constants
 
+# A run with its own arguments counts only if it has started the wait.
 _RUNS_BETWEEN = text(f"""
     SELECT position, run.* FROM {_WANTED.format("timestamptz")} (task, since, until, position), LATERAL (
-        {_OF_TASK} AND scheduled_for BETWEEN since AND until ORDER BY scheduled_for DESC LIMIT {3 * MAX_REPAIRS}
+        {_ALL_OF_TASK} AND (kwargs IS NULL OR scheduled_for = since) AND scheduled_for BETWEEN since AND until
+        ORDER BY scheduled_for DESC LIMIT {3 * MAX_REPAIRS}
     ) AS run
 """)  # noqa: S608 - constants

@@ -241,6 +241,66 @@ def test_a_manual_run_of_a_diamond_waits_for_its_own_branch(system):
 
 
 @slow
+@pytest.mark.parametrize(("started", "body"), [("first", {"kwargs": {"name": "other"}}), ("middle", {})])
+def test_a_diamond_waits_for_its_own_branch_after_other_arguments_or_a_start_in_its_middle(system, started, body):
+    tasks = {"first": job(system, "first", daily(system, 1))}
+    tasks["middle"] = job(system, "middle", after("first"))
+    left, right = (job(system, name, after("middle")) for name in ("left", "right"))
+    system.ended(left, right)
+    ready = wait(system, started, "right", schedule=after("left"))
+    system.broken.add("right")
+    act(system, tasks[started], "run", **body)
+    assert outcome(system, ready) == "right (failed)."
+
+
+@slow
+def test_a_join_counts_the_retry_with_other_arguments_that_has_started_it(system):
+    system.broken.add("import")
+    task, rates = (job(system, name, daily(system, seconds)) for name, seconds in (("import", 2), ("rates", 1)))
+    ready = wait(system, "import", "rates", schedule=after("import"))
+    system.ended(task, rates)
+    system.post(f"/runs/{system.runs(task)[0]['id']}/retry", kwargs={"name": "other"})
+    assert outcome(system, ready) == "succeeded"
+
+
+@slow
+@pytest.mark.parametrize(
+    ("body", "broken", "expected"),
+    [
+        ({}, (), "succeeded"),
+        ({}, ["import"], "import (failed)."),
+        ({"kwargs": {"name": "other"}}, (), "import (skipped)."),
+    ],
+)
+def test_after_an_overlap_with_a_manual_run_yesterdays_success_does_not_count(
+    system, yesterday, body, broken, expected
+):
+    system.broken.update(broken)
+    system.worker.durations["waits.flaky"] = 5
+    go_to(system, DAY - 3)
+    act(system, yesterday, "run", **body)
+    system.run_for(7)
+    assert system.runs(yesterday)[-1]["reason"] == "overlap"
+    assert outcome(system, wait(system, "import")) == expected
+
+
+@slow
+def test_a_run_of_a_task_with_from_end_counts_until_the_next_one_is_due(system):
+    system.worker.durations["debug.echo"] = 12
+    task = job(system, "import", daily(system, 0, every=60) | {"from_end": True}, target="debug.echo")
+    system.ended(task, within=20)
+    act(system, task, "pause")
+    go_to(system, 63)
+    assert outcome(system, wait(system, "import")) == "succeeded"
+    go_to(system, 80)
+    assert outcome(system, wait(system, "import")) == "import (no run yet)."
+    ready = wait(system, "import", timeout=30)
+    running(system, ready)
+    act(system, task, "resume")
+    assert outcome(system, ready, within=25) == "succeeded"
+
+
+@slow
 def test_after_an_overlap_the_earlier_run_counts(system):
     system.worker.durations["debug.echo"] = 8
     task = job(system, "import", daily(system, 0, every=5), target="debug.echo")
@@ -305,6 +365,8 @@ def test_a_wait_that_a_calendar_moves_checks_the_run_that_it_moves_too(system):
     system.broken.add("import")
     go_to(system, 2 * DAY + 60)
     go_to(system, 2 * DAY + 120)
+    assert outcome(system, ready) == "import (failed)."
+    system.post(f"/runs/{system.runs(ready)[0]['id']}/retry", kwargs={"tasks": [task["id"]]})
     assert outcome(system, ready) == "import (failed)."
 
 
