@@ -246,6 +246,12 @@ _failed = run_conditions.attempts_table(
     state=Text(), reason=Text(), delay=Interval(), error=Text(), started_at=DateTime(timezone=True)
 )
 _is_over = _failed.c.state != RunState.RETRYING
+# A wait for other tasks that has started continues until its timeout, however often its worker is replaced.
+_is_started_wait = (
+    (Run.target == UPSTREAM_WAIT)
+    & func.coalesce(Run.started_at, _failed.c.started_at).is_not(None)
+    & select(Task.wait_scope).where(Task.id == Run.task_id).scalar_subquery().is_not(None)
+)
 _RECORD_FAILURES = (
     update(Run)
     .where(run_conditions.is_in(_failed))
@@ -256,6 +262,7 @@ _RECORD_FAILURES = (
         retry_at=case((~_is_over, func.statement_timestamp() + _failed.c.delay), else_=Run.retry_at),
         waits_for=case((~_is_over, Run.waits_for)),
         finished_at=case((_is_over, func.statement_timestamp())),
+        expires_at=case((_is_started_wait, None), else_=Run.expires_at),
         **run_conditions.start_values(_failed.c.started_at),
     )
 )

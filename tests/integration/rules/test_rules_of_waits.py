@@ -611,6 +611,20 @@ def test_a_wait_of_two_hours_survives_drains_and_kills_and_keeps_its_deadline(sy
 
 
 @slow
+@pytest.mark.parametrize("end", ["drain", "kill"])
+def test_a_wait_that_has_started_does_not_expire_when_another_worker_continues_it(system, end):
+    task = job(system, "import", MANUAL)
+    ready = wait(system, "import", timeout=HOUR, expires=5)
+    running(system, ready)
+    system.run_for(6)
+    getattr(system.worker, end)()
+    system.settle()
+    start_worker(system)
+    act(system, task, "run")
+    assert outcome(system, ready, within=60) == "succeeded"
+
+
+@slow
 def test_the_run_waits_for_a_worker_that_has_the_target(system, yesterday):
     ready = wait(system, "import", schedule={"type": "once", "in": 1})
     system.worker.stop()
