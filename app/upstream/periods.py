@@ -37,7 +37,7 @@ def is_repeat(run: Any) -> bool:
 def time_of(run: Any, first: Any | None) -> datetime:
     """Return the time for which a run waits: its slot without jitter, but on the day to which a calendar moved it.
 
-    `first` is the first task of its own chain. Only a repeat needs it.
+    `first` is the first task of the wait's chain. Only a repeat needs it.
     """
     slot: datetime = run.scheduled_for
     planned: datetime = run.planned_for or slot
@@ -127,7 +127,7 @@ class Period:
 
 
 def _overlapped(due: Any, runs: Sequence[Any]) -> list[Any]:
-    """Return the runs for which a slot was skipped. One that had ended, such as yesterday's, is not among them."""
+    """Return the runs for which a slot was skipped, without those that had ended, such as yesterday's."""
     if due.reason != Reason.OVERLAP:
         return []
     earlier = [run for run in runs if run.scheduled_for < due.scheduled_for]
