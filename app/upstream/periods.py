@@ -104,6 +104,9 @@ class Period:
 
     def choose(self, runs: Sequence[Any]) -> list[Any]:
         """Return those runs of the first task that count. `runs` are the nearest ones, by slot."""
+        return _with_repeats(self._choose_originals(runs), runs)
+
+    def _choose_originals(self, runs: Sequence[Any]) -> list[Any]:
         manual = [run for run in runs if self._is_repair(run)]
         if self.shares_start:
             return [run for run in manual if run.scheduled_for >= self.at]
@@ -120,10 +123,10 @@ class Period:
         slots = {run.scheduled_for for run in first_runs}
         if self.shares_start:
             slots.add(self.at)
-        return [run for run in runs if run.scheduled_for in slots or self._is_repair(run)]
+        return _with_repeats([run for run in runs if run.scheduled_for in slots or self._is_repair(run)], runs)
 
     def _is_repair(self, run: Any) -> bool:
-        return run.trigger == Trigger.MANUAL and self.includes(run)
+        return run.trigger == Trigger.MANUAL and not run.planned_for and self.includes(run)
 
 
 def _overlapped(due: Any, runs: Sequence[Any]) -> list[Any]:
@@ -136,6 +139,12 @@ def _overlapped(due: Any, runs: Sequence[Any]) -> list[Any]:
 
 def _was_open(run: Any, time: datetime) -> bool:
     return run.finished_at is None or run.finished_at > time
+
+
+def _with_repeats(chosen: Sequence[Any], runs: Sequence[Any]) -> list[Any]:
+    """Add the retries with other arguments of the chosen runs. They count whenever they were started."""
+    times = {run.planned_for or run.scheduled_for for run in chosen}
+    return [*chosen, *(run for run in runs if run.trigger == Trigger.MANUAL and run.planned_for in times)]
 
 
 def describe(runs: Sequence[Any]) -> str:

@@ -15,6 +15,7 @@ from sqlalchemy.orm import Session
 
 from app import db, errors, shards
 from app.enums import RunState, TaskState
+from app.runs import other_arguments
 from app.shards import availability
 from app.upstream import awaited, periods
 from app.upstream.periods import Period
@@ -198,11 +199,19 @@ _RUNS = text(f"""
     ) AS run
 """)  # noqa: S608 - constants
 
-_ALL_OF_TASK = "SELECT scheduled_for, finished_at, state, reason, trigger, missed FROM runs WHERE task_id = task"
+_COLUMNS = "scheduled_for, planned_for, finished_at, state, reason, trigger, missed"
+_ALL_OF_TASK = f"SELECT {_COLUMNS} FROM runs WHERE task_id = task"  # noqa: S608 - constants
 _OF_TASK = f"{_ALL_OF_TASK} AND kwargs IS NULL"
 _DUE = f"{_OF_TASK} AND trigger <> 'manual' AND scheduled_for <= due_by"
+_REPEATS = f"""
+    SELECT * FROM (
+        SELECT {_COLUMNS} FROM runs WHERE task_id = task AND scheduled_for > {{since}}
+        ORDER BY scheduled_for DESC LIMIT {other_arguments.SEARCHED_RUNS}
+    ) AS later
+    WHERE trigger = 'manual' AND planned_for IS NOT NULL
+"""  # noqa: S608 - constants
 
-# The latest due run, the run that it may have overlapped, the next run, and the manual runs since the earlier one.
+# The latest due run, the run that it may have overlapped, the next run, and the manual runs and repeats since then.
 _NEAREST_RUNS = text(f"""
     SELECT position, run.* FROM {_WANTED.format("timestamptz")} (task, due_by, until, position), LATERAL (
         WITH due AS ({_DUE} ORDER BY scheduled_for DESC LIMIT 1),
@@ -221,14 +230,18 @@ _NEAREST_RUNS = text(f"""
                 )
             ORDER BY scheduled_for DESC LIMIT {MAX_REPAIRS}
         )
+        UNION ALL ({_REPEATS.format(since="coalesce((SELECT scheduled_for FROM due), '-infinity')")})
     ) AS run
     ORDER BY scheduled_for
 """)  # noqa: S608 - constants
 
-# A run with its own arguments counts only if it has started the wait.
+# A run with its own arguments counts only if it has started the wait, or repeats a run that counts.
 _RUNS_BETWEEN = text(f"""
     SELECT position, run.* FROM {_WANTED.format("timestamptz")} (task, since, until, position), LATERAL (
-        {_ALL_OF_TASK} AND (kwargs IS NULL OR scheduled_for = since) AND scheduled_for BETWEEN since AND until
-        ORDER BY scheduled_for DESC LIMIT {3 * MAX_REPAIRS}
+        (
+            {_ALL_OF_TASK} AND (kwargs IS NULL OR scheduled_for = since) AND scheduled_for BETWEEN since AND until
+            ORDER BY scheduled_for DESC LIMIT {3 * MAX_REPAIRS}
+        )
+        UNION ALL ({_REPEATS.format(since="since")})
     ) AS run
 """)  # noqa: S608 - constants

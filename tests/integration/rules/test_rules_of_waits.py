@@ -192,6 +192,19 @@ def test_a_manual_run_repairs_a_failed_one_unless_it_has_its_own_arguments(syste
 
 
 @slow
+@pytest.mark.parametrize(("awaited", "failing"), [("import", "import"), ("load", "import"), ("load", "load")])
+def test_a_retry_with_other_arguments_repairs_its_own_period_only(system, awaited, failing):
+    system.broken.add(failing)
+    tasks = {"import": job(system, "import", daily(system, 1)), "load": job(system, "load", after("import"))}
+    system.ended(tasks[failing])
+    go_to(system, DAY + 1)
+    old, new = system.run_until(lambda: system.runs(tasks[failing])[1:] and system.ended(tasks[failing]))
+    for run, has_succeeded in ((old, False), (new, True)):
+        system.post(f"/runs/{run['id']}/retry", kwargs={"name": "fixed"})
+        assert (outcome(system, wait(system, awaited, timeout=8)) == "succeeded") == has_succeeded
+
+
+@slow
 def test_a_repeat_of_yesterdays_wait_does_not_count_todays_success(system):
     system.broken.add("import")
     task = job(system, "import", daily(system, 1))
