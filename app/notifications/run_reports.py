@@ -22,6 +22,7 @@ from app.messages import Message
 from app.models import DueReport, Task
 from app.notifications import deliveries, delivery_runs, digest, excerpts
 from app.queries.output import Output, read_stored
+from app.runs.output import CALLS
 from punctual.execution.output import PROGRESS
 
 BATCH = 50
@@ -147,7 +148,8 @@ _TAKE = text(f"""
     WHERE NOT is_sent AND (wanted = 'all' OR wanted = 'with_output' AND EXISTS (
         SELECT FROM output
         WHERE run_id = taken.run_id AND scheduled_for = taken.slot AND attempt = taken.attempt AND part <> {PROGRESS}
+            AND content ~ :printed_mark
         OFFSET 0
     ))
     ORDER BY task_id, state = 'failed' DESC, finished_at DESC, slot DESC
-""")  # noqa: S608 - a constant
+""").bindparams(printed_mark=f"\x1e[^ ]* (?!{CALLS}\x1f)")  # noqa: S608 - a constant

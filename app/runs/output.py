@@ -17,6 +17,9 @@ from sqlalchemy.orm import Session
 from app import db
 from app.messages import RunReference
 
+CALLS = "calls"
+"""The stream of the line about the Celery calls that a run has sent. Its target did not print that line."""
+
 
 class Part(NamedTuple):
     """A part of the output of an attempt."""

@@ -86,7 +86,7 @@ class Output:
                 self.collect(0)  # so that unfinished lines come first
                 if self.open_stream:
                     self.write(self.open_stream, "\n")
-                self.write("info", f"{self.last_line}\n")
+                self.write(output.CALLS, f"{self.last_line}\n")
         self.end()
 
     def write(self, stream: str, text: str) -> bool:

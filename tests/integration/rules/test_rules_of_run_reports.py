@@ -15,7 +15,7 @@ from app.broker.celery_app import celery_app
 from app.forecast import batches
 from app.notifications import delivery_runs
 from beat.chores import work
-from workers.attempt import output
+from workers.attempt import output, sent_calls
 
 PAGES = "https://punctual.example.com"
 MANUAL = {"type": "manual"}
@@ -23,8 +23,10 @@ OWN = "own@example.com"
 
 
 @celery_app.task(name="reported.write", bind=True)
-def write(self, text="", repeats=1, failures=0):
+def write(self, text="", repeats=1, failures=0, call=""):
     attempt = self.request.retries + 1
+    if call:  # as `.delay()` does in a worker
+        sent_calls._sent_calls(output.current()).add(call)
     if text:  # as `print` does in a worker. This process cannot give its streams away
         output._current.get().write("stdout", text.replace("#attempt", str(attempt)) * repeats)
     if attempt <= failures:
@@ -111,6 +113,13 @@ def test_each_address_gets_the_output_of_each_run_once(system, box):
     assert "due_reports" not in work.find_chores()
     with db.transaction() as session:
         assert session.scalar(text("SELECT count(*) FROM due_reports")) == 0
+
+
+def test_the_line_about_sent_calls_is_no_reason_for_a_message(system, box):
+    create(system, {"call": "resize"}, name="silent")
+    create(system, {"call": "resize", "text": "hello"}, name="prints")
+    [mail] = mails(system, box)
+    assert body(mail).endswith("\n\nhello\nSent 1 Celery call: resize\n")
 
 
 def test_the_output_stays_text_and_shows_no_secret(system, box):
