@@ -10,7 +10,7 @@ import threading
 from collections import Counter, deque
 from contextlib import suppress
 from datetime import datetime
-from typing import Any
+from typing import Any, NamedTuple
 from uuid import UUID
 
 from celery import Celery
@@ -45,8 +45,8 @@ log = logging.getLogger(__name__)
 _lock = threading.Lock()
 _unstored: dict[RunReference, failed_calls.Summary] = {}
 """The failures that the worker's main process has collected, by calling run."""
-_recent_ids: deque[str] = deque(maxlen=100)
-"""The calls that failed last in this process. Celery reports a hard time limit twice."""
+_recent_calls: deque[tuple[RunReference, str]] = deque(maxlen=100)
+"""The callers and ids of the calls that failed last in this process. Celery reports a hard time limit twice."""
 
 
 class _SentCalls(Counter[str]):
@@ -66,6 +66,17 @@ _count_lock = threading.RLock()
 """A target may send from several threads. Only processes that execute runs take it, so no fork inherits it locked."""
 
 
+class _Router(NamedTuple):
+    """Adds the header after the routing, because the `headers` of a call would replace those of its route."""
+
+    router: Any
+    caller: str
+
+    def route(self, *args: Any, **kwargs: Any) -> dict[str, Any]:
+        options = self.router.route(*args, **kwargs)
+        return {**options, "headers": {**(options.get("headers") or {}), HEADER: self.caller}}
+
+
 def install(app: Celery) -> None:
     """Follow the calls of all Celery apps in this process, because a project may define a further app.
 
@@ -81,7 +92,7 @@ def install(app: Celery) -> None:
             _encode(current.reference) if current else _header_of(getattr(app.current_worker_task, "request", None))
         )
         if caller:
-            options["headers"] = {**(options.get("headers") or {}), HEADER: caller}
+            options["router"] = _Router(options.get("router") or self.amqp.router, caller)
         result = send_task(self, name, *args, **options)
         if current:
             following = [str(step["task"]) for step in reversed(options.get("chain") or ())]
@@ -129,8 +140,8 @@ class Backend(RPCBackend):  # type: ignore[misc]
         self, task_id: str, exc: BaseException, traceback: Any = None, request: Any = None, *args: Any, **options: Any
     ) -> None:
         caller = _caller(request)
-        if caller and task_id not in _recent_ids:
-            _recent_ids.append(task_id)
+        if caller and (caller, task_id) not in _recent_calls:
+            _recent_calls.append((caller, task_id))
             error = _short(f"{type(exc).__name__}: {results.to_text(exc, str)}")
             with suppress(errors.Unavailable):  # the main process has died
                 _collect(caller, _short(str(request.task)), Failures(1, error))
