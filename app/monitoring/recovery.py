@@ -27,10 +27,11 @@ BATCH = 1_000
 
 # After a failed call, a success counts only once its own calls have had time to fail: as long as the failed call took,
 # and REOPEN_WITHIN more. Otherwise each run would close the incident, and its calls would open it again.
+# The wait is at most a day, because a call may have a countdown of weeks, and an open incident hides new failures.
 _CALLS_HAVE_SUCCEEDED = f"""
     attempt_started_at > incidents.last_seen_at
     AND finished_at < statement_timestamp() - interval '{REOPEN_WITHIN.total_seconds()} seconds' - (
-        SELECT greatest(incidents.last_seen_at - max(caller.finished_at), interval '0')
+        SELECT least(greatest(incidents.last_seen_at - max(caller.finished_at), interval '0'), interval '24 hours')
         FROM runs AS caller
         WHERE caller.task_id = incidents.task_id AND caller.scheduled_for = incidents.last_slot
     )

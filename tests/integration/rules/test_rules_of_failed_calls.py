@@ -1,17 +1,21 @@
 """The incident of a task whose run has sent a Celery call that fails. `test_sent_calls.py` sends real calls."""
 
 import uuid
+from datetime import UTC, datetime
 
 import pytest
+from celery import Celery
 from celery.app.task import Context
 from sqlalchemy import select
 from support import receivers
 
 from app import shards
 from app.broker.celery_app import celery_app
+from app.messages import RunReference
 from app.models import Run
 from app.shards import sessions
 from workers.attempt import sent_calls
+from workers.attempt.output import Output
 
 MANUAL = {"type": "manual"}
 
@@ -43,13 +47,13 @@ def header_of(run):
     return f"{run['task_id']} {run['id']} {slot.isoformat()} 1"
 
 
-def fail_calls(header, names=("resize",)):
+def fail_calls(header, names=("resize",), task_id=None):
     """Pass failures to the result backend, as Celery does."""
     backend = sent_calls.Backend(celery_app)
     for name in names:
         request = Context(task=name, headers={sent_calls.HEADER: header})
         error = OSError("https://user:password1@example.com\n\x1e\0is full")
-        backend.mark_as_failure(str(uuid.uuid4()), error, request=request, store_result=False)
+        backend.mark_as_failure(task_id or str(uuid.uuid4()), error, request=request, store_result=False)
     sent_calls.store_failures()
 
 
@@ -149,3 +153,37 @@ def test_a_header_that_names_no_run_is_ignored(system):
     for header in (None, 5, "a b c d", header_of(run).replace(run["id"], str(uuid.uuid4()))):
         fail_calls(header)
     assert system.get("/incidents")["items"] == []
+
+
+@pytest.mark.thorough
+def test_a_call_with_a_fixed_id_is_counted_once_for_each_run(system):
+    task = system.create(schedule=MANUAL)
+    for _ in range(2):
+        run = start(system, task)
+        fail_calls(header_of(run), ["resize", "resize"], task_id="fixed")
+        assert output(system, run).startswith("1 call of resize failed.")
+
+
+@pytest.mark.thorough
+def test_a_call_that_fails_after_days_keeps_the_incident_open_for_one_day(system):
+    task = system.create(schedule=MANUAL)
+    run = start(system, task)
+    wait(system, 3 * 86_400)
+    fail_calls(header_of(run))
+    start(system, task)
+    wait(system, 86_400)
+    assert is_failing(system, task)
+    wait(system, 700)
+    system.run_until(lambda: not is_failing(system, task), within=120, step=5)
+
+
+def test_a_call_keeps_the_headers_of_its_route(monkeypatch):
+    monkeypatch.setattr(Celery, "send_task", Celery.send_task)  # undoes `install`
+    with Celery(broker="memory://", set_as_current=False) as app, app.connection() as connection:
+        app.conf.task_routes = {"resize": {"queue": "photos", "headers": {"tenant": "shop"}}}
+        sent_calls.install(app)
+        with Output(RunReference(task=uuid.uuid4(), run=uuid.uuid4(), slot=datetime.now(UTC), attempt=1)):
+            app.send_task("resize")
+        headers = connection.default_channel.basic_get("photos", no_ack=True).headers
+    assert headers.get("tenant") == "shop"
+    assert sent_calls.HEADER in headers
