@@ -66,6 +66,9 @@ def plain(
 ): ...
 
 
+def archive(folder: Path = "data"): ...
+
+
 def two(customer, count: int, size: int): ...
 
 
@@ -79,7 +82,7 @@ def converting(function):
 
 @pytest.fixture(autouse=True)
 def _targets(system):
-    functions = {"clean": clean, "plain": plain, "two": two, "models": clean}
+    functions = {"clean": clean, "plain": plain, "two": two, "models": clean, "archive": archive}
     functions |= {"validated": validate_call(clean), "decorated": converting(clean)}
     targets = [
         celery_app.task(name=name, shared=False, lazy=False, pydantic=name == "models")(function)
@@ -191,6 +194,11 @@ def test_the_form_shows_the_declared_types_and_keeps_a_path_as_text(system, brow
     typed = {"kw-folder": "2027", "kw-mode": "DRY", "kw-day": "03.01.2027"}
     task = system.get(submit(browser, "/tasks/new?target=clean", **typed).headers["Location"])
     assert task["kwargs"] == {"folder": "2027", "mode": "DRY", "day": "03.01.2027"}
+
+
+def test_a_path_stays_text_if_its_default_is_text(system, browser):
+    response = submit(browser, "/tasks/new?target=archive", **{"kw-folder": "2027"})
+    assert system.get(response.headers["Location"])["kwargs"] == {"folder": "2027"}
 
 
 def test_saving_the_form_keeps_a_number_that_was_stored_for_a_path(system, browser):

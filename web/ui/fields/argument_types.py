@@ -62,8 +62,8 @@ class ArgumentType:
 
     @property
     def _is_path(self) -> bool:
-        others = {variant for variant in self._all_variants if not variant.is_path}
-        return others <= {NULL, Variant(str)} and any(variant.is_path for variant in self._all_variants)
+        others = {variant.kind for variant in self._all_variants if not variant.is_path}
+        return others <= {NULL.kind, str} and any(variant.is_path for variant in self._all_variants)
 
     @property
     def _is_text(self) -> bool:
