@@ -32,18 +32,26 @@ def of_form(session: Session, form: forms.TaskForm, now: datetime, *, names_queu
         fields |= form.call()
     if not names_queue:  # its field is outside of the folds
         fields["queue"] = DEFAULT_QUEUE
-    try:
-        loaded = schemas.load(schemas.TaskSchema(), fields)
-    except errors.Invalid as exc:
-        problems |= exc.errors
-        valid = {name: value for name, value in fields.items() if name not in problems}
-        loaded = schemas.load(schemas.TaskSchema(), _placeholder_call(form) | valid)
+    loaded, invalid = _load_valid(fields, _placeholder_call(form))
+    problems |= invalid
     draft = Task(**columns.from_fields(loaded, now), run_count=form.task.run_count if form.task else 0)
     lines = wording.settings(draft, contacts.defaults(session), names_queue=names_queue)
     for path, sentence in flat(problems):
         if key := LINES_BY_FIELD.get(path[0], "more"):
             lines[key] = lines[key]._replace(text=f"{form.label_of_error(path)}: {sentence}", is_warning=True)
     return lines
+
+
+def _load_valid(fields: dict[str, Any], fallback: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Return the valid fields, and the errors of the others. The schema compares fields only once each is valid."""
+    try:
+        return schemas.load(schemas.TaskSchema(), fallback | fields), {}
+    except errors.Invalid as exc:
+        rest = {name: value for name, value in fields.items() if name not in exc.errors}
+        if len(rest) == len(fields):
+            raise
+        loaded, problems = _load_valid(rest, fallback)
+        return loaded, {**exc.errors, **problems}
 
 
 def _placeholder_call(form: forms.TaskForm) -> dict[str, Any]:
