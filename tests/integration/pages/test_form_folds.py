@@ -75,3 +75,30 @@ def test_one_save_marks_all_wrong_settings(browser, send):
     typed = {"url": URL, "timeout": "soon", "max_attempts": "three", "backoff": "-1"}
     page = send("/tasks/new", **form_values_of(browser.get("/tasks/new").text) | typed, save="yes").text
     assert set(re.findall(r'id="(\w+)-problem"', page)) == typed.keys() - {"url"}
+
+
+def test_the_form_stays_if_a_wrong_field_hides_an_error_between_two_others(browser, send):
+    typed = {"url": URL, "max_attempts": "0", "starts_at": "2091-01-01T00:00", "ends_at": "2090-01-01"}
+    response = send("/tasks/new", **form_values_of(browser.get("/tasks/new").text) | typed)
+    lines = dict(re.findall(r'id="line-(\w+)">(.*?)</span>', response.text))
+    assert [key for key in ("failure", "more") if "warning" in lines.get(key, "")] == ["failure", "more"]
+
+
+@pytest.mark.parametrize(
+    ("script", "is_ticked", "warns"),
+    [
+        ("#!/bin/bash\ncd /missing\ntar czf backup.tgz .", True, True),
+        ("#!/bin/bash\ncd /missing", False, False),
+        ("#!/bin/bash -eu\ncd /missing", True, False),
+        ("#!/bin/bash\nset -euo pipefail\ncd /missing", True, False),
+        ("cd /missing", True, False),
+    ],
+)
+def test_the_form_warns_if_a_first_line_overrides_the_tick_to_stop_at_an_error(browser, script, is_ticked, warns):
+    typed = {"command": script, "in_shell": "y", "stop_on_error": ["y"] * is_ticked}
+    values = form_values_of(browser.get("/tasks/new?target=shell.run").text) | typed
+    assert ("will not stop" in browser.post("/tasks/new", data=values).text) == warns
+    saved = browser.post("/tasks/new", data=values | {"save": "yes"}, follow_redirects=True)
+    assert ("will not stop" in saved.text) == warns
+    shown = form_values_of(browser.get(f"{saved.request.path}/edit").text)
+    assert ("stop_on_error" in shown) == (not script.startswith("#!"))

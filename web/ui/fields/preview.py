@@ -162,6 +162,7 @@ def call(form: forms.TaskForm, slot: datetime, planned_for: datetime | None = No
             run = replace(run, planned_for=planned_for.astimezone(local_slot.tzinfo))
         json_values.check_json(vars(draft))
         warnings = pipelines.warnings(draft.kwargs.get("argv")) if form.card == "command" else []
+        warnings += form.script_warnings()
         return CallPreview(text=wording.call_text(draft, run, is_masked=False), name=name, warnings=warnings)
     except errors.Invalid as exc:
         return CallPreview(problems=[sentence for _, sentence in flat(exc.errors)])

@@ -1,5 +1,6 @@
 """The shell that runs a script of the form: the one in its `#!` line, bash, or the one that it was saved with."""
 
+import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -10,6 +11,13 @@ STRICT_BASH = ["bash", "-e", "-o", "pipefail", "-c"]
 
 EARLIER_SHELLS = {"sh": ["sh", "-c"], "bash -o pipefail": ["bash", "-o", "pipefail", "-c"]}
 """The shells that the forms of earlier releases chose. A stored script keeps its shell until the user releases it."""
+
+IGNORED_TICK_WARNING = (
+    "This script will not stop at its first error, because its #! line chooses the shell and its options."
+    " Add the line `set -e`, or untick “Stop at the first error”."
+)
+
+_STOPS = re.compile(r"^(#!|[ \t]*set\b).* (-[a-zA-Z]*e|errexit)", re.MULTILINE)
 
 
 def to_argv(texts: Mapping[str, Any]) -> list[str]:
@@ -32,11 +40,19 @@ def texts_of(argv: Sequence[Any]) -> dict[str, Any]:
     texts = {
         "command": script,
         "in_shell": True,
-        "stop_on_error": shell != BASH,
+        "stop_on_error": shell == STRICT_BASH or bool(stored_shell),
         "stored_shell": stored_shell,
         "keep_shell": bool(stored_shell),
     }
     return texts if to_argv(texts) == list(argv) else {}
+
+
+def tick_warnings(argv: Sequence[str]) -> list[str]:
+    """Return a warning if "Stop at the first error" does not apply to the command of a script."""
+    *shell, script = argv
+    if shell == [*shell_scripts.shebang(script), "-c"] and not _STOPS.search(script):
+        return [IGNORED_TICK_WARNING]
+    return []
 
 
 def shell_of_earlier_form(sent: Mapping[str, str], stored_argv: object) -> str:

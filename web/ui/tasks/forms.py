@@ -317,6 +317,12 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
             item for line in lines for item in ([line] if line in stored else re.split(r",(?= ?[\w.-]+:)", line))
         )
 
+    def script_warnings(self) -> list[str]:
+        """Return the warnings that only the form can give, because the task does not store its ticks."""
+        if self.card != "command" or not self.in_shell.data or not self.stop_on_error.data:
+            return []
+        return scripts.tick_warnings(self.call()["kwargs"]["argv"])
+
     def _timeout(self) -> Any:
         if self.card == "url" and self.text("timeout"):
             return _time_limits.task_timeout(self._time_limit())
