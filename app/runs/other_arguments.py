@@ -7,6 +7,7 @@ from uuid import UUID
 from sqlalchemy import select
 from sqlalchemy.orm import Bundle, Session
 
+from app.access import audit_log
 from app.enums import IN_USE, RunState, Trigger
 from app.json_values import is_equal
 from app.models import Run, Task
@@ -24,14 +25,22 @@ def differ(run: Any, task: Any) -> bool:
     return not is_equal([run.args, run.kwargs], [task.args, task.kwargs])
 
 
+def are_unsaved(session: Session, run: Run, task: Task) -> bool:
+    """Return whether a run has succeeded with other arguments, and the task's arguments have not changed since."""
+    if run.state != RunState.SUCCEEDED or not differ(run, task):
+        return False
+    old_arguments = audit_log.past_arguments(session, task, since=run.fired_at)
+    return is_equal(list(old_arguments), [task.args, task.kwargs])
+
+
 def find_tasks(session: Session, task_ids: Collection[UUID]) -> set[UUID]:
     """Return those of the tasks whose latest success had other arguments. Each must have succeeded recently."""
     if not task_ids:
         return set()
     successes = select(Run.target, Run.args, Run.kwargs).where(Run.task_id == Task.id, Run.state == RunState.SUCCEEDED)
     latest = successes.order_by(Run.scheduled_for.desc()).limit(1).lateral()
-    columns: Bundle[Any] = Bundle("run", *latest.c)
-    query = select(Task, columns).join_from(Task, latest, latest.c.args.is_not(None))
+    bundle: Bundle[Any] = Bundle("run", *latest.c)
+    query = select(Task, bundle).join_from(Task, latest, latest.c.args.is_not(None))
     return {task.id for task, run in session.execute(query.where(Task.id.in_(task_ids))) if differ(run, task)}
 
 

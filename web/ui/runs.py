@@ -18,6 +18,7 @@ from app.json_values import format_time
 from app.monitoring import nodes
 from app.monitoring.statistics import durations
 from app.runs import other_arguments, transitions
+from app.schedules import timezones
 from app.schemas.fields import Choice, Text
 from app.tasks import chains, lifecycle
 from app.tasks.checks import near_misses
@@ -132,6 +133,7 @@ def show_run(run_id: UUID) -> flask.Response:
         cause, caused = chains.neighbours(session, run)
         awaited = chains.awaited_tasks(session, kwargs) if task.is_wait and run.target == task.target else {}
         arguments: dict[str, Any] = {"args": task.args, "kwargs": task.kwargs} | queries.own_arguments(run)
+        is_unsaved = other_arguments.are_unsaved(session, run, task)
         form = run_dialog.fill(session, task.target, **arguments) if run.state == RunState.FAILED else None
         repeat = other_arguments.find_repeat(session, run) if run.state == RunState.FAILED else None
     place = next(number for number, each in enumerate(history) if each.id == run.id)
@@ -157,10 +159,10 @@ def show_run(run_id: UUID) -> flask.Response:
         "usual": usual,
         "call": SimpleNamespace(target=run.target, args=args, kwargs=kwargs),
         "form": form,
-        "planned_for": exact(run.planned_for or run.scheduled_for, models.timezone_of(task)),
+        "planned_for": exact(run.planned_for or run.scheduled_for, timezones.find(models.timezone_of(task)) or "UTC"),
         "uses_scheduled_for": "scheduled_for" in str(arguments).lower(),
         "repeat": repeat,
-        "has_other_arguments": other_arguments.differ(run, task),
+        "is_unsaved": is_unsaved,
         "is_open": run.state in OPEN,
         "has_worker": has_worker,
         "tab": flask.request.args.get("tab"),

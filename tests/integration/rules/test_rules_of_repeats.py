@@ -4,10 +4,12 @@ from datetime import datetime
 from urllib.parse import parse_qs, urlsplit
 
 import pytest
+from sqlalchemy import text
 from support import receivers
 from support.browsing import form_values_of
 from support.chains import after
 
+from app import db
 from workers.targets import http
 
 DAY = 86_400
@@ -144,3 +146,29 @@ def test_the_pages_offer_to_save_the_arguments_that_have_succeeded(chain, system
     assert system.get(chain.path)["kwargs"] == {"url": chain.url}
     for page in (repeat, chain.path):
         assert "still has its old arguments" not in browser.get(page).text
+
+
+@pytest.mark.thorough
+def test_the_offer_to_save_arguments_ends_only_when_the_task_gets_new_ones(chain, system, browser):
+    chain.pass_a_day()
+    repeat = chain.submit(chain.run_path, f"{chain.run_path}/retry", expect="")
+    system.ended(chain.task)
+
+    def offers_after(**changes):
+        system.advance(1)
+        system.patch(chain.path, **changes)
+        return ["save-arguments" in browser.get(page).text for page in (repeat, chain.path)]
+
+    assert offers_after(description="the same call") == [True, True]
+    assert offers_after(kwargs={"url": chain.url, "expect": [200]}) == [False, False]
+
+
+@pytest.mark.thorough
+def test_the_page_of_a_run_opens_if_the_time_zone_of_its_task_no_longer_exists(system, browser):
+    task = system.create(target="debug.fail", schedule={"type": "cron", "expression": "0 9 1 7 *"})
+    run = system.post(f"/tasks/{task['id']}/run")
+    system.ended(task)
+    with db.transaction() as session:
+        change = text("UPDATE tasks SET schedule = jsonb_set(schedule, '{timezone}', :zone) WHERE id = :id")
+        session.execute(change, {"zone": '"Mars/Base"', "id": task["id"]})
+    assert browser.get(f"/runs/{run['id']}").status_code == 200

@@ -8,6 +8,7 @@ from uuid import UUID
 
 import flask
 from markupsafe import Markup
+from sqlalchemy.orm import Session
 
 from app import db, errors, queries, redaction, schemas
 from app.bulk_runs.retries import Selection
@@ -64,6 +65,7 @@ def show_task(task_id: UUID) -> flask.Response:
         ]
         failed = failed_runs(session, selections)
         runs = queries.runs(session, task_id=task_id, limit=RUNS, after=None).items
+        unsaved = _unsaved_repair(session, task, runs)
         history = queries.history(session, task_id, HISTORY)
         outages = [each for each in diagnosis.find_outages(session, now) if each.stops(task)]
         lines = wording.settings(task, contacts.defaults(session))
@@ -100,7 +102,7 @@ def show_task(task_id: UUID) -> flask.Response:
         coming=[(each, filters.exact(each.slot, zone)) for each in coming],
         next_run=next((each.slot for each in coming if not each.skipped_by), None),
         can_skip=not any(from_end.is_used(each.schedule) for each in (task, *earlier)),
-        unsaved=_unsaved_repair(task, runs),
+        unsaved=unsaved,
         predecessor=predecessor,
         followers=followers,
         awaited=awaited,
@@ -188,15 +190,16 @@ def backfill_task(task_id: UUID) -> flask.Response:
     return redirect_back(f"{filters.count(len(slots), 'run')} will start within seconds.", _address(task_id))
 
 
-def _unsaved_repair(task: Task, runs: Sequence[Run]) -> Run | None:
+def _unsaved_repair(session: Session, task: Task, runs: Sequence[Run]) -> Run | None:
     """Return the run that has succeeded with other arguments, if the last run with those of the task failed."""
-    repair = None
+    repair: Run | None = None
     for run in runs:
         if run.state not in {RunState.SUCCEEDED, RunState.FAILED}:
             continue
         if not other_arguments.differ(run, task):
-            return repair if run.state == RunState.FAILED else None
-        if repair is None and run.state == RunState.SUCCEEDED and run.fired_at > task.updated_at:
+            is_needed = repair and run.state == RunState.FAILED and other_arguments.are_unsaved(session, repair, task)
+            return repair if is_needed else None
+        if repair is None and run.state == RunState.SUCCEEDED:
             repair = run
     return None
 
