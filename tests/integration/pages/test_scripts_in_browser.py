@@ -46,21 +46,18 @@ def outcome(task, folder):
     [
         ("cd /missing\ntouch backup.tgz\necho backup done", True, (1, "")),
         ("cd /missing\necho goes on", False, (0, "goes on")),
-        ("#!/bin/bash -e\nfalse\necho done", None, (1, "")),
-        ("#!/usr/bin/env bash\nfalse\necho as written", None, (0, "as written")),
-        (f"#!/bin/sh\n{SEARCH}", None, (0, "found")),
+        ("#!/bin/bash -e\nfalse\necho done", True, (1, "")),
+        ("#!/usr/bin/env bash\nfalse\necho as written", False, (0, "as written")),
+        (f"#!/bin/sh\n{SEARCH}", False, (0, "found")),
         (SEARCH, False, (0, "found")),
     ],
 )
 def test_a_script_runs_as_the_form_shows_it(*, page, client, tmp_path, script, stops, expected):
     type_script(page, script)
     expect(page.get_by_label("Stop at the first error")).to_be_checked()
-    expect(page.get_by_label("Stop at the first error")).to_be_visible(visible=stops is not None)
-    expect(page.get_by_text("To stop at the first error, add")).to_be_visible(visible=stops is None)
-    if stops is False:
-        page.get_by_label("Stop at the first error").uncheck()
+    page.get_by_label("Stop at the first error").set_checked(stops)
     task = save(page, client)
-    assert not re.search("has no effect|pipefail", " ".join(page.locator(".lasting").all_inner_texts()))
+    assert not re.search("has no effect|pipefail|will not stop", " ".join(page.locator(".lasting").all_inner_texts()))
     assert (outcome(task, tmp_path), list(tmp_path.glob("*.tgz"))) == (expected, [])
     page.goto(f"/tasks/{task['id']}/edit")
     expect(page.get_by_label("Command", exact=True)).to_have_value(script)
@@ -68,7 +65,12 @@ def test_a_script_runs_as_the_form_shows_it(*, page, client, tmp_path, script, s
 
 
 @pytest.mark.parametrize(
-    ("script", "warning"), [(SEARCH, "can count a match as a failure"), ("#!/usr/bin/python3\nprint", "has no effect")]
+    ("script", "warning"),
+    [
+        (SEARCH, "can count a match as a failure"),
+        ("#!/usr/bin/python3\nprint", "has no effect"),
+        ("#!/bin/sh\ndf", "will not stop"),
+    ],
 )
 def test_the_preview_and_the_saved_task_warn_of_a_catch(page, client, script, warning):
     type_script(page, script)

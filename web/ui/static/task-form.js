@@ -99,11 +99,4 @@ function watchTaskPicker(form) {
   });
 }
 
-/* A shell's #! line replaces "Stop at the first error", which must not look ticked then. */
-function watchShebang(form) {
-  const update = () => { form.querySelector(".for-shebang").hidden = !/^\s*#!.*[/ ](a|ba|da|k|z)?sh\b/.test(form.elements.command.value); };
-  form.elements.command.addEventListener("input", update);
-  update();
-}
-
-for (const watch of [watchShebang, watchTaskPicker, watchFollower, watchMethod, watchPreview, watchButtons, watchPaste]) watch(document.querySelector("form[data-draft]"));
+for (const watch of [watchTaskPicker, watchFollower, watchMethod, watchPreview, watchButtons, watchPaste]) watch(document.querySelector("form[data-draft]"));
