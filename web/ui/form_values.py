@@ -65,6 +65,10 @@ def parse_number(text: str, default: float | None) -> Any:
     return text
 
 
+def number_text(value: float | None) -> str:
+    return "" if value is None else str(value)
+
+
 def parse_json(text: str, field: str) -> Any:
     """Parse JSON. Raise Invalid for the field."""
     try:

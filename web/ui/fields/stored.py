@@ -11,9 +11,10 @@ from app.models import Task
 from app.schedules import timezones
 from app.schemas.signatures import Parameter
 from web.ui import form_values, rendering
-from web.ui.fields import argument_types, calls, periods, pickers, plain, target_parameters
+from web.ui.fields import argument_types, calls, notifications, periods, pickers, plain, target_parameters
+from web.ui.form_values import number_text
 from web.ui.tasks import wording
-from web.ui.tasks.forms import INCIDENT_KINDS, UNITS, TaskForm
+from web.ui.tasks.forms import UNITS, TaskForm
 
 
 def from_task(task: Task, parameters: Sequence[Parameter]) -> TaskForm:
@@ -25,15 +26,15 @@ def from_task(task: Task, parameters: Sequence[Parameter]) -> TaskForm:
         "message_headers": json.dumps(task.message_headers, ensure_ascii=False) if task.message_headers else "",
         "starts_at": form_values.format_local_time(task.starts_at, zone),
         **periods.format_end(task.ends_at, zone),
-        "version": _text(task.version),
+        "version": number_text(task.version),
     }
-    data |= _schedule_values(task.schedule, zone) | _plain_values(task) | _notify_values(task.notify)
+    data |= _schedule_values(task.schedule, zone) | _plain_values(task) | notifications.texts_of(task.notify)
     form = from_call(task.target, task.args, task.kwargs, parameters, data)
     if form.card == "wait":
-        form.wait_limit.data = _text(seconds_number(task.timeout))
+        form.wait_limit.data = number_text(seconds_number(task.timeout))
         form.timeout.data = ""
     elif form.card != "celery":
-        form.timeout.data = _text(seconds_number(wording.time_limit(task)))
+        form.timeout.data = number_text(seconds_number(wording.time_limit(task)))
     form.task = task
     return form
 
@@ -82,7 +83,7 @@ def _schedule_values(schedule: Mapping[str, Any], zone: str) -> dict[str, Any]:
         "also": "\n".join(schedule.get("also", ())),
         "calendar": schedule.get("calendar", ""),
         "on_closed": schedule.get("on_closed", "skip"),
-        "working_day": _text(schedule.get("working_day")),
+        "working_day": number_text(schedule.get("working_day")),
     } | ({} if "also" in schedule else pickers.texts_of(schedule.get("expression", "")))
 
 
@@ -90,37 +91,13 @@ def _plain_values(task: Task) -> dict[str, Any]:
     return {name: field.to_form(getattr(task, name)) for name, field in plain.FIELDS.items()}
 
 
-def _notify_values(notify: Mapping[str, Any] | None) -> dict[str, Any]:
-    """Return the values of the notification fields."""
-    if notify is None:
-        return {"notify": "default", "notify_on": list(INCIDENT_KINDS)}
-    slow_after = {"notify_slow_after": _text(notify.get("slow_after"))}
-    if not any(notify.get(name) for name in ("on", "channels", "webhook", "email", "runs")):
-        return {"notify": "nobody", "notify_on": list(INCIDENT_KINDS), **slow_after}
-    return {
-        **slow_after,
-        "notify_runs": notify.get("runs", "none"),
-        "notify": "default",
-        "notify_on": notify["on"],
-        "notify_channels": notify.get("channels", []),
-        "notify_after_failures": _text(notify.get("after_failures", 1)),
-        "notify_remind_after": _text(notify.get("remind_after")),
-        "notify_webhook": notify["webhook"] or "",
-        "notify_email": "\n".join(notify["email"]),
-    }
-
-
 def _split_interval(seconds: float | None) -> tuple[str, str]:
     """Return the largest unit that divides an interval, and the interval in that unit."""
     if seconds is None:
         return "60", "15"
     unit = next((each for each in reversed(UNITS) if seconds % int(each) == 0), "1")
-    return unit, _text(seconds_number(timedelta(seconds=seconds / int(unit))))
+    return unit, number_text(seconds_number(timedelta(seconds=seconds / int(unit))))
 
 
 def _local(instant: str | None, zone: str) -> str:
     return "" if instant is None else form_values.format_local_time(datetime.fromisoformat(instant), zone)
-
-
-def _text(value: float | None) -> str:
-    return "" if value is None else str(value)

@@ -19,7 +19,6 @@ from wtforms import (
 )
 
 from app import errors
-from app.enums import IncidentKind
 from app.models import Task
 from app.schedules import timezones
 from app.schemas.signatures import REQUIRED, Parameter
@@ -27,7 +26,8 @@ from app.tasks import columns
 from punctual import _time_limits
 from punctual.text import durations
 from web.ui import form_values
-from web.ui.fields import argument_types, bodies, calls, periods, pickers, plain, scripts
+from web.ui.fields import argument_types, bodies, calls, notifications, periods, pickers, plain, scripts
+from web.ui.fields.notifications import INCIDENT_KINDS, RECIPIENTS, REPORTED_RUNS
 from web.ui.form_values import parse_number
 from web.ui.rendering import flat
 from web.ui.tasks import wording
@@ -47,9 +47,6 @@ KINDS = {
     "manual": "Manual",
 }
 OUTCOMES = {"succeeded": "succeeded", "failed": "failed", "ended": "succeeded or failed"}
-INCIDENT_KINDS = {str(each): str(each) for each in IncidentKind}
-RECIPIENTS = {"default": "The contacts below, or else the default contacts", "nobody": "Nobody"}
-REPORTED_RUNS = {"none": "Never", "with_output": "After each run that has output", "all": "After each run"}
 ON_CLOSED = {
     "skip": "Skip the run",
     "next": "Run on the next working day",
@@ -217,7 +214,7 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
             lambda: {"name": self.text("name") or (self.task.name if self.task else None), "labels": self._labels()},
             self.bounds,
             lambda: {"timeout": self._timeout()},
-            lambda: {"notify": self.notify_settings()},
+            lambda: {"notify": notifications.read(self)},
             self._plain_settings,
             self._typed_queue,
             self.message_options,
@@ -262,33 +259,6 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
             "message_priority": parse_number(self.text("message_priority"), None),
             "sent_by": self.text("sent_by") or "punctual",
         }
-
-    def notify_settings(self) -> dict[str, Any] | None:
-        """Return the notification settings, or None for the default contacts."""
-        webhook, email = self.text("notify_webhook"), self.text("notify_email").replace(",", "\n").split()
-        channels = sorted(self.notify_channels.data or ())
-        runs, slow_after = self.text("notify_runs") or "none", parse_number(self.text("notify_slow_after"), None)
-        if self.text("notify") == "nobody":
-            if webhook or email or channels:
-                raise errors.Invalid(errors={"notify": ["To notify nobody, also remove the contacts below."]})
-            if runs != "none":
-                raise errors.Invalid(errors={"notify_runs": ["To notify nobody, choose “Never”."]})
-            return {"on": [], "runs": runs, "slow_after": slow_after}
-        kinds = self.notify_on.data or []
-        after_failures = parse_number(self.text("notify_after_failures"), 1)
-        remind_after = parse_number(self.text("notify_remind_after"), None)
-        options = {
-            "after_failures": after_failures,
-            "remind_after": remind_after,
-            "runs": runs,
-            "slow_after": slow_after,
-        }
-        has_options = (after_failures, remind_after, runs, slow_after) != (1, None, "none", None)
-        has_all_kinds = set(kinds) == set(INCIDENT_KINDS) or (not self.notify.raw_data and not kinds)
-        if has_all_kinds and not (webhook or email or channels or has_options):
-            return None
-        contacts = {"webhook": webhook or None, "email": email, "channels": channels}
-        return {"on": kinds, **contacts, **options}
 
     @property
     def card(self) -> str:
