@@ -243,8 +243,6 @@ BEGIN
                 ' is_retiming)'),
             ('punctual_beat', 'task_versions', 'SELECT (task_id, version, replaced_at), DELETE'),
             ('punctual_beat', 'due_followers', 'SELECT, DELETE'),
-            ('punctual_beat', 'due_reports', 'SELECT, INSERT, UPDATE (due_at), DELETE'),
-            ('punctual_beat', 'output', 'SELECT'),
             ('punctual_beat', 'runs', 'SELECT, INSERT, UPDATE (target, queue, "limit", priority, state, reason, waits_for,'
                 ' limited_for, cancel_reason, attempt, worker, published_at, batch_id, started_at, attempt_started_at,'
                 ' finished_at, heartbeat_at, claim_id, lease_until, overflow, retry_at, result, error, resends,'
@@ -252,6 +250,8 @@ BEGIN
                 ' fired_at)'),
             ('punctual_beat', 'heartbeats', 'SELECT, INSERT, UPDATE (seen_at), DELETE'),
             ('punctual_beat', 'attempts', 'SELECT, INSERT, UPDATE (outcome, error, finished_at)'),
+            ('punctual_beat', 'output', 'SELECT'),
+            ('punctual_beat', 'due_reports', 'SELECT, INSERT, UPDATE (due_at), DELETE'),
             ('punctual_beat', 'limits', 'SELECT, UPDATE (next_at, paused_until)'),
             ('punctual_beat', 'targets', 'SELECT, DELETE'),
             ('punctual_beat', 'saved_responses', 'SELECT (route, key, created_at), DELETE'),
