@@ -254,6 +254,8 @@ def _submit_runs(visitor, system, _name):
     visitor.submit(f"/incidents/dismiss?{urlencode({'cause': incident['cause']})}", case="")
     visitor.submit(f"/runs/retry?task_id={run['task_id']}", case="")
     visitor.submit("/runs/cancel?state=waiting")
+    run = system.post(f"/tasks/{system.create(schedule=DAILY)['id']}/run", args=[1])
+    visitor.submit(f"/runs/{run['id']}/save-arguments")
 
 
 def _submit_definitions(visitor, system, name):
