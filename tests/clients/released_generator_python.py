@@ -9,9 +9,14 @@ tasks = api.TasksApi(client)
 
 for listed in tasks.tasks_index(label=["client:other"]).items:
     task = tasks.tasks_show(listed.id)
-    saved = tasks.tasks_put_named(task.name, api.Task.from_dict(task.to_dict() | {"description": "put"}))
-    change = api.TaskChange(schedule=saved.schedule, notify=saved.notify, description=f"{saved.description}, changed")
-    tasks.tasks_change(task.id, change)
+    fields = client.sanitize_for_serialization(task)
+    saved = tasks.tasks_put_named(task.name, api.Task.from_dict(fields | {"description": "put"}))
+    change = {
+        "schedule": fields["schedule"],
+        "notify": fields["notify"],
+        "description": f"{saved.description}, changed",
+    }
+    tasks.tasks_change(task.id, api.TaskChange.from_dict(change))
 
 assert api.RunsApi(client).runs_index().items
 assert api.IncidentsApi(client).incidents_index().items

@@ -12,12 +12,14 @@ client = AuthenticatedClient(os.environ["PUNCTUAL_URL"], token=os.environ["PUNCT
 
 for listed in tasks_index.sync(client=client, label=["client:other"]).items:
     task = tasks_show.sync(listed.id, client=client)
-    fields = task.to_dict() | {"description": "put"}
-    saved = tasks_put_named.sync(task.name, client=client, body=models.Task.from_dict(fields))
-    change = models.TaskChange(
-        schedule=saved.schedule, notify=saved.notify, description=f"{saved.description}, changed"
-    )
-    tasks_change.sync(task.id, client=client, body=change)
+    fields = task.to_dict()
+    saved = tasks_put_named.sync(task.name, client=client, body=models.Task.from_dict(fields | {"description": "put"}))
+    change = {
+        "schedule": fields["schedule"],
+        "notify": fields["notify"],
+        "description": f"{saved.description}, changed",
+    }
+    tasks_change.sync(task.id, client=client, body=models.TaskChange.from_dict(change))
 
 for index in (runs_index, incidents_index, targets_index):
     assert index.sync(client=client).items
