@@ -13,6 +13,7 @@ from app.enums import Catchup, TaskState
 from app.models import TaskLike
 from app.schedules import counting, history, policies, replanning, timezones
 from app.schedules.calendars import working_days
+from punctual import schedule_types
 
 BATCH_TIME = 1.0
 """Seconds after which a transaction plans no further tasks. The others stay due for the next transaction."""
@@ -232,7 +233,7 @@ def plan(task: TaskLike, now: datetime, limit: float, *, has_only_waited: bool =
     if first is None or first > now:  # an edit of the calendar has taken its due slot
         return Plan(task, [], first, first is None and replanning.may_get_slots(slots, now))
     window, policy = task.catchup_window, Catchup(task.catchup_policy)
-    if isinstance(slots.schedule, schedules.Once) and first < task.updated_at:
+    if first < task.updated_at and schedule_types.of(task.schedule).has_chosen_time:
         # the time had passed when the task was created, so this slot was not missed
         window, policy = None, Catchup.LATEST
     if has_only_waited:

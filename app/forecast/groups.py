@@ -41,6 +41,7 @@ from app.monitoring.bottlenecks import Capacity
 from app.monitoring.statistics import durations
 from app.schedules.calendars import working_days
 from app.tasks import chains
+from punctual import schedule_types
 
 SECOND = timedelta(seconds=1)
 
@@ -160,7 +161,9 @@ def _select(
     scaled = Target.processor_seconds * func.coalesce(seconds / func.nullif(mean.c.seconds, 0), 1)
     # the last measured runs may have been those of a much longer task
     processor_seconds = case((scaled > seconds, seconds), else_=scaled)
-    is_cron = timed.schedule["type"].as_string() == "cron"
+    type_name = timed.schedule["type"].as_string()
+    has_no_start = type_name.in_(schedule_types.names(lambda each: each.has_timetable and not each.start_field))
+    has_chosen_time = type_name.in_(schedule_types.names(lambda each: each.has_chosen_time))
     # a calendar may have moved the next slot of a rule, which then cannot replace its start
     without_start = timed.schedule.op("-", return_type=JSONB)(cast(list(schedules.START_FIELDS), ARRAY(Text)))
     schedule = case((timed.calendar_name.is_(None), without_start), else_=timed.schedule)
@@ -171,8 +174,8 @@ def _select(
     # the one-time tasks of a bin form one group, unless their exact slot is compared with another time
     is_plain = func.num_nonnulls(ends_at, not_before, skips, cast(delay, Integer)) == 0
     first = case(
-        (is_cron & ~starts_later, 0),
-        ((timed.schedule["type"].as_string() == "once") & is_plain, next_slot // BIN * BIN),
+        (has_no_start & ~starts_later, 0),
+        (has_chosen_time & is_plain, next_slot // BIN * BIN),
         else_=next_slot,
     )
     has_duration: ColumnElement[bool] = Duration.task_id == Task.id
@@ -187,7 +190,7 @@ def _select(
             first.label("first"),
             _seconds(ends_at, start).label("until"),
             func.least(Task.max_runs - Task.run_count, timed.max_runs - timed.run_count).label("remaining_slots"),
-            case((is_cron, cast(extract("epoch", timed.jitter), Integer)), else_=0).label("jitter"),
+            case((has_no_start, cast(extract("epoch", timed.jitter), Integer)), else_=0).label("jitter"),
             (Task.overlap != Overlap.ALLOW).label("skips_overlaps"),
             cast(func.ln(func.greatest(seconds, 1)) / math.log(2), Integer).label("log2_seconds"),
             seconds.label("seconds"),

@@ -10,6 +10,7 @@ from app import errors
 from app.access import audit_log
 from app.enums import Action, IncidentKind, Notified, Resolution, TaskState
 from app.models import Incident, Task
+from punctual import schedule_types
 
 MAX_DISMISSED = 5_000
 """Maximum number of incidents to dismiss in one transaction."""
@@ -19,11 +20,13 @@ ONGOING = (
     " Only late and missed runs, and failures of a finished task or of one without a schedule, can be dismissed."
 )
 
+_HAS_NO_SLOTS = Task.schedule["type"].astext.in_(schedule_types.names(lambda each: not each.has_slots))
+
 # Nobody should have to repeat a job by hand only to end its incident.
 _IS_PAST = (
     Incident.kind.in_([IncidentKind.LATE, IncidentKind.MISSED])
     | (Task.state == TaskState.COMPLETED)
-    | ((Incident.kind == IncidentKind.FAILED) & (Task.schedule["type"].astext == "manual"))
+    | ((Incident.kind == IncidentKind.FAILED) & _HAS_NO_SLOTS)
 )
 
 

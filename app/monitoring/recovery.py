@@ -14,6 +14,7 @@ from app.monitoring import causes, nodes, slow_runs
 from app.monitoring.incidents import IS_FAILED_CALL, REOPEN_WITHIN
 from app.monitoring.statistics import rollups
 from app.schedules import policies
+from punctual import schedule_types
 
 EXPIRY = timedelta(days=1)
 """If a task is completed, its incident expires this long after the last problem, because no further slot can show a
@@ -87,6 +88,8 @@ def close(session: Session, after: UUID | None = None) -> tuple[UUID | None, int
         closed = db.execute(session, _CLOSE, arrays).rowcount
     return rows[-1].id if len(rows) == BATCH else None, closed
 
+
+_TYPES_WITHOUT_SLOTS = ", ".join(f"'{name}'" for name in schedule_types.names(lambda each: not each.has_slots))
 
 # The late runs have ended, and the queue is punctual again. A task that was also late before this incident must show a
 # punctual run instead, because its incident would otherwise open and close with each run. The same applies if the late
@@ -164,7 +167,7 @@ _FIND_RESOLUTIONS = text(f"""
                         WHERE task_id = incidents.task_id
                             AND scheduled_for >= incidents.last_slot
                             AND fired_at <= {rollups.DUE_AT} + CAST(:tolerance AS interval)
-                            AND (trigger = 'schedule' OR tasks.schedule ->> 'type' = 'manual')
+                            AND (trigger = 'schedule' OR tasks.schedule ->> 'type' IN ({_TYPES_WITHOUT_SLOTS}))
                             AND missed = 0
                             AND reason IS DISTINCT FROM 'missed'
                             -- an outcome that a follower has left out shows no recovery

@@ -17,6 +17,7 @@ from app.obstacles import files
 from app.outgoing import route, safe_http
 from app.schemas import signatures
 from app.settings import hints
+from punctual import schedule_types
 from punctual.celery.calling import sending
 from punctual.execution.signatures import find_wrapped
 
@@ -90,15 +91,12 @@ def _without_risks(findings: list[Obstacle]) -> list[Obstacle]:
     return [each for each in findings if not isinstance(each, Risk)]
 
 
-def _is_manual(call: Call) -> bool:
-    return call.schedule.get("type") == "manual"
-
-
 def _of_placeholders(call: Call) -> Iterator[Obstacle]:
     texts = json_values.texts(placeholders.by_name(call.target, call.args, call.kwargs))
-    if call.schedule.get("type") != "after" and any(map(_CAUSE.search, texts)):
+    schedule_type = schedule_types.of(call.schedule)
+    if not schedule_type.has_upstream and any(map(_CAUSE.search, texts)):
         # each run of a manual task may bring its own arguments
-        yield Risk(**vars(NO_PREDECESSOR)) if _is_manual(call) else NO_PREDECESSOR
+        yield Risk(**vars(NO_PREDECESSOR)) if schedule_type.is_on_demand else NO_PREDECESSOR
 
 
 def _of_channels(call: Call, channels: Collection[str] | None) -> Iterator[Risk]:
@@ -177,7 +175,7 @@ def _unfit_arguments(call: Call, offer: Offer) -> Iterator[Obstacle]:
     parameters = offer.targets[call.target]
     if parameters is None:
         return
-    may_omit = _is_manual(call) and call.target not in ALWAYS_COMPLETE
+    may_omit = schedule_types.of(call.schedule).is_on_demand and call.target not in ALWAYS_COMPLETE
     problems = signatures.find_errors(call.target, parameters, call.args, call.kwargs, may_omit=may_omit)
     is_certain = True
     if not problems and (wrapped := find_wrapped(parameters)):
@@ -203,8 +201,9 @@ def _missing_file(call: Call, by_name: Mapping[str, Any], offer: Offer) -> Itera
     if not offer.files or any(validation.program_errors(by_name)):
         return
     if problem := files.find_problem(by_name, offer.files):
+        schedule_type = schedule_types.of(call.schedule)
         # an upstream task may create the file, and a manual run may name another one
-        finding = Risk if call.schedule.get("type") in {"after", "manual"} else Obstacle
+        finding = Risk if schedule_type.has_upstream or schedule_type.is_on_demand else Obstacle
         yield finding(
             kind=ObstacleKind.MISSING_FILE,
             message=problem[:MAX_MESSAGE_LENGTH],

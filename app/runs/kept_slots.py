@@ -18,6 +18,7 @@ from app.models import Run, TaskLike
 from app.monitoring import nodes, offers
 from app.runs import expiry
 from app.schedules import policies
+from punctual import schedule_types
 
 CLAIM_TIME = timedelta(seconds=0.25)
 """Time in which a worker with room claims a run. If it takes longer, that worker is busy with other runs."""
@@ -43,7 +44,7 @@ def find_keeping(session: Session, open_tasks: Sequence[TaskLike]) -> set[UUID]:
 
 def skip_oldest(session: Session, now: datetime, tasks: Sequence[TaskLike]) -> None:
     """Skip the kept slots and held outcomes that are older than the catch-up window, or too many."""
-    task_ids = _may_keep(tasks) | {task.id for task in tasks if task.schedule["type"] == "after"}
+    task_ids = _may_keep(tasks) | {task.id for task in tasks if schedule_types.of(task.schedule).has_upstream}
     if not task_ids:
         return
     skipped = db.execute(session, _SKIP_OLDEST, db.table_values("wanted", id=task_ids) | {"now": now}).all()

@@ -1,9 +1,10 @@
-"""The types of schedule, as values."""
+"""The types of schedule, as values. `punctual.schedule_types` has their properties."""
 
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
 from app.enums import OnClosed
+from punctual import schedule_types
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -79,7 +80,7 @@ class Manual:
 OUTCOMES = {"succeeded": ("succeeded",), "failed": ("failed",), "ended": ("succeeded", "failed")}
 """The states of a predecessor's run that each value of `on` follows."""
 
-START_FIELDS = ("anchor", "starts", "at")
+START_FIELDS = tuple(sorted({each.start_field for each in schedule_types.TYPES.values() if each.start_field}))
 """The fields with the start of a schedule. The default is the time at which the task was created."""
 
 Schedule = Now | Once | Cron | Interval | Rrule | After | Manual

@@ -12,8 +12,9 @@ from app import errors, models, schedules
 from app.enums import Overlap, TaskState
 from app.models import Task
 from app.obstacles import task_groups
-from app.tasks import chains, manual, ownership, upcoming
+from app.tasks import ownership, upcoming
 from app.tasks.pauses import stops
+from punctual import schedule_types
 
 Fields = Mapping[str, Any]
 
@@ -81,7 +82,7 @@ def _has_call(item: Fields, task: Task) -> bool:
 def _may_be_import(item: Fields, task: Task) -> bool:
     if not _has_call(item, task):
         return False
-    if manual.is_manual(task.schedule) or chains.is_follower(task.schedule):
+    if not schedule_types.of(task.schedule).has_timetable:
         return False
     # the times may have changed since the import
     return _has_times(item, task) or looks_imported(item, task) or _is_free_and_prefixed(item, task)

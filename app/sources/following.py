@@ -14,11 +14,12 @@ from app.enums import DisabledReason, TaskState
 from app.models import SourceEntry, Task
 from app.schedules import policies
 from app.sources import defaults, entries, rhythm, unsent_runs
-from app.tasks import columns, lifecycle, manual, upcoming
+from app.tasks import columns, lifecycle, upcoming
 from app.tasks.calendars import calendars
 from app.tasks.history import restoring
 from app.tasks.one_time import is_one_time
 from app.tasks.pauses import paused_slots
+from punctual import schedule_types
 
 Fields = Mapping[str, Any]
 
@@ -105,7 +106,7 @@ def _change(
 
 def _keep_calendar(task: Task, schedule: Fields) -> Fields:
     """Keep the calendar that a person has added, also if a crontab becomes a rule."""
-    if schedule.get("type") not in ("cron", "rrule"):
+    if not schedule_types.of(schedule).has_local_times:
         return schedule
     kept = {part: task.schedule[part] for part in _CALENDAR_PARTS if part in task.schedule}
     return {**kept, **schedule}
@@ -129,7 +130,7 @@ def _differences(now: datetime, task: Task, definition: Fields) -> dict[str, Any
     """Return the fields of a definition that would change its task. May raise Invalid."""
     fields = {name: definition[name] for name in MANAGED_FIELDS} | {"labels": task.labels | definition["labels"]}
     fields["schedule"] = _keep_calendar(task, fields["schedule"])
-    if manual.is_manual(fields["schedule"]):
+    if not schedule_types.of(fields["schedule"]).has_slots:
         fields["jitter"] = definition["jitter"]  # a person's jitter needs slots
     merged = columns.merge(task, fields, now)
     return {name: fields[name] for name in fields if not _is_equal(merged[name], getattr(task, name))}
@@ -154,7 +155,7 @@ def continue_after(task: Task, now: datetime, last_run_at: datetime | None) -> b
 
     Of the slots that have passed, only the newest counts, because a restarted `celery beat` sends one call.
     """
-    if manual.is_manual(task.schedule):
+    if not schedule_types.of(task.schedule).has_slots:
         return True
     if is_one_time(task.schedule):
         columns.set_next_slot(task, now)

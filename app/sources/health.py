@@ -13,9 +13,9 @@ from app.messages import SYSTEM_PREFIX
 from app.models import Source, SourceEntry, Task
 from app.shards import sessions
 from app.sources import gates, leases
-from app.tasks import manual
 from app.tasks.import_export import definitions
 from app.tasks.system import problem_tasks
+from punctual import schedule_types
 from punctual.celery.calling import sending
 
 MAX_SILENCE = timedelta(minutes=2)
@@ -49,7 +49,7 @@ def of_task(session: Session, now: datetime, task: Task) -> Management | None:
         source = first.get(Source, name)
         if source is None:
             return None
-        is_asked = manual.is_manual(task.schedule) or task.schedule == sending.NO_SLOTS
+        is_asked = schedule_types.of(task.schedule).is_on_demand or task.schedule == sending.NO_SLOTS
         return Management(name, source.compared_at, source.released_at, is_silent(source, now), is_asked)
 
 

@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 from app import schedules
 from app.models import SourceEntry, Task
 from app.tasks import upcoming
+from punctual import schedule_types
 
 Fields = Mapping[str, Any]
 
@@ -49,5 +50,5 @@ def start(now: datetime, item: Fields, definition: Fields, fired_at: datetime | 
 
 def _counts_from_last_run(item: Fields, definition: Fields) -> bool:
     return bool(
-        item["counts_from_last_run"] and item["last_run_at"] and definition["schedule"].get("type") == "interval"
+        item["counts_from_last_run"] and item["last_run_at"] and schedule_types.of(definition["schedule"]).has_anchor
     )

@@ -25,7 +25,7 @@ from app.models import DueFollower, Run, Task
 from app.tasks import one_time
 from app.tasks.checks import waits as wait_checks
 from app.upstream import awaited
-from punctual import chain_order
+from punctual import chain_order, schedule_types
 
 MAX_LENGTH = 5_000
 """Maximum number of tasks from the first of a chain to a new follower. The page of a follower reads all of them."""
@@ -38,7 +38,7 @@ MAX_LINKED = 20
 
 
 def is_follower(schedule: Mapping[str, Any]) -> bool:
-    return schedule.get("type") == "after"
+    return schedule_types.of(schedule).has_upstream
 
 
 def link(session: Session, tasks: Sequence[Any]) -> dict[int, Any]:

@@ -20,6 +20,7 @@ from app.schemas.task_policies import NOTIFY_DURATIONS
 from app.tasks import added_parts, chains, manual, queues, sent_back, upcoming
 from app.tasks.calendars import calendars
 from app.tasks.one_time import is_one_time
+from punctual import schedule_types
 from punctual.text import wording
 
 Fields = Mapping[str, Any]
@@ -136,7 +137,7 @@ def set_next_slot(task: TaskLike, now: datetime, since: datetime | None = None) 
     slot = None
     if chains.is_follower(task.schedule):
         _check_follower(task, now)
-    elif manual.is_manual(task.schedule):
+    elif not schedule_types.of(task.schedule).has_slots:
         manual.check(task)
     else:
         slot = next(upcoming.slots(planning.timetable(task, now), since or now))

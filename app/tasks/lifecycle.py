@@ -29,6 +29,7 @@ from app.tasks.checks import arguments
 from app.tasks.history import versions
 from app.tasks.one_time import has_one_slot, is_one_time
 from app.tasks.pauses import paused_slots, stops
+from punctual import schedule_types
 
 Fields = Mapping[str, Any]
 Since = Literal["now", "last"]
@@ -177,7 +178,7 @@ def _check_change(session: Session, task: Task, fields: Fields) -> None:
         arguments.check(session, [arguments.fields_to_check(fields, task)], lambda by_index: by_index[0])
     else:
         arguments.check_settings(session, fields, task)
-        if fields.get("schedule", {}).get("type", "manual") != "manual":
+        if not schedule_types.of({**task.schedule, **fields.get("schedule", {})}).is_on_demand:
             arguments.require_complete(session, task, "Give args or kwargs together with the schedule.")
 
 

@@ -5,6 +5,7 @@ from typing import Any
 
 from app import errors
 from app.models import TaskLike
+from punctual import schedule_types
 
 SLOT_FIELDS = ("starts_at", "ends_at", "max_runs", "jitter")
 """The fields that affect only slots. They are rejected, because they would not restrict a run by hand."""
@@ -14,7 +15,7 @@ BACKFILL_ERROR = "This task runs only by hand, so it has no slots to backfill. R
 
 
 def is_manual(schedule: Mapping[str, Any]) -> bool:
-    return schedule.get("type") == "manual"
+    return schedule_types.of(schedule).is_on_demand
 
 
 def check(task: TaskLike) -> None:

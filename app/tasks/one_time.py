@@ -6,10 +6,11 @@ from typing import Any
 
 from app.dispatch import planning
 from app.models import TaskLike
+from punctual import schedule_types
 
 
 def is_one_time(schedule: Mapping[str, Any]) -> bool:
-    return schedule["type"] in {"now", "once"}
+    return schedule_types.of(schedule).is_one_time
 
 
 def has_one_slot(task: TaskLike, now: datetime) -> bool:

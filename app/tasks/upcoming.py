@@ -22,6 +22,7 @@ from app.schedules import history
 from app.schedules.calendars import working_days
 from app.tasks import manual
 from app.tasks.calendars import calendar_days, calendar_warnings, calendars
+from punctual import schedule_types
 
 BEFORE_ALL_SLOTS = datetime(1900, 1, 1, tzinfo=UTC)
 AFTER_ALL_SLOTS = datetime(9000, 1, 1, tzinfo=UTC)
@@ -71,7 +72,7 @@ def preview(
     Only a schedule with a calendar needs PostgreSQL.
     """
     parsed = parse(schedule, now)
-    if isinstance(parsed, schedules.After | schedules.Manual):
+    if not schedule_types.of(schedule).has_timetable:
         return Preview(description=schedules.describe(parsed), slots=[], warnings=[])
     calendar = None
     if name := getattr(parsed, "calendar", None):
@@ -88,7 +89,7 @@ def preview(
     next_slots = list(islice(slots(timetable, now), 1 if from_end.is_used(schedule) else count))
     warnings = schedules.warnings(timetable, now=now)
     if next_slots[0] <= now:  # other warnings are about future slots, and there are none
-        warnings = [] if isinstance(timetable.schedule, schedules.Now) else [PASSED_WARNING]
+        warnings = [] if schedule_types.of(schedule).is_immediate else [PASSED_WARNING]
     result = Preview(description=schedules.describe(timetable.schedule), slots=next_slots, warnings=warnings)
     if calendar is None:
         return result
@@ -141,7 +142,7 @@ def slots_without_runs(session: Session, now: datetime, task: Task, since: datet
     Raise Invalid if there are too many, or if runs of that age may have been deleted: without their records, slots
     would run a second time. Raise Conflict if the task has no fixed slots.
     """
-    if manual.is_manual(task.schedule):
+    if not schedule_types.of(task.schedule).has_slots:
         raise errors.Conflict(manual.BACKFILL_ERROR)
     if from_end.is_used(task.schedule):
         raise errors.Conflict(from_end.BACKFILL_ERROR)
@@ -272,7 +273,7 @@ def parse(schedule: Any, now: datetime) -> schedules.Schedule:
 
 def slots(timetable: schedules.Timetable, now: datetime) -> Iterator[datetime]:
     """Iterate over the slots of a new task. Raise Invalid if there are none."""
-    is_one_time = isinstance(timetable.schedule, schedules.Now | schedules.Once)
+    is_one_time = schedule_types.of(schedules.dump(timetable.schedule)).is_one_time
     # a one-time slot in the past is due at once
     upcoming = timetable.upcoming(BEFORE_ALL_SLOTS if is_one_time else now)
     first = next(upcoming, None)

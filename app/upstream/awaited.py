@@ -14,6 +14,7 @@ from app import db
 from app.access.actors import Actor
 from app.enums import TaskState
 from app.messages import SYSTEM_PREFIX, UPSTREAM_WAIT
+from punctual import schedule_types
 
 MAX_TASKS = 100
 
@@ -72,7 +73,7 @@ class Tasks:
 
 
 def runs_once(task: Any) -> bool:
-    return task.schedule["type"] in {"now", "once"}
+    return schedule_types.of(task.schedule).is_one_time
 
 
 def keys_of(kwargs: Mapping[str, Any]) -> list[str]:

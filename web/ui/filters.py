@@ -19,6 +19,7 @@ from app.messages import SYSTEM_PREFIX
 from app.monitoring import causes, error_pages, nodes
 from app.schedules import policies, timezones
 from app.tasks import manual
+from punctual import schedule_types
 from punctual.text import wording
 
 CSS_CLASSES: dict[str, str] = {
@@ -245,6 +246,8 @@ FILTERS = {
 TESTS = {
     "system": lambda task: task.target.startswith(SYSTEM_PREFIX),
     "manual": lambda task: manual.is_manual(task.schedule),
+    "scheduled": lambda task: schedule_types.of(task.schedule).has_slots,
+    "recurring": lambda task: schedule_types.of(task.schedule).is_recurring,
     "from_end": lambda task: from_end.is_used(task.schedule),
 }
 

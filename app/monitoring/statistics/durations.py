@@ -33,6 +33,7 @@ from app import db, settings
 from app.enums import RunState, TaskState
 from app.messages import SYSTEM_PREFIX
 from app.models import Duration, Run, Task
+from punctual import schedule_types
 
 TASKS_PER_CALL = 1_000
 """Maximum number of tasks that one call of `update_estimates` checks."""
@@ -199,7 +200,8 @@ _FIND_SLOW_TASKS = text("""
 """)
 # a task that has only run by hand has no `last_run_at`
 _newest_slot = select(func.max(Run.scheduled_for)).where(Run.task_id == Task.id).scalar_subquery()
-_last_run_at = func.coalesce(Task.last_run_at, case((Task.schedule["type"].astext != "once", _newest_slot)))
+_has_chosen_time = Task.schedule["type"].astext.in_(schedule_types.names(lambda each: each.has_chosen_time))
+_last_run_at = func.coalesce(Task.last_run_at, case((~_has_chosen_time, _newest_slot)))
 _NEXT_TASKS = (
     select(
         Task.id,

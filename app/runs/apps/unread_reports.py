@@ -20,6 +20,7 @@ from app.monitoring import nodes
 from app.runs.apps import external
 from app.schedules import policies
 from app.telemetry import metrics
+from punctual import schedule_types
 
 RECOVERY_TIME = timedelta(seconds=30)
 """Time after the start of the workers, or after they have read a delayed heartbeat, in which slots may be held."""
@@ -56,7 +57,8 @@ def find_keeping(session: Session, now: datetime, open_tasks: Sequence[TaskLike]
 def _skip_overlapping(session: Session, now: datetime, tasks: Sequence[TaskLike]) -> None:
     """Skip the held slots at which an earlier run was really running. The recent reports of these tasks were read."""
     # the others hold slots for their own reasons
-    task_ids = [task.id for task in tasks if task.catchup_policy != Catchup.ALL and task.schedule["type"] != "after"]
+    with_own_slots = [task for task in tasks if not schedule_types.of(task.schedule).has_upstream]
+    task_ids = [task.id for task in with_own_slots if task.catchup_policy != Catchup.ALL]
     if not task_ids:
         return
     earlier = aliased(Run)

@@ -20,6 +20,7 @@ from app.models import Calendar, Task, TaskLike
 from app.schedules import history, policies, replanning
 from app.schedules.calendars import working_days
 from app.tasks.calendars import calendars
+from punctual import schedule_types
 
 BATCH = 250
 
@@ -92,7 +93,7 @@ def enter_schedule(task: Task, now: datetime, left: history.History | None) -> N
     """Give a task with a new schedule the result of `leave_schedule`, and find its skipped slots again."""
     if left is None:  # the schedule has not changed
         return
-    if task.schedule["type"] == "after":  # its slots are those of another task
+    if schedule_types.of(task.schedule).has_upstream:  # its slots are those of another task
         positions.remember(task, replace(left, skips={}, version=None))
         return
     positions.remember(task, replace(left, origins={}))

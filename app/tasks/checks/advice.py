@@ -11,6 +11,7 @@ from app import json_values, redaction
 from app.arguments import causes, placeholders, shell_scripts, shifts
 from app.db import placeholder_texts
 from app.tasks.checks import pipelines
+from punctual import schedule_types
 
 MAX_WARNINGS = 10
 
@@ -39,7 +40,7 @@ def warnings(target: str, args: Sequence[Any], kwargs: Mapping[str, Any], schedu
         *_body_warnings(arguments.get("body"), arguments.get("headers")),
         *(warning for text in json_values.texts(arguments) for warning in _misspellings(text)),
     ]
-    if schedule.get("type") == "after":
+    if schedule_types.of(schedule).has_upstream:
         found += _excerpt_warnings(arguments)
     if target not in placeholders.ARGUMENTS:
         found += _unfilled_warnings(target, [list(args), dict(kwargs)])
@@ -77,7 +78,7 @@ def uses_planned_for(target: str, args: Sequence[Any], kwargs: Mapping[str, Any]
 
 
 def notify_warnings(notify: Mapping[str, Any] | None, schedule: Mapping[str, Any]) -> Iterator[str]:
-    if notify and notify.get("after_failures", 1) > 1 and schedule.get("type") in {"now", "once"}:
+    if notify and notify.get("after_failures", 1) > 1 and schedule_types.of(schedule).is_one_time:
         yield "This task runs only once, so with after_failures above 1 nobody is notified of its failure."
 
 

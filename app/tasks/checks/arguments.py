@@ -17,8 +17,8 @@ from app.obstacles import rules
 from app.runs import limits
 from app.schemas import signatures
 from app.settings import hints
-from app.tasks import manual
 from app.tasks.checks import message_options
+from punctual import schedule_types
 
 Fields = Mapping[str, Any]
 
@@ -48,13 +48,14 @@ def fields_to_check(fields: Fields, task: Task | None = None) -> Fields:
     checked_fields["channels"] = _new_channels(fields, task)
     call = {name: checked_fields[name] for name in ("target", "args", "kwargs")}
     checked_fields["features"] = releases.used_by("task", {**fields, **call})
-    checked_fields["may_omit"] = manual.is_manual({**(task.schedule if task else {}), **fields.get("schedule", {})})
+    schedule = {**(task.schedule if task else {}), **fields.get("schedule", {})}
+    checked_fields["may_omit"] = schedule_types.of(schedule).is_on_demand
     return checked_fields | {"limit": None} if task and checked_fields["limit"] == task.limit else checked_fields
 
 
 def require_complete(session: Session, task: Task, advice: str) -> None:
     """Raise Invalid if a manual task leaves a required argument open."""
-    if not manual.is_manual(task.schedule):
+    if not schedule_types.of(task.schedule).is_on_demand:
         return
     parameters = _find_parameters(session, {task.target}).get(task.target)
     if parameters and (problems := signatures.find_errors(task.target, parameters, task.args, task.kwargs)):

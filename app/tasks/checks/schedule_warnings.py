@@ -13,6 +13,7 @@ from app.models import Calendar, Task
 from app.schedules.calendars import working_days
 from app.tasks import upcoming
 from app.tasks.calendars import calendar_warnings
+from punctual import schedule_types
 
 CLOCK_TOLERANCE = timedelta(minutes=1)
 """A time that has passed by less than this means now."""
@@ -20,13 +21,14 @@ CLOCK_TOLERANCE = timedelta(minutes=1)
 
 def of_task(session: Session, task: Task, now: datetime, *, uses_planned_for: bool) -> list[str]:
     """Return the warnings about the coming slots of a task, and about its calendar."""
-    if task.schedule["type"] == "once":
+    schedule_type = schedule_types.of(task.schedule)
+    if schedule_type.has_chosen_time:
         has_passed = task.next_run_at is not None and task.next_run_at < now - CLOCK_TOLERANCE
         return [upcoming.PASSED_WARNING] if has_passed and task.state == TaskState.ACTIVE else []
     name = task.schedule.get("calendar")
     calendar = session.get(Calendar, name) if name else None
     found = []
-    if task.next_run_at is not None and task.schedule["type"] != "now":
+    if task.next_run_at is not None and schedule_type.is_recurring:
         days = calendar.working_days if calendar else None
         minute = now.replace(second=0, microsecond=0)
         with suppress(errors.Invalid):  # a task whose schedule is unreadable or too slow can still be changed

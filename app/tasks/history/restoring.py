@@ -19,12 +19,13 @@ from app.enums import IN_USE, Action, Subject, TaskState
 from app.models import AuditEntry, Task, TaskVersion
 from app.monitoring import restored_tasks
 from app.runs import streaks
-from app.tasks import added_parts, chains, lifecycle, manual, queues, upcoming
+from app.tasks import added_parts, chains, lifecycle, queues, upcoming
 from app.tasks.calendars import retiming
 from app.tasks.checks import arguments, losses, near_misses
 from app.tasks.history import versions
 from app.tasks.one_time import is_one_time
 from app.tasks.pauses import stops
+from punctual import schedule_types
 
 MISSED_NOTE = "Its time passed while it was deleted. Resume it to run it now."
 
@@ -201,7 +202,7 @@ def _set_state(now: datetime, task: Task, before: dict[str, Any]) -> None:
     slot = None
     if chains.is_follower(task.schedule):
         has_ended |= task.ends_at is not None and task.ends_at <= now
-    elif not manual.is_manual(task.schedule):
+    elif schedule_types.of(task.schedule).has_timetable:
         slot = _next_slot(task, now)
         has_ended |= slot is None and not planning.may_get_slots(task, now)
     if has_ended or state == TaskState.COMPLETED:

@@ -17,6 +17,7 @@ from app.tasks import added_parts, chains, columns, lifecycle, ownership, sent_b
 from app.tasks.checks import arguments, losses, near_misses
 from app.tasks.history import differences, versions
 from app.tasks.import_export import adoption, imported_states
+from punctual import schedule_types
 
 Fields = Mapping[str, Any]
 Changes = dict[str, dict[str, Any]]
@@ -304,9 +305,9 @@ def _replace(session: Session, now: datetime, item: Fields, task: Task, *, keeps
         return {}
     if keeps_time and is_same_kind and is_relative and changed == ["schedule"]:
         return {}
-    if schedule.get("type") == "now" and schedule.get("at") is None:
+    if schedule_types.of(schedule).is_immediate and schedule.get("at") is None:
         # a changed task with this schedule runs once more
-        after["schedule"] = {"type": "now"}
+        after["schedule"] = {"type": schedule["type"]}
         if "schedule" not in changed:
             changed.append("schedule")
     new_fields["schedule"] = dict(after["schedule"])

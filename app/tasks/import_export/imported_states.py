@@ -18,11 +18,12 @@ from app.models import Task
 from app.monitoring import nodes, releases
 from app.schedules import history, policies
 from app.schedules.calendars import working_days
-from app.tasks import chains, columns, lifecycle, manual, sent_back
+from app.tasks import chains, columns, lifecycle, sent_back
 from app.tasks.calendars import calendars
 from app.tasks.checks import arguments
 from app.tasks.import_export import outcomes
 from app.tasks.one_time import is_one_time
+from punctual import schedule_types
 from punctual.errors import by_field
 
 Fields = Mapping[str, Any]
@@ -118,7 +119,7 @@ def _set_next_slot(now: datetime, item: Fields, task: Task) -> None:
         has_no_slot = "schedule" in exc.errors
         if not has_no_slot or not (is_paused or "origin" in item):
             raise
-    if chains.is_follower(task.schedule) or manual.is_manual(task.schedule):
+    if not schedule_types.of(task.schedule).has_timetable:
         return
     if slot := item.get("origin", {}).get("next_run_at"):
         is_missed = slot <= now

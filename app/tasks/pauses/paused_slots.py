@@ -16,8 +16,9 @@ from app.models import Run, Task
 from app.runs import expiry, kept_slots, transitions
 from app.runs.apps import resends
 from app.schedules import counting, policies
-from app.tasks import chains, manual, one_time
+from app.tasks import chains, one_time
 from app.tasks.calendars import retiming
+from punctual import schedule_types
 
 
 class _Skipped(NamedTuple):
@@ -70,7 +71,7 @@ def settle(session: Session, now: datetime, locked: Sequence[Task], *, catches_u
 
 def has_future(task: Task, now: datetime) -> bool:
     """Return whether a task may get another slot, or waits to be run by hand."""
-    if manual.is_manual(task.schedule):
+    if not schedule_types.of(task.schedule).has_slots:
         return True
     if task.max_runs is not None and task.run_count >= task.max_runs:
         return False

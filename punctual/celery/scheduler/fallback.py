@@ -8,6 +8,7 @@ from typing import Any
 
 from celery.utils.time import maybe_make_aware
 
+from punctual import schedule_types
 from punctual.celery.scheduler.changes import Changes
 from punctual.celery.scheduler.copier import BATCH, Copier
 from punctual.celery.scheduler.fallback_calls import Calls
@@ -120,10 +121,10 @@ class Fallback:
 
     def _may_be_spent(self, entry: Any, task: Any) -> bool:
         """Return whether Punctual may have fired the only slot of a one-time entry."""
-        if task["schedule"]["type"] != "once" and not task.get("max_runs"):
-            return False
-        if task["schedule"]["type"] == "once":
+        if schedule_types.of(task["schedule"]).has_chosen_time:
             return bool(maybe_make_aware(datetime.fromisoformat(task["schedule"]["at"])) <= self.turn.boundary)
+        if not task.get("max_runs"):
+            return False
         slot = self.reader.app.now() + entry.schedule.remaining_estimate(entry.last_run_at)
         return bool(max(slot, task.get("starts_at") or slot) <= self.turn.boundary)
 

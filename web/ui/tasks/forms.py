@@ -23,7 +23,7 @@ from app.models import Task
 from app.schedules import timezones
 from app.schemas.signatures import REQUIRED, Parameter
 from app.tasks import columns
-from punctual import _time_limits
+from punctual import _time_limits, schedule_types
 from punctual.text import durations
 from web.ui import form_values
 from web.ui.fields import argument_types, bodies, calls, notifications, periods, pickers, plain, scripts
@@ -372,7 +372,7 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
         return others | by_field
 
     def _missing_arguments(self) -> dict[str, list[str]]:
-        if self.text("kind") == "manual":  # each run may give them
+        if schedule_types.of({"type": self.text("kind")}).is_on_demand:  # each run may give them
             return {}
         required = [each["name"] for each in self.parameters if each["default"] is None]
         missing = [name for name in required if not self.typed(name).strip() and not self.is_in_json(name)]
@@ -407,7 +407,7 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
     def _default_text(self, name: str) -> str:
         if name == "timeout":
             return str(_time_limits.REQUEST_TIMEOUT if self.card == "url" else DEFAULT_TIMEOUT)
-        if name == "catchup_window" and self.text("kind") not in {"now", "once"}:
+        if name == "catchup_window" and not schedule_types.of({"type": self.text("kind")}).is_one_time:
             return str(plain.FIELDS[name].to_form(columns.DEFAULT_WINDOW))
         return str(self[name].default or "")
 

@@ -22,6 +22,7 @@ from app.sources import health as source_health
 from app.tasks import chains, extra_runs, lifecycle, upcoming
 from app.tasks.checks import near_misses
 from app.tasks.system import diagnosis
+from punctual import schedule_types
 from web.access import auth
 from web.ui import charts, filters, form_values, once, rendering
 from web.ui.fields import run_dialog
@@ -80,7 +81,7 @@ def show_task(task_id: UUID) -> flask.Response:
         source = source_health.of_task(session, now, task)
         last_changes = changes.latest(session, task_id, CHANGES) if may_audit else []
         arguments: dict[str, Any] = {"args": task.args, "kwargs": task.kwargs}
-        if task.schedule.get("type") == "manual":  # every run opens its dialog, and screens get shared
+        if schedule_types.of(task.schedule).is_on_demand:  # every run opens its dialog, and screens get shared
             arguments = redaction.mask_arguments(arguments)
         form = run_dialog.fill(session, task.target, **arguments)
     zone, states = rendering.zone().key, [run.state for run in reversed(runs)]

@@ -16,10 +16,9 @@ from app.messages import COMMAND, UPSTREAM_WAIT
 from app.models import Task, TaskLike
 from app.queries import TaskHealth
 from app.settings import load as load_settings
-from app.tasks import manual
 from app.tasks.system.problems import Problem
 from app.upstream import awaited
-from punctual import CurrentRun, _time_limits
+from punctual import CurrentRun, _time_limits, schedule_types
 from punctual.text import wording as shared_wording
 from web.ui import filters, rendering
 from web.ui.fields import plain, scripts
@@ -167,10 +166,10 @@ def settings(task: Task, default_contacts: Sequence[str], *, names_queue: bool =
     """Return the four lines of settings."""
     overlap = f"{OVERLAPS[task.overlap]} if still running. After an outage, {CATCHUPS[task.catchup_policy].lower()}"
     window = f", up to {filters.duration(task.catchup_window)} old" if task.catchup_window is not None else ""
-    if task.schedule.get("type") == "after":
+    if schedule_types.of(task.schedule).has_upstream:
         overlap, window = f"{OVERLAPS[task.overlap]} if still running. After an outage, run however late", ""
     expires = f" Runs must start within {filters.duration(task.expires)}." if task.expires is not None else ""
-    if manual.is_manual(task.schedule):
+    if schedule_types.of(task.schedule).is_on_demand:
         overlap, window = "Manual runs start even if another one is still running", ""
     return {
         "failure": Setting("If it fails", _failure(task)),
@@ -297,6 +296,6 @@ def status(task: Task, task_health: TaskHealth, states: Sequence[str], outages: 
         return "skipping"
     if any(outage.stops(task) for outage in outages):
         health = "stopped"
-    if manual.is_manual(task.schedule):  # it may wait for longer than its runs are kept
+    if not schedule_types.of(task.schedule).has_slots:  # it may wait for longer than its runs are kept
         return health
     return health if {RunState.SUCCEEDED, RunState.FAILED}.intersection(states) or task.run_count > 1 else "new"

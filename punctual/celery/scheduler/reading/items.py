@@ -15,6 +15,7 @@ from celery import schedules
 from celery.app.routes import MapRoute
 from celery.utils.time import maybe_make_aware
 
+from punctual import schedule_types
 from punctual.celery.calling import beat_calls, sending
 from punctual.celery.scheduler.reading import differences, names
 from punctual.celery.scheduler.reading.readers import Found, Reader
@@ -127,7 +128,7 @@ class Converter:
         acks_late = getattr(self.app.tasks.get(found.target), "acks_late", self.app.conf.task_acks_late)
         deadline = self.app.conf.get("beat_cron_starting_deadline")
         window: float | None = MAX_CATCHUP_WINDOW
-        if schedule["type"] in {"once", "manual"}:
+        if not schedule_types.of(schedule).is_recurring:
             window = None
         elif deadline is not None and isinstance(found.entry.schedule, schedules.crontab):
             window = min(max(deadline, 0), MAX_CATCHUP_WINDOW)

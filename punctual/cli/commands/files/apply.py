@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from punctual import declarations
+from punctual import declarations, schedule_types
 from punctual.cli.console import Command, Console, pass_console
 from punctual.cli.errors import CliError
 from punctual.cli.importers import conversion, limit_entries, python_code, upload, yaml_tasks
@@ -162,7 +162,7 @@ def _warnings(target: Any, task: dict[str, Any]) -> Iterator[str]:
         return
     config, schedule = target.app.conf, task["schedule"]
     has_zone = str(config.timezone or "UTC") not in {"UTC", "Etc/UTC"}
-    if has_zone and schedule.get("type") in {"cron", "rrule"} and not schedule.get("timezone"):
+    if has_zone and schedule_types.of(schedule).has_local_times and not schedule.get("timezone"):
         yield f'its schedule has no time zone, so it uses UTC; add timezone="{config.timezone}" to follow the app'
     limit = signatures.time_limit(target)
     if limit and limit != DEFAULT_TIMEOUT and "timeout" not in task:

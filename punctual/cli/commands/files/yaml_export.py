@@ -8,7 +8,7 @@ from typing import Any
 
 import yaml
 
-from punctual import chain_order
+from punctual import chain_order, schedule_types
 from punctual.cli import output, times
 from punctual.cli.commands.files import field_types
 from punctual.cli.console import Console
@@ -122,7 +122,7 @@ def _entry(kind: str, item: Mapping[str, Any]) -> Json:
 
 def _short_task(task: Json) -> Json:
     defaults = field_types.DEFAULTS["task"]
-    if task["schedule"]["type"] not in {"now", "once"}:
+    if not schedule_types.of(task["schedule"]).is_one_time:
         defaults = defaults | {"catchup.window": DEFAULT_WINDOW}
     # the database sorts the keys by their length
     schedule = {name: task["schedule"][name] for name in ("type", "expression", "rule") if name in task["schedule"]}
