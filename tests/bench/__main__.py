@@ -110,11 +110,19 @@ def _options() -> argparse.Namespace:
         parser.error("--rounds must be at least 1")
     if scale.is_tiny() and (options.save or options.json or options.chart):
         parser.error("a tiny run has no valid figures; omit --save, --json and --chart")
-    if options.save and not os.environ.get("BROKER_URL", "").startswith("amqp"):
+    if options.save and not catalog.has_rabbitmq():
         parser.error("the manual's figures are measured with RabbitMQ; set BROKER_URL to an empty virtual host")
     if options.chart and not {"http-burst", "peers-instant"}.intersection(options.names):
         parser.error("--chart draws the burst of HTTP calls; add the name peers")
+    _skip_second_redis_burst(options.names)
     return options
+
+
+def _skip_second_redis_burst(names: list[str]) -> None:
+    """Keep one of the headline's two bursts if both would use Redis."""
+    if set(catalog.HEADLINE) <= set(names) and not catalog.has_rabbitmq():
+        names.remove("peers-https-50")
+        _log("bench: the headline measures only Redis; to compare RabbitMQ, set BROKER_URL to an empty virtual host")
 
 
 def _choose_aged(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None:
@@ -148,7 +156,7 @@ def _measure(name: str, number: int, server_log: Path | None) -> Round:
         count = figures.Figure(name=figures.cancelled_name(name), value=len(cancelled), unit="statements")
         measured = [*measured, count]
     done = Round(benchmark=name, number=number, measured=measured)
-    title = f"{done} took {time.monotonic() - started:.0f} s:"
+    title = f"{done} (broker: {catalog.broker(name)}) took {time.monotonic() - started:.0f} s:"
     if scale.is_tiny():
         _log(f"{title} works", *cancellations.lines(cancelled))
     else:
@@ -162,8 +170,10 @@ def _report(rounds: Sequence[Round], options: argparse.Namespace) -> None:
         return
     rows = figures.rows(_figures(rounds))
     print(f"\n{figures.table(rows)}", flush=True)
+    for name in options.names:
+        print(f"{name}, broker: {catalog.broker(name)}", flush=True)
     if options.json:
-        figures.save(rows, options.json)
+        figures.save(rows, _brokers(rounds), options.json)
     bursts = [row for row in rows if row.name == shapes.INSTANT.arrival_name]
     if options.chart and bursts:
         options.chart.write_text(chart.draw(bursts), encoding="utf-8")
@@ -172,7 +182,19 @@ def _report(rounds: Sequence[Round], options: argparse.Namespace) -> None:
             _save(name, [each for each in rounds if each.benchmark == name])
 
 
+def _brokers(rounds: Sequence[Round]) -> dict[tuple[str, str], str]:
+    brokers = {}
+    for each in rounds:
+        for figure in each.measured:
+            is_celery = figure.system != figures.PG_BOSS
+            brokers[figure.name, figure.system] = catalog.broker(each.benchmark) if is_celery else catalog.NO_BROKER
+    return brokers
+
+
 def _save(name: str, rounds: Sequence[Round]) -> None:
+    if not saved.is_shown(name):
+        _log(f"bench: {name} is not saved, because no page shows it")
+        return
     if any(each.has_failed for each in rounds):  # the other rounds alone would look too good
         _log(f"bench: {name} is not saved, because a round failed")
         return

@@ -1,5 +1,6 @@
 """The benchmarks by name, and their groups."""
 
+import os
 import sys
 import textwrap
 from collections.abc import Sequence
@@ -91,6 +92,7 @@ BENCHMARKS = {
     "cli-start": Benchmark("bench.cli_start:help_page", "processor time of `punctual --help`"),
     "inputs": Benchmark("bench.inputs:inputs", "cost of large and oversized input"),
     "idle": Benchmark("bench.idle:idle", "memory and processor time of an idle server"),
+    "idle-service": Benchmark("bench.idle:service", "the same, but only with the defaults of the service"),
     "idle-pooled": Benchmark("bench.pooler:idle", "CPU time of an idle PostgreSQL behind PgBouncer"),
     "idle-after-burst": Benchmark("bench.idle:after_burst", "the same ten minutes after 10,000 calls"),
     "idle-hour": Benchmark("bench.idle:first_run", "delay of the first runs after an idle hour"),
@@ -105,6 +107,16 @@ AGED = {
     *(name for name in BENCHMARKS if name.startswith(("burst", "peers-", "defaults-"))),
 }
 """Benchmarks that `--aged` applies to. The others measure another program, or bring their own data."""
+
+RABBITMQ, REDIS, NO_BROKER = "RabbitMQ", "Redis", "none"
+
+ALWAYS_REDIS = {"peers-https-50-redis", "idle", "idle-service", "idle-after-burst", "idle-hour"}
+"""Benchmarks that ignore BROKER_URL, and use Redis as the broker."""
+
+WITHOUT_BROKER = {
+    *("apscheduler-daily", "http-bare", "http-pg-boss", "http-pg-boss-at-slot", "http-graphile-worker"),
+    *("cli-start", "shards-split"),
+}
 
 OLD_NAMES = {
     "backlog-packed": "backlog-batched",
@@ -139,6 +151,20 @@ def selected(names: Sequence[str], *, is_tiny: bool = False) -> list[str]:
     if not names and not is_tiny:
         chosen -= ON_REQUEST
     return [name for name in BENCHMARKS if name in chosen]
+
+
+def has_rabbitmq() -> bool:
+    """Return whether BROKER_URL names RabbitMQ. Without that variable, the embedded Redis is the broker."""
+    return os.environ.get("BROKER_URL", "").startswith(("amqp", "pyamqp"))
+
+
+def broker(name: str) -> str:
+    """Return the broker that a benchmark uses in this environment."""
+    if name in WITHOUT_BROKER:
+        return NO_BROKER
+    if name in ALWAYS_REDIS or not has_rabbitmq():
+        return REDIS
+    return RABBITMQ
 
 
 def listing() -> str:

@@ -2,12 +2,13 @@
 
 import json
 import statistics
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
 PUNCTUAL, STOCK = "punctual", "stock"
 APSCHEDULER = "APScheduler"
+PG_BOSS = "pg-boss"
 PREVIOUS = "the previous release"
 
 CONNECTIONS = "connections"
@@ -119,10 +120,10 @@ def _comparisons(measured: Sequence[Row]) -> list[str]:
     return lines
 
 
-def save(measured: Sequence[Row], path: Path) -> None:
-    """Write all values of all rows as JSON."""
+def save(measured: Sequence[Row], brokers: Mapping[tuple[str, str], str], path: Path) -> None:
+    """Write all values of all rows as JSON. `brokers` has the broker for each name and system."""
     content = [
-        {"name": row.name, "system": row.system, "unit": row.unit}
+        {"name": row.name, "system": row.system, "unit": row.unit, "broker": brokers[row.name, row.system]}
         | {"median": row.median, "worst": row.worst, "values": row.values}
         for row in measured
     ]

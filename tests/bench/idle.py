@@ -50,9 +50,13 @@ def idle() -> list[Figure]:
     with _server() as server:
         time.sleep(WARM_UP_SECONDS)
         figures = _usage("idle script/server", server)
+    return figures + service()
+
+
+def service() -> list[Figure]:
     with _server("--service") as server:
         time.sleep(WARM_UP_SECONDS)
-        return figures + _usage("idle service", server)
+        return _usage("idle service", server)
 
 
 def after_burst() -> list[Figure]:

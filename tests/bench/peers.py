@@ -24,7 +24,7 @@ from sqlalchemy import make_url
 from app import machine
 from bench import environment, history, http, scale, shapes, usage
 from bench.environment import NotReached
-from bench.figures import Figure
+from bench.figures import PG_BOSS, Figure
 from bench.receiver import HOSTS
 from bench.shapes import Shape
 
@@ -67,11 +67,11 @@ def bare(shape: Shape = shapes.INSTANT) -> list[Figure]:
 
 
 def pg_boss(shape: Shape = shapes.INSTANT) -> list[Figure]:
-    return _burst_in_node("pg-boss", shape, "pg_boss.mjs", schema="pgboss")
+    return _burst_in_node(PG_BOSS, shape, "pg_boss.mjs", schema="pgboss")
 
 
 def pg_boss_at_slot() -> list[Figure]:
-    return _burst_in_node("pg-boss", shapes.AT_SLOT, "pg_boss.mjs", "--at-slot", schema="pgboss")
+    return _burst_in_node(PG_BOSS, shapes.AT_SLOT, "pg_boss.mjs", "--at-slot", schema="pgboss")
 
 
 def graphile_worker(shape: Shape = shapes.INSTANT) -> list[Figure]:

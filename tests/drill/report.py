@@ -91,9 +91,6 @@ def summary(result: Result) -> dict[str, Any]:
         "passed": result.is_passed,
         "broken": [_without_message(text) for text in result.broken],
         "hits": len(result.hits_done),
-        "cancelled_statements": len(result.cancelled),
-        "cpu_in_all": result.cpu_in_all,
-        "cpu_at_worst": result.cpu_at_worst,
     }
     verdict = result.verdict
     if verdict is None:
@@ -106,7 +103,6 @@ def summary(result: Result) -> dict[str, Any]:
         "repeated": verdict.retried,
         "skipped_by_overlap": verdict.skipped_by_overlap,
         "worst": round(verdict.worst, 3),
-        "median_hit": round(result.median_hit, 3),
         "after_repair": round(result.after_repair, 3),
     }
 

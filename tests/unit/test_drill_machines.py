@@ -74,6 +74,18 @@ def test_the_manual_shows_the_latest_trials_and_their_missed_bounds(monkeypatch,
     assert "missed its bound" in machines.table()
 
 
+def test_a_row_has_only_the_trials_of_the_release_that_it_names(monkeypatch, tmp_path):
+    monkeypatch.setattr(store, "MACHINES", tmp_path / "machines.json")
+    trial = {"slots": 500, "lost": 0, "doubled": 0, "interrupted": 0, "api_p95": 0.1, "broken": [], "passed": True}
+    monkeypatch.setattr("punctual.cli.version.read", lambda: "9.1.0")
+    for scenario in SCENARIOS[:2]:
+        command.save(scenario, trial | {"worst": 3, "failover": 1, "after_failover": 1})
+    monkeypatch.setattr("punctual.cli.version.read", lambda: "9.2.0")
+    command.save(SCENARIOS[0], trial | {"worst": 5})
+    assert f"| {SCENARIOS[0].event} | 500 | 0 | 0 | 0 | 5.0 s |  |  | 0.10 s | 9.2.0 |" in machines.table()
+    assert "| 0.10 s | 9.1.0 |" in machines.table()
+
+
 def test_the_guide_recommends_the_settings_of_the_drills_app():
     setting = re.compile(r"^(?:app\.conf\.|keepalive = ).*", re.MULTILINE)
     app = ROOT / "tests/drill/machines/connected_app.py"

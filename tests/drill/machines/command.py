@@ -89,13 +89,14 @@ def save(scenario: Scenario, summary: dict[str, Any]) -> None:
     """Add a trial to the saved ones of its fault, and drop the oldest if there are enough."""
     saved = store.load(store.MACHINES).get(scenario.name)
     trials = [summary]
-    if saved and saved["machine"] == store.machine():
+    if saved and saved["machine"] == store.machine() and saved["release"] == store.release():
         trials = [*saved["trials"], summary]
     store.save(store.MACHINES, scenario.name, _row(scenario, trials[-scenario.trials :]))
 
 
 def _row(scenario: Scenario, trials: list[dict[str, Any]]) -> dict[str, Any]:
-    return {"machine": store.machine(), "event": scenario.event, "counts_from": scenario.counts_from, "trials": trials}
+    origin = {"machine": store.machine(), "release": store.release()}
+    return origin | {"event": scenario.event, "counts_from": scenario.counts_from, "trials": trials}
 
 
 def _run(scenarios: Sequence[Scenario]) -> Iterator[tuple[Scenario, dict[str, Any] | None]]:

@@ -41,17 +41,6 @@ WORKERS_AWAY = "start: workers away"
 
 HEADINGS = ("fault", "event", "runs due", "lost", "duplicated", "repeated", "worst delay", "bound")
 
-CPU_KINDS = {
-    "workers": ("worker",),
-    "beats": ("beat",),
-    "web and app": ("web", "app"),
-    "PostgreSQL": ("postgresql",),
-    "proxies": ("proxies",),
-    "recorder": ("recorder",),
-    "workload": ("workload",),
-}
-"""The beginnings of the process names in each column. The other processes are servers too, and share a column."""
-
 
 def table():
     """Return the table, followed by its missed bounds, its machine and its commands."""
@@ -59,7 +48,8 @@ def table():
     if not results:
         return "Not measured yet. Run `script/drill --save`."
     names = sorted(results, key=_order)
-    parts = [markdown.table(HEADINGS, [_cells(name, results[name]) for name in names])]
+    ordered = [results[name] for name in names]
+    parts = [wording.table(HEADINGS, [_cells(name, results[name]) for name in names], ordered)]
     for name in names:
         reasons = "; ".join(results[name]["broken"])
         if reasons:
@@ -69,36 +59,10 @@ def table():
         link = f"[no worker reads the reports of Celery apps]({section})"
         note = f"In “{WORKERS_AWAY}”, `overlap: skip` skipped {skipped:,} runs."
         parts.append(markdown.wrap(f"{note} That is expected while {link}."))
-    machine = wording.machine(results[names[0]]["machine"])
     commands = dict.fromkeys(results[name]["command"] for name in names)
-    parts.append(f"Measured on {machine} with these commands:")
+    parts.append(f"{wording.origin(ordered)}, using RabbitMQ and these commands:")
     parts.append("\n".join(f"- `{command}`" for command in commands))
     return "\n\n".join(parts)
-
-
-def costs():
-    """Return the CPU time and the cancelled statements of each fault. Older results lack these figures."""
-    results = store.load(store.DRILL)
-    rows = []
-    for name in sorted(results, key=_order):
-        result = results[name]
-        if result.get("cpu_at_worst"):
-            delays = [_seconds(result[kind], None) for kind in ("worst", "median_hit")]
-            cells = _cpu_cells(result["cpu_at_worst"])
-            rows.append([name, str(result["hits"]), *delays, *cells, _count(result["cancelled_statements"])])
-    if not rows:
-        return "Not measured yet. Run `script/drill --save`."
-    headings = ["fault", "injections", "worst delay", "median injection"]
-    headings += [*CPU_KINDS, "other servers", "total", "cancelled statements"]
-    return markdown.table(headings, rows)
-
-
-def _cpu_cells(seconds):
-    columns = dict.fromkeys([*CPU_KINDS, "others"], 0.0)
-    for name, value in seconds.items():
-        kind = next((kind for kind, beginnings in CPU_KINDS.items() if name.startswith(beginnings)), "others")
-        columns[kind] += value
-    return [f"{value:.1f}" for value in (*columns.values(), sum(seconds.values()))]
 
 
 def _order(name):

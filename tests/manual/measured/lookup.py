@@ -3,12 +3,16 @@
 import math
 from collections import defaultdict
 
-from bench.figures import PUNCTUAL, Row, cancelled_name
+from bench import catalog
+from bench.figures import PUNCTUAL, Row
 from manual.markdown import Undescribed
 from manual.measured import store, wording
 
 MAX_DELAY = 10
 """Seconds within which a run must start."""
+
+UNMEASURED = {"machine": {"cores": 0, "processor": ""}, "release": "", "broker": "", "rounds": 0}
+"""The placeholder for a missing result."""
 
 
 class Lookup:
@@ -29,20 +33,6 @@ class Lookup:
         if entry := self._find(benchmark, name, system):
             return entry
         raise Undescribed(f"No result for {name!r} of {system}. Run `script/bench {benchmark} --save`.")
-
-    def values(self, benchmark, name, system=PUNCTUAL):
-        """Return the value of each round, or None for each if the result lacks this optional figure."""
-        self.used.setdefault(benchmark, set())
-        if entry := self._find(benchmark, name, system):
-            return entry["values"]
-        return [None] * self.rounds(benchmark)
-
-    def cancelled(self, benchmark):
-        """Return the cancelled statements of all rounds as text. It is empty if they were not counted."""
-        counts = self.values(benchmark, cancelled_name(benchmark))
-        if None in counts:
-            return ""
-        return f"{sum(counts):,}"
 
     def worst(self, benchmark, name, system=PUNCTUAL, *, is_delay=False):
         """Return the worst round with its unit."""
@@ -66,16 +56,22 @@ class Lookup:
         entry = self.entry(benchmark, name, system)
         return _text(entry["median"], entry["unit"], is_delay=system == PUNCTUAL)
 
-    def rounds(self, benchmark):
-        if not self.has(benchmark):
-            return 0
-        return self.results[benchmark]["rounds"]
+    def cpu_per_thousand(self, benchmark, shape, system=PUNCTUAL):
+        """Return the CPU seconds for 1,000 calls of a burst. The saved figure is in microseconds per call."""
+        return self.median(benchmark, shape.processor_name, system) / 1000
 
-    def machine(self):
-        """Return the machine of the results that were read. They all have the same, see `store.save`."""
-        for benchmark in filter(self.has, self.used):
-            return wording.machine(self.results[benchmark]["machine"])
-        return "no machine"
+    def result(self, benchmark):
+        return self.results.get(benchmark, UNMEASURED)
+
+    def origin(self, benchmark):
+        """Return a sentence with the release, the machine and the broker of a result."""
+        result = self.result(benchmark)
+        text = wording.origin([result])
+        if "broker" not in result:
+            return f"{text}. The broker was not recorded."
+        if result["broker"] == catalog.NO_BROKER:
+            return f"{text}."
+        return f"{text}, with {result['broker']} as the broker."
 
     def _find(self, benchmark, name, system):
         for entry in self.results.get(benchmark, {}).get("figures", ()):

@@ -22,14 +22,13 @@ def table() -> str:
     rows = store.load(store.MACHINES)
     if not rows:
         return "Not measured yet. Run `script/drill --machines --save`."
-    machine = wording.machine(next(iter(rows.values()))["machine"])
-    note = f"Each time is from one trial. Measured on {machine} with `script/drill --machines`."
+    note = f"Each time is from one trial of `script/drill --machines`. {wording.origin(list(rows.values()))}."
     return f"{describe(rows)}\n\n{markdown.wrap(note)}"
 
 
 def describe(rows: dict[str, dict[str, Any]]) -> str:
     """Return the table, followed by its missed bounds."""
-    parts = [markdown.table(HEADINGS, [_cells(row) for row in rows.values()])]
+    parts = [wording.table(HEADINGS, [_cells(row) for row in rows.values()], rows.values())]
     for row in rows.values():
         reasons = [reason for trial in row["trials"] for reason in trial["broken"]]
         if reasons:

@@ -24,14 +24,14 @@ PAGES = (
 BENCHMARK_PARTS = {
     "headline": performance.headline,
     "performance": performance.table,
-    "rounds": costs.rounds,
+    "burst cost": costs.burst,
     "single run": costs.single_run,
     "ten million": sizes.ten_million,
     "shards": sizes.shards,
     "split": sizes.split,
 }
 
-DRILL_PARTS = {"faults": faults.table, "costs of faults": faults.costs, "machines": machines.table}
+DRILL_PARTS = {"faults": faults.table, "machines": machines.table}
 
 
 def render(path):
@@ -71,6 +71,7 @@ def _part(name):
     unmeasured = sorted(benchmark for benchmark in saved.used if not saved.has(benchmark))
     if unmeasured and name != "performance":  # that table leaves out only their rows
         return f"Not measured yet. Run `script/bench {' '.join(unmeasured)} --save`."
-    if name == "headline":  # it names its machine itself
+    if name in {"headline", "performance"}:  # these combine several results, and name their origins themselves
         return text
-    return f"{text}\n\nMeasured on {saved.machine()}."
+    [benchmark] = saved.used
+    return f"{text}\n\n{saved.origin(benchmark)}"

@@ -13,6 +13,7 @@ from pathlib import Path
 import psutil
 
 from manual.markdown import ROOT
+from punctual.cli import version
 
 BENCH = ROOT / "docs/measurements/bench.json"
 DRILL = ROOT / "docs/measurements/drill.json"
@@ -44,7 +45,7 @@ def save(path, name, result, unrelated=()):
 
 
 def origin(program, arguments):
-    """Return the machine and the command of this run. Files are left out, because their paths may name a person."""
+    """Return the machine, release and command of this run. Files are left out, because paths may name a person."""
     command = [program]
     words = iter(arguments)
     for word in words:
@@ -52,7 +53,12 @@ def origin(program, arguments):
             next(words)
         elif not word.startswith(("--json=", "--chart=")):
             command.append(word)
-    return {"machine": machine(), "command": shlex.join(command)}
+    return {"machine": machine(), "release": release(), "command": shlex.join(command)}
+
+
+def release():
+    """Return the release that this code is or will become."""
+    return version.read().partition(".dev")[0]
 
 
 def machine():
