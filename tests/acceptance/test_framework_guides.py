@@ -122,7 +122,7 @@ def project(request, installation):
 
 
 def test_the_example_of_a_guide_runs_on_its_own_database_and_survives_outages(project):
-    steps, _, unit_tests = project.guide.partition("\n## Test without a server\n")
+    steps, _, unit_tests = project.guide.partition(f"\n## Test your {project.name.title()} project without a server\n")
     project.reader.follow(steps)
     assert_only_the_second_reminder_was_sent(project)
     assert_jobs_run_after_lost_connections(project)
