@@ -35,7 +35,10 @@ LOWEST_PRIORITY = -1
 ATTEMPT_ARRAYS = "CAST(:wanted_id AS uuid[]), CAST(:wanted_slot AS timestamptz[]), CAST(:wanted_attempt AS smallint[])"
 """The parameters from `attempts_values`, as arguments of `unnest` in SQL text."""
 
-IS_HELD_BY_APP = func.coalesce(Run.heartbeat_at >= func.statement_timestamp(), false())
+IS_MANUAL_RETRY = "(runs.respects_overlap IS NOT NULL)"
+"""`Run.is_manual_retry`, for SQL text."""
+
+IS_HELD_BY_APP = func.coalesce(Run.app_holds_until >= func.statement_timestamp(), false())
 """For a queued run: a worker of a connected app has its message, so no copy is needed."""
 
 IS_LEFT_TO_FIRING = Run.resends.is_(None)
@@ -148,7 +151,7 @@ def can_overlap(run: Any) -> ColumnElement[bool]:
     """
     is_due = (run.trigger != literal_column(f"'{Trigger.BACKFILL}'", Text)) & ~is_bulk_retry(run)
     has_turn = (run.state != RunState.RETRYING) & run.waits_for.is_distinct_from(Wait.RUN)
-    return case((run.respects_overlap, has_turn), else_=is_due)
+    return case((run.retry_respects_overlap, has_turn), else_=is_due)
 
 
 def start_values(started_at: SQLColumnExpression[Any]) -> dict[str, Any]:

@@ -55,12 +55,12 @@ _LIMIT_VALUES = {
 retried together wait for their own limit."""
 
 # The columns that a reservation reads. Objects of the ORM would cost more than executing the runs.
-_RUN_COLUMNS = (*run_messages.RunRow._fields, "overflow", "waits_for")
+_RUN_COLUMNS = (*run_messages.RunRow._fields, "resource", "waits_for")
 _TASK_COLUMNS = (*run_messages.TaskRow._fields, "state", "target", "queue")
 _RunRow = namedtuple("_RunRow", _RUN_COLUMNS)  # type: ignore[misc]  # noqa: PYI024
 _TaskRow = namedtuple("_TaskRow", _TASK_COLUMNS)  # type: ignore[misc]  # noqa: PYI024
 
-_TAKES_TURNS = Run.respects_overlap.is_(True)
+_TAKES_TURNS = Run.retry_respects_overlap.is_(True)
 
 _WAIT_TIME = func.statement_timestamp() - func.coalesce(Run.published_at, Run.fired_at)
 _LIMITED_FOR = case(
@@ -192,7 +192,7 @@ def reserve_locked(session: Session, locked: Iterable[Any], **values: Any) -> li
         if task.state == TaskState.DELETED:
             deleted.append((run.id, run.scheduled_for))
             continue
-        old_line = run.target, run.queue, run.overflow or ""
+        old_line = run.target, run.queue, run.resource or ""
         if has_moved(run, task):
             run = run._replace(target=task.target, queue=task.queue)
         outgoing = run_messages.build(task, run)
@@ -272,7 +272,7 @@ _MOVE = (
         state=RunState.PENDING,  # the new queue may belong to another app
         target=_moved.c.target,
         queue=_moved.c.queue,
-        overflow=_moved.c.resource,
+        resource=_moved.c.resource,
         sending=case((Run.target == _moved.c.target, Run.sending)),  # the app's message calls the former target
     )
 )

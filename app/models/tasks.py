@@ -20,7 +20,8 @@ from sqlalchemy import (
     true,
 )
 from sqlalchemy.dialects.postgresql import ARRAY, JSONB
-from sqlalchemy.orm import Mapped, column_property, mapped_column
+from sqlalchemy.ext.hybrid import hybrid_property
+from sqlalchemy.orm import Mapped, column_property, mapped_column, synonym
 
 from app import enums
 from app.messages import UPSTREAM_WAIT
@@ -335,13 +336,13 @@ class Run(Base):
     time_limit: Mapped[timedelta | None]
     """The time after `attempt_started_at` in which the claimed execution must end, see `app.runs.attempts.backstop`.
     Null while Punctual knows no limit. It includes the jumps of the clock, see `app.runs.clock_jumps`."""
-    heartbeat_at: Mapped[datetime | None]
-    """The last sign of life in runs that 0.2.0 has left, before leases. For a queued run, the time until which an app
-    holds its message, see `run_conditions.IS_HELD_BY_APP`."""
-    overflow: Mapped[str | None]
-    """The host that the run calls, see `messages.resource_of`. Earlier releases read the column by this name."""
-    respects_overlap: Mapped[bool | None]
-    """Whether a run that a person has retried must not execute beside another run of its task. Null for other runs."""
+    app_holds_until: Mapped[datetime | None] = mapped_column("heartbeat_at")
+    """The time until which another app holds the run or its message, see `run_conditions.IS_HELD_BY_APP`. In runs that
+    0.2.0 has left, before leases, it is the last sign of life."""
+    resource: Mapped[str | None] = mapped_column("overflow")
+    """The host that the run calls, see `messages.resource_of`."""
+    retry_respects_overlap: Mapped[bool | None] = mapped_column("respects_overlap")
+    """Whether a manual retry must not execute beside another run of its task. Null unless `is_manual_retry`."""
     resends: Mapped[int | None] = mapped_column(SmallInteger)
     """How often the attempt was sent to a connected app again, see `app.runs.apps.resends`. Null differs from 0, see
     `run_conditions.IS_LEFT_TO_FIRING`."""
@@ -354,6 +355,16 @@ class Run(Base):
     """No attempt starts after this time, see `app.runs.expiry`. Null if the run has no deadline."""
     result: Mapped[Any | None] = mapped_column(JSONB(none_as_null=True))
     error: Mapped[JSON | None] = mapped_column(JSONB(none_as_null=True))
+
+    # The old names. SQL text uses them too, because the columns keep the names that earlier releases read.
+    heartbeat_at = synonym("app_holds_until")
+    overflow = synonym("resource")
+    respects_overlap = synonym("retry_respects_overlap")
+
+    @hybrid_property
+    def is_manual_retry(self) -> bool:
+        """Whether a person has retried the run. SQL text uses `run_conditions.IS_MANUAL_RETRY`."""
+        return self.retry_respects_overlap != None  # noqa: E711 - in a query, this becomes IS NOT NULL
 
     __mapper_args__ = {"exclude_properties": ["batch_id"]}  # noqa: RUF012 - SQLAlchemy declares its type
     __table_args__ = (

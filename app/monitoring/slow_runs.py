@@ -26,9 +26,9 @@ MAY_EXIST = and_(
 )
 """The condition that a run may be slow."""
 
-# Only a run that a person has retried has `respects_overlap`, and only the audit log has the time of that retry.
-_SLOW_AT = """(
-    CASE WHEN runs.respects_overlap IS NULL THEN runs.started_at ELSE (
+# Only the audit log has the time of a manual retry.
+_SLOW_AT = f"""(
+    CASE WHEN NOT {run_conditions.IS_MANUAL_RETRY} THEN runs.started_at ELSE (
         SELECT min(starts.started_at)
         FROM (
             SELECT runs.attempt_started_at AS started_at WHERE runs.state <> 'retrying'
@@ -39,7 +39,7 @@ _SLOW_AT = """(
             SELECT max(at) FROM audit WHERE subject_id = CAST(runs.id AS text) AND action = 'retry'
         )
     ) END + CAST(tasks.notify -> 'slow_after' AS float) * interval '1 second'
-)"""
+)"""  # noqa: S608 - only constants
 
 HAS_SLOW_RUN = f"""
     (incidents.slow_at IS NOT NULL AND EXISTS (

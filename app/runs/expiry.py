@@ -88,7 +88,7 @@ def update_deadlines(session: Session, task: Task) -> None:
     """Apply the changed `expires` of a task to its open runs, except backfills and runs that a person has retried."""
     deadline = None if task.expires is None else func.coalesce(Run.due_at, Run.scheduled_for) + task.expires
     is_open = (Run.task_id == task.id) & Run.finished_at.is_(None)
-    is_due = (Run.trigger != Trigger.BACKFILL) & Run.respects_overlap.is_(None)
+    is_due = (Run.trigger != Trigger.BACKFILL) & ~Run.is_manual_retry
     session.execute(update(Run).where(is_open, is_due).values(expires_at=deadline))
 
 

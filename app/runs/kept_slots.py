@@ -123,7 +123,7 @@ _SKIP_OLDEST = text(f"""
         SELECT id, scheduled_for AS slot, coalesce(due_at, scheduled_for) AS due_at,
             row_number() OVER (ORDER BY scheduled_for DESC) AS position
         FROM runs
-        WHERE task_id BETWEEN wanted.id AND wanted.id AND waits_for = 'run' AND respects_overlap IS NULL
+        WHERE task_id BETWEEN wanted.id AND wanted.id AND waits_for = 'run' AND NOT {run_conditions.IS_MANUAL_RETRY}
     ) AS held
     WHERE runs.id = held.id AND scheduled_for = slot
         AND CASE

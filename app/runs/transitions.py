@@ -331,7 +331,7 @@ def _record_statement(*, has_moved: bool, replaces_skipped: bool) -> db.DriverSt
         "priority": Task.priority,
         "expires_at": case((new.c.trigger != literal_column(f"'{Trigger.BACKFILL}'"), new.c.slot + Task.expires)),
         "missed": new.c.missed,
-        "overflow": new.c.resource,
+        Run.resource.name: new.c.resource,
         "args": cast(new.c.args, JSONB),
         "kwargs": cast(new.c.kwargs, JSONB),
         "state": case(

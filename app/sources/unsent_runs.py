@@ -29,7 +29,7 @@ _IS_UNSENT = and_(
     Run.finished_at.is_(None),
     Run.state.in_(CLAIMABLE),
     Run.attempt == 1,
-    Run.respects_overlap.is_(None),  # no person has retried it
+    ~Run.is_manual_retry,
     Run.sending["attempt"].as_integer().is_(None),
 )
 

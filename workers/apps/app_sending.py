@@ -61,7 +61,7 @@ def _claim(session: Session, reference: RunReference, claim_id: UUID) -> Fields 
     if message.reference.expires_at:
         options["expires"] = message.reference.expires_at.isoformat()
     run = granted.run
-    is_first_try = run.trigger == Trigger.SCHEDULE and run.attempt == 1 and run.respects_overlap is None
+    is_first_try = run.trigger == Trigger.SCHEDULE and run.attempt == 1 and not run.is_manual_retry
     return {
         # a call that the app's own scheduler has sent after this time stands for this slot too
         "covered_after": run.scheduled_for.isoformat() if is_first_try else None,

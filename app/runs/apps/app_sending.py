@@ -37,7 +37,7 @@ def claim(session: Session, reference: RunReference, claim_id: UUID) -> Granted 
     sending = {"attempt": reference.attempt, "claim": str(claim_id)}
     if row.sending and row.sending["attempt"] == reference.attempt and row.sending != sending:
         return None
-    _update(session, reference, sending=sending, heartbeat_at=func.statement_timestamp() + SENDING_TIME)
+    _update(session, reference, sending=sending, app_holds_until=func.statement_timestamp() + SENDING_TIME)
     return Granted(row.Run, row.Task)
 
 
@@ -55,7 +55,7 @@ def record_sent(
     if _lock_claimed(session, reference, claim_id):
         sending = {"attempt": reference.attempt, "claim": str(claim_id), "message": message}
         now = func.statement_timestamp()
-        _update(session, reference, sending=sending, published_at=now, heartbeat_at=now + wait)
+        _update(session, reference, sending=sending, published_at=now, app_holds_until=now + wait)
 
 
 def skip(session: Session, reference: RunReference, claim_id: UUID) -> None:

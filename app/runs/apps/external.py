@@ -56,7 +56,7 @@ def drop(session: Session, references: Sequence[RunReference]) -> None:
     """Record that a connected app no longer has these runs, because it lost its connection before they started."""
     is_dropped = run_conditions.is_in_with_state(run_conditions.attempts_table(), {RunState.QUEUED})
     is_external = Run.queue.in_(settings.load().external_queues)
-    statement = update(Run).where(is_dropped, is_external).values(heartbeat_at=None, lease_until=None)
+    statement = update(Run).where(is_dropped, is_external).values(app_holds_until=None, lease_until=None)
     session.execute(statement.execution_options(synchronize_session=False), run_conditions.attempts_values(references))
 
 

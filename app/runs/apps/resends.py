@@ -53,7 +53,7 @@ _IS_UNREPEATABLE = and_(
 ).label("is_unrepeatable")
 """The app has claimed the sending, but reported no message. One of Punctual's would lack the app's headers."""
 
-_UNSENT = {"state": RunState.PENDING, "published_at": None, "heartbeat_at": None, "lease_until": None}
+_UNSENT = {"state": RunState.PENDING, "published_at": None, "app_holds_until": None, "lease_until": None}
 
 
 def resend(session: Session, *conditions: Any) -> list[UUID]:

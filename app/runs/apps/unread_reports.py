@@ -68,7 +68,7 @@ def _skip_overlapping(session: Session, now: datetime, tasks: Sequence[TaskLike]
         Run.task_id.in_(task_ids),
         run_conditions.waits_for(Wait.RUN),
         Run.trigger == Trigger.SCHEDULE,
-        Run.respects_overlap.is_(None),
+        ~Run.is_manual_retry,
         Run.fired_at - Run.scheduled_for <= policies.START_TOLERANCE,  # not a slot of a pause
         Run.fired_at <= now - external.MAX_REPORT_DELAY,
         run_conditions.open_runs(earlier, Run.task_id, is_running).exists(),

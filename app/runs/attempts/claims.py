@@ -244,7 +244,7 @@ _RECORD_STARTS = db.DriverStatement(
 )
 _requeue = (
     update(Run)
-    .where(Run.claim_id == bindparam("wanted_claim"), Run.heartbeat_at.is_(None))
+    .where(Run.claim_id == bindparam("wanted_claim"), Run.app_holds_until.is_(None))
     .values(**run_conditions.requeue_values(RunState.PENDING), worker=None, lease_until=None, attempt_started_at=None)
     .values(
         started_at=func.nullif(Run.started_at, Run.attempt_started_at), claim_id=bindparam("kept_claim", None, Uuid())

@@ -98,7 +98,7 @@ def retry(session: Session, now: datetime, run_id: UUID, *, tag: str | None = No
     archive(session, [run_conditions.reference(run)])
     # without a priority, the run no longer counts as retried together with others
     values: dict[str, Any] = dict.fromkeys(("priority", "finished_at", "expires_at"))
-    values |= {"state": RunState.RETRYING, "retry_at": func.statement_timestamp(), "respects_overlap": False}
+    values |= {"state": RunState.RETRYING, "retry_at": func.statement_timestamp(), "retry_respects_overlap": False}
     with audit_log.log_changes(session, now, Action.RETRY, [run]):
         session.execute(update(Run).where(*run_conditions.is_attempt(run_conditions.reference(run))).values(values))
         rollups.reopen(session, [run.scheduled_for])  # the rollup of its minute may have been closed

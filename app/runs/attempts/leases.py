@@ -83,9 +83,9 @@ def renew_reported(
 
 
 def reported_values(lease: timedelta) -> dict[str, Any]:
-    """Return the column values for a lease of another app. `IS_HELD_BY_APP` reads `heartbeat_at`."""
+    """Return the column values for a lease of another app. `IS_HELD_BY_APP` reads `app_holds_until`."""
     until = func.statement_timestamp() + lease
-    return {"lease_until": until, "heartbeat_at": until - MIN_LEASE}
+    return {"lease_until": until, "app_holds_until": until - MIN_LEASE}
 
 
 def _verdicts(references: Sequence[RunReference], rows: Sequence[Any]) -> dict[RunReference, Verdict]:

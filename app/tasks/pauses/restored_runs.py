@@ -23,7 +23,7 @@ def release(session: Session) -> int:
     if not keys:
         return 0
     overlap = select(Task.overlap).where(Task.id == Run.task_id).scalar_subquery()
-    takes_turns = Run.respects_overlap.is_(True) | (run_conditions.can_overlap(Run) & (overlap != Overlap.ALLOW))
+    takes_turns = Run.retry_respects_overlap.is_(True) | (run_conditions.can_overlap(Run) & (overlap != Overlap.ALLOW))
     # The hold has replaced the earlier reason to wait. If that no longer applies, its chore sends the run at once.
     waits_for = case(
         (Run.state != RunState.PENDING, null()),
