@@ -2,20 +2,19 @@
 
 import time
 from collections.abc import Collection
-from typing import TYPE_CHECKING
+from typing import Generic, TypeVar
 
-if TYPE_CHECKING:
-    from punctual.celery.scheduler.reading.readers import Found
+Entry = TypeVar("Entry")
 
 RETENTION = 900.0
 """Seconds for which a deleted entry is kept. A run waits less long for its call to be sent."""
 
 
-class LastSeen:
+class LastSeen(Generic[Entry]):
     """The thread that scans changes it, and the thread that sends calls only looks up single keys."""
 
     def __init__(self) -> None:
-        self.entries: dict[str, Found] = {}
+        self.entries: dict[str, Entry] = {}
         self.vanished_at: dict[str, float] = {}
 
     def note_scan(self, keys: Collection[str]) -> None:

@@ -53,7 +53,7 @@ class Reader:
         self.task_names: dict[str, str] = {}
         """The names of the tasks that cannot have those of their entries, by key."""
         self.entries: dict[str, Any] | None = None
-        self.last_seen = LastSeen()
+        self.last_seen: LastSeen[Found] = LastSeen()
         self.lock = threading.RLock()
         """The thread that sends calls loads entries too."""
 
