@@ -1,4 +1,4 @@
-"""Chooses the test files for `script/test --changed`, by their imports and names."""
+"""Chooses the test files for `script/test --changed`, by their imports, names and commits."""
 
 import ast
 import subprocess
@@ -6,6 +6,11 @@ from functools import cache
 from pathlib import PurePosixPath
 
 from suite import ROOT, plan
+
+LAST_COMMITS = 5
+
+MAX_COMMIT_FILES = 40
+"""A larger commit has no single subject."""
 
 
 def changed_files(revision):
@@ -25,7 +30,7 @@ def tests_of(file):
     if not file.endswith(".py"):
         return _named_after(file, tests) | {test for test in tests if PurePosixPath(file).name in _read(test)}
     users = _importers(file)
-    found = _named_after(file, tests) | (users & tests)
+    found = _named_after(file, tests) | (users & tests) | (_committed_with(file) & tests)
     # Most tests reach a module through the API or a fixture, and are named after a module that calls it.
     for user in users - tests:
         found |= _named_after(user, tests)
@@ -33,6 +38,20 @@ def tests_of(file):
             found |= _importers(user) & tests
         if file.startswith("tests/") and user.endswith("/conftest.py"):
             found |= tests_of(user)
+    return found
+
+
+def _committed_with(file):
+    """Return the files of the last commits of a file, because many tests are named after behaviour, not modules."""
+    try:
+        commits = _git("log", f"-{LAST_COMMITS}", "--no-merges", "--format=%H", "-z", "--", file)
+    except (subprocess.CalledProcessError, FileNotFoundError):  # a copy without git has no history
+        return set()
+    found = set()
+    for commit in commits:
+        files = _git("show", "--name-only", "--no-renames", "--format=", "-z", commit)
+        if len(files) <= MAX_COMMIT_FILES:
+            found.update(files)
     return found
 
 

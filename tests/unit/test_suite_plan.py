@@ -1,5 +1,7 @@
 """How `script/test` divides the test files, and which ones it chooses for a change."""
 
+import shutil
+import subprocess
 from collections import Counter
 
 import levels
@@ -70,3 +72,27 @@ def test_a_change_chooses_its_tests_and_few_others(changed, test):
 
 def test_a_deleted_module_chooses_the_tests_that_are_named_after_it():
     assert "tests/unit/test_retry.py" in changes.tests_of("app/gone/retry.py")
+
+
+@pytest.mark.skipif(not shutil.which("git"), reason="needs git")
+def test_a_change_chooses_the_tests_of_the_last_commits_of_its_module(tmp_path, monkeypatch):
+    def git(*words):
+        identity = ["-c", "user.name=Test", "-c", "user.email=test@example.com", "-c", "commit.gpgsign=false"]
+        subprocess.run(["git", *identity, *words], cwd=tmp_path, check=True, capture_output=True)
+
+    def commit(*files):
+        for file in files:
+            (tmp_path / file).parent.mkdir(parents=True, exist_ok=True)
+            (tmp_path / file).write_text(f"# {files}")
+        git("add", ".")
+        git("commit", "-m", "Change")
+
+    module = "app/unheard_of.py"
+    oldest, unrelated, in_large_commit, *recent = plan.all_files()[: changes.LAST_COMMITS + 2]
+    git("init")
+    for test in (oldest, *recent):
+        commit(module, test)
+    commit(unrelated)
+    commit(module, in_large_commit, *(f"app/{number}.py" for number in range(changes.MAX_COMMIT_FILES)))
+    monkeypatch.setenv("GIT_DIR", str(tmp_path / ".git"))
+    assert changes.tests_of(module) == set(recent)
