@@ -15,12 +15,15 @@ import redis
 from celery import signals
 from celery.schedules import crontab, schedule
 from redis import Redis
+from sqlalchemy import update
 from support.callers import KEY
 from support.routes import sign_in
 from support.stores import GIVEN
 from support.system.app_beat import STEP, Follower, OneOff, OrdinaryBeat, Shop
 
+from app import db
 from app.dispatch import firing
+from app.models import Run
 from punctual.celery.claiming import claims
 
 ALL = ("web", "beats", "workers")
@@ -174,6 +177,30 @@ def test_a_rollback_refuses_the_claim_of_a_process_that_is_still_running(shop, s
     assert (run["state"], run["reason"]) == ("cancelled", "paused")
     page = sign_in(system.client.application, KEY).get(f"/runs/{run['id']}")
     assert "The app has rolled back to its own beat" in page.text
+
+
+def test_a_rollback_keeps_an_unsent_run_that_a_person_has_retried(shop, system):
+    shop.add("own", crontab(minute=1, hour=12), "sent by the beat")
+    process = Follower(shop)
+    shop.run_to(55)
+    process.end()
+    shop.run_to(65)
+    [run] = system.runs(shop.task("own"))
+    with db.transaction() as session:  # as if the app had not responded in time
+        session.execute(
+            update(Run).filter_by(id=run["id"]).values(state="failed", reason="lost", finished_at=db.now(session))
+        )
+    system.post(f"/runs/{run['id']}/retry")
+    shop.run_to(70)
+    ordinary = OrdinaryBeat(shop)
+    shop.run_to(80)
+
+    [run] = system.runs(shop.task("own"))
+    assert (run["state"], run["attempt"]) == ("queued", 2)
+    ordinary.end()
+    Follower(shop)
+    shop.run_to(95)
+    assert [(call.sender, call.slot) for call in shop.calls if call.name == "own"] == [("punctual", 60)]
 
 
 def test_a_process_ends_at_sigterm_although_the_interrupted_read_hides_the_exit(shop, monkeypatch):
