@@ -15,13 +15,13 @@ from app import settings
 from app.db import schema
 from deploy import backup, restore
 from deploy.local.databases import postgres_tools
-from releases import interface, samples
+from releases import interface, samples, schema_sql
 from releases.comparison import CHANGING
 from releases.system import System
 
 
 def record_schemas(url):
-    """Write the changes of each migration that is not released."""
+    """Write the changes of each migration that is not released, and the resulting schema."""
     released = "\n".join(releases.lines(releases.NAMES[-1], "migrations.txt"))
     revisions = [script.revision for script in ScriptDirectory(str(schema.FOLDER)).walk_revisions()][::-1]
     new = {each: schema.FOLDER / f"schemas/{each}.json" for each in revisions if f"/{each}.json" not in released}
@@ -37,6 +37,9 @@ def record_schemas(url):
             new[revision].write_text(f"{json.dumps(changes, indent=1)}\n")
             print("wrote", new[revision].relative_to(releases.ROOT))
         before = after
+    with backup.connection(url) as connection:
+        schema_sql.PATH.write_text(schema_sql.render(connection.execute), encoding="utf-8")
+    print("wrote", schema_sql.PATH.relative_to(releases.ROOT))
 
 
 def record_release(url, name):
@@ -104,7 +107,7 @@ def save(name, files, database):
 def main():
     parser = argparse.ArgumentParser(prog="script/record")
     commands = parser.add_subparsers(dest="command", required=True)
-    commands.add_parser("schema", help="record the changes of new migrations")
+    commands.add_parser("schema", help="record the changes of new migrations, and write alembic/schema.sql")
     commands.add_parser("release", help="record this checkout as a release").add_argument("name", help="its tag")
     options = parser.parse_args()
     if options.command == "schema":

@@ -2,6 +2,7 @@
 
 import pytest
 import releases
+from releases import schema_sql
 from support.stores import DATABASE, new_database
 
 from app.db import schema
@@ -35,6 +36,17 @@ def test_the_schema_of_every_migration_is_recorded(change):
     assert schema.revision(change) == max(schema.recorded()), ADVICE
     assert {path.name[:4] for path in schema.FOLDER.glob("versions/0*")} <= schema.recorded().keys(), ADVICE
     assert schema.describe(change).keys() == schema.recorded()[schema.revision(change)].keys(), ADVICE
+
+
+def test_schema_sql_is_current(empty, execute):
+    restore.migrate(empty)
+    stored, current = schema_sql.PATH.read_text(encoding="utf-8"), schema_sql.render(execute)
+    assert schema.comparable(stored).splitlines() == schema.comparable(current).splitlines(), ADVICE
+
+
+def test_schema_sql_creates_every_object_of_the_newest_revision(execute):
+    execute(schema_sql.PATH.read_text(encoding="utf-8"))
+    assert schema.differences(execute, max(schema.recorded())) == [], ADVICE
 
 
 @pytest.mark.parametrize("release", releases.NAMES)
