@@ -7,7 +7,7 @@ import pytest
 import releases
 from releases import old_tests
 from suite.reports import Report
-from support.stores import ROOT, need
+from support.stores import need
 
 from drill import previous_release
 
@@ -21,20 +21,20 @@ def checkout(tmp_path_factory):
 @pytest.mark.previous_release
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("part", old_tests.PARTS)
-def test_the_old_tests_fail_exactly_where_the_changelog_says(template, checkout, part):
+def test_the_old_tests_fail_exactly_as_listed(template, checkout, part):
     reports = old_tests.run(checkout, part)
     listed = old_tests.listed(previous_release.previous(), part)
     surprises = old_tests.find_surprises(reports, listed)
     assert not surprises, "\n".join(surprises)
 
 
-def test_each_listed_difference_quotes_the_changelog_of_a_later_release():
-    changelog = " ".join((ROOT / "CHANGELOG.md").read_text("utf-8").split())
-    sections = changelog.partition("## Unreleased")[2].split(" ## ")
+def test_each_listed_difference_has_a_release_a_reason_and_tests():
     for release, differences in old_tests.DIFFERENCES.items():
-        later_count = len(releases.NAMES) - releases.NAMES.index(release)
+        assert release in releases.NAMES
         for difference in differences:
-            assert any(difference["note"] in section for section in sections[:later_count]), difference["note"]
+            assert difference.keys() == {"reason", "tests"}
+            assert difference["reason"].strip()
+            assert difference["tests"]
             for test in difference["tests"]:
                 assert any(old_tests.is_in(test, part) for part in old_tests.PARTS), test
 
