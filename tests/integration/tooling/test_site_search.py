@@ -1,5 +1,6 @@
 """The site of the manual builds without a broken link, and its search finds the right page first."""
 
+import json
 import subprocess
 import threading
 from functools import partial
@@ -25,8 +26,8 @@ def site():
 
 
 @pytest.fixture
-def search(site, chromium):
-    """A function that types into the site's search, and returns the pages of its hits in their order."""
+def search_sections(site, chromium):
+    """A function that types into the site's search, and returns the page and the anchor of each hit."""
     with new_context(chromium) as context:
         page = context.new_page()
         page.goto(site, wait_until="networkidle")
@@ -36,9 +37,16 @@ def search(site, chromium):
             page.get_by_role("combobox").fill(words)
             hits = page.locator("a[href*='?h=']")
             expect(hits.first).to_be_visible()
-            return [urlsplit(address).path.strip("/") for address in hits.evaluate_all("all => all.map(a => a.href)")]
+            addresses = map(urlsplit, hits.evaluate_all("all => all.map(a => a.href)"))
+            return [(address.path.strip("/"), address.fragment) for address in addresses]
 
         yield search
+
+
+@pytest.fixture
+def search(search_sections):
+    """A function that returns the pages of a search's hits in their order."""
+    return lambda words: [path for path, _ in search_sections(words)]
 
 
 @pytest.mark.parametrize(
@@ -46,7 +54,7 @@ def search(site, chromium):
     [
         ("read-only", "guides/operating/security"),
         ("deploy", "guides/operating/deploy"),
-        ("secret", "guides/operating/security"),
+        ("secret", "guides/secrets"),
         ("holiday", "guides/calendars"),
     ],
 )
@@ -71,7 +79,41 @@ def test_the_search_of_the_manual_finds_the_right_page_first(search, word, path)
         ("Upgrade without downtime?", "upgrading"),
         ("How do I cancel a running job?", "guides/pause-and-cancel"),
         ("How do I get an email when a job fails?", "guides/notifications"),
+        ("How do I run a job on every machine?", "guides/operating/machines"),
     ],
 )
 def test_a_common_question_finds_its_page_among_the_first_three_hits(search, question, path):
     assert path in search(question)[:3]
+
+
+@pytest.mark.parametrize(
+    ("question", "anchor"),
+    [
+        ("How do I stop a job from overlapping?", "how-do-i-stop-a-job-from-overlapping-with-itself"),
+        ("How do I get a Slack message when a job fails?", "how-do-i-get-a-slack-message-when-a-job-fails"),
+        ("Where do I store a secret token?", "where-do-i-store-a-token-or-password"),
+        ("How do I make a backup?", "how-do-i-make-a-backup"),
+        ("How do I cancel a reminder?", "how-do-i-cancel-a-reminder"),
+        ("How do I uninstall Punctual?", "how-do-i-uninstall-punctual"),
+        ("What happens when the clocks change?", "what-happens-when-the-clocks-change"),
+        ("What replaces @reboot?", "what-replaces-reboot"),
+        ("How do I get the output by email like MAILTO?", "how-do-i-get-the-output-by-email-like-mailto"),
+        ("How do I give a colleague a login?", "how-do-i-give-a-colleague-a-login"),
+        ("How do I test my code without a server?", "how-do-i-test-my-code-without-a-server"),
+        ("How do I run a command on another server?", "how-do-i-run-a-command-on-another-server"),
+        ("How do I run a job after two other jobs?", "how-do-i-run-a-job-after-two-other-jobs"),
+        ("How do I wait 30 seconds between runs?", "how-do-i-wait-30-seconds-between-runs"),
+    ],
+)
+def test_a_question_finds_its_answer_in_the_faq_among_the_first_three_hits(search_sections, question, anchor):
+    assert ("faq", anchor) in search_sections(question)[:3]
+
+
+@pytest.mark.usefixtures("site")
+@pytest.mark.parametrize("folder", ["changelog/", "explanation/decisions/"])
+def test_the_search_leaves_out_the_changelog_and_the_design_decisions(folder):
+    built = ROOT / ".data/site"
+    locations = [item["location"] for item in json.loads((built / "search.json").read_text())["items"]]
+    assert (built / folder).is_dir()
+    assert "upgrading/" in locations
+    assert [location for location in locations if location.startswith(folder)] == []
