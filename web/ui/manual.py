@@ -69,7 +69,7 @@ def _files() -> dict[str, Path]:
 def _render(path: Path) -> tuple[Markup, Markup]:
     """Return the title and the content of a page."""
     converter = markdown.Markdown(
-        extensions=["fenced_code", "sane_lists", "tables", "toc"],
+        extensions=["fenced_code", "meta", "sane_lists", "tables", "toc"],
         extension_configs={"tables": {"use_align_attribute": True}},  # the pages permit no inline styles
     )
     source = _NESTED_FENCE.sub(_as_indented_block, path.read_text(encoding="utf-8"))

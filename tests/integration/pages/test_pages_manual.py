@@ -42,6 +42,7 @@ def test_the_address_of_a_moved_page_redirects_to_its_section(browser, old):
 
 
 def test_the_manual_has_the_changelog(browser):
+    assert "exclude: true" not in browser.get("/manual/changelog.md").text
     assert '<h2 id="060">0.6.0</h2>' in browser.get("/manual/changelog.md").text
 
 
