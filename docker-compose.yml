@@ -58,7 +58,7 @@ services:
     command: celery -A workers.main:celery_app worker
     stop_grace_period: 60s  # lets running tasks finish
     env_file:
-      - {path: secrets.env, required: false}  # PUNCTUAL_SECRET_NAME, see docs/guides/operating/security.md
+      - {path: secrets.env, required: false}  # PUNCTUAL_SECRET_NAME, see docs/guides/secrets.md
       - {path: channels.env, required: false}
     healthcheck: *ready
 

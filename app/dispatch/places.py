@@ -1,7 +1,7 @@
 """Decides whether a run may start now, for the pool and the event loops. Reads no database and no clock.
 
 A run needs a place, and room in its resource: its host, or else its target. A fifth of the places is a reserve, which
-no host, target, priority or slot can take whole. See docs/guides/backlogs.md.
+no host, target, priority or slot can take whole. See docs/explanation/decisions/workers.md.
 
 The forecast calls `PoolPlaces` for CPU-bound runs, and approximates the rule for all others.
 """

@@ -115,7 +115,7 @@ class Fields(BaseModel):
     """The hosts for which HTTPS calls try HTTP/2, such as `api.example.com,10.0.0.7:8443`, or `on` for all. Read
     [the risks](docs/reference/built-in-targets.md#http2) first."""
     PUNCTUAL_SECRETS: tuple[tuple[str, str], ...] = ()
-    """The [secrets that tasks can use](docs/guides/operating/security.md#secrets-for-tasks), each with its receiver:
+    """The [secrets that tasks can use](docs/guides/secrets.md), each with its receiver:
     `BILLING@api.example.com,DB@shell`."""
     PUNCTUAL_SECRET_NAME: dict[str, SecretStr] = {}
     """The value of the secret `NAME`. Only workers need it."""
@@ -219,7 +219,7 @@ class Fields(BaseModel):
     """Days for which the audit log is kept, at least 90. 0 keeps it forever."""
     PUNCTUAL_EXPIRE_HISTORY: bool | None = None
     """Deletes old completed tasks, audit entries and revoked keys. For a
-    [database that 0.1.0 created](docs/upgrading.md#020), the default is off."""
+    [database that 0.1.0 created](docs/changelog.md#020), the default is off."""
 
     OTEL_EXPORTER_OTLP_ENDPOINT: str | None = None
     """The collector for [traces](docs/guides/operating/monitoring.md#opentelemetry-traces), by OTLP over HTTP:

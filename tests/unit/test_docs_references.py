@@ -13,7 +13,7 @@ from bench.__main__ import BENCHMARKS, GROUPS
 from punctual.cli.__main__ import COMMANDS, main
 
 ROOT = Path(__file__).parents[2]
-PAGES = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
+PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("tests/*/README.md"), *(ROOT / "docs").rglob("*.md")])
 PACKAGES = ("app", "beat", "deploy", "punctual", "web", "workers")
 FOLDERS = (*PACKAGES, ".ci", ".github", "alembic", "docs", "examples", "requirements", "script", "tests")
 FENCE = re.compile(r"^ *```(\w*)\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
