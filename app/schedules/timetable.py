@@ -123,14 +123,14 @@ class Timetable:
         if self.open_slots:
             return self.open_slots.history_at(position)
         over = []
-        if isinstance(self.schedule, definitions.Cron | definitions.Rrule):
+        if isinstance(self.schedule, definitions.WithCalendar):
             over.append(Span(self.history.position, position, times_of(self.schedule)))
         return self.history.advanced(position, over, [])
 
     @functools.cached_property
     def open_slots(self) -> closed_days.OpenSlots | None:
         """The schedule with its calendar, or None if it has none."""
-        if self.calendar is None or not isinstance(self.schedule, definitions.Cron | definitions.Rrule):
+        if self.calendar is None or not isinstance(self.schedule, definitions.WithCalendar):
             return None
         return closed_days.OpenSlots(schedule=self.schedule, days=self.calendar.days, history=self.history)
 
@@ -165,7 +165,7 @@ class Timetable:
 
     def _without_calendar(self, since: datetime) -> Iterator[datetime]:
         slots = plain_slots.nominal_slots(self.schedule, since)
-        if not self.history.over or not isinstance(self.schedule, definitions.Cron | definitions.Rrule):
+        if not self.history.over or not isinstance(self.schedule, definitions.WithCalendar):
             return slots
         times = times_of(self.schedule)  # an earlier calendar may have moved coming times into the past
         return (slot for slot in slots if not self.history.is_over(slot, times))

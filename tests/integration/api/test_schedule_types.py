@@ -14,13 +14,14 @@ TASKS = "/api/v1/tasks"
 EXAMPLES = {
     "now": {"at": "2090-01-01T00:00:00Z"},
     "once": {"at": "2090-01-01T00:00:00Z"},
-    "cron": {"expression": "0 7 * * *"},
+    "cron": {"expression": "0 * * * *"},
     "interval": {"every": 3600},
-    "rrule": {"rule": "FREQ=DAILY", "starts": "2090-01-01T00:00:00Z"},
+    "rrule": {"rule": "FREQ=HOURLY", "starts": "2020-01-01T07:00:00Z"},
     "after": {"task": "upstream"},
     "manual": {},
     "at_start": {},
 }
+"""A series must have several slots a day."""
 
 
 class AtStart(schedules.Manual):
@@ -65,3 +66,17 @@ def test_a_task_of_each_type_is_active_after_an_import(client, task):
     client.delete(f"{TASKS}/{task['id']}")
     client.post(f"{TASKS}/import", json={"items": items})
     assert_active(client.get(f"{TASKS}/by-name/subject").json)
+
+
+@pytest.mark.parametrize("name", schedule_types.names(lambda each: each.has_local_times))
+def test_each_type_with_local_times_skips_a_closed_day(client, register, name):
+    schedule = {"type": name, **EXAMPLES[name]}
+    first_day = register(name="plain", schedule=schedule)["next_run_at"][:10]
+    client.put("/api/v1/calendars/office", json={"closed": [first_day], "weekend": []})
+    assert register(name="office", schedule=schedule | {"calendar": "office"})["next_run_at"][:10] > first_day
+
+
+@pytest.mark.parametrize("name", schedule_types.names(lambda each: each.slots is Slots.SERIES))
+def test_the_forecast_repeats_each_type_with_a_series(client, register, name):
+    register(schedule={"type": name, **EXAMPLES[name]})
+    assert client.get("/api/v1/forecast").json["runs"] > 1
