@@ -19,6 +19,7 @@ BEGIN
     END IF;
 END
 $function$;
+REVOKE ALL ON FUNCTION check_old_month(date) FROM PUBLIC;
 
 CREATE FUNCTION close_months()
  RETURNS integer
@@ -50,6 +51,7 @@ BEGIN
     RETURN number;
 END
 $function$;
+REVOKE ALL ON FUNCTION close_months() FROM PUBLIC;
 
 CREATE FUNCTION compute_task_terms(ids uuid[])
  RETURNS TABLE(task_id uuid, terms integer[])
@@ -109,6 +111,7 @@ BEGIN
     ) AS chosen;
 END
 $function$;
+REVOKE ALL ON FUNCTION compute_task_terms(uuid[]) FROM PUBLIC;
 
 CREATE FUNCTION delete_audit_entries(age interval)
  RETURNS bigint
@@ -129,6 +132,7 @@ WITH oldest AS (
 )
 SELECT count(*) FROM gone
 $function$;
+REVOKE ALL ON FUNCTION delete_audit_entries(interval) FROM PUBLIC;
 
 CREATE FUNCTION delete_keys()
  RETURNS bigint
@@ -141,6 +145,7 @@ WITH gone AS (
 )
 SELECT count(*) FROM gone
 $function$;
+REVOKE ALL ON FUNCTION delete_keys() FROM PUBLIC;
 
 CREATE FUNCTION delete_runs(ids uuid[], slots timestamp with time zone[])
  RETURNS bigint
@@ -168,6 +173,7 @@ BEGIN
     RETURN forgotten;
 END
 $function$;
+REVOKE ALL ON FUNCTION delete_runs(uuid[], timestamp with time zone[]) FROM PUBLIC;
 
 CREATE FUNCTION delete_task_rows(ids uuid[])
  RETURNS bigint
@@ -188,6 +194,7 @@ BEGIN
     RETURN forgotten;
 END
 $function$;
+REVOKE ALL ON FUNCTION delete_task_rows(uuid[]) FROM PUBLIC;
 
 CREATE FUNCTION detach_month(month date)
  RETURNS boolean
@@ -235,6 +242,7 @@ BEGIN
     RETURN true;
 END
 $function$;
+REVOKE ALL ON FUNCTION detach_month(date) FROM PUBLIC;
 
 CREATE FUNCTION drop_month(month date)
  RETURNS void
@@ -256,6 +264,7 @@ BEGIN
     END LOOP;
 END
 $function$;
+REVOKE ALL ON FUNCTION drop_month(date) FROM PUBLIC;
 
 CREATE FUNCTION is_month_partition(table_name text)
  RETURNS boolean
@@ -318,6 +327,7 @@ BEGIN
     RETURN true;
 END
 $function$;
+REVOKE ALL ON FUNCTION make_partition(text, date) FROM PUBLIC;
 
 CREATE FUNCTION note_due_followers()
  RETURNS trigger
@@ -375,6 +385,7 @@ BEGIN
     RETURN NULL;
 END
 $function$;
+REVOKE ALL ON FUNCTION note_due_followers() FROM PUBLIC;
 
 CREATE FUNCTION note_outgoing_outcomes()
  RETURNS trigger
@@ -395,6 +406,7 @@ BEGIN
     RETURN NULL;
 END
 $function$;
+REVOKE ALL ON FUNCTION note_outgoing_outcomes() FROM PUBLIC;
 
 CREATE FUNCTION note_unchecked_tasks()
  RETURNS trigger
@@ -411,6 +423,7 @@ BEGIN
     RETURN NULL;
 END
 $function$;
+REVOKE ALL ON FUNCTION note_unchecked_tasks() FROM PUBLIC;
 
 CREATE FUNCTION outgrown_tables()
  RETURNS SETOF oid
@@ -441,6 +454,7 @@ BEGIN
     RETURN NULL;
 END
 $function$;
+REVOKE ALL ON FUNCTION recount_own_table() FROM PUBLIC;
 
 CREATE FUNCTION recount_table(outgrown regclass)
  RETURNS void
@@ -466,6 +480,7 @@ BEGIN
     RETURN (SELECT count(recount_table(outgrown)) FROM outgrown_tables() AS outgrown);
 END
 $function$;
+REVOKE ALL ON FUNCTION recount_tables() FROM PUBLIC;
 
 CREATE FUNCTION store_task_terms()
  RETURNS trigger
@@ -492,6 +507,7 @@ BEGIN
     RETURN NULL;
 END
 $function$;
+REVOKE ALL ON FUNCTION store_task_terms() FROM PUBLIC;
 
 CREATE TABLE app_queues (
     name text NOT NULL,

@@ -15,7 +15,10 @@ HEADER = """\
 
 SET check_function_bodies = off;"""
 
-_FUNCTION = "SELECT pg_get_functiondef(oid), prosrc FROM pg_proc WHERE oid = CAST(%s AS regprocedure)"
+_FUNCTION = """
+    SELECT pg_get_functiondef(oid), prosrc, has_function_privilege('public', oid, 'EXECUTE')
+    FROM pg_proc WHERE oid = CAST(%s AS regprocedure)
+"""
 
 _COLUMNS = """
     SELECT attname, quote_ident(attname), CASE attidentity WHEN 'a' THEN 'ALWAYS' ELSE 'BY DEFAULT' END
@@ -43,9 +46,12 @@ def render(execute):
 
 
 def _function(execute, signature):
-    [(definition, body)] = execute(_FUNCTION, [signature])
+    [(definition, body, is_public)] = execute(_FUNCTION, [signature])
     definition = definition.replace(body, f"\n{textwrap.dedent(body).strip()}\n")
-    return definition.replace("OR REPLACE FUNCTION public.", "FUNCTION ", 1).strip() + ";"
+    definition = definition.replace("OR REPLACE FUNCTION public.", "FUNCTION ", 1).strip() + ";"
+    if is_public:
+        return definition
+    return f"{definition}\nREVOKE ALL ON FUNCTION {signature} FROM PUBLIC;"
 
 
 def _table(execute, table, objects):
