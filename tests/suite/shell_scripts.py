@@ -10,6 +10,9 @@ from deploy.local.supervisor import StartError
 from drill import programs
 from suite import ROOT
 
+PACKAGES = ("app", "beat", "deploy", "punctual", "web", "workers")
+FOLDERS = (*PACKAGES, ".ci", ".github", "alembic", "docs", "examples", "requirements", "script", "tests")
+
 UNCHECKED = {
     ".ci/run",
     "deploy/kubernetes/base/redis-master.sh",
@@ -32,7 +35,7 @@ SHEBANG = re.compile(rb"#!.*\b(ba|da)?sh\b")
 def find(root):
     """Return the shell scripts to check. A checkout in a container may have no git to list them."""
     scripts = set()
-    for pattern in ("*", ".ci/**/*", ".github/**/*", "[!.]*/**/*"):
+    for pattern in ("*", *(f"{folder}/**/*" for folder in FOLDERS)):
         for path in root.glob(pattern):
             if path.is_file() and _is_script(path):
                 scripts.add(path.relative_to(root).as_posix())
