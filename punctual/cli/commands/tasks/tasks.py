@@ -7,6 +7,7 @@ from typing import Any
 
 import click
 
+from punctual import schedule_types
 from punctual.cli import output, param_types
 from punctual.cli.commands import forecast, runs
 from punctual.cli.commands.tasks import filters, schedule_options, slots, task_options, versions
@@ -281,7 +282,7 @@ def run(console: Console, /, task: str, args: Any, kwargs: Any, wait: float | No
 def _warn_of_missing_cause(console: Console, task_id: str) -> None:
     with suppress(PunctualError):  # the run has started, so a failed exit could make a script start another one
         schedule = console.api.get(f"/tasks/{task_id}")["schedule"]
-        if schedule["type"] == "after":
+        if schedule_types.of(schedule).has_upstream:
             console.say(
                 f"warning: This run gets no result of {output.cell(schedule['task'])}, and fails if it needs one."
                 " To pass a result on, run that task instead."
