@@ -103,6 +103,11 @@ def test_a_common_question_finds_its_page_among_the_first_three_hits(search, que
         ("How do I run a command on another server?", "how-do-i-run-a-command-on-another-server"),
         ("How do I run a job after two other jobs?", "how-do-i-run-a-job-after-two-other-jobs"),
         ("How do I wait 30 seconds between runs?", "how-do-i-wait-30-seconds-between-runs"),
+        ("how do I run a job every 5 minutes", "how-do-i-run-a-job-every-5-minutes"),
+        ("chain tasks one after another", "how-do-i-chain-tasks-one-after-another"),
+        ("celery beat equivalent", "what-is-the-equivalent-of-celery-beat"),
+        ("kill a task that runs too long", "how-do-i-kill-a-task-that-runs-too-long"),
+        ("pass environment variables to a job", "how-do-i-pass-environment-variables-to-a-job-or-script"),
     ],
 )
 def test_a_question_finds_its_answer_in_the_faq_among_the_first_three_hits(search_sections, question, anchor):
