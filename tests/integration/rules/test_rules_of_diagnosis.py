@@ -25,6 +25,8 @@ class State(NamedTuple):
     enter: Callable | None = None
     """None for the obstacle of a task."""
     stops_task: bool = True
+    incident: str | None = None
+    """The text of the incident that the overview shows instead, because it lists each problem once."""
 
 
 STATES = [
@@ -46,7 +48,13 @@ STATES = [
     State("connection_limit", "warning database", states.reached_connection_limit, stops_task=False),
     State("disk_nearly_full", "warning disk", states.nearly_full_disk, stops_task=False),
     State("old_snapshot", "warning snapshot", states.old_snapshot, stops_task=False),
-    State("auto_paused", "warning tasks", states.unreadable_task, stops_task=False),
+    State(
+        "auto_paused",
+        "warning tasks",
+        states.unreadable_task,
+        stops_task=False,
+        incident="unreadable Paused by Punctual: its slots cannot be computed",
+    ),
     State("no_worker", "problem queues"),
     State("unknown_target", "problem targets"),
     State("broken_module", "problem targets"),
@@ -85,8 +93,12 @@ def check_all_views(views, state, task):
     assert {f"{each.level} {each.subject}" for each in views.doctor()} == {state.doctor}
     message, remedy = words(found[0]["message"]), words(found[0]["remedy"])
     for name, text in views.of_system().items():
-        assert message in words(text), name
-        assert remedy in words(text), name
+        if name == "overview" and state.incident:
+            assert state.incident in words(text)
+            assert message not in words(text)
+        else:
+            assert message in words(text), name
+            assert remedy in words(text), name
         assert not ALL_IS_WELL.search(text), name
     for name, text in views.of_task(task).items():
         expected = message.removeprefix(words("The arguments do not fit:")).strip() if name == "list" else message
