@@ -65,6 +65,7 @@ def new_task(schedule, calendar):
         schedule=schedule,
         calendar_days=working_days.encode(calendar),
         calendar_version=START,
+        updated_at=START,
         slot_history=history.encode(history.History(position=START, version=START)),
         jitter=timedelta(0),
         catchup_policy="all",
