@@ -17,7 +17,7 @@ from amqp.exceptions import AccessRefused
 from celery import Celery
 from kombu import Connection, Queue
 from support.nodes import Worker, WorkerContainer
-from support.raw_messages import channel, headers, is_amqp, send, take
+from support.raw_messages import channel, headers, is_amqp, purge_dead_letters, send, take
 from support.shop import STRANGERS
 from support.stores import ON_ONE_BROKER, ROOT, SLOWDOWN, need, poll
 
@@ -183,12 +183,14 @@ def test_a_target_can_be_called_directly_and_returns_or_raises(app, stack, queue
 
 @ON_ONE_BROKER
 def test_an_unknown_call_is_dead_lettered_and_raises_an_error_at_the_caller(stack, ask):
+    purge_dead_letters(stack)
     with pytest.raises(LookupError, match=r"no target 'punctual\.creat_task'"):
         ask("creat_task", target="debug.echo")
     assert poll(lambda: take(stack, "punctual.dead")).headers["task"] == "punctual.creat_task"
 
 
 def test_an_unreadable_call_is_dead_lettered(stack):
+    purge_dead_letters(stack)
     with channel(stack) as open_channel:
         send(open_channel, b"not json at all", headers=headers("punctual.create_task"), queue="punctual")
     assert poll(lambda: take(stack, "punctual.dead")).body in {b"not json at all", "not json at all"}

@@ -12,7 +12,7 @@ from statistics import median
 import psutil
 import pytest
 from kombu import Connection
-from support.raw_messages import channel, headers, is_amqp, options, send, take
+from support.raw_messages import channel, headers, is_amqp, options, purge_dead_letters, send, take
 from support.stack import at, parse
 from support.stack_runs import active, children, running, with_modules
 from support.stores import ON_ONE_BROKER, ROOT, SLOWDOWN, poll
@@ -26,6 +26,7 @@ def crashes(stack):
 
 
 def test_unreadable_messages_are_dead_lettered_unchanged_and_workers_continue(stack, task_of):
+    purge_dead_letters(stack)
     before = crashes(stack)
     hostile = [
         (b"not json at all", "application/json", headers()),

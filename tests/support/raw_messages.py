@@ -32,5 +32,11 @@ def take(stack, queue):
         return from_.basic_get(queue, no_ack=True)
 
 
+def purge_dead_letters(stack):
+    """Delete the dead letters that earlier tests have left on the shared stack."""
+    with channel(stack) as open_channel:
+        open_channel.queue_purge("punctual.dead")
+
+
 def headers(name="debug.echo", **changed):
     return {"lang": "py", "task": name, "id": str(uuid.uuid4()), "argsrepr": "()", "kwargsrepr": "{}"} | changed
