@@ -45,7 +45,7 @@ from workers.attempt import child_processes, isolation, output, replaced_handler
 from workers.attempt.kept_connections import kept_connections
 from workers.attempt.task_class import TargetTask
 from workers.attempt.write_queue import WriteQueue
-from workers.celery_internals import forks, pool_exits, pool_internals, result_counters
+from workers.celery_internals import forks, pool_exits, pool_internals, result_counters, unacknowledged
 from workers.celery_internals.split_consumer import DISCONNECT_TIMEOUT, work_begins
 from workers.event_loop import process
 from workers.event_loop.parent.consumer import AsyncRuns
@@ -313,3 +313,4 @@ def _stop(sender: Any, **_: Any) -> None:
     announcements.leave(sender.hostname)
     # last, because a silent broker may use up the time until the process is ended by force
     shutdown.join([sender.consumer.broker_thread, *_broker_clients], DISCONNECT_TIMEOUT)
+    unacknowledged.return_remaining()

@@ -304,13 +304,14 @@ def depths(names: Iterable[str]) -> dict[str, int | None]:
 
 
 @contextlib.contextmanager
-def open_connection() -> Iterator[Connection]:
-    """Open a connection with short timeouts.
+def open_connection(timeout: float | None = None) -> Iterator[Connection]:
+    """Open a connection with short timeouts, or with this one for connecting and for each response.
 
     It ends without a handshake, and RabbitMQ may then drop its last messages. So publish within `channel_of`, whose
     end waits until the broker has read them.
     """
-    connection = celery_app.connection_for_read(connect_timeout=CONNECT_TIMEOUT, transport_options=SHORT_TIMEOUTS)
+    options = dict.fromkeys([*SHORT_TIMEOUTS, "socket_connect_timeout"], timeout) if timeout else SHORT_TIMEOUTS
+    connection = celery_app.connection_for_read(connect_timeout=timeout or CONNECT_TIMEOUT, transport_options=options)
     try:
         connect(connection)
         yield connection

@@ -7,6 +7,7 @@ from datetime import timedelta
 
 import httpx
 import pytest
+from kombu import Queue
 from support.ports import free_port
 from support.stack import parse
 from support.stack_runs import running, with_modules
@@ -18,6 +19,7 @@ from drill import tcp_proxy
 NOW = {"type": "now"}
 WITHIN = 30
 BOUND = timedelta(seconds=10)
+WAITING_CALLS = 200
 
 EXECUTORS = {
     "debug.echo": {},
@@ -129,6 +131,32 @@ def test_a_worker_that_has_not_noticed_the_silence_stops_in_order(stack, link):
         time.sleep(1)
         assert stack.stop("worker") == 0
     assert name not in stack.api.get("/cluster").text
+
+
+def test_a_worker_that_cannot_acknowledge_a_call_stops_in_order(stack, link, tmp_path):
+    worker = stack.start_worker(**link.env)
+    wait_for_targets(stack)
+    call(stack, "touch", str(tmp_path / "started"), 1)
+    poll((tmp_path / "started").exists, within=WITHIN)
+    with link.silent():
+        time.sleep(2)
+        assert stack.stop("worker") == 0
+    assert "ended by force" not in worker.container.logs()
+
+
+@pytest.mark.parametrize(("delay", "env"), [(0.01, {}), (0, {"SLOW_RETURN": "on"})], ids=["far", "stuck"])
+def test_a_stopping_worker_returns_each_waiting_call_once(stack, link, tmp_path, delay, env):
+    stack.start_worker(**link.env, **env)
+    wait_for_targets(stack)
+    for _ in range(WAITING_CALLS):
+        call(stack, "touch", str(tmp_path / "never"), countdown=600)
+    poll(lambda: len(stack.control("scheduled")) == WAITING_CALLS, within=WITHIN, every=0.5)
+    with link.slow(delay):
+        assert stack.stop("worker") == 0
+    with stack.app.connection() as connection:
+        queue = Queue("punctual", channel=connection.default_channel)
+        poll(lambda: queue.queue_declare(passive=True).message_count >= WAITING_CALLS, within=WITHIN)
+        assert queue.purge() == WAITING_CALLS
 
 
 def test_lost_connections_with_unacknowledged_calls_interrupt_no_run(stack, link, task_of, tmp_path):

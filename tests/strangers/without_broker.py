@@ -8,6 +8,7 @@ import time
 from pathlib import Path
 
 from celery import bootsteps, current_app, shared_task, signals
+from kombu.transport.redis import Channel
 
 
 @shared_task(name="without_broker.on_loop")
@@ -53,6 +54,15 @@ class ImportLog:
             with Path(os.environ["IMPORTS"]).open("a") as file:
                 file.write(f"{name}\n")
 
+
+def restore_slowly(*args, restore=Channel._do_restore_message):
+    if threading.current_thread().name == "broker":
+        time.sleep(0.2)
+    restore(*args)
+
+
+if "SLOW_RETURN" in os.environ:
+    Channel._do_restore_message = restore_slowly
 
 if "IMPORTS" in os.environ:
     sys.meta_path.insert(0, ImportLog())

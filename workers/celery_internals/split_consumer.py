@@ -24,6 +24,7 @@ from celery.worker.consumer.consumer import CONNECTION_RETRY, Consumer
 from kombu.asynchronous import Hub
 from kombu.asynchronous.timer import Timer
 
+from workers.celery_internals import unacknowledged
 from workers.celery_internals.threads import broker_steps, main_steps
 
 START_TIMEOUT = 2.0
@@ -149,10 +150,12 @@ class SplitConsumer(Consumer):  # type: ignore[misc]
 
     def shutdown(self) -> None:
         """Let the broker thread disconnect. Celery calls this after the end of the pool."""
+        unacknowledged.prepare()
         self.has_pool_ended = True
         broker_steps.wake()
         if state.should_terminate and self.has_connected:  # a warm shutdown waits in `worker_shutdown`
             self.broker_thread.join(DISCONNECT_TIMEOUT)
+            unacknowledged.return_remaining()
 
     # On any thread
 
