@@ -6,7 +6,7 @@ at the exit of the process, and a silent Redis would then hold the worker until 
 """
 
 import logging
-from functools import partial
+from functools import cache, partial
 from multiprocessing import util
 from types import SimpleNamespace
 from typing import Any
@@ -24,12 +24,12 @@ BATCH_SIZE = 500
 
 RETURN = """
 for i = 3, #KEYS do
-    local tag, message = ARGV[2 * i - 5], ARGV[2 * i - 4]
+    local tag, message, next_tag = ARGV[2 * i - 5], ARGV[2 * i - 4], ARGV[2 * i - 3]
     if redis.call('HEXISTS', KEYS[1], tag) == 1 then redis.call('RPUSH', KEYS[i], message) end
-end
-for i = 1, #ARGV, 2 do
-    redis.call('HDEL', KEYS[1], ARGV[i])
-    redis.call('ZREM', KEYS[2], ARGV[i])
+    if next_tag ~= tag then -- an exchange may route one message to several lists
+        redis.call('HDEL', KEYS[1], tag)
+        redis.call('ZREM', KEYS[2], tag)
+    end
 end
 """
 """Takes the hash and the index of unacknowledged messages. Each further key is a list, with a tag and its message."""
@@ -41,7 +41,7 @@ _holders: dict[Any, Any] = {}
 
 
 def prepare() -> None:
-    """Find the open channels, also those of lost connections. Call this before the broker thread closes its own."""
+    """Find the channels that kombu has not closed. Call this before the broker thread closes its own."""
     own_key = celery_app.celery_app.conf.broker_transport_options.get("unacked_key")
     for finalizer in list(util._finalizer_registry.values()):  # type: ignore[attr-defined]  # noqa: SLF001
         holder = getattr(finalizer._callback, "__self__", None)  # noqa: SLF001
@@ -76,6 +76,7 @@ def _tags(holder: Any) -> list[str]:
 
 
 def _return_all(holder: Any, channel: Any) -> None:
+    channel.get_table = cache(channel.get_table)  # kombu would read an exchange's bindings for each message
     while tags := _tags(holder)[-BATCH_SIZE:]:
         _return_batch(channel, tags[::-1])  # the oldest message last, because Redis delivers from that end
         for tag in tags:
