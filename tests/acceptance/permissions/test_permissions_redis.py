@@ -20,7 +20,10 @@ from support.stores import ROOT
 
 USERS_OF_FOLDERS = {"app": ("web", "beat", "worker"), "web": ("web",), "beat": ("beat",), "workers": ("worker",)}
 
-BROKER_SCRIPTS = {ROOT / "workers/node/receiving/foreign_messages.py"}
+BROKER_SCRIPTS = {
+    ROOT / "workers/celery_internals/unacknowledged.py",
+    ROOT / "workers/node/receiving/foreign_messages.py",
+}
 """The files whose scripts run in Redis as a broker, which these users are not meant for."""
 
 
