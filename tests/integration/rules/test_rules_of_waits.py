@@ -5,7 +5,7 @@ from datetime import timedelta
 from uuid import UUID
 
 import pytest
-from sqlalchemy import Engine, event
+from sqlalchemy import Engine, event, text
 from support import obstacles
 from support.buffers import buffers_read
 from support.callers import KEY
@@ -691,10 +691,12 @@ def test_a_thousand_waits_take_no_place_and_share_their_statements(system):
         event.remove(Engine, "before_cursor_execute", note)
     assert len(statements) == 6
     with db.transaction() as session:
+        # A poll searches each partition. Usually there are three, but an earlier test or a new month may add one.
+        partitions = session.scalar(text("SELECT count(*) FROM pg_partition_tree('runs') WHERE isleaf"))
         before = buffers_read(session)
         for statement, parameters in statements[:2]:
             session.connection().exec_driver_sql(statement, parameters)
-        assert buffers_read(session) - before < 20 * 1000
+        assert buffers_read(session) - before < 20 * 1000 * partitions / 3
 
 
 @slow
