@@ -43,7 +43,8 @@ def parent():
 
 def listening(server):
     """Return the ports that the server's processes have opened beyond 127.0.0.1."""
-    pids = {process.pid for process in server.processes()}
+    # The server and its relay share a socket. psutil names only the higher process id, and ids wrap around.
+    pids = {server.process.pid, *(process.pid for process in server.processes())}
     sockets = [each for each in psutil.net_connections() if each.status == "LISTEN" and each.pid in pids]
     return {each.laddr.port for each in sockets if each.laddr.ip != "127.0.0.1"}
 
