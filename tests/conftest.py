@@ -23,7 +23,7 @@ import hypothesis
 import psycopg
 import pytest
 from playwright.sync_api import Browser, expect, sync_playwright
-from sqlalchemy import Engine, event
+from sqlalchemy import Engine, NullPool, create_engine, event, make_url
 from suite import plan
 from support import database_timeouts, loopback, own_server, quick_start, tables
 from support.stores import DATABASE, GIVEN, ROOT, need, new_database, poll, url_of
@@ -184,8 +184,16 @@ def _restore_database_clock(migrated):
     database_clock.restore()
 
 
+@pytest.fixture(scope="module")
+def _drop_added_partitions(migrated):
+    """Keep the months that a moved clock has added from the next file, whose queries would search them too."""
+    engine = create_engine(make_url(migrated).set(drivername="postgresql+psycopg"), poolclass=NullPool)
+    with tables.temporary_partitions(engine.begin):
+        yield
+
+
 @pytest.fixture
-def database(migrated: str, still_clock, _restore_database_clock) -> Iterator[str]:
+def database(migrated: str, still_clock, _restore_database_clock, _drop_added_partitions) -> Iterator[str]:
     """The database, empty except for Punctual's own targets."""
     from support import database_clock, shards  # noqa: PLC0415
 

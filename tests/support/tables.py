@@ -1,5 +1,7 @@
 """Empties the tables of a database between tests."""
 
+from contextlib import contextmanager
+
 from sqlalchemy import text
 
 TABLES = (
@@ -61,6 +63,8 @@ OWN_TARGETS = text("""
     ('http.request', 'default', '(url)', 'Calls a URL.', now())
 """)
 
+PARTITIONS = text("SELECT oid::regclass::text FROM pg_class WHERE relispartition AND relkind = 'r'")
+
 ENDED_OR_NOT = text("SELECT count(*) FROM runs WHERE (finished_at IS NULL) <> (state = ANY(:open))")
 
 
@@ -74,6 +78,17 @@ def empty(connection, keep=()):
     else:  # for small tables, this takes 4 ms and TRUNCATE 60
         connection.execute(text("; ".join(f"DELETE FROM {table}" for table in names if sizes.get(table))))
     connection.execute(OWN_TARGETS)
+
+
+@contextmanager
+def temporary_partitions(begin):
+    """Drop the partitions that are created in the block. `begin` opens a transaction."""
+    with begin() as connection:
+        before = set(connection.scalars(PARTITIONS))
+    yield
+    with begin() as connection:
+        for name in set(connection.scalars(PARTITIONS)) - before:
+            connection.execute(text(f"DROP TABLE {name}"))
 
 
 def check_runs(connection):

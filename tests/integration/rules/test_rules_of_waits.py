@@ -691,7 +691,7 @@ def test_a_thousand_waits_take_no_place_and_share_their_statements(system):
         event.remove(Engine, "before_cursor_execute", note)
     assert len(statements) == 6
     with db.transaction() as session:
-        # A poll searches each partition. Usually there are three, but an earlier test or a new month may add one.
+        # A poll searches each partition. There are three, or four if this file runs at the turn of a month.
         partitions = session.scalar(text("SELECT count(*) FROM pg_partition_tree('runs') WHERE isleaf"))
         before = buffers_read(session)
         for statement, parameters in statements[:2]:

@@ -9,6 +9,7 @@ from support import own_server, tables
 from support.stores import poll
 
 from app import clock, db
+from beat.chores import upkeep
 
 TIMEOUTS = text("""
     SELECT current_setting('statement_timeout'), current_setting('lock_timeout'),
@@ -65,3 +66,16 @@ def test_statistics_do_not_reach_the_next_test(task):
         tables.empty(connection)
         assert connection.scalar(text("SELECT count(*) FROM pg_stats WHERE tablename = 'tasks'")) == 0
         assert connection.scalar(text("SELECT reltuples FROM pg_class WHERE relname = 'tasks'")) == -1
+
+
+def test_the_partitions_of_a_moved_clock_do_not_reach_the_next_file(database, still_clock):
+    def partitions():
+        with db.transaction() as session:
+            return set(session.scalars(tables.PARTITIONS))
+
+    before = partitions()
+    with tables.temporary_partitions(db.transaction):
+        still_clock.advance(timedelta(days=100).total_seconds())
+        upkeep.make_partitions()
+        assert partitions() > before
+    assert partitions() == before
