@@ -42,10 +42,12 @@ def watch(on_signal: Callable[[int], None] = lambda _: None) -> None:
 
 
 def _wait_for_signal(signals: int, on_signal: Callable[[int], None]) -> None:
-    while (number := os.read(signals, 1)[0]) not in STOP_SIGNALS:
-        pass
-    on_signal(number)
-    enforce(settings.load().PUNCTUAL_SHUTDOWN_GRACE + FORCE_AFTER)
+    # The pipe ends after SIGHUP, because Celery closes all files before it executes itself again.
+    while received := os.read(signals, 1):
+        if received[0] in STOP_SIGNALS:
+            on_signal(received[0])
+            enforce(settings.load().PUNCTUAL_SHUTDOWN_GRACE + FORCE_AFTER)
+            return
 
 
 class _Deadline:

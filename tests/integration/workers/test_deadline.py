@@ -97,6 +97,18 @@ os.kill(child, signal.SIGKILL)
     assert process.stdout.readline() == b"alive\n"
 
 
+def test_a_process_can_close_its_files_before_it_restarts(start):
+    code = """
+threading.excepthook = lambda error: print(error.exc_type, flush=True)
+[thread] = [thread for thread in threading.enumerate() if thread.name == 'deadline']
+print('ready', flush=True)
+os.close(signal.set_wakeup_fd(-1))
+thread.join()
+print('stopping:', deadline.is_stopping(), flush=True)
+"""
+    assert start(code).stdout.read() == b"stopping: False\n"
+
+
 IDLE_AT_THE_END_OF_GRACE = """
 import time
 import billiard
