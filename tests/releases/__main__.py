@@ -15,7 +15,7 @@ from app import settings
 from app.db import schema
 from deploy import backup, restore
 from deploy.local.databases import postgres_tools
-from releases import interface, samples, schema_sql
+from releases import interface, joined_pair, samples, schema_sql
 from releases.comparison import CHANGING
 from releases.system import System
 
@@ -45,6 +45,7 @@ def record_schemas(url):
 def record_release(url, name):
     """Continue the database of the last release with today's code, then save it with today's interface."""
     last = releases.NAMES[-1]
+    data_files = joined_pair.record()
     releases.load(last, url)
     restore.migrate(url)
     expected = releases.expected(last)
@@ -66,7 +67,7 @@ def record_release(url, name):
             "tasks.jsonl": system.call("punctual.cli", "export").splitlines(),
             "metrics.txt": metrics,
         }
-    save(name, files | static_files(last), dump(url))
+    save(name, files | data_files | static_files(last), dump(url))
 
 
 def static_files(last):
@@ -98,6 +99,7 @@ def save(name, files, database):
     folder = releases.FOLDER / name
     folder.mkdir()
     for file, lines in files.items():
+        (folder / file).parent.mkdir(exist_ok=True)
         (folder / file).write_text(anonymous("".join(f"{line}\n" for line in lines)))
     (folder / "database.sql.gz").write_bytes(gzip.compress(anonymous(database).encode()))
     (releases.FOLDER / "releases.txt").write_text("".join(f"{each}\n" for each in (*releases.NAMES, name)))

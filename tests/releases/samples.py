@@ -7,6 +7,7 @@ from celery import Celery
 from support.stores import poll
 
 import punctual.celery
+from deploy import backup
 from releases import shop
 from releases.system import System
 
@@ -38,6 +39,10 @@ def store(system, name, recurring_task):
         "shifted_placeholder": run_shifted_placeholder(system, name),
         "omitted_header": create_task_without_header(system, name),
         "jittered_day": create_jittered_task(system, name),
+        "wait": run_wait(system, name),
+        "reporting_task": run_reporting_task(system, name),
+        "fixed_delay": run_fixed_delay(system, name),
+        "machine": run_on_machine(system, name),
     }
 
 
@@ -227,3 +232,46 @@ def create_jittered_task(system, name):
     """Create a command with jitter that prints the day before its planned time. Return its id."""
     argv = ["echo", "{{planned_for-1d:%Y-%m-%d}}"]
     return create_task(system, name, "jittered", target="shell.run", kwargs={"argv": argv}, jitter=3600)
+
+
+def run_wait(system: System, name: str) -> dict[str, str | list[str]]:
+    """Let a wait for two manual tasks succeed. Return its id and theirs."""
+    awaited = [create_task(system, name, purpose, **MANUAL) for purpose in ("import-a", "import-b")]
+    kwargs = {"tasks": [f"import-a-{name}", awaited[1]]}
+    task = create_task(system, name, "joined", target="upstream.wait", kwargs=kwargs)
+    for each in (*awaited, task):
+        system.post(f"/tasks/{each}/run")
+        system.wait_for_new_run(each, ())
+    return {"task": task, "awaited": awaited}
+
+
+def run_reporting_task(system: System, name: str) -> str:
+    """Create a command that sends its output and reports slow runs, and run it once. Return its id."""
+    call = {"target": "shell.run", "kwargs": {"argv": ["echo", "17 rows exported"]}}
+    task: str = create_task(system, name, "reporting", notify={"runs": "with_output", "slow_after": 120}, **call)
+    system.post(f"/tasks/{task}/run")
+    system.wait_for_new_run(task, ())
+    return task
+
+
+def run_fixed_delay(system: System, name: str) -> str:
+    """Create an interval that counts from the end of each run, and run it once. Return its id."""
+    task: str = create_task(system, name, "poller", schedule={"type": "interval", "every": 300, "from_end": True})
+    system.post(f"/tasks/{task}/run")
+    system.wait_for_new_run(task, ())
+    return task
+
+
+def run_on_machine(system: System, name: str) -> dict[str, str]:
+    """Add a machine, run a task on it, and switch it off. Return its name and the task."""
+    machine = f"web-{name}"
+    task = create_task(system, name, "on-machine", queue=machine, **MANUAL)
+    with backup.connection(system.env["DATABASE_URL"]) as connection:
+        # as `machines add` does, which needs a data folder; see `joined_pair.py` for its files
+        connection.execute("INSERT INTO machines (name) VALUES (%s)", [machine])
+        with system.start_machine(machine):
+            system.post(f"/tasks/{task}/run")
+            system.wait_for_new_run(task, ())
+            seen = "SELECT seen_at FROM machines WHERE name = %s"
+            poll(lambda: connection.execute(seen, [machine]).fetchone()[0], within=120, every=0.3)
+    return {"name": machine, "task": task}

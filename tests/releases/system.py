@@ -10,6 +10,7 @@ import httpx
 from support.ports import free_port
 from support.stores import poll
 
+from app.machine import JOINED_VARIABLE
 from deploy.local import supervisor
 from releases import ROOT
 
@@ -50,6 +51,15 @@ class System(ExitStack):
             started.enter_context(process)
             started.callback(supervisor.kill_group, process.pid)
         poll(lambda: all(map(self.metrics, names)), within=120, every=0.3)
+        return started
+
+    def start_machine(self, name):
+        """Start the worker of a joined machine. Return a stack that kills it."""
+        argv = ["celery", "-A", "workers.main:celery_app", "worker", "-Q", name]
+        process = subprocess.Popen(argv, cwd=ROOT, env=self.env | {JOINED_VARIABLE: name}, start_new_session=True)
+        started = self.enter_context(ExitStack())
+        started.enter_context(process)
+        started.callback(supervisor.kill_group, process.pid)
         return started
 
     def metrics(self, name):

@@ -10,15 +10,17 @@ from zoneinfo import ZoneInfo
 import kombu
 import pytest
 import releases
-from releases import field_types, interface, shop
+from releases import field_types, interface, joined_pair, shop
 from releases.comparison import known_part
 from releases.system import System
-from support import database_clock, receivers
+from support import database_clock, joined_machines, receivers
 from support.stores import DATABASE, need, new_database, poll
 
 from app import settings
 from app.redis import clients
 from deploy import backup, restore
+from deploy.joining import join_file
+from deploy.joining.connection import redis_problem
 from drill import previous_release
 
 pytestmark = pytest.mark.slow
@@ -31,6 +33,7 @@ since_0_4 = pytest.mark.parametrize("release", releases.NAMES[3:], indirect=True
 since_0_5 = pytest.mark.parametrize("release", releases.NAMES[4:], indirect=True)
 since_0_6 = pytest.mark.parametrize("release", releases.NAMES[5:], indirect=True)
 since_0_7 = pytest.mark.parametrize("release", releases.NAMES[6:], indirect=True)
+since_0_8 = pytest.mark.parametrize("release", releases.NAMES[7:], indirect=True)
 
 
 @pytest.fixture(scope="module", params=releases.NAMES)
@@ -300,6 +303,73 @@ def test_a_stored_jitter_keeps_its_slot_and_its_planned_day(release, system):
     run = system.get(f"/runs/{id_}")
     slot = datetime.fromisoformat(run["scheduled_for"]).astimezone(ZoneInfo("Europe/Berlin"))
     assert run["result"]["stdout"].strip() == str(slot.date() - timedelta(days=1))
+
+
+@since_0_8
+def test_a_stored_wait_needs_a_new_run_of_both_its_tasks(release, system):
+    sample = releases.expected(release)["wait"]
+    run = system.post(f"/tasks/{sample['task']}/run")
+    path = f"/runs/{run['id']}"
+    poll(lambda: system.get(path)["state"] == "running", within=60, every=0.3)
+    ends = []
+    for task in sample["awaited"]:
+        id_ = system.post(f"/tasks/{task}/run")["id"]
+        system.wait_for_new_run(task, system.stored["runs"])
+        ends.append(system.get(f"/runs/{id_}")["finished_at"])
+    system.wait_for_new_run(sample["task"], system.stored["runs"])
+    assert system.get(path)["finished_at"] >= max(ends)
+
+
+@since_0_8
+def test_a_stored_task_sends_only_the_output_of_its_new_run(release, system):
+    path = f"/tasks/{releases.expected(release)['reporting_task']}"
+    notify = system.get(path)["notify"]
+    assert (notify["runs"], notify["slow_after"]) == ("with_output", 120)
+    with receivers.sink() as sink:
+        system.api.patch(path, json={"notify": notify | {"webhook": sink.url}}).raise_for_status()
+        run = system.post(f"{path}/run")
+        [post] = poll(lambda: sink.posts, within=60, every=0.3)
+    assert "17 rows exported" in str(post)
+    assert run["id"] in str(post)
+
+
+@since_0_8
+def test_a_stored_fixed_delay_counts_from_the_end_of_its_run(release, system):
+    task = releases.expected(release)["fixed_delay"]
+    path = f"/tasks/{task}"
+    system.api.patch(path, json={"starts_at": None}).raise_for_status()
+    id_ = system.post(f"{path}/run")["id"]
+    poll(lambda: system.get(f"/runs/{id_}")["finished_at"], within=60, every=0.3)
+    end = datetime.fromisoformat(system.get(f"/runs/{id_}")["finished_at"])
+
+    def delay():
+        return (datetime.fromisoformat(system.get(path)["next_run_at"]) - end).total_seconds()
+
+    poll(lambda: 299.9 <= delay() <= 301, within=60, every=0.3)
+
+
+@since_0_8
+def test_a_stored_machine_is_missed_until_it_returns_and_runs_its_task(release, system):
+    sample = releases.expected(release)["machine"]
+
+    def is_missed():
+        return f"no contact with the machine {sample['name']} since" in str(system.get("/cluster")["obstacles"])
+
+    poll(is_missed, within=120, every=0.5)
+    with system.start_machine(sample["name"]):
+        id_ = system.post(f"/tasks/{sample['task']}/run")["id"]
+        system.wait_for_new_run(sample["task"], system.stored["runs"])
+        poll(lambda: not is_missed(), within=120, every=0.5)
+    assert system.get(f"/runs/{id_}")["worker"].endswith(f"@{sample['name']}")
+
+
+@since_0_8
+@pytest.mark.timeout(600)
+def test_a_server_and_its_machine_connect_with_their_stored_files(release):
+    with joined_pair.started(release) as (server, machine):
+        run = joined_machines.ended(server.api, joined_machines.command(server.api, joined_pair.NAME, "pwd"))
+        assert (run["state"], run["output"].strip()) == ("succeeded", str(machine.folder))
+        assert redis_problem(machine.file, join_file.path(machine.data)) is None
 
 
 def test_the_command_line_of_the_release_works(release, system, tmp_path):
