@@ -3,8 +3,6 @@
 As a plugin, it does the same for the tests of the previous release.
 """
 
-import contextlib
-
 import pytest
 
 SECONDS = 120
@@ -15,12 +13,10 @@ _patch = pytest.MonkeyPatch()
 def lift():
     from app.db import engine, guard, session  # noqa: PLC0415 - only after the environment is set
     from app.redis import clients  # noqa: PLC0415
+    from punctual.execution import hosts  # noqa: PLC0415
 
-    with contextlib.suppress(ImportError):  # 0.7.0 lacks this module
-        from punctual.execution import hosts  # noqa: PLC0415
-
-        _patch.setattr(hosts, "SLOW_FAILURE", SECONDS)
-        _patch.setattr(hosts, "CHECK_WAIT", SECONDS)
+    _patch.setattr(hosts, "SLOW_FAILURE", SECONDS)
+    _patch.setattr(hosts, "CHECK_WAIT", SECONDS)
     _patch.setattr(clients, "SHORT_TIMEOUT", SECONDS)
     _patch.setattr(guard, "TIMEOUT_SECONDS", float(SECONDS))
     _patch.setitem(engine.CONNECT_ARGS, "connect_timeout", SECONDS)

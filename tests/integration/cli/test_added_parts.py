@@ -145,7 +145,7 @@ def test_a_crontab_mails_its_output_only_with_the_flag(punctual, client, configu
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("notify", [{"runs": "all"}, {"runs": "with_output"}, {"slow_after": 60}])
-def test_they_are_refused_while_a_process_of_the_previous_release_runs(client, notify):
+def test_they_are_accepted_while_a_process_of_the_previous_release_runs(client, notify):
     add_node("beat", "beat@old", release=releases.PREVIOUS)
     task = client.post(TASKS, json=TASK | {"notify": DEFAULTS}).json
     for answer in (
@@ -153,7 +153,7 @@ def test_they_are_refused_while_a_process_of_the_previous_release_runs(client, n
         client.patch(f"{TASKS}/{task['id']}", json={"notify": notify}),
         WAYS["PUT"](client, "", {"notify": notify}),
     ):
-        assert "beat@old runs an earlier release" in answer.json["errors"]["notify"][next(iter(notify))][0]
+        assert answer.json["notify"].items() >= notify.items()
 
 
 @pytest.mark.thorough

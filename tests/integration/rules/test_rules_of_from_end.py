@@ -237,11 +237,11 @@ def test_the_forecast_counts_it_as_a_fixed_rate(register):
     assert round(forecast.current(db.transaction).runs) in {23, 24}
 
 
-def test_it_is_refused_while_an_earlier_release_runs(client, register):
+def test_it_is_accepted_while_the_previous_release_runs(client, register):
     fixed = register(schedule=LOOP | {"from_end": False})
     add_node("beat", "beat@old", release=releases.PREVIOUS)
     for answer in (
         client.post(f"{API}/tasks", json={"target": "debug.echo", "schedule": LOOP}),
         client.patch(API + path(fixed), json={"schedule": LOOP}),
     ):
-        assert (answer.status_code, "beat@old runs an earlier release" in answer.text) == (422, True), answer.text
+        assert answer.json["schedule"]["from_end"] is True
