@@ -222,6 +222,11 @@ def _recycle_processes(sender: Any, **_: Any) -> None:
 
 
 @signals.worker_init.connect  # type: ignore[untyped-decorator]
+def _accept_lists_as_throws(**_: Any) -> None:
+    sent_calls.accept_lists_as_throws(celery_app)
+
+
+@signals.worker_init.connect  # type: ignore[untyped-decorator]
 def _wait_for_database(sender: Any, **_: Any) -> None:
     """Serve the probes first, because a worker that waits for PostgreSQL is alive."""
     progress = sender.progress = readiness.WorkerState(sender)

@@ -396,8 +396,10 @@ def _about_incident(incident: Notice, notice: Notice, site_url: str) -> _Paragra
         facts["why"] = single_line(why) if is_error else single_line(why, MAX_CAUSE)
     elif incident["cause"]:
         facts["why"] = _cause(incident)
-    is_call = facts.get("why", "").startswith(FAILED_CALL_PREFIX)
-    event = "a run has sent a Celery call that failed" if is_call else OPENED_TEXTS[_kind(incident)]
+    event = OPENED_TEXTS[_kind(incident)]
+    if facts.get("why", "").startswith(FAILED_CALL_PREFIX):
+        event = "a run has sent a Celery call that failed"
+        facts["note"] = "If this exception is expected, list it in the `throws` option of the called Celery task."
     return _Paragraph(f"{name}: {event}", facts, links, _descriptions([incident]))
 
 

@@ -50,6 +50,18 @@ def test_a_canvas_has_one_short_summary(stack):
     )
 
 
+def test_only_an_exception_that_throws_does_not_list_opens_an_incident(stack, tmp_path):
+    failures = tmp_path / "failures"
+    failures.touch()
+    task = stack.create(target="callers.expect_failures", args=[str(failures)], schedule=NOW)
+    poll(lambda: len(failures.read_text().splitlines()) >= 8, within=WITHIN)
+    [incident] = poll(
+        lambda: stack.api.get("/incidents", params={"task_id": task["id"]}).json()["items"], within=WITHIN
+    )
+    assert incident["note"] == "The Celery call callers.listed failed: RuntimeError: not in the list"
+    assert "TypeError" not in failures.read_text()
+
+
 def test_the_error_of_a_chord_names_what_works_instead(stack):
     [run] = stack.ended(stack.create(target="callers.join", schedule=NOW), within=WITHIN)
     assert "schedule `after`" in run["error"]["message"]

@@ -72,3 +72,64 @@ def canvas(size):
 @shared_task(name="callers.join")
 def join():
     chord([part.si(), part.si()])(report.si())
+
+
+class PrinterOffline(ConnectionError):
+    """Pickle cannot restore it, so Celery passes on an instance of its base class."""
+
+    def __init__(self, *, host):
+        super().__init__(host)
+
+
+class ExpectsOffline(Task):
+    throws = ConnectionError
+
+
+@shared_task(name="callers.subclass", throws=(OSError,))
+def subclass():
+    raise ConnectionError
+
+
+@shared_task(name="callers.listed", throws=[KeyError, ConnectionError])
+def listed(is_expected=True):
+    raise ConnectionError if is_expected else RuntimeError("not in the list")
+
+
+@shared_task(name="callers.inherited", base=ExpectsOffline)
+def inherited():
+    raise ConnectionError
+
+
+@shared_task(name="callers.unpicklable", throws=(PrinterOffline,))
+def unpicklable():
+    raise PrinterOffline(host="printer")
+
+
+@shared_task(name="callers.awaited", throws=(ConnectionError,))
+async def awaited():
+    raise ConnectionError
+
+
+@shared_task(name="callers.threaded", throws=(ConnectionError,), threaded=True)
+def threaded():
+    raise ConnectionError
+
+
+@shared_task(
+    name="callers.retried", throws=(ConnectionError,), autoretry_for=(OSError,), max_retries=1, default_retry_delay=0
+)
+def retried():
+    raise ConnectionError
+
+
+@shared_task(name="callers.note_failure")
+def note_failure(request, error, _traceback, path):
+    with open(path, "a") as file:
+        file.write(f"{request.task} {type(error).__name__}\n")
+
+
+@shared_task(name="callers.expect_failures")
+def expect_failures(path):
+    for task in (subclass, listed, inherited, unpicklable, awaited, threaded, retried):
+        task.apply_async(link_error=note_failure.s(path))
+    listed.apply_async([False], countdown=2, link_error=note_failure.s(path))

@@ -6,6 +6,7 @@ The worker that executes a call reports its failure: see `app.runs.failed_calls`
 
 import functools
 import logging
+import sys
 import threading
 from collections import Counter, deque
 from contextlib import suppress
@@ -140,12 +141,32 @@ class Backend(RPCBackend):  # type: ignore[misc]
         self, task_id: str, exc: BaseException, traceback: Any = None, request: Any = None, *args: Any, **options: Any
     ) -> None:
         caller = _caller(request)
-        if caller and (caller, task_id) not in _recent_calls:
+        if (
+            caller
+            and (caller, task_id) not in _recent_calls
+            and not _is_expected(self.app.tasks.get(request.task), exc)
+        ):
             _recent_calls.append((caller, task_id))
             error = _short(f"{type(exc).__name__}: {results.to_text(exc, str)}")
             with suppress(errors.Unavailable):  # the main process has died
                 _collect(caller, _short(str(request.task)), Failures(1, error))
         super().mark_as_failure(task_id, exc, traceback, request, *args, **options)
+
+
+def accept_lists_as_throws(app: Celery) -> None:
+    """Convert each list to a tuple. Otherwise Celery replaces every exception of that task with a TypeError."""
+    for task in app.tasks.values():
+        if isinstance(task.throws, list | set | frozenset):
+            task.throws = tuple(task.throws)
+
+
+def _is_expected(task: Any, exc: BaseException) -> bool:
+    """Return whether the option `throws` of a task lists the exception."""
+    throws = getattr(task, "throws", ())
+    with suppress(TypeError):  # the option contains no classes
+        # if pickle cannot restore an exception, Celery passes a substitute while it handles the original
+        return isinstance(exc, throws) or isinstance(sys.exception(), throws)
+    return False
 
 
 @db.relayed

@@ -90,6 +90,7 @@ def test_a_failing_fan_out_gives_a_short_summary_and_one_notification(system, bo
     text = box.mails[0][-1].get_content()
     assert "a run has sent a Celery call that failed" in text
     assert "The Celery call resize failed: OSError" in text
+    assert "`throws` option" in text
     assert "password1" not in text + output(system, run)
 
 
