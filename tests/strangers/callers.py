@@ -2,6 +2,7 @@
 
 import threading
 import time
+from pathlib import Path
 
 from celery import Task, chord, current_app, group, shared_task
 
@@ -124,7 +125,7 @@ def retried():
 
 @shared_task(name="callers.note_failure")
 def note_failure(request, error, _traceback, path):
-    with open(path, "a") as file:
+    with Path(path).open("a") as file:
         file.write(f"{request.task} {type(error).__name__}\n")
 
 
