@@ -17,8 +17,12 @@ MIN_ABSENCE = timedelta(seconds=30)
 NEEDS_UPDATE = exists().select_from(Machine) | problem_tasks.MAY_HAVE_INCIDENT
 
 
-def update_incidents(session: Session, now: datetime) -> int:
-    """Record the contacts, and open or close the incidents. Return the number of changed incidents."""
+def update_incidents(session: Session, now: datetime, contact_time: datetime | None) -> int:
+    """Record the contacts, and open or close the incidents. Return the number of changed incidents.
+
+    `contact_time` is `now` without the latest outages of PostgreSQL, if the beat knows them.
+    """
+    judged_at = contact_time if database_outages.recent(session) else now
     canary.delete_unread(session, now, machines.record_contacts(session, now))
     noted = problem_tasks.reasons_of(session, MACHINE)
     reasons = {}
@@ -26,7 +30,8 @@ def update_incidents(session: Session, now: datetime) -> int:
         if contact.is_present or contact.seen_at is None:
             continue
         task_name = f"{MACHINE}.{name}"
-        if noted.get(task_name) or (now - contact.seen_at >= MIN_ABSENCE and _could_connect(session, now)):
+        is_absent = judged_at is not None and judged_at - contact.seen_at >= MIN_ABSENCE
+        if noted.get(task_name) or (is_absent and _could_connect(session, now)):
             since = f"{contact.seen_at.astimezone(UTC):%Y-%m-%d %H:%M} UTC"
             reasons[task_name] = (
                 f"There has been no contact with the machine {name} since {since}. Run `punctual doctor` there."
@@ -39,5 +44,4 @@ def update_incidents(session: Session, now: datetime) -> int:
 def _could_connect(session: Session, now: datetime) -> bool:
     """Return whether the server has worked for long enough. After its own outage, all machines seem to be absent."""
     beats = nodes.present(session, NodeKind.BEAT, now)
-    has_run = any(now - beat.started_at >= MIN_ABSENCE for beat in beats)
-    return has_run and not database_outages.recent(session)
+    return any(now - beat.started_at >= MIN_ABSENCE for beat in beats)

@@ -6,7 +6,7 @@ import threading
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
-from app import clock, db, errors
+from app import clock, db, errors, settings
 from app.monitoring import database_outages
 from app.process.routine import Routine
 from app.runs import clock_jumps
@@ -15,6 +15,9 @@ MAX_GAP = 3.0
 """If this beat has committed no probe for so many seconds, workers may have failed to record heartbeats too."""
 
 CHECK_INTERVAL = 1.0
+
+RECONNECT_TIME = timedelta(seconds=2)
+"""Time that workers need to notice that PostgreSQL is available again."""
 
 MIN_JUMP = 1.0
 """Seconds by which PostgreSQL's clock must jump to interrupt the contact."""
@@ -35,6 +38,8 @@ class DatabaseContact:
     After an outage or a jump of PostgreSQL's clock, the heartbeats of all runs look old. So no run may count as lost
     until its worker has had time to renew its heartbeat. A query would prove nothing, because a primary that waits
     for its synchronous standby still answers.
+
+    An interruption only pauses the count of a silence. Otherwise repeated stalls would hide a dead worker forever.
     """
 
     since: float = field(default_factory=clock.monotonic)
@@ -46,6 +51,8 @@ class DatabaseContact:
     """PostgreSQL's estimated time at the first of the checks that have failed since then."""
     move_limit: int = clock_jumps.MAX_RUNS
     """Runs that the next move of deadlines may change. It shrinks with each move, until a probe is committed."""
+    earlier: tuple[tuple[datetime, datetime], ...] = ()
+    """The start and end of the earlier periods of contact, each without RECONNECT_TIME. The latest comes first."""
     lock: threading.Lock = field(default_factory=threading.Lock)
 
     def routine(self) -> Routine:
@@ -64,6 +71,25 @@ class DatabaseContact:
             raise
         with self.lock:  # the chores check too, so that they never act on an outage that began a moment ago
             return self._note_commit(time, started_at)
+
+    def time_for(self, silence: timedelta) -> datetime | None:
+        """Check the contact, and return the time at which a chore must judge whether a silence has this length.
+
+        That is PostgreSQL's time, minus the interruptions within the last `silence` of contact. Return None if the
+        contact has not lasted that long in all. `silence` must not exceed `database_outages.RECOVERY_TIME`.
+        """
+        self.check()
+        with self.lock:
+            if self.time is None or self.since == math.inf:  # the check of another thread has just failed
+                return None
+            missing = silence - timedelta(seconds=self.last - self.since)
+            if missing < timedelta(0):
+                return self.time
+            for start, end in self.earlier:
+                if end - start > missing:
+                    return end - missing + silence
+                missing -= end - start
+        return None
 
     def _close_gap(self) -> datetime:
         """Probe after a gap. The deadlines move in the same transaction, so that all beats count a jump only once."""
@@ -98,8 +124,22 @@ class DatabaseContact:
         passed = gap.end - self.time
         return passed - min(max(passed, least_awake), most_awake)
 
+    def _interrupt(self) -> None:
+        """End the current period. Keep as many periods as the longest silence needs."""
+        length, self.since = self.last - self.since, math.inf
+        if self.time is None or length <= RECONNECT_TIME.total_seconds():
+            return
+        periods = [(self.time - timedelta(seconds=length) + RECONNECT_TIME, self.time)]
+        missing = max(timedelta(seconds=settings.load().PUNCTUAL_LOST_AFTER), database_outages.RECOVERY_TIME)
+        for start, end in self.earlier:
+            if missing < timedelta(0):
+                break
+            periods.append((start, end))
+            missing -= end - start
+        self.earlier = tuple(periods)
+
     def _note_failure(self, started_at: float) -> None:
-        self.since = math.inf
+        self._interrupt()
         if self.failing_since is not None:
             return
         if self.time is None:
@@ -109,7 +149,10 @@ class DatabaseContact:
 
     def _note_commit(self, time: datetime, started_at: float) -> timedelta:
         now = clock.monotonic()
-        if self.since == math.inf or now - self.last > MAX_GAP or self._has_jumped(time, started_at, now):
+        if self._has_jumped(time, started_at, now):
+            self.since, self.earlier = now, ()  # their times are those of the old clock
+        elif self.since == math.inf or now - self.last > MAX_GAP:
+            self._interrupt()
             self.since = now
         self.last_started_at, self.last, self.time = started_at, now, time
         self.failing_since, self.move_limit = None, clock_jumps.MAX_RUNS

@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Sequence
 from app import db, settings
 from app.broker import publisher
 from app.dispatch import firing, followers, outbox, publishing
-from app.enums import CLAIMABLE
+from app.enums import CLAIMABLE, NodeKind
 from app.monitoring import clocks, nodes
 from app.runs import attempts, expiry, limits
 from app.runs.apps import external
@@ -93,20 +93,25 @@ class Repairs(RunChores):
 
     def requeue_stranded(self) -> TurnResult:
         """Free the places in limits of runs that no worker can take. Their messages become invalid."""
-        if self.contact.check() <= nodes.MAX_SILENCE:  # after an outage, workers seem to be gone
+        now = self.contact.time_for(nodes.MAX_SILENCE)
+        if now is None:
             return TurnResult()
         with db.transaction() as session:
+            actual_time = db.now(session)
+            if not all(nodes.is_present(each, actual_time) for each in nodes.present(session, NodeKind.WORKER, now)):
+                return TurnResult()  # after an outage, workers seem to be gone
             return TurnResult(attempts.requeue(session, limits.find_stranded(session), states=CLAIMABLE))
 
     def end_unanswered(self) -> TurnResult:
         """End attempts that another app never answered. After an outage of PostgreSQL or the broker, first leave time
         to record delayed answers."""
-        if not settings.load().external_queues or self.contact.check() <= external.ANSWER_GRACE:
+        if not settings.load().external_queues:
             return TurnResult()
-        if not self._has_read_reports(external.ANSWER_GRACE):
+        now = self.contact.time_for(external.ANSWER_GRACE)
+        if now is None or not self._has_read_reports(external.ANSWER_GRACE):
             return TurnResult()
         with db.transaction() as session:
-            retried, failed = external.fail_unanswered(session)
+            retried, failed = external.fail_unanswered(session, now)
         if retried or failed:
             log.warning("other apps did not answer: %d runs will be retried, %d have failed", retried, failed)
         return batch_result(retried + failed, external.BATCH)

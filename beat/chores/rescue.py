@@ -1,7 +1,6 @@
 """The chores that end lost and overrun attempts, and send the next ones. No other work can delay them."""
 
 import logging
-from datetime import timedelta
 
 from app import db, settings
 from app.broker import lost_attempts, publisher
@@ -11,12 +10,9 @@ from app.runs.apps import external
 from app.runs.attempts import backstop
 from app.sources import gates
 from beat.chores import work
-from beat.chores.contact import DatabaseContact
+from beat.chores.contact import RECONNECT_TIME, DatabaseContact
 from beat.chores.run_chores import RunChores
 from beat.chores.turns import Chore, TurnResult, batch_result
-
-RECONNECT_TIME = timedelta(seconds=2)
-"""Time that workers need to notice that PostgreSQL is available again."""
 
 log = logging.getLogger(__name__)
 
@@ -40,7 +36,7 @@ class Rescue(RunChores):
         queues = settings.load().external_queues
         excluded_queues = () if not queues or self._has_read_reports(external.MAX_SILENCE / 2) else queues
         with db.transaction() as session:
-            retried, failed, by_worker = attempts.rescue_lost(session, contact, excluded_queues)
+            retried, failed, by_worker = attempts.rescue_lost(session, contact, excluded_queues, self.contact.earlier)
         if by_worker and self.publisher.is_connected():
             lost_attempts.notify(by_worker)
         if retried or failed:
@@ -50,12 +46,13 @@ class Rescue(RunChores):
 
     def end_overrun(self) -> TurnResult:
         """End attempts that have outlived their timeout, although their workers send heartbeats."""
-        if self.contact.check() <= backstop.GRACE:  # after an outage, workers still hold outcomes
+        now = self.contact.time_for(backstop.GRACE)  # after an outage, workers still hold outcomes
+        if now is None:
             return TurnResult()
         queues = settings.load().external_queues
         excluded_queues = () if not queues or self._has_read_reports(external.ANSWER_GRACE) else queues
         with db.transaction() as session:
-            ended = backstop.end_overrun(session, external.lease(), excluded_queues)
+            ended = backstop.end_overrun(session, external.lease(), excluded_queues, now)
         if ended:
             log.warning("%d attempts outlived their timeout, and were ended without their workers", ended)
         return batch_result(ended, attempts.BATCH)

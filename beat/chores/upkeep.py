@@ -46,7 +46,7 @@ class Chores(ChoreThread):
             Chore(name="watch_clock", interval=5, step=watch_clock),
             Chore(name="watch_sources", interval=5, step=self.watch_sources, max_share=0.5, required_work="sources"),
             Chore(name="watch_modules", interval=2, step=watch_modules, max_share=0.5, required_work="broken_modules"),
-            Chore(name="watch_machines", interval=2, step=watch_machines, max_share=0.5, required_work="machines"),
+            Chore(name="watch_machines", interval=2, step=self.watch_machines, max_share=0.5, required_work="machines"),
             Chore(name="watch_disk", interval=2, step=watch_disk, required_work="disk_shortages"),
             Chore(name="watch_vanished", interval=2, step=watch_vanished, required_work="vanished_nodes"),
             Chore(name="keep_canaries", interval=5, idle_interval=15, step=keep_canaries, max_share=0.5),
@@ -124,11 +124,19 @@ class Chores(ChoreThread):
 
     def watch_sources(self) -> TurnResult:
         """Open and close the incidents about the schedules of apps. After an outage, all apps seem to be silent."""
-        self.contact.check()  # records an outage that has just ended
+        contact_time = self.contact.time_for(database_outages.RECOVERY_TIME)  # records an outage that has just ended
         with db.transaction() as session:
-            if database_outages.recent(session):
+            now = contact_time if database_outages.recent(session) else db.now(session)
+            if now is None:
                 return TurnResult()
-            return batch_result(health.update_incidents(session, db.now(session)), problem_tasks.BATCH)
+            return batch_result(health.update_incidents(session, now), problem_tasks.BATCH)
+
+    def watch_machines(self) -> TurnResult:
+        """Record the last contact of each joined machine, and open or close its incident."""
+        contact_time = self.contact.time_for(machine_incidents.MIN_ABSENCE)
+        with db.transaction() as session:
+            changes = machine_incidents.update_incidents(session, db.now(session), contact_time)
+        return batch_result(changes, problem_tasks.BATCH)
 
     def learn_durations(self) -> TurnResult:
         """Update the estimated run durations of one batch of tasks. The next turn continues with the next batch."""
@@ -168,12 +176,6 @@ def watch_modules() -> TurnResult:
     """Open and close the incidents about task modules that workers cannot import."""
     with db.transaction() as session:
         return batch_result(module_incidents.update_incidents(session, db.now(session)), problem_tasks.BATCH)
-
-
-def watch_machines() -> TurnResult:
-    """Record the last contact of each joined machine, and open or close its incident."""
-    with db.transaction() as session:
-        return batch_result(machine_incidents.update_incidents(session, db.now(session)), problem_tasks.BATCH)
 
 
 def watch_disk() -> TurnResult:

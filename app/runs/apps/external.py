@@ -116,7 +116,7 @@ def has_started(session: Session, reference: RunReference) -> bool:
     return session.scalar(select(Run.state).where(*run_conditions.is_attempt(reference))) == RunState.RUNNING
 
 
-def fail_unanswered(session: Session) -> tuple[int, int]:
+def fail_unanswered(session: Session, now: datetime | None = None) -> tuple[int, int]:
     """Fail the attempts that were not answered in time. Return how many runs are retried, and how many failed.
 
     The broker has already dropped their messages, so the other app cannot start these attempts later. Runs of a
@@ -128,7 +128,7 @@ def fail_unanswered(session: Session) -> tuple[int, int]:
         select(Run)
         .join(Task, Task.id == Run.task_id)
         .where(run_conditions.in_state(RunState.QUEUED), Run.queue.in_(settings.load().external_queues))
-        .where(Run.published_at + time_limit < func.statement_timestamp())
+        .where(Run.published_at + time_limit < (now or func.statement_timestamp()))
         .where(~connected_target(MAX_APP_ABSENCE).exists(), Task.call_id.is_(None))
         .where((Run.expires_at < func.statement_timestamp()).is_not(True))  # see `app.runs.expiry`
         .limit(BATCH)

@@ -5,7 +5,7 @@ the beats compare it with the attempt's age. The next heartbeat learns that the 
 """
 
 from collections.abc import Collection
-from datetime import timedelta
+from datetime import datetime, timedelta
 
 from sqlalchemy import Interval, func, literal_column, select
 from sqlalchemy.orm import Session
@@ -29,15 +29,17 @@ _LATEST_END = Run.attempt_started_at + Run.time_limit + literal_column(db.interv
 IS_OVERRUN = run_conditions.in_state(RunState.RUNNING) & (func.statement_timestamp() > _LATEST_END)
 
 
-def end_overrun(session: Session, app_lease: timedelta, excluded_queues: Collection[str] = ()) -> int:
-    """End a batch of overrun attempts as timeouts, except in the `excluded_queues`. Return their number.
+def end_overrun(
+    session: Session, app_lease: timedelta, excluded_queues: Collection[str] = (), now: datetime | None = None
+) -> int:
+    """End a batch of attempts that were overrun at `now`, except in the `excluded_queues`. Return their number.
 
     An attempt with a longer lease than `app_lease` waits for its next message in an app. A worker of an earlier release
     records that without removing the time limit.
     """
     query = (
         select(Run.id, Run.task_id, Run.scheduled_for, Run.attempt)
-        .where(IS_OVERRUN, Run.queue.not_in(excluded_queues))
+        .where(IS_OVERRUN, (now or func.statement_timestamp()) > _LATEST_END, Run.queue.not_in(excluded_queues))
         .where((Run.lease_until > func.statement_timestamp() + app_lease).is_not(True))
         .limit(leases.BATCH)
         .with_for_update(skip_locked=True)

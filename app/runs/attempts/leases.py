@@ -7,7 +7,7 @@ rescued in time. For a run that has worked for long, a needless repetition costs
 
 from collections import defaultdict
 from collections.abc import Collection, Sequence
-from datetime import timedelta
+from datetime import datetime, timedelta
 from enum import StrEnum
 from operator import attrgetter
 from typing import Any, NamedTuple
@@ -100,18 +100,30 @@ def held_by(session: Session, worker: str) -> set[RunReference]:
     return {run_conditions.reference(run) for run in session.execute(query)}
 
 
-def rescue_lost(session: Session, contact: timedelta, excluded_queues: Collection[str] = ()) -> Rescue:
+def rescue_lost(
+    session: Session,
+    contact: timedelta,
+    excluded_queues: Collection[str] = (),
+    earlier: Sequence[tuple[datetime, datetime]] = (),
+) -> Rescue:
     """End the attempts whose leases have expired, except in the `excluded_queues`.
 
-    `contact` is for how long PostgreSQL has been available. An earlier silence is not the fault of a worker.
+    `contact` is for how long PostgreSQL has been available, and `earlier` has the start and end of such periods before
+    that. A silence at any other time is not the fault of a worker.
     """
     query = text(f"""
         SELECT id, task_id, scheduled_for, attempt, queue, runs.worker, lease {expired_runs()}
-            AND lease < :contact AND queue <> ALL(CAST(:excluded AS text[]))
+            AND queue <> ALL(CAST(:excluded AS text[]))
+            AND lease < :contact + (
+                SELECT coalesce(sum(until - greatest(since, seen_at, lease_until)), '0')
+                FROM unnest(CAST(:starts AS timestamptz[]), CAST(:ends AS timestamptz[])) AS periods (since, until)
+                WHERE until > greatest(seen_at, lease_until)
+            )
         LIMIT {BATCH} FOR UPDATE OF runs SKIP LOCKED
-    """)
+    """)  # noqa: S608 - constants
     lost, by_worker = [], defaultdict(list)
-    for run in session.execute(query, {"contact": contact, "excluded": list(excluded_queues)}):
+    periods = {"starts": [start for start, _ in earlier], "ends": [end for _, end in earlier]}
+    for run in session.execute(query, {"contact": contact, "excluded": list(excluded_queues), **periods}):
         reference = run_conditions.reference(run)
         # young attempts are repeated at once, because they may not have started and are already seconds late
         delay = min(MAX_STOP_DELAY, (run.lease - MIN_LEASE) // MIN_LEASE)

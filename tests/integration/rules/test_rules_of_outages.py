@@ -5,6 +5,7 @@ from contextlib import contextmanager, suppress
 import pytest
 from sqlalchemy import text
 from support import app_entries, receivers
+from support.system.worker import Worker
 
 from app import db, errors
 from beat.chores.contact import DatabaseContact
@@ -104,3 +105,84 @@ def test_the_schedule_of_an_app_gets_time_to_report_after_an_outage(system):
     system.run_for(9, step=3)
     assert ("paused", None) not in causes(system)
     system.run_until(lambda: ("paused", None) in causes(system), within=40, step=3)
+
+
+def stall_until(system, condition, *, contact, periods):
+    """Alternate between stalls and `contact` seconds of commits. Return the number of the period with the result."""
+    for number in range(1, periods + 1):
+        pass_outage(system, 6)
+        system.run_for(contact)
+        if condition():
+            return number
+    return None
+
+
+def start_long_run(system, **fields):
+    system.worker.durations["debug.echo"] = 6000
+    task = system.create(**fields)
+    system.settle()
+    return task
+
+
+def has_ended_attempt(system, task):
+    [run] = system.runs(task)
+    return (run["state"], run["attempt"]) != ("running", 1)
+
+
+@pytest.mark.parametrize(("age", "period"), [(20, 4), (5, 2)])
+def test_the_time_between_stalls_counts_as_silence(system, age, period):
+    task = start_long_run(system, timeout=3600)
+    system.run_for(age)
+    system.worker.kill()
+    assert stall_until(system, lambda: has_ended_attempt(system, task), contact=10, periods=5) == period
+
+
+@pytest.mark.thorough
+def test_the_time_before_the_last_heartbeat_does_not_count_after_a_long_outage(system):
+    task = start_long_run(system, timeout=3600)
+    assert stall_until(system, lambda: has_ended_attempt(system, task), contact=10, periods=5) is None
+    system.worker.is_silent = True
+    pass_outage(system, 100)
+    system.run_for(25)
+    system.worker.is_silent = False
+    system.run_for(10)
+    assert not has_ended_attempt(system, task)
+
+
+@pytest.mark.thorough
+def test_an_overrun_attempt_ends_despite_repeated_stalls(system):
+    task = start_long_run(system, timeout=5)
+    assert stall_until(system, lambda: has_ended_attempt(system, task), contact=10, periods=5) == 4
+    assert system.runs(task)[0]["error"]["type"] == "TimeoutOverrun"
+
+
+@pytest.mark.thorough
+def test_a_silent_app_is_reported_despite_repeated_stalls(system):
+    system.add_app()
+    app_entries.sync(system.client, app_entries.entry("report"))
+    assert stall_until(system, lambda: ("paused", None) in causes(system), contact=20, periods=8)
+
+
+@pytest.mark.thorough
+def test_an_absent_machine_is_reported_despite_repeated_stalls(system):
+    with db.transaction() as session:
+        session.execute(text("INSERT INTO machines (name) VALUES ('web2')"))
+    web2 = Worker(system.broker, "celery-1@web2", queues=["web2"])
+    system.workers.append(web2)
+    system.run_for(33, step=3)
+    web2.is_silent = True
+    assert stall_until(system, lambda: ("paused", None) in causes(system), contact=10, periods=5) == 4
+
+
+@pytest.mark.thorough
+def test_a_run_without_a_worker_frees_its_limit_despite_repeated_stalls(system):
+    system.call("PUT", "/limits/crm", json={"concurrency": 1})
+    pass_outage(system, 6)
+    system.create(limit="crm", queue="leaving")
+    leaving = system.add_worker(queues=["leaving"], processes=0)
+    system.run_for(2)
+    leaving.kill()
+    other = system.create(limit="crm")
+    system.run_for(1)
+    assert system.runs(other)[0]["state"] != "succeeded"
+    assert stall_until(system, lambda: system.runs(other)[0]["state"] == "succeeded", contact=4, periods=8)
