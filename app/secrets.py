@@ -1,25 +1,18 @@
-"""Secrets that tasks can use but not read: who may receive them, and how they are masked in texts."""
+"""Who may receive the secrets that tasks can use, and which secrets are masked in which texts."""
 
-import base64
-import html
-import json
-import re
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from functools import cache
-from urllib.parse import quote
 
 from app import settings
-from app.redaction import MASK
+from app.secret_search import Search
+from app.settings import own_secrets
+from app.settings.own_secrets import Secret
 
 SHELL = "shell"
 """The receiver of secrets that programs of `shell.run` may read."""
 
-FILLER = "\N{OBJECT REPLACEMENT CHARACTER}"
-
-MAX_ESCAPE = 19
-"""Maximum length of an escaped character."""
-
-MIN_SECRET_LENGTH = settings.TASK_SECRET_LENGTH[0]
+_searches: dict[int, tuple[settings.Settings, Search]] = {}
+"""The result of `of_all` by the id of its settings. They are kept, so that no other object gets this id."""
 
 
 class SecretRefused(ValueError):
@@ -88,69 +81,50 @@ def reveal(name: str, receiver: str) -> str:
     return values[name].get_secret_value()
 
 
+def mask(text: str, length: int | None = None) -> str:
+    """Mask all secrets in output, an error or a log line.
+
+    `length` truncates the text. A secret that this would cut in two is masked too.
+    """
+    return of_all().mask(text, end=length)
+
+
+def mask_result(text: str, length: int | None = None) -> str:
+    """Mask only the secrets of tasks. Punctual's own stay in results and responses, because programs consume these."""
+    if not settings.load().PUNCTUAL_SECRET_NAME:
+        return text[:length]
+    return of_tasks().mask(text, end=length)
+
+
 def max_length() -> int:
     """Return the most characters that a secret can have in a text, with all escapes."""
-    lengths = [len(value.get_secret_value()) for value in settings.load().PUNCTUAL_SECRET_NAME.values()]
-    return MAX_ESCAPE * max(lengths, default=0)
+    return of_all().max_length
 
 
 def safe_end(text: str) -> int:
     """Return how much of an unfinished text can be masked now. The rest may contain the beginning of a secret."""
-    values = [value.get_secret_value() for value in settings.load().PUNCTUAL_SECRET_NAME.values()]
-    if not values:
-        return len(text)
-    end = max(0, len(text) - max_length())
-    required_texts, pattern = _mask_pattern(*values)
-    matches = pattern.finditer(text) if any(required_text in text for required_text in required_texts) else ()
-    return next((match.end() for match in matches if match.start() < end < match.end()), end)
+    return of_all().safe_end(text)
 
 
-def mask(text: str, length: int | None = None) -> str:
-    """Mask all secrets in a text, also those in base64 and with the escapes of URLs, JSON, HTML or MIME.
-
-    `length` truncates the text. A secret that this would cut in two is masked too.
-    """
-    values = settings.load().PUNCTUAL_SECRET_NAME.values()
-    if not values:
-        return text[:length]
-    required_texts, pattern = _mask_pattern(*(value.get_secret_value() for value in values))
-    if not any(required_text in text for required_text in required_texts):
-        return text[:length]
-    filled = pattern.sub(lambda match: FILLER * len(match[0]), text)
-    return re.sub(f"{FILLER}+", MASK, filled[:length])
+def of_tasks() -> Search:
+    """Return the search for the secrets that tasks can use."""
+    return _search_for(*(value.get_secret_value() for value in settings.load().PUNCTUAL_SECRET_NAME.values()))
 
 
 @cache
-def _mask_pattern(*values: str) -> tuple[set[str], re.Pattern[str]]:
-    """Return an expression that matches secrets, and texts: each match contains at least one of them.
-
-    The expression is slow, so check first whether any of these texts occurs. Lines of secrets count as secrets, because
-    outputs are stored line by line.
-    """
-    lines = {line for value in values for line in (value, *value.splitlines()) if len(line) >= MIN_SECRET_LENGTH}
-    lines |= {line.encode().decode("latin-1") for line in lines}  # many servers read the bytes of a header like this
-    forms = {form for line in lines for form in (line, *_base64(line.encode()))}
-    required_texts = {max(re.split("[^A-Za-z0-9]", form), key=len) for form in forms}
-    return required_texts, re.compile(
-        "|".join("".join(map(_escaped, form)) for form in sorted(forms, key=len, reverse=True))
-    )
+def _search_for(*values: str) -> Search:
+    return Search(map(Secret, values))
 
 
-def _escaped(character: str) -> str:
-    """Return an expression for a character as URLs, JSON, HTML, MIME headers and quoted texts write it."""
-    if character.isascii() and character.isalnum():
-        return character
-    forms = {character, json.dumps(character)[1:-1], html.escape(character), quote(character, safe="")}
-    forms.add(quote(json.dumps(character)[1:-1], safe=""))  # `{{json:secret.NAME}}` in a URL
-    forms.add(quote(character, safe="").replace("%", "="))  # quoted-printable
-    forms |= {"+", "_"} if character == " " else set()
-    return rf"\\{{0,3}}(?i:{'|'.join(map(re.escape, sorted(forms, key=len, reverse=True)))})"
+def of_all() -> Search:
+    """Return the search for the secrets of tasks and Punctual's own."""
+    known = _searches.get(id(settings.load()))
+    return known[1] if known else read_all()
 
 
-def _base64(value: bytes) -> Iterator[str]:
-    """Yield the forms that a value has within a longer text in base64. They depend on the number of bytes before it."""
-    for encode in (base64.b64encode, base64.urlsafe_b64encode):
-        for offset in range(3):
-            text = encode(bytes(offset) + value).decode()
-            # leave out characters that also depend on the bytes around the value
-            yield text[-(-offset * 8 // 6) : (offset + len(value)) * 8 // 6]
+def read_all() -> Search:
+    """Read the secrets again, because the environment has changed."""
+    config = settings.load()
+    search = Search(of_tasks().plain | own_secrets.find(config, settings.start_environment()))
+    _searches[id(config)] = config, search
+    return search

@@ -17,6 +17,7 @@ from app import messages, redaction, secrets, settings
 from app.broker.celery_app import celery_app
 from app.settings import session_keys
 from workers import import_path
+from workers.attempt import log_streams
 from workers.import_path import OUR_PACKAGES
 from workers.targets import upstream
 
@@ -47,7 +48,8 @@ def load(
             continue
         on_import(name)
         try:
-            _load(name)
+            with log_streams.masked():
+                _load(name)
         except _Unusable as exc:
             problems[name] = str(exc)
             if not skips_broken:
@@ -65,6 +67,7 @@ def load(
     if problems:
         _remove_incomplete_targets()
     upstream.register()
+    secrets.read_all()  # a module may have set PUNCTUAL_KEY
     return problems
 
 

@@ -12,7 +12,7 @@ import sqlalchemy
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from app import db, models, redaction, shards
+from app import db, models, redaction, secrets, shards
 from app.access import actors, audit_log
 from app.arguments import placeholders
 from app.db import run_conditions
@@ -219,7 +219,7 @@ def _call(session: Session, run: Run) -> str:
         caused_by=cause(session, run),
     )
     url = placeholders.fill_masked(url, current_run)
-    return f"{kwargs.get('method', 'GET')} {redaction.without_secrets(url)}: "
+    return f"{kwargs.get('method', 'GET')} {redaction.without_secrets(secrets.mask(url))}: "
 
 
 def cause(session: Session, run: Run) -> Cause | None:

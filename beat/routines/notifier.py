@@ -14,7 +14,7 @@ import time
 from functools import partial
 from uuid import uuid4
 
-from app import db, errors, messages
+from app import db, errors, messages, secrets
 from app.enums import Reason
 from app.messages import Message
 from app.notifications import delivery_runs
@@ -125,6 +125,6 @@ def _failure(message: Message, exc: Exception) -> attempts.Failure:
     return attempts.Failure(
         reference=reference,
         reason=Reason.ERROR,
-        error={"type": type(exc).__name__, "message": str(exc), "traceback": None},
+        error={"type": type(exc).__name__, "message": secrets.mask(str(exc)), "traceback": None},
         retry_after=math.inf if isinstance(exc, errors.Undeliverable) else getattr(exc, "after", None),
     )

@@ -155,7 +155,7 @@ def _log_failures(ended: Sequence[EndedAttempt], states: Mapping[RunReference, R
 
 def reject(keys: Sequence[RunKey], worker: str, exc: BaseException) -> None:
     """Fail runs that this worker cannot execute, unless another worker has claimed them."""
-    error = {"type": type(exc).__name__, "message": str(exc), "traceback": None}
+    error = {"type": type(exc).__name__, "message": secrets.mask(str(exc)), "traceback": None}
     claimed = attempts.claim(keys, worker, uuid4()).runs.values()
     attempts.finish([Failure(reference=each.reference, reason=Reason.REJECTED, error=error) for each in claimed])
 
@@ -173,6 +173,9 @@ def clean_error(error: dict[str, Any]) -> dict[str, Any]:
     HTTP libraries write the whole URL into their errors, and everybody who may read runs can see these.
     """
     error = clean_value(error)
+    for name, value in error.items():
+        if isinstance(value, str):  # not the response of an HTTP call, which counts as a result
+            error[name] = secrets.mask(value)
     message, trace = (redaction.without_passwords(error[name] or "") for name in ("message", "traceback"))
     return error | {"message": message[:MAX_MESSAGE], "traceback": trace[-MAX_TRACEBACK:] or None}
 
@@ -183,12 +186,12 @@ def encode_result(result: Any) -> str:
 
 
 def _clean(text: str) -> str:
-    return secrets.mask(text).replace("\0", "\N{SYMBOL FOR NULL}").encode(errors="replace").decode()
+    return secrets.mask_result(text).replace("\0", "\N{SYMBOL FOR NULL}").encode(errors="replace").decode()
 
 
 def _clean_json(text: str) -> str:
     """Remove secrets from JSON, and escaped zero bytes and lone surrogates, which PostgreSQL cannot store."""
-    if "\\u0000" not in text and "\\ud" not in text and secrets.mask(text) == text:
+    if "\\u0000" not in text and "\\ud" not in text and secrets.mask_result(text) == text:
         return text
     return json.dumps(clean_value(json.loads(text)))
 

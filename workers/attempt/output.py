@@ -22,10 +22,12 @@ from app import db, errors, secrets
 from app.messages import RunReference
 from app.runs import output
 from app.runs.output import Part
+from app.secret_search import MaskedStream
 from app.telemetry import logs
 from punctual.execution import log_copy, log_handlers
 from punctual.execution.output import MAX_LINE_LENGTH, Parts, ProcessMemory, clean, last_state
 from workers.attempt import replaced_handlers
+from workers.attempt.log_streams import MaskedWriter
 from workers.attempt.output_memory import SharedMemory, own_page
 
 SAVE_INTERVAL = 0.8
@@ -73,6 +75,8 @@ class Output:
         self.parts: Parts | None = None
         self.unfinished: dict[tuple[str, int], tuple[float, str]] = {}
         """The beginnings of lines by stream and thread, each with the time of its first character."""
+        self.masked: dict[tuple[str, int], MaskedStream] = {}
+        """The ends of partly stored lines that could begin a secret, by stream and thread."""
         self.has_ended = False
         self.has_left_out_lines = False
 
@@ -102,17 +106,20 @@ class Output:
             key = stream, threading.get_ident()
             since, beginning = self.unfinished.pop(key, (time.monotonic(), ""))
             text = beginning + text
-            end = text.rfind("\n") + 1 or (secrets.safe_end(text) if len(text) > MAX_LINE_LENGTH else 0)
+            end = text.rfind("\n") + 1 or (len(text) if len(text) > MAX_LINE_LENGTH else 0)
             if rest := text[end:]:
                 self.unfinished[key] = since, _drop_overwritten(rest) if "\r" in rest else rest
             if end:
-                self._add(stream, text[:end])
+                self._add(key, text[:end])
         return True
 
     def skip(self, stream: str, size: int) -> None:
         """Leave out so many bytes, and the unfinished line before them, which may hold the beginning of a secret."""
         with _lock:
-            _, beginning = self.unfinished.pop((stream, threading.get_ident()), (0.0, ""))
+            key = stream, threading.get_ident()
+            _, beginning = self.unfinished.pop(key, (0.0, ""))
+            if masked := self.masked.pop(key, None):
+                beginning += masked.held
             if self.parts is not None and not self.has_ended:
                 self.parts.skip(size + len(beginning.encode(errors="replace")))
 
@@ -123,12 +130,11 @@ class Output:
         """
         for key, (since, text) in tuple(self.unfinished.items()):
             if not min_age or (time.monotonic() - since > min_age and not _is_replaceable(text)):
-                end = secrets.safe_end(text) if min_age else len(text)
                 del self.unfinished[key]
-                if rest := text[end:]:
-                    self.unfinished[key] = since, rest
-                if end:
-                    self._add(key[0], text[:end])
+                self._add(key, text, is_last=not min_age)
+        if not min_age:
+            for key in tuple(self.masked):
+                self._add(key, "", is_last=True)
         for part in self.parts.take() if self.parts else ():
             _unsaved[self.reference.run, self.reference.attempt, part[0]] = Part(self.reference, *part)
 
@@ -140,12 +146,18 @@ class Output:
             self.has_ended = True
             _running.discard(self)
 
-    def _add(self, stream: str, text: str) -> None:
+    def _add(self, key: tuple[str, int], text: str, *, is_last: bool = False) -> None:
+        masked = self.masked.pop(key, None) or MaskedStream(secrets.of_all())
+        stream, text = key[0], masked.add(clean(text), is_last=is_last)
+        if masked.rest:
+            self.masked[key] = masked
+        if not text:
+            return
         if self.parts is None:
             page = _Process.page
             self.parts = Parts(ProcessMemory() if page is None else SharedMemory(self.reference, page))
         self.open_stream = None if text.endswith("\n") else stream
-        self.parts.add(time.monotonic() - self.started_at, stream, secrets.mask(clean(text)))
+        self.parts.add(time.monotonic() - self.started_at, stream, text)
 
 
 _current: ContextVar[Output | None] = ContextVar("output", default=None)
@@ -226,7 +238,8 @@ def install(*, is_pool_process: bool, pass_on: Callable[[list[Part]], None] | No
     for handler in root.handlers:
         handler.setLevel(max(handler.level, root.level))
         if isinstance(handler, logging.StreamHandler) and not isinstance(handler, logging.FileHandler):
-            handler.setStream(SimpleNamespace(write=handler.stream.write, flush=handler.stream.flush))
+            write = MaskedWriter(handler.stream.write).write  # a project may replace the formatter that masks
+            handler.setStream(SimpleNamespace(write=write, flush=handler.stream.flush))
     root.setLevel(min(root.level, logging.INFO))
     root.handlers[:0] = replaced_handlers.stand_ins  # first, so that a filter that rewrites also masks the worker's log
     root.addHandler(_LogCapture())
@@ -253,12 +266,12 @@ def _redirect(file: TextIO, stream: str) -> None:
 
     This replaces the method `write` and not the file, because other modules may have kept a reference to the file.
     """
-    write: Callable[[str], int] = file.write
+    write = MaskedWriter(file.write).write
 
     def capture(text: str) -> int:
         current = _current.get()
         if current is None:
-            return write(secrets.mask(text))
+            return write(text)
         if log_handlers.current() is None:
             add(current, text)
         else:
@@ -267,7 +280,7 @@ def _redirect(file: TextIO, stream: str) -> None:
 
     def add(current: Output, text: str) -> None:
         if not current.write(stream, text):
-            write(secrets.mask(text))
+            write(text)
 
     file.write = capture  # type: ignore[method-assign]
 

@@ -13,7 +13,7 @@ MAX_JSON = 24 * 1024
 
 
 class Excerpt:
-    """Collects a text of any length. Secrets are masked first, because a cut could leave half of one."""
+    """Collects a text of any length. The secrets of tasks are masked first, because a cut could leave half of one."""
 
     def __init__(self) -> None:
         self._unmasked = self._head = self._tail = ""
@@ -21,7 +21,7 @@ class Excerpt:
 
     def add(self, text: str) -> None:
         self._unmasked += text
-        self._keep(secrets.safe_end(self._unmasked))
+        self._keep(secrets.of_tasks().safe_end(self._unmasked))
 
     def skip(self, size: int) -> None:
         """Leave out so many bytes, and the text before them that may hold the beginning of a secret."""
@@ -40,7 +40,7 @@ class Excerpt:
         return f"{first}\n… {self._size - len((first + last).encode())} bytes left out …\n{last}", True
 
     def _keep(self, length: int) -> None:
-        text, self._unmasked = secrets.mask(self._unmasked[:length]), self._unmasked[length:]
+        text, self._unmasked = secrets.mask_result(self._unmasked[:length]), self._unmasked[length:]
         self._size += len(text.encode())
         room = KEPT - len(self._head)
         self._head += text[:room]

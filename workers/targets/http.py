@@ -134,7 +134,8 @@ class Call:
     def _error(self, response: exchange.Response, result: dict[str, Any]) -> Exception:
         location = response.headers.get("location") if response.status in REDIRECTS else None
         moved = f" to {location}, which is not followed" if location else ""
-        message = f"{self} answered {response.status}{moved}: {result['body'][:500]}".removesuffix(": ")
+        start = secrets.mask(result["body"], 500)  # before the cut, which could leave half of a secret
+        message = f"{self} answered {response.status}{moved}: {start}".removesuffix(": ")
         if (pause := retry_after.seconds(response)) is not None:
             return ReceiverBusy(message, after=pause)
         return UnexpectedStatus(message, result | {"body": result["body"][:MAX_ERROR_BODY]})
@@ -187,7 +188,7 @@ class _ProgressReader:
 def _result(response: exchange.Response) -> dict[str, Any]:
     """Return the status, and the start of the headers and the body without secrets. Mark the parts that are cut."""
     whole = _decode(response)
-    masked = body = secrets.mask(whole, MAX_BODY)
+    masked = body = secrets.mask_result(whole, MAX_BODY)
     if len(masked) * MAX_JSON_PER_CHARACTER >= MAX_BODY_JSON:
         body = results.start(masked, MAX_BODY_JSON)
     headers = _limit_headers(response.headers)
