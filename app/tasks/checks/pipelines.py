@@ -4,6 +4,7 @@ import re
 from pathlib import PurePosixPath
 
 from app.arguments import shell_scripts
+from app.tasks.checks import self_references
 
 WARNING = (
     "Only the last command of a pipeline decides whether the run succeeds, so an earlier failure goes unnoticed."
@@ -41,7 +42,7 @@ def warnings(argv: object) -> list[str]:
             found.append(QUIET_GREP_WARNING)
     if hide_failures(argv):
         found.append(WARNING)
-    return found
+    return found + self_references.warnings(argv)
 
 
 def hide_failures(argv: object) -> bool:
