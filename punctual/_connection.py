@@ -20,6 +20,9 @@ Owner = TypeVar("Owner", bound="Connection")
 
 log = logging.getLogger("punctual")
 
+_REMARK = {"punctual_is_remark": True}
+"""Keeps a log line out of the plain output of a run whose function uses the client."""
+
 
 def one_call(method: Callable[Concatenate[Owner, Given], Result]) -> Callable[Concatenate[Owner, Given], Result]:
     """Mark a method with several requests, so that they share the client's timeout."""
@@ -113,7 +116,7 @@ class Connection:
                 delay = _http.retry_delay(request, response, attempt)
                 if delay is None or not _deadlines.allows_pause(delay):
                     return _http.parse_response(self.server, response)
-                log.warning("%s asked to wait, retrying in %g s", self.server, delay)
+                log.warning("%s asked to wait, retrying in %g s", self.server, delay, extra=_REMARK)
                 time.sleep(delay)
 
     @one_call

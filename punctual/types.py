@@ -106,6 +106,8 @@ class Run(TypedDict):
     progress: NotRequired[dict[str, Any] | None]
     output: NotRequired[str]
     """The end of its output."""
+    remarks: NotRequired[list[str]]
+    """Punctual's own lines about its latest attempt, which are no part of the output."""
     args: NotRequired[list[Any]]
     kwargs: NotRequired[dict[str, Any]]
     """Both are absent unless the run was started by hand with arguments."""

@@ -22,7 +22,7 @@ from app.messages import Message
 from app.models import DueReport, Task
 from app.notifications import deliveries, delivery_runs, digest, excerpts
 from app.queries.output import Output, read_stored
-from app.runs.output import CALLS
+from app.runs.output import PRINTED
 from punctual.execution.output import PROGRESS
 
 BATCH = 50
@@ -152,4 +152,4 @@ _TAKE = text(f"""
         OFFSET 0
     ))
     ORDER BY task_id, state = 'failed' DESC, finished_at DESC, slot DESC
-""").bindparams(printed_mark=f"\x1e[^ ]* (?!{CALLS}\x1f)")  # noqa: S608 - a constant
+""").bindparams(printed_mark=PRINTED)  # noqa: S608 - a constant

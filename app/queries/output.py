@@ -20,9 +20,9 @@ from app.enums import RunState
 from app.messages import SYSTEM_PREFIX, UPSTREAM_WAIT
 from app.models import Attempt, Duration, Run, Task
 from app.runs import failed_calls
-from app.runs.output import split_by_mark
+from app.runs.output import split_by_mark, split_old_remarks
 from punctual import Cause, CurrentRun
-from punctual.execution.output import PROGRESS
+from punctual.execution.output import PROGRESS, REMARK
 
 OMITTED = "omitted"
 """The stream of the line that replaces the middle of a long output."""
@@ -37,7 +37,7 @@ class Line:
 
     at: datetime | None
     stream: str
-    """`stdout`, `stderr`, the level of a log entry such as `warning`, OMITTED or REQUEST."""
+    """`stdout`, `stderr`, the level of a log entry such as `warning`, OMITTED, REQUEST or REMARK."""
     text: str
 
 
@@ -62,6 +62,8 @@ class Piece(NamedTuple):
     text: str
     is_counted: bool = True
     """False if its bytes have no position in the output, because its text may change."""
+    is_remark: bool = False
+    """Whether it is from Punctual, and no part of the plain text."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -90,10 +92,16 @@ class Output:
     def is_cut(self) -> bool:
         return any(piece.stream == OMITTED for piece in self.pieces)
 
+    @property
+    def remarks(self) -> str:
+        return "".join(piece.text for piece in self.pieces if piece.is_remark)
+
     def text(self, after: int = 0) -> tuple[str, int]:
-        """Return the text after this number of bytes, and the number of bytes up to its end."""
+        """Return the plain text after this number of bytes, and the number of bytes up to its end."""
         texts, end = [], after
         for piece in self.pieces:
+            if piece.is_remark:
+                continue
             if not piece.is_counted:
                 texts += [piece.text] if after <= piece.start else []
                 continue
@@ -126,11 +134,13 @@ def output(session: Session, run: Run, attempt: int | None = None) -> Output:
             remaining = None if is_past else _remaining(session, run, float(fraction))
             progress = Progress(fraction=float(fraction), text=text, at=at, remaining=remaining)
     pieces = list(_pieces([row for row in rows if row.part < PROGRESS], started_at))
-    if is_past or run.state != RunState.RUNNING:  # only at the end, because a client may follow the output by position
-        pieces += [_failed_calls(row, pieces) for row in rows if row.part == failed_calls.PART]
-    has_only_warnings = all(piece.stream == "warning" for piece in pieces)
+    plain = [piece for piece in pieces if not piece.is_remark]
+    has_only_warnings = all(piece.stream == "warning" for piece in plain)
     if has_only_warnings and run.target == "http.request" and not is_past and run.finished_at is not None:
-        pieces.append(_request(session, run, start=sum(len(piece.text.encode()) for piece in pieces)))
+        pieces.append(_request(session, run, start=sum(len(piece.text.encode()) for piece in plain)))
+    if is_past or run.state != RunState.RUNNING:  # they follow the remark on the sent calls
+        failures = [failed_calls.describe(row.content) for row in rows if row.part == failed_calls.PART]
+        pieces += [Piece(0, None, "error", text, is_remark=True) for text in failures]
     return Output(pieces=pieces, progress=progress)
 
 
@@ -149,19 +159,20 @@ def read_stored(session: Session, attempts: Sequence[tuple[UUID, datetime, int]]
 
 def _pieces(rows: Sequence[models.Output], started_at: datetime | None) -> Iterator[Piece]:
     end = 0
+    old_remarks = 0  # the stored positions of 0.8.0 include the bytes of its remarks
     for row in rows:
-        if row.start > end:
-            yield Piece(end, None, OMITTED, f"\n… {row.start - end} bytes left out …\n", is_counted=False)
-            end = row.start
-        for seconds, stream, text in split_by_mark(row.content):
-            yield Piece(end, started_at and started_at + timedelta(seconds=seconds), stream, text)
-            end += len(text.encode())
-
-
-def _failed_calls(row: models.Output, earlier: Sequence[Piece]) -> Piece:
-    text, end = Output(pieces=earlier).text()
-    separator = "\n" if text and not text.endswith("\n") else ""
-    return Piece(end, None, "error", separator + failed_calls.describe(row.content), is_counted=False)
+        start = row.start - old_remarks
+        if start > end:
+            yield Piece(end, None, OMITTED, f"\n… {start - end} bytes left out …\n", is_counted=False)
+            end = start
+        for seconds, stored_stream, content in split_by_mark(row.content):
+            at = started_at and started_at + timedelta(seconds=seconds)
+            for stream, text in split_old_remarks(stored_stream, content):
+                yield Piece(end, at, stream, text, is_remark=stream == REMARK)
+                if stream != REMARK:
+                    end += len(text.encode())
+                elif stored_stream != REMARK:
+                    old_remarks += len(text.encode())
 
 
 def _request(session: Session, run: Run, start: int) -> Piece:

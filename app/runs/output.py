@@ -7,6 +7,7 @@ The content of a part is text. A mark precedes it wherever the time or the strea
 `\\x1e`, seconds since the start of the attempt, space, stream, `\\x1f`. Output contains no such characters.
 """
 
+import re
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 from uuid import UUID
@@ -16,9 +17,21 @@ from sqlalchemy.orm import Session
 
 from app import db
 from app.messages import RunReference
+from punctual.execution.output import REMARK
 
-CALLS = "calls"
-"""The stream of the line about the Celery calls that a run has sent. Its target did not print that line."""
+OLD_CALLS = "calls"
+"""The stream in which 0.8.0 stored its remark about the Celery calls that a run has sent."""
+
+OLD_WARNING = (
+    r"(?:Log lines were left out of this output, because no log handler of your project accepted them\."
+    r"|https?://\S+ asked to wait, retrying in [0-9.]+ s)\n"
+)
+"""The remarks that 0.8.0 stored in the stream `warning`, where only their text tells them from a target's lines."""
+
+PRINTED = f"\x1e[^ ]* (?!{REMARK}\x1f|{OLD_CALLS}\x1f|warning\x1f(?:{OLD_WARNING})+(?:\x1e|$))"
+"""An expression for PostgreSQL that matches a part with more than remarks."""
+
+_OLD_WARNING_LINE = re.compile(f"^({OLD_WARNING})", re.MULTILINE)
 
 
 class Part(NamedTuple):
@@ -37,6 +50,16 @@ def split_by_mark(content: str) -> Iterator[tuple[float, str, str]]:
         label, _, text = piece.partition("\x1f")
         seconds, _, stream = label.partition(" ")
         yield float(seconds), stream, text
+
+
+def split_old_remarks(stream: str, text: str) -> Iterator[tuple[str, str]]:
+    """Yield the streams and texts after a mark. The remarks of 0.8.0 get the stream REMARK."""
+    if stream != "warning":
+        yield REMARK if stream == OLD_CALLS else stream, text
+        return
+    for index, piece in enumerate(_OLD_WARNING_LINE.split(text)):
+        if piece:
+            yield REMARK if index % 2 else stream, piece
 
 
 def store(session: Session, parts: Sequence[Part]) -> None:

@@ -12,6 +12,9 @@ from app.schemas import meanings
 from app.schemas.fields import Choice, Time
 from app.schemas.schema import Fields, RowSchema, Schema
 
+MAX_REMARKS = 100
+"""Lines of remarks that a run's details contain."""
+
 OUTPUT_LENGTH = 4_000
 """Characters of the output that a response with a run contains."""
 
@@ -29,7 +32,7 @@ class FailureSchema(Schema):
     traceback = fields.String(allow_none=True, metadata={"description": "Python's traceback, if there is one."})
 
 
-COMPUTED_FIELDS = {"lateness_ms", "limited_ms", "attempts", "cancelling", "progress", "output", "warnings"}
+COMPUTED_FIELDS = {"lateness_ms", "limited_ms", "attempts", "cancelling", "progress", "output", "remarks", "warnings"}
 """The fields of the schemas for runs that are not columns."""
 
 
@@ -204,6 +207,13 @@ class RunDetailSchema(RunSchema):
     output = fields.String(
         metadata={"description": "The last 4,000 characters that the latest attempt printed and logged."}
     )
+    remarks = fields.List(
+        fields.String(),
+        metadata={
+            "description": "The lines that Punctual adds to the output of the latest attempt in the web UI, such as the"
+            " number of Celery calls that it has sent."
+        },
+    )
     args = fields.List(
         fields.Raw(allow_none=True),
         metadata={"description": "Its own positional arguments. Absent unless it was started manually with arguments."},
@@ -222,6 +232,7 @@ class RunDetailSchema(RunSchema):
             "attempts": [*detail.attempts, *current_attempt(detail)],
             "progress": detail.output.progress,
             "output": detail.output.text()[0][-OUTPUT_LENGTH:],
+            "remarks": detail.output.remarks.splitlines()[-MAX_REMARKS:],
             "args": own.get("args"),
             "kwargs": own.get("kwargs"),
         }

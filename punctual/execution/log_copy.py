@@ -12,12 +12,13 @@ from types import FunctionType
 
 from punctual.execution import log_handlers
 from punctual.execution.log_handlers import Observation
+from punctual.execution.output import REMARK
 
 ROUTING_FILTERS = {"logging.Filter", "django.utils.log.RequireDebugTrue", "django.utils.log.RequireDebugFalse"}
 """Filters that choose a destination for a record, whatever it contains."""
 
 LEFT_OUT = "Log lines were left out of this output, because no log handler of your project accepted them.\n"
-"""A warning that the output of an attempt has at most once."""
+"""A remark that the output of an attempt has at most once."""
 
 _COLOUR = re.compile(r"\x1b\[[\d;]*m")
 _ESCAPE = re.compile(r"\\(?:u[\da-fA-F]{4}|[nrt])")
@@ -72,9 +73,10 @@ class LogCopy(logging.NullHandler):
             return
         _add_echoes(observation)
         if text is not None:
-            self.write(record.levelname.lower(), f"{text}\n")  # may interrupt the run
+            stream = REMARK if vars(record).get("punctual_is_remark") else record.levelname.lower()
+            self.write(stream, f"{text}\n")  # may interrupt the run
         elif record.levelno >= logging.INFO or _is_dropped(observation):  # most logs skip DEBUG by their level
-            self.write("warning", LEFT_OUT)
+            self.write(REMARK, LEFT_OUT)
 
 
 def postpone(add: Callable[[], object]) -> bool:

@@ -23,6 +23,9 @@ MAX_LINE_LENGTH = 8 * 1024
 
 MAX_PROGRESS_TEXT = 200
 
+REMARK = "remark"
+"""The stream of a line from Punctual. It is no part of the plain output, so its bytes have no position there."""
+
 # These expressions take linear time, because they never scan the same characters for two possible matches.
 _ESCAPE = re.compile(r"\x1b(?:\[[0-?]*+[ -/]*+[@-~]|\][^\x07\x1b\n]*+(?:\x07|\x1b\\)?|[ -/]*+[0-~])")
 """Colours and other instructions to a terminal, see ECMA-48."""
@@ -97,6 +100,9 @@ class Parts:
         if "::progress " in text:
             text = _PROGRESS.sub(partial(self._report, seconds), text)
         mark = new_mark(seconds, stream)
+        if stream == REMARK:
+            self._add_remark(mark, text)
+            return
         data, at = text.encode(), 0
         while at < len(data):
             end = at + TEXT_SIZE - self.filled
@@ -111,6 +117,16 @@ class Parts:
                 at += len(piece)
             else:
                 self._begin_part()
+
+    def _add_remark(self, mark: str, text: str) -> None:
+        if not text:
+            return
+        content = (mark + text).encode()
+        if not self.memory.append(self._number, content):
+            self._begin_part()
+            self.memory.append(self._number, content)
+        self.mark = mark
+        self.changed.add(self._number)
 
     def skip(self, size: int) -> None:
         """Leave out so many bytes."""

@@ -14,4 +14,5 @@ def test_a_root_handler_masks_the_output_although_the_worker_replaces_it(stack):
     poll(lambda: "masked.plain" in stack.api.get("/targets").text, within=30)
     for target in ("masked.plain", "masked.threaded"):
         run = ended(stack, stack.create(target=target, schedule={"type": "now"}))
-        assert stack.api.get(f"/runs/{run['id']}/output").text == f"password *** ***\n{LEFT_OUT}card declined\n"
+        assert stack.api.get(f"/runs/{run['id']}/output").text == "password *** ***\ncard declined\n"
+        assert stack.api.get(f"/runs/{run['id']}").json()["remarks"] == [LEFT_OUT.strip()]

@@ -1,4 +1,4 @@
-"""The output of a run names the Celery calls that it has sent, and their failures."""
+"""The remarks of a run name the Celery calls that it has sent, and their failures."""
 
 import pytest
 from support.stack_runs import with_modules
@@ -16,8 +16,8 @@ def _worker(stack):
     poll(lambda: "callers.join" in stack.api.get("/targets").text, within=WITHIN, every=0.1)
 
 
-def output(stack, run):
-    return stack.api.get(f"/runs/{run['id']}/output").text.splitlines()
+def remarks(stack, run):
+    return stack.api.get(f"/runs/{run['id']}").json()["remarks"]
 
 
 def test_a_failed_call_is_reported_from_each_executor(stack):
@@ -26,12 +26,12 @@ def test_a_failed_call_is_reported_from_each_executor(stack):
     for task in tasks:
         [run] = stack.ended(task, within=WITHIN)
         assert run["state"] == "succeeded", run
-        poll(lambda run=run: "failed" in output(stack, run)[-1], within=WITHIN, every=0.1)
-        assert output(stack, run) == [
-            "no line break",
+        poll(lambda run=run: "failed" in remarks(stack, run)[-1], within=WITHIN, every=0.1)
+        assert remarks(stack, run) == [
             "Sent 1 Celery call: callers.part",
             "1 call of callers.part failed. RuntimeError: bad ***",
         ]
+        assert stack.api.get(f"/runs/{run['id']}/output").text == "no line break"
         [incident] = stack.api.get("/incidents", params={"task_id": task["id"]}).json()["items"]
         assert incident["note"] == "The Celery call callers.part failed: RuntimeError: bad ***"
 
@@ -40,11 +40,11 @@ def test_a_canvas_has_one_short_summary(stack):
     [run] = stack.ended(stack.create(target="callers.canvas", args=[50], schedule=NOW), within=WITHIN)
 
     def failures():
-        return sorted(line.partition(" failed.")[0] for line in output(stack, run)[1:])
+        return sorted(line.partition(" failed.")[0] for line in remarks(stack, run)[1:])
 
     expected = ["1 call of callers.hang", "1 call of callers.missing", "52 calls of callers.part"]
     poll(lambda: failures() == expected, within=WITHIN, every=0.1)
-    assert output(stack, run)[0] == (
+    assert remarks(stack, run)[0] == (
         "Sent 54 Celery calls: callers.part | callers.forward | callers.report, callers.part (50), callers.hang,"
         " callers.recover, callers.missing"
     )

@@ -21,13 +21,13 @@ class Program(NamedTuple):
     line: str
     """A text that each call adds to the file in stock Celery. It proves that the case has happened."""
     output: str
-    """The output of each run, as a pattern of `fnmatch`."""
+    """The output and then the remarks of each run, as a pattern of `fnmatch`."""
     sides: tuple[str, ...] = ("connected", "own")
     sentry: tuple[str, ...] = ("off", "on")
 
 
 PROGRAMS = {
-    "audit_only": Program("audit_only-log", "charged", f"{LEFT_OUT}charged\n"),
+    "audit_only": Program("audit_only-log", "charged", f"charged\n{LEFT_OUT}"),
     "audit_and_parent": Program("audit_and_parent-all", "bad row", "started\ncharged\nbad row\n"),
     "audit_queue": Program("audit_queue-all", "bad row", "started\ncharged\nbad row\n"),
     "bridges": Program("bridges-log", "0.7.0 payment failed", "payment failed\n"),
@@ -79,7 +79,8 @@ class Workers:
             if way == "run" and side != "stock":
                 run = ended(self.stack, target, program)
                 assert run["state"] == "succeeded", run["error"]
-                outputs.append(self.stack.api.get(f"/runs/{run['id']}/output").text)
+                path = f"/runs/{run['id']}/output"
+                outputs.append(self.stack.api.get(path).text + self.stack.api.get(f"{path}?remarks=1").text)
             else:
                 self.stack.app.send_task(target, [program], queue=queue, ignore_result=True)
             poll(lambda count=count: self.files(side, program).get(f"{program}-calls") == "called\n" * count, within=60)

@@ -91,6 +91,10 @@ def output(query: Fields, run_id: UUID) -> flask.Response:
     attempt = query["attempt"] or latest
     if attempt > latest:
         raise errors.NotFound(f"This run has {wording.count(latest, 'attempt')}.")
+    if query["remarks"]:
+        with auth.transaction() as session:
+            remarks = queries.output(session, queries.run(session, run_id).run, attempt).remarks
+        return flask.Response(remarks, content_type="text/plain; charset=utf-8")
     follow = query["follow"] and _waiting.acquire(blocking=False)
     text = _output(auth.actor(), run, attempt, query["after"], flask.request.environ if follow else None)
     response = flask.Response(text, content_type="text/plain; charset=utf-8")

@@ -156,6 +156,10 @@ class OutputQuerySchema(Schema):
     attempt = Digits(1, 32_767, load_default=None, metadata={"description": "Default: the latest attempt."})
     after = Digits(0, 10**15, load_default=0, metadata={"description": "Skip this many bytes."})
     follow = YesNo(load_default=False, metadata={"description": "1: send new output until the attempt has ended."})
+    remarks = YesNo(
+        load_default=False,
+        metadata={"description": "1: send only Punctual's remarks on the attempt, and ignore `after` and `follow`."},
+    )
 
 
 class RunsQuerySchema(TaskRunsQuerySchema):

@@ -25,7 +25,7 @@ from app.runs.output import Part
 from app.secret_search import MaskedStream
 from app.telemetry import logs
 from punctual.execution import log_copy, log_handlers
-from punctual.execution.output import MAX_LINE_LENGTH, Parts, ProcessMemory, clean, last_state
+from punctual.execution.output import MAX_LINE_LENGTH, REMARK, Parts, ProcessMemory, clean, last_state
 from workers.attempt import replaced_handlers
 from workers.attempt.log_streams import MaskedWriter
 from workers.attempt.output_memory import SharedMemory, own_page
@@ -65,9 +65,7 @@ class Output:
     """
 
     last_line: object = None
-    """Its text is added when the run ends."""
-    open_stream: str | None = None
-    """The stream of the last text, if that ends within a line."""
+    """Its text is added as a remark when the run ends."""
 
     def __init__(self, reference: RunReference) -> None:
         self.reference = reference
@@ -88,9 +86,7 @@ class Output:
         if self.last_line:
             with _lock:
                 self.collect(0)  # so that unfinished lines come first
-                if self.open_stream:
-                    self.write(self.open_stream, "\n")
-                self.write(output.CALLS, f"{self.last_line}\n")
+                self.write(REMARK, f"{self.last_line}\n")
         self.end()
 
     def write(self, stream: str, text: str) -> bool:
@@ -156,7 +152,6 @@ class Output:
         if self.parts is None:
             page = _Process.page
             self.parts = Parts(ProcessMemory() if page is None else SharedMemory(self.reference, page))
-        self.open_stream = None if text.endswith("\n") else stream
         self.parts.add(time.monotonic() - self.started_at, stream, text)
 
 

@@ -11,6 +11,7 @@ from celery.utils.log import LoggingProxy
 
 from punctual import context
 from punctual.execution import log_copy
+from punctual.execution.output import REMARK
 
 Printed = Callable[[str, str], None]
 """Receives the name of a stream or log level, and a text."""
@@ -75,7 +76,7 @@ def _copy_output(printed: Printed, file: Any, stream: str) -> None:
         if logged or file.logger.filters:  # otherwise it is below the worker's log level, which does not hide prints
             text = "".join(logged) + text.removeprefix(message)
             if not any(logged):
-                printed("warning", log_copy.LEFT_OUT)
+                printed(REMARK, log_copy.LEFT_OUT)
         add(text)
         return size
 

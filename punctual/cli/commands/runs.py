@@ -2,7 +2,7 @@
 
 import math
 import textwrap
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from typing import Any, TypeVar, get_args
@@ -118,14 +118,29 @@ def show(console: Console, /, run: str, wait: float | None) -> None:
 def show_output(console: Console, /, run_or_task: str, *, follow: bool, attempt: int | None) -> None:
     """Print the text that a run has printed and logged. For a task, that is its latest run."""
     run = _find_run(console, run_or_task, follow=follow)
-    if follow and (state := console.api.get_run(run)["state"]) in {"pending", "queued"}:
+    before = console.api.get_run(run)
+    if follow and (state := before["state"]) in {"pending", "queued"}:
         console.say(f"The run is {state}. Its output follows once a worker has started it.")
     lines = console.api.output(run, follow=follow, attempt=attempt)
     if console.as_json:
         console.json(list(lines))
+    else:
+        for line in lines:
+            click.echo(clean(line.expandtabs()))
+    after = console.api.get_run(run) if follow else before
+    _print_remarks(console, after, range(attempt or before["attempt"], (attempt or after["attempt"]) + 1))
+
+
+def _print_remarks(console: Console, run: Run, attempts: range) -> None:
+    """Print Punctual's remarks to standard error, so that a pipe gets only the text of the target."""
+    if "remarks" not in run:  # a server of 0.8.0 has them in the output
         return
-    for line in lines:
-        click.echo(clean(line.expandtabs()))
+    for attempt in attempts:
+        lines: Iterable[str] = run["remarks"]
+        if attempt != run["attempt"]:
+            lines = console.api.lines(f"/runs/{run['id']}/output", {"attempt": attempt, "remarks": 1})
+        for line in lines:
+            click.echo(clean(line), err=True)
 
 
 def _find_run(console: Console, run_or_task: str, *, follow: bool) -> str:
@@ -232,6 +247,7 @@ def follow_to_end(console: Console, /, run: str) -> None:
         for line in console.api.output(run, follow=True):
             click.echo(clean(line.expandtabs()), err=console.as_json)
     ended_run = console.api.get_run(run)
+    _print_remarks(console, ended_run, range(1, ended_run["attempt"] + 1))
     if console.as_json or console.is_for_people:
         console.one(_masked(ended_run), partial(run_views.outcome, has_output=False))
     _require_success(console, ended_run)

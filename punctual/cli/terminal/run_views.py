@@ -100,6 +100,8 @@ def outcome(run: Run, *, has_output: bool = True) -> None:
     """Print the end of a run's output, and how the run has ended."""
     if has_output and run.get("output"):
         screen.text(run["output"])
+    if has_output and run.get("remarks"):
+        screen.text("\n".join(run["remarks"]))
     _headline(run)
     fields = _result(run)
     if len(fields["Result"] or "") > MAX_RESULT:
@@ -147,3 +149,6 @@ def show(run: Run) -> None:
     if run.get("output"):
         screen.section("Output")
         screen.text(run["output"])
+    if run.get("remarks"):
+        screen.section("Remarks")
+        screen.text("\n".join(run["remarks"]))

@@ -70,8 +70,8 @@ def subjects(box):
     return [mail["Subject"].removeprefix("[Punctual] ") for *_, mail in box.mails]
 
 
-def output(system, run):
-    return system.client.get(f"/api/v1/runs/{run['id']}/output").text
+def remarks(system, run):
+    return system.client.get(f"/api/v1/runs/{run['id']}/output?remarks=1").text
 
 
 @pytest.mark.parametrize("shard_count", [1, 2])
@@ -82,7 +82,7 @@ def test_a_failing_fan_out_gives_a_short_summary_and_one_notification(system, bo
     wait(system, 0)
     fail_calls(header_of(run), ["resize", *(f"task{number}" for number in range(100))])
     wait(system, 600)
-    lines = output(system, run).splitlines()
+    lines = remarks(system, run).splitlines()
     assert lines[0].startswith("1,001 calls of resize failed. The first error: OSError: https://")
     assert lines[-1].startswith("91 calls of other tasks failed.")
     assert len(lines) == 11
@@ -91,7 +91,7 @@ def test_a_failing_fan_out_gives_a_short_summary_and_one_notification(system, bo
     assert "a run has sent a Celery call that failed" in text
     assert "The Celery call resize failed: OSError" in text
     assert "`throws` option" in text
-    assert "password1" not in text + output(system, run)
+    assert "password1" not in text + remarks(system, run)
 
 
 @pytest.mark.parametrize("delay", [0, 1800])
@@ -118,11 +118,11 @@ def test_the_success_of_the_calling_run_does_not_end_the_incident(system):
     run = system.post(f"/tasks/{task['id']}/run")
     system.run_for(2)
     fail_calls(header_of(run))
-    assert output(system, run) == ""
+    assert remarks(system, run) == ""
     system.ended(task)
     wait(system, 3600)
     assert is_failing(system, task)
-    assert output(system, run).startswith("1 call of resize failed. OSError")
+    assert remarks(system, run).startswith("1 call of resize failed. OSError")
 
 
 @pytest.mark.thorough
@@ -162,7 +162,7 @@ def test_a_call_with_a_fixed_id_is_counted_once_for_each_run(system):
     for _ in range(2):
         run = start(system, task)
         fail_calls(header_of(run), ["resize", "resize"], task_id="fixed")
-        assert output(system, run).startswith("1 call of resize failed.")
+        assert remarks(system, run).startswith("1 call of resize failed.")
 
 
 @pytest.mark.thorough

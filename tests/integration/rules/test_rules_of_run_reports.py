@@ -15,6 +15,7 @@ from app.broker.celery_app import celery_app
 from app.forecast import batches
 from app.notifications import delivery_runs
 from beat.chores import work
+from punctual.execution.log_copy import LEFT_OUT
 from workers.attempt import output, sent_calls
 
 PAGES = "https://punctual.example.com"
@@ -23,10 +24,12 @@ OWN = "own@example.com"
 
 
 @celery_app.task(name="reported.write", bind=True)
-def write(self, text="", repeats=1, failures=0, call=""):
+def write(self, text="", repeats=1, failures=0, call="", pieces=()):
     attempt = self.request.retries + 1
     if call:  # as `.delay()` does in a worker
         sent_calls._sent_calls(output.current()).add(call)
+    for stream, piece in pieces:
+        output.current().write(stream, piece)
     if text:  # as `print` does in a worker. This process cannot give its streams away
         output._current.get().write("stdout", text.replace("#attempt", str(attempt)) * repeats)
     if attempt <= failures:
@@ -119,7 +122,17 @@ def test_the_line_about_sent_calls_is_no_reason_for_a_message(system, box):
     create(system, {"call": "resize"}, name="silent")
     create(system, {"call": "resize", "text": "hello"}, name="prints")
     [mail] = mails(system, box)
-    assert body(mail).endswith("\n\nhello\nSent 1 Celery call: resize\n")
+    assert body(mail).endswith("\n\nhello\n")
+
+
+@pytest.mark.parametrize(
+    "remark", [("remark", LEFT_OUT), ("warning", LEFT_OUT), ("calls", "Sent 1 Celery call: resize\n")]
+)
+def test_a_remark_of_this_or_the_last_release_is_not_mailed(system, box, remark):
+    create(system, {"pieces": [remark]}, name="silent")
+    create(system, {"pieces": [remark, ("warning", "low on ink\n")]}, name="logs")
+    [mail] = mails(system, box)
+    assert body(mail).endswith("\n\nlow on ink\n")
 
 
 def test_the_output_stays_text_and_shows_no_secret(system, box):

@@ -19,6 +19,7 @@ from uuid import UUID, uuid4
 import pytest
 from billiard import process
 from sqlalchemy import update
+from support import scripted
 from support.event_loops import ended, loops, read, start  # noqa: F401 - fixtures
 from support.past_runs import add, past_run
 from support.stores import poll
@@ -27,6 +28,7 @@ from app import db, models, queries
 from app.broker.celery_app import celery_app
 from app.messages import RunReference
 from app.telemetry import logs
+from punctual.client import Client
 from punctual.execution.log_copy import LEFT_OUT
 from workers.attempt import output, output_memory
 from workers.targets import http
@@ -164,6 +166,16 @@ def test_the_output_hides_the_values_that_a_handler_of_the_project_hides(in_pool
     run = reference()
     assert in_pool_process(run, target) == 0
     assert [line.text for line in stored(run).lines] == ["paid", LEFT_OUT.strip(), "card ***"]
+
+
+def test_the_pause_of_the_client_is_a_remark(in_pool_process):
+    busy = (429, {"code": "limited", "status": 429, "message": "Wait.", "errors": {}}, {"Retry-After": "1"})
+    run = reference()
+    with scripted.serving(scripted.Script({"GET /cluster": [busy, {"ok": 1}]})) as url:
+        assert in_pool_process(run, lambda: print(Client(url, "key").get("/cluster"), end="")) == 0
+    assert stored(run).text()[0].endswith("{'ok': 1}")
+    assert "asked to wait" in stored(run).remarks
+    assert "asked to wait" not in stored(run).text()[0]
 
 
 def test_a_killed_process_keeps_what_it_printed(in_pool_process):
