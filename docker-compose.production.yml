@@ -93,7 +93,7 @@ x-web: &web
     REDIS_URL: redis://punctual_web:${WEB_PASSWORD:?set it in .env}@redis:6379/0
     BROKER_URL: amqp://${WEB_USER:-punctual_web}:${WEB_PASSWORD:?set it in .env}@rabbitmq:5672/
     PUNCTUAL_TRUSTED_PROXIES: 1
-    # These two are passed only if .env has them, because an image of 0.7.0 rejects their names. Older files use the next two.
+    # These two are passed only if .env has them. Older files use the next two.
     PUNCTUAL_SESSION_KEY:
     PUNCTUAL_SESSION_KEY_FALLBACK:
     SECRET_KEY: ${SECRET_KEY:-}

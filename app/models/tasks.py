@@ -368,7 +368,7 @@ class Run(Base):
 
     __mapper_args__ = {"exclude_properties": ["batch_id"]}  # noqa: RUF012 - SQLAlchemy declares its type
     __table_args__ = (
-        Column("batch_id", Uuid()),  # unused, but the processes of 0.7.0 select it
+        Column("batch_id", Uuid()),  # unused, but processes of 0.8.0 are not ready without the right to update it
         PrimaryKeyConstraint("id", "scheduled_for"),
         UniqueConstraint("task_id", "scheduled_for", name="uq_runs_task_slot"),
         one_of("state", enums.RunState),

@@ -20,7 +20,7 @@ for name in REDIS OWNER WEB BEAT WORKER FLOWER FLOWER_BROKER ${LINK_PASSWORD:+LI
       ;;
   esac
 done
-# Overlays and 0.7.0 read the session key as SECRET_KEY, so the Secret always has that name too.
+# Overlays read the session key as SECRET_KEY, so the Secret always has that name too.
 session_key=${PUNCTUAL_SESSION_KEY:-${SECRET_KEY:-${PUNCTUAL_SESSION_KEY:?set it in .env}}}
 if [ "${SECRET_KEY:-$session_key}" != "$session_key" ]; then
   echo "secrets.sh: warning: PUNCTUAL_SESSION_KEY and SECRET_KEY have different values. Sessions use PUNCTUAL_SESSION_KEY" >&2

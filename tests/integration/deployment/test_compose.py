@@ -375,4 +375,4 @@ def test_only_web_gets_the_session_key_under_the_name_that_env_uses(name, tmp_pa
     assert {each for each in services if "the-session-key" in str(services[each])} == {"web1", "web2"}
     given = services["web1"]["environment"]
     assert keys.items() <= given.items()
-    assert given.get("PUNCTUAL_SESSION_KEY") == keys.get("PUNCTUAL_SESSION_KEY")  # 0.7.0 rejects even an empty one
+    assert given.get("PUNCTUAL_SESSION_KEY") == keys.get("PUNCTUAL_SESSION_KEY")
