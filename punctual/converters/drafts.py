@@ -34,6 +34,8 @@ class Draft:
     fields: Json
     base_name: str = ""
     """Its name without the number that makes it unique. Empty if the source gives the exact name."""
+    former_name: str = ""
+    """The base name that earlier releases derived. Empty if it is the same."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -81,10 +83,11 @@ class Conversion:
     def add(self, place: str, fields: Json) -> None:
         self.drafts.append(Draft(place=place, fields=fields))
 
-    def add_entry(self, place: str, name: str, fields: Json) -> None:
+    def add_entry(self, place: str, name: str, fields: Json, *, former_name: str = "") -> None:
         """Add an entry of another scheduler. It gets a number if an earlier one has its name."""
         fields = {"name": self.names.unique(name)} | fields
-        self.drafts.append(Draft(place=place, fields=fields, base_name=_tidy(name)))
+        former_name = "" if former_name == name else _tidy(former_name)
+        self.drafts.append(Draft(place=place, fields=fields, base_name=_tidy(name), former_name=former_name))
 
     def leave_out(self, name: str, reason: str, target: Any = None) -> None:
         """Note an entry that needs no new task."""

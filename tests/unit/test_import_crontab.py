@@ -310,3 +310,38 @@ def test_json_lines_are_reported_with_their_place_and_duplicate_names_are_reject
     assert [(draft.place, draft.fields) for draft in result.drafts] == [("f:1", {"name": "a"})]
     assert [text.partition(": ")[0] for text in reasons(result)] == ["f:3", "f:4", "f:5", "f:7", "f:6"]
     assert reasons(result)[-1] == "f:6: the name 'a' is already used at f:1. Give each a name"
+
+
+@pytest.mark.parametrize(
+    ("line", "runs", "overlap"),
+    [
+        ("0 9 * * * -n echo -n done", "none", "allow"),
+        ("0 9 * * * -q echo -n done", "with_output", "allow"),
+        ("0 9 * * * -s\techo -n done", "with_output", "skip"),
+        ("0 9 * * * -ns echo -n done", "none", "skip"),
+        ("0 9 * * * -s -q  -n echo -n done", "none", "skip"),
+        ("-0 9 * * * echo -n done", "with_output", "allow"),
+        ("-0 9 * * * -n echo -n done", "none", "allow"),
+    ],
+)
+def test_the_flags_of_cronie_and_bsd_are_converted(line, runs, overlap):
+    with_user = line.replace("* * *", "* * * root")
+    for text, system in ((line, False), (with_user, True)):
+        task = convert_single(f"MAILTO=ops@example.com\n{text}", mail=True, system=system)
+        assert (task["name"], task["kwargs"]["argv"][2]) == ("echo -n done (0 9 * * *)", "echo -n done")
+        assert (task["notify"], task["overlap"]) == ({"email": ["ops@example.com"], "runs": runs}, overlap)
+
+
+@pytest.mark.parametrize("command", ["-x echo done", "-n", "-nice echo done"])
+def test_an_unknown_flag_stays_in_the_command_and_is_noted(command):
+    assert convert_single(f"-@daily {command}")["kwargs"]["argv"][2] == command
+    assert "its command begins with -" in str(crontab.convert(f"@daily {command}").notes)
+
+
+@pytest.mark.parametrize("mail", [False, True])
+@pytest.mark.parametrize(
+    ("address", "count"), [("$USER@example.com", 1), ("a@b.example,${OPS}", 1), ("a@b.example", 0)]
+)
+def test_a_variable_in_mailto_is_noted(address, count, mail):
+    notes = crontab.convert(f"MAILTO={address}\n@daily a\n@daily b", mail=mail).notes
+    assert str(notes).count("MAILTO contains a variable") == count

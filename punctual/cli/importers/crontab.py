@@ -4,16 +4,16 @@ It follows Debian's crontab(5): a variable applies to the lines below it. A `%` 
 input, unless it is escaped with a backslash.
 """
 
-import hashlib
 import re
 import shutil
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from datetime import datetime
+from typing import NamedTuple
 
 from cronsim import CronSim, CronSimError
 
-from punctual.cli.importers import shell_variables
+from punctual.cli.importers import command_passwords, crontab_names, shell_variables
 from punctual.converters.drafts import LENIENT_SETTINGS, Conversion, Unconvertible, zones
 from punctual.text import weekdays
 from punctual.types import Json
@@ -21,8 +21,10 @@ from punctual.types import Json
 FIELDS = 5
 NICKNAMES = ("@yearly", "@annually", "@monthly", "@weekly", "@daily", "@midnight", "@hourly")
 SHELL = "/bin/sh"
-MAX_TITLE = 80
-"""Maximum length of a comment or command in a task's name."""
+PATH_NOTE = (
+    "without PATH in the crontab, commands get the worker's PATH, where `python3` may be Punctual's own Python."
+    " To use cron's, add the line PATH=/usr/bin:/bin at the top."
+)
 
 _SETTING = re.compile(r"""\s*(?:"([^"]+)"|'([^']+)'|([A-Za-z_][^\s="']*))\s*=\s*(.*)""")
 _QUOTED = re.compile(r"""(["'])(.*)\1""")
@@ -32,13 +34,16 @@ _HEADING = re.compile(r"\b(minute|hour|month|week)\b\s*\(?[01]\s*-|\bm(in)?\s+h(
 _SIXTH_FIELD = re.compile(r"[\d*?][\d*?/,#LW-]*|((SUN|MON|TUE|WED|THU|FRI|SAT)([,-]|$))+", re.IGNORECASE)
 """A sixth field of a time, as in crontabs with seconds or years. No command has such a name."""
 _USERS = "root|www-data|nobody|postgres|apache|ubuntu|ec2-user|munin"
-_WITH_USER = re.compile(rf"^[ \t]*(?!#)(?:@\w+|(?:\S+[ \t]+){{4}}\S+)[ \t]+(?:{_USERS})[ \t]+[^\s-]", re.MULTILINE)
+_WITH_USER = re.compile(rf"^[ \t]*(?!#)(?:-?@\w+|(?:\S+[ \t]+){{4}}\S+)[ \t]+(?:{_USERS})[ \t]+[^\s-]", re.MULTILINE)
 """A line with a user before its command. None of these users has the name of a common command."""
 _TEXT = re.compile(r"""\\.|'[^']*+'|"(?:\\.|[^"\\])*+"|(?<!\S)#.*""")
 """The parts of a command that are quoted, escaped or a comment."""
 _BACKGROUND = re.compile(r"(?<![&|<>])&(?![&>])(?!.*\bwait\b)")
 _FIRST_PROCESS = re.compile(r"/proc/1/fd/[12]\b")
-_TWO_WORDS = re.compile(r"([a-z_][\w-]{1,31})\s+(\S+)")
+_TWO_WORDS = re.compile(r"([a-z_][\w-]{1,31})\s+(?:-[nqs]+\s+)*(\S+)")
+_UNLOGGED = re.compile(r"^-(?=[\d*@])")
+"""In cronie, this sign before the time keeps a job out of syslog."""
+_VARIABLE = re.compile(r"\$[A-Za-z_{]")
 _SHELL_WORDS = {
     "cd",
     "if",
@@ -56,6 +61,11 @@ _SHELL_WORDS = {
 }
 _UNSET_NOTE = "${} is not set above this line, and shell.run does not pass it on from the worker's environment"
 _NO_ADDRESS_NOTE = "MAILTO has no address for this line, so the default contacts get the output"
+_COMMAND_NOTE = (
+    "its command contains a password, which viewers can read. Store it with `punctual secrets set NAME --host shell`,"
+    " add NAME={{secret.NAME}} above the line, and use $NAME in the command"
+)
+_COMMENT_NOTE = "its comment contains a password, which new names leave out. Store it as a secret instead"
 _SYSTEM_PATHS = ("/etc/crontab", "/etc/cron.d/")
 _START = datetime(2000, 1, 1)  # noqa: DTZ001 - a wall-clock time, from which the first match of a line is searched
 
@@ -79,6 +89,14 @@ class _State:
     users: set[str] = field(default_factory=set)
     unset_variables: set[str] = field(default_factory=set)
     """The variables that commands use without a setting. Each is noted once."""
+
+
+class _Line(NamedTuple):
+    expression: str
+    user: str | None
+    flags: str
+    """The flags of cronie and BSD, as they were written. `-q` changes nothing, because it only concerns syslog."""
+    command: str
 
 
 def convert(
@@ -106,26 +124,52 @@ def origin(path: str) -> str:
     return "From a crontab" if path == "-" else f"From the crontab {path}"
 
 
-def _convert_line(state: _State, line: str, place: str, conversion: Conversion, *, system: bool) -> None:
+def _convert_line(state: _State, text: str, place: str, conversion: Conversion, *, system: bool) -> None:
     try:
-        fields, user = _parse_line(line, state, system=system)
+        line = _parse_line(text, state, system=system)
     except Unconvertible as exc:
         conversion.add_problem(place, str(exc))
         return
+    fields = _fields(line, state)
     if state.mails and state.addresses is not None:
-        fields["notify"] = {"email": state.addresses, "runs": "with_output"}
-        if not state.addresses and not state.has_noted_contacts:
+        mails_output = "n" not in line.flags
+        fields["notify"] = {"email": state.addresses, "runs": "with_output" if mails_output else "none"}
+        if mails_output and not state.addresses and not state.has_noted_contacts:
             state.has_noted_contacts = True
             conversion.note(place, _NO_ADDRESS_NOTE)
-    conversion.add_entry(place, fields.pop("name"), fields)
-    command = fields["kwargs"]["argv"][2]
+    name = crontab_names.name(state.comment or line.command, line.expression)
+    former_name = crontab_names.former_name(state.comment or line.flags + line.command, line.expression)
+    conversion.add_entry(place, name, fields, former_name=former_name)
+    _note_line(state, line, place, conversion)
+
+
+def _fields(line: _Line, state: _State) -> Json:
+    working_folder = {"cwd": state.env["HOME"]} if state.env.get("HOME") else {}
+    fields = {
+        "description": f"{state.origin}, where it ran as {line.user}." if line.user else f"{state.origin}.",
+        "target": "shell.run",
+        "kwargs": {"argv": [state.shell, "-c", line.command], "env": dict(state.env)} | working_folder,
+        "schedule": {"type": "cron", "expression": line.expression, "timezone": state.timezone},
+        **LENIENT_SETTINGS,
+    }
+    if "s" in line.flags:
+        fields["overlap"] = "skip"
+    return fields
+
+
+def _note_line(state: _State, line: _Line, place: str, conversion: Conversion) -> None:
+    command, user = line.command, line.user
+    if command_passwords.mask(command) != command:
+        conversion.note(place, _COMMAND_NOTE)
+    elif state.comment and command_passwords.mask(state.comment) != state.comment:
+        conversion.note(place, _COMMENT_NOTE)
     for difference in _differences(command, state.shell):
         conversion.note(place, difference)
     for name in shell_variables.find_unset(command, state.shell, state.env):
         if name not in state.unset_variables:
             state.unset_variables.add(name)
             conversion.note(place, _UNSET_NOTE.format(name))
-    if not system and (word := _possible_user(command)) and word not in state.users:
+    if not user and (word := _possible_user(command)) and word not in state.users:
         state.users.add(word)
         conversion.note(place, f"{word!r} is taken as the command; if it is a user, import the file with --system")
     if user and user not in state.users:
@@ -135,6 +179,8 @@ def _convert_line(state: _State, line: str, place: str, conversion: Conversion, 
 
 def _differences(command: str, shell: str) -> Iterator[str]:
     """Yield the differences of a command under `shell.run`."""
+    if command.startswith("-"):
+        yield "its command begins with -, so it will fail. Only the flags -n, -q and -s are converted"
     syntax = _TEXT.sub("_", command)
     consequence = "shell.run kills it 5 s after the rest of the line has ended"
     if _BACKGROUND.search(syntax):
@@ -191,32 +237,26 @@ def _apply_mailto(state: _State, value: str, place: str, conversion: Conversion)
     recipients = list(dict.fromkeys(value.replace(",", " ").split()))
     state.addresses = [each for each in recipients if "@" in each] if recipients else None
     state.has_noted_contacts = False
+    if _VARIABLE.search(value):
+        conversion.note(place, "MAILTO contains a variable, which is not expanded. Write the address itself")
     if value and not state.mails:
         conversion.note(place, f"no mail is sent to {value}; the output is stored with each run. --mail sends it")
     elif users := [each for each in recipients if "@" not in each]:
         conversion.note(place, f"no mail is sent to {', '.join(users)}, because an address needs a domain")
 
 
-def _parse_line(line: str, state: _State, *, system: bool) -> tuple[Json, str | None]:
-    """Convert a line into a task. Also returns the user that it names. May raise Unconvertible."""
-    expression, rest = _expression(line)
+def _parse_line(line: str, state: _State, *, system: bool) -> _Line:
+    """Split a line into its parts. May raise Unconvertible."""
+    expression, rest = _expression(_UNLOGGED.sub("", line))
     if state.has_users:
         raise Unconvertible("this crontab has a user before each command; import it with --system")
     user, rest = _first_word(rest) if system else (None, rest)
     if not rest:
         raise Unconvertible("it has no command" + (" after its user" if system else ""))
-    command = _command(rest)
+    flags, command = crontab_names.split_flags(_command(rest))
     if state.timezone not in zones():
         raise Unconvertible(f"the time zone {state.timezone!r} is unknown")
-    working_folder = {"cwd": state.env["HOME"]} if state.env.get("HOME") else {}
-    fields = {
-        "name": f"{_title(state.comment or command)} ({expression})",  # no position, because lines may be removed
-        "description": f"{state.origin}, where it ran as {user}." if user else f"{state.origin}.",
-        "target": "shell.run",
-        "kwargs": {"argv": [state.shell, "-c", command], "env": dict(state.env)} | working_folder,
-        "schedule": {"type": "cron", "expression": expression, "timezone": state.timezone},
-    }
-    return fields | LENIENT_SETTINGS, user
+    return _Line(expression, user, flags, command)
 
 
 def _expression(line: str) -> tuple[str, str]:
@@ -231,7 +271,8 @@ def _expression(line: str) -> tuple[str, str]:
     words = line.split(None, FIELDS)
     expression = " ".join(words[:FIELDS])
     if len(words) < FIELDS or not _is_expression(expression):
-        raise Unconvertible(f"{expression!r} is not a valid time, or never matches")
+        shown = " ".join(command_passwords.mask(line).split()[:FIELDS])  # it may be a command, such as `export`
+        raise Unconvertible(f"{shown!r} is not a valid time, or never matches")
     rest = words[FIELDS] if len(words) > FIELDS else ""
     extra_field = _first_word(rest)[0]
     if _SIXTH_FIELD.fullmatch(extra_field):
@@ -254,15 +295,6 @@ def _command(text: str) -> str:
             r"its command contains a %, which starts standard input in cron; write \% for a percent sign"
         )
     return _ESCAPED.sub(lambda pair: "%" if pair[1] == "%" else pair[0], text)
-
-
-def _title(text: str) -> str:
-    """Shorten a text. Long texts with the same beginning keep different titles."""
-    title = " ".join(text.split())
-    if len(title) <= MAX_TITLE:
-        return title
-    end = f"… {hashlib.sha256(title.encode()).hexdigest()[:6]}"
-    return title[: MAX_TITLE - len(end)].rstrip() + end
 
 
 def _first_word(text: str) -> tuple[str, str]:

@@ -3,6 +3,7 @@
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 
+from punctual.cli.importers import crontab_names
 from punctual.client import Client
 from punctual.converters.drafts import Draft
 from punctual.errors import PunctualError
@@ -67,7 +68,8 @@ def describe_moves(updated: Iterable[Json], *, dry_run: bool, is_crontab: bool) 
     moved = defaultdict(list)
     for task in updated:
         if change := task["fields"].get("queue"):
-            moved[change["before"], change["after"]].append(repr(task["name"]))
+            name = crontab_names.masked(task["name"]) if is_crontab else task["name"]
+            moved[change["before"], change["after"]].append(repr(name))
     verb = "would move" if dry_run else "moved"
     for (old, new), names in moved.items():
         tasks = wording.count(len(names), "task")

@@ -26,7 +26,10 @@ def add_worker(name, queue="default", **details):
 
 
 def notes(result):
-    return [line.removeprefix("note: ") for line in result.stderr.splitlines() if line.startswith("note: ")]
+    """Return the notes before the last one, which concerns PATH."""
+    *others, last = [line.removeprefix("note: ") for line in result.stderr.splitlines() if line.startswith("note: ")]
+    assert "PATH=/usr/bin:/bin" in last
+    return others
 
 
 def moves(result):
@@ -158,5 +161,5 @@ def test_moves_of_other_formats_are_reported_together(punctual):
     assert moves(result) == [
         "warning: 7 tasks moved from queue default to queue web2: 'a', 'b', 'c', 'd', 'e', 2 more."
     ]
-    assert notes(result) == []
+    assert "note: " not in result.stderr
     assert len(json.loads(result.stdout)["updated"]) == 7

@@ -12,6 +12,7 @@ from punctual.cli.errors import CliError
 from punctual.cli.importers import (
     conversion,
     crontab,
+    crontab_names,
     earlier_imports,
     inactive_entries,
     limit_entries,
@@ -88,9 +89,8 @@ def import_(console: Console, /, source: str, format_: str, **options: Any) -> N
     limits = [limit for limit in limits if not limit.fields["name"].startswith("punctual.")]
     calendars = conversion.take_kind(conversion_, "calendar")
     if options["skip_unconvertible"] or not conversion_.problems:
-        earlier_imports.keep_names(
-            console.api, conversion_, prefix=options["prefix"], queue=options["queue"], labels=dict(options["labels"])
-        )
+        scope = earlier_imports.Scope(options["prefix"], options["queue"], dict(options["labels"]), options["owner"])
+        earlier_imports.keep_names(console.api, conversion_, scope)
     _add_options(conversion_, options)
     if format_ in OF_CELERY:
         _check_calls(console, conversion_, source, options)
@@ -114,6 +114,8 @@ def import_(console: Console, /, source: str, format_: str, **options: Any) -> N
         inactive_entries.follow(console, conversion_, prefix=options["prefix"], owner=owner, dry_run=options["dry_run"])
     if format_ == "crontab" and not (options["prune"] and names):
         _note_removed_lines(console, source, names, options)
+    if format_ == "crontab" and any("PATH" not in draft.fields["kwargs"]["env"] for draft in conversion_.drafts):
+        console.say(f"note: {crontab.PATH_NOTE}")
 
 
 def _check_empty(console: Console, conversion_: Conversion, source: str, format_: str) -> None:
@@ -186,7 +188,7 @@ def _note_removed_lines(console: Console, source: str, names: set[str], options:
         has_labels = dict(options["labels"]).items() <= task["labels"].items()
         if is_same_source and has_labels and task["name"].startswith(options["prefix"]) and task["name"] not in names:
             console.say(
-                f"note: {task['name']!r} has no line in this crontab and still runs."
+                f"note: {crontab_names.masked(task['name'])!r} has no line in this crontab and still runs."
                 f" If its line was removed: punctual tasks delete {task['id']}"
             )
 

@@ -1,0 +1,177 @@
+"""A crontab import keeps the tasks that 0.8.0 has named after their passwords and flags."""
+
+import re
+import shlex
+
+import pytest
+
+from app import db
+from app.models import Target
+
+pytestmark = pytest.mark.thorough
+
+FIRST, SECOND, THIRD = "S3cr3tPw99", "Hunter2Hunter2", "R0tated0ne"
+MASKED = "mysql -p*** (0 1 * * *)"
+LONG = " shop" * 20
+SHORTENED = "mysql -pS3cr3tPw99 shop shop shop shop shop shop shop shop shop shop sho… af08de (0 1 * * *)"
+
+
+def line(password, rest=""):
+    return f"0 1 * * * mysql -p{password}{rest}\n"
+
+
+@pytest.fixture
+def tasks(client):
+    """Return a function that returns the command of each task by its name."""
+
+    def call():
+        items = client.get("/api/v1/tasks").json["items"]
+        return {task["name"]: task["kwargs"].get("argv", [None])[-1] for task in items}
+
+    return call
+
+
+@pytest.fixture
+def import_(punctual, tmp_path):
+    """Return a function that imports a crontab, and returns the notes."""
+    with db.transaction() as session:
+        details = {"queue": "default", "signature": "()", "documentation": "", "last_seen_at": db.now(session)}
+        session.merge(Target(name="shell.run", **details))
+
+    def call(text, *options, file="jobs.cron"):
+        (tmp_path / file).write_text(text)
+        return punctual("import", str(tmp_path / file), "--from", "crontab", "--timezone=UTC", *options).stderr
+
+    return call
+
+
+@pytest.fixture
+def former(register, tmp_path, import_):
+    """Return a function that creates a task as the import of 0.8.0 did."""
+
+    def call(command, name=None, prefix="", **fields):
+        task = {
+            "name": prefix + (name or f"{command} (0 1 * * *)"),
+            "description": f"From the crontab {tmp_path / 'jobs.cron'}.",
+            "target": "shell.run",
+            "kwargs": {"argv": ["/bin/sh", "-c", command], "env": {}},
+            "schedule": {"type": "cron", "expression": "0 1 * * *", "timezone": "UTC"},
+        }
+        return register(**task | fields)
+
+    return call
+
+
+@pytest.mark.parametrize("file", ["jobs.cron", "renamed.cron"])
+@pytest.mark.parametrize("above", ["", "REGION=eu\n", "SHELL=/bin/bash\n", "CRON_TZ=Asia/Tokyo\n"])
+def test_a_former_name_stays_and_is_pointed_out(former, import_, tasks, above, file):
+    task = former(f"mysql -p{FIRST}")
+    notes = import_(above + line(FIRST), file=file)
+    assert list(tasks()) == [task["name"]]
+    assert f"punctual tasks change {task['id']} --name '{MASKED}'" in notes
+    assert FIRST not in notes
+
+
+@pytest.mark.parametrize("options", [[], ["--dry-run"], ["--owner=web2", "--prune"]])
+def test_a_former_name_stays_with_a_prefix_and_a_queue(former, import_, tasks, options):
+    task = former(f"mysql -p{FIRST}", prefix="web2: ", labels={"owner": "web2"} if "--prune" in options else {})
+    notes = import_("SHELL=/bin/bash\n" + line(FIRST), "--prefix=web2: ", "--queue=web2", *options)
+    assert list(tasks()) == [task["name"]]
+    assert re.search(r"^0 (would be )?created, 1 (would be )?updated, 0 unchanged$", notes, re.MULTILINE)
+    assert f"--name 'web2: {MASKED}'" in notes
+    assert FIRST not in notes
+
+
+def test_the_former_name_of_another_prefix_is_left_alone(former, import_, tasks):
+    task = former(f"mysql -p{FIRST}", prefix="web2: ")
+    assert FIRST not in import_(line(FIRST))
+    assert tasks().keys() == {task["name"], MASKED}
+
+
+@pytest.mark.parametrize("expression", ["0 1 * * *", "* * * * *", "@daily"])
+def test_a_former_name_stays_after_its_task_got_another_target(former, import_, tasks, expression):
+    task = former("", name=f"mysql -p{FIRST} ({expression})", target="debug.echo", kwargs={})
+    import_(f"{expression} mysql -p{FIRST}")
+    assert list(tasks()) == [task["name"]]
+
+
+def test_a_former_name_from_a_comment_stays_if_the_command_changes(former, import_, tasks):
+    names = [f"Dump, password: {FIRST} (0 1 * * *){number}" for number in ("", " 2")]
+    former("a", name=names[0])
+    former("b", name=names[1])
+    notes = import_("".join(f"# Dump, password: {FIRST}\n0 1 * * * {command}\n" for command in "ac"))
+    assert tasks() == {names[0]: "a", names[1]: "c"}
+    assert (notes.count("Rename it"), FIRST in notes) == (2, False)
+
+
+def test_the_suggested_commands_rename_the_tasks_for_good(former, import_, tasks, punctual):
+    for password in (FIRST, SECOND):
+        former(f"mysql -p{password}")
+    for command in re.findall(r"Rename it: punctual (.*)", import_(line(FIRST) + line(SECOND))):
+        punctual(*shlex.split(command))
+    assert "Rename it" not in import_(line(SECOND) + line(FIRST))
+    assert tasks() == {MASKED: f"mysql -p{FIRST}", f"{MASKED} 2": f"mysql -p{SECOND}"}
+
+
+def test_lines_that_differ_only_in_their_passwords_stay_apart(import_, tasks):
+    import_(line(FIRST) + line(SECOND))
+    for text, file in ((line(THIRD), "other.cron"), (line(SECOND) + line(FIRST), "jobs.cron")) * 2:
+        import_(text, file=file)
+        assert tasks() == {
+            MASKED: f"mysql -p{FIRST}",
+            f"{MASKED} 2": f"mysql -p{SECOND}",
+            f"{MASKED} 3": f"mysql -p{THIRD}",
+        }
+
+
+def test_a_new_line_beside_a_former_name_gets_its_own_task(former, import_, tasks):
+    task = former(f"mysql -p{FIRST}")
+    import_(line(SECOND) + line(FIRST))
+    assert tasks() == {task["name"]: f"mysql -p{FIRST}", MASKED: f"mysql -p{SECOND}"}
+
+
+@pytest.mark.parametrize("rest", ["", LONG])
+@pytest.mark.parametrize("is_former", [False, True])
+def test_a_changed_password_updates_its_task(former, import_, tasks, is_former, rest):
+    if is_former:
+        former(f"mysql -p{FIRST}{rest}", name=SHORTENED if rest else None)
+    import_(line(FIRST, rest))
+    [name] = tasks()
+    import_(line(THIRD, rest))
+    assert tasks() == {name: f"mysql -p{THIRD}{rest}"}
+
+
+def test_the_note_about_a_removed_line_masks_its_password(former, import_):
+    former(f"mysql -p{FIRST}")
+    assert f"'{MASKED}' has no line in this crontab" in import_("@daily true")
+
+
+def test_a_line_with_flags_repairs_its_former_task(former, import_, tasks):
+    former("sync")
+    former("-n sync")
+    for flags in ("-n", "-n", "-ns"):
+        import_(f"0 1 * * * {flags} sync\n0 1 * * * sync\n")
+        assert tasks() == {"-n sync (0 1 * * *)": "sync", "sync (0 1 * * *)": "sync"}
+
+
+def test_a_line_with_flags_keeps_its_task_if_its_comment_changes(former, import_, tasks):
+    former("-n sync", name="Monday (0 1 * * *)")
+    import_("# Tuesday\n0 1 * * * -n sync")
+    assert tasks() == {"Monday (0 1 * * *)": "sync"}
+
+
+def test_a_new_flag_ends_the_mails_of_successful_runs(import_, client, configure):
+    configure(PUNCTUAL_MAIL_FROM="punctual@example.com", PUNCTUAL_SMTP_URL="smtp://127.0.0.1:1")
+    for flags in ("", "-n"):
+        import_(f"MAILTO=ops@example.com\n@daily {flags} sync", "--mail")
+    [task] = client.get("/api/v1/tasks").json["items"]
+    assert (task["notify"]["email"], task["notify"]["runs"]) == (["ops@example.com"], "none")
+
+
+@pytest.mark.parametrize(
+    ("text", "count"), [("@daily a\n@daily b", 1), ("@daily a\nPATH=/bin\n@daily b", 1), ("PATH=/bin\n@daily a", 0)]
+)
+def test_the_last_note_names_the_path_of_cron_once(former, import_, text, count):
+    former("removed")
+    notes = import_(text)
+    assert notes.count("PATH=/usr/bin:/bin") == notes.splitlines()[-1].count("PATH=/usr/bin:/bin") == count
