@@ -107,7 +107,7 @@ class Run(TypedDict):
     output: NotRequired[str]
     """The end of its output."""
     remarks: NotRequired[list[str]]
-    """Punctual's own lines about its latest attempt, which are no part of the output."""
+    """Punctual's own lines about its latest attempt, which are no part of the output. Absent without any."""
     args: NotRequired[list[Any]]
     kwargs: NotRequired[dict[str, Any]]
     """Both are absent unless the run was started by hand with arguments."""

@@ -211,7 +211,7 @@ class RunDetailSchema(RunSchema):
         fields.String(),
         metadata={
             "description": "The lines that Punctual adds to the output of the latest attempt in the web UI, such as the"
-            " number of Celery calls that it has sent."
+            " number of Celery calls that it has sent. Absent if there are none."
         },
     )
     args = fields.List(
@@ -232,7 +232,7 @@ class RunDetailSchema(RunSchema):
             "attempts": [*detail.attempts, *current_attempt(detail)],
             "progress": detail.output.progress,
             "output": detail.output.text()[0][-OUTPUT_LENGTH:],
-            "remarks": detail.output.remarks.splitlines()[-MAX_REMARKS:],
+            "remarks": detail.output.remarks.splitlines()[-MAX_REMARKS:] or None,
             "args": own.get("args"),
             "kwargs": own.get("kwargs"),
         }
@@ -240,6 +240,8 @@ class RunDetailSchema(RunSchema):
     @ma.post_dump
     def _omit_absent_arguments(self, run: Fields, **_: Any) -> Fields:
         """Leave out null, which would read as a call without arguments."""
+        if not run.get("remarks"):
+            run.pop("remarks", None)
         return {name: value for name, value in run.items() if value is not None or name not in {"args", "kwargs"}}
 
 

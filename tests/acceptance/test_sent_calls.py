@@ -17,7 +17,7 @@ def _worker(stack):
 
 
 def remarks(stack, run):
-    return stack.api.get(f"/runs/{run['id']}").json()["remarks"]
+    return stack.api.get(f"/runs/{run['id']}").json().get("remarks", [])
 
 
 def test_a_failed_call_is_reported_from_each_executor(stack):

@@ -2,7 +2,7 @@
 
 import math
 import textwrap
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from typing import Any, TypeVar, get_args
@@ -15,6 +15,7 @@ from punctual.cli.console import Console, Group, View, limited, pass_console
 from punctual.cli.errors import CliError, clean
 from punctual.cli.terminal import run_views, screen
 from punctual.client import ENDED
+from punctual.errors import Rejected
 from punctual.text import masks
 from punctual.types import Json, Run, RunState
 
@@ -133,14 +134,20 @@ def show_output(console: Console, /, run_or_task: str, *, follow: bool, attempt:
 
 def _print_remarks(console: Console, run: Run, attempts: range) -> None:
     """Print Punctual's remarks to standard error, so that a pipe gets only the text of the target."""
-    if "remarks" not in run:  # a server of 0.8.0 has them in the output
-        return
     for attempt in attempts:
-        lines: Iterable[str] = run["remarks"]
-        if attempt != run["attempt"]:
-            lines = console.api.lines(f"/runs/{run['id']}/output", {"attempt": attempt, "remarks": 1})
-        for line in lines:
+        for line in _remarks(console, run, attempt):
             click.echo(clean(line), err=True)
+
+
+def _remarks(console: Console, run: Run, attempt: int) -> list[str]:
+    if attempt == run["attempt"]:
+        return run.get("remarks", [])
+    try:
+        return list(console.api.lines(f"/runs/{run['id']}/output", {"attempt": attempt, "remarks": 1}))
+    except Rejected as exc:
+        if "remarks" not in exc.errors:
+            raise
+        return []  # a server of 0.8.0 has them in the output
 
 
 def _find_run(console: Console, run_or_task: str, *, follow: bool) -> str:
