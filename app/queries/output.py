@@ -20,7 +20,7 @@ from app.enums import RunState
 from app.messages import SYSTEM_PREFIX, UPSTREAM_WAIT
 from app.models import Attempt, Duration, Run, Task
 from app.runs import failed_calls
-from app.runs.output import split_by_mark, split_old_remarks
+from app.runs.output import PADDING, split_by_mark, split_old_remarks
 from punctual import Cause, CurrentRun
 from punctual.execution.output import PROGRESS, REMARK
 
@@ -159,20 +159,23 @@ def read_stored(session: Session, attempts: Sequence[tuple[UUID, datetime, int]]
 
 def _pieces(rows: Sequence[models.Output], started_at: datetime | None) -> Iterator[Piece]:
     end = 0
-    old_remarks = 0  # the stored positions of 0.8.0 include the bytes of its remarks
+    hidden = 0  # the stored positions include padding, and the remarks of 0.8.0
     for row in rows:
-        start = row.start - old_remarks
+        start = row.start - hidden
         if start > end:
             yield Piece(end, None, OMITTED, f"\n… {start - end} bytes left out …\n", is_counted=False)
             end = start
         for seconds, stored_stream, content in split_by_mark(row.content):
+            if stored_stream == PADDING:
+                hidden += len(content)
+                continue
             at = started_at and started_at + timedelta(seconds=seconds)
             for stream, text in split_old_remarks(stored_stream, content):
                 yield Piece(end, at, stream, text, is_remark=stream == REMARK)
                 if stream != REMARK:
                     end += len(text.encode())
                 elif stored_stream != REMARK:
-                    old_remarks += len(text.encode())
+                    hidden += len(text.encode())
 
 
 def _request(session: Session, run: Run, start: int) -> Piece:

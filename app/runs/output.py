@@ -15,9 +15,12 @@ from uuid import UUID
 from sqlalchemy import text
 from sqlalchemy.orm import Session
 
-from app import db
+from app import db, secrets
 from app.messages import RunReference
-from punctual.execution.output import REMARK
+from punctual.execution.output import PROGRESS, REMARK, new_mark
+
+PADDING = "padding"
+"""The stream of the bytes that keep the size of a part whose secrets were masked after its position was fixed."""
 
 OLD_CALLS = "calls"
 """The stream in which 0.8.0 stored its remark about the Celery calls that a run has sent."""
@@ -50,6 +53,15 @@ def split_by_mark(content: str) -> Iterator[tuple[float, str, str]]:
         label, _, text = piece.partition("\x1f")
         seconds, _, stream = label.partition(" ")
         yield float(seconds), stream, text
+
+
+def mask(number: int, content: str) -> str:
+    """Mask the secrets in a part from a connected app. A shorter part would look as if output had been left out."""
+    masked = secrets.mask(content)
+    missing = len(content.encode(errors="replace")) - len(masked.encode(errors="replace"))
+    if missing <= 0 or number == PROGRESS:
+        return masked
+    return masked + new_mark(0, PADDING) + " " * missing
 
 
 def split_old_remarks(stream: str, text: str) -> Iterator[tuple[str, str]]:

@@ -222,7 +222,7 @@ class Executions:
                 if execution.has_left_out_lines:
                     return
                 execution.has_left_out_lines = True
-            text = execution.unfinished.pop(stream, "") + text
+            text = reports.without_key(execution.unfinished.pop(stream, "") + text)
             end = len(text) if len(text) - text.rfind("\n") > MAX_LINE_LENGTH else text.rfind("\n") + 1
             if rest := text[end:]:
                 execution.unfinished[stream] = rest

@@ -145,6 +145,20 @@ def test_a_task_waits_for_a_socket_that_raises_when_it_is_full(reporter, task):
     assert first == second
 
 
+def test_the_key_of_the_app_is_masked_in_output_and_errors(reporter, task, monkeypatch):
+    key = "0123456789abcdefghijklmnopqrstuv"
+    monkeypatch.setenv("PUNCTUAL_KEY", key)
+    reporter.executions.started(task)
+    read(reporter)
+    reporter.executions.printed("stdout", f"key {key[:9]}")
+    reporter.executions.printed("stdout", f"{key[9:]}\n")
+    assert read(reporter)["text"] == "key ***\n"
+    reporter.executions.keep_error(task.request.id, ValueError(key))
+    reporter.executions.ended(task.request.id, task, "FAILURE", ValueError(key))
+    error = read(reporter)["error"]
+    assert (error["message"], error["traceback"]) == ("***", "ValueError: ***\n")
+
+
 def test_a_task_may_print_after_its_worker_has_stopped_reading(reporter, task):
     reporter.executions.started(task)
     reporter.inbox.close()

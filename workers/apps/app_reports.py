@@ -18,7 +18,7 @@ from uuid import UUID
 from celery import Task
 from sqlalchemy.orm import Session
 
-from app import db, errors, messages, secrets, settings, shards
+from app import db, errors, messages, settings, shards
 from app.broker.apps import run_signatures
 from app.broker.celery_app import celery_app
 from app.enums import Reason
@@ -295,7 +295,9 @@ def _ending(reference: RunReference, report: Fields) -> attempts.Success | attem
 
 
 def _store_output(session: Session, reference: RunReference, parts: list[list[Any]]) -> None:
-    output_parts = [output.Part(reference, number, start, secrets.mask(content)) for number, start, content in parts]
+    output_parts = [
+        output.Part(reference, number, start, output.mask(number, content)) for number, start, content in parts
+    ]
     for part in output_parts:
         list(output.split_by_mark(part.content))  # raises ValueError here, and not when somebody reads it
     output.store(session, output_parts)

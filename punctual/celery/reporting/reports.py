@@ -4,10 +4,13 @@ import json
 import os
 import traceback
 from datetime import UTC, datetime
+from functools import cache
 from typing import Any
 
 from punctual.exceptions import MAX_DELAY
 from punctual.execution import results
+from punctual.text import text_files
+from punctual.text.masks import MASK
 from punctual.types import Json
 
 HEADER = "punctual"
@@ -34,14 +37,31 @@ REPORT = "punctual.report"
 MAX_TEXT = 32 * 1024
 """Bytes of a traceback, because a report must fit into one datagram."""
 
+MIN_KEY_LENGTH = 32
+"""A shorter text is no key, and may be an ordinary word."""
+
+
+def without_key(text: str) -> str:
+    """Mask this app's PUNCTUAL_KEY, because Punctual's workers know only their own secrets."""
+    key = os.environ.get("PUNCTUAL_KEY", "").strip() or _read_key(os.environ.get("PUNCTUAL_KEY_FILE"))
+    return text.replace(key, MASK) if len(key) >= MIN_KEY_LENGTH else text
+
+
+@cache
+def _read_key(path: str | None) -> str:
+    try:
+        return text_files.read(path).strip() if path else ""
+    except text_files.Unreadable:  # the client reports it
+        return ""
+
 
 def error(exc: Any) -> Json:
     """Return an error with its traceback, without the frames of Celery before the task's own."""
     frames = getattr(exc, "__traceback__", None)
     while frames and frames.tb_next and f"{os.sep}celery{os.sep}" in frames.tb_frame.f_code.co_filename:
         frames = frames.tb_next
-    text = "".join(traceback.format_exception(type(exc), exc, frames))
-    message = results.to_text(exc, str).encode(errors="replace")[: MAX_TEXT // 8]
+    text = without_key("".join(traceback.format_exception(type(exc), exc, frames)))
+    message = without_key(results.to_text(exc, str)).encode(errors="replace")[: MAX_TEXT // 8]
     return {
         "type": type(exc).__name__,
         "message": message.decode(errors="ignore"),
@@ -59,7 +79,7 @@ def stored_error(value: Any) -> Json:
     if isinstance(value, list | tuple) and len(value) == 1:  # the arguments of an exception
         [value] = value
     message = "The task stored the state FAILURE." if value is None else results.to_text(value, str)
-    return {"type": kind[:200], "message": message[: MAX_TEXT // 8], "traceback": None}
+    return {"type": kind[:200], "message": without_key(message)[: MAX_TEXT // 8], "traceback": None}
 
 
 def result(value: Any) -> Any:

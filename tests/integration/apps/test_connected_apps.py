@@ -14,7 +14,7 @@ from support.firing import fire, now
 from support.past_runs import add_canary_run
 from support.stores import BROKER, GIVEN
 
-from app import db, settings
+from app import db, queries, settings
 from app.broker.apps import run_signatures
 from app.broker.celery_app import celery_app, queue
 from app.dispatch import outbox, publishing
@@ -30,6 +30,7 @@ from app.tasks import lifecycle
 from beat.chores.rescue import Rescue
 from punctual.celery.reporting.sender import BATCH, POLL_INTERVAL, Sender
 from punctual.celery.reporting.worker_state import WorkerState
+from punctual.execution.output import PROGRESS
 from workers.apps import app_queues, app_reports
 
 NO_DELAY = timedelta(0)
@@ -355,6 +356,20 @@ def test_errors_and_targets_are_stored_without_secrets_and_invalid_characters(se
         error = session.scalars(select(Run.error)).one()
         stored = {error["message"], error["traceback"], session.get_one(Target, "shop.sell").documentation}
     assert stored == {f"bad \N{SYMBOL FOR NULL} name ?: {MASK}"}
+
+
+def test_a_mask_leaves_no_gap_in_the_output_of_an_app(send):
+    first = f"key {settings.load().admin_keys[0]} and "
+    parts = [[0, 0, f"\x1e0.1 stdout\x1f{first}"], [1, len(first), "\x1e0.1 stdout\x1fmore\n"]]
+    parts.append([PROGRESS, 0, f"\x1e0.1 progress\x1f0.5 {first}"])
+    run = run_signatures.sign(send()).encode()
+    report("started", run, age=1)
+    report("output", run, parts=parts)
+    with db.transaction() as session:
+        output = queries.output(session, session.scalars(select(Run)).one())
+    assert [line.text for line in output.lines] == ["key *** and more"]
+    assert output.text(after=12) == ("more\n", 17)
+    assert output.progress.text == "key *** and "
 
 
 def test_receiving_reports_does_not_change_them(send):
