@@ -1,9 +1,25 @@
-"""Endings of a function that count as a success in every executor."""
+"""How a function ends in every executor: the endings that count as a success, and interruptions."""
 
+import inspect
 import traceback
 from itertools import pairwise
+from types import AsyncGeneratorType, CoroutineType, FrameType, GeneratorType
 
 TIMEOUT_WARNING = "The function hit its timeout, but caught the exception and returned. Its work may be incomplete."
+
+NOT_YET_RUN = (CoroutineType, GeneratorType, AsyncGeneratorType)
+
+
+class Interrupted(Exception):
+    """A timeout or cancellation in a Python without Celery."""
+
+
+def check_result(result: object) -> None:
+    """Raise TypeError if a function has returned code that has not run."""
+    if isinstance(result, NOT_YET_RUN):
+        raise TypeError(
+            f"The target returned {result!r}, whose code has not run. Await coroutines, and do not use `yield`."
+        )
 
 
 def is_clean_exit(exc: BaseException | None) -> bool:
@@ -25,3 +41,20 @@ def _is_from_handler(exc: BaseException) -> bool:
             if any(argument is caller for argument in arguments):
                 return True
     return False
+
+
+def can_raise(frame: FrameType | None) -> bool:
+    """Return whether an exception in this frame would reach the target's code, instead of getting lost.
+
+    asyncio logs and drops exceptions. So does Python in finalizers and in the callbacks of weak references.
+    """
+    while frame is not None:
+        module = str(frame.f_globals.get("__name__"))
+        is_finalizer = frame.f_code.co_name == "__del__" or module in {"weakref", "_weakrefset"}
+        if is_finalizer or module.startswith("asyncio."):
+            return False
+        is_waiting_loop = module == "selectors"
+        if is_waiting_loop or frame.f_code.co_flags & inspect.CO_COROUTINE:
+            return True
+        frame = frame.f_back
+    return True

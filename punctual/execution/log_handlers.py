@@ -14,6 +14,8 @@ from types import FunctionType, MethodType
 from typing import Any
 from weakref import WeakKeyDictionary
 
+from punctual.execution.endings import Interrupted
+
 
 @dataclass
 class Handling:
@@ -66,7 +68,19 @@ def observe(record: logging.LogRecord, handlers: list[logging.Handler]) -> Itera
 def interruptions() -> tuple[type[Exception], ...]:
     """Return the exceptions of a timeout or cancellation. This package must not import Celery."""
     exceptions = sys.modules.get("celery.exceptions")
-    return (exceptions.SoftTimeLimitExceeded,) if exceptions else ()
+    return (Interrupted, exceptions.SoftTimeLimitExceeded) if exceptions else (Interrupted,)
+
+
+def let_interruptions_pass() -> None:
+    """Keep `logging` from dropping a timeout or cancellation that arrives in a handler, as it does with any error."""
+    handle_error = logging.Handler.handleError
+
+    def raise_or_handle(handler: logging.Handler, record: logging.LogRecord) -> None:
+        if isinstance(exc := sys.exception(), interruptions()):
+            raise exc
+        handle_error(handler, record)
+
+    logging.Handler.handleError = raise_or_handle  # type: ignore[assignment]
 
 
 def plain_text(record: logging.LogRecord) -> str:

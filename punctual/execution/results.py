@@ -6,7 +6,7 @@ from typing import Any
 from punctual.execution import json_forms
 from punctual.execution.json_forms import to_text
 
-__all__ = ["MAX_RESULT", "encode", "start", "to_text", "truncate"]
+__all__ = ["MAX_RESULT", "encode", "note", "start", "to_text", "truncate"]
 
 MAX_RESULT = 64 * 1024
 """Bytes of JSON that are kept of a result."""
@@ -40,7 +40,12 @@ def truncate(text: str) -> str:
     """Return JSON unchanged, or a note with its start if it is over MAX_RESULT bytes."""
     if len(text) <= MAX_RESULT:
         return text
-    return json.dumps({"truncated": True, "size": len(text), "start": start(text, MAX_RESULT - 1024)})
+    return note(text, len(text))
+
+
+def note(beginning: str, size: int) -> str:
+    """Return the JSON that stands for a result of `size` bytes."""
+    return json.dumps({"truncated": True, "size": size, "start": start(beginning, MAX_RESULT - 1024)})
 
 
 def start(text: str, room: int) -> str:

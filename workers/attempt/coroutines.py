@@ -11,6 +11,8 @@ from typing import Any
 
 from celery.exceptions import SoftTimeLimitExceeded
 
+from punctual.execution import endings
+
 SIGNALS = (signal.SIGALRM, signal.SIGUSR1, signal.SIGUSR2)
 """The signals of a run's timeout, of Celery's soft time limit, and of a cancellation."""
 
@@ -118,26 +120,9 @@ class _Call:
 
     def _raise_if_blocked(self, _number: int, frame: FrameType | None) -> None:
         """Interrupt code that never awaits, such as `time.sleep`, because the loop cannot cancel it."""
-        if self.is_cancelled or self.has_raised or self.has_ended or not can_raise(frame):
+        if self.is_cancelled or self.has_raised or self.has_ended or not endings.can_raise(frame):
             return
         assert self.interruption is not None
         # In another task the exception may go unnoticed, so the target's own task is still cancelled.
         self.has_raised = asyncio.current_task(self.loop) is self.task
         raise self.interruption
-
-
-def can_raise(frame: FrameType | None) -> bool:
-    """Return whether an exception in this frame would reach the target's code, instead of getting lost.
-
-    asyncio logs and drops exceptions. So does Python in finalizers and in the callbacks of weak references.
-    """
-    while frame is not None:
-        module = str(frame.f_globals.get("__name__"))
-        is_finalizer = frame.f_code.co_name == "__del__" or module in {"weakref", "_weakrefset"}
-        if is_finalizer or module.startswith("asyncio."):
-            return False
-        is_waiting_loop = module == "selectors"
-        if is_waiting_loop or frame.f_code.co_flags & inspect.CO_COROUTINE:
-            return True
-        frame = frame.f_back
-    return True

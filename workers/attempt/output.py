@@ -16,8 +16,6 @@ from types import SimpleNamespace
 from typing import TextIO
 from uuid import UUID
 
-from celery.exceptions import SoftTimeLimitExceeded
-
 from app import db, errors, secrets
 from app.messages import RunReference
 from app.runs import output
@@ -238,22 +236,10 @@ def install(*, is_pool_process: bool, pass_on: Callable[[list[Part]], None] | No
     root.setLevel(min(root.level, logging.INFO))
     root.handlers[:0] = replaced_handlers.stand_ins  # first, so that a filter that rewrites also masks the worker's log
     root.addHandler(_LogCapture())
-    _let_interruptions_pass()
+    log_handlers.let_interruptions_pass()
     _redirect(sys.stdout, "stdout")
     _redirect(sys.stderr, "stderr")
     threading.Thread(target=_save_regularly, name="output", daemon=True).start()
-
-
-def _let_interruptions_pass() -> None:
-    """Keep `logging` from dropping a timeout or cancellation that arrives in a handler, as it does with any error."""
-    handle_error = logging.Handler.handleError
-
-    def raise_or_handle(handler: logging.Handler, record: logging.LogRecord) -> None:
-        if isinstance(exc := sys.exception(), SoftTimeLimitExceeded):
-            raise exc
-        handle_error(handler, record)
-
-    logging.Handler.handleError = raise_or_handle  # type: ignore[assignment]
 
 
 def _redirect(file: TextIO, stream: str) -> None:

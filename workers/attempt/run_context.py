@@ -10,7 +10,6 @@ from contextvars import ContextVar
 from datetime import datetime
 from functools import cache, lru_cache, partial
 from operator import attrgetter
-from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import Any, cast
 from zoneinfo import ZoneInfo
 
@@ -28,8 +27,6 @@ from punctual.execution import django_connections, endings
 from workers.attempt import output, stop_signal
 from workers.celery_internals import task_stack
 from workers.programs import tracking
-
-NOT_YET_RUN = (CoroutineType, GeneratorType, AsyncGeneratorType)
 
 FAILURE_HOOKS = ("on_failure", "on_retry", "after_return")
 
@@ -134,10 +131,7 @@ def _is_success(exc: BaseException) -> bool:
 
 
 def _add_result(results: list[Any], result: Any) -> Any:
-    if isinstance(result, NOT_YET_RUN):
-        raise TypeError(
-            f"The target returned {result!r}, whose code has not run. Await coroutines, and do not use `yield`."
-        )
+    endings.check_result(result)
     results.append(result)
     return result
 

@@ -14,8 +14,8 @@ from uuid import UUID
 
 from celery.exceptions import SoftTimeLimitExceeded
 
+from punctual.execution import endings
 from workers import cancellation
-from workers.attempt import coroutines
 from workers.cancellation import Cancelled
 
 POSTPONEMENT = 0.001
@@ -75,7 +75,7 @@ def _cancel(_signum: int, frame: FrameType | None) -> None:
 
 def _raise(error: type[SoftTimeLimitExceeded], frame: FrameType | None) -> None:
     """Raise now, or a moment later if a finalizer or the target's own event loop would drop the exception."""
-    if coroutines.can_raise(frame) or _Current.postponements >= MAX_POSTPONEMENTS:
+    if endings.can_raise(frame) or _Current.postponements >= MAX_POSTPONEMENTS:
         _Current.raised = error
         _Current.run = None
         signal.setitimer(signal.ITIMER_REAL, 0)  # the exception may cut the `finally` of `call` short
