@@ -16,7 +16,7 @@ from punctual import CurrentRun
 
 ARGUMENTS: Mapping[str, Sequence[str]] = {
     "http.request": ("url", "method", "headers", "json", "body"),
-    "shell.run": ("argv", "env", "cwd"),
+    "shell.run": ("argv", "env", "cwd", "call"),
 }
 """The targets with placeholders, and their first arguments by position."""
 
@@ -65,6 +65,14 @@ def by_name(target: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict
     """Return the arguments that may contain placeholders."""
     names = ARGUMENTS.get(target, ())
     return dict(zip(names, args, strict=False)) | {name: kwargs[name] for name in names if name in kwargs}
+
+
+def function_of(target: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> str | None:
+    """Return the function that a task calls with a project's own Python, or None for any other task."""
+    match by_name(target, args, kwargs):
+        case {"call": {"function": str(function)}}:
+            return function
+    return None
 
 
 def check_name(name: str, target: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
@@ -192,6 +200,8 @@ def _format_slot(slot: datetime, format_text: str) -> str:
 def _receiver(target: str, arguments: Mapping[str, Any], name: str) -> str:
     """Return who would receive a secret in this argument. Raise ValueError if no secret may stand there."""
     if target == "shell.run":
+        if name == "call":
+            raise ValueError("A function receives secrets only in env. Let it read them from os.environ.")
         if name != "env":
             raise ValueError(
                 "Programs receive secrets only in env, because other users of the machine see their arguments."

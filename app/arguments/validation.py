@@ -16,6 +16,11 @@ MAX_TIMEOUT = 86_400
 RESERVED_HEADERS = re.compile(r"idempotency-key|webhook-(id|timestamp|signature)", re.IGNORECASE)
 """Headers that identify and sign the run. A task cannot set them."""
 
+FUNCTION = re.compile(r"[\w-]++(\.[\w-]++)*+:(?!\d)\w++(\.\w++)*+")
+"""The function of a call: a module, and the path of an attribute."""
+
+EXAMPLE_CALL = '{"function": "app.jobs:nightly", "kwargs": {"region": "eu"}}'
+
 
 def find_errors(
     target: str, names: Sequence[str], args: Sequence[Any], kwargs: Arguments, *, allows_private: bool = False
@@ -115,6 +120,23 @@ def program_errors(arguments: Arguments) -> Errors:
         yield "env", 'A name in env must not contain "=". Write {"LANG": "C"}.'
     if not isinstance(arguments.get("cwd"), str | None):
         yield "cwd", "cwd must be a string."
+    if problem := _call_problem(arguments.get("call")):
+        yield "call", problem
+
+
+def _call_problem(call: object) -> str | None:
+    if call is None:
+        return None
+    if not isinstance(call, dict) or not call.keys() <= {"function", "args", "kwargs"}:
+        return f"call must be an object with only function, args and kwargs, such as {EXAMPLE_CALL}."
+    function = call.get("function")
+    if not isinstance(function, str) or not FUNCTION.fullmatch(function):
+        return "The function must have the form MODULE:NAME, such as app.jobs:nightly, without placeholders."
+    if not isinstance(call.get("args", []), list):
+        return "The args of a call must be an array."
+    if not isinstance(call.get("kwargs", {}), dict):
+        return "The kwargs of a call must be an object."
+    return None
 
 
 def _is_object_of_strings(value: object) -> bool:

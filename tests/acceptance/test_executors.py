@@ -10,13 +10,15 @@ from uuid import UUID
 import httpx
 import psutil
 import pytest
-from support.jobs import FOLDER, OWN, Job, connect, create, ended, is_alive, outcomes
+from support import pythons
+from support.jobs import CALLS, FOLDER, OWN, PLAIN_CALLS, Job, connect, create, ended, is_alive, outcomes
 from support.nodes import Worker, WorkerContainer
 from support.stores import BROKER, ROOT, poll
 
 from drill import tcp_proxy
 
-EVERYWHERE = pytest.mark.parametrize("executor", [*OWN, "other"])
+WITH_CELERY = pytest.mark.parametrize("executor", [*OWN, "other"])
+EVERYWHERE = pytest.mark.parametrize("executor", [*OWN, "other", *CALLS])
 FAULT = 6
 """Seconds, twice the shortest lease."""
 
@@ -24,6 +26,8 @@ FAULT = 6
 @pytest.fixture(scope="module")
 def stack(make_stack):
     """A stack with a connected app. The worker reaches PostgreSQL through `stack.link`."""
+    for age in ("oldest", "newest"):  # now, because a download would use up the timeouts of other jobs
+        pythons.empty(age)
     stack = make_stack(BROKER)
     path = {"PYTHONPATH": f"{ROOT}:{FOLDER}"}
     stack.env |= {"PUNCTUAL_EXTERNAL_TARGETS": "other.*@other", "PUNCTUAL_SHELL": "on"}
@@ -63,15 +67,19 @@ def start_jobs(stack, tmp_path):
     [
         (["types"], {"values": ["2026-01-02", "2026-01-02T03:00:00+00:00", "1.50", str(UUID(int=1))]}),
         (["long"], "x" * 40_000),
-        (["wrapped"], True),
     ],
-    ids=["dates, decimals and UUIDs", "40 KB", "__call__ of the task class"],
+    ids=["dates, decimals and UUIDs", "40 KB"],
 )
 def test_a_result_is_the_same_everywhere(stack, executor, args, result):
     assert ended(stack, create(stack, executor, *args))["result"] == result
 
 
-@EVERYWHERE
+@WITH_CELERY
+def test_the_class_of_a_task_can_wrap_its_call(stack, executor):
+    assert ended(stack, create(stack, executor, "wrapped"))["result"] is True
+
+
+@WITH_CELERY
 def test_a_target_gets_the_headers_of_its_task(stack, executor):
     task = create(stack, executor, "header", "tenant", message_headers={"tenant": "acme"})
     assert ended(stack, task)["result"] == ["acme", "acme"]
@@ -90,7 +98,7 @@ def test_the_exit_code_of_a_function_decides_its_outcome(stack, executor):
     assert [ended(stack, task)["state"] for task in tasks] == ["succeeded", "succeeded", "failed", "failed"]
 
 
-@pytest.mark.parametrize("executor", ["pool", "other"])
+@pytest.mark.parametrize("executor", ["pool", "other", *PLAIN_CALLS])
 def test_an_exit_from_a_signal_handler_is_no_success(stack, executor):
     assert ended(stack, create(stack, executor, "exit at signal", retry={"max_lost": 0}))["state"] == "failed"
 
@@ -131,22 +139,23 @@ def test_a_command_is_repeated_after_a_crash_of_its_reaper(stack):
 
 
 def test_a_task_that_always_kills_its_process_fails(stack):
-    runs = [ended(stack, task) for task in [create(stack, executor, "crash", 99) for executor in ("pool", "loop")]]
-    assert [(run["state"], outcomes(run)) for run in runs] == [("failed", ["lost"] * 3)] * 2
+    executors = ["pool", "loop", *PLAIN_CALLS]
+    runs = [ended(stack, task) for task in [create(stack, executor, "crash", 99) for executor in executors]]
+    assert [(run["state"], outcomes(run)) for run in runs] == [("failed", ["lost"] * 3)] * len(executors)
 
 
 def test_an_attempt_that_postgresql_shows_as_lost_is_stopped_with_its_children(stack, start_jobs):
-    jobs = start_jobs([*OWN, "command", "other"])
+    jobs = start_jobs([*OWN, "command", *PLAIN_CALLS, "other"])
     with connect(stack) as connection:
         connection.execute(
             "UPDATE runs SET state = 'failed', reason = 'lost', finished_at = now() WHERE state = 'running'"
         )
     poll(lambda: not any(job.is_first_alive() for job in jobs), within=30)
-    assert [(job.events(), ended(stack, job.task)["state"]) for job in jobs] == [(["start"], "failed")] * 5
+    assert [(job.events(), ended(stack, job.task)["state"]) for job in jobs] == [(["start"], "failed")] * 7
 
 
 def test_a_worker_without_postgresql_stops_its_lost_attempts_when_the_broker_notifies_it(stack, start_jobs):
-    jobs = start_jobs([*OWN, "command"])
+    jobs = start_jobs([*OWN, *PLAIN_CALLS, "command"])
     with stack.link.cut():
         poll(lambda: not any(job.is_first_alive() for job in jobs), within=60)
     for job in jobs:
@@ -175,7 +184,7 @@ def stalled(stack):
 
 @pytest.mark.parametrize("fault", [stalled, lambda stack: stack.link.cut()], ids=["stall", "no PostgreSQL"])
 def test_a_long_job_survives_a_short_fault_and_no_slot_runs_beside_it(stack, start_jobs, fault):
-    jobs = start_jobs([*OWN, "command"], schedule={"type": "interval", "every": 2})
+    jobs = start_jobs([*OWN, *PLAIN_CALLS, "command"], schedule={"type": "interval", "every": 2})
     with connect(stack) as connection:
         connection.execute("UPDATE runs SET attempt_started_at = now() - interval '1 min' WHERE state = 'running'")
     with fault(stack):
@@ -213,7 +222,9 @@ def test_an_attempt_that_a_living_worker_does_not_execute_is_rescued(stack, star
 
 @pytest.mark.parametrize("cause", ["timeout", "cancellation"])
 def test_all_programs_of_an_attempt_have_ended_when_its_end_is_recorded(stack, start_jobs, cause):
-    jobs = start_jobs([*OWN, "command", "other"], behaviour="pipeline", timeout=8 if cause == "timeout" else 300)
+    jobs = start_jobs(
+        [*OWN, "command", *PLAIN_CALLS, "other"], behaviour="pipeline", timeout=8 if cause == "timeout" else 300
+    )
     poll(lambda: all(len(job.pids()) == 2 for job in jobs), within=30)
     for job in jobs if cause == "cancellation" else ():
         stack.api.post(f"/runs/{stack.runs(job.task)[0]['id']}/cancel").raise_for_status()
@@ -224,18 +235,18 @@ def test_all_programs_of_an_attempt_have_ended_when_its_end_is_recorded(stack, s
 
 
 def test_a_timeout_ends_the_processes_of_a_process_pool_executor(stack, start_jobs):
-    for job in start_jobs(OWN, behaviour="job in a process", timeout=8):
+    for job in start_jobs([*OWN, *PLAIN_CALLS], behaviour="job in a process", timeout=8):
         assert (ended(stack, job.task)["reason"], job.is_first_alive()) == ("timeout", False)
 
 
 @pytest.mark.parametrize("method", ["fork", "spawn"])
-@pytest.mark.parametrize("executor", OWN)
+@pytest.mark.parametrize("executor", [*OWN, *PLAIN_CALLS])
 def test_a_function_may_use_a_process_pool_executor(stack, executor, method):
     assert ended(stack, create(stack, executor, "processes", method))["result"] == [1, 2]
 
 
 def test_the_programs_of_a_crashed_process_are_killed(stack, start_jobs):
-    jobs = start_jobs([*OWN, "other"], retry={"max_lost": 0})
+    jobs = start_jobs([*OWN, *PLAIN_CALLS, "other"], retry={"max_lost": 0})
     # All are found before the first kill, because two jobs may share a process.
     for process in {psutil.Process(job.pids()[0]).parent() for job in jobs}:
         process.kill()
@@ -253,10 +264,28 @@ def test_a_timeout_inside_of_logging_affects_no_other_run(stack, start_jobs, exe
     assert outcomes(ended(stack, bystander.task)) == ["succeeded"]
 
 
-@pytest.mark.parametrize("executor", ["pool", "thread"])
+@pytest.mark.parametrize("executor", ["pool", "thread", *PLAIN_CALLS])
 def test_a_log_handler_does_not_swallow_a_timeout(stack, executor):
     run = ended(stack, create(stack, executor, "log slowly", timeout=2))
     assert (run["reason"], run["error"]["type"]) == ("timeout", "SoftTimeLimitExceeded")
+
+
+@pytest.mark.parametrize("cause", ["timeout", "cancellation"])
+def test_the_traceback_of_an_interrupted_call_shows_where_its_function_was(stack, start_jobs, cause):
+    jobs = start_jobs(CALLS, timeout=6 if cause == "timeout" else 300)
+    for job in jobs if cause == "cancellation" else ():
+        stack.api.post(f"/runs/{stack.runs(job.task)[0]['id']}/cancel").raise_for_status()
+    for job in jobs:
+        run = ended(stack, job.task)
+        assert run["reason"] == ("timeout" if cause == "timeout" else "by_user")
+        assert re.search(r'behaviours.py", line \d+, in behave', run["error"]["traceback"])
+
+
+def test_a_call_that_ignores_its_timeout_is_killed(stack, start_jobs):
+    for job in start_jobs(PLAIN_CALLS, behaviour="block", timeout=4):
+        run = ended(stack, job.task)
+        assert (run["reason"], job.is_first_alive()) == ("timeout", False)
+        assert ", in block\n" in run["error"]["traceback"]
 
 
 def test_a_process_whose_target_does_not_end_is_replaced_after_its_other_runs(stack, start_jobs):
@@ -271,7 +300,7 @@ def test_a_process_whose_target_does_not_end_is_replaced_after_its_other_runs(st
 
 
 def test_the_beats_end_an_attempt_that_has_outlived_its_timeout(stack, start_jobs):
-    jobs = start_jobs([*OWN, "command", "other"])
+    jobs = start_jobs([*OWN, "command", *PLAIN_CALLS, "other"])
     with connect(stack) as connection:
         connection.execute("UPDATE runs SET attempt_started_at = now() - interval '6 min' WHERE state = 'running'")
     for job in jobs:

@@ -1,4 +1,5 @@
-"""The same functions for each executor: Punctual's pool, event loops and threads, and a connected app."""
+"""The same functions for each executor: Punctual's pool, event loops and threads, a connected app, and a Python
+without Celery."""
 
 import asyncio
 import logging
@@ -14,13 +15,18 @@ from concurrent.futures import ProcessPoolExecutor
 from contextlib import suppress
 from datetime import UTC, date, datetime
 from decimal import Decimal
+from importlib.util import find_spec
 from pathlib import Path
 from uuid import UUID
 
-from celery import Celery, Task, current_task, shared_task
-
 import punctual
-import punctual.celery
+
+if find_spec("celery"):
+    from celery import Celery, Task, current_task, shared_task
+
+    import punctual.celery
+else:
+    Task = object
 
 JOB = Path(__file__).with_name("job.sh")
 
@@ -183,7 +189,7 @@ if "DATABASE_URL" in os.environ:
     pool = shared_task(name="pool.behave", base=Wrapped)(behave)
     thread = shared_task(name="thread.behave", base=Wrapped, threaded=True)(behave)
     loop = shared_task(name="loop.behave", base=Wrapped)(behave_async)
-else:
+elif "APP_BROKER_URL" in os.environ:
     app = Celery("other", broker=os.environ["APP_BROKER_URL"])
     app.conf.update(task_default_queue="other", worker_lost_wait=0.5)
     app.task(name="other.behave", base=Wrapped)(behave)

@@ -4,7 +4,7 @@ With a timeout of 60 s, a worker waits 4 s for leftovers. If it ignored the time
 """
 
 from workers import programs
-from workers.targets import shell
+from workers.targets import commands
 
-shell.TIMEOUT_MARGIN = 56
+commands.TIMEOUT_MARGIN = 56
 programs.LEFTOVER_TIMEOUT = 3600

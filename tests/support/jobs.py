@@ -5,12 +5,21 @@ from contextlib import suppress
 import psutil
 import psycopg
 
+from support import pythons
 from support.stores import ROOT
 
 FOLDER = ROOT / "tests/strangers"
 JOB = (FOLDER / "job.sh").as_posix()
 PIPELINE = '(trap "" TERM; setsid sh "$0" "$1" &); sh "$0" "$1" | cat'
 OWN = ["pool", "loop", "thread"]
+CALLS = {
+    "oldest": ("oldest", "behave"),
+    "newest": ("newest", "behave"),
+    "oldest-async": ("oldest", "behave_async"),
+    "newest-async": ("newest", "behave_async"),
+}
+"""The Python and the function of each executor that uses `call` of `shell.run`."""
+PLAIN_CALLS = ["oldest", "newest"]
 
 
 def connect(stack):
@@ -21,6 +30,11 @@ def create(stack, executor, *args, **fields):
     if executor == "command":
         argv = ["sh", "-c", PIPELINE, JOB, args[1]] if args[0] == "pipeline" else ["sh", JOB, args[1]]
         return stack.create(target="shell.run", args=[argv], **{"schedule": {"type": "now"}} | fields)
+    if executor in CALLS:
+        age, function = CALLS[executor]
+        call = {"function": f"behaviours:{function}", "args": list(args)}
+        kwargs = {"argv": [pythons.empty(age)], "cwd": str(FOLDER), "call": call}
+        return stack.create(target="shell.run", kwargs=kwargs, **{"schedule": {"type": "now"}} | fields)
     return stack.create(target=f"{executor}.behave", args=list(args), **{"schedule": {"type": "now"}} | fields)
 
 

@@ -42,7 +42,7 @@ def test_a_crontab_may_have_a_range_over_sunday():
 def test_the_error_of_a_program_has_no_terminal_codes():
     stream = shell.Stream("stdout", io.StringIO())
     stream.add(b"10%\r\x1b[31mdisk full\x1b[0m\r\n")
-    assert stream.last_line() == "disk full"
+    assert stream.last_text() == "disk full"
 
 
 def test_a_result_with_nan_stays_an_object():

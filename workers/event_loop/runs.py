@@ -281,7 +281,9 @@ class Execution:
 
     def _failure(self, raised: BaseException) -> Outcome:
         if self.interrupt_reason and self.message.target == COMMAND:  # the same error as for a command in the pool
+            cause = raised
             raised = SoftTimeLimitExceeded() if self.interrupt_reason == Reason.TIMEOUT else Cancelled()
+            raised.__cause__ = cause
         if self.interrupt_reason == Reason.TIMEOUT:
             return outcomes.failed(raised, outcomes.TIMEOUT_MESSAGE, Reason.TIMEOUT)
         return outcomes.failed(raised, outcomes.CANCELLED_MESSAGE if self.interrupt_reason else None)

@@ -12,7 +12,7 @@ import pytest
 from app.messages import Message, RunReference
 from workers import programs
 from workers.attempt import run_context
-from workers.targets import shell
+from workers.targets import commands, shell
 
 FOREVER = 3600.0
 """A wait for leftovers that no test could sit out."""
@@ -64,7 +64,7 @@ def test_a_failed_program_keeps_its_own_error(tmp_path, monkeypatch, capsys):
 
 def test_the_wait_ends_before_the_timeout(tmp_path, database):
     reference = RunReference(task=uuid4(), run=uuid4(), slot=datetime.now(UTC), attempt=1)
-    message = Message(reference, "shell.run", "default", 5, [], {}, timedelta(seconds=shell.TIMEOUT_MARGIN))
+    message = Message(reference, "shell.run", "default", 5, [], {}, timedelta(seconds=commands.TIMEOUT_MARGIN))
     with run_context.enter(shell.run, message, "worker") as finish:
         assert run_context.deadline.get() <= time.monotonic() + shell.TIMEOUT_MARGIN
         assert finish(bash(LEAVES_SLEEP, tmp_path))["killed"] == ["sleep"]

@@ -1,0 +1,20 @@
+"""The side of `shell.run`'s `call` that runs in a project's own Python. It may import only the standard library.
+
+The worker's side is `workers.targets.function_calls`. The two exchange these files in a temporary folder.
+"""
+
+REQUEST = "request.json"
+"""The call and its run. The Python deletes this file, which shows that it has started."""
+
+OUTCOME = "outcome.json"
+"""The result or the error."""
+
+STACK = "stack.txt"
+"""The place of the function at SIGTERM, for a process that is killed before it has an outcome."""
+
+MARKS = {"stdout": "\ufdd0", "info": "\ufdd1", "warning": "\ufdd2", "error": "\ufdd3", "critical": "\ufdd4"}
+"""The character on standard output after which the text belongs to each stream of the run's output.
+
+Log records share that pipe, so that they keep their order among printed lines. Unicode reserves these characters for
+such internal uses.
+"""

@@ -1,0 +1,159 @@
+"""Calls the requested function, and writes its outcome for the worker."""
+
+import inspect
+import json
+import os
+import signal
+import sys
+import threading
+import time
+from collections.abc import Callable
+from contextlib import ExitStack, nullcontext, suppress
+from datetime import datetime
+from operator import attrgetter
+from pathlib import Path
+from typing import Any
+from zoneinfo import ZoneInfo
+
+from punctual import context, exceptions
+from punctual.execution import endings, results, tracebacks
+from punctual.execution.own_python import OUTCOME, REQUEST, STACK, logs
+from punctual.execution.own_python.stopping import Stop
+from punctual.types import Json
+
+MAX_TEXT = 4 * results.MAX_RESULT
+"""Characters of a result or error that the worker gets. It cuts them again, after it has masked their secrets."""
+
+MIN_THREAD_WAIT = 0.5
+"""Seconds that threads get after the function, even at the timeout."""
+
+HIDDEN_FILES = (f"{Path(context.__file__).parent}/", f"{Path(inspect.__file__).parent}/asyncio/", "<frozen importlib")
+
+
+class NotFound(Exception):
+    """The module or the function does not exist."""
+
+
+def main(folder_name: str) -> None:
+    folder = Path(folder_name)
+    request = json.loads((folder / REQUEST).read_bytes())
+    (folder / REQUEST).unlink()
+    run = request["run"] and _current_run(request["run"], request["zone"])
+    # Only now, so that the project's modules hide none that this program needs. Spawned processes get this path too.
+    sys.path.insert(1, os.getcwd())  # noqa: PTH109 - the path holds texts
+    sys.argv[:] = [request["function"]]
+    capture, stop, pid = logs.Capture(), Stop(), os.getpid()
+    capture.install()
+    stop.install(folder / STACK)
+    with context.running(run) if run else nullcontext(), ExitStack() as cleanup:
+        try:
+            try:
+                function = _import(request)
+                capture.is_importing = False
+                text = results.encode(_call(function, request, stop, cleanup))
+            finally:
+                stop.may_raise = False  # inside of the outer `try`, because the exception may come just before
+            outcome = {"result": text[:MAX_TEXT], "size": len(text)}
+        except BaseException as exc:
+            if os.getpid() != pid:  # a fork of the function exits in its own way
+                raise
+            outcome = _failure(exc)
+        if os.getpid() != pid:
+            return
+        outcome["is_interrupted"] = stop.is_requested
+        (folder / f"{OUTCOME}.new").write_text(json.dumps(outcome))
+        (folder / f"{OUTCOME}.new").replace(folder / OUTCOME)  # the process may be killed at any moment
+        _limit_exit(request["deadline"], capture)
+    if stop.is_requested:
+        sys.exit(128 + signal.SIGTERM)
+    sys.exit("error" in outcome)
+
+
+def _current_run(fields: Json, zone: str) -> context.CurrentRun:
+    for name in ("scheduled_for", "planned_for"):
+        fields[name] = datetime.fromisoformat(fields[name])
+        with suppress(KeyError):  # this Python may lack the zone, or have other rules. The worker's offset counts.
+            local = fields[name].astimezone(ZoneInfo(zone))
+            if local.utcoffset() == fields[name].utcoffset():
+                fields[name] = local
+    fields["caused_by"] = context.decode_cause(fields["caused_by"])
+    return context.CurrentRun(**fields)
+
+
+def _import(request: Json) -> Callable[..., Any]:
+    try:
+        return _find(request["function"])
+    except ModuleNotFoundError as exc:
+        exc.msg = f"{exc}. {_describe_place(request)}"
+        raise
+    except NotFound as exc:
+        raise NotFound(f"{exc}. {_describe_place(request)}") from None
+    except SystemExit as exc:
+        advice = 'Put the code of a script under `if __name__ == "__main__":`.'
+        raise ImportError(f"The import raised {exc!r}, so {request['function']} has not run. {advice}") from exc
+
+
+def _call(function: Callable[..., Any], request: Json, stop: Stop, cleanup: ExitStack) -> Any:
+    try:
+        result = function(*request["args"], **request["kwargs"])
+        if inspect.iscoroutine(result):
+            result = stop.finish(result, cleanup)
+    except SystemExit as exc:
+        if not endings.is_clean_exit(exc):
+            raise
+        return None
+    endings.check_result(result)
+    return result
+
+
+def _find(name: str) -> Callable[..., Any]:
+    module_name, _, path = name.partition(":")
+    if os.environ.get("DJANGO_SETTINGS_MODULE"):
+        __import__("django").setup()
+    try:
+        __import__(module_name)  # `import_module` would add a frame to tracebacks
+    except ModuleNotFoundError as exc:
+        if f"{module_name}.".startswith(f"{exc.name}."):
+            raise NotFound(f"Cannot find the module {module_name}") from None
+        raise
+    try:
+        function: Callable[..., Any] = attrgetter(path)(sys.modules[module_name])
+    except AttributeError:
+        raise NotFound(f"Cannot find the function {path} in the module {module_name}") from None
+    if not callable(function):
+        raise NotFound(f"{name} is no function, but has the type {type(function).__name__}")
+    return function
+
+
+def _describe_place(request: Json) -> str:
+    python = request["python"]
+    if not (os.sep in python and sys.executable.endswith(python)):
+        python += f" ({sys.executable})"
+    return f"The Python is {python}, and the directory is {request['directory']}."
+
+
+def _failure(exc: BaseException) -> Json:
+    trace = tracebacks.text(exc, lambda file: not file.startswith(HIDDEN_FILES))
+    error = {
+        "type": type(exc).__name__,
+        "message": results.to_text(exc, str)[:MAX_TEXT],
+        "traceback": trace and trace[-MAX_TEXT:],
+    }
+    return {"error": error, "after": exceptions.after(exc), "is_busy": isinstance(exc, exceptions.ReceiverBusy)}
+
+
+def _limit_exit(deadline: float, capture: logs.Capture) -> None:
+    """Let Python wait for the function's threads as after any script, but only until the run's timeout."""
+
+    def abandon_threads() -> None:
+        names = [each.name for each in threading.enumerate() if not each.daemon and each is not threading.main_thread()]
+        if names:
+            warning = f"These threads still ran at the timeout, so their work may be incomplete: {', '.join(names)}\n"
+            capture.send("warning", warning)
+            os._exit(0)
+
+    seconds = max(deadline - time.monotonic(), MIN_THREAD_WAIT)
+    timer = threading.Timer(min(seconds, threading.TIMEOUT_MAX), abandon_threads)
+    timer.daemon = True
+    with suppress(RuntimeError):  # the system has no thread left, so the timeout ends the wait
+        timer.start()

@@ -1,0 +1,135 @@
+"""Executes a program of `shell.run`: passes its output on to the run, and describes its failure."""
+
+import codecs
+import signal
+from collections.abc import Sequence
+from functools import partial
+from typing import Protocol
+
+from app import secrets
+from punctual.execution import output
+from workers import programs
+from workers.attempt import outcomes, run_context
+from workers.attempt import output as run_output
+from workers.programs import printed_errors
+from workers.programs.backlog import Backlog
+from workers.programs.excerpt import Excerpt
+
+MAX_MESSAGE = 2000
+"""Maximum characters of the last line of a program, which the error message contains."""
+
+MAX_EXCEPTION = 160
+"""Maximum characters of the exception in that message. A notification must have room for the exit code too."""
+
+KEPT_END = 32 * 1024
+"""Characters in which an exception is searched. Its message may list hundreds of invalid fields."""
+
+TIMEOUT_MARGIN = 1.0
+"""Seconds before the timeout at which the wait for leftovers ends, so that it does not fail a finished program."""
+
+
+class File(Protocol):
+    def write(self, text: str, /) -> object: ...
+
+
+class ProgramFailed(RuntimeError):
+    """The program could not be started, or ended with a code other than 0."""
+
+    def __init__(self, *args: object, returncode: int | None = None) -> None:
+        super().__init__(*args)
+        self.returncode = returncode
+
+
+class ProgramLost(ProgramFailed, outcomes.ProcessLost):
+    """The reaper of the program was killed."""
+
+
+class Stream:
+    """Prints one stream of a program, so that the text becomes output of the run."""
+
+    def __init__(self, name: str, file: File) -> None:
+        self.name = name
+        self.file = file
+        self.after_gap: str | None = None
+        """The text after skipped bytes, while it may hold the end of a secret."""
+        self.decoder = codecs.getincrementaldecoder("utf-8")(errors="replace")
+        self.end = ""
+        self.excerpt = Excerpt()
+
+    def add(self, chunk: bytes) -> None:
+        """Print a chunk. An empty one ends the stream."""
+        text = self.decoder.decode(chunk, final=not chunk)
+        if self.after_gap is not None:
+            self.after_gap += text
+            needed = 2 * secrets.max_length()
+            if chunk and len(self.after_gap) < needed:
+                return
+            # after any secret that the gap has cut in two, and not inside the next one
+            cut = secrets.safe_end(self.after_gap[:needed]) if len(self.after_gap) >= needed else needed
+            dropped, text, self.after_gap = self.after_gap[:cut], self.after_gap[cut:], None
+            self._leave_out(len(dropped.encode()))
+        self.file.write(text)
+        self.excerpt.add(text)
+        self.end = (self.end + text)[-KEPT_END:]
+
+    def skip(self, size: int) -> None:
+        """Leave out so many bytes before the next chunk."""
+        self._leave_out(size + len((self.after_gap or "").encode()))
+        self.decoder.reset()
+        self.after_gap = self.end = ""
+
+    def _leave_out(self, size: int) -> None:
+        if size:
+            run_output.skip(self.name, size)
+            self.excerpt.skip(size)
+
+    def add_notice(self, text: str) -> None:
+        """Print a line that is not from the program, and therefore belongs neither to its result nor to its error."""
+        if self.end and not self.end.endswith("\n"):
+            self.file.write("\n")
+        self.file.write(f"{text}\n")
+
+    def last_text(self) -> str:
+        """Return the end of the stream without secrets. They are masked before any cut."""
+        return secrets.mask(output.clean(secrets.mask(self.end))).strip()
+
+
+async def execute(
+    argv: list[str], env: dict[str, str], cwd: str | None, stdout: Stream, stderr: Stream
+) -> tuple[int, Sequence[str]]:
+    """Run a program. Return its exit code, and the names of its killed leftovers. Raise OSError if it cannot start."""
+    backlog = Backlog(margin=2 * secrets.max_length())
+    readers = partial(backlog.add, stdout), partial(backlog.add, stderr)
+    deadline = run_context.deadline.get() - TIMEOUT_MARGIN
+    try:
+        code, killed = await programs.run(argv, env, cwd, *readers, deadline=deadline)
+    except ConnectionError:  # the reaper was killed before it had started the program
+        code, killed = programs.Ending(None)
+    finally:
+        backlog.flush()
+    if code is None:
+        raise ProgramLost(f"{argv[0]} was lost, because the process that watches it was killed")
+    if killed:
+        stderr.add_notice(
+            f"Punctual killed {', '.join(killed)}, which the program had left running. Its work may be incomplete."
+            " Let the script wait for it: `set -o pipefail; { SCRIPT; } 2>&1 | cat`."
+        )
+    return code, killed
+
+
+def describe_failure(program: str, code: int, stdout: Stream, stderr: Stream) -> str:
+    """Return the last line of a program, its exception if that line is not its first one, and its exit code."""
+    text, ending = stderr.last_text() or stdout.last_text(), f"{program} {describe_ending(code)}"
+    if not text:
+        return ending
+    line = text.rpartition("\n")[2][-MAX_MESSAGE:]
+    if code > 0 and (exception := printed_errors.find(text)):  # a signal prints no exception, so it is an earlier one
+        return f"{line} [{exception[:MAX_EXCEPTION]}] ({ending})"
+    return f"{line} ({ending})"
+
+
+def describe_ending(code: int) -> str:
+    if code < 0:
+        number = -code  # most real-time signals have no name
+        return f"was ended by signal {next((each.name for each in signal.Signals if each == number), number)}"
+    return f"ended with code {code}"

@@ -1,0 +1,177 @@
+"""`call` of `shell.run`: calls a function with a project's own Python. See `punctual.execution.own_python`."""
+
+import asyncio
+import json
+import math
+import re
+import shlex
+import signal
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+import punctual
+from app import redaction, secrets
+from punctual.execution import excerpts, results
+from punctual.execution.own_python import MARKS, OUTCOME, REQUEST, STACK
+from punctual.types import Json
+from workers import programs
+from workers.attempt import output, run_context
+from workers.attempt.tracebacks import RemoteError
+from workers.targets import commands
+from workers.targets.commands import ProgramFailed, ProgramLost, Stream
+
+SCRIPT_NAME = "punctual-call.py"
+
+SCRIPT = """\
+if __name__ == "__main__":
+    import os, sys
+    if sys.version_info < (3, 11):
+        sys.exit("Python %d.%d is too old" % sys.version_info[:2])
+    folder = os.path.dirname(__file__)
+    sys.path[:] = [folder] + [each for each in sys.path if each != folder]
+    from punctual.execution.own_python import calling
+    calling.main(folder)
+"""
+"""Any Python can parse it, and a shell executes none of its lines. Its folder links to the package `punctual` alone."""
+
+PYTHON_ADVICE = "argv must start a Python 3.11 or newer without a script, as .venv/bin/python or `uv run python` does."
+
+_STREAMS = {mark: stream for stream, mark in MARKS.items()}
+_MARK = re.compile(f"([{''.join(_STREAMS)}])")
+_FRAME = re.compile(r'^(  File "(.*)", line \d+) in (.*)', re.MULTILINE)
+
+
+class _Output:
+    """Divides the standard output into printed text and log records."""
+
+    def __init__(self) -> None:
+        self.stream = "stdout"
+
+    def write(self, text: str) -> None:
+        current = output.current()
+        for part in _MARK.split(text):
+            if part in _STREAMS:
+                self.stream = _STREAMS[part]
+            elif part and (current is None or not current.write(self.stream, part)):
+                sys.stdout.write(part)
+
+
+async def call(request: Json, python: list[str], env: dict[str, str], cwd: str | None) -> Any:
+    """Return the result of a function, or raise its error."""
+    function = request["function"]
+    place = {"python": shlex.join(redaction.mask_thoroughly(python)), "directory": _directory(cwd)}
+    failure = f"Cannot call {function} with {place['python']} in {place['directory']}"
+    stdout, stderr = Stream("stdout", _Output()), Stream("stderr", sys.stderr)
+    with _folder({"args": [], "kwargs": {}} | request | place | _describe_run()) as folder:
+        try:
+            code, _ = await commands.execute([*python, str(folder / SCRIPT_NAME), function], env, cwd, stdout, stderr)
+        except OSError as exc:
+            raise ProgramFailed(f"{failure}: {exc}. Check argv and cwd.") from None
+        except asyncio.CancelledError:
+            outcome = _read_outcome(folder)
+            if "result" in outcome:  # as any target, the function may catch the exception and return
+                return _result(outcome)
+            raise RemoteError(outcome.get("error", {}).get("traceback") or _read_stack(folder)) from None
+        outcome, has_started = _read_outcome(folder), not (folder / REQUEST).exists()
+    if "error" in outcome:
+        raise _error(outcome, code)
+    if outcome and outcome["is_interrupted"]:  # a shutdown's signal, so the run must be repeated
+        raise ProgramFailed(f"SIGTERM interrupted {function}. Its work may be incomplete.", returncode=-signal.SIGTERM)
+    if outcome:
+        if code != 0:
+            output.warn(f"The function returned, but then {python[0]} {commands.describe_ending(code)}.")
+        return _result(outcome)
+    cause = _MARK.sub("", commands.describe_failure(python[0], code, stdout, stderr))
+    if not has_started:
+        raise ProgramFailed(f"{failure}: {cause}. {PYTHON_ADVICE}", returncode=code)
+    kind = ProgramLost if _is_crash(code) else ProgramFailed
+    raise kind(f"{function} has not returned: {cause}", returncode=code)
+
+
+def _directory(cwd: str | None) -> str:
+    try:
+        return str(Path(cwd or "").absolute())
+    except OSError:  # a deploy has deleted the worker's directory
+        return cwd or "."
+
+
+def _describe_run() -> Json:
+    deadline = run_context.deadline.get() - commands.TIMEOUT_MARGIN
+    run = run_context.current()
+    if run is None:
+        return {"run": None, "deadline": deadline}
+    fields = vars(run) | {"scheduled_for": run.scheduled_for.isoformat(), "planned_for": run.planned_for.isoformat()}
+    if cause := run.caused_by:
+        fields["caused_by"] = json.dumps(vars(cause) | {"result": excerpts.plain(cause.result)})
+    return {"run": fields, "zone": str(run.scheduled_for.tzinfo), "deadline": deadline}
+
+
+@contextmanager
+def _folder(request: Json) -> Iterator[Path]:
+    """Yield a private folder with the script and its request. Other users would see the arguments in a command line."""
+    try:
+        temporary = tempfile.TemporaryDirectory(prefix="punctual-call-", ignore_cleanup_errors=True)
+        folder = Path(temporary.name).resolve()
+        (folder / "punctual").symlink_to(Path(punctual.__file__).parent)
+        (folder / SCRIPT_NAME).write_text(SCRIPT)
+        (folder / REQUEST).write_text(json.dumps(request))
+    except OSError as exc:
+        if exc.errno in programs.SHORTAGES:
+            raise programs.NoRoom(exc.strerror) from None
+        raise ProgramFailed(f"Cannot create the temporary folder of a call: {exc}. Check TMPDIR.") from None
+    with temporary:
+        yield folder
+
+
+def _read_outcome(folder: Path) -> Json:
+    """Return the outcome, which is empty if the function has not ended."""
+    with suppress(FileNotFoundError):
+        return dict(json.loads((folder / OUTCOME).read_bytes()))
+    return {}
+
+
+def _read_stack(folder: Path) -> str | None:
+    """Return the place of a function that did not react to SIGTERM, as a traceback."""
+    try:
+        first_dump = (folder / STACK).read_text(errors="replace").partition("\nStack ")[0]
+    except FileNotFoundError:
+        return None
+    frames = [
+        f"{place}, in {name}\n"
+        for place, file, name in reversed(_FRAME.findall(first_dump))
+        if not file.startswith((str(folder), "<frozen importlib"))
+    ]
+    return "".join(["Traceback (most recent call last):\n", *frames]) if frames else None
+
+
+def _result(outcome: Json) -> Any:
+    text, size = outcome["result"], outcome["size"]
+    if size > len(text):
+        text = results.note(secrets.mask_result(text, results.MAX_RESULT), size)
+    return json.loads(text)
+
+
+def _error(outcome: Json, code: int) -> Exception:
+    """Return an exception that has the same effect on retries as the function's, and is recorded like it."""
+    after = outcome["after"]
+    exc: Exception
+    if after is None:
+        exc = ProgramFailed(returncode=code)
+    elif after == math.inf:
+        exc = punctual.PermanentFailure()
+    elif outcome["is_busy"]:
+        exc = punctual.ReceiverBusy(after=after)
+    else:
+        exc = punctual.RetryLater(after=after)
+    vars(exc)["punctual_details"] = outcome["error"]
+    return exc
+
+
+def _is_crash(code: int) -> bool:
+    """Return whether a signal other than SIGTERM has ended the Python. A wrapper adds the signal's number to 128."""
+    number = -code if code < 0 else code - 128
+    return number in signal.valid_signals() and number != signal.SIGTERM
