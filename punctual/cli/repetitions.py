@@ -22,6 +22,7 @@ ADVICE: dict[str, str | None] = {
     "--cron": "Give each further expression with --also.",
     "--rrule": _ONE_TASK,
     "--at": _ONE_TASK,
+    "--call": _ONE_TASK,
     "--after": "A task follows one other task. To wait for two, put a task with --wait-for between them.",
     "--on": "Use --on ended for both outcomes.",
     "--calendar": "A schedule has one calendar. Close the days of both in one calendar.",
@@ -44,7 +45,7 @@ ADVICE: dict[str, str | None] = {
 }
 """The options whose values seem to add up. An entry with the command's name comes first, and None exempts it."""
 
-KEY_SEPARATORS = {"labels": ":", "fields": "="}
+KEY_SEPARATORS = {"labels": ":", "fields": "=", "env": "="}
 """The repeatable options whose values are pairs, of which each key counts once."""
 
 

@@ -35,6 +35,16 @@ def test_a_command_keeps_its_words():
     assert (task["target"], task["kwargs"]) == ("shell.run", {"argv": argv})
 
 
+def test_args_and_kwargs_go_to_the_function_only_with_call():
+    words = ("--now", "--cwd", "/srv", "--env", "A=b=c", "--env", "EMPTY=", "--args", "[1]")
+    common = {"argv": ["uv", "run", "python"], "cwd": "/srv", "env": {"A": "b=c", "EMPTY": ""}}
+    task = created(*words, "--kwargs", '{"cwd": 2}', "--call", "app.jobs:sync", "--", "uv", "run", "python")
+    assert task["kwargs"] == common | {"call": {"function": "app.jobs:sync", "args": [1], "kwargs": {"cwd": 2}}}
+    assert "args" not in task
+    task = created(*words, "--kwargs", '{"region": 2}', "--", "uv", "run", "python")
+    assert (task["args"], task["kwargs"]) == ([1], common | {"region": 2})
+
+
 def test_a_command_in_one_word_causes_a_warning():
     assert "one word with spaces" in call("tasks", "create", "--now", "--", "ls | wc")[0].stderr
 
@@ -47,6 +57,10 @@ def test_a_command_in_one_word_causes_a_warning():
         (["--url", "https://example.com", "--", "ls"], "cannot be combined"),
         (["--url", "https://example.com", "--target", "a.b"], "sets the target to http.request"),
         (["--kwargs", '{"argv": ["a"]}', "--", "ls"], "sets `argv`"),
+        (["--call", "app.jobs:sync"], "--call needs a Python after two dashes"),
+        (["--cwd", "/srv", "--url", "https://example.com"], "--cwd needs a command"),
+        (["--env", "LANG", "--", "ls"], "is not NAME=VALUE"),
+        (["--cwd", "/srv", "--kwargs", '{"cwd": "/"}', "--", "ls"], "--cwd sets `cwd`"),
         (["--at", "2027-03-28T02:30", *BERLIN], "does not exist in Europe/Berlin"),
         (["--at", "2027-10-31T02:30", *BERLIN], "2027-10-31T02:30:00+02:00 or 2027-10-31T02:30:00+01:00"),
         (["--at", "2027-02-30T09:00", *BERLIN], "is not a valid time"),

@@ -88,7 +88,8 @@ def _headline(run: Run) -> None:
 
 def _result(run: Run) -> dict[str, Any]:
     result = run["result"]
-    if run["target"] == "shell.run" and isinstance(result, dict):  # the output has these texts
+    # the output has these texts, unless they are a function's result
+    if run["target"] == "shell.run" and isinstance(result, dict) and result.keys() >= {"code", "stdout", "stderr"}:
         result = {name: value for name, value in result.items() if not name.startswith(("stdout", "stderr"))}
     if run["target"] == "http.request" and isinstance(result, dict):
         result = {name: value for name, value in result.items() if name != "headers"}

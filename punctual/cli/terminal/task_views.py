@@ -78,6 +78,8 @@ def _call(task: Task) -> str:
     match task["target"], task["kwargs"]:
         case "http.request", {"url": str(url)}:
             return f"{task['kwargs'].get('method', 'GET')} {url}"
+        case "shell.run", {"call": {"function": str(function)}}:
+            return function
         case "shell.run", {"argv": list(argv)}:
             return shlex.join(map(str, argv))
         case "upstream.wait", {"tasks": list(tasks)}:
@@ -154,6 +156,8 @@ def show(task: Task) -> None:
         screen.line(task["description"])
     screen.line()
     main = MAIN_ARGUMENTS.get(task["target"], ()) if _call(task) != task["target"] else ()
+    if task["target"] == "shell.run" and task["kwargs"].get("call"):  # `_call` does not show its Python
+        main = ()
     kwargs = {name: value for name, value in task["kwargs"].items() if name not in main}
     arguments = {"Args": task["args"] and json.dumps(task["args"], ensure_ascii=False), "Kwargs": kwargs}
     labels = [f"{key}:{value}" for key, value in task["labels"].items()]

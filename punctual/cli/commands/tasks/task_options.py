@@ -7,7 +7,7 @@ import click
 
 from punctual import _time_limits
 from punctual.cli import param_types
-from punctual.cli.commands.tasks import schedule_options
+from punctual.cli.commands.tasks import command_options, schedule_options
 from punctual.cli.commands.tasks.field_help import FIELD_HELP
 from punctual.cli.console import AFTER_DASHES
 from punctual.types import Json
@@ -34,7 +34,7 @@ UNCHANGED_OPTIONS = (
     "ends_at",
 )
 
-PARTIAL_OPTIONS = ("url", "labels", "removed_labels")
+PARTIAL_OPTIONS = ("url", "labels", "removed_labels", "call", "cwd", "env")
 """The options of `change` for a part of a field that the API replaces as a whole."""
 
 HELP_SECTIONS = {
@@ -70,6 +70,7 @@ def add_all(function: Function) -> Function:
         (
             _field_option("target"),
             click.option("--wait-for", multiple=True, metavar="TASK", help=WAIT_HELP),
+            command_options.add_all,
             _field_option("kwargs", type=param_types.OBJECT, metavar="JSON"),
             _field_option("description"),
             click.option("--attempts", type=click.IntRange(min=1), metavar="N", help=ATTEMPTS_HELP),
@@ -117,7 +118,7 @@ def _read_file(options: Json) -> Json:
 
 def _fields(options: Json, file_fields: Json, schedule: Json | None, present: Mapping[str, Any]) -> Json:
     """Return the fields from the file and the options. Options override the file, and --set overrides both."""
-    option_fields = {name: options[name] for name in UNCHANGED_OPTIONS if options[name] is not None}
+    option_fields = _unchanged_fields(options)
     if options["labels"]:
         option_fields["labels"] = dict(options["labels"])
     set_fields = {name: value for name, value in options["fields"] if "." not in name}
@@ -141,6 +142,11 @@ def _fields(options: Json, file_fields: Json, schedule: Json | None, present: Ma
             raise click.UsageError("--attempts sets `max_attempts`. `retry` must be a JSON object without it.")
         fields["retry"] = retry | {"max_attempts": options["attempts"]}
     return fields
+
+
+def _unchanged_fields(options: Json) -> Json:
+    of_function = ("args", "kwargs") if options["call"] else ()
+    return {name: options[name] for name in UNCHANGED_OPTIONS if options[name] is not None and name not in of_function}
 
 
 def _with_wait(fields: Json, options: Json) -> Json:
@@ -178,8 +184,14 @@ def with_call(fields: Json, options: Json) -> Json:
     if url and command:
         raise click.UsageError("--url and a command cannot be combined.")
     if url:
-        return _with_argument(fields, "--url", "http.request", "url", url)
-    return _with_argument(fields, "A command", "shell.run", "argv", command) if command else fields
+        fields = _with_argument(fields, "--url", "http.request", "url", url)
+    if command:
+        fields = _with_argument(fields, "A command", "shell.run", "argv", command)
+    for name, value in command_options.arguments(options).items():
+        if fields.get("target") != "shell.run":
+            raise click.UsageError(command_options.NO_PROGRAM[name])
+        fields = _with_argument(fields, f"--{name}", "shell.run", name, value)
+    return fields
 
 
 def _with_argument(fields: Json, source: str, target: str, name: str, value: Any) -> Json:
@@ -249,6 +261,8 @@ def change(options: Json, present: Mapping[str, Any] | None) -> Json:
     changes = with_time_limit(changes, options, present or {})
     if present and options["url"]:
         changes = _with_new_url(present, changes, options["url"])
+    if present and command_options.arguments(options):
+        changes = command_options.changed(options, present, changes)
     if not changes:
         raise click.UsageError("Nothing to change. Use an option such as --cron EXPRESSION, or --file.")
     return changes

@@ -88,7 +88,7 @@ def show(console: Console, /, task: str) -> None:
 @click.argument("command", nargs=-1, metavar="[-- COMMAND...]")
 @pass_console
 def create(console: Console, /, *, replace: bool, dry_run: bool, **options: Any) -> None:
-    """Create a task that calls a --target, a --url, or the program after two dashes.
+    """Create a task that calls a --target, a --url, a function with --call, or the program after two dashes.
 
     No shell interprets the program's arguments, but placeholders such as {{task}} are replaced. For pipes and
     variables, use `-- bash -o pipefail -c '…'`.
