@@ -93,3 +93,21 @@ def test_a_script_of_an_earlier_release_keeps_its_shell_until_that_is_unticked(p
     page.goto(f"/tasks/{task['id']}/edit")
     page.get_by_label("Keep the shell").uncheck()
     assert save(page, client)["kwargs"] == {"argv": ["/bin/bash", "-e", "-c", f"{script} today"]}
+
+
+def test_call_a_function_offers_the_projects_own_python(page, client):
+    page.goto("/tasks/new")
+    page.get_by_text("Call a function").click()
+    expect(page.get_by_label("Project folder")).to_be_hidden()
+    page.get_by_text("With the project's own Python").click()
+    expect(page.get_by_label("Target", exact=True)).to_be_hidden()
+    page.get_by_label("Function", exact=True).fill("app.jobs:nightly")
+    page.get_by_label("Project folder").fill("/srv/shop")
+    page.get_by_label("Python", exact=True).fill("uv run python")
+    page.get_by_label("Arguments (JSON object)", exact=True).fill('{"region": "eu"}')
+    expect(page.locator("#call")).to_contain_text('app.jobs:nightly(region="eu")')
+    assert_accessible(page)
+    task = save(page, client)
+    call = {"function": "app.jobs:nightly", "kwargs": {"region": "eu"}}
+    assert task["kwargs"] == {"argv": ["uv", "run", "python"], "cwd": "/srv/shop", "call": call}
+    assert task["name"] == "app.jobs:nightly"

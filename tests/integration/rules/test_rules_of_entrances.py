@@ -2,6 +2,7 @@
 
 import json
 import shlex
+import sys
 from dataclasses import dataclass, field
 
 import pytest
@@ -103,6 +104,29 @@ ROWS = {
         "Idempotency-Key: RUN",
         ["fails after 30 s"],
     ),
+    "function in its own Python": Row(
+        {
+            "what": "celery",
+            "runs_in": "project",
+            "function": "os.path:expandvars",
+            "python": sys.executable,
+            "function_cwd": "/",
+            "function_env": "REGION=eu",
+            "function_args": '["$REGION {{attempt}}"]',
+        },
+        """--call os.path:expandvars --args '["$REGION {{attempt}}"]'"""
+        f" --cwd / --env REGION=eu -- {sys.executable}",
+        {
+            "target": "shell.run",
+            "kwargs": {
+                "argv": [sys.executable],
+                "cwd": "/",
+                "env": {"REGION": "eu"},
+                "call": {"function": "os.path:expandvars", "args": ["$REGION {{attempt}}"]},
+            },
+        },
+        "succeeded: eu 1",
+    ),
     "words without a shell": command(["printf", "%s,", "a b", "$HOME"], "succeeded: a b,$HOME,"),
     "pipeline": command([*BASH, "echo dump | tr a-z A-Z"], "succeeded: DUMP"),
     "broken pipeline": command([*BASH, "false | cat"], "failed: bash ended with code 1"),
@@ -175,7 +199,8 @@ def effect_of(system, receiver, task):
         path, headers, body = receiver.seen.pop()
         lines = sorted(f"{name}: {text}" for name, text in headers.items() if not name.startswith(("Punctual", "Host")))
         return f"{path} [{', '.join(lines)}] {body}".replace(run["id"], "RUN")
-    result = run["result"]["stdout"] if task["target"] == "shell.run" else run["result"]
+    is_command = task["target"] == "shell.run" and "call" not in task["kwargs"]
+    result = run["result"]["stdout"] if is_command else run["result"]
     return f"{run['state']}: {result}"
 
 

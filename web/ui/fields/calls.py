@@ -1,4 +1,4 @@
-"""The fields of "Call a URL", "Run a command" and "Wait for other tasks", and the arguments that they stand for."""
+"""The form's fields for a URL, a command, a function in its own Python and a wait, and the arguments they stand for."""
 
 import json
 import re
@@ -10,17 +10,19 @@ from typing import Any
 from app import errors, json_values
 from app.arguments import placeholders
 from app.messages import COMMAND, UPSTREAM_WAIT
+from web.ui import form_values
 from web.ui.fields import bodies, scripts
 
 Texts = Mapping[str, Any]
 
 REQUEST = "http.request"
-TARGETS = {"url": REQUEST, "command": COMMAND, "wait": UPSTREAM_WAIT}
+TARGETS = {"url": REQUEST, "command": COMMAND, "function": COMMAND, "wait": UPSTREAM_WAIT}
 METHODS = ("GET", "POST", "PUT", "PATCH", "DELETE", "HEAD", "OPTIONS")
 
 FIELDS = {
     "url": {"url": "url", "method": "method", "headers": "headers", "json": "body", "body": "body", "expect": "expect"},
     "command": {"argv": "command", "env": "env", "cwd": "cwd"},
+    "function": {"argv": "python", "env": "function_env", "cwd": "function_cwd", "call": "function"},
     "wait": {"tasks": "wait"},
 }
 """The form field of each argument."""
@@ -31,17 +33,20 @@ _SHELL_SYNTAX = re.compile(r"[|&;<>`$*\n]|^\w+=|(?<!\S)~")
 
 def arguments(what: str, texts: Texts) -> dict[str, Any]:
     """Return the `kwargs` for the typed fields. May raise Invalid."""
-    read = {"url": _request, "command": _command, "wait": _wait}[what]
+    read = {"url": _request, "command": _command, "function": _function, "wait": _wait}[what]
     return _without_defaults(read(texts))
 
 
 def texts_of(target: str, args: list[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
     """Return the fields for a task, or nothing unless they stand for exactly its arguments."""
     what = next((what for what, name in TARGETS.items() if name == target and not args), None)
+    if what == "command" and placeholders.function_of(target, args, kwargs):
+        what = "function"
+    writers = {"url": _request_texts, "command": _command_texts, "function": _function_texts, "wait": _wait_texts}
     # arguments of any shape may be stored
     with suppress(errors.Invalid, LookupError, TypeError, AttributeError, ValueError):
         if what is not None:
-            texts = {"url": _request_texts, "command": _command_texts, "wait": _wait_texts}[what](kwargs)
+            texts = writers[what](kwargs)
             stored = _without_defaults({name: value for name, value in kwargs.items() if name != "timeout"})
             stripped = [str(text) for name, text in texts.items() if name != "body"]
             is_typable = all(text == "\n".join(text.splitlines()).strip() for text in stripped)
@@ -59,7 +64,10 @@ def _without_defaults(kwargs: Mapping[str, Any]) -> dict[str, Any]:
         ("cwd", ""),
         ("body", ""),
     )
-    return {name: value for name, value in kwargs.items() if value is not None and (name, value) not in defaults}
+    kept = {name: value for name, value in kwargs.items() if value is not None and (name, value) not in defaults}
+    if "call" in kept:
+        kept["call"] = {name: value for name, value in kept["call"].items() if value not in ([], {})}
+    return kept
 
 
 def _request(texts: Texts) -> dict[str, Any]:
@@ -134,9 +142,54 @@ def _command_texts(kwargs: Mapping[str, Any]) -> dict[str, Any]:
         "command": shlex.join(kwargs["argv"]),
         "in_shell": False,
         **scripts.texts_of(kwargs["argv"]),
-        "env": "\n".join(f"{name}={value}" for name, value in (kwargs.get("env") or {}).items()),
+        "env": _variable_lines(kwargs),
         "cwd": kwargs.get("cwd") or "",
     }
+
+
+def _variable_lines(kwargs: Mapping[str, Any]) -> str:
+    return "\n".join(f"{name}={value}" for name, value in (kwargs.get("env") or {}).items())
+
+
+def _function(texts: Texts) -> dict[str, Any]:
+    if not texts["function"]:
+        raise errors.Invalid(errors={"function": ["Enter the module and the function, such as app.jobs:nightly."]})
+    try:
+        argv = shlex.split(texts["python"])
+    except ValueError as exc:
+        raise errors.Invalid(errors={"python": [f"{exc}."]}) from exc
+    if not argv:
+        raise errors.Invalid(errors={"python": ["Enter your project's Python, such as .venv/bin/python."]})
+    args = form_values.parse_json(texts["function_args"] or "[]", "function_args")
+    if not isinstance(args, list):
+        raise errors.Invalid(errors={"function_args": ["Must be an array."]})
+    kwargs = form_values.parse_json(texts["function_kwargs"] or "{}", "function_kwargs")
+    if not isinstance(kwargs, dict):
+        raise errors.Invalid(errors={"function_kwargs": ["Must be an object."]})
+    return {
+        "argv": argv,
+        "env": _pairs(texts["function_env"], "=", "function_env", "LANG=C"),
+        "cwd": texts["function_cwd"],
+        "call": {"function": texts["function"], "args": args, "kwargs": kwargs},
+    }
+
+
+def _function_texts(kwargs: Mapping[str, Any]) -> dict[str, Any]:
+    call = kwargs["call"]
+    return {
+        "function": call["function"],
+        "python": shlex.join(kwargs["argv"]),
+        "function_args": _json_text(call.get("args")),
+        "function_kwargs": _json_text(call.get("kwargs"), indent=2),
+        "function_env": _variable_lines(kwargs),
+        "function_cwd": kwargs.get("cwd") or "",
+    }
+
+
+def _json_text(value: Any, indent: int | None = None) -> str:
+    """Return JSON for a field. The form would turn the separators that Unicode has for lines into line breaks."""
+    text = json.dumps(value, indent=indent, ensure_ascii=False) if value else ""
+    return re.sub("[\x85\u2028\u2029]", lambda found: json.dumps(found[0])[1:-1], text)
 
 
 def _wait(texts: Texts) -> dict[str, Any]:

@@ -59,6 +59,8 @@ def from_call(
     is_own_target = target == UPSTREAM_WAIT and not target_parameters.is_wait(parameters)
     if not is_own_target and (texts := calls.texts_of(target, args, kwargs)):
         data |= texts | {"target": "", "kwargs": ""}
+    if data.get("what") == "function":
+        data["runs_in"] = "project"
     form = TaskForm(formdata=None, data=data)  # without `formdata`, it would read the current request
     form.parameters = parameters
     form.typed_arguments = {form.argument_field(name): text for name, text in own_field_texts.items()}

@@ -35,7 +35,7 @@ function watchButtons(form) {
     if (!button) return;
     const {put, value, insert} = button.dataset;
     const panel = button.closest(".panel");
-    const usual = put ? form.elements[put] : panel.querySelector(insert.startsWith("secret.") ? "#headers, #env" : "#body, #command");
+    const usual = put ? form.elements[put] : panel.querySelector(insert.startsWith("secret.") ? "#headers, #env, #function_env" : "#body, #command, #function_kwargs");
     const field = !put && panel.contains(lastField) ? lastField : usual;
     if (put) field.value = value;
     else field.setRangeText(`{{${insert}}}`, field.selectionStart, field.selectionEnd, "end");

@@ -31,6 +31,8 @@ TITLES = {
     "kwargs.body": "Body",
     "kwargs.json": "Body",
     "kwargs.argv": "Command",
+    "kwargs.call.function": "Function",
+    "kwargs.call.args": "Arguments",
     "kwargs.cwd": "Folder",
     "starts_at": "Start",
     "ends_at": "End",
@@ -52,6 +54,7 @@ PART_TITLES = {
     "kwargs.headers": "Header",
     "kwargs.env": "Variable",
     "kwargs.json": "Body",
+    "kwargs.call.kwargs": "Argument",
     "kwargs": "Argument",
     "labels": "Label",
     "message_headers": "Message header",
@@ -142,7 +145,8 @@ def _new_task_lines(fields: Mapping[str, Any]) -> list[Line]:
     call = SimpleNamespace(**{"target": "", "args": [], "kwargs": {}} | differences.masked(fields))
     first = Line("Target", after=call.target)
     if call.target in CALL_TITLES and not (_is_digest(call.args) or _is_digest(call.kwargs)):
-        first = Line(CALL_TITLES[call.target], after=wording.call_line(call))
+        title = "Function" if wording.function_name(call) else CALL_TITLES[call.target]
+        first = Line(title, after=wording.call_line(call))
     return [first, *_value_lines({name: fields[name] for name in ("schedule", "labels") if fields.get(name)})]
 
 

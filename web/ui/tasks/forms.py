@@ -53,6 +53,7 @@ ON_CLOSED = {
     "previous": "Run on the previous working day",
 }
 SENDERS = {"punctual": "Punctual", "app": "The connected app, with apply_async"}
+PYTHONS = {"worker": "A target of your workers", "project": "With the project's own Python"}
 UNITS = {"1": "seconds", "60": "minutes", "3600": "hours", "86400": "days"}
 DEFAULT_TIMEOUT = 300
 OTHER_QUEUE = "*"
@@ -109,6 +110,13 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
     stored_shell = HiddenField()
     env = TextAreaField("Variables, one per line")
     cwd = StringField("Folder")
+    runs_in = RadioField("Runs in", choices=_choices(PYTHONS), default="worker")
+    function = StringField("Function")
+    python = StringField("Python")
+    function_cwd = StringField("Project folder")
+    function_args = TextAreaField("Positional arguments (JSON array)")
+    function_kwargs = TextAreaField("Arguments (JSON object)")
+    function_env = TextAreaField("Variables, one per line")
     wait = TextAreaField("Tasks to wait for, one per line")
     wait_limit = StringField("Wait at most", default="1h")
     target = StringField("Target")
@@ -262,7 +270,9 @@ class TaskForm(FlaskForm):  # type: ignore[misc]
 
     @property
     def card(self) -> str:
-        """The kind of call: `url`, `command`, `wait` or `celery`."""
+        """The kind of call: `url`, `command`, `wait`, `celery`, or `function` for a project's own Python."""
+        if self.text("what") == "celery" and self.text("runs_in") == "project":
+            return "function"
         return self.text("what") if self.text("what") in calls.TARGETS else "celery"
 
     def call(self) -> dict[str, Any]:

@@ -63,12 +63,20 @@ def _arguments(task: TaskLike) -> dict[str, Any]:
 
 
 @blp.app_template_filter()
+def function_name(task: TaskLike) -> str | None:
+    """Return the function that a task calls with its project's own Python."""
+    return placeholders.function_of(task.target, task.args, task.kwargs)
+
+
+@blp.app_template_filter()
 def call_line(task: TaskLike) -> str:
     """Return the call on one line: `POST host/path`, the command, or the function. Evident secrets are masked."""
     arguments = _arguments(task)
     if task.target == REQUEST:
         address = re.split("[?#]", redaction.without_passwords(str(arguments.get("url", ""))).split("://", 1)[-1])[0]
         return f"{arguments.get('method', 'GET')} {_TOKEN.sub('…', address)}"
+    if function := function_name(task):
+        return function
     if task.target == COMMAND and isinstance(argv := arguments.get("argv"), list):
         script = scripts.texts_of(argv).get("command")
         return redaction.without_secrets(re.sub(r"^#!.*\n\s*", "", script) if script else shlex.join(map(str, argv)))
@@ -80,7 +88,7 @@ def call_line(task: TaskLike) -> str:
 def suggested_name(task: TaskLike) -> str:
     """Return a name for a task. Names appear in logs, so it has no arguments that may be passwords."""
     line = call_line(task)
-    if task.target == COMMAND:
+    if task.target == COMMAND and not function_name(task):
         start = re.match(r"[\w./-]+( (-[a-z]{1,3}|[a-z_./]+)(?= |$))?", line)
         return start[0][:80] if start else "command"
     return line[:80].strip()
@@ -97,6 +105,10 @@ def call_text(task: TaskLike, run: CurrentRun | None = None, *, is_masked: bool 
     try:
         if task.target == REQUEST:
             return _request_text(arguments)
+        if function := function_name(task):
+            call = arguments["call"]
+            text = _function_text(function, call.get("args", []), call.get("kwargs", {}))
+            return f"{text}\n\n{_command_text(arguments)}"
         if task.target == COMMAND:
             return _command_text(arguments)
         if isinstance(task.args, list):
