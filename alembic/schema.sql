@@ -1,4 +1,4 @@
--- The functions, tables and triggers of revision 0149. `script/record schema` generates this file.
+-- The functions, tables and triggers of revision 0150. `script/record schema` generates this file.
 --
 -- It is for reading: create a database with `alembic upgrade head`, which also adds the monthly partitions and the
 -- first rows. app/models/ explains the columns, and deploy/permissions/postgresql.sql has the permissions.
@@ -95,6 +95,8 @@ BEGIN
                             '/ ', 'g'
                         )
                     WHEN 'shell.run' THEN CASE
+                        WHEN coalesce(kwargs #>> '{call,function}', args #>> '{3,function}') IS NOT NULL
+                        THEN coalesce(kwargs #>> '{call,function}', args #>> '{3,function}')
                         WHEN kwargs #>> '{argv,0}' IN ('sh', '/bin/sh', 'bash', '/bin/bash')
                             AND kwargs #>> '{argv,1}' = '-c'
                         THEN split_part(split_part(kwargs #>> '{argv,2}', ' ', 1), '=', 1)

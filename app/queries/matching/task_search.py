@@ -1,4 +1,4 @@
-"""Finds tasks by words in any order. Of the arguments, it reads only the host, the path and the program."""
+"""Finds tasks by words in any order. Of the arguments, it reads only the host, path, program or function."""
 
 import re
 
@@ -25,6 +25,8 @@ _TEXT: ColumnElement[str] = literal_column(
                     '/ ', 'g'
                 )
             WHEN 'shell.run' THEN CASE
+                WHEN coalesce(tasks.kwargs #>> '{call,function}', tasks.args #>> '{3,function}') IS NOT NULL
+                THEN coalesce(tasks.kwargs #>> '{call,function}', tasks.args #>> '{3,function}')
                 WHEN tasks.kwargs #>> '{argv,0}' IN ('sh', '/bin/sh', 'bash', '/bin/bash')
                     AND tasks.kwargs #>> '{argv,1}' = '-c'
                 THEN split_part(split_part(tasks.kwargs #>> '{argv,2}', ' ', 1), '=', 1)

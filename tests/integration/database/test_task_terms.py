@@ -46,6 +46,8 @@ def names(session, **filters):
         ({"target": "shell.run", "kwargs": {"argv": ["bash", "-o", "pipefail", "-c", "rsync -a"]}}, "bash rsync"),
         ({"target": "shell.run", "kwargs": {"argv": ["/opt/dump"]}}, "/opt/dump"),
         ({"target": "shell.run", "args": [["vacuumdb"]]}, "vacuumdb"),
+        ({"target": "shell.run", "kwargs": {"argv": ["py"], "call": {"function": "app.jobs:sync"}}}, "app.jobs:sync"),
+        ({"target": "shell.run", "args": [["py"], None, None, {"function": "app.jobs:sync"}]}, "app.jobs:sync"),
     ],
 )
 def test_the_index_finds_the_same_tasks_as_a_scan(fields, columns, wanted):
