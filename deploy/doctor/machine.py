@@ -8,15 +8,12 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
-from importlib import metadata
 from pathlib import Path
 
-from packaging.requirements import Requirement
-
 from app.monitoring import disks
-from deploy import backup, locations
+from deploy import backup
 from deploy.doctor.findings import Finding, ok, problem, skipped, warning
-from deploy.local import data_folder
+from deploy.local import data_folder, libraries
 from deploy.local.databases import embedded_postgres, redis_files
 from deploy.service import accounts, units
 from punctual.cli import version
@@ -30,32 +27,10 @@ MAX_BACKUP_AGE = timedelta(hours=26)
 
 def versions() -> Iterator[Finding]:
     """Check the installed libraries, which the installation of another package may have replaced."""
-    wrong = []
-    for requirement in _requirements():
-        try:
-            installed = metadata.version(requirement.name)
-        except metadata.PackageNotFoundError:
-            wrong.append(f"{requirement.name} is missing")
-            continue
-        if not requirement.specifier.contains(installed, prereleases=True):
-            wrong.append(f"{requirement.name} is {installed}, but must be {requirement.specifier}")
-    if not wrong:
-        yield ok("versions", f"Punctual {version.read()}, Python {platform.python_version()}, and all libraries fit")
-    elif locations.IS_INSTALLED:
-        yield problem("versions", "; ".join(wrong), 'Run `pip install ".[server]"` again, and restart the server.')
+    if wrong := libraries.find_unsupported():
+        yield problem("versions", "; ".join(wrong), libraries.remedy())
     else:
-        yield problem("versions", "; ".join(wrong), "Delete .venv, run `script/setup`, and restart the server.")
-
-
-def _requirements() -> list[Requirement]:
-    file = locations.ROOT / "requirements/main.in"
-    if locations.IS_INSTALLED:
-        lines = metadata.requires(version.NAME) or []
-    else:  # an image has no such file
-        lines = file.read_text(encoding="utf-8").splitlines() if file.exists() else []
-    texts = [line.partition("#")[0].strip() for line in lines]
-    requirements = [Requirement(text) for text in texts if text]
-    return [each for each in requirements if not each.marker or each.marker.evaluate({"extra": "server"})]
+        yield ok("versions", f"Punctual {version.read()}, Python {platform.python_version()}, and all libraries fit")
 
 
 def programs(data: Path) -> Iterator[Finding]:

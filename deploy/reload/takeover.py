@@ -92,6 +92,7 @@ class Reloader:
             raise StartError(f"{', '.join(changed)}: only a restart can change this. Restart, or undo the change")
         if config.machine and not probes.has_database(config.settings):
             raise StartError("this machine cannot reach its server. Run `punctual doctor`, and reload later")
+        _report_libraries(report)  # first, because they may be why a module is broken
         modules = module_check.run(config.env, needs_offer=True)
         self.on_check(modules)
         if modules.problems:
@@ -207,6 +208,13 @@ def _describe(exc: Exception) -> str:
     if isinstance(exc, StartError | OSError):
         return str(exc)
     return redaction.without_secrets(f"unexpected {type(exc).__name__}: {exc}")
+
+
+def _report_libraries(report: Callable[[str], None]) -> None:
+    from deploy.local import libraries  # noqa: PLC0415 - a server that never reloads saves the memory
+
+    if wrong := libraries.find_unsupported():
+        report(f"warning: unsupported libraries: {'; '.join(wrong)}. {libraries.remedy()}")
 
 
 def _list_migrations() -> set[str]:
