@@ -8,6 +8,11 @@ from pathlib import Path
 
 OUR_PACKAGES = ("app", "beat", "deploy", "web", "workers")
 
+OWN_PYTHON_ADVICE = (
+    "To call a function with your project's own Python instead, use `punctual tasks create --call MODULE:NAME`"
+    " (docs/guides/own-python.md)."
+)
+
 LINKS_VARIABLE = "_PUNCTUAL_LINKS"
 """JSON with the folder of each link at the time of the check. `deploy.local.module_check` sets it, so that a worker
 that is restarted after a crash loads no release that was never reloaded."""
@@ -54,7 +59,7 @@ def collisions() -> dict[str, str]:
         if path := find_elsewhere(package):
             found[package] = (
                 f"{path} is hidden by Punctual's own package {package}, so `import {package}` in a task module gets"
-                " Punctual's code. If your tasks need yours, rename it, or run them as commands or in your app's own"
-                " worker (docs/guides/targets.md#if-your-package-is-named-app)."
+                " Punctual's code. If your tasks need yours, rename it, or use your app's own worker."
+                f" {OWN_PYTHON_ADVICE}"
             )
     return found

@@ -18,7 +18,7 @@ from app.broker.celery_app import celery_app
 from app.settings import session_keys
 from workers import import_path
 from workers.attempt import log_streams
-from workers.import_path import OUR_PACKAGES
+from workers.import_path import OUR_PACKAGES, OWN_PYTHON_ADVICE
 from workers.targets import upstream
 
 MAX_ERROR_LENGTH = 300
@@ -60,6 +60,8 @@ def load(
             if collision := _find_collision(exc):
                 problems[name] += f" {collision}"
                 exc.add_note(collision)
+            elif isinstance(exc, ModuleNotFoundError):
+                problems[name] += f" {OWN_PYTHON_ADVICE}"
             if not skips_broken:
                 raise
             sys.stderr.write(secrets.mask(traceback.format_exc()))
@@ -82,12 +84,11 @@ def _load(name: str) -> None:
     # a module with targets that the user has added to a folder of the checkout is not hidden
     if package in OUR_PACKAGES and (import_path.find_elsewhere(name) or not _imports(name) or not _adds_target(name)):
         raise _Unusable(
-            f"{name} is hidden by Punctual's own package {package}. Rename yours,"
-            " or run its tasks in your app's own worker with punctual.celery.connect"
-            " (docs/guides/targets.md#if-your-package-is-named-app)."
+            f"{name} is hidden by Punctual's own package {package}. Rename yours, or run its tasks in your app's own"
+            f" worker with punctual.celery.connect. {OWN_PYTHON_ADVICE}"
         )
     if not _imports(name):
-        raise _Unusable(f"{name} was not found. Put it in {Path.cwd()}, or install it.")
+        raise _Unusable(f"{name} was not found. Put it in {Path.cwd()}, or install it. {OWN_PYTHON_ADVICE}")
 
 
 def _find_collision(exc: BaseException) -> str | None:

@@ -1,6 +1,5 @@
 """`punctual reload` on a real server: runs and requests go on, and a failed reload changes nothing."""
 
-import json
 import os
 import pty
 import re
@@ -444,21 +443,34 @@ def test_an_unexpected_error_in_a_reload_does_not_stop_the_server(shared):
     assert shared.version()
 
 
-def test_the_command_of_the_guide_runs_a_project_with_a_package_app(shared):
+def test_the_warning_about_a_package_app_leads_to_a_call_that_works(shared):
     shared.write("beside an app")
-    guide = (ROOT / "docs/guides/targets.md").read_text().partition("\n## If your package is named `app`\n")[2]
-    guide = guide.replace("/srv/shop/venv/bin/python", sys.executable).replace("/srv/shop", str(shared.folder))
-    blocks = dict(re.findall(r"<!-- (\S+) -->\n```\w+\n(.*?)```", guide, re.DOTALL))
     (shared.folder / "app").mkdir()
     (shared.folder / "app/__init__.py").write_text("import flask\napp = flask.Flask(__name__)")
-    (shared.folder / "app/models.py").write_text("class Task:\n    count_open = lambda: 7")
-    (shared.folder / "app/reports.py").write_text(blocks["reports-module"])
-    shared.set(**dict(re.findall(r"config set '?(\w+)=([^'\n]+)", guide)))
-    assert f"warning: {shared.folder}/app is hidden by Punctual's own package app" in shared.reload()
+    (shared.folder / "app/models.py").write_text("def count_open():\n    return 7")
+    shared.set(PUNCTUAL_SHELL="on")
+    output = shared.reload()
+    assert f"warning: {shared.folder}/app is hidden by Punctual's own package app" in output
+    assert "--call MODULE:NAME" in output
 
-    kwargs = json.loads(re.search(r"--kwargs '(.*)'", blocks["command"])[1])
-    assert shared.ended(shared.create("shell.run", kwargs=kwargs))["result"]["stdout"].strip() == "7"
+    kwargs = {"argv": [sys.executable], "call": {"function": "app.models:count_open"}}
+    assert shared.ended(shared.create("shell.run", kwargs=kwargs))["result"] == 7
     shutil.rmtree(shared.folder / "app")
+
+
+def test_a_reload_warns_of_a_replaced_library_and_points_from_a_missing_one_to_a_call(stopped):
+    libraries = stopped.folder / "libraries"
+    libraries.mkdir()
+    stopped.env["PYTHONPATH"] = str(libraries)
+    with stopped.started() as server:
+        assert "unsupported" not in server.reload()
+        (libraries / "pycurl-7.0.dist-info").mkdir()
+        (libraries / "pycurl-7.0.dist-info/METADATA").write_text("Name: pycurl\nVersion: 7.0\n")
+        assert "warning: unsupported libraries: pycurl is 7.0, but must be >=" in server.reload()
+
+        server.write("second", "import a_missing_library")
+        code, output = server.call("reload")
+        assert (code, "--call MODULE:NAME" in output) == (1, True)
 
 
 def test_a_kill_during_a_reload_leaves_no_process_and_a_stop_requeues_the_runs_of_an_old_worker(stopped):

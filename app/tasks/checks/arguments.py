@@ -17,7 +17,7 @@ from app.obstacles import rules
 from app.runs import limits
 from app.schemas import signatures
 from app.settings import hints
-from app.tasks.checks import message_options
+from app.tasks.checks import call_hints, message_options
 from punctual import schedule_types
 
 Fields = Mapping[str, Any]
@@ -48,6 +48,7 @@ def fields_to_check(fields: Fields, task: Task | None = None) -> Fields:
     checked_fields["channels"] = _new_channels(fields, task)
     call = {name: checked_fields[name] for name in ("target", "args", "kwargs")}
     checked_fields["features"] = releases.used_by("task", {**fields, **call})
+    checked_fields["stored_call"] = task and call_hints.stored_form(task)
     schedule = {**(task.schedule if task else {}), **fields.get("schedule", {})}
     checked_fields["may_omit"] = schedule_types.of(schedule).is_on_demand
     return checked_fields | {"limit": None} if task and checked_fields["limit"] == task.limit else checked_fields
@@ -195,12 +196,16 @@ def _call_errors(
         if settings.load().external_queue(target):
             return {}  # its app is not connected, so only that app knows its targets
         advice = SHELL_ADVICE if target == "shell.run" else unknown_target_advice()
+        if validation.FUNCTION.fullmatch(target):
+            advice = f"{call_hints.for_target(target)} {advice}"
         return {"target": [f"Unknown target {target!r}. {advice}"]}
     problems = {}
     if (parameters := parameters_by_target[target]) is not None:
         names = [parameter["name"] for parameter in parameters]
         may_omit = call["may_omit"] and target not in rules.ALWAYS_COMPLETE
         problems = signatures.find_errors(target, parameters, args, kwargs, may_omit=may_omit)
+        if target == "shell.run":
+            problems = call_hints.add_whole_form(problems, kwargs, call["stored_call"])
         allows_private = machine is not None and machine.allows_private
         problems = problems or validation.find_errors(target, names, args, kwargs, allows_private=allows_private)
     return problems or placeholders.find_errors(target, args, kwargs, machine.secrets if machine else None)

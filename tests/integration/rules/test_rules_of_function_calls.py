@@ -1,0 +1,127 @@
+"""Tasks that call a function with a project's own Python: saving, changing and showing them."""
+
+import json
+import sys
+
+import pytest
+from support.browsing import add_node, form_values_of
+
+from app.monitoring import releases
+from workers.targets import shell
+
+MANUAL = {"type": "manual"}
+CALL = {"function": "builtins:dict", "kwargs": {"region": "eu", "token": "hunter2hunter2"}}
+KWARGS = {"argv": [sys.executable], "cwd": "/", "env": {"A": "1"}, "call": CALL}
+TASK = {"name": "nightly", "target": "shell.run", "kwargs": KWARGS, "schedule": MANUAL}
+
+
+@pytest.fixture
+def system_settings():
+    return {"PUNCTUAL_SHELL": "on"}
+
+
+@pytest.fixture(autouse=True)
+def _worker(system):
+    system.worker.stop()
+    system.add_worker(targets=(shell.run,))
+
+
+def result_of(system, task):
+    run = system.post(f"/tasks/{task['id']}/run")
+    system.run_until(lambda: system.get(f"/runs/{run['id']}")["finished_at"])
+    return system.get(f"/runs/{run['id']}")["result"]
+
+
+@pytest.mark.parametrize(
+    ("call", "words"),
+    [
+        ("app.jobs:nightly", "call must be an object"),
+        ({"function": "a:b", "kwarg": {}}, "only function, args and kwargs"),
+        ({}, "MODULE:NAME"),
+        ({"function": "app.jobs.nightly"}, "MODULE:NAME"),
+        ({"function": "app/jobs.py:nightly"}, "MODULE:NAME"),
+        ({"function": "app.jobs:{{task}}"}, "without placeholders"),
+        ({"function": "a:b", "args": {}}, "must be an array"),
+        ({"function": "a:b", "kwargs": []}, "must be an object"),
+        ({"function": "a:b", "args": ["{{secret.BILLING}}"]}, "secrets only in env"),
+        ({"function": "a:b", "args": ["{{scheduled_for:%Q}}"]}, "Unknown format"),
+    ],
+)
+def test_a_wrong_call_is_rejected_with_its_cause(client, call, words):
+    answer = client.post("/api/v1/tasks", json=TASK | {"kwargs": KWARGS | {"call": call}})
+    assert answer.status_code == 422
+    assert words in answer.json["errors"]["kwargs"]["call"][0]
+
+
+def test_an_unknown_target_with_a_colon_points_to_call(client):
+    for target, points in (("app.jobs:nightly", True), ("app.jobs.nightly", False)):
+        answer = client.post("/api/v1/tasks", json={"target": target, "schedule": MANUAL})
+        assert (f"--call {target}" in answer.json["errors"]["target"][0]) == points
+
+
+@pytest.mark.parametrize("option", [("--kwargs", '{"region": "us"}'), ("--args", '["us"]')])
+@pytest.mark.parametrize("command", ["run", "change"])
+def test_arguments_without_call_get_the_whole_form_of_the_task(system, punctual, command, option):
+    system.create(**TASK)
+    error = punctual("tasks", command, "nightly", *option, code=1).stderr
+    form = json.loads(error.partition("The whole form of kwargs is ")[2])
+    assert form == KWARGS | {"call": CALL | {"kwargs": {"region": "eu", "token": "***"}}}
+
+
+def test_a_change_keeps_the_parts_that_it_omits(system, punctual):
+    task = system.create(**TASK)
+    punctual("tasks", "change", "nightly", "--env", "B=2", "--cwd", "/usr")
+    assert result_of(system, task) == CALL["kwargs"]
+    punctual("tasks", "change", "nightly", "--call", "builtins:dict", "--kwargs", '{"region": "us"}')
+    assert result_of(system, task) == {"region": "us"}
+    assert system.get(f"/tasks/{task['id']}")["kwargs"] == {
+        "argv": [sys.executable],
+        "cwd": "/usr",
+        "env": {"A": "1", "B": "2"},
+        "call": {"function": "builtins:dict", "kwargs": {"region": "us"}},
+    }
+
+
+def test_a_change_does_not_turn_a_command_into_a_call(system, punctual):
+    system.create(**TASK | {"kwargs": {"argv": ["python", "report.py"]}})
+    assert "--replace" in punctual("tasks", "change", "nightly", "--call", "a:b", code=2).stderr
+
+
+def test_an_export_can_be_applied_again(system, punctual, tmp_path):
+    task = system.create(**TASK | {"kwargs": KWARGS | {"call": CALL | {"kwargs": {"day": "{{attempt}}"}}}})
+    (tmp_path / "tasks.yaml").write_text(punctual("export", "--yaml").stdout)
+    punctual("tasks", "delete", task["id"])
+    punctual("apply", str(tmp_path / "tasks.yaml"), "--owner", "shop")
+    assert result_of(system, system.get("/tasks/by-name/nightly")) == {"day": "1"}
+
+
+def test_pages_show_the_function_and_the_form_keeps_the_call(system, browser):
+    task = system.create(**TASK)
+    page = f"/tasks/{task['id']}"
+    listed = browser.get("/tasks?search=builtins:dict").text
+    assert ("builtins:dict" in listed.partition("<table")[2], sys.executable in listed) == (True, False)
+    assert "<code>builtins:dict</code>" in browser.get(page).text
+
+    values = form_values_of(browser.get(f"{page}/edit").text)
+    assert (values["function"], values["python"]) == ("builtins:dict", sys.executable)
+    assert browser.post(f"{page}/edit", data=values | {"save": "yes", "function_cwd": "/usr"}).status_code == 303
+    assert system.get(page)["kwargs"] == KWARGS | {"cwd": "/usr"}
+
+    typed = form_values_of(browser.get(page).text) | {"function_kwargs": '{"killed": ["x"]}'}
+    address = browser.post(f"{page}/run", data=typed).headers["Location"]
+    assert [run["result"] for run in system.ended(task)] == [{"killed": ["x"]}]
+    shown = browser.get(address).text
+    assert ("<code>builtins:dict</code>" in shown, "still running after" in shown) == (True, False)
+
+
+def test_a_call_waits_for_the_upgrade_of_all_workers(system, client):
+    plain = system.create(**TASK | {"name": "plain", "kwargs": {"argv": ["true"]}})
+    add_node("worker", "celery@old", processes=1, release=releases.PREVIOUS)
+    for answer in (
+        client.post("/api/v1/tasks", json=TASK),
+        client.post("/api/v1/tasks", json=TASK | {"args": [["python"], None, None, CALL], "kwargs": {}}),
+        client.patch(f"/api/v1/tasks/{plain['id']}", json={"kwargs": KWARGS}),
+        client.post(f"/api/v1/tasks/{plain['id']}/run", json={"kwargs": KWARGS}),
+    ):
+        assert "celery@old runs an earlier release" in answer.json["errors"]["kwargs"]["call"][0]
+    assert client.patch(f"/api/v1/tasks/{plain['id']}", json={"kwargs": {"argv": ["false"]}}).status_code == 200
