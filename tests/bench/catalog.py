@@ -59,6 +59,7 @@ BENCHMARKS = {
     "peers-https-50-redis": Benchmark("bench.peers:redis_50", "the same, always with Redis as the broker"),
     "peers-http2-50": Benchmark("bench.peers:http2_50", "the same with HTTP/2, and the usual broker"),
     "defaults-commands": Benchmark("bench.defaults:commands", "500 commands of 40 s, with default settings"),
+    "defaults-calls": Benchmark("bench.defaults:own_python", "60 calls of a function in an empty environment"),
     "defaults-functions": Benchmark("bench.defaults:functions", "100 functions that wait 8 s"),
     "defaults-threads": Benchmark("bench.defaults:threads", "1,000 threaded functions that wait 5 s"),
     "defaults-computing": Benchmark("bench.defaults:computing", "40 functions that compute for 1 s"),

@@ -1,8 +1,11 @@
 """Ordinary work with default settings, judged where it arrives. An unrelated task is due one second after it."""
 
+import statistics
+import subprocess
 import tempfile
 import threading
 import time
+import venv
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from datetime import datetime, timedelta
@@ -18,6 +21,15 @@ from bench.receiver import HOSTS
 
 CONNECTIONS = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND application_name = :name"
 HANGING = "/600000/0"
+
+OWN_FUNCTION = """
+import atexit, time
+
+def note():
+    with open("work", "a") as file:
+        file.write(f"{time.time()}\\n")
+    atexit.register(lambda: open("cpu", "a").write(f"{time.process_time()}\\n"))
+"""
 
 
 class Row:
@@ -108,6 +120,25 @@ def _work(name: str, count: int, target: str, seconds: int) -> list[Figure]:
             missing=lambda: "the worker had not shrunk",
         )
         row.add("idle size after", time.monotonic() - ended)
+    return row.figures
+
+
+def own_python() -> list[Figure]:
+    """Calls that are due together, and the CPU time that their Pythons need beyond that of `python -c pass`."""
+    count = scale.pick(60, tiny=2)
+    with _row("60 calls in their own Python", count) as row:
+        venv.create(row.folder / "venv", symlinks=True)
+        (row.folder / "jobs.py").write_text(OWN_FUNCTION)
+        python = str(row.folder / "venv/bin/python")
+        slot = slot_ahead(count)
+        kwargs = {"argv": [python], "cwd": str(row.folder), "call": {"function": "jobs:note"}}
+        load.fill([slot] * count, target="shell.run", kwargs=kwargs)
+        row.add("last start", row.last_start("work", count, slot))
+        load.wait_for("succeeded", count, since=slot, within=300, target="shell.run")
+        used = statistics.median(map(float, (row.folder / "cpu").read_text().split()))
+        argv = [python, "-c", "import time; print(time.process_time())"]
+        bare = statistics.median(float(subprocess.check_output(argv)) for _ in range(count))
+        row.add("CPU time of each, beyond a bare Python", 1000 * (used - bare), "ms")
     return row.figures
 
 
