@@ -3,6 +3,7 @@
 import re
 import shutil
 import socket
+import sys
 from contextlib import contextmanager
 from uuid import uuid4
 
@@ -123,7 +124,9 @@ def project(request, installation):
 
 def test_the_example_of_a_guide_runs_on_its_own_database_and_survives_outages(project):
     steps, _, unit_tests = project.guide.partition(f"\n## Test your {project.name.title()} project without a server\n")
-    project.reader.follow(steps)
+    first_section = re.search(r"^## .*?(?=^## )", steps, re.MULTILINE | re.DOTALL)[0]
+    project.reader.follow(steps.replace(first_section, ""))
+    follow_with_own_python(project, first_section)
     assert_only_the_second_reminder_was_sent(project)
     assert_jobs_run_after_lost_connections(project)
 
@@ -134,6 +137,21 @@ def test_the_example_of_a_guide_runs_on_its_own_database_and_survives_outages(pr
         project.reader.follow(unit_tests)
     assert_only_the_unscheduled_reminder_is_sent(project)
     assert project.reader.compared >= len(re.findall(r"^\$ ", project.guide, re.MULTILINE))
+
+
+def follow_with_own_python(project, section):
+    """Type a section that needs a running server, and the project's own environment."""
+    python = project.folder / ".venv/bin/python"
+    python.parent.mkdir(parents=True)
+    python.write_text(f'#!/bin/sh\nPYTHONPATH={project.reader.env["PYTHONPATH"]} exec {sys.executable} "$@"\n')
+    python.chmod(0o755)
+    project.reader.type("punctual config set PUNCTUAL_SHELL=on && punctual reload", "…")
+    project.reader.follow(section)
+    with project.client() as client:
+        names = [task["name"] for task in client.tasks(target="shell.run")]
+    assert names
+    for name in names:
+        project.run(name)
 
 
 def assert_only_the_second_reminder_was_sent(project):

@@ -1,0 +1,83 @@
+"""A reader installs the server with uv, and follows the guides in a project whose libraries conflict with it."""
+
+import os
+import re
+import shutil
+import sqlite3
+import subprocess
+import sys
+from contextlib import closing
+
+import pytest
+from manual import machine
+from support import installations, loopback
+from support.stores import ROOT, fetched, need
+
+from drill import programs
+
+pytestmark = [pytest.mark.package, pytest.mark.timeout(900)]
+
+DATABASE = """
+from sqlalchemy import create_engine
+from sqlalchemy.orm import sessionmaker
+
+SessionLocal = sessionmaker(create_engine("sqlite:///shop.db"))
+"""
+
+
+@pytest.fixture
+def repository(tmp_path):
+    """A repository with the present files, including those that are not committed."""
+    git = ["git", "-c", "user.name=test", "-c", "user.email=test@example.com", "--git-dir", tmp_path / "punctual.git"]
+    subprocess.run([*git, "init", "--quiet", "--bare"], check=True)
+    for words in (["add", "--all"], ["commit", "--quiet", "--message", "Copy"]):
+        subprocess.run([*git, "--work-tree", ROOT, *words], cwd=ROOT, check=True)
+    return f"file://localhost{tmp_path}/punctual.git"
+
+
+@pytest.fixture
+def reader(repository, tmp_path):
+    """A reader who has uv and a project, but no Punctual."""
+    need("curl", there=shutil.which("curl"))
+    uv = fetched(programs.pypi, "uv", "uv") / "uv"
+    installations.create(tmp_path / "pins")
+    with machine.reader(tmp_path) as person:
+        commands = person.folder / ".bin"
+        for name in machine.PROGRAMS:
+            (commands / name).unlink()
+        del person.env["PYTHONPATH"]
+        person.env |= {
+            "PATH": f"{commands}{os.pathsep}{os.defpath}{os.pathsep}{os.environ['PATH']}",
+            "CLONE_URL": repository,
+            "UV_TOOL_DIR": str(person.folder / ".tools"),
+            "UV_TOOL_BIN_DIR": str(commands),
+            "UV_PYTHON_DOWNLOADS": "never",
+            "SSL_CERT_FILE": os.environ.get("SSL_CERT_FILE", "/etc/ssl/certs/ca-certificates.crt"),
+        }
+        (commands / "uv").write_text(
+            f'#!/bin/sh\n[ "$1" != tool ] || export UV_PYTHON={sys.executable} UV_CONSTRAINT={tmp_path}/pins/pins.txt\n'
+            f'exec env -u {loopback.REPORT} {uv} "$@"\n'
+        )
+        (commands / "uv").chmod(0o755)
+        person.output_of(f"uv venv --python {sys.executable} && uv pip install fastapi uvicorn 'sqlalchemy==1.4.*'")
+        (person.folder / "app").mkdir()
+        (person.folder / "app/__init__.py").touch()
+        (person.folder / "app/database.py").write_text(DATABASE)
+        yield person
+
+
+def test_the_guides_work_in_a_project_with_a_package_app_and_an_old_sqlalchemy(reader):
+    fastapi, own_python = ((ROOT / f"docs/guides/{name}.md").read_text() for name in ("fastapi", "own-python"))
+    without_client, heading, with_client = fastapi.partition("\n## Schedule a job from a route\n")
+    with closing(sqlite3.connect(reader.folder / "shop.db", isolation_level=None)) as database:
+        database.executescript("CREATE TABLE carts (idle_days); INSERT INTO carts VALUES (1), (31), (90)")
+        packages = reader.output_of("uv pip freeze")
+        reader.follow(without_client)
+        assert database.execute("SELECT * FROM carts").fetchall() == [(1,)]
+    assert reader.output_of("uv pip freeze") == packages
+    assert "sqlalchemy==1.4." in packages
+
+    reader.follow(heading + with_client)
+    reader.follow(own_python.replace("/srv/shop", str(reader.folder)))
+    reader.type("punctual tasks run weekly --follow", "Exporting us-2…\n…")
+    assert reader.compared > len(re.findall(r"^\$ punctual", fastapi + own_python, re.MULTILINE))
