@@ -4,6 +4,7 @@ import json
 import socket
 import ssl
 import subprocess
+import sys
 from contextlib import closing
 from dataclasses import replace
 
@@ -16,8 +17,9 @@ from redis.retry import Retry
 from support.joined_machines import KEY, WITHIN, Machine, Server, command, ended, loopback_address, opened
 from support.stores import poll
 
+from app.machine import JOINED_VARIABLE
 from deploy import backup
-from deploy.joining import certificates, join_file, logins
+from deploy.joining import certificates, join_file, logins, redis_relay
 from deploy.joining.connection import redis_problem
 from deploy.local import data_folder
 from deploy.local.databases import embedded_postgres
@@ -194,6 +196,61 @@ def test_redis_with_another_certificate_is_refused_even_if_the_system_trusts_it(
     assert "the certificate on port 7379" in redis_problem(web2.file, tmp_path / "other.pem")
 
 
+def test_a_machine_refuses_a_database_whose_certificate_names_another_host(pair):
+    server, web2 = pair
+    with pytest.raises(psycopg.OperationalError, match=r'does not match host name "other\.invalid"'):
+        database(web2, host="other.invalid", hostaddr=server.address)
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "from app.redis import clients; clients.connect().ping()",
+        "from app.broker.celery_app import celery_app; celery_app.connection_for_write().connect()",
+    ],
+    ids=["wake-ups", "broker"],
+)
+def test_the_worker_of_a_machine_trusts_no_authority_of_the_system(pair, tmp_path, code):
+    _, web2 = pair
+    (tmp_path / "other.pem").write_text(certificates.create_authority()[0])
+    env = web2.env | {JOINED_VARIABLE: "web2", "SSL_CERT_FILE": str(join_file.path(web2.data))}
+
+    def connect(authority):
+        argv = [sys.executable, "-c", code]
+        return subprocess.run(argv, env=env | web2.file.urls(authority), capture_output=True, text=True, check=False)
+
+    assert connect(join_file.path(web2.data)).returncode == 0
+    assert "certificate verify failed" in connect(tmp_path / "other.pem").stderr
+
+
+@pytest.mark.parametrize("start", [b"*1000000\r\n", b"*3\r\n$1000000\r\n"], ids=["many words", "long word"])
+def test_the_port_of_redis_refuses_a_long_login_without_reading_it(pair, start):
+    server, web2 = pair
+    context = ssl.create_default_context(cadata=web2.file.authority)
+    with context.wrap_socket(
+        socket.create_connection((server.address, 7379), 30), server_hostname=server.address
+    ) as tls:
+        tls.sendall(start)
+        assert tls.recv(100) == redis_relay.REFUSAL
+
+
+def test_a_machine_cannot_take_all_connections_of_the_database(pair):
+    with database(pair[1]) as connection:
+        [(limit,)] = connection.execute("SELECT rolconnlimit FROM pg_roles WHERE rolname = current_user")
+    assert limit == logins.MAX_CONNECTIONS
+
+
+def test_only_their_owner_can_read_the_files_with_a_login(pair, tmp_path):
+    server, web2 = pair
+    printed = tmp_path / "web2.join"
+    with printed.open("w") as file:
+        printed.chmod(0o644)
+        subprocess.run(server.argv("machines", "add", "web2"), env=server.env, stdout=file, check=True)
+    for path in (printed, join_file.path(web2.data), server.data / data_folder.MACHINES):
+        assert web2.file.password in path.read_text()
+        assert path.stat().st_mode & 0o077 == 0, path
+
+
 @pytest.mark.parametrize("words", [["backup"], ["restore", "x.dump"], ["machines"], ["channels", "set", "ops"]])
 def test_commands_of_a_server_create_no_database_on_a_machine(pair, words):
     _, web2 = pair
@@ -261,21 +318,24 @@ def test_a_reload_changes_the_queues_and_names_the_tasks_that_lose_their_worker(
     assert "punctual" in {queue["name"] for queue in server.api.get("/cluster")["queues"] if queue["processes"]}
 
 
-def test_logins_survive_a_crash_of_redis_and_of_its_relay(pair):
+def answers(machine):
+    try:
+        with broker(machine) as client:
+            return client.ping()
+    except redis.RedisError:
+        return False
+
+
+def test_only_present_logins_survive_a_crash_of_redis_and_of_its_relay(pair, other):
     server, web2 = pair
-
-    def answers():
-        try:
-            with broker(web2) as client:
-                return client.ping()
-        except redis.RedisError:
-            return False
-
+    other.join(server.add("former"))
+    server.call("machines", "remove", "former", "--yes")
     for word in ("redis-server", "valkey-server", "relay-redis"):
         for process in [each for each in server.processes() if word in " ".join(each.cmdline())]:
             process.kill()
             poll(lambda: not process.is_running(), within=WITHIN)  # noqa: B023
-        poll(answers, within=WITHIN)
+        poll(lambda: answers(web2), within=WITHIN)
+        assert not answers(other)
 
 
 def test_a_removed_machine_loses_its_connections_and_a_restore_does_not_bring_it_back(pair, other, tmp_path):
@@ -346,3 +406,11 @@ def test_ten_machines_fit_without_a_restart_and_the_eleventh_raises_the_limit(pa
         [(limit,)] = connection.execute("SHOW max_connections")
     assert int(limit) >= 200 + 11 * logins.MAX_CONNECTIONS
     assert ended(server.api, command(server.api, "web2", "true"))["state"] == "succeeded"
+
+
+def test_the_port_of_redis_closes_with_the_last_machine(pair):
+    server, _ = pair
+    for name in statuses(server):
+        assert 7379 in listening(server)
+        server.call("machines", "remove", name, "--yes")
+    assert 7379 not in listening(server)

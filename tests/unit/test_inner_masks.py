@@ -24,6 +24,7 @@ def test_prose_is_not_masked(text):
     [
         *(("Basic", each) for each in ("YTpi", "dXNlcjpwYXNz", "b'dXNlcjpwYXNz'", "user:password", "12345678")),
         *(("Bearer", each) for each in ("secret", "my-token", "eyJh.eyJz.SflK")),
+        ("Basic", "abcdefghijklmnopqrstuvwx"),
         ("Digest", 'username="ann"'),
         ("curl -H 'Authorization: Basic", "secret"),
         ('{"Authorization": "Basic', "secret"),

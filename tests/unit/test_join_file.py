@@ -1,14 +1,18 @@
 """The join file, the names in it, and the certificates of a server."""
 
 import io
+import socket
 import ssl
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from datetime import UTC, datetime
 
 import pytest
+import redis
 from cryptography import x509
 
+from app.redis import private_authority
 from app.settings import Settings, hints
 from deploy.joining import certificates, join_file, names, ports, register
 from deploy.local import data_folder
@@ -121,6 +125,20 @@ def test_a_certificate_is_valid_for_its_addresses_and_never_expires(tmp_path):
         shake_hands("other.example.com")
     for text in (AUTHORITY, issued):
         assert x509.load_pem_x509_certificate(text.encode()).not_valid_after_utc > datetime(9999, 1, 1, tzinfo=UTC)
+
+
+def test_a_machine_refuses_a_redis_whose_certificate_names_another_host(tmp_path):
+    (tmp_path / "authority.pem").write_text(AUTHORITY)
+    (tmp_path / "server.pem").write_text(certificates.issue(AUTHORITY, KEY, ["server.example.com"]))
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(tmp_path / "server.pem")
+    with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor() as executor:
+        listener.settimeout(30)
+        executor.submit(lambda: context.wrap_socket(listener.accept()[0], server_side=True).close())
+        host, port = listener.getsockname()
+        connection = private_authority.Connection(host=host, port=port, ssl_ca_certs=str(tmp_path / "authority.pem"))
+        with pytest.raises(redis.ConnectionError, match="IP address mismatch"):
+            connection.connect()
 
 
 def test_git_ignores_the_files_with_logins_in_a_folder_that_the_user_has_created(tmp_path, capsys):

@@ -160,6 +160,15 @@ def test_an_expired_run_does_not_end_the_loop(system):
 
 
 @pytest.mark.thorough
+def test_no_delay_follows_a_run_that_expired_without_a_worker(system):
+    system.worker.is_silent = True
+    task = system.create(schedule=LOOP | {"every": 20}, expires=10)
+    first, second = runs_until(system, task, 2, within=60)
+    assert first["reason"] == "expired"
+    assert 20 <= seconds(first["scheduled_for"], second["scheduled_for"]) < 22
+
+
+@pytest.mark.thorough
 @pytest.mark.parametrize("bound", ["max_runs", "ends_at"])
 def test_it_completes_at_its_bounds(system, bound):
     task = slow_loop(system, duration=2, **{bound: 2 if bound == "max_runs" else system.clock.at(18)})

@@ -102,6 +102,18 @@ def test_the_server_sends_notifications_although_a_machine_reads_the_default_que
     assert senders == [("punctual", system.worker.name)]
 
 
+@pytest.mark.thorough
+def test_a_machine_gets_no_notification_while_the_server_has_no_worker(system, sink):
+    system.worker.stop()
+    join(system, queues=("default",))
+    system.post("/notifications/test")
+    system.run_until(lambda: sink.posts, within=60, step=3)
+    with db.transaction() as session:
+        senders = session.execute(text("SELECT queue, worker FROM runs WHERE target = 'punctual.webhook'")).all()
+    assert senders
+    assert not [each for each in senders if each.queue == "default" or "web2" in str(each.worker)]
+
+
 def test_a_start_waits_for_its_own_worker_even_if_a_procfile_names_it(database, monkeypatch):
     execute("INSERT INTO machines (name) VALUES ('web2'), ('web3')")
     for host in ("reports", "web2", "web3"):

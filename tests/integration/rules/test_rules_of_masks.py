@@ -118,6 +118,12 @@ def test_a_masked_text_of_a_run_is_rejected_among_other_arguments_too(system, cl
     assert "different" in refusal(client, f"/tasks/{task['id']}/run", edited)
 
 
+def test_a_mask_in_an_edited_text_of_the_task_starts_no_run(system, client):
+    task = system.create(schedule=MANUAL, kwargs={"url": "https://example.com/?page=1&token=s3cr3t"})
+    edited = {"kwargs": {"url": "https://example.com/?page=2&token=***"}}
+    assert "hides a secret" in refusal(client, f"/tasks/{task['id']}/run", edited)
+
+
 def test_a_literal_mask_that_no_run_or_task_is_shown_with_reaches_the_target(system):
     task = system.create(schedule=MANUAL)
     start(system, task, text="password=s3cr3t")

@@ -33,7 +33,7 @@ def write(self, text="", repeats=1, failures=0, call="", pieces=()):
     if text:  # as `print` does in a worker. This process cannot give its streams away
         output._current.get().write("stdout", text.replace("#attempt", str(attempt)) * repeats)
     if attempt <= failures:
-        raise RuntimeError("broken at https://user:url-password@example.com")
+        raise RuntimeError("broken at https://user:url-password@example.com with token=made-up-token")
     return text
 
 
@@ -141,7 +141,7 @@ def test_the_output_stays_text_and_shows_no_secret(system, box):
     [mail] = mails(system, box)
     assert (box.mails[0][0], mail["Bcc"], mail.get_content_type()) == ([OWN], None, "text/plain")
     assert body(mail).endswith("\n\n*** token=***\n.\nBcc: evil@example.com\n<b>bold</b>  end\n")
-    assert "RuntimeError: broken at https://***@example.com" in body(mail)
+    assert "RuntimeError: broken at https://***@example.com with token=***" in body(mail)
 
 
 @pytest.mark.thorough

@@ -537,6 +537,53 @@ def test_a_name_that_another_team_takes_later_stays_unreadable(system, team):
     assert outcome(system, wait(system, "import", labels={"team": "a"})) == "succeeded"  # by an administrator
 
 
+@pytest.fixture
+def queue_key(system, app):
+    key = system.post("/keys", name="queue", role="editor", queues=["default"])
+    return sign_in(app, key["key"])
+
+
+@thorough
+def test_a_key_that_is_restricted_to_a_queue_cannot_wait_for_a_task_of_another(system, queue_key):
+    job(system, "payroll", MANUAL, queue="finance")
+    job(system, "own", MANUAL)
+    answer = send(queue_key, "POST", "/tasks", **definition("ready", "payroll"))
+    assert (answer.status_code, "There is no task" in answer.text) == (422, True)
+    assert send(queue_key, "POST", "/tasks", **definition("ready", "own")).status_code == 201
+
+
+@thorough
+def test_a_name_that_another_queue_takes_later_stays_unreadable(system, queue_key):
+    ready = send(queue_key, "POST", "/tasks", **definition("ready", "import")).json
+    job(system, "import", MANUAL, queue="finance")
+    act(system, ready, "run")
+    assert outcome(system, ready).startswith(MISSING)
+    obstacles.wait_for(system, ready, "awaited_task")
+    assert obstacles.obstacles_of(system, ready)[0]["message"] == MISSING
+
+
+@thorough
+def test_a_warning_reveals_no_task_of_another_team(system, team):
+    ready = wait(system, "import", labels={"team": "a"}, schedule=MANUAL)
+    job(system, "import", MANUAL)
+    assert MISSING in str(send(team, "PATCH", f"/tasks/{ready['id']}", priority=1).json)
+
+
+@thorough
+@pytest.mark.parametrize(
+    ("fields", "is_readable"),
+    [({"labels": {"team": "a"}}, True), ({"labels": {"team": "a"}, "queue": "finance"}, False), ({}, False)],
+    ids=["same readers", "other queue", "other labels"],
+)
+def test_a_wait_without_a_stored_scope_reads_only_what_all_its_readers_can(system, fields, is_readable):
+    job(system, "import", MANUAL, **fields)
+    ready = wait(system, "import", labels={"team": "a"}, schedule=MANUAL)
+    with db.transaction() as session:
+        session.execute(text("UPDATE tasks SET wait_scope = NULL"))
+    act(system, ready, "run")
+    assert outcome(system, ready).startswith("import (no run yet)" if is_readable else MISSING)
+
+
 @thorough
 def test_the_pages_link_only_to_the_awaited_tasks_that_the_key_can_read(system, app, team):
     hidden, own = job(system, "payroll", MANUAL), job(system, "own", MANUAL, labels={"team": "a"})
