@@ -34,7 +34,7 @@ from app.db import relay
 from app.notifications.transports import channel_urls
 from app.process import deadline
 from app.shards import availability
-from app.telemetry import logs, metrics, metrics_server, tracing
+from app.telemetry import logs, metrics_server, tracing
 from app.telemetry.probes import Probes
 from punctual.execution import django_connections
 from workers import cancellation, task_modules
@@ -53,7 +53,7 @@ from workers.event_loop.parent.pool import loops
 from workers.node import announcements, housekeeping, readiness, shutdown
 from workers.node.drain import drain
 from workers.node.receiving.consumer import RunConsumer
-from workers.pool import recycling, requests, sizing
+from workers.pool import recycling, requests, retirement, sizing
 from workers.pool.intake import intake
 from workers.pool.recorder import record_output, recorder
 
@@ -247,6 +247,7 @@ def _prepare_to_fork(sender: Any, **_: Any) -> None:
     forks.prepare(celery_app)
     result_counters.install()
     pool_internals.before_first_job(_prepare_for_targets)
+    pool_internals.before_exit(retirement.finish_background_work)
     with contextlib.suppress(OSError):
         billiard.util.get_pdeathsig()  # imports a parser for C, which each pool process would otherwise load for itself
     gc.collect()
@@ -261,7 +262,7 @@ def _start_pool_process(**_: Any) -> None:
     signal.signal(cancellation.SIGNAL, signal.SIG_IGN)  # until the first target starts
     db.limit_connections(lookups=1)
     relay.use_parent()
-    metrics.reuse_name(f"child{current_process().index}")
+    retirement.name_metrics(current_process().index)
     tracing.start("worker")
     child_processes.allow()
     output.install(is_pool_process=True, pass_on=record_output)
@@ -319,3 +320,4 @@ def _stop(sender: Any, **_: Any) -> None:
     # last, because a silent broker may use up the time until the process is ended by force
     shutdown.join([sender.consumer.broker_thread, *_broker_clients], DISCONNECT_TIMEOUT)
     unacknowledged.return_remaining()
+    retirement.wait()

@@ -59,6 +59,10 @@ def end_grace() -> None:
     _Process.phase[0] = _Phase.ENDING
 
 
+def has_grace_ended() -> bool:
+    return _Process.phase[0] == _Phase.ENDING
+
+
 def note(*_: object) -> None:
     """Handle SIGTERM in a process that continues."""
     _Process.signalled_at = time.monotonic()

@@ -30,6 +30,9 @@ ALL_RESULTS = 2**31 - 1
 PIPE_SIZE = 1024 * 1024
 """Bytes that a pipe holds at most."""
 
+LEAVING = 100
+"""The type of the message with which a process leaves the pool. Billiard and Celery use smaller numbers."""
+
 log = logging.getLogger(__name__)
 
 
@@ -49,6 +52,46 @@ def before_first_job(prepare: Callable[[], None]) -> None:
     asynpool.Worker.on_loop_start = on_loop_start
 
 
+def before_exit(step: Callable[[Callable[[str], None]], None]) -> None:
+    """Call a function in each ending pool process, before `worker_process_shutdown`.
+
+    It gets a function with which the process can leave the pool, and pass a note to `on_leaving`.
+    """
+    exit_in_pool = asynpool.Worker._do_exit
+
+    def do_exit(process: Any, pid: int, code: int | None, exc: Exception | None = None) -> None:
+        has_left = False
+
+        def leave(note: str) -> None:
+            nonlocal has_left
+            has_left = True  # first, because the pipes belong to its replacement as soon as the message is read
+            process.outq.put((LEAVING, (pid, note)))
+
+        try:
+            step(leave)
+        finally:
+            if not has_left:
+                exit_in_pool(process, pid, code, exc)  # never returns
+            try:
+                process.on_exit(pid, billiard.pool.EX_OK)
+            finally:
+                os._exit(billiard.pool.EX_OK)
+
+    asynpool.Worker._do_exit = do_exit
+
+
+def on_leaving(pool: Any, watch: Callable[[int, str], None]) -> None:
+    """Let the pool treat a leaving process as ended. `watch` gets its id and note, and must reap it."""
+
+    def release(pid: int, note: str) -> None:
+        process = process_by_pid(pool, pid)
+        if process is not None and process._is_alive():  # otherwise the pool has reaped it before this message
+            process._popen.returncode = billiard.pool.EX_RECYCLE
+            watch(pid, note)
+
+    pool._result_handler.state_handlers[LEAVING] = release
+
+
 def pids(pool: Any) -> list[int]:
     return [process.pid for process in tuple(pool._pool)]
 
@@ -56,10 +99,10 @@ def pids(pool: Any) -> list[int]:
 def is_alive(pool: Any) -> bool:
     """Return whether any process of the pool is alive. This must not reap dead processes, because the event loop does
     that."""
-    return any(_is_running(pid) for pid in pids(pool))
+    return any(is_running(pid) for pid in pids(pool))
 
 
-def _is_running(pid: int) -> bool:
+def is_running(pid: int) -> bool:
     try:
         return bool(psutil.Process(pid).status() != psutil.STATUS_ZOMBIE)
     except psutil.NoSuchProcess:
@@ -92,7 +135,7 @@ class Unblocker:
 
     def _has_reader(self, queue: Any) -> bool:
         """Check the current processes, because the replacement of a dead one may have inherited its queue."""
-        return any(process.inq is queue and _is_running(process.pid) for process in tuple(self.pool._pool))
+        return any(process.inq is queue and is_running(process.pid) for process in tuple(self.pool._pool))
 
 
 def idle_processes(pool: Any) -> list[Any]:

@@ -8,6 +8,7 @@ from celery.worker import state
 from workers.celery_internals import pool_internals
 from workers.event_loop.parent.pool import loops
 from workers.node.drain import drain
+from workers.pool import retirement
 from workers.pool.intake import intake
 
 BUSY_INTERVAL = 0.1
@@ -73,5 +74,6 @@ class ProcessChecks:
         if now >= self.searched_at + SEARCH_INTERVAL:
             self.searched_at = now
             self.consumer.pool.maintain_pool()
+            retirement.reap()
         if autoscaler := getattr(self.consumer.controller, "autoscaler", None):
             autoscaler.maybe_scale()

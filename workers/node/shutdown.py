@@ -20,7 +20,7 @@ from app.runs import attempts
 from workers.attempt import stop_signal
 from workers.celery_internals import pool_internals
 from workers.event_loop.parent.pool import loops
-from workers.pool import requests
+from workers.pool import requests, retirement
 from workers.programs import tracking
 
 CLEANUP_TIMEOUT = 2.0
@@ -52,7 +52,7 @@ class GracePeriod(threading.Thread):
         self.end = loops.stop_at = time.monotonic()
 
     def run(self) -> None:
-        while (is_alive := pool_internals.is_alive(self.processes) or loops.count > 0) and time.monotonic() < self.end:
+        while (is_alive := self._has_work()) and time.monotonic() < self.end:
             self._wait(POLL_INTERVAL)
         stop_signal.end_grace()
         if not is_alive:
@@ -75,6 +75,10 @@ class GracePeriod(threading.Thread):
         # without a cleanup the whole time remains, and an orderly end of the pool alone takes over a second
         cleanup_time = min(time.monotonic() - ended_at, CLEANUP_TIMEOUT)
         deadline.enforce(deadline.FORCE_AFTER - cleanup_time)
+
+    def _has_work(self) -> bool:
+        # In this order, because a process that leaves the pool is retired before the pool forgets it.
+        return pool_internals.is_alive(self.processes) or retirement.is_any_alive() or loops.count > 0
 
     def _wait(self, seconds: float) -> None:
         """Sleep, and unblock the pool again and again, because the main thread may fill a pipe after it was emptied."""

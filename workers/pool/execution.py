@@ -176,7 +176,7 @@ class Execution:
             return _failure(exc, programs)  # also SystemExit, which does not end a worker
         finally:
             if programs.kill_at is not None:
-                self.is_spent = True
+                self.is_spent = recycling.usage.is_interrupted = True
                 with contextlib.suppress(OSError):  # the target has used up all descriptors
                     programs.end()
 

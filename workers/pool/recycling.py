@@ -34,6 +34,8 @@ class Usage:
     calls: int = 0
     is_spent: bool = False
     change: str | None = None
+    is_interrupted: bool = False
+    """Whether a timeout or a cancellation has interrupted a run."""
 
     @property
     def is_short_lived(self) -> bool:

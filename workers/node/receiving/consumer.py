@@ -25,6 +25,7 @@ from workers.node.process_checks import ProcessChecks
 from workers.node.receiving import dead_letters, foreign_messages
 from workers.node.receiving.queue_consumer import QueueConsumer
 from workers.node.sweeper import Sweeper, uses_loop
+from workers.pool import retirement
 from workers.pool.intake import intake
 from workers.pool.requests import PoolRequest
 
@@ -65,6 +66,7 @@ class RunConsumer(QueueConsumer):
         super().prepare_main_loop()
         pool_internals.survive_refused_forks(self.pool._pool)  # noqa: SLF001 - billiard's pool inside Celery's
         pool_internals.fork_without_collecting(self.pool._pool)  # noqa: SLF001
+        retirement.accept(self.pool._pool)  # noqa: SLF001
         attach_loops(self)
         self.process_checks.start()
         self.handover.open(self.main_hub)
