@@ -83,6 +83,8 @@ class SplitConsumer(Consumer):  # type: ignore[misc]
         self.closed = threading.Event()
         """Is set when the main thread has left its event loop, and has rejected the messages that it held."""
         self.has_pool_ended = False
+        self.holder: unacknowledged.Holder | None = None
+        """The record of the messages from the latest connection, if Redis is the broker."""
         main_steps.open(threading.current_thread())
         broker_steps.open(self.broker_thread)
 
@@ -212,6 +214,8 @@ class SplitConsumer(Consumer):  # type: ignore[misc]
         meanwhile, which a fork would keep.
         """
         log.warning("%s (%r)", CONNECTION_RETRY, exc)
+        if self.holder is not None:
+            self.holder.note_loss()
         connection, self.connection = self.connection, None
         with contextlib.suppress(Exception):
             bound_open_broker_sockets(connection, DISCONNECT_TIMEOUT)
@@ -248,6 +252,9 @@ class SplitConsumer(Consumer):  # type: ignore[misc]
         """Called by Celery after each connect."""
         super().register_with_event_loop(hub)
         hub.add_reader(broker_steps.reader, self._call_steps)
+        self.holder = unacknowledged.watch(self.task_consumer.channel)
+        if self.holder is not None:
+            hub.call_repeatedly(unacknowledged.CATCH_UP_INTERVAL, unacknowledged.catch_up)
         # at a cold shutdown, Celery's signal handler calls this
         self.task_consumer.cancel = broker_steps.divert(self.task_consumer.cancel)
 

@@ -1,11 +1,15 @@
-"""Returns the messages that a stopping worker still holds, such as calls with an ETA, to a Redis broker.
+"""Returns the messages that a worker holds, such as calls with an ETA, to a Redis broker after a stop or an outage.
 
 RabbitMQ does that by itself. Redis keeps them for `REDIS_REDELIVERY`, unless the worker puts them back into their
 queues. kombu needs three round trips for each message, but a stopping worker has only seconds. kombu also tries again
 at the exit of the process, and a silent Redis would then hold the worker until it is ended by force.
+
+After a lost connection, kombu would return the running calls too, or no call at all if Redis is still unavailable.
 """
 
+import contextlib
 import logging
+from collections.abc import Callable, Collection
 from functools import cache, partial
 from multiprocessing import util
 from types import SimpleNamespace
@@ -16,11 +20,15 @@ from kombu.transport.redis import QoS
 from kombu.utils import json
 
 from app.broker import celery_app
+from app.telemetry import outages
 
 ANSWER_TIMEOUT = 1.0
 """Seconds to wait for each answer of Redis. With `DISCONNECT_TIMEOUT`, it must fit into `deadline.FORCE_AFTER`."""
 
 BATCH_SIZE = 500
+
+CATCH_UP_INTERVAL = 1.0
+"""Seconds between two attempts to make the changes that Redis has missed."""
 
 RETURN = """
 for i = 3, #KEYS do
@@ -39,6 +47,107 @@ log = logging.getLogger(__name__)
 _holders: dict[Any, Any] = {}
 """kombu's record of the unacknowledged messages of each channel, by its finalizer for the exit of the process."""
 
+_finished: set[str] = set()
+"""The tags of acknowledged messages that Redis may still have."""
+_returning: dict[str, None] = {}
+"""The tags of messages that must return to their queues, oldest first."""
+_unrecorded: dict[str, Any] = {}
+"""The messages that had just left their queues when the connection failed, by tag. Only this process has them."""
+
+_outage = outages.Outage(log)
+
+
+class Holder(QoS):  # type: ignore[misc]
+    """kombu's record of a channel's unacknowledged messages. It leaves the changes that fail to `catch_up`.
+
+    Redis binds no message to a connection, so a call that outlives its connection can still be acknowledged.
+    """
+
+    is_lost = False
+
+    def append(self, message: Any, delivery_tag: str) -> None:
+        try:
+            super().append(message, delivery_tag)
+        except Exception:
+            _unrecorded[delivery_tag] = message
+            raise
+
+    def ack(self, delivery_tag: str) -> None:
+        # First, because the main thread of a stopping worker must not return it while Redis is slow to answer.
+        _finished.add(delivery_tag)
+        self._quick_ack(delivery_tag)
+        if not self.is_lost:
+            with contextlib.suppress(Exception):
+                super().ack(delivery_tag)
+                _finished.discard(delivery_tag)
+
+    def reject(self, delivery_tag: str, requeue: bool = False) -> None:  # noqa: FBT001, FBT002 - kombu's own
+        if not requeue:
+            self.ack(delivery_tag)
+            return
+        if not self.is_lost:
+            with contextlib.suppress(Exception):
+                super().reject(delivery_tag, requeue=True)
+                return
+        _returning[delivery_tag] = None
+        self._quick_ack(delivery_tag)
+
+    def note_loss(self) -> None:
+        """Keep kombu from returning any message. Call this before the lost connection is closed."""
+        self.is_lost, self.restore_at_shutdown = True, False
+        self._on_collect.cancel()
+        _holders[self._on_collect] = self
+
+    def release(self, running: Collection[str]) -> None:
+        """Let all messages of a lost connection return, except those with these tags."""
+        for tag in _tags(self):
+            if tag not in running:
+                self.reject(tag, requeue=True)
+
+
+def watch(channel: Any) -> Holder | None:
+    """Take over the record of a channel. Return None for RabbitMQ."""
+    holder: Any = getattr(channel, "qos", None)
+    if type(holder) is not QoS:
+        return None
+    holder.__class__ = Holder  # in place, because the channel and its finalizer refer to it
+    return holder  # type: ignore[no-any-return]
+
+
+def catch_up() -> None:
+    """Make the changes that Redis has missed. They can be repeated, so a further outage does no harm."""
+    for finalizer, holder in tuple(_holders.items()):
+        if getattr(holder, "is_lost", False) and not _tags(holder):
+            del _holders[finalizer]
+    if not _count_missed():
+        return
+    try:
+        with celery_app.open_connection() as connection:
+            _make_missed_changes(connection.default_channel)
+    except Exception as exc:  # noqa: BLE001 - kombu and redis-py raise their own errors
+        _outage.begin("cannot return or acknowledge %d messages, retrying: %r", _count_missed(), exc)
+    else:
+        _outage.end("the remaining messages are returned or acknowledged")
+
+
+def _count_missed() -> int:
+    return len(_finished) + len(_returning) + len(_unrecorded)
+
+
+def _make_missed_changes(channel: Any) -> None:
+    """At a stop, both threads may do this at once."""
+    channel.get_table = cache(channel.get_table)
+    while tags := list(_finished)[:BATCH_SIZE]:
+        with channel.conn_or_acquire() as client:
+            client.pipeline().zrem(channel.unacked_index_key, *tags).hdel(channel.unacked_key, *tags).execute()
+        _finished.difference_update(tags)
+    for tag, message in tuple(_unrecorded.items()):
+        channel.qos.append(message, tag)
+        channel.qos._delivered.clear()  # noqa: SLF001 - or kombu would return it too
+        _returning[tag] = None
+        _unrecorded.pop(tag, None)
+    _return_tags(channel, lambda: list(_returning), _returning)
+
 
 def prepare() -> None:
     """Find the channels that kombu has not closed. Call this before the broker thread closes its own."""
@@ -52,13 +161,14 @@ def prepare() -> None:
 
 def return_remaining() -> None:
     """Return the messages that the broker thread has left. Its connection may be dead, so use a new one."""
-    for finalizer in _holders:
+    for finalizer in tuple(_holders):
         finalizer.cancel()
     if not _count():
         return
     try:
         with celery_app.open_connection(timeout=ANSWER_TIMEOUT) as connection:
-            for holder in _holders.values():
+            _make_missed_changes(connection.default_channel)
+            for holder in tuple(_holders.values()):
                 _return_all(holder, connection.default_channel)
     except Exception as exc:  # noqa: BLE001 - kombu and redis-py raise their own errors
         if count := _count():
@@ -67,7 +177,7 @@ def return_remaining() -> None:
 
 
 def _count() -> int:
-    return sum(len(_tags(holder)) for holder in _holders.values())
+    return _count_missed() + sum(len(_tags(holder)) for holder in tuple(_holders.values()))
 
 
 def _tags(holder: Any) -> list[str]:
@@ -77,10 +187,15 @@ def _tags(holder: Any) -> list[str]:
 
 def _return_all(holder: Any, channel: Any) -> None:
     channel.get_table = cache(channel.get_table)  # kombu would read an exchange's bindings for each message
-    while tags := _tags(holder)[-BATCH_SIZE:]:
+    _return_tags(channel, lambda: _tags(holder), holder._delivered)  # noqa: SLF001
+
+
+def _return_tags(channel: Any, read_tags: Callable[[], list[str]], record: dict[str, Any]) -> None:
+    """Return messages in batches, and remove them from a record. The other thread may change it meanwhile."""
+    while tags := read_tags()[-BATCH_SIZE:]:
         _return_batch(channel, tags[::-1])  # the oldest message last, because Redis delivers from that end
         for tag in tags:
-            holder._delivered.pop(tag, None)  # noqa: SLF001
+            record.pop(tag, None)
 
 
 def _return_batch(channel: Any, tags: list[str]) -> None:

@@ -1,4 +1,4 @@
-"""A stopping worker returns its messages to a Redis broker unchanged, in their order, and only once."""
+"""A worker returns its messages to a Redis broker unchanged, in their order, and only once."""
 
 import os
 
@@ -85,3 +85,47 @@ def test_a_failure_within_a_batch_doubles_no_message(open_channel):
     stopping.client.delete("broken")
     assert [message.payload for message in receive_all(open_channel())] == ["call"]
     assert stopping.client.hget(stopping.unacked_key, refused.delivery_tag)
+
+
+@pytest.fixture
+def losing(open_channel):
+    """A channel whose record a worker has taken over."""
+    channel = open_channel()
+    unacknowledged.watch(channel)
+    return channel
+
+
+def test_a_message_that_redis_could_not_record_returns_to_its_queue(open_channel, losing):
+    send(losing, "call")
+    losing.client.set(losing.unacked_key, "not a hash")
+    with pytest.raises(redis.ResponseError, match="WRONGTYPE"):
+        losing.basic_get(QUEUE)
+    losing.client.delete(losing.unacked_key)
+
+    for _ in range(2):
+        unacknowledged._make_missed_changes(open_channel())
+
+    assert [message.payload for message in receive_all(open_channel())] == ["call"]
+
+
+def test_a_failed_acknowledgement_is_repeated_and_a_failed_rejection_too(open_channel, losing):
+    for body in ("done", "rejected", "held", "running"):
+        send(losing, body)
+    done, rejected, _, running = receive_all(losing)
+    losing.client.rename(losing.global_keyprefix + losing.unacked_key, "aside")
+    losing.client.set(losing.unacked_key, "not a hash")
+    done.ack()
+    rejected.requeue()
+    losing.qos.note_loss()
+    losing.qos.release({running.delivery_tag})
+    losing.close()
+    other = open_channel()
+    with pytest.raises(redis.ResponseError, match="WRONGTYPE"):
+        unacknowledged._make_missed_changes(other)
+    other.client.rename("aside", other.global_keyprefix + other.unacked_key)
+    running.ack()
+
+    unacknowledged._make_missed_changes(other)
+
+    assert other.client.hkeys(other.global_keyprefix + other.unacked_key) == []
+    assert [message.payload for message in receive_all(other)] == ["rejected", "held"]

@@ -16,7 +16,8 @@ from app import messages
 from app.broker import notices, queue_names
 from punctual.celery.reporting.reports import REPORT
 from workers.attempt import outcomes, revoked_runs, write_queue
-from workers.celery_internals import pool_internals
+from workers.celery_internals import pool_internals, unacknowledged
+from workers.celery_internals.threads import broker_steps
 from workers.event_loop.parent.consumer import attach_loops, prepare_forwarding
 from workers.event_loop.parent.pool import loops
 from workers.node import revocations, shutdown  # noqa: F401 - registers its commands
@@ -93,9 +94,13 @@ class RunConsumer(QueueConsumer):
         acknowledge()
 
     @staticmethod
-    def _forget_waiting() -> None:
+    def _forget_waiting(holder: unacknowledged.Holder | None) -> None:
         for request in intake.take_waiting():
             state.task_ready(request)
+        if holder is not None and holder.is_lost:
+            # A call is either busy now, or its acknowledgement is an earlier step of the broker thread.
+            running = {request.message.delivery_tag for request in intake.busy()}
+            broker_steps.add(partial(holder.release, running))
 
     def close(self) -> None:
         """Begin the grace period, and return unstarted messages."""
@@ -116,7 +121,7 @@ class RunConsumer(QueueConsumer):
 
     def on_close(self) -> None:
         """Forget the messages that wait for a process, because they return to the broker."""
-        self.handover.call(self._forget_waiting)
+        self.handover.call(partial(self._forget_waiting, self.holder))
         super().on_close()
 
     def _hand_over(self, step: Callable[[Any], None], request: Any) -> None:
