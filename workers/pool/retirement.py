@@ -84,7 +84,7 @@ def is_any_alive() -> bool:
 
 
 def reap() -> None:
-    """Collect the ended processes, and kill those that exceed their time."""
+    """Collect the ended processes, and kill the overdue processes."""
     for pid, retired in tuple(_retired.items()):
         with contextlib.suppress(ChildProcessError):  # a project's code has collected it
             if not os.waitpid(pid, os.WNOHANG)[0]:
