@@ -68,7 +68,7 @@ def keep_names(api: Client, conversion: Conversion, scope: Scope) -> None:
 def _fetch(api: Client, drafts: Sequence[Draft], prefix: str) -> list[Json]:
     """Return the tasks that may belong to the drafts, without the prefix in their names."""
     queries = [{"target": target} for target in sorted({draft.fields["target"] for draft in drafts})]
-    # A task with a former name may have another target by now. The name itself would put its password into access logs.
+    # A task with a former name may have got another target. A query for the name would put it into access logs.
     expressions = {draft.fields["schedule"]["expression"] for draft in drafts if draft.former_name}
     queries += [{"q": f"({expression})"[:100]} for expression in sorted(expressions)]
     tasks = {task["id"]: task for query in queries for task in api.items("/tasks", query)}

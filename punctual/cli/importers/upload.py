@@ -2,7 +2,7 @@
 
 import json
 import re
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -126,8 +126,9 @@ def send(
     dry_run: bool,
     owner: str | None = None,
     prune: bool = False,
+    show_name: Callable[[str], str] = str,
 ) -> Outcome:
-    """Import all drafts and print the changes.
+    """Import all drafts and print the changes. `show_name` formats the name of a task in a warning.
 
     The server imports each batch as a whole or not at all. If there are several, all are tested with a dry run first.
     Drafts with an owner must fit into one batch, because `prune` deletes all tasks that are missing in it.
@@ -150,14 +151,14 @@ def send(
         for line in exc.lines:
             console.say(line)
         raise
+    for name, warnings in outcome.warnings.items():
+        for warning in warnings:
+            console.say(f"warning: {show_name(name)}: {warning}")
     _report(console, outcome, dry_run=dry_run)
     return outcome
 
 
 def _report(console: Console, outcome: Outcome, *, dry_run: bool) -> None:
-    for name, warnings in outcome.warnings.items():
-        for warning in warnings:
-            console.say(f"warning: {name}: {warning}")
     if console.as_json:
         old_names = {"added": outcome.created, "changed": outcome.updated, "left": outcome.unchanged}
         optional = {"warnings": outcome.warnings, "links": outcome.links, "calendars": list(outcome.calendars.values())}

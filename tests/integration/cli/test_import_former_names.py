@@ -175,3 +175,10 @@ def test_the_last_note_names_the_path_of_cron_once(former, import_, text, count)
     former("removed")
     notes = import_(text)
     assert notes.count("PATH=/usr/bin:/bin") == notes.splitlines()[-1].count("PATH=/usr/bin:/bin") == count
+
+
+def test_a_warning_of_the_server_masks_a_former_name(former, import_):
+    former(f"mysql -p{FIRST} | gzip")
+    notes = import_(line(FIRST, " | gzip"))
+    assert "warning: mysql -p*** | gzip (0 1 * * *): Only the last command of a pipeline" in notes
+    assert FIRST not in notes

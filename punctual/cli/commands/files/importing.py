@@ -107,7 +107,7 @@ def import_(console: Console, /, source: str, format_: str, **options: Any) -> N
     names = {draft.fields["name"] for draft in conversion_.drafts}
     if limits:
         _import_limits(console, limits, conversion_, dry_run=options["dry_run"])
-    outcome = _send(console, conversion_, calendars, options)
+    outcome = _send(console, conversion_, calendars, format_, options)
     _report_placement(console, conversion_.drafts, outcome, format_, options)
     if format_ in OF_CELERY:
         owner = options["owner"] or dict(options["labels"]).get("owner")
@@ -126,7 +126,9 @@ def _check_empty(console: Console, conversion_: Conversion, source: str, format_
         console.say(f"warning: {source} has no tasks, so nothing is imported or deleted")
 
 
-def _send(console: Console, conversion_: Conversion, calendars: list[Draft], options: Json) -> upload.Outcome:
+def _send(
+    console: Console, conversion_: Conversion, calendars: list[Draft], format_: str, options: Json
+) -> upload.Outcome:
     """Upload the drafts. `--prune` keeps the task of each entry that is disabled or skipped."""
     left_out = {*conversion_.disabled, *(problem.place for problem in conversion_.problems)}
     if options["skip_unconvertible"]:
@@ -142,7 +144,10 @@ def _send(console: Console, conversion_: Conversion, calendars: list[Draft], opt
         drafts += [draft for draft in spared if draft.fields["name"] not in names]
     elif options["prune"]:
         console.say("warning: --prune deletes nothing, because no task is imported")
-    return upload.send(console, drafts, calendars=calendars, dry_run=options["dry_run"], owner=owner, prune=prune)
+    show_name = crontab_names.masked if format_ == "crontab" else str
+    return upload.send(
+        console, drafts, calendars=calendars, dry_run=options["dry_run"], owner=owner, prune=prune, show_name=show_name
+    )
 
 
 def _report_placement(
