@@ -46,9 +46,12 @@ _EVERYWHERE = tuple(
     )
 )
 
+_P_OPTION = r"-p(?!(?:rint[0f]?|rune|erm|ath)(?!\S))"
+"""`-p`, but no option of `find`, whose folder may be named after a program: `find /backup/mysql -print`."""
+
 _PROGRAMS = {
-    r"mysql\w*|mariadb[\w-]*|mariabackup|xtrabackup|innobackupex|7z[arz]?|rar|unrar": rf"-p{_VALUE}",
-    r"mongo\w*|mydumper|myloader|cqlsh|(?:docker|podman|az|oc) login": rf"-p{_ANY_VALUE}",
+    r"mysql\w*|mariadb[\w-]*|mariabackup|xtrabackup|innobackupex|7z[arz]?|rar|unrar": rf"{_P_OPTION}{_VALUE}",
+    r"mongo\w*|mydumper|myloader|cqlsh|(?:docker|podman|az|oc) login": rf"{_P_OPTION}{_ANY_VALUE}",
     r"(?:redis|valkey)-cli": rf"-a{_NEXT_VALUE}",
     r"zip|unzip|sqlcmd|bcp|ipmitool|mosquitto_[ps]ub": rf"-P{_ANY_VALUE}",
     r"ldap[a-z]+": rf"-w{_ANY_VALUE}",
