@@ -140,11 +140,16 @@ def _match_former_names(drafts: Sequence[Draft], tasks: Sequence[Json], kept: di
                 kept[position] = free.pop(name)
 
     # the password or the flags themselves have changed
+    present_names = {name: crontab_names.present_name(task) for name, task in free.items()}
     for position, draft in enumerate(drafts):
-        if position in kept or not draft.former_name:
+        if position in kept or not crontab_names.command_of(draft.fields):
+            continue
+        if not draft.former_name and scope.prefix + draft.fields["name"] in free:  # it updates the task of that name
             continue
         for name, task in free.items():
-            if _is_own(scope, draft, task) and _has_base_name(draft, crontab_names.present_name(task)):
+            if not draft.former_name and present_names[name] == task["name"]:  # neither has flags or a password
+                continue
+            if _is_own(scope, draft, task) and _has_base_name(draft, present_names[name]):
                 kept[position] = free.pop(name)
                 break
 

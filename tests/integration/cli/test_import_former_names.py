@@ -154,6 +154,22 @@ def test_a_line_with_flags_repairs_its_former_task(former, import_, tasks):
         assert tasks() == {"-n sync (0 1 * * *)": "sync", "sync (0 1 * * *)": "sync"}
 
 
+@pytest.mark.parametrize("is_repaired", [False, True])
+def test_a_line_that_loses_its_flags_keeps_its_former_task(former, import_, tasks, is_repaired):
+    task = former("-n sync")
+    if is_repaired:
+        import_("0 1 * * * -n sync")
+    import_("0 1 * * * sync")
+    assert tasks() == {task["name"]: "sync"}
+
+
+def test_a_line_without_flags_prefers_the_task_of_its_own_name(former, import_, tasks):
+    former("-n sync")
+    former("sync")
+    import_("SHELL=/bin/bash\n0 1 * * * sync")
+    assert tasks() == {"-n sync (0 1 * * *)": "-n sync", "sync (0 1 * * *)": "sync"}
+
+
 def test_a_line_with_flags_keeps_its_task_if_its_comment_changes(former, import_, tasks):
     former("-n sync", name="Monday (0 1 * * *)")
     import_("# Tuesday\n0 1 * * * -n sync")
