@@ -40,6 +40,15 @@ def masked(task_name: str) -> str:
     return command_passwords.mask(title) + task_name.removeprefix(title)
 
 
+def masked_change(row: Json) -> Json:
+    """Return a row of an import's table without the passwords in its name and its commands."""
+    row = row | {"task": masked(row["task"])}
+    for side in ("before", "after"):
+        if row["field"] == "kwargs" and (command := command_of({"kwargs": row[side]})):
+            row[side] = row[side] | {"argv": [*row[side]["argv"][:2], command_passwords.mask(command)]}
+    return row
+
+
 def split_flags(text: str) -> tuple[str, str]:
     """Return the flags before a command, and the command."""
     command = FLAGS.sub("", text, count=1)

@@ -2,7 +2,7 @@
 
 import json
 import re
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -10,6 +10,7 @@ from punctual import chain_order
 from punctual.cli import output
 from punctual.cli.console import Console
 from punctual.cli.errors import CliError
+from punctual.cli.importers import crontab_names
 from punctual.cli.importers.conversion import Draft
 from punctual.cli.terminal import task_views
 from punctual.client import Client
@@ -126,9 +127,9 @@ def send(
     dry_run: bool,
     owner: str | None = None,
     prune: bool = False,
-    show_name: Callable[[str], str] = str,
+    is_crontab: bool = False,
 ) -> Outcome:
-    """Import all drafts and print the changes. `show_name` formats the name of a task in a warning.
+    """Import all drafts and print the changes. Those of a crontab have masks for passwords, except in JSON.
 
     The server imports each batch as a whole or not at all. If there are several, all are tested with a dry run first.
     Drafts with an owner must fit into one batch, because `prune` deletes all tasks that are missing in it.
@@ -152,19 +153,22 @@ def send(
             console.say(line)
         raise
     for name, warnings in outcome.warnings.items():
+        shown_name = crontab_names.masked(name) if is_crontab else name
         for warning in warnings:
-            console.say(f"warning: {show_name(name)}: {warning}")
-    _report(console, outcome, dry_run=dry_run)
+            console.say(f"warning: {shown_name}: {warning}")
+    _report(console, outcome, dry_run=dry_run, is_crontab=is_crontab)
     return outcome
 
 
-def _report(console: Console, outcome: Outcome, *, dry_run: bool) -> None:
+def _report(console: Console, outcome: Outcome, *, dry_run: bool, is_crontab: bool) -> None:
     if console.as_json:
         old_names = {"added": outcome.created, "changed": outcome.updated, "left": outcome.unchanged}
         optional = {"warnings": outcome.warnings, "links": outcome.links, "calendars": list(outcome.calendars.values())}
         console.json(outcome.tasks | old_names | {name: value for name, value in optional.items() if value})
         return
     if changes := rows(outcome):
+        if is_crontab:
+            changes = list(map(crontab_names.masked_change, changes))
         console.many(changes, COLUMNS, COLUMNS_FOR_PEOPLE)
     counted = [(name, len(items)) for name, items in outcome.tasks.items() if items or name != "deleted"]
     words = {name: f"would be {name}" for name in ("created", "updated", "deleted") if dry_run}

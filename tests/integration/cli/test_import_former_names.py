@@ -198,3 +198,14 @@ def test_a_warning_of_the_server_masks_a_former_name(former, import_):
     notes = import_(line(FIRST, " | gzip"))
     assert "warning: mysql -p*** | gzip (0 1 * * *): Only the last command of a pipeline" in notes
     assert FIRST not in notes
+
+
+def test_the_table_of_changes_masks_names_and_commands(former, punctual, tmp_path):
+    former(f"mysql -p{FIRST}", labels={"owner": "db"})
+    former(f"mysqldump -p{SECOND}", labels={"owner": "db"})
+    (tmp_path / "jobs.cron").write_text(line(THIRD))
+    options = ("--from=crontab", "--timezone=UTC", "--owner=db", "--prune")
+    table = punctual("import", str(tmp_path / "jobs.cron"), *options).stdout
+    assert re.search(r"^update\s+mysql -p\*\*\* \(0 1 .*kwargs.*mysql -p\*\*\*", table, re.MULTILINE)
+    assert re.search(r"^delete\s+mysqldump -p\*\*\* \(0 1 ", table, re.MULTILINE)
+    assert not re.search(f"{FIRST}|{SECOND}|{THIRD}", table)

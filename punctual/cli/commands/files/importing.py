@@ -144,9 +144,15 @@ def _send(
         drafts += [draft for draft in spared if draft.fields["name"] not in names]
     elif options["prune"]:
         console.say("warning: --prune deletes nothing, because no task is imported")
-    show_name = crontab_names.masked if format_ == "crontab" else str
+    is_crontab = format_ == "crontab"
     return upload.send(
-        console, drafts, calendars=calendars, dry_run=options["dry_run"], owner=owner, prune=prune, show_name=show_name
+        console,
+        drafts,
+        calendars=calendars,
+        dry_run=options["dry_run"],
+        owner=owner,
+        prune=prune,
+        is_crontab=is_crontab,
     )
 
 
