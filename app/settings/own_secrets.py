@@ -29,9 +29,9 @@ SERVER_SCHEMES = (
 """The URLs in which only the password is secret."""
 
 _URL = re.compile(r"[\w+.-]+://")
-_URL_SEPARATOR = re.compile(r"[\s;]+(?=[\w+.-]+://)")
+_URL_SEPARATOR = re.compile(r"(?<![\s;])[\s;]++(?=[\w+.-]++://)")
 _ORIGIN = re.compile(r"https?://[^/?#]*/?")
-_LOGINS = (re.compile(r"://([^:/]*):([^/?#]*)@"), re.compile(r"://([^:/]*):([^@]*)@"))
+_LOGINS = (re.compile(r"://([^:/]*):([^/?#]*)@"), re.compile(r"^[^/]*://([^:/]*):([^@]*)@"))
 """The login as `urllib` reads it, with @ in a password, and as SQLAlchemy does, with / and ? in a password."""
 _PASSWORD_OPTION = re.compile(r"[?&](\w*pass(?:word)?=)([^&]+)")
 _SIGNING_KEY = re.compile(r"whsec_([^\s,=]+)=*")

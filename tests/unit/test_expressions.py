@@ -11,20 +11,26 @@ import pytest
 from support.stores import ROOT
 
 from app.schedules.recurrence import cron
+from punctual.cli.importers import command_passwords
 
 PACKAGES = ("app", "beat", "punctual", "web", "workers")
 APPLIED = {"search", "match", "fullmatch", "sub", "split", "findall", "finditer"}
+
+PASSWORD_OPTIONS = command_passwords._PROGRAMS | command_passwords._LOGINS
 
 LOCAL = {
     "form": "|".join(f"(?:{form})" for form, _ in cron._UNSUPPORTED),
     "name": "a",
     "names": "SUN|MON",
+    "option": "(?:{})".format("|".join(PASSWORD_OPTIONS.values()).replace("?P<value>", "")),
+    "programs": "|".join(PASSWORD_OPTIONS),
+    "start": {"delimiter": "EOF"},
     "pattern": "a",  # `fields.Text` compiles the expressions of its callers, which are checked at their definition
     "sign": "[+-]?",
 }
 """Values of the local variables from which some expressions are made."""
 
-EXEMPT_MODULES = {"web/ui/filters.py", "app/secrets.py"}
+EXEMPT_MODULES = {"web/ui/filters.py", "app/secret_search.py"}
 """Modules whose regular expressions only search files of the product, or consist of plain text."""
 
 SMALL, LARGE, HUGE = 3 * 1024, 12 * 1024, 48 * 1024
