@@ -16,7 +16,7 @@ MAX_TIMEOUT = 86_400
 RESERVED_HEADERS = re.compile(r"idempotency-key|webhook-(id|timestamp|signature)", re.IGNORECASE)
 """Headers that identify and sign the run. A task cannot set them."""
 
-FUNCTION = re.compile(r"[\w-]++(\.[\w-]++)*+:(?!\d)\w++(\.\w++)*+")
+FUNCTION = re.compile(r"^[\w-]++(\.[\w-]++)*+:(?!\d)\w++(\.\w++)*+")
 """The function of a call: a module, and the path of an attribute."""
 
 EXAMPLE_CALL = '{"function": "app.jobs:nightly", "kwargs": {"region": "eu"}}'

@@ -5,6 +5,7 @@ import signal
 import sys
 import time
 from contextlib import contextmanager, suppress
+from pathlib import Path
 from uuid import UUID
 
 import httpx
@@ -279,6 +280,16 @@ def test_the_traceback_of_an_interrupted_call_shows_where_its_function_was(stack
         run = ended(stack, job.task)
         assert run["reason"] == ("timeout" if cause == "timeout" else "by_user")
         assert re.search(r'behaviours.py", line \d+, in behave', run["error"]["traceback"])
+
+
+def test_a_call_removes_its_temporary_folder_if_its_worker_dies(stack, start_jobs):
+    [job] = start_jobs(["oldest"], retry={"max_lost": 0})
+    python = psutil.Process(job.pids()[0]).parent()
+    folder = Path(python.cmdline()[1]).parent
+    assert folder.name.startswith("punctual-call-")
+    python.parent().parent().kill()
+    assert ended(stack, job.task)["reason"] == "lost"
+    poll(lambda: not folder.exists(), within=30)
 
 
 def test_a_call_that_ignores_its_timeout_is_killed(stack, start_jobs):

@@ -7,7 +7,7 @@ _GROUP_MARGIN = re.compile(r"^ +\| ", re.MULTILINE)
 
 _PYTHON_FRAME = re.compile(r'  File ".*", line \d+')
 _NODE_FRAME = re.compile(r"    at \S")
-_NODE_ERROR = re.compile(r"\[?[\w.]*(Error|Exception)\b")
+_NODE_ERROR = re.compile(r"^\[?[\w.]*(Error|Exception)\b")
 _NODE_ENDING = re.compile(r"Node\.js v\d|    at \S|\}$")
 
 
@@ -17,7 +17,8 @@ def find(text: str) -> str | None:
     if _NODE_ENDING.match(last_line) and (exception := _of_node([*lines, last_line])):
         return exception
     frames = [index for index, line in enumerate([*lines, last_line]) if _PYTHON_FRAME.match(line)]
-    if not frames:
+    is_logged_stack = text.rfind("Stack (most recent call") > text.rfind("Traceback (most recent call")
+    if not frames or is_logged_stack:
         return None
     return next((line for line in lines[frames[-1] :] if line and not line.startswith(" ")), None)
 

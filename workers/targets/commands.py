@@ -4,7 +4,7 @@ import codecs
 import signal
 from collections.abc import Sequence
 from functools import partial
-from typing import Protocol
+from typing import TextIO
 
 from app import secrets
 from punctual.execution import output
@@ -28,10 +28,6 @@ TIMEOUT_MARGIN = 1.0
 """Seconds before the timeout at which the wait for leftovers ends, so that it does not fail a finished program."""
 
 
-class File(Protocol):
-    def write(self, text: str, /) -> object: ...
-
-
 class ProgramFailed(RuntimeError):
     """The program could not be started, or ended with a code other than 0."""
 
@@ -47,7 +43,7 @@ class ProgramLost(ProgramFailed, outcomes.ProcessLost):
 class Stream:
     """Prints one stream of a program, so that the text becomes output of the run."""
 
-    def __init__(self, name: str, file: File) -> None:
+    def __init__(self, name: str, file: TextIO) -> None:
         self.name = name
         self.file = file
         self.after_gap: str | None = None
@@ -68,9 +64,12 @@ class Stream:
             cut = secrets.safe_end(self.after_gap[:needed]) if len(self.after_gap) >= needed else needed
             dropped, text, self.after_gap = self.after_gap[:cut], self.after_gap[cut:], None
             self._leave_out(len(dropped.encode()))
-        self.file.write(text)
+        self.write(text)
         self.excerpt.add(text)
         self.end = (self.end + text)[-KEPT_END:]
+
+    def write(self, text: str) -> None:
+        self.file.write(text)
 
     def skip(self, size: int) -> None:
         """Leave out so many bytes before the next chunk."""

@@ -45,19 +45,19 @@ _MARK = re.compile(f"([{''.join(_STREAMS)}])")
 _FRAME = re.compile(r'^(  File "(.*)", line \d+) in (.*)', re.MULTILINE)
 
 
-class _Output:
+class _Output(Stream):
     """Divides the standard output into printed text and log records."""
 
     def __init__(self) -> None:
-        self.stream = "stdout"
+        super().__init__("stdout", sys.stdout)
 
     def write(self, text: str) -> None:
         current = output.current()
         for part in _MARK.split(text):
             if part in _STREAMS:
-                self.stream = _STREAMS[part]
-            elif part and (current is None or not current.write(self.stream, part)):
-                sys.stdout.write(part)
+                self.name = _STREAMS[part]  # a gap drops the unfinished line of this stream, with its half of a secret
+            elif part and (current is None or not current.write(self.name, part)):
+                self.file.write(part)
 
 
 async def call(request: Json, python: list[str], env: dict[str, str], cwd: str | None) -> Any:
@@ -65,7 +65,7 @@ async def call(request: Json, python: list[str], env: dict[str, str], cwd: str |
     function = request["function"]
     place = {"python": shlex.join(redaction.mask_thoroughly(python)), "directory": _directory(cwd)}
     failure = f"Cannot call {function} with {place['python']} in {place['directory']}"
-    stdout, stderr = Stream("stdout", _Output()), Stream("stderr", sys.stderr)
+    stdout, stderr = _Output(), Stream("stderr", sys.stderr)
     with _folder({"args": [], "kwargs": {}} | request | place | _describe_run()) as folder:
         try:
             code, _ = await commands.execute([*python, str(folder / SCRIPT_NAME), function], env, cwd, stdout, stderr)
@@ -150,9 +150,10 @@ def _read_stack(folder: Path) -> str | None:
 
 def _result(outcome: Json) -> Any:
     text, size = outcome["result"], outcome["size"]
-    if size > len(text):
-        text = results.note(secrets.mask_result(text, results.MAX_RESULT), size)
-    return json.loads(text)
+    if size == len(text):
+        with suppress(ValueError, RecursionError):  # the other Python may allow more digits or levels
+            return json.loads(text)
+    return json.loads(results.note(secrets.mask_result(text, results.MAX_RESULT), size))
 
 
 def _error(outcome: Json, code: int) -> Exception:

@@ -37,7 +37,8 @@ def add_whole_form(
     """Extend the errors in the names of `shell.run`'s arguments, if these may be meant for a function."""
     is_call = stored is not None or "call" in kwargs
     has_unknown_names = not kwargs.keys() <= set(placeholders.ARGUMENTS[COMMAND])
-    if not problems or not (is_call or has_unknown_names):
+    may_be_call = has_unknown_names and "python" in str(kwargs.get("argv"))
+    if not problems or not (is_call or may_be_call):
         return problems
     form = json.dumps(redaction.mask_thoroughly(stored or EXAMPLE), ensure_ascii=False)
     messages = problems.get("args") or list(problems["kwargs"].values())[-1]

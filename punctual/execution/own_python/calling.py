@@ -3,6 +3,7 @@
 import inspect
 import json
 import os
+import select
 import signal
 import sys
 import threading
@@ -24,8 +25,8 @@ from punctual.types import Json
 MAX_TEXT = 4 * results.MAX_RESULT
 """Characters of a result or error that the worker gets. It cuts them again, after it has masked their secrets."""
 
-MIN_THREAD_WAIT = 0.5
-"""Seconds that threads get after the function, even at the timeout."""
+MIN_EXIT_TIME = 0.5
+"""Seconds that the Python gets for its exit, even at the timeout."""
 
 HIDDEN_FILES = (f"{Path(context.__file__).parent}/", f"{Path(inspect.__file__).parent}/asyncio/", "<frozen importlib")
 
@@ -61,8 +62,7 @@ def main(folder_name: str) -> None:
         if os.getpid() != pid:
             return
         outcome["is_interrupted"] = stop.is_requested
-        (folder / f"{OUTCOME}.new").write_text(json.dumps(outcome))
-        (folder / f"{OUTCOME}.new").replace(folder / OUTCOME)  # the process may be killed at any moment
+        _report(outcome, folder, capture.pipe)
         _limit_exit(request["deadline"], capture)
     if stop.is_requested:
         sys.exit(128 + signal.SIGTERM)
@@ -116,10 +116,12 @@ def _find(name: str) -> Callable[..., Any]:
         if f"{module_name}.".startswith(f"{exc.name}."):
             raise NotFound(f"Cannot find the module {module_name}") from None
         raise
+    module = sys.modules[module_name]
     try:
-        function: Callable[..., Any] = attrgetter(path)(sys.modules[module_name])
+        function: Callable[..., Any] = attrgetter(path)(module)
     except AttributeError:
-        raise NotFound(f"Cannot find the function {path} in the module {module_name}") from None
+        file = getattr(module, "__file__", None) or "no file"  # a standard module may hide the project's
+        raise NotFound(f"Cannot find the function {path} in the module {module_name} ({file})") from None
     if not callable(function):
         raise NotFound(f"{name} is no function, but has the type {type(function).__name__}")
     return function
@@ -133,7 +135,9 @@ def _describe_place(request: Json) -> str:
 
 
 def _failure(exc: BaseException) -> Json:
-    trace = tracebacks.text(exc, lambda file: not file.startswith(HIDDEN_FILES))
+    trace = None
+    with suppress(Exception):  # formatting runs the exception's own code
+        trace = tracebacks.text(exc, lambda file: not file.startswith(HIDDEN_FILES))
     error = {
         "type": type(exc).__name__,
         "message": results.to_text(exc, str)[:MAX_TEXT],
@@ -142,18 +146,30 @@ def _failure(exc: BaseException) -> Json:
     return {"error": error, "after": exceptions.after(exc), "is_busy": isinstance(exc, exceptions.ReceiverBusy)}
 
 
+def _report(outcome: Json, folder: Path, pipe: int) -> None:
+    """Write the outcome. If the worker has ended, delete the folder instead, because an outcome may hold secrets."""
+    poll = select.poll()
+    poll.register(pipe, 0)  # a pipe without a reader reports an error
+    if any(events & (select.POLLERR | select.POLLHUP) for _, events in poll.poll(0)):
+        import shutil  # noqa: PLC0415 - it would slow each start down
+
+        shutil.rmtree(folder, ignore_errors=True)
+        return
+    (folder / f"{OUTCOME}.new").write_text(json.dumps(outcome))
+    (folder / f"{OUTCOME}.new").replace(folder / OUTCOME)  # the process may be killed at any moment
+
+
 def _limit_exit(deadline: float, capture: logs.Capture) -> None:
-    """Let Python wait for the function's threads as after any script, but only until the run's timeout."""
+    """Let Python wait for the function's background work as after any script, but only until the run's timeout."""
 
-    def abandon_threads() -> None:
+    def abandon() -> None:
         names = [each.name for each in threading.enumerate() if not each.daemon and each is not threading.main_thread()]
-        if names:
-            warning = f"These threads still ran at the timeout, so their work may be incomplete: {', '.join(names)}\n"
-            capture.send("warning", warning)
-            os._exit(0)
+        work = ", ".join(names) or "child processes or exit handlers"
+        capture.send("warning", f"The timeout ended background work, which may be incomplete: {work}\n")
+        os._exit(0)
 
-    seconds = max(deadline - time.monotonic(), MIN_THREAD_WAIT)
-    timer = threading.Timer(min(seconds, threading.TIMEOUT_MAX), abandon_threads)
+    seconds = max(deadline - time.monotonic(), MIN_EXIT_TIME)
+    timer = threading.Timer(min(seconds, threading.TIMEOUT_MAX), abandon)
     timer.daemon = True
     with suppress(RuntimeError):  # the system has no thread left, so the timeout ends the wait
         timer.start()

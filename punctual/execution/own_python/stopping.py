@@ -48,7 +48,12 @@ class Stop:
 
         runner = cleanup.enter_context(asyncio.Runner())
         self.task = runner.get_loop().create_task(coroutine)
-        return runner.get_loop().run_until_complete(self.task)
+        try:
+            return runner.get_loop().run_until_complete(self.task)
+        except SystemExit as exc:
+            if self.task.done():
+                raise
+            raise RuntimeError(f"A callback or task raised {exc!r}, so the function has not finished.") from exc
 
     def _uninstall(self) -> None:
         if signal.getsignal(signal.SIGTERM) == self._request:

@@ -68,6 +68,12 @@ def test_arguments_without_call_get_the_whole_form_of_the_task(system, punctual,
     assert form == KWARGS | {"call": CALL | {"kwargs": {"region": "eu", "token": "***"}}}
 
 
+@pytest.mark.parametrize(("program", "has_advice"), [(".venv/bin/python", True), ("ls", False)])
+def test_only_a_python_with_an_unknown_argument_gets_the_form_of_a_call(client, program, has_advice):
+    answer = client.post("/api/v1/tasks", json=TASK | {"kwargs": {"argv": [program], "region": "eu"}})
+    assert ('"call": {"function"' in answer.json["errors"]["kwargs"]["region"][0]) == has_advice
+
+
 def test_a_change_keeps_the_parts_that_it_omits(system, punctual):
     task = system.create(**TASK)
     punctual("tasks", "change", "nightly", "--env", "B=2", "--cwd", "/usr")

@@ -4,12 +4,14 @@ import asyncio
 import dataclasses
 import json
 import math
+import os
 import shutil
 import sys
 import tempfile
 import textwrap
 import time
 from datetime import datetime
+from uuid import uuid4
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -18,8 +20,10 @@ from support import pythons
 
 import punctual
 from app.enums import Reason
-from workers.attempt import outcomes, run_context
-from workers.targets import shell
+from app.messages import RunReference
+from punctual.execution.own_python import MARKS
+from workers.attempt import outcomes, output, run_context
+from workers.targets import function_calls, shell
 
 RUN = punctual.CurrentRun(
     id="1", task_id="2", task_name="nightly", scheduled_for=datetime(2090, 1, 2, 3, tzinfo=ZoneInfo("Europe/Berlin"))
@@ -141,6 +145,7 @@ def test_an_exception_controls_the_retry(project, exception, reason, after):
         ("def job(): os.execvp('true', ['true'])", "has not returned"),
         ("def job(): yield", "whose code has not run"),
         ("def job(): pass\nsys.exit(0)", "The import raised SystemExit(0)"),
+        ("async def job(): asyncio.get_running_loop().call_soon(sys.exit, 0); await asyncio.sleep(9)", "not finished"),
         ("def job(:", "invalid syntax (jobs.py, line 3)"),
         ("def job():\n    if os.fork(): os.wait(), os._exit(0)", "has not returned"),
         (
@@ -162,7 +167,8 @@ OLD_PYTHON = "import runpy, sys; sys.version_info = (3, 9, 2); runpy.run_path(sy
     [
         ({"function": "app.job:job"}, "Cannot find the module app.job."),
         ({"function": "shop.jobs:job"}, "Cannot find the module shop.jobs."),
-        ({"function": "app.jobs:jbo"}, "Cannot find the function jbo in the module app.jobs."),
+        ({"function": "app.jobs:jbo"}, "Cannot find the function jbo in the module app.jobs"),
+        ({"function": "queue:job"}, "/queue.py)"),
         ({"function": "app.jobs:os.sep"}, "is no function"),
         ({"env": {"DJANGO_SETTINGS_MODULE": "settings"}}, "No module named 'django'."),
         ({"argv": ["true"]}, "must start a Python 3.11 or newer"),
@@ -289,14 +295,43 @@ def test_the_run_waits_for_the_threads_of_its_function(project):
 
 
 @pytest.mark.thorough
-def test_an_endless_thread_is_named_at_the_timeout(project, capsys):
-    code = "def job(): threading.Thread(target=time.sleep, args=[999], name='poller').start(); return 1"
+@pytest.mark.parametrize(
+    ("work", "name"),
+    [
+        ("threading.Thread(target=time.sleep, args=[999], name='poller').start()", "poller"),
+        ("__import__('atexit').register(time.sleep, 999)", "exit handlers"),
+    ],
+)
+def test_endless_background_work_is_named_at_the_timeout(project, capsys, work, name):
     token = run_context.deadline.set(time.monotonic())
     try:
-        assert project.result(code) == 1
+        assert project.result(f"def job(): {work}; return 1") == 1
     finally:
         run_context.deadline.reset(token)
-    assert "may be incomplete: poller" in capsys.readouterr().out
+    assert name in capsys.readouterr().out.partition("may be incomplete")[2]
+
+
+def test_a_result_that_the_worker_cannot_read_is_kept_as_text(project):
+    result = project.result("def job(): sys.set_int_max_str_digits(0); return 10**5000")
+    assert (result["truncated"], result["start"]) == (True, "1" + "0" * 5000)
+
+
+def test_an_error_whose_traceback_cannot_be_formatted_keeps_its_type(project):
+    code = "class Odd(Exception):\n    __getattr__ = {}.__getitem__\ndef job(): raise Odd('no')"
+    assert project.call(code).error["type"] == "Odd"
+
+
+def test_a_gap_in_loud_log_records_leaves_no_half_of_a_line(monkeypatch):
+    monkeypatch.setattr(output._Process, "pid", os.getpid())
+    captured = output.Output(RunReference(run=uuid4(), task=uuid4(), task_name="", slot=RUN.scheduled_for, attempt=1))
+    with captured:
+        stream = function_calls._Output()
+        stream.add(f"{MARKS['error']}whole\nhalf of a secr".encode())
+        stream.skip(1000)
+        stream.add(b"")
+    stored = "".join(captured.parts.memory.read(number)[1] for number in range(2))
+    assert (stored.endswith("error\x1fwhole\n"), "half" in stored) == (True, False)
+    output._unsaved.clear()
 
 
 @pytest.mark.parametrize(
@@ -307,6 +342,7 @@ def test_an_endless_thread_is_named_at_the_timeout(project, capsys):
         ("python", "try: 1 / 0\nexcept Exception: raise OSError('a\\nb')", "OSError: a"),
         ("python", "raise ExceptionGroup('g', [KeyError(1)]) from None", "ExceptionGroup: g (1 sub-exception)"),
         ("python", "raise ValueError('one line')", None),
+        ("python", "import logging; logging.error('a', stack_info=True); exit('b\\nc')", None),
         ("python", "import sys; sys.exit('first\\nsecond')", None),
         ("node", "throw new TypeError('no table')", "TypeError: no table"),
         ("node", "require('pg-missing')", "Error: Cannot find module 'pg-missing'"),
