@@ -131,7 +131,8 @@ def _call_problem(call: object) -> str | None:
         return f"call must be an object with only function, args and kwargs, such as {EXAMPLE_CALL}."
     function = call.get("function")
     if not isinstance(function, str) or not FUNCTION.fullmatch(function):
-        return "The function must have the form MODULE:NAME, such as app.jobs:nightly, without placeholders."
+        limit = ", without placeholders" if "{{" in str(function) else ""
+        return f"The function must have the form MODULE:NAME, with a colon as in app.jobs:nightly{limit}."
     if not isinstance(call.get("args", []), list):
         return "The args of a call must be an array."
     if not isinstance(call.get("kwargs", {}), dict):

@@ -58,6 +58,7 @@ def test_a_command_in_one_word_causes_a_warning():
         (["--url", "https://example.com", "--target", "a.b"], "sets the target to http.request"),
         (["--kwargs", '{"argv": ["a"]}', "--", "ls"], "sets `argv`"),
         (["--call", "app.jobs:sync"], "--call needs a Python after two dashes"),
+        (["--target", "app.jobs:sync", "--", "python"], "use --call app.jobs:sync"),
         (["--cwd", "/srv", "--url", "https://example.com"], "--cwd needs a command"),
         (["--env", "LANG", "--", "ls"], "is not NAME=VALUE"),
         (["--cwd", "/srv", "--kwargs", '{"cwd": "/"}', "--", "ls"], "--cwd sets `cwd`"),

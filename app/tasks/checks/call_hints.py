@@ -42,5 +42,6 @@ def add_whole_form(
         return problems
     form = json.dumps(redaction.mask_thoroughly(stored or EXAMPLE), ensure_ascii=False)
     messages = problems.get("args") or list(problems["kwargs"].values())[-1]
-    messages[-1] += f" A function's arguments go into call. The whole form of kwargs is {form}"
+    advice = "A function's arguments go into call, as with `--call MODULE:NAME`."
+    messages[-1] += f" {advice} The whole form of kwargs is {form}"
     return problems

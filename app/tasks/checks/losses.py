@@ -5,7 +5,9 @@ from datetime import datetime
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
+from app.arguments import placeholders
 from app.json_values import format_time
+from app.messages import COMMAND
 from app.models import Task
 from app.tasks import columns
 
@@ -18,10 +20,13 @@ class Before(NamedTuple):
     schedule: Fields
     skips: Mapping[str, str] | None
     notify: Fields
+    function: str | None
 
 
 def remember(task: Task) -> Before:
-    return Before(task.schedule, task.skips, task.notify or {})
+    return Before(
+        task.schedule, task.skips, task.notify or {}, placeholders.function_of(task.target, task.args, task.kwargs)
+    )
 
 
 def warnings(before: Before, task: Task, now: datetime, sent: Fields | None = None) -> list[str]:
@@ -29,11 +34,19 @@ def warnings(before: Before, task: Task, now: datetime, sent: Fields | None = No
     found = _dropped_contacts(before.notify, task.notify or {})
     found += _redirected_output(before.notify, task.notify or {})
     found += _lost_skips(before.skips, task, now)
+    found += _dropped_call(before.function, task)
     if sent and "schedule" in sent:
         found += _dropped_parts(before.schedule, sent["schedule"], task.schedule)
     if sent and sent.get("notify") is not None:
         found += _dropped_options(before.notify, sent["notify"])
     return found
+
+
+def _dropped_call(function: str | None, task: Task) -> list[str]:
+    """Return a warning if only the program remains, because a bare Python succeeds without doing anything."""
+    if function is None or task.target != COMMAND or placeholders.function_of(task.target, task.args, task.kwargs):
+        return []
+    return [f"The task no longer calls {function}, because its new kwargs have no call. It only runs argv."]
 
 
 def _dropped_contacts(before: Fields, after: Fields) -> list[str]:

@@ -88,9 +88,31 @@ def test_a_change_keeps_the_parts_that_it_omits(system, punctual):
     }
 
 
-def test_a_change_does_not_turn_a_command_into_a_call(system, punctual):
+def test_a_change_can_name_another_python(system, punctual):
+    task = system.create(**TASK)
+    punctual("tasks", "change", "nightly", "--", "uv", "run", "python")
+    assert system.get(f"/tasks/{task['id']}")["kwargs"] == task["kwargs"] | {"argv": ["uv", "run", "python"]}
+    assert "put -- before a command" in punctual("tasks", "change", "nightly", "--cron", "0", "9", code=2).stderr
+
+
+def test_a_change_that_drops_the_call_warns(system, punctual):
+    system.create(**TASK)
+    error = punctual("tasks", "change", "nightly", "--kwargs", json.dumps({"argv": [sys.executable]})).stderr
+    assert "no longer calls builtins:dict" in error
+
+
+def test_one_run_can_call_the_function_with_other_arguments(system, punctual):
+    task = system.create(**TASK)
+    punctual("tasks", "run", "nightly", "--call", "builtins:dict", "--args", '[{"day": 1}]')
+    assert [run["result"] for run in system.ended(task)] == [{"day": 1, **CALL["kwargs"]}]
+    assert system.get(f"/tasks/{task['id']}")["kwargs"] == task["kwargs"]
+
+
+def test_a_change_turns_a_command_into_a_call_only_with_a_python(system, punctual):
     system.create(**TASK | {"kwargs": {"argv": ["python", "report.py"]}})
-    assert "--replace" in punctual("tasks", "change", "nightly", "--call", "a:b", code=2).stderr
+    assert "needs a Python" in punctual("tasks", "change", "nightly", "--call", "a:b", code=2).stderr
+    punctual("tasks", "change", "nightly", "--call", "a:b", "--", "python")
+    assert system.get("/tasks/by-name/nightly")["kwargs"] == {"argv": ["python"], "call": {"function": "a:b"}}
 
 
 def test_an_export_can_be_applied_again(system, punctual, tmp_path):

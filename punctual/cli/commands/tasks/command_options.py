@@ -6,6 +6,7 @@ from typing import Any, TypeVar
 import click
 
 from punctual.cli import param_types
+from punctual.cli.console import AFTER_DASHES
 from punctual.types import Json
 
 Function = TypeVar("Function", bound=Callable[..., Any])
@@ -13,9 +14,11 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 POSITIONS = ("argv", "env", "cwd", "call")
 
 CALL_HELP = (
-    "Call this function with your project's own Python, which follows two dashes when you create the task."
+    "Call this function with your project's own Python, which follows two dashes."
     " --args and --kwargs then go to the function."
 )
+
+CWD_HELP = "The working directory of a command or call. A relative one starts at the worker's directory, not at yours."
 
 NO_PROGRAM = {
     "call": "--call needs a Python after two dashes: --call app.jobs:nightly --cwd /srv/shop -- .venv/bin/python",
@@ -28,7 +31,7 @@ def add_all(function: Function) -> Function:
     for option in reversed(
         (
             click.option("--call", metavar="MODULE:NAME", help=CALL_HELP),
-            click.option("--cwd", metavar="FOLDER", help="The working directory of a command or call, on the worker."),
+            click.option("--cwd", metavar="FOLDER", help=CWD_HELP),
             click.option(
                 "--env",
                 type=param_types.Pair("=", "NAME=VALUE"),
@@ -42,30 +45,43 @@ def add_all(function: Function) -> Function:
     return function
 
 
+def command(options: Json) -> list[str]:
+    """Return the words after two dashes."""
+    words = list(options.get("command", ()))
+    if words and words != click.get_current_context().meta[AFTER_DASHES]:
+        # most often, these are the words of a cron expression without quotes
+        raise click.UsageError(
+            f"Got unexpected extra argument {words[0]!r}. Quote values with spaces, and put -- before a command."
+        )
+    return words
+
+
 def arguments(options: Json) -> Json:
-    """Return the arguments of `shell.run` that the options give."""
+    """Return the arguments of `shell.run` that the options give, without the command."""
     given: Json = {}
     if options["call"]:
         own = {name: options[name] for name in ("args", "kwargs") if options[name] is not None}
         given["call"] = {"function": options["call"], **own}
-    if options["cwd"]:
+    if options.get("cwd"):
         given["cwd"] = options["cwd"]
-    if options["env"]:
+    if options.get("env"):
         given["env"] = dict(options["env"])
     return given
 
 
-def changed(options: Json, present: Mapping[str, Any], changes: Json) -> Json:
-    """Add the options to the changes of a task. Its other variables stay, and so do the omitted parts of its call."""
-    task, given = {**present, **changes}, arguments(options)
+def merged(options: Json, task: Mapping[str, Any]) -> Json:
+    """Return a task's `args` and `kwargs` with the options. Its other variables and parts of its call stay."""
+    given = arguments(options)
+    if words := command(options):
+        given["argv"] = words
     if task["target"] != "shell.run":
-        raise click.UsageError(f"--{next(iter(given))} needs a task with the target shell.run.")
+        raise click.UsageError("A command, --call, --cwd and --env need a task with the target shell.run.")
     if not isinstance(task["args"], list) or not isinstance(task["kwargs"], dict):
         raise click.UsageError("`args` must be a JSON array, and `kwargs` a JSON object.")
     kwargs = dict(zip(POSITIONS, task["args"], strict=False)) | task["kwargs"]
-    if "call" in given and not kwargs.get("call"):
-        raise click.UsageError("This task runs a command. To replace it, use `tasks create --replace --call …`.")
+    if "call" in given and not kwargs.get("call") and not words:
+        raise click.UsageError("This task runs a command, but --call needs a Python: `tasks change … -- PYTHON`.")
     for name, value in given.items():
         stored = kwargs.get(name)
         kwargs[name] = stored | value if isinstance(stored, dict) and isinstance(value, dict) else value
-    return changes | {"args": [], "kwargs": kwargs}
+    return {"args": [], "kwargs": kwargs}

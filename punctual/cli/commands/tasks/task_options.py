@@ -9,7 +9,6 @@ from punctual import _time_limits
 from punctual.cli import param_types
 from punctual.cli.commands.tasks import command_options, schedule_options
 from punctual.cli.commands.tasks.field_help import FIELD_HELP
-from punctual.cli.console import AFTER_DASHES
 from punctual.types import Json
 
 Function = TypeVar("Function", bound=Callable[..., Any])
@@ -34,7 +33,7 @@ UNCHANGED_OPTIONS = (
     "ends_at",
 )
 
-PARTIAL_OPTIONS = ("url", "labels", "removed_labels", "call", "cwd", "env")
+PARTIAL_OPTIONS = ("url", "labels", "removed_labels", "call", "cwd", "env", "command")
 """The options of `change` for a part of a field that the API replaces as a whole."""
 
 HELP_SECTIONS = {
@@ -175,12 +174,9 @@ def _set_parts(fields: Json, options: Json) -> None:
 
 def with_call(fields: Json, options: Json) -> Json:
     """Add the target and the argument that --url or a command stands for."""
-    url, command = options["url"], list(options["command"])
-    if command and command != click.get_current_context().meta[AFTER_DASHES]:
-        # most often, these are the words of a cron expression without quotes
-        raise click.UsageError(
-            f"Got unexpected extra argument {command[0]!r}. Quote values with spaces, and put -- before a command."
-        )
+    url, command = options["url"], command_options.command(options)
+    if command and ":" in str(target := fields.get("target")):
+        raise click.UsageError(f"A command sets the target to shell.run. To call that function, use --call {target}.")
     if url and command:
         raise click.UsageError("--url and a command cannot be combined.")
     if url:
@@ -261,8 +257,8 @@ def change(options: Json, present: Mapping[str, Any] | None) -> Json:
     changes = with_time_limit(changes, options, present or {})
     if present and options["url"]:
         changes = _with_new_url(present, changes, options["url"])
-    if present and command_options.arguments(options):
-        changes = command_options.changed(options, present, changes)
+    if present and (options["command"] or command_options.arguments(options)):
+        changes |= command_options.merged(options, {**present, **changes})
     if not changes:
         raise click.UsageError("Nothing to change. Use an option such as --cron EXPRESSION, or --file.")
     return changes

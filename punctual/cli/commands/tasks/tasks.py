@@ -10,7 +10,7 @@ import click
 from punctual import schedule_types
 from punctual.cli import output, param_types
 from punctual.cli.commands import forecast, runs
-from punctual.cli.commands.tasks import filters, schedule_options, slots, task_options, versions
+from punctual.cli.commands.tasks import command_options, filters, schedule_options, slots, task_options, versions
 from punctual.cli.commands.tasks.field_help import FIELD_HELP
 from punctual.cli.connection import SHORT_ID
 from punctual.cli.console import Console, Group, limited, pass_console
@@ -154,9 +154,14 @@ def _complete(console: Console, task: str) -> str:
 @click.option("--file", metavar="FILE", help="A JSON object with the fields to change. Use - for standard input.")
 @click.option("--if-version", type=click.IntRange(min=1), metavar="N", help="Fail if the task has another version.")
 @click.option("--dry-run", is_flag=True, help=DRY_RUN_HELP)
+@click.argument("command", nargs=-1, metavar="[-- COMMAND...]")
 @pass_console
 def change(console: Console, /, task: str, if_version: int | None, *, dry_run: bool, **options: Any) -> None:
-    """Change fields of a task. Other fields stay as they are, and so do the other parts of its schedule."""
+    """Change fields of a task. Other fields stay as they are, and so do the other parts of its schedule.
+
+    The words after two dashes replace the program of a command, or the Python of a call.
+    """
+    command_options.command(options)  # before any request
     options["wait_for"] = [_complete(console, each) for each in options["wait_for"]]
     present = console.api.get_task(task) if task_options.needs_present(options) else None
     fields = _with_predecessor(console, task_options.change(options, present))
@@ -257,14 +262,17 @@ def delete(console: Console, /, task: str | None, **options: Any) -> None:
 @click.option(
     "--kwargs", type=param_types.OBJECT, metavar="JSON", help="Keyword arguments for this run, instead of the task's."
 )
+@click.option("--call", metavar="MODULE:NAME", help="For a task that calls a function: pass --args and --kwargs to it.")
 @runs.wait_option
 @click.option("--follow", "-f", is_flag=True, help="Print the run's output live. Exit code 3 if it has not succeeded.")
 @pass_console
-def run(console: Console, /, task: str, args: Any, kwargs: Any, wait: float | None, *, follow: bool) -> None:
+def run(console: Console, /, task: str, wait: float | None, *, follow: bool, **options: Any) -> None:
     """Run a task now, regardless of its schedule."""
     if follow and wait not in {None, math.inf}:
         raise click.UsageError("--follow continues until the run has ended. It cannot be combined with --wait SECONDS.")
-    run_ = console.api.run_task(task, args, kwargs)
+    if options["call"]:
+        options = command_options.merged(options, console.api.get_task(task))
+    run_ = console.api.run_task(task, options["args"], options["kwargs"])
     for warning in run_.get("warnings", ()):
         console.say(f"warning: {warning}")
     _warn_of_missing_cause(console, run_["task_id"])
