@@ -62,7 +62,7 @@ def main(folder_name: str) -> None:
         if os.getpid() != pid:
             return
         outcome["is_interrupted"] = stop.is_requested
-        _report(outcome, folder, capture.pipe)
+        _report(outcome, folder, capture.pipe, stop)
         _limit_exit(request["deadline"], capture)
     if stop.is_requested:
         sys.exit(128 + signal.SIGTERM)
@@ -146,17 +146,21 @@ def _failure(exc: BaseException) -> Json:
     return {"error": error, "after": exceptions.after(exc), "is_busy": isinstance(exc, exceptions.ReceiverBusy)}
 
 
-def _report(outcome: Json, folder: Path, pipe: int) -> None:
-    """Write the outcome. If the worker has ended, delete the folder instead, because an outcome may hold secrets."""
-    poll = select.poll()
-    poll.register(pipe, 0)  # a pipe without a reader reports an error
-    if any(events & (select.POLLERR | select.POLLHUP) for _, events in poll.poll(0)):
-        import shutil  # noqa: PLC0415 - it would slow each start down
+def _report(outcome: Json, folder: Path, pipe: int, stop: Stop) -> None:
+    """Write the outcome. It may hold secrets, so the folder is deleted if the worker ends before this process."""
 
-        shutil.rmtree(folder, ignore_errors=True)
-        return
+    def delete_if_abandoned() -> None:
+        poll = select.poll()
+        poll.register(pipe, 0)  # a pipe without a reader reports an error
+        if any(events & (select.POLLERR | select.POLLHUP) for _, events in poll.poll(0)):
+            import shutil  # noqa: PLC0415 - it would slow each start down
+
+            shutil.rmtree(folder, ignore_errors=True)
+
     (folder / f"{OUTCOME}.new").write_text(json.dumps(outcome))
     (folder / f"{OUTCOME}.new").replace(folder / OUTCOME)  # the process may be killed at any moment
+    stop.on_late_signal = delete_if_abandoned  # the end of the worker causes SIGTERM
+    delete_if_abandoned()
 
 
 def _limit_exit(deadline: float, capture: logs.Capture) -> None:

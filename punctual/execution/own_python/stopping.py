@@ -3,7 +3,7 @@
 import faulthandler
 import os
 import signal
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
@@ -32,6 +32,7 @@ class Stop:
         self.is_requested = False
         self.may_raise = True
         self.postponements = 0
+        self.on_late_signal: Callable[[], None] = lambda: None
         self.task: asyncio.Task[Any] | None = None
 
     def install(self, stack_file: Path) -> None:
@@ -62,6 +63,7 @@ class Stop:
 
     def _request(self, number: int, frame: FrameType | None) -> None:
         if self.is_requested or not self.may_raise:
+            self.on_late_signal()
             return
         self.is_requested = True
         if self.task is None:
