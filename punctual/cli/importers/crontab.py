@@ -63,7 +63,8 @@ _UNSET_NOTE = "${} is not set above this line, and shell.run does not pass it on
 _NO_ADDRESS_NOTE = "MAILTO has no address for this line, so the default contacts get the output"
 _COMMAND_NOTE = (
     "its command contains a password, which viewers can read. Store it with `punctual secrets set NAME --host shell`,"
-    " add NAME={{secret.NAME}} above the line, and use $NAME in the command"
+    " add NAME={{secret.NAME}} above the line, and use $NAME in the command."
+    " If the changed line gets a new task, delete the old one"
 )
 _COMMENT_NOTE = "its comment contains a password, which new names leave out. Store it as a secret instead"
 _SYSTEM_PATHS = ("/etc/crontab", "/etc/cron.d/")
