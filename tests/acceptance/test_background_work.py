@@ -19,11 +19,14 @@ import threading
 import time
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from pathlib import Path
+import psutil
 from celery import shared_task, signals
 
 FOLDER = Path(__file__).parent
 threads = ThreadPoolExecutor(1)
 kept = []
+memory = psutil.virtual_memory()
+psutil.virtual_memory = lambda: memory._replace(available=0) if (FOLDER / "full").exists() else memory
 
 def upload(name):
     while not (FOLDER / "gate").exists():
@@ -148,3 +151,17 @@ def test_the_threads_of_a_run_that_timed_out_end_with_it(stack, start_worker, tm
     task = stack.create(target="render", args=["in_thread", 600], timeout=1, schedule=NOW)
     assert [run["reason"] for run in stack.ended(task, within=WITHIN)] == ["timeout"]
     poll(lambda: not psutil.pid_exists(int((tmp_path / "in_thread.pid").read_text())), within=5)
+
+
+def test_waiting_processes_do_not_pile_up_without_spare_memory(stack, start_worker, tmp_path):
+    start_worker()
+    (tmp_path / "full").touch()
+    processes = [render(stack, tmp_path, "in_thread") for _ in range(8)]
+    [run] = stack.ended(stack.create(target="render", args=["in_thread"], schedule=NOW), within=WITHIN)
+    pid = int((tmp_path / "in_thread.pid").read_text())
+
+    poll(lambda: not psutil.pid_exists(pid), within=5)
+    assert run["state"] == "succeeded"
+    assert not any(map(has_ended, processes))
+    assert f"pool process {pid} ends with unfinished" in stack.tail("worker", lines=1000)
+    (tmp_path / "gate").touch()

@@ -18,13 +18,16 @@ from app.telemetry import metrics
 from workers.attempt import background_work, stop_signal
 from workers.celery_internals import pool_internals
 from workers.celery_internals.threads import main_steps
-from workers.pool import recycling
+from workers.pool import recycling, sizing
 
 MAX_WAIT = 30.0
 """Seconds for which a replaced process waits for its threads and executors."""
 
 EXIT_TIMEOUT = 2.0
 """Seconds after that wait, or after the grace period, until the main process kills it."""
+
+MIN_CAPACITY = 8
+"""Processes that may wait at once even if the machine has no spare memory."""
 
 POLL_INTERVAL = 0.05
 
@@ -60,10 +63,16 @@ def finish_background_work(leave_pool: Callable[[str], None]) -> None:
     usage = recycling.usage
     if not usage.change or usage.is_interrupted or terminate_handler_fired() or not background_work.exists():
         return
+    end = time.monotonic() + (MAX_WAIT if _has_room() else 0)
     leave_pool(_Process.metrics_name)
-    end = time.monotonic() + MAX_WAIT
     if not background_work.finish(lambda: time.monotonic() > end or stop_signal.has_grace_ended()):
         log.warning("pool process %d ends with unfinished threads or executors of its targets", os.getpid())
+
+
+def _has_room() -> bool:
+    """Leave half of the spare capacity to runs, because a burst would otherwise fill the machine within seconds."""
+    waiting = len(_retired)  # as at the fork
+    return waiting < MIN_CAPACITY or waiting < sizing.capacity(0)
 
 
 # In the main process
