@@ -16,7 +16,6 @@ from concurrent.futures import Future, wait
 from functools import partial
 from typing import Any
 
-from celery.backends.rpc import RPCBackend
 from celery.exceptions import WorkerLostError, WorkerShutdown, WorkerTerminate
 from celery.utils.dispatch import Signal
 from celery.utils.threads import bound_open_broker_sockets
@@ -40,10 +39,10 @@ RESTART_DELAY = 1.0
 POLL_INTERVAL = 0.1
 """Seconds between two checks of a thread that waits outside of its event loop."""
 
-BACKEND_METHODS = ("mark_as_failure", "mark_as_retry", "mark_as_revoked")
+BACKEND_METHODS = ("mark_as_failure", "mark_as_retry", "mark_as_revoked", "get_state")
 """The methods with which Celery answers for a killed or revoked call. The result backend uses the broker for them.
 
-A diverted method returns None, so list no query here.
+A diverted method returns None, so `workers.node.revocations` repeats the query on the broker thread.
 """
 
 work_begins = Signal(name="work_begins")
@@ -116,8 +115,6 @@ class SplitConsumer(Consumer):  # type: ignore[misc]
         backend = self.app.backend  # each thread has its own
         for name in BACKEND_METHODS:
             setattr(backend, name, broker_steps.divert(getattr(backend, name)))
-        if isinstance(backend, RPCBackend):  # it would wait for the broker, and only the caller receives the states
-            backend.get_state = broker_steps.divert(backend.get_state)
         for step in self.steps:
             if not type(step).__module__.startswith(("celery.", "workers.")):  # a user's step may set signal handlers
                 step.start = partial(self.ask_main_thread, step.start)

@@ -10,15 +10,21 @@ from functools import partial
 from typing import Any
 from uuid import UUID
 
+from celery import states
+from celery.backends.rpc import RPCBackend
 from celery.utils.functional import maybe_list
 from celery.worker import control, state
 
 from app.enums import RunState
 from workers.attempt import revoked_runs, write_queue
 from workers.celery_internals.requests import RunRequest
+from workers.celery_internals.threads import broker_steps
 
 CHECK_INTERVAL = 1.0
 """Seconds between two checks whether the attempt of a revoked run has ended."""
+
+WAITING_STATES = frozenset({states.PENDING, states.RECEIVED, states.RETRY, states.REJECTED})
+"""The states that a revocation may overwrite in a result backend."""
 
 
 @control.control_command(variadic="task_id", signature="[id1 [id2 [... [idN]]]]")  # type: ignore[untyped-decorator]
@@ -29,7 +35,12 @@ def revoke(panel: Any, task_id: Any, **options: Any) -> Any:
     interrupts = bool(options.get("terminate"))
     state.revoked.update([*ids, *map(str, runs)])  # a claim may come before the write
     write_queue.put(partial(_cancel, panel.consumer, runs, interrupts=interrupts))
-    reply = control.revoke(panel, [each for each in ids if _needs_celery(each)], **options)
+    celery_ids = [each for each in ids if _needs_celery(each)]
+    reply = control.revoke(panel, celery_ids, **options)
+    if not isinstance(backend := panel.app.backend, RPCBackend):  # only the caller receives its states
+        running = {request.id for request in state.active_requests}
+        for celery_id in set(celery_ids) - running:
+            broker_steps.add(partial(_store_revoked, backend, celery_id))
     return reply if interrupts else control.ok(f"tasks {ids} flagged as revoked")
 
 
@@ -48,6 +59,12 @@ def _needs_celery(celery_id: str) -> bool:
     """
     request = state.requests.get(celery_id)
     return request is not None and (request in state.active_requests or not isinstance(request, RunRequest))
+
+
+def _store_revoked(backend: Any, celery_id: str) -> None:
+    """Do this on the broker thread, because a silent backend would block the pool on the main thread."""
+    if backend.get_state(celery_id) in WAITING_STATES:
+        backend.mark_as_revoked(celery_id, reason="revoked", store_result=True)
 
 
 def _runs_of(celery_ids: set[str]) -> set[UUID]:
