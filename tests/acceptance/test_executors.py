@@ -28,7 +28,8 @@ FAULT = 6
 def stack(make_stack):
     """A stack with a connected app. The worker reaches PostgreSQL through `stack.link`."""
     for age in ("oldest", "newest"):  # now, because a download would use up the timeouts of other jobs
-        pythons.empty(age)
+        with suppress(pytest.skip.Exception):  # only the tests that use this Python are skipped
+            pythons.empty(age)
     stack = make_stack(BROKER)
     path = {"PYTHONPATH": f"{ROOT}:{FOLDER}"}
     stack.env |= {"PUNCTUAL_EXTERNAL_TARGETS": "other.*@other", "PUNCTUAL_SHELL": "on"}
