@@ -23,6 +23,7 @@ OPTIONAL = {
     ("Readiness", "canaries"),
     ("Retried", "items"),
     ("RunDetail", "args"),
+    ("RunDetail", "remarks"),
     ("RunDetail", "kwargs"),
     ("SavedTask", "warnings"),
     ("StartedRun", "warnings"),
