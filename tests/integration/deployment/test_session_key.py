@@ -83,7 +83,8 @@ def test_doctor_reports_conflicting_names(tmp_path):
 
 @pytest.mark.thorough
 def test_task_modules_see_their_own_key_but_not_the_session_key(tmp_path):
-    (tmp_path / "jobs.py").write_text("import os\nprint(*[each for each in os.environ.items() if 'KEY' in each[0]])")
+    # not `print`, which would mask the keys
+    (tmp_path / "jobs.py").write_text("import os\nos.write(1, b' '.join(os.environb.values()))")
     names = ("PUNCTUAL_SESSION_KEY", "PUNCTUAL_SESSION_KEY_FALLBACK", "_PUNCTUAL_DEFAULT_SECRET_KEY")
     env = os.environ | dict.fromkeys(names, NEW) | TASK_SECRET | {"SECRET_KEY": "of-the-shop"}
     env |= {"PUNCTUAL_TASK_MODULES": "jobs", "PYTHONPATH": str(tmp_path)}

@@ -117,7 +117,7 @@ def test_a_lost_run_is_repeated_while_another_chore_hangs(idle_system, postbox):
     postbox.close = lambda: None
     is_hanging, may_continue = threading.Event(), threading.Event()
     threads = [upkeep.Chores(postbox, announce=hang), rescue.Rescue(postbox)]
-    threads[1].contact = SimpleNamespace(check=lambda: timedelta(hours=1))
+    threads[1].contact = SimpleNamespace(check=lambda: timedelta(hours=1), earlier=())
     for thread in threads:
         thread.start()
     try:

@@ -66,7 +66,7 @@ def test_the_wait_ends_before_the_timeout(tmp_path, database):
     reference = RunReference(task=uuid4(), run=uuid4(), slot=datetime.now(UTC), attempt=1)
     message = Message(reference, "shell.run", "default", 5, [], {}, timedelta(seconds=commands.TIMEOUT_MARGIN))
     with run_context.enter(shell.run, message, "worker") as finish:
-        assert run_context.deadline.get() <= time.monotonic() + shell.TIMEOUT_MARGIN
+        assert run_context.deadline.get() <= time.monotonic() + commands.TIMEOUT_MARGIN
         assert finish(bash(LEAVES_SLEEP, tmp_path))["killed"] == ["sleep"]
 
 
