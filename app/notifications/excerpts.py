@@ -1,5 +1,9 @@
 """The part of a run's output that a notification shows. Pure."""
 
+import re
+
+from punctual.text import masks
+
 MAX_LENGTH = 20_000
 """Characters of the output in a mail or a webhook."""
 
@@ -7,6 +11,48 @@ CHAT_LENGTHS = (3_000, 1_200, 300)
 """Characters of the output in a channel. Each service gets the longest version that it accepts."""
 
 GAP = "\n… part of the output is left out …\n"
+
+_COUNTED = re.compile(r"(?i:(?:ord|ation)?(?:s|[_.-]?(?:count|total|errors|failures|resets))|(?:at)?ed)(?![a-z])")
+"""The endings that turn the name of a secret into that of a figure, as in `tokens` and `token_count`."""
+
+_FIGURE = re.compile(r"\W?(?:\d{1,12}(?:[,.]\d{1,17}){0,4}[km]?|true|false)\W*+", re.IGNORECASE)
+_NEXT_FIELD = re.compile(r"(?<=[,;|])(?=[\w.-]++=)")
+
+_PLAIN_SCHEME = re.compile(
+    r"(?<!ization: )\b(?:basi|diges)(?=[ct][^\S\n]*+(?:\n|[^\W\x00-\x7f]|\d++(?![\w+/=])))", re.IGNORECASE
+)
+"""`Basic` or `Digest` without its last letter, if a line break, another alphabet or a number follows."""
+
+_GUARD = "\x1f"
+"""Keeps the rules of `masks` from matching at its position. It counts as a space, and no output contains it."""
+
+_UNSAFE = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u202d\u202e]")
+"""Control characters, and the two overrides that reverse the letters of any alphabet to disguise a text."""
+
+
+def without_secrets(output: str) -> str:
+    """Mask secrets as in an alert, but keep the figures of a report, such as `tokens=1234` and `Basic 12345`."""
+    text = masks.PAIR.sub(_guard_figures, masks.without_passwords(output))
+    text = _PLAIN_SCHEME.sub(rf"\g<0>{_GUARD}", text)
+    return masks.without_secrets(text).replace(_GUARD, "")
+
+
+def _guard_figures(pair: re.Match[str]) -> str:
+    """Guard a pair that begins with a figure. It may have further fields, as in `tokens=12,errors=0,key=abc`."""
+    fields = _NEXT_FIELD.split(pair[0][len(pair[1]) :])
+    if not _is_figure(pair[1] + fields[0]):
+        return pair[0]
+    for index, field in enumerate(fields[1:], 1):
+        if not _is_figure(field) and masks.without_secrets(field) != field:
+            fields[index:] = [masks.without_secrets("".join(fields[index:]))]
+            break
+    return pair[1] + _GUARD + "".join(fields)
+
+
+def _is_figure(field: str) -> bool:
+    name, _, value = field.partition("=")
+    endings = [_COUNTED.match(name, word.end()) for word in masks.SECRET.finditer(name)]
+    return bool(endings and all(endings) and _FIGURE.fullmatch(value))
 
 
 def cut(output: str, length: int) -> str:
@@ -19,6 +65,5 @@ def cut(output: str, length: int) -> str:
 
 
 def lines(output: str) -> list[str]:
-    """Return the lines without the characters that are invisible or change the direction of writing."""
-    visible = "".join(letter if letter.isprintable() or letter in "\n\t" else " " for letter in output)
-    return visible.removesuffix("\n").split("\n")
+    """Return the lines as printed. Joiners and marks of direction stay, because many languages need them."""
+    return _UNSAFE.sub(" ", output).removesuffix("\n").split("\n")

@@ -1,6 +1,7 @@
 """Sends notifications by e-mail, over the server that `PUNCTUAL_SMTP_URL` names."""
 
 import base64
+import re
 import smtplib
 import ssl
 from collections.abc import Iterator
@@ -82,6 +83,8 @@ def compose(notice: text.Notice, sender: str, to: str, pages: str) -> EmailMessa
     mail["Auto-Submitted"] = "auto-generated"
     mail["X-Auto-Response-Suppress"] = "All"
     mail.set_content(text.mail_text(notice, pages), cte="quoted-printable")  # every server accepts this encoding
+    # smtplib and some servers put ">" before a line that starts with "From ". A soft line break prevents that.
+    mail.set_payload(re.sub(r"(?m)^From ", "From=\n ", str(mail.get_payload())))
     return mail
 
 

@@ -24,17 +24,19 @@ OWN = "own@example.com"
 
 
 @celery_app.task(name="reported.write", bind=True)
-def write(self, text="", repeats=1, failures=0, call="", pieces=()):
+def write(self, text="", repeats=1, failures=0, call="", pieces=(), warning="", result=None):
     attempt = self.request.retries + 1
     if call:  # as `.delay()` does in a worker
         sent_calls._sent_calls(output.current()).add(call)
     for stream, piece in pieces:
         output.current().write(stream, piece)
+    if warning:  # as Punctual does after a timeout
+        output.warn(warning)
     if text:  # as `print` does in a worker. This process cannot give its streams away
         output._current.get().write("stdout", text.replace("#attempt", str(attempt)) * repeats)
     if attempt <= failures:
         raise RuntimeError("broken at https://user:url-password@example.com with token=made-up-token")
-    return text
+    return text or result
 
 
 @pytest.fixture
@@ -133,6 +135,25 @@ def test_a_remark_of_this_or_the_last_release_is_not_mailed(system, box, remark)
     create(system, {"pieces": [remark, ("warning", "low on ink\n")]}, name="logs")
     [mail] = mails(system, box)
     assert body(mail).endswith("\n\nlow on ink\n")
+
+
+def test_a_report_arrives_as_printed(system, box):
+    lines = [
+        "From git.example.com:shop",
+        ">From a quote",
+        f"{'x' * 77}From the start of an encoded line",
+        f"From {'long ' * 1000}",
+        ".",
+        "..hidden",
+        "signatures=12 tokens=1234 passwords_expired=2",
+        "a\ttab, 1\xa0000\u202f€, an ideographic\u3000space, a soft\xadhyphen and trailing spaces  ",
+        "\u200fשלום\u200e \u2067مرحبا\u2069 \u202bمی\u200cخواهم\u202c",
+        "e\u0301 क्\u200dष 👩\u200d👩\u200d👧 ❤\ufe0f \U0001fae9 \ue0b0 \u2028 =3D",
+    ]
+    printed = "\n".join(lines) + "\n"
+    create(system, {"text": f"\x1b[31m{printed}\x1b[0m"})
+    [mail] = mails(system, box)
+    assert body(mail).partition("\n\n")[2] == printed
 
 
 def test_the_output_stays_text_and_shows_no_secret(system, box):
