@@ -19,10 +19,11 @@ from sqlalchemy.orm import Session
 from app import db, json_values, redaction, settings
 from app.enums import Notified
 from app.messages import Message
-from app.models import DueReport, Task
+from app.models import DueReport, Run, Task
 from app.notifications import deliveries, delivery_runs, digest, excerpts
 from app.queries.output import Output, read_stored
 from app.runs.output import PRINTED
+from punctual.execution.excerpts import is_of_command
 from punctual.execution.output import PROGRESS
 
 BATCH = 50
@@ -58,6 +59,8 @@ def create(session: Session, now: datetime) -> tuple[list[Message], int]:
     composed = []
     for report, output in zip(reports, outputs, strict=True):
         notice = _compose(now, report, tasks[report.task_id].timezone, output)
+        if not notice["run"]["output"] and _has_result(session, report):
+            notice["run"]["has_only_result"] = True
         composed.append(delivery_runs.Addressed(audiences[report.task_id], notice))
     return delivery_runs.create_all(session, now, composed), len(task_ids)
 
@@ -79,6 +82,12 @@ def _audience(notify: Mapping[str, Any] | None) -> digest.Audience:
     if audience.webhook == digest.DEFAULT:
         return replace(audience, webhook=None)
     return audience
+
+
+def _has_result(session: Session, report: Any) -> bool:
+    """Return whether a run has returned something. The result of a command only repeats its output and its state."""
+    result = session.scalar(select(Run.result).where(Run.id == report.run_id, Run.scheduled_for == report.slot))
+    return result not in (None, "") and not is_of_command(result)
 
 
 def _compose(now: datetime, report: Any, timezone: str | None, output: Output) -> dict[str, Any]:

@@ -156,6 +156,23 @@ def test_a_report_arrives_as_printed(system, box):
     assert body(mail).partition("\n\n")[2] == printed
 
 
+@pytest.mark.parametrize(
+    ("pages", "source"), [(PAGES, "the run's page"), ("", "punctual runs show {id}")], ids=["page", "command"]
+)
+def test_a_mail_without_output_names_the_place_of_the_result(system, box, configure, pages, source):
+    configure(PUNCTUAL_PUBLIC_URL=pages)
+    [run] = system.ended(create(system, {"result": "74.7 GB free"}, "all", name="returns"))
+    create(system, {"result": 0}, "all", name="zero")
+    create(system, {"result": "74.7 GB free"}, name="unasked")
+    create(system, {}, "all", name="silent")
+    create(system, {"result": {"code": 0, "stdout": "", "stdout_truncated": False}}, "all", name="command")
+    create(system, {"text": "hello"}, "all", name="prints")
+    texts = {mail["Subject"].split()[3]: body(mail) for mail in mails(system, box)}
+    assert {name for name in texts if "result" in texts[name]} == {"returns", "zero"}
+    assert f"For the result, see {source.format(id=run['id'])}\n" in texts["returns"]
+    assert "74.7 GB free" not in "".join(texts.values())
+
+
 def test_the_output_stays_text_and_shows_no_secret(system, box):
     printed = "value-of-the-secret token=made-up-token\r\n.\r\nBcc: evil@example.com\n<b>bold</b> \u202eend\n"
     create(system, {"text": printed, "failures": 1}, name="=?utf-8?q?a=0ABcc:_evil@example.com?=")
