@@ -1,4 +1,4 @@
--- The functions, tables and triggers of revision 0150. `script/record schema` generates this file.
+-- The functions, tables and triggers of revision 0151. `script/record schema` generates this file.
 --
 -- It is for reading: create a database with `alembic upgrade head`, which also adds the monthly partitions and the
 -- first rows. app/models/ explains the columns, and deploy/permissions/postgresql.sql has the permissions.
@@ -687,6 +687,7 @@ CREATE TABLE incidents (
     notified text,
     notified_by uuid,
     slow_at timestamp with time zone,
+    subject text,
     CONSTRAINT ck_incidents_kind CHECK ((kind = ANY (ARRAY['failed', 'late', 'missed', 'paused']))),
     CONSTRAINT ck_incidents_notified CHECK ((notified = ANY (ARRAY['opened', 'closed', 'nothing']))),
     CONSTRAINT ck_incidents_resolution CHECK ((resolution = ANY (ARRAY['recovered', 'task_deleted', 'expired', 'dismissed']))),
@@ -871,6 +872,8 @@ CREATE TABLE runs (
     skipped_by text,
     planned_for timestamp with time zone,
     started_by text,
+    retried_at timestamp with time zone,
+    repeat_of uuid,
     CONSTRAINT ck_runs_reason CHECK ((reason = ANY (ARRAY['error', 'timeout', 'lost', 'rejected', 'busy', 'by_user', 'overlap', 'task_deleted', 'missed', 'paused', 'expired']))),
     CONSTRAINT ck_runs_state CHECK ((state = ANY (ARRAY['pending', 'queued', 'running', 'retrying', 'succeeded', 'failed', 'cancelled', 'skipped']))),
     CONSTRAINT ck_runs_trigger CHECK ((trigger = ANY (ARRAY['schedule', 'manual', 'backfill']))),
@@ -892,6 +895,8 @@ CREATE INDEX ix_runs_open ON runs (state, waits_for)
     WHERE (state = ANY (ARRAY['pending', 'queued', 'retrying', 'running']));
 CREATE INDEX ix_runs_open_task ON runs (task_id)
     WHERE (finished_at IS NULL);
+CREATE INDEX ix_runs_repeats ON runs (task_id, scheduled_for)
+    WHERE ((trigger = 'manual') AND (planned_for IS NOT NULL));
 CREATE INDEX ix_runs_scheduled ON runs (scheduled_for, id);
 CREATE INDEX ix_runs_unclaimed ON runs (queue, target, COALESCE(overflow, ''), COALESCE((priority)::integer, 5), COALESCE(published_at, fired_at), scheduled_for)
     WHERE ((state = ANY (ARRAY['pending', 'queued'])) AND (waits_for IS NULL));

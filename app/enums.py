@@ -222,6 +222,52 @@ class IncidentKind(StrEnum):
     """Punctual paused the task. Closed when the task is resumed."""
 
 
+class IncidentSubject(StrEnum):
+    """What an incident is about. The API declares it as a text, so that a release can add one."""
+
+    FAILED_RUN = "failed_run"
+    FAILED_CALL = "failed_call"
+    """A Celery call that a run has sent. A failed run is graver."""
+    LATE_RUN = "late_run"
+    HELD_RUN = "held_run"
+    """A run was late because it waited for another run of its task."""
+    SLOW_RUN = "slow_run"
+    """A run exceeds `notify.slow_after`. That is graver than a late or held run."""
+    MISSED_RUN = "missed_run"
+    PAUSED_TASK = "paused_task"
+
+    # The system's own problems. Their kind is `paused`, see `app.tasks.system.problem_tasks`.
+    BROKER = "broker"
+    CLOCK = "clock"
+    DISPUTED_CLOCK = "disputed_clock"
+    DISK = "disk"
+    MACHINE = "machine"
+    MODULE = "module"
+    SOURCE = "source"
+    SYSTEM_TASK = "system_task"
+    """Punctual cannot fire one of its own tasks."""
+
+
+DEFAULT_SUBJECTS = {
+    IncidentKind.FAILED: IncidentSubject.FAILED_RUN,
+    IncidentKind.LATE: IncidentSubject.LATE_RUN,
+    IncidentKind.MISSED: IncidentSubject.MISSED_RUN,
+    IncidentKind.PAUSED: IncidentSubject.PAUSED_TASK,
+}
+
+TASK_SUBJECTS = (
+    *DEFAULT_SUBJECTS.values(),
+    IncidentSubject.FAILED_CALL,
+    IncidentSubject.HELD_RUN,
+    IncidentSubject.SLOW_RUN,
+)
+
+
+def is_system_problem(subject: str) -> bool:
+    """Return whether an incident is about Punctual itself, and not about a task of a user."""
+    return subject not in TASK_SUBJECTS
+
+
 class Resolution(StrEnum):
     """Why an incident was closed."""
 

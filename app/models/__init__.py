@@ -37,6 +37,7 @@ from app.models.sources import SourceEntry as SourceEntry
 from app.models.sources import SourceGate as SourceGate
 from app.models.task_like import TaskLike as TaskLike
 from app.models.task_like import timezone_of as timezone_of
+from app.models.tasks import IS_REPEAT as IS_REPEAT
 from app.models.tasks import Attempt as Attempt
 from app.models.tasks import Heartbeat as Heartbeat
 from app.models.tasks import Limit as Limit

@@ -9,14 +9,17 @@ from sqlalchemy import (
     Index,
     LargeBinary,
     SmallInteger,
+    Text,
     false,
+    literal_column,
     text,
     true,
 )
 from sqlalchemy.dialects.postgresql import JSONB
-from sqlalchemy.orm import Mapped, mapped_column
+from sqlalchemy.orm import Mapped, column_property, mapped_column
 
 from app import enums
+from app.models import old_rows
 from app.models.base import JSON, Base, one_of
 
 
@@ -132,12 +135,16 @@ class Incident(Base):
     task_id: Mapped[UUID]
     task_name: Mapped[str]
     kind: Mapped[str]
+    stored_subject: Mapped[str | None] = mapped_column("subject")
+    """Null in the rows of earlier releases, so read `subject`."""
+    subject: Mapped[str] = column_property(literal_column(old_rows.subject("incidents"), Text()).label("subject"))
+    """Its gravest problem that has not ended, see `IncidentSubject`. SQL text uses `incidents.SUBJECT`."""
     run_id: Mapped[UUID | None]
-    """The run that opened or last reopened the incident. Null if no run did."""
+    """The run that opened or last reopened the incident, or changed its subject. Null if no run did."""
     scheduled_for: Mapped[datetime | None]
     """The first affected slot."""
     note: Mapped[str | None]
-    """The reason for the incident, unless the error of its run explains it."""
+    """The reason for the incident, unless the error of its run explains it. See `incidents.HAS_FAILED_CALL`."""
     cause: Mapped[str | None]
     """The cause, which incidents of several tasks may share: see `app.monitoring.causes`. Null if unknown."""
     occurrences: Mapped[int]
@@ -161,6 +168,10 @@ class Incident(Base):
     """The last notification that was sent, see `Notified`."""
     notified_by: Mapped[UUID | None]
     """The id of the notification that reported the opening of the incident."""
+
+    @property
+    def is_system_problem(self) -> bool:
+        return enums.is_system_problem(self.subject)
 
     @property
     def awaits_notification(self) -> bool:

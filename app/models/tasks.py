@@ -270,6 +270,10 @@ class Limit(Base):
     """No run starts before this time, because the receiver asked for a pause."""
 
 
+IS_REPEAT = "trigger = 'manual' AND planned_for IS NOT NULL"
+"""The SQL condition for a run that repeats another one. Only this literal text lets PostgreSQL use its index."""
+
+
 class Run(Base):
     """An execution of a task for one slot. Partitioned by the month of the slot."""
 
@@ -287,6 +291,8 @@ class Run(Base):
     trigger: Mapped[str]
     caused_by: Mapped[UUID | None]
     """For a run of a follower, the run of its predecessor. Both have the same slot."""
+    repeat_of: Mapped[UUID | None]
+    """The run that it repeats with other arguments. It has the same `planned_for`, which earlier releases set too."""
     handover: Mapped[JSON | None] = mapped_column(JSONB(none_as_null=True))
     """The `task_name`, `state`, `result` and `error` with which that run ended."""
     due_at: Mapped[datetime | None]
@@ -343,6 +349,8 @@ class Run(Base):
     """The host that the run calls, see `messages.resource_of`."""
     retry_respects_overlap: Mapped[bool | None] = mapped_column("respects_overlap")
     """Whether a manual retry must not execute beside another run of its task. Null unless `is_manual_retry`."""
+    retried_at: Mapped[datetime | None]
+    """When a person last retried the run. Read it with `old_rows.retried_at`."""
     resends: Mapped[int | None] = mapped_column(SmallInteger)
     """How often the attempt was sent to a connected app again, see `app.runs.apps.resends`. Null differs from 0, see
     `run_conditions.IS_LEFT_TO_FIRING`."""
@@ -381,6 +389,7 @@ class Run(Base):
         Index("ix_runs_open", "state", "waits_for", postgresql_where=text(f"state IN ({OPEN_STATES})")),
         Index("ix_runs_open_task", "task_id", postgresql_where=text("finished_at IS NULL")),
         Index("ix_runs_held", "task_id", postgresql_where=text("waits_for = 'run'")),
+        Index("ix_runs_repeats", "task_id", "scheduled_for", postgresql_where=text(IS_REPEAT)),
         # for `limits`: the runs that wait for a limit in their order, and the runs that count toward it
         Index(
             "ix_runs_limited",
