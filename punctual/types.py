@@ -83,6 +83,7 @@ class Run(TypedDict):
     scheduled_for: str
     planned_for: str
     caused_by: str | None
+    repeat_of: str | None
     started_by: str | None
     skipped_by: str | None
     missed: int

@@ -213,7 +213,8 @@ def _retry(session: Session, now: datetime, runs: Any, per_second: float | None,
     )
     db.join_by_key(session)
     attempts.archive(session, [run_conditions.reference(run) for run in runs])
-    db.execute(session, _RETRY, retried_runs | {"priority": run_conditions.LOWEST_PRIORITY, "respect": respect_overlap})
+    values = {"priority": run_conditions.LOWEST_PRIORITY, "respect": respect_overlap, "now": now}
+    db.execute(session, _RETRY, retried_runs | values)
     rollups.reopen(session, [run.scheduled_for for run in runs])  # the rollups of their minutes may have been closed
     before_after = ({"state": str(RunState.FAILED)}, {"state": str(RunState.RETRYING)})
     audit_log.record(session, now, Action.RETRY, runs, [before_after] * len(runs), Run)
@@ -233,6 +234,7 @@ _RETRY = text("""
     UPDATE runs
     SET state = 'retrying',
         retry_at = chosen.retry_at,
+        retried_at = :now,
         finished_at = NULL,
         expires_at = NULL,
         "limit" = chosen."limit",

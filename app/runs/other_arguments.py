@@ -4,16 +4,13 @@ from collections.abc import Collection
 from typing import Any
 from uuid import UUID
 
-from sqlalchemy import select
+from sqlalchemy import select, text
 from sqlalchemy.orm import Bundle, Session
 
 from app.access import audit_log
-from app.enums import IN_USE, RunState, Trigger
+from app.enums import IN_USE, RunState
 from app.json_values import is_equal
-from app.models import Run, Task
-
-SEARCHED_RUNS = 100
-"""Number of a task's latest runs among which the repeats of a run are found. No index lists them."""
+from app.models import IS_REPEAT, Run, Task
 
 
 def differ(run: Any, task: Any) -> bool:
@@ -46,8 +43,7 @@ def find_tasks(session: Session, task_ids: Collection[UUID]) -> set[UUID]:
 
 def find_repeat(session: Session, run: Run) -> Any:
     """Return the id and the state of the latest retry with other arguments of a run, or None."""
-    columns = (Run.id, Run.state, Run.trigger, Run.scheduled_for, Run.planned_for)
-    later = select(*columns).where(Run.task_id == run.task_id, Run.scheduled_for > run.scheduled_for)
-    latest = later.order_by(Run.scheduled_for.desc()).limit(SEARCHED_RUNS).subquery().c
-    repeats = (latest.trigger == Trigger.MANUAL) & (latest.planned_for == (run.planned_for or run.scheduled_for))
-    return session.execute(select(latest.id, latest.state).where(repeats).order_by(latest.scheduled_for.desc())).first()
+    later = select(Run.id, Run.state).where(Run.task_id == run.task_id, Run.scheduled_for > run.scheduled_for)
+    # by the original time, so that the repeat of a repeat counts too
+    repeats = later.where(text(IS_REPEAT), Run.planned_for == (run.planned_for or run.scheduled_for))
+    return session.execute(repeats.order_by(Run.scheduled_for.desc()).limit(1)).first()

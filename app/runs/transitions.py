@@ -70,6 +70,7 @@ class NewRun(NamedTuple):
     kwargs: dict[str, Any] | None = None
     planned_for: datetime | None = None
     """The original time, if a calendar has moved the slot, or if the run repeats another one."""
+    repeat_of: UUID | None = None
 
     @property
     def expires_at(self) -> datetime | None:
@@ -139,6 +140,7 @@ def record(
     has_moved = any(run.planned_for for run in new_runs)
     if has_moved:
         values |= db.table_values("new", planned_for=(run.planned_for for run in new_runs))
+        values |= db.table_values("new", repeat_of=(run.repeat_of for run in new_runs))
     statement = _record_statement(has_moved=has_moved, replaces_skipped=replaces_skipped)
     recorded = {run_id for (run_id,) in statement(values | {"at": now, "starter": started_by}, session)}
     # so rare that the INSERT of a burst does not carry the column
@@ -159,7 +161,7 @@ def record_manual(
     kwargs: dict[str, Any] | None,
     *,
     started_by: str | None = None,
-    planned_for: datetime | None = None,
+    repeated: Run | None = None,
 ) -> NewRun:
     """Record a run that is due now, independent of the schedule.
 
@@ -168,7 +170,8 @@ def record_manual(
     first = now.replace(microsecond=now.microsecond // 1000 * 1000 + 1)
     for slot in (first + timedelta(milliseconds=n) for n in itertools.count()):
         new = NewRun(id=uuid4(), task=task, slot=slot, trigger=Trigger.MANUAL, args=args, kwargs=kwargs)
-        new = new._replace(planned_for=planned_for)
+        if repeated:
+            new = new._replace(planned_for=repeated.planned_for or repeated.scheduled_for, repeat_of=repeated.id)
         if record(session, now, [new], started_by=started_by):  # otherwise another run of the task has this slot
             break
     return new
@@ -314,7 +317,7 @@ def _record_statement(*, has_moved: bool, replaces_skipped: bool) -> db.DriverSt
         resource=Text(),
         args=Text(),
         kwargs=Text(),
-        **({"planned_for": time} if has_moved else {}),
+        **({"planned_for": time, "repeat_of": Uuid()} if has_moved else {}),
     )
     at = bindparam("at", type_=time)
     values = {
@@ -348,7 +351,7 @@ def _record_statement(*, has_moved: bool, replaces_skipped: bool) -> db.DriverSt
         "finished_at": case((new.c.skipped.is_not(None), at)),
     }
     if has_moved:
-        values["planned_for"] = new.c.planned_for
+        values |= {"planned_for": new.c.planned_for, "repeat_of": new.c.repeat_of}
     rows = select(*values.values()).join_from(new, Task, Task.id == new.c.task_id)
     statement = insert(Run).from_select(list(values), rows)
     if replaces_skipped:

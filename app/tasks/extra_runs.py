@@ -53,9 +53,8 @@ def run(
         own = {"args": task.args, "kwargs": task.kwargs} | arguments_
         own["kwargs"] = wait_checks.approve_run(session, task, own["args"], own["kwargs"])
     repeated = shown if isinstance(shown, Run) else None
-    planned_for = (repeated.planned_for or repeated.scheduled_for) if repeated else None
     started_by = actor.name if actor else None
-    new_run = transitions.record_manual(session, now, task, **own, started_by=started_by, planned_for=planned_for)
+    new_run = transitions.record_manual(session, now, task, **own, started_by=started_by, repeated=repeated)
     audit_log.record(session, now, Action.RUN, [task], [(None, {"run": str(new_run.id), **arguments_})])
     wakeup.send(session, task.bucket, new_run.id)
     started = session.scalars(select(Run).where(Run.id == new_run.id, Run.scheduled_for == new_run.slot)).one()

@@ -15,7 +15,7 @@ from sqlalchemy.orm import Session
 
 from app import db, errors, shards
 from app.enums import RunState, TaskState
-from app.runs import other_arguments
+from app.models import IS_REPEAT, old_rows
 from app.shards import availability
 from app.upstream import awaited, periods
 from app.upstream.periods import Period
@@ -175,17 +175,15 @@ def _ask(shard: int, query: Callable[[Session], Sequence[Any]]) -> Sequence[Any]
 
 _WANTED = "unnest(CAST(:ids AS uuid[]), CAST(:times AS timestamptz[]), CAST(:others AS {}[])) WITH ORDINALITY AS wanted"
 
-# A target does not learn the microsecond that distinguishes the slot of a manual run. A wait's failure is permanent, so
-# only a manual retry follows an attempt that was neither lost nor requeued. The timeout starts again there.
+# A target does not learn the microsecond that distinguishes the slot of a manual run.
+# The timeout starts again with a manual retry.
 _RUNS = text(f"""
     SELECT position, run.* FROM {_WANTED.format("uuid")} (task, slot, id, position), LATERAL (
         SELECT scheduled_for, planned_for, wait_scope, tasks.queue, labels,
             greatest('0', coalesce(attempt_started_at, statement_timestamp()) - (
                 SELECT min(started_at) FROM attempts
-                WHERE run_id = own.id AND scheduled_for = own.scheduled_for AND attempt > ALL (
-                    SELECT attempt FROM attempts
-                    WHERE run_id = own.id AND scheduled_for = own.scheduled_for AND outcome NOT IN ('lost', 'requeued')
-                )
+                WHERE run_id = own.id AND scheduled_for = own.scheduled_for
+                    AND started_at >= coalesce({old_rows.retried_at("own")}, '-infinity')
             )) AS earlier,
             coalesce((
                 SELECT finished_at FROM runs
@@ -203,13 +201,7 @@ _COLUMNS = "scheduled_for, planned_for, finished_at, state, reason, trigger, mis
 _ALL_OF_TASK = f"SELECT {_COLUMNS} FROM runs WHERE task_id = task"  # noqa: S608 - constants
 _OF_TASK = f"{_ALL_OF_TASK} AND kwargs IS NULL"
 _DUE = f"{_OF_TASK} AND trigger <> 'manual' AND scheduled_for <= due_by"
-_REPEATS = f"""
-    SELECT * FROM (
-        SELECT {_COLUMNS} FROM runs WHERE task_id = task AND scheduled_for > {{since}}
-        ORDER BY scheduled_for DESC LIMIT {other_arguments.SEARCHED_RUNS}
-    ) AS later
-    WHERE trigger = 'manual' AND planned_for IS NOT NULL
-"""  # noqa: S608 - constants
+_REPEATS = f"{_ALL_OF_TASK} AND {IS_REPEAT} AND scheduled_for > {{since}}"
 
 # The latest due run, the run that it may have overlapped, the next run, and the manual runs and repeats since then.
 _NEAREST_RUNS = text(f"""
