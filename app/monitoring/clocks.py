@@ -24,8 +24,6 @@ MIN_JUMP = timedelta(hours=1)
 DELETION_PAUSE = timedelta(hours=24)
 """Nothing is deleted for this long after a jump, unless a person confirms the clock."""
 
-DISPUTE_EFFECT = "Tasks fire at the wrong time."
-
 
 def clock_difference(now: datetime) -> timedelta:
     """Return by how much PostgreSQL's clock is ahead of this machine's."""
@@ -66,7 +64,7 @@ def find_dispute(beats: Sequence[Node]) -> str | None:
     difference = majority_difference(beats)
     if not difference or len({nodes.host(beat.name) for beat in beats}) == 1:
         return None
-    return f"PostgreSQL's clock is {_in_words(difference)} that of most machines. {DISPUTE_EFFECT}"
+    return f"PostgreSQL's clock is {_in_words(difference)} that of most machines. Tasks fire at the wrong time."
 
 
 def describe(now: datetime) -> str:

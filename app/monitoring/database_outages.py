@@ -11,7 +11,7 @@ from sqlalchemy.orm import Session
 
 from app import db
 from app.db import stalls
-from app.enums import IncidentKind
+from app.enums import IncidentKind, IncidentSubject
 from app.models import Incident, WriteProbe
 from app.monitoring import causes
 from app.schedules import policies
@@ -99,6 +99,7 @@ def correct_causes(session: Session) -> int:
     wrong = select(Incident.id).where(
         or_(Incident.closed_at.is_(None), Incident.notify_pending),
         Incident.kind.in_(DELAYS),
+        Incident.subject != IncidentSubject.SLOW_RUN,
         Incident.last_seen_at >= outage.start,
         Incident.last_slot.between(outage.start - MARGIN, outage.end + MARGIN),
         Incident.cause.is_distinct_from(outage.cause),

@@ -4,6 +4,7 @@ The transaction that records a failed run, a missed slot or a paused task also r
 runs and recovered tasks, so a run that succeeds on time costs nothing here.
 """
 
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
@@ -15,8 +16,8 @@ from sqlalchemy.orm import Session
 
 from app import clock, db
 from app.db import connection_limits
-from app.enums import IncidentKind, NodeKind
-from app.models import Incident, Node, Rollup
+from app.enums import DEFAULT_SUBJECTS, IncidentKind, IncidentSubject, NodeKind, is_system_problem
+from app.models import Incident, Node, Rollup, old_rows
 from app.monitoring import bursts, capacities, causes, database_outages, nodes, offers, snapshots
 from app.monitoring.statistics import rollups
 from app.schedules import policies
@@ -45,11 +46,12 @@ again."""
 MAX_SECONDS = 0.25
 """Seconds after which a transaction stops searching for late runs. The next transaction continues."""
 
-FAILED_CALL_PREFIX = "The Celery call "
-"""The start of the note of a `failed` incident whose run has sent a call that failed: see `app.runs.failed_calls`."""
+SUBJECT = old_rows.subject("incidents")
+"""`Incident.subject`, for SQL text."""
 
-IS_FAILED_CALL = f"coalesce(starts_with(incidents.note, '{FAILED_CALL_PREFIX}'), false)"
-"""The same as an SQL condition."""
+HAS_FAILED_CALL = "(incidents.note IS NOT NULL)"
+"""The SQL condition that a Celery call has failed since a run last gave a `failed` incident its subject. Only a call
+needs a note, because a run has its own error."""
 
 TIME = DateTime(timezone=True)
 
@@ -59,6 +61,8 @@ class Problem:
     """The runs or slots that show a problem of a task."""
 
     task_id: UUID
+    subject: IncidentSubject | None = None
+    """None means the default subject of the incident's kind."""
     run_id: UUID | None = None
     slot: datetime | None = None
     last_slot: datetime | None = None
@@ -69,28 +73,45 @@ class Problem:
     """See `app.monitoring.causes`."""
 
 
-def report(session: Session, kind: IncidentKind, problems: Sequence[Problem]) -> None:
+def report(session: Session, kind: IncidentKind, problems: Sequence[Problem]) -> list[Problem]:
     """Open an incident for each task, add to its open incident, or reopen an incident that closed within REOPEN_WITHIN.
+
+    Return the problems that are graver or lesser than the subject of their open incident. They are counted, but only
+    `change_subject` lets them replace it.
 
     Pass one problem per task at most. Deleted tasks have no incidents, and system tasks only those of kind `paused`.
 
     If two transactions report the same problem, the second waits for the first and adds to its incident. If another
     transaction is closing the incident, this transaction waits for it and opens a new incident.
     """
+    if not problems:
+        return []
+    problems = [replace(problem, subject=problem.subject or DEFAULT_SUBJECTS[kind]) for problem in problems]
+    if kind in database_outages.DELAYS and (outage := database_outages.last(session)):
+        problems = [_with_outage(problem, outage) for problem in problems]
+    rows = db.execute(session, _REPORT, _values(problems) | {"kind": kind})
+    subjects = {row.task_id: row.subject for row in rows}
+    return [problem for problem in problems if subjects.get(problem.task_id, problem.subject) != problem.subject]
+
+
+def change_subject(session: Session, kind: IncidentKind, problems: Sequence[Problem], *, notifies: bool) -> None:
+    """Give open incidents the subjects of problems that `report` has returned. It has locked the incidents."""
     if problems:
-        if kind in database_outages.DELAYS and (outage := database_outages.last(session)):
-            problems = [_with_outage(problem, outage) for problem in problems]
-        parameters = db.table_values(
-            "problem",
-            task_id=(problem.task_id for problem in problems),
-            run_id=(problem.run_id for problem in problems),
-            slot=(problem.slot for problem in problems),
-            last_slot=(problem.last_slot or problem.slot for problem in problems),
-            count=(problem.count for problem in problems),
-            note=(problem.note for problem in problems),
-            cause=(problem.cause for problem in problems),
-        )
-        db.execute(session, _REPORT, parameters | {"kind": kind})
+        db.execute(session, _CHANGE_SUBJECT, _values(problems) | {"kind": kind, "notifies": notifies})
+
+
+def _values(problems: Sequence[Problem]) -> dict[str, Any]:
+    return db.table_values(
+        "problem",
+        task_id=(problem.task_id for problem in problems),
+        subject=(problem.subject for problem in problems),
+        run_id=(problem.run_id for problem in problems),
+        slot=(problem.slot for problem in problems),
+        last_slot=(problem.last_slot or problem.slot for problem in problems),
+        count=(problem.count for problem in problems),
+        note=(problem.note for problem in problems),
+        cause=(problem.cause for problem in problems),
+    )
 
 
 def _with_outage(problem: Problem, outage: database_outages.Outage) -> Problem:
@@ -158,6 +179,7 @@ def _report_late(session: Session, now: datetime, minute: datetime) -> int:
     problems = [
         Problem(
             task_id=row.task_id,
+            subject=IncidentSubject.HELD_RUN if row.stage == "held" else IncidentSubject.LATE_RUN,
             run_id=row.run_id,
             slot=row.slot,
             last_slot=row.last_slot,
@@ -167,8 +189,19 @@ def _report_late(session: Session, now: datetime, minute: datetime) -> int:
         )
         for row in rows
     ]
-    report(session, IncidentKind.LATE, problems)
+    _replace_slow_runs(session, report(session, IncidentKind.LATE, problems))
     return len(problems)
+
+
+def _replace_slow_runs(session: Session, problems: Sequence[Problem]) -> None:
+    """Let late runs replace the slow runs that have ended and were notified.
+
+    A held run replaces none, because a task that is always slow would then be notified for each run.
+    """
+    late = {problem.task_id: problem for problem in problems if problem.subject == IncidentSubject.LATE_RUN}
+    if late:
+        task_ids = db.execute(session, _WITHOUT_OPEN_RUN, {"task_ids": list(late)}).scalars()
+        change_subject(session, IncidentKind.LATE, [late[task_id] for task_id in task_ids], notifies=False)
 
 
 def _find_cause(
@@ -215,6 +248,13 @@ def open_counts(session: Session) -> dict[IncidentKind, int]:
     return {kind: counts.get(kind, 0) for kind in IncidentKind}
 
 
+def open_system_problems(session: Session) -> dict[IncidentSubject, int]:
+    """Return the number of open incidents of each subject that is about the system."""
+    query = select(Incident.subject).where(Incident.closed_at.is_(None), Incident.kind == IncidentKind.PAUSED)
+    counts = Counter(session.scalars(query))
+    return {subject: counts[subject] for subject in IncidentSubject if is_system_problem(subject)}
+
+
 def delete_old(session: Session, now: datetime, limit: int = DELETED_PER_BATCH) -> int:
     """Delete incidents that closed long ago. Return their number."""
     old = select(Incident.id).where(Incident.closed_at < now - RETENTION).limit(limit).with_for_update(skip_locked=True)
@@ -222,20 +262,29 @@ def delete_old(session: Session, now: datetime, limit: int = DELETED_PER_BATCH) 
     return len(session.execute(deleted.execution_options(synchronize_session=False)).all())
 
 
+_PROBLEMS = """
+    unnest(
+        CAST(:problem_task_id AS uuid[]),
+        CAST(:problem_subject AS text[]),
+        CAST(:problem_run_id AS uuid[]),
+        CAST(:problem_slot AS timestamptz[]),
+        CAST(:problem_last_slot AS timestamptz[]),
+        CAST(:problem_count AS integer[]),
+        CAST(:problem_note AS text[]),
+        CAST(:problem_cause AS text[])
+    ) AS problems (task_id, subject, run_id, slot, last_slot, count, note, cause)
+"""
+
+_GRAVE = f"'{IncidentSubject.FAILED_RUN}', '{IncidentSubject.SLOW_RUN}'"
+
 # Insert in the order of task ids, so that two transactions that report the same tasks cannot deadlock. If two
 # transactions reopen an incident at once, the second finds it open and adds to it.
-_REPORT = text("""
+_REPORT = text(f"""
     WITH problems AS (
-        SELECT problems.*, tasks.name AS task_name
-        FROM unnest(
-            CAST(:problem_task_id AS uuid[]),
-            CAST(:problem_run_id AS uuid[]),
-            CAST(:problem_slot AS timestamptz[]),
-            CAST(:problem_last_slot AS timestamptz[]),
-            CAST(:problem_count AS integer[]),
-            CAST(:problem_note AS text[]),
-            CAST(:problem_cause AS text[])
-        ) AS problems (task_id, run_id, slot, last_slot, count, note, cause)
+        SELECT task_id, run_id, slot, last_slot, count, problems.note, cause, tasks.name AS task_name,
+            CASE WHEN subject = 'paused_task' AND tasks.target LIKE 'punctual.%' THEN 'system_task' ELSE subject END
+                AS subject
+        FROM {_PROBLEMS}
         JOIN tasks ON tasks.id = problems.task_id
         -- with `<>`, a plan that was kept from a small table might read all of `ix_tasks_listed`
         WHERE tasks.state IS DISTINCT FROM 'deleted' AND (tasks.target NOT LIKE 'punctual.%' OR :kind = 'paused')
@@ -245,6 +294,7 @@ _REPORT = text("""
         SET occurrences = incidents.occurrences + problems.count,
             last_seen_at = statement_timestamp(),
             last_slot = greatest(incidents.last_slot, problems.last_slot),
+            subject = problems.subject,
             run_id = problems.run_id,
             note = problems.note,
             cause = problems.cause,
@@ -267,11 +317,11 @@ _REPORT = text("""
         RETURNING incidents.task_id
     )
     INSERT INTO incidents AS existing (
-        id, task_id, task_name, kind, run_id, scheduled_for, note, cause, occurrences, last_slot,
+        id, task_id, task_name, kind, subject, run_id, scheduled_for, note, cause, occurrences, last_slot,
         opened_at, last_seen_at, changed_at
     )
     SELECT
-        gen_random_uuid(), task_id, task_name, :kind, run_id, slot, note, cause, count, last_slot,
+        gen_random_uuid(), task_id, task_name, :kind, subject, run_id, slot, note, cause, count, last_slot,
         statement_timestamp(), statement_timestamp(), statement_timestamp()
     FROM problems
     WHERE task_id NOT IN (SELECT task_id FROM reopened)
@@ -280,18 +330,42 @@ _REPORT = text("""
     SET occurrences = existing.occurrences + excluded.occurrences,
         last_seen_at = excluded.last_seen_at,
         last_slot = greatest(existing.last_slot, excluded.last_slot),
-        -- a run that waits for a slow one must not hide it
-        note = CASE
-            WHEN existing.note = :slow_note AND excluded.cause IS NULL THEN existing.note ELSE excluded.note
-        END,
-        cause = excluded.cause,
+        (subject, note, cause) = (
+            SELECT
+                CASE WHEN is_as_grave THEN excluded.subject ELSE old_subject END,
+                CASE WHEN is_as_grave OR excluded.subject = 'failed_call' THEN excluded.note ELSE existing.note END,
+                CASE WHEN is_as_grave THEN excluded.cause ELSE existing.cause END
+            FROM (SELECT {old_rows.subject("existing")} AS old_subject) AS old_row,
+                LATERAL (SELECT (old_subject IN ({_GRAVE})) = (excluded.subject IN ({_GRAVE})) AS is_as_grave) AS rank
+        ),
         -- a task that had no contacts may have some now
         notify_pending = existing.notify_pending OR existing.notified IS NOT DISTINCT FROM 'nothing',
         changed_at = CASE
             WHEN existing.notified = 'nothing' AND NOT existing.notify_pending THEN excluded.changed_at
             ELSE existing.changed_at
         END
-""").bindparams(bindparam("kind", type_=Text()), reopen_within=REOPEN_WITHIN, slow_note=causes.SLOW_NOTE)
+    RETURNING task_id, subject
+""").bindparams(bindparam("kind", type_=Text()), reopen_within=REOPEN_WITHIN)  # noqa: S608 - constants
+
+_CHANGE_SUBJECT = text(f"""
+    UPDATE incidents
+    SET subject = problems.subject,
+        run_id = problems.run_id,
+        note = problems.note,
+        cause = problems.cause,
+        notify_pending = notify_pending OR :notifies,
+        changed_at = CASE WHEN :notifies AND NOT notify_pending THEN statement_timestamp() ELSE changed_at END
+    FROM {_PROBLEMS}
+    WHERE incidents.task_id = problems.task_id AND kind = :kind AND closed_at IS NULL
+""")  # noqa: S608 - a constant
+
+_WITHOUT_OPEN_RUN = text("""
+    SELECT task_id FROM incidents
+    WHERE task_id = ANY (CAST(:task_ids AS uuid[])) AND kind = 'late' AND closed_at IS NULL AND NOT notify_pending
+        AND NOT EXISTS (
+            SELECT FROM runs WHERE task_id = incidents.task_id AND finished_at IS NULL AND id = incidents.run_id
+        )
+""")
 
 _LATE_MINUTES = (
     select(Rollup.start, Rollup.computed_at)

@@ -10,8 +10,8 @@ from sqlalchemy import text
 from sqlalchemy.orm import Session
 
 from app import db
-from app.monitoring import causes, nodes, slow_runs
-from app.monitoring.incidents import IS_FAILED_CALL, REOPEN_WITHIN
+from app.monitoring import nodes, slow_runs
+from app.monitoring.incidents import HAS_FAILED_CALL, REOPEN_WITHIN, SUBJECT
 from app.monitoring.statistics import rollups
 from app.schedules import policies
 from punctual import schedule_types
@@ -45,7 +45,7 @@ HAS_SUCCEEDED = f"""
             AND scheduled_for >= incidents.last_slot
             AND state = 'succeeded'
             AND finished_at > incidents.last_seen_at
-            AND (NOT {IS_FAILED_CALL} OR {_CALLS_HAVE_SUCCEEDED})
+            AND (NOT {HAS_FAILED_CALL} OR {_CALLS_HAVE_SUCCEEDED})
     )
 """
 """The SQL condition that a run has succeeded since the last failure of an incident."""
@@ -86,6 +86,9 @@ def close(session: Session, after: UUID | None = None) -> tuple[UUID | None, int
             resolution=(row.resolution for row in ended_incidents),
         )
         closed = db.execute(session, _CLOSE, arrays).rowcount
+    if lessened := [row for row in rows if row.only_calls_fail]:
+        arrays = db.table_values("seen", id=(row.id for row in lessened), count=(row.occurrences for row in lessened))
+        db.execute(session, _LESSEN, arrays)
     return rows[-1].id if len(rows) == BATCH else None, closed
 
 
@@ -120,6 +123,22 @@ _DELAY_IS_OVER = f"""
     ) IS NOT FALSE
 """  # noqa: S608 - constants
 
+# Failed calls keep an incident open. It must lose its graver subject, or the next failed run would not be notified.
+# REOPEN_WITHIN keeps a task that fails every other minute from a notification for each failure.
+_ONLY_CALLS_FAIL = f"""
+    CASE WHEN incidents.subject = 'failed_run' AND {HAS_FAILED_CALL} AND NOT incidents.notify_pending THEN coalesce((
+        SELECT failed.finished_at < statement_timestamp() - CAST(:reopen_within AS interval) AND EXISTS (
+            SELECT FROM runs
+            WHERE task_id = incidents.task_id AND scheduled_for > failed.scheduled_for AND state = 'succeeded'
+        )
+        FROM runs AS failed
+        WHERE task_id = incidents.task_id AND scheduled_for >= incidents.scheduled_for
+            AND state IN ('failed', 'retrying')
+        ORDER BY scheduled_for DESC
+        LIMIT 1
+    ), true) END
+"""  # noqa: S608 - constants
+
 # A late run of an app that is not connected counts as on time if it was fired on time, because its start is unknown.
 _FIND_RESOLUTIONS = text(f"""
     WITH late_queues AS MATERIALIZED (
@@ -127,8 +146,7 @@ _FIND_RESOLUTIONS = text(f"""
         FROM incidents
         WHERE closed_at IS NULL
             AND kind = 'late'
-            AND note IS DISTINCT FROM :held_note -- a run that waited for its own task says nothing about the queue
-            AND note IS DISTINCT FROM :slow_note
+            AND {SUBJECT} = 'late_run' -- a held or slow run says nothing about the queue
             AND last_seen_at > statement_timestamp() - CAST(:punctual_for AS interval)
     )
     SELECT
@@ -184,7 +202,8 @@ _FIND_RESOLUTIONS = text(f"""
                 AND incidents.last_seen_at < statement_timestamp() - CAST(:expiry AS interval)
                 AND NOT {HAS_UNSTARTED_RUN}
                 THEN 'expired'
-        END AS resolution
+        END AS resolution,
+        {_ONLY_CALLS_FAIL} AS only_calls_fail
     FROM incidents
     JOIN tasks ON tasks.id = incidents.task_id
     -- With a range of ids, PostgreSQL might read the primary key, and so all closed incidents. `coalesce` hides it.
@@ -196,8 +215,6 @@ _FIND_RESOLUTIONS = text(f"""
     tolerance=policies.START_TOLERANCE,
     expiry=EXPIRY,
     punctual_for=PUNCTUAL_FOR,
-    held_note=causes.HELD_NOTE,
-    slow_note=causes.SLOW_NOTE,
 )
 
 # Skip incidents that another transaction is reporting, to avoid deadlocks. `IS TRUE` makes PostgreSQL hash the locked
@@ -222,4 +239,15 @@ _CLOSE = text("""
         AND (incidents.id IN (
             SELECT id FROM incidents WHERE id = ANY (CAST(:ended_id AS uuid[])) FOR UPDATE SKIP LOCKED
         )) IS TRUE
+""")
+
+# A run may have failed since the check. That has changed `occurrences`, or still locks the incident.
+_LESSEN = text("""
+    UPDATE incidents SET subject = 'failed_call', cause = NULL
+    WHERE id = ANY (ARRAY(
+        SELECT id
+        FROM unnest(CAST(:seen_id AS uuid[]), CAST(:seen_count AS integer[])) AS seen (id, occurrences)
+        JOIN incidents USING (id, occurrences)
+        FOR UPDATE OF incidents SKIP LOCKED
+    ))
 """)

@@ -34,7 +34,8 @@ def reopen_incidents(session: Session, task_id: UUID, deleted_at: datetime) -> l
         count=len(failed),
         cause=causes.failure_cause(last.error or {}),
     )
-    incidents.report(session, IncidentKind.FAILED, [problem])
+    after_calls = incidents.report(session, IncidentKind.FAILED, [problem])
+    incidents.change_subject(session, IncidentKind.FAILED, after_calls, notifies=True)
     return [*reopened, problem]
 
 

@@ -9,8 +9,8 @@ from sqlalchemy.orm import Session
 
 from app import db
 from app.db import run_conditions
-from app.enums import IncidentKind, RunState
-from app.models import Run, Task
+from app.enums import IncidentKind, IncidentSubject, RunState
+from app.models import Run, Task, old_rows
 from app.monitoring import causes, incidents
 
 BATCH = 500
@@ -26,7 +26,6 @@ MAY_EXIST = and_(
 )
 """The condition that a run may be slow."""
 
-# Only the audit log has the time of a manual retry.
 _SLOW_AT = f"""(
     CASE WHEN NOT {run_conditions.IS_MANUAL_RETRY} THEN runs.started_at ELSE (
         SELECT min(starts.started_at)
@@ -35,9 +34,7 @@ _SLOW_AT = f"""(
             UNION ALL
             SELECT started_at FROM attempts WHERE run_id = runs.id AND scheduled_for = runs.scheduled_for
         ) AS starts
-        WHERE starts.started_at >= (
-            SELECT max(at) FROM audit WHERE subject_id = CAST(runs.id AS text) AND action = 'retry'
-        )
+        WHERE starts.started_at >= {old_rows.retried_at("runs")}
     ) END + CAST(tasks.notify -> 'slow_after' AS float) * interval '1 second'
 )"""  # noqa: S608 - only constants
 
@@ -58,11 +55,18 @@ def report(session: Session) -> int:
     if not rows:
         return 0
     problems = [
-        incidents.Problem(task_id=row.task_id, run_id=row.run_id, count=row.number, note=causes.SLOW_NOTE)
+        incidents.Problem(
+            task_id=row.task_id,
+            subject=IncidentSubject.SLOW_RUN,
+            run_id=row.run_id,
+            count=row.number,
+            note=causes.SLOW_NOTE,
+        )
         for row in rows
     ]
-    incidents.report(session, IncidentKind.LATE, problems)
-    names = ("task_id", "run_id", "slot", "slow_at", "is_news")
+    after_late_runs = incidents.report(session, IncidentKind.LATE, problems)
+    incidents.change_subject(session, IncidentKind.LATE, after_late_runs, notifies=True)
+    names = ("task_id", "run_id", "slot", "slow_at")
     columns = {name: [getattr(row, name) for row in rows] for name in names}
     db.execute(session, _MARK, db.table_values("slow", **columns))
     return len(rows)
@@ -80,10 +84,9 @@ _FIND = text(f"""
         WHERE runs.state IN ('running', 'retrying')
     )
     SELECT DISTINCT ON (task_id)
-        task_id, id AS run_id, scheduled_for AS slot, started.slow_at, count(*) OVER (PARTITION BY task_id) AS number,
-        newest.note IS DISTINCT FROM :note AS is_news
+        task_id, id AS run_id, scheduled_for AS slot, started.slow_at, count(*) OVER (PARTITION BY task_id) AS number
     FROM started LEFT JOIN LATERAL (
-        SELECT note, slow_at, resolution FROM incidents
+        SELECT slow_at, resolution FROM incidents
         WHERE task_id = started.task_id AND kind = 'late'
         ORDER BY opened_at DESC
         LIMIT 1
@@ -92,22 +95,18 @@ _FIND = text(f"""
         AND (newest.slow_at IS NULL OR newest.slow_at < started.slow_at OR newest.resolution <> 'dismissed')
     ORDER BY task_id, started.slow_at DESC
     LIMIT :limit
-""").bindparams(note=causes.SLOW_NOTE)  # noqa: S608 - constants
+""")  # noqa: S608 - constants
 
-# Contacts who know only of late runs are notified again.
 _MARK = text("""
     UPDATE incidents
     SET slow_at = slow.slow_at,
         run_id = slow.run_id,
-        scheduled_for = coalesce(scheduled_for, slow.slot),
-        notify_pending = notify_pending OR is_news,
-        changed_at = CASE WHEN is_news AND NOT notify_pending THEN statement_timestamp() ELSE changed_at END
+        scheduled_for = coalesce(scheduled_for, slow.slot)
     FROM unnest(
         CAST(:slow_task_id AS uuid[]),
         CAST(:slow_run_id AS uuid[]),
         CAST(:slow_slot AS timestamptz[]),
-        CAST(:slow_slow_at AS timestamptz[]),
-        CAST(:slow_is_news AS boolean[])
-    ) AS slow (task_id, run_id, slot, slow_at, is_news)
+        CAST(:slow_slow_at AS timestamptz[])
+    ) AS slow (task_id, run_id, slot, slow_at)
     WHERE incidents.task_id = slow.task_id AND kind = 'late' AND closed_at IS NULL
 """)

@@ -13,8 +13,8 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from app import json_values, links, redaction
-from app.enums import IncidentKind, Notified
-from app.monitoring import causes, error_pages
+from app.enums import IncidentKind, IncidentSubject, Notified, is_system_problem
+from app.monitoring import error_pages
 from app.settings import Settings
 
 MAX_LISTED = 20
@@ -117,6 +117,18 @@ def wants_kind(notify: Mapping[str, Any] | None, kind: str, config: Settings) ->
     return kind in (notify["on"] if notify else config.PUNCTUAL_NOTIFY_ON)
 
 
+def wants_system_problems(config: Settings) -> bool:
+    """Return whether the default contacts are notified of Punctual's own problems, whose kind is always `paused`."""
+    return wants_kind(None, IncidentKind.FAILED, config) or wants_kind(None, IncidentKind.PAUSED, config)
+
+
+def wants(incident: Any, config: Settings) -> bool:
+    """Return whether an incident is notified. `reminders` has the same condition in SQL."""
+    if is_system_problem(incident.subject):
+        return wants_system_problems(config)
+    return wants_kind(incident.notify, incident.kind, config)
+
+
 def next_step(last: str | None, *, is_open: bool, is_wanted: bool) -> Notified | None:
     """Return the next notification of an incident whose last one was `last`, or None if none is left.
 
@@ -165,6 +177,8 @@ def compose(key: str, step: Notified, id: str, now: datetime, rows: Sequence[Any
         "kinds": dict(Counter(row.kind for row in rows)),
         "incidents": [_incident(row, same_cause, errors.get(row.run_id)) for row, same_cause in listed],
     }
+    if system_problems := sum(is_system_problem(row.subject) for row in rows):
+        notice["system_problems"] = system_problems
     if step == Notified.CLOSED:
         notice["answers"] = first_notifications(row for row, _ in listed)
     return notice
@@ -183,15 +197,21 @@ def compose_test(id: str, now: datetime) -> dict[str, Any]:  # noqa: A002
 def choose_listed(rows: Sequence[Any]) -> list[tuple[Any, int]]:
     """Return the incidents that a notification lists, each with the number of incidents that share its cause."""
     by_cause: dict[str, list[Any]] = defaultdict(list)
-    for row in sorted(rows, key=lambda row: (row.kind != IncidentKind.FAILED, row.opened_at, row.task_name)):
+    for row in sorted(rows, key=_rank):
         by_cause[f"{row.kind} {row.cause or row.id}"].append(row)
     return [(row, len(group)) for group in by_cause.values() for row in group[:MAX_PER_CAUSE]][:MAX_LISTED]
+
+
+def _rank(row: Any) -> tuple[Any, ...]:
+    """Put the system's problems first, because they may explain the others. Failures follow."""
+    return not is_system_problem(row.subject), row.kind != IncidentKind.FAILED, row.opened_at, row.task_name
 
 
 def _incident(row: Any, same_cause: int, error: Mapping[str, Any] | None) -> dict[str, Any]:
     return {
         "id": str(row.id),
         "kind": row.kind,
+        "subject": row.subject,
         "task_id": str(row.task_id),
         "task_name": row.task_name,
         "description": links.shorten(redaction.without_passwords(row.description), MAX_DESCRIPTION),
@@ -205,11 +225,11 @@ def _incident(row: Any, same_cause: int, error: Mapping[str, Any] | None) -> dic
         "cause": row.cause,
         "same_cause": same_cause,
         "why": _reason(row, error),
-    } | ({"slow_after": (row.notify or {}).get("slow_after")} if row.note == causes.SLOW_NOTE else {})
+    } | ({"slow_after": (row.notify or {}).get("slow_after")} if row.subject == IncidentSubject.SLOW_RUN else {})
 
 
 def _reason(row: Any, error: Mapping[str, Any] | None) -> str | None:
-    if row.kind == IncidentKind.FAILED and error:
+    if row.subject == IncidentSubject.FAILED_RUN and error:
         return f"{error['type']}: {error_pages.readable_message(error)}".strip()[:MAX_MESSAGE]
     return None if row.note is None else row.note[:MAX_MESSAGE]
 

@@ -93,7 +93,7 @@ def _contacts(notify: Mapping[str, Any] | None, kind: str) -> set[Audience]:
     if not digest.wants_kind(notify, IncidentKind.FAILED, config):
         return set()
     contacts = set(_split(digest.audience(notify, config)))
-    if kind == ObstacleKind.BROKEN_MODULE and digest.wants_kind(None, IncidentKind.PAUSED, config):
+    if kind == ObstacleKind.BROKEN_MODULE and digest.wants_system_problems(config):
         contacts -= set(_split(digest.audience(None, config)))  # `module_incidents` has notified these
     return contacts
 

@@ -1,6 +1,7 @@
 """The text of a notification: for a mail, a channel and a webhook. Pure."""
 
 import re
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime, timedelta
 from itertools import groupby
@@ -10,10 +11,8 @@ from zoneinfo import ZoneInfo
 
 from app import links as text_links
 from app import redaction
-from app.enums import Notified
-from app.messages import SYSTEM_PREFIX
-from app.monitoring import causes
-from app.monitoring.incidents import FAILED_CALL_PREFIX
+from app.enums import IncidentSubject, Notified, is_system_problem
+from app.models import old_rows
 from app.notifications import digest, excerpts
 from app.schedules import timezones
 from punctual.text import wording
@@ -312,10 +311,16 @@ def _news(notice: Notice) -> str:
         return _summary_of_cause(first)
     if notice["total"] == 1:
         return f"{single_line(first['task_name'], MAX_NAME)} {_ending(first) if is_closed else _summary(first)}"
-    tasks = wording.count(notice["tasks"], "task")
-    if is_closed:
-        return f"{tasks} recovered"
-    return f"{tasks}: {', '.join(f'{number:,} {kind}' for kind, number in _by_count(notice['kinds']))}"
+    parts = []
+    system_problems = notice.get("system_problems", 0)  # each has a task of its own, and the kind `paused`
+    if system_problems:
+        parts.append(f"{wording.count(system_problems, 'problem')} of Punctual{' ended' if is_closed else ''}")
+    if number := notice["tasks"] - system_problems:
+        tasks = wording.count(number, "task")
+        kinds = Counter(notice["kinds"]) - Counter(paused=system_problems)
+        listed = ", ".join(f"{count:,} {kind}" for kind, count in _by_count(kinds))
+        parts.append(f"{tasks} recovered" if is_closed else f"{tasks}: {listed}")
+    return ", and ".join(parts)
 
 
 def _ending(incident: Notice) -> str:
@@ -330,9 +335,10 @@ def _by_count(kinds: Mapping[str, int]) -> Sequence[tuple[str, int]]:
 
 def _kind(incident: Notice) -> str:
     """Return the key of an incident's texts. A system task is paused only to show a problem, and cannot be resumed."""
-    if incident["kind"] == "paused" and incident["task_name"].startswith(SYSTEM_PREFIX):
+    subject = old_rows.subject_in_notice(incident)
+    if is_system_problem(subject):
         return "system"
-    if incident["kind"] == "late" and incident["why"] == causes.SLOW_NOTE:
+    if subject == IncidentSubject.SLOW_RUN:
         return "slow"
     return str(incident["kind"])
 
@@ -373,7 +379,7 @@ def _descriptions(group: Sequence[Notice]) -> list[str]:
     names: dict[str, list[str]] = {}
     for incident in group:
         description = incident.get("description", "")  # earlier releases did not store it
-        is_shown = not incident["task_name"].startswith(SYSTEM_PREFIX)
+        is_shown = _kind(incident) != "system"
         line = single_line(description, len(description)) if is_shown else ""
         names.setdefault(line, []).append(single_line(incident["task_name"], MAX_NAME))
     if len(names) == 1:
@@ -400,7 +406,7 @@ def _about_incident(incident: Notice, notice: Notice, site_url: str) -> _Paragra
     elif incident["cause"]:
         facts["why"] = _cause(incident)
     event = OPENED_TEXTS[_kind(incident)]
-    if facts.get("why", "").startswith(FAILED_CALL_PREFIX):
+    if old_rows.subject_in_notice(incident) == IncidentSubject.FAILED_CALL:
         event = "a run has sent a Celery call that failed"
         facts["note"] = "If this exception is expected, list it in the `throws` option of the called Celery task."
     return _Paragraph(f"{name}: {event}", facts, links, _descriptions([incident]))

@@ -13,7 +13,7 @@ from app import db, errors, shards
 from app.access import actors
 from app.enums import Health, ObstacleKind, TaskState
 from app.models import Survey, Task, TaskObstacle
-from app.monitoring.incidents import IS_FAILED_CALL
+from app.monitoring.incidents import HAS_FAILED_CALL
 from app.monitoring.obstacle import Obstacle
 from app.obstacles import survey as surveys
 from app.queries.health import STATUS
@@ -132,9 +132,13 @@ def _replace(
 _STORED = select(*(column for column in TaskObstacle.__table__.columns if column.name != "since")).where(
     TaskObstacle.predecessor_queue.is_not(None)
 )
+# A failed call does not fail its run, so the followers still run.
+_RUNS_FAIL = f"""(NOT {HAS_FAILED_CALL} OR (
+    SELECT state FROM runs WHERE task_id = incidents.task_id AND scheduled_for = incidents.last_slot
+) = 'failed')"""  # noqa: S608 - a constant
 _FAILING_DIGEST = text(f"""
     SELECT concat(sum(uuid_hash_extended(task_id, 0))) FROM incidents
-    WHERE closed_at IS NULL AND kind = 'failed' AND NOT {IS_FAILED_CALL}
+    WHERE closed_at IS NULL AND kind = 'failed' AND {_RUNS_FAIL}
 """)  # noqa: S608 - a constant
 _FOLLOWED = text("""
     SELECT DISTINCT predecessor_id FROM tasks WHERE predecessor_id IS NOT NULL AND state IN ('active', 'paused')
@@ -152,7 +156,6 @@ _TROUBLES = text(f"""
         FROM tasks WHERE tasks.id = followed.id OFFSET 0
     ) AS predecessors ON true
     WHERE status IS NULL OR status IN ('{Health.PAUSED}', '{TaskState.DELETED}') OR status = '{Health.FAILING}' AND (
-        -- a failed call does not fail its run, so the followers still run
-        SELECT NOT {IS_FAILED_CALL} FROM incidents WHERE task_id = followed.id AND kind = 'failed' AND closed_at IS NULL
+        SELECT {_RUNS_FAIL} FROM incidents WHERE task_id = followed.id AND kind = 'failed' AND closed_at IS NULL
     )
 """)  # noqa: S608 - constants

@@ -13,7 +13,6 @@ from app import db, models, shards
 from app.access import actors
 from app.enums import Health
 from app.monitoring import nodes
-from app.monitoring.incidents import FAILED_CALL_PREFIX
 from app.monitoring.obstacle import Obstacle, no_worker
 
 STATUS = """
@@ -107,7 +106,7 @@ _HEALTH = text(f"""
         last_failure.id AS run_id,
         coalesce(
             last_failure.error,
-            CASE WHEN starts_with(failing.note, '{FAILED_CALL_PREFIX}')
+            CASE WHEN failing.note IS NOT NULL -- see `incidents.HAS_FAILED_CALL`
                 THEN jsonb_build_object('type', 'FailedCall', 'message', failing.note, 'traceback', NULL)
             END
         ) AS error,

@@ -11,7 +11,7 @@ from sqlalchemy.dialects.postgresql import aggregate_order_by
 from sqlalchemy.orm import Session, aliased
 
 from app import shards
-from app.enums import Health, IncidentKind, Notified, TaskState
+from app.enums import TASK_SUBJECTS, Health, IncidentKind, Notified, TaskState
 from app.models import Incident, Task
 from app.queries import pagination
 from app.queries.matching import task_terms
@@ -51,6 +51,8 @@ class AffectedTasks(NamedTuple):
 
     state: TaskState
     health: Health
+    is_system: bool
+    """Whether they only carry problems of the system."""
     number: int
 
 
@@ -153,11 +155,11 @@ def _group_by_cause(*, is_open: bool) -> Select[Any]:
 def affected_tasks(session: Session) -> list[AffectedTasks]:
     """Return the number of tasks with open incidents."""
     rows = session.execute(_count_affected_tasks())
-    return [AffectedTasks(TaskState(state), Health(health), number) for state, health, number in rows]
+    return [AffectedTasks(TaskState(state), Health(health), *others) for state, health, *others in rows]
 
 
 @cache
-def _count_affected_tasks() -> Select[str, str, int]:
+def _count_affected_tasks() -> Select[str, str, bool, int]:
     """Return a query that reads only incidents and the index of inactive tasks, because every page needs it."""
     is_paused, is_completed = _task_is(TaskState.PAUSED), _task_is(TaskState.COMPLETED)
     is_failing = func.bool_or(Incident.kind == IncidentKind.FAILED)
@@ -168,9 +170,11 @@ def _count_affected_tasks() -> Select[str, str, int]:
         (is_completed, Health.FINISHED),
         else_=Health.LATE,
     )
-    tasks = select(state.label("state"), health.label("health")).where(Incident.closed_at.is_(None), _IS_CURRENT)
-    columns = tasks.group_by(Incident.task_id).subquery().c
-    return select(columns.state, columns.health, func.count()).group_by(columns.state, columns.health)
+    is_system = func.bool_or(Incident.subject.not_in(TASK_SUBJECTS))
+    tasks = select(state.label("state"), health.label("health"), is_system.label("is_system"))
+    columns = tasks.where(Incident.closed_at.is_(None), _IS_CURRENT).group_by(Incident.task_id).subquery().c
+    groups = (columns.state, columns.health, columns.is_system)
+    return select(*groups, func.count()).group_by(*groups)
 
 
 @shards.reads_everywhere

@@ -11,7 +11,7 @@ from sqlalchemy import text
 from sqlalchemy.orm import Session
 
 from app import db
-from app.enums import IncidentKind
+from app.enums import IncidentKind, IncidentSubject
 from app.messages import RunReference
 from app.monitoring import incidents
 from punctual.execution.output import PARTS
@@ -25,6 +25,8 @@ MAX_NAMES = 10
 
 OTHERS = "other tasks"
 """The name under which all further calls are counted."""
+
+NOTE = "The Celery call {name} failed: {error}"
 
 
 class Failures(NamedTuple):
@@ -72,10 +74,16 @@ def _decode(content: str) -> Summary:
 
 
 def _report(session: Session, caller: RunReference, name: str, failures: Failures) -> None:
-    note = f"{incidents.FAILED_CALL_PREFIX}{name} failed: {failures.first_error}"
-    problem = incidents.Problem(task_id=caller.task, run_id=caller.run, slot=caller.slot, note=note)
-    incidents.report(session, IncidentKind.FAILED, [problem])
-    db.execute(session, _RELEASE_NOTIFICATION, {"task": caller.task})
+    problem = incidents.Problem(
+        task_id=caller.task,
+        subject=IncidentSubject.FAILED_CALL,
+        run_id=caller.run,
+        slot=caller.slot,
+        note=NOTE.format(name=name, error=failures.first_error),
+    )
+    after_runs = incidents.report(session, IncidentKind.FAILED, [problem])
+    if after_runs and db.execute(session, _IS_HELD, {"task": caller.task}).scalar():
+        incidents.change_subject(session, IncidentKind.FAILED, after_runs, notifies=True)
 
 
 # The update only locks the row, because the calls of one run may fail on several workers at once.
@@ -92,8 +100,7 @@ _SAVE_PART = text("""
     WHERE run_id = :run AND scheduled_for = :slot AND attempt = :attempt AND part = :part
 """)
 # `notify.after_failures` may hold the incident. It counts failed runs, so runs that succeed would never release it.
-_RELEASE_NOTIFICATION = text("""
-    UPDATE incidents SET notify_pending = true, changed_at = statement_timestamp()
-    WHERE task_id = :task AND kind = 'failed' AND closed_at IS NULL
-        AND NOT notify_pending AND (notified IS NULL OR notified = 'closed')
+_IS_HELD = text("""
+    SELECT NOT notify_pending AND (notified IS NULL OR notified = 'closed')
+    FROM incidents WHERE task_id = :task AND kind = 'failed' AND closed_at IS NULL
 """)

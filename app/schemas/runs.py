@@ -61,6 +61,10 @@ class RunSchema(RowSchema):
         allow_none=True,
         metadata={"description": "For a task with the schedule `after`: the ID of the upstream run."},
     )
+    repeat_of = fields.UUID(
+        allow_none=True,
+        metadata={"description": "The ID of the run that it repeats with other arguments. null before 0.9.0."},
+    )
     started_by = fields.String(
         allow_none=True,
         metadata={"description": "The name of the key, person or Celery process that started the run manually."},
@@ -143,7 +147,15 @@ class IncidentSchema(RowSchema):
     task_id = fields.UUID(metadata={"description": "The ID of the affected task."})
     task_name = fields.String(metadata={"description": "The name of that task."})
     kind = Choice(IncidentKind, metadata={"description": "The problem.", meanings.KEY: meanings.INCIDENT_KIND})
-    run_id = fields.UUID(allow_none=True, metadata={"description": "The run that opened or last reopened it."})
+    subject = fields.String(
+        metadata={
+            "description": "What exactly it is about, such as `failed_run`, `slow_run` or `broker`. Later releases may"
+            " add values."
+        }
+    )
+    run_id = fields.UUID(
+        allow_none=True, metadata={"description": "The run that opened or last reopened it, or changed its subject."}
+    )
     scheduled_for = Time(allow_none=True, metadata={"description": "The first affected scheduled time."})
     note = fields.String(allow_none=True, metadata={"description": "Details of the problem, for people."})
     cause = fields.String(

@@ -67,6 +67,8 @@ class Problem:
         """Return the health of the tasks, or the kind of the incidents."""
         if not self.group.is_open:
             return "resolved"
+        if self.group.incidents[0].is_system_problem:
+            return "system"
         is_paused = self.group.tasks == 1 and self.health is not None and self.health.status == Health.PAUSED
         if is_paused or self.group.kind == IncidentKind.PAUSED:
             return Health.PAUSED

@@ -17,10 +17,11 @@ from app.json_values import format_time
 from app.monitoring import nodes
 from app.monitoring.statistics import durations, rollups
 from app.queries import obstacles
+from app.queries.incidents import AffectedTasks
 from app.runs import limits
 from app.tasks.calendars import calendars
 from app.tasks.system import diagnosis
-from app.tasks.system.problems import Kind, Problem
+from app.tasks.system.problems import Problem
 from web.access import auth
 from web.ui import charts, incidents, overview_rows, rendering
 from web.ui.filters import count
@@ -75,7 +76,7 @@ def overview() -> flask.Response:
         rows = _rows(session, system["found"], tasks.pop("problems"))
         figures = rollups.punctuality(session, now, period.mark * period.marks)
         volumes = rollups.volumes(session, marks[0], period.step, math.ceil((end - marks[0]) / period.step))
-    flask.g.incidents = sum(tasks["affected"].values())
+    flask.g.incidents = sum(tasks["affected"].values()) + tasks["system_problems"]
     return page(
         "overview",
         **system,
@@ -111,12 +112,14 @@ def _tasks(session: Session, now: datetime) -> dict[str, Any]:
     """Return the tasks with problems, and the tasks that run now or next."""
     groups, more = queries.incident_groups(session, MAX_ROWS)
     groups += [group for group in incidents.recovered(session, now, MAX_ROWS) if group.tasks > 1]
+    affected = queries.affected_tasks(session)
     running = queries.runs(session, state=RunState.RUNNING, limit=MAX_ROWS, after=None).items
     return {
         "problems": incidents.list_problems(session, groups),
         "more": more,
         "counts": queries.bounded_health_counts(session),
-        "affected": _affected(session),
+        "affected": _by_health([each for each in affected if not each.is_system]),
+        "system_problems": sum(each.number for each in affected if each.is_system),
         "limits": [
             each for each in limits.usage(session) if each.waiting and not each.name.startswith(limits.RETRY_PREFIX)
         ],
@@ -135,11 +138,11 @@ def _rows(session: Session, found: Sequence[Problem], failures: Sequence[inciden
     return overview_rows.arrange(found, failures, health)
 
 
-def _affected(session: Session) -> dict[Health, int]:
+def _by_health(affected: Sequence[AffectedTasks]) -> dict[Health, int]:
     """Return the number of tasks with open incidents by their health. Tasks with missed runs count as late, even if
     they have finished."""
     numbers = {Health.FAILING: 0, Health.LATE: 0, Health.PAUSED: 0}
-    for each in queries.affected_tasks(session):
+    for each in affected:
         numbers[each.health if each.health in numbers else Health.LATE] += each.number
     return numbers
 
@@ -147,9 +150,7 @@ def _affected(session: Session) -> dict[Health, int]:
 def _verdict(found: Sequence[Problem], blocked: int, tasks: Mapping[str, Any]) -> list[str]:
     """Return the headline and the sentences below it. During an outage, no task is called healthy."""
     outage = next((problem for problem in found if problem.is_outage), None)
-    # the incident of each of these problems belongs to a paused task of Punctual
-    own_tasks = sum(problem.kind in {Kind.DISK_NEARLY_FULL, Kind.MACHINE_ABSENT} for problem in found)
-    affected = tasks["affected"] | {Health.PAUSED: max(0, tasks["affected"][Health.PAUSED] - own_tasks)}
+    affected = tasks["affected"]
     sentences = []
     if outage:
         sentences.append(outage.message.removesuffix("."))
@@ -157,7 +158,7 @@ def _verdict(found: Sequence[Problem], blocked: int, tasks: Mapping[str, Any]) -
         sentences.append(text)
     if blocked:
         sentences.append(f"{count(blocked, 'task')} cannot run")
-    if found and not sentences:
+    if (found or tasks["system_problems"]) and not sentences:
         sentences.append("The system needs attention")
     if not outage and (healthy := _healthy_text(tasks["counts"], affected, blocked)):
         sentences.append(healthy)

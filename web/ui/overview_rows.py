@@ -4,10 +4,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from uuid import UUID
 
-from app import messages, queries
-from app.enums import Health, ObstacleKind, TaskState
+from app import queries
+from app.enums import Health, TaskState
 from app.tasks.system import problems
-from app.tasks.system.problems import Kind, Part, Problem
+from app.tasks.system.problems import Part, Problem
 from web.ui import incidents
 
 
@@ -31,7 +31,7 @@ def arrange(
         if problem.is_outage:
             rows.outages.append(problem)
             continue
-        if problem.kind == Kind.AUTO_PAUSED:
+        if problem.paused_names:
             if unlisted := _unlisted_names(problem, rows.failures):
                 rows.others.append(problems.auto_paused(unlisted))
             continue
@@ -50,13 +50,8 @@ def arrange(
 
 def _repeats(row: incidents.Problem, problem: Problem) -> bool:
     """Return whether a row of incidents only restates a problem of the system."""
-    first = row.group.incidents[0]
-    if problem.kind == ObstacleKind.BROKEN_MODULE and first.task_name.startswith(messages.BROKEN_MODULE):
-        return (first.note or "").startswith(problem.message)
-    if problem.kind in {Kind.MACHINE_ABSENT, Kind.DISK_NEARLY_FULL}:
-        return first.note == problem.text
-    if problem.kind == Kind.BROKER_UNAVAILABLE:
-        return first.task_name == messages.BROKER
+    if problem.subject:
+        return problem.subject == row.group.incidents[0].subject
     return problem.is_outage and row.is_delay and f"{row.group.cause}." == problem.message
 
 

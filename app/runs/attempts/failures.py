@@ -99,6 +99,7 @@ def retry(session: Session, now: datetime, run_id: UUID, *, tag: str | None = No
     # without a priority, the run no longer counts as retried together with others
     values: dict[str, Any] = dict.fromkeys(("priority", "finished_at", "expires_at"))
     values |= {"state": RunState.RETRYING, "retry_at": func.statement_timestamp(), "retry_respects_overlap": False}
+    values["retried_at"] = now
     with audit_log.log_changes(session, now, Action.RETRY, [run]):
         session.execute(update(Run).where(*run_conditions.is_attempt(run_conditions.reference(run))).values(values))
         rollups.reopen(session, [run.scheduled_for])  # the rollup of its minute may have been closed
@@ -170,8 +171,9 @@ def _report_failures(session: Session, failures: Sequence[Failure], tasks: Mappi
             by_task[reference.task].append(failure)
     # always in the same order, so that two transactions that report or pause the same tasks cannot deadlock
     problems = [_problem(by_task[task_id]) for task_id in sorted(by_task)]
-    incidents.report(session, IncidentKind.FAILED, problems)
+    after_calls = incidents.report(session, IncidentKind.FAILED, problems)
     streaks.hold_or_release(session, problems)
+    streaks.escalate(session, after_calls)
     may_pause = []
     for of_task in by_task.values():
         last = max((each.reference for each in of_task), key=lambda reference: reference.slot)

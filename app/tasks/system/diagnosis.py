@@ -21,7 +21,7 @@ from app.monitoring import clocks, database_outages, nodes, snapshots
 from app.queries import obstacles
 from app.queries.cluster import Cluster, Queue, count_queues
 from app.schedules import policies
-from app.tasks.system import canary, problems
+from app.tasks.system import canary, problem_tasks, problems
 from app.tasks.system.problems import Kind, Part, Problem
 
 BUCKET_GRACE = timedelta(seconds=15)
@@ -32,9 +32,6 @@ START_GRACE = 2 * canary.INTERVAL
 
 MAX_CAUSES = 100
 """Obstacles of tasks that are listed. Each task may have one of its own."""
-
-OWN_PROBLEMS = frozenset({messages.BROKEN_MODULE, messages.BROKER, messages.DISK, messages.MACHINE})
-"""The targets of system tasks that are not listed as paused, because their cause is a problem of its own."""
 
 
 class _Processes:
@@ -76,12 +73,11 @@ def find(session: Session, cluster: Cluster) -> list[Problem]:
     """Return the system's problems and the tasks' obstacles. Outages are first, and warnings last."""
     found = _in_each_shard(session, partial(_examine, cluster=cluster))
     for task in cluster.paused_tasks:
-        if task.target == messages.MACHINE:
-            found.append(problems.absent_machine(task.auto_pause_reason or ""))
-        if task.target == messages.DISK:
-            found.append(problems.nearly_full_disk(task.auto_pause_reason or ""))
-    if paused := [task.name for task in cluster.paused_tasks if task.target not in OWN_PROBLEMS]:
-        found.append(problems.auto_paused(paused))
+        subject = problem_tasks.subject_of(task.target)
+        if subject in problems.OF_REASON:
+            found.append(problems.OF_REASON[subject](task.auto_pause_reason or ""))
+    if paused := problem_tasks.without(cluster.paused_tasks):
+        found.append(problems.auto_paused([task.name for task in paused]))
     by_message = {problem.message: problem for problem in found}
     for cause in obstacles.causes(session)[:MAX_CAUSES]:
         problem = by_message.get(cause.obstacle.message) or problems.of_tasks(cause)

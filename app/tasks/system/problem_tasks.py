@@ -1,17 +1,18 @@
 """Incidents about problems that belong to no task of a user.
 
-Each belongs to a system task, which is paused for as long as the problem lasts. So the incident is shown, notified and
-closed like that of any other paused task.
+Each belongs to a system task, which is paused for as long as the problem lasts. So the incident has the kind `paused`,
+and closes like that of any other paused task. Its subject is the task's target without the prefix.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from datetime import datetime
 
 from sqlalchemy import exists, select, update
 from sqlalchemy.orm import Session
 
 from app import models
-from app.enums import IncidentKind, TaskState
+from app.enums import IncidentKind, IncidentSubject, TaskState
+from app.messages import SYSTEM_PREFIX
 from app.models import Incident, Task
 from app.monitoring import incidents
 from app.tasks.system import system_tasks
@@ -19,7 +20,19 @@ from app.tasks.system import system_tasks
 BATCH = 25
 """Maximum number of changes in one transaction. Each needs several statements."""
 
+_SUBJECTS = {f"{SYSTEM_PREFIX}{subject}": subject for subject in IncidentSubject}
+
 MAY_HAVE_INCIDENT = exists().where(Incident.closed_at.is_(None), Incident.kind == IncidentKind.PAUSED)
+
+
+def subject_of(target: str) -> IncidentSubject | None:
+    """Return the subject if the tasks of this target only carry an incident."""
+    return _SUBJECTS.get(target)
+
+
+def without(tasks: Iterable[Task]) -> list[Task]:
+    """Return the tasks except those that only carry an incident, because they count as no task."""
+    return [task for task in tasks if subject_of(task.target) is None]
 
 
 def reasons_of(session: Session, target: str) -> dict[str, str | None]:
@@ -47,5 +60,6 @@ def update_all(session: Session, now: datetime, reasons: Mapping[str, str], *, t
             continue
         changes += 1
         if reason:
-            incidents.report(session, IncidentKind.PAUSED, [incidents.Problem(task_id=task_id, note=reason)])
+            problem = incidents.Problem(task_id=task_id, subject=_SUBJECTS[target], note=reason)
+            incidents.report(session, IncidentKind.PAUSED, [problem])
     return changes

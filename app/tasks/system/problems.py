@@ -1,11 +1,12 @@
 """The kinds of the system's problems, and their texts. `diagnosis` decides which are present."""
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from enum import StrEnum
 
 from app import shards
 from app.db import connection_limits
-from app.enums import TaskState
+from app.enums import IncidentSubject, TaskState
 from app.models import Task
 from app.monitoring import disks, obstacle
 from app.monitoring.obstacle import Obstacle
@@ -65,6 +66,8 @@ class Problem(Obstacle):
     """None if all shards have it."""
     tasks: Cause | None = None
     """The tasks that have it as their own obstacle."""
+    subject: IncidentSubject | None = None
+    """The subject of the incidents that report the same problem."""
 
     def stops(self, task: Task) -> bool:
         if not self.is_outage or task.state != TaskState.ACTIVE:
@@ -94,6 +97,7 @@ WRONG_CLOCK = Problem(
     remedy="Synchronise these machines with a time server.",
     part=Part.BEATS,
     label="Wrong clock",
+    subject=IncidentSubject.CLOCK,
     is_outage=True,
 )
 CLOCK_SKEW = Problem(
@@ -102,6 +106,7 @@ CLOCK_SKEW = Problem(
     remedy="Synchronise the primary's machine with a time server.",
     part=Part.DATABASE,
     label="Wrong clock",
+    subject=IncidentSubject.DISPUTED_CLOCK,
     is_warning=True,
 )
 BROKER_UNAVAILABLE = Problem(
@@ -110,6 +115,7 @@ BROKER_UNAVAILABLE = Problem(
     remedy="Start it, or correct BROKER_URL.",
     part=Part.BROKER,
     label="Unavailable",
+    subject=IncidentSubject.BROKER,
 )
 WORKERS_DOWN = Problem(
     kind=Kind.WORKERS_DOWN,
@@ -163,7 +169,14 @@ def no_contact(part: Part, names: list[str]) -> Problem:
 def absent_machine(reason: str) -> Problem:
     """Return the problem for the note of a machine's incident."""
     message, _, remedy = reason.partition(". ")
-    return Problem(kind=Kind.MACHINE_ABSENT, message=f"{message}.", remedy=remedy, part=Part.WORKERS, label="Absent")
+    return Problem(
+        kind=Kind.MACHINE_ABSENT,
+        message=f"{message}.",
+        remedy=remedy,
+        part=Part.WORKERS,
+        label="Absent",
+        subject=IncidentSubject.MACHINE,
+    )
 
 
 def nearly_full_disk(reason: str) -> Problem:
@@ -175,11 +188,35 @@ def nearly_full_disk(reason: str) -> Problem:
         part=Part.DATABASE,
         label="Disk nearly full",
         is_warning=True,
+        subject=IncidentSubject.DISK,
     )
 
 
+def unsynced_source(reason: str) -> Problem:
+    """Return the problem for the note of a source's incident. Its kind is the one that programs know."""
+    return Problem(
+        kind=Kind.AUTO_PAUSED,
+        message=reason,
+        remedy="The log of the app's beat has details.",
+        part=Part.TASKS,
+        label="Not in sync",
+        is_warning=True,
+        subject=IncidentSubject.SOURCE,
+    )
+
+
+OF_REASON: dict[IncidentSubject | None, Callable[[str], Problem]] = {
+    IncidentSubject.MACHINE: absent_machine,
+    IncidentSubject.DISK: nearly_full_disk,
+    IncidentSubject.SOURCE: unsynced_source,
+}
+"""The problems that only their incidents show. `diagnosis` finds the others without that delay."""
+
+
 def broken_module(error: str) -> Problem:
-    return Problem(**vars(obstacle.broken_module(error)), part=Part.WORKERS, label="Broken module")
+    return Problem(
+        **vars(obstacle.broken_module(error)), part=Part.WORKERS, label="Broken module", subject=IncidentSubject.MODULE
+    )
 
 
 def no_worker(queue: str) -> Problem:

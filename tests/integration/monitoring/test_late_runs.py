@@ -11,9 +11,9 @@ from support.incident_rows import LATE, MINUTE, add_run, close, find_incidents, 
 
 from app import db
 from app.dispatch import firing
-from app.enums import IncidentKind
+from app.enums import IncidentKind, IncidentSubject
 from app.models import Incident, Run, Task
-from app.monitoring import causes, incidents
+from app.monitoring import incidents
 from app.monitoring.statistics import rollups
 from app.tasks import extra_runs, lifecycle
 
@@ -173,7 +173,9 @@ def test_a_delay_is_not_over_while_its_queue_has_other_late_runs(create, task, q
 def test_a_delay_is_over_although_another_task_waits_for_its_own_runs(create, task):
     add_past_delay(task)
     with db.transaction() as session:
-        incidents.report(session, IncidentKind.LATE, [incidents.Problem(task_id=create().id, note=causes.HELD_NOTE)])
+        incidents.report(
+            session, IncidentKind.LATE, [incidents.Problem(task_id=create().id, subject=IncidentSubject.HELD_RUN)]
+        )
     assert close() == 1
 
 

@@ -14,13 +14,12 @@ from app.db import run_conditions
 from app.dispatch import firing
 from app.enums import OPEN, RunState, TaskState
 from app.forecast.outlook import SOON_MINUTES
-from app.messages import BROKER, DISK, MACHINE
 from app.models import Run, Task
 from app.monitoring import incidents, nodes
 from app.monitoring.statistics import rollups
 from app.runs import limits
 from app.shards import availability
-from app.tasks.system import canary
+from app.tasks.system import canary, problem_tasks
 from app.telemetry import metrics_server
 from app.telemetry.metrics_server import gauge
 from web.access import auth
@@ -108,8 +107,7 @@ def _nodes(cluster: queries.Cluster) -> Iterable[Metric]:
         "Seconds since the last tick of the beat that has not ticked for the longest time.",
         oldest,
     )
-    # these only carry an incident
-    paused = [task for task in cluster.paused_tasks if task.target not in {BROKER, DISK, MACHINE}]
+    paused = problem_tasks.without(cluster.paused_tasks)
     yield gauge("punctual_tasks_auto_paused", "Tasks that Punctual has paused, at most 100.", len(paused))
 
 
@@ -208,6 +206,8 @@ def _canaries(session: Session, cluster: queries.Cluster) -> Iterable[Metric]:
 def _incidents(session: Session) -> Iterable[Metric]:
     kinds = {str(kind): float(count) for kind, count in incidents.open_counts(session).items()}
     yield gauge("punctual_incidents_open", "Open incidents.", kinds, "kind")
+    subjects = {str(subject): float(count) for subject, count in incidents.open_system_problems(session).items()}
+    yield gauge("punctual_system_problems", "Open incidents about Punctual itself.", subjects, "subject")
 
 
 def _forecast(session: Session) -> Iterable[Metric]:

@@ -10,7 +10,7 @@ from app import db, forecast, queries, settings, shards
 from app.broker import celery_app
 from app.monitoring import nodes, vanished
 from app.queries import Cluster
-from app.tasks.system import canary, diagnosis
+from app.tasks.system import canary, diagnosis, problem_tasks
 from app.tasks.system.problems import Kind, Part, Problem
 from web.access import auth
 from web.ui.filters import count
@@ -44,7 +44,7 @@ def cluster() -> flask.Response:
         "cluster",
         found=found,
         tiles=_tiles(cluster_, depths, found),
-        paused_tasks=[task for task in cluster_.paused_tasks if task.target not in diagnosis.OWN_PROBLEMS],
+        paused_tasks=problem_tasks.without(cluster_.paused_tasks),
         cluster=cluster_,
         vanished_nodes=vanished_nodes,
         draining_runs=draining_runs,
