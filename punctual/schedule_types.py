@@ -14,6 +14,8 @@ class Slots(Enum):
     """One slot, at a time that the client has chosen."""
     SERIES = auto()
     """The schedule computes one slot after the other."""
+    FROM_END = auto()
+    """The schedule computes the first slot. Each further one follows the end of the previous run."""
     UPSTREAM = auto()
     """Each outcome of another task is a slot."""
     NONE = auto()
@@ -38,7 +40,12 @@ class ScheduleType(NamedTuple):
     @property
     def has_timetable(self) -> bool:
         """Whether the schedule computes its slots. Otherwise a task stays active without a next slot."""
-        return self.is_one_time or self.slots is Slots.SERIES
+        return self.is_one_time or self.counts_from_end or self.slots is Slots.SERIES
+
+    @property
+    def counts_from_end(self) -> bool:
+        """Whether only its next slot is known, so that none can be skipped, backfilled or missed."""
+        return self.slots is Slots.FROM_END
 
     @property
     def has_upstream(self) -> bool:
@@ -75,12 +82,17 @@ TYPES = {
     "manual": ScheduleType(Slots.NONE, start_field=None, has_local_times=False, is_on_demand=True),
 }
 
+_FROM_END = ScheduleType(Slots.FROM_END, start_field="anchor", has_local_times=False, is_on_demand=False)
+"""An interval with `from_end`. It has no name of its own, so `names` treats it as an interval."""
+
 _UNKNOWN = ScheduleType(Slots.SERIES, start_field=None, has_local_times=False, is_on_demand=False)
 """An unknown type has a timetable, so that the schedule reaches the parser, which reports it."""
 
 
 def of(schedule: Mapping[str, Any]) -> ScheduleType:
     """Return the type of a schedule, which need not be valid."""
+    if schedule.get("type") == "interval" and schedule.get("from_end"):
+        return _FROM_END
     return TYPES.get(str(schedule.get("type")), _UNKNOWN)
 
 

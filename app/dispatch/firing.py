@@ -44,6 +44,7 @@ from app.monitoring import bursts, clocks, incidents
 from app.process import liveness
 from app.runs import run_messages, transitions
 from app.schedules import policies
+from punctual import schedule_types
 
 BATCH = 500
 
@@ -204,9 +205,10 @@ def _record_due(
         due = [task for task in due if not task.is_held]
     on_time_from = now - policies.START_TOLERANCE
     is_behind = any(task.next_run_at < on_time_from for task in due)
-    fixed = [task for task in due if not from_end.is_used(task.schedule)]
+    fixed = [task for task in due if not schedule_types.of(task.schedule).counts_from_end]
     plans = planning.plan_all(fixed, now, bursts.busy_since(session, now) if is_behind else None)
-    plans.ready.extend(from_end.plan_all(session, now, [task for task in due if from_end.is_used(task.schedule)]))
+    moving = [task for task in due if schedule_types.of(task.schedule).counts_from_end]
+    plans.ready.extend(from_end.plan_all(session, now, moving))
     _auto_pause(session, now, plans.invalid)
     new_runs, run_counts = recording.record(session, now, plans.ready, queues_own=queues_own)
     unlocked = {*task_ids}.difference(task.id for task in locked)

@@ -4,7 +4,7 @@ Nothing happens when a run ends, so no lost ending can stop a task. It always ha
 possible one. When that is due, the beat reads the last end, and either fires the slot or moves it.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
@@ -18,6 +18,7 @@ from app.enums import Catchup, Overlap
 from app.models import TaskLike
 from app.runs import transitions
 from app.schedules import policies
+from punctual import schedule_types
 
 RECENT_RUNS = 20
 """Number of latest slots among which the last end is found. No index has the time at which a run ended."""
@@ -26,13 +27,9 @@ SKIP_ERROR = "Its times count from the end of each run, so none can be skipped. 
 BACKFILL_ERROR = "Its times count from the end of each run, so there are none to backfill. Run the task instead."
 
 
-def is_used(schedule: Mapping[str, Any]) -> bool:
-    return bool(schedule.get("from_end"))
-
-
 def check(task: TaskLike) -> None:
     """Raise Invalid if a task with `from_end` has a setting that needs fixed slots."""
-    if not is_used(task.schedule):
+    if not schedule_types.of(task.schedule).counts_from_end:
         return
     problems: dict[str, Any] = {}
     if task.jitter:
@@ -55,7 +52,7 @@ def plan_all(session: Session, now: datetime, due: Sequence[TaskLike]) -> list[p
 
 def retime(session: Session, now: datetime, locked: TaskLike) -> None:
     """Set the next slot of a task with `from_end` after an edit or a pause. Its first slot stays, unless it is over."""
-    if not is_used(locked.schedule) or locked.next_run_at is None:
+    if not schedule_types.of(locked.schedule).counts_from_end or locked.next_run_at is None:
         return
     earliest = [now, locked.starts_at or now, schedules.parse_time(locked.schedule["anchor"])]
     end = _find_ends(session, now, [locked.id]).get(locked.id)

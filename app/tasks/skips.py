@@ -17,6 +17,7 @@ from app.models import Run, Task
 from app.schedules import policies
 from app.tasks import chains, lifecycle, upcoming
 from app.tasks.calendars import retiming
+from punctual import schedule_types
 
 MAX_SKIPS = 100
 """The most coming slots of a task that can be skipped."""
@@ -55,7 +56,7 @@ def skip(session: Session, now: datetime, task_id: UUID, slot: datetime | None, 
     Raise NotFound, PreconditionFailed, Forbidden, Invalid, or Conflict if no slot is coming.
     """
     task = lifecycle.lock(session, task_id, version)
-    if any(from_end.is_used(each.schedule) for each in (task, *chains.predecessors(session, task))):
+    if any(schedule_types.of(each.schedule).counts_from_end for each in (task, *chains.predecessors(session, task))):
         raise errors.Conflict(from_end.SKIP_ERROR)
     _follow_edits(session, now, task)
     slot = _choose(session, now, task, slot)

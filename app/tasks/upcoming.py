@@ -86,7 +86,7 @@ def preview(
         calendar=working_days.decode(calendar.working_days) if calendar else None,
         limit=planning.MAX_TIME,
     )
-    next_slots = list(islice(slots(timetable, now), 1 if from_end.is_used(schedule) else count))
+    next_slots = list(islice(slots(timetable, now), 1 if schedule_types.of(schedule).counts_from_end else count))
     warnings = schedules.warnings(timetable, now=now)
     if next_slots[0] <= now:  # other warnings are about future slots, and there are none
         warnings = [] if schedule_types.of(schedule).is_immediate else [PASSED_WARNING]
@@ -114,7 +114,7 @@ def future_slots(task: Task, now: datetime, limit: int) -> list[datetime]:
     count = limit if task.max_runs is None else min(limit, task.max_runs - task.run_count)
     if first is None or count <= 0:
         return []
-    if from_end.is_used(task.schedule):  # later slots depend on the durations of its runs
+    if schedule_types.of(task.schedule).counts_from_end:  # later slots depend on the durations of its runs
         return [max(first, task.resumes_at or first)]
     timetable = planning.timetable(present, now)
     if task.resumes_at is not None and task.resumes_at > first:
@@ -144,7 +144,7 @@ def slots_without_runs(session: Session, now: datetime, task: Task, since: datet
     """
     if not schedule_types.of(task.schedule).has_slots:
         raise errors.Conflict(manual.BACKFILL_ERROR)
-    if from_end.is_used(task.schedule):
+    if schedule_types.of(task.schedule).counts_from_end:
         raise errors.Conflict(from_end.BACKFILL_ERROR)
     timetable = _past_timetable(task, now)
     if task.predecessor_id:

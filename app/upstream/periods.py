@@ -11,11 +11,12 @@ from typing import Any
 from uuid import UUID
 
 from app import schedules
-from app.dispatch import from_end, planning
+from app.dispatch import planning
 from app.enums import Reason, RunState, Trigger
 from app.schedules import timezones
 from app.schedules.calendars import working_days
 from app.upstream import awaited
+from punctual import schedule_types
 
 MIN_CALENDAR_MOVE = timedelta(hours=23)
 """A calendar moves a slot by whole days, and a day may have 23 hours."""
@@ -89,7 +90,8 @@ class Period:
     @property
     def gap(self) -> timedelta | None:
         """The interval of a first task with `from_end`, whose timetable does not know its slots."""
-        return timedelta(seconds=self.first.schedule["every"]) if from_end.is_used(self.first.schedule) else None
+        schedule = self.first.schedule
+        return timedelta(seconds=schedule["every"]) if schedule_types.of(schedule).counts_from_end else None
 
     def includes(self, run: Any) -> bool:
         """Return whether no further slot was due for the wait after this run."""

@@ -13,7 +13,6 @@ import flask_bootstrap
 from markupsafe import Markup
 
 from app import clock, json_values, links, redaction, schemas
-from app.dispatch import from_end
 from app.enums import Health, Reason, RunState, TaskState
 from app.messages import SYSTEM_PREFIX
 from app.monitoring import causes, error_pages, nodes
@@ -248,7 +247,7 @@ TESTS = {
     "manual": lambda task: manual.is_manual(task.schedule),
     "scheduled": lambda task: schedule_types.of(task.schedule).has_slots,
     "recurring": lambda task: schedule_types.of(task.schedule).is_recurring,
-    "from_end": lambda task: from_end.is_used(task.schedule),
+    "from_end": lambda task: schedule_types.of(task.schedule).counts_from_end,
 }
 
 GLOBALS = {"badge": badge, "icon": icon, "strip": strip, "time": time}

@@ -14,13 +14,13 @@ from sqlalchemy.orm import Session
 
 from app import db, errors, settings, shards
 from app.access import actors
-from app.dispatch import from_end
 from app.messages import NAMES_TASKS, UPSTREAM_WAIT
 from app.models import Task
 from app.obstacles import waits as wait_obstacles
 from app.tasks.checks.target_options import DEFAULT_TASK_TIMEOUT
 from app.upstream import awaited, periods
 from app.upstream.awaited import Scope
+from punctual import schedule_types
 
 DEFAULT_TIMEOUT_WARNING = (
     f"It fails after waiting for {DEFAULT_TASK_TIMEOUT // 60} minutes, the default timeout."
@@ -162,7 +162,7 @@ def warnings(session: Session, tasks: Sequence[Any], now: datetime) -> dict[UUID
 
 def _is_just_after(task: Any, wait: Any, now: datetime) -> bool:
     """Return whether a task runs about as rarely as a wait, and is due sooner after it than before it."""
-    if from_end.is_used(task.schedule) or from_end.is_used(wait.schedule):  # their slots are not known yet
+    if any(schedule_types.of(each.schedule).counts_from_end for each in (task, wait)):  # their slots are not known yet
         return False
     with suppress(errors.Invalid, errors.TooSlow, ValueError):  # also if fewer than two slots are left
         at, next_at = _two_slots(wait, now)

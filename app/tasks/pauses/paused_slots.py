@@ -43,7 +43,8 @@ def settle(session: Session, now: datetime, locked: Sequence[Task], *, catches_u
         retiming.retime_locked(session, now, task)
         if task.next_run_at is None or task.next_run_at > now:
             continue
-        if from_end.is_used(task.schedule):  # it has missed no slot, and continues once its interval is over
+        if schedule_types.of(task.schedule).counts_from_end:
+            # it has missed no slot, and continues once its interval is over
             from_end.retime(session, now, task)
         elif one_time.has_one_slot(task, now):
             _run_missed_slot(session, now, task, task.next_run_at)

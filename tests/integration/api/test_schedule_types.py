@@ -50,6 +50,13 @@ def assert_active(task):
     assert (task["next_run_at"] is not None) == schedule_types.of(task["schedule"]).has_timetable
 
 
+def test_an_interval_from_the_end_has_its_own_row():
+    row = schedule_types.of({"type": "interval", "every": 60, "from_end": True})
+    assert (row.counts_from_end, row.has_timetable, row.is_recurring, row.has_anchor) == (True, True, True, True)
+    assert not schedule_types.of({"type": "interval", "every": 60, "from_end": False}).counts_from_end
+    assert not any(each.counts_from_end for each in schedule_types.TYPES.values())
+
+
 def test_a_task_of_each_type_is_active_after_a_resume(client, task):
     assert client.post(f"{TASKS}/{task['id']}/pause", json={}).json["state"] == "paused"
     assert_active(client.post(f"{TASKS}/{task['id']}/resume", json={}).json)

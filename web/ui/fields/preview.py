@@ -11,12 +11,11 @@ import marshmallow as ma
 from sqlalchemy.orm import Session
 
 from app import errors, json_values
-from app.dispatch import from_end
 from app.enums import TaskState
 from app.models import Task
 from app.tasks import chains, skips, upcoming
 from app.tasks.checks import pipelines
-from punctual import CurrentRun
+from punctual import CurrentRun, schedule_types
 from web.access import auth
 from web.ui import filters, form_values, rendering
 from web.ui.fields import curl, stored
@@ -57,7 +56,7 @@ def schedule(session: Session, form: forms.TaskForm, now: datetime) -> ScheduleP
         return SchedulePreview(words="", slots=[], warnings=[], added=[], removed=[], problems=problems)
     if chains.is_follower(timing["schedule"]):
         return _follower(timing["schedule"], plan.description, now)
-    if form.task and from_end.is_used(timing["schedule"]):  # its next slot depends on its last run
+    if form.task and schedule_types.of(timing["schedule"]).counts_from_end:  # its next slot depends on its last run
         return SchedulePreview(words=plan.description, slots=[], warnings=[], added=[], removed=[], problems=[])
     added, removed = _difference(session, form.task, plan.slots, now)
     slots = [

@@ -12,7 +12,6 @@ from sqlalchemy.orm import Session
 
 from app import db, errors, queries, redaction, schemas
 from app.bulk_runs.retries import Selection
-from app.dispatch import from_end
 from app.enums import IncidentKind, Role, RunState, TaskState
 from app.models import Run, Task
 from app.monitoring.statistics import durations
@@ -102,7 +101,7 @@ def show_task(task_id: UUID) -> flask.Response:
         notified=notified,
         coming=[(each, filters.exact(each.slot, zone)) for each in coming],
         next_run=next((each.slot for each in coming if not each.skipped_by), None),
-        can_skip=not any(from_end.is_used(each.schedule) for each in (task, *earlier)),
+        can_skip=not any(schedule_types.of(each.schedule).counts_from_end for each in (task, *earlier)),
         unsaved=unsaved,
         predecessor=predecessor,
         followers=followers,
