@@ -130,6 +130,12 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "Punctual has paused {{ $value }} tasks that cannot be fired."
+      - alert: SystemProblem
+        expr: max by (subject) (punctual_system_problems) > 0
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: "Punctual has an open incident about itself: {{ $labels.subject }}."
       - alert: DeadLetters
         expr: max(punctual_queue_messages{queue="punctual.dead"}) > 0
         for: 1m

@@ -201,6 +201,10 @@ tests:
     input_series:
       - series: punctual_tasks_auto_paused
         values: 0x4 2x20
+      - series: punctual_system_problems{subject="module"}
+        values: 0x4 1x20
+      - series: punctual_system_problems{subject="disk"}
+        values: 0x24
       - series: punctual_queue_messages{queue="punctual.dead"}
         values: 0x4 5x20
       - series: punctual_queue_messages{queue="default"}
@@ -221,6 +225,11 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket}
             exp_annotations: {summary: "Punctual has paused 2 tasks that cannot be fired."}
+      - eval_time: 4m
+        alertname: SystemProblem
+        exp_alerts:
+          - exp_labels: {severity: ticket, subject: module}
+            exp_annotations: {summary: "Punctual has an open incident about itself: module."}
       - eval_time: 4m
         alertname: DeadLetters
         exp_alerts:
