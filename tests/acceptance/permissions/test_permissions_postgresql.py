@@ -472,7 +472,8 @@ app_inquiries.answer({"source": "s", "is_ordinary": True, "with_runs": True, "at
 FAILED_CALL = """
 from app import db, schemas
 from app.messages import RunReference
-from app.runs import failed_calls
+from app.monitoring import incidents
+from app.runs import failed_calls, streaks
 from app.tasks import extra_runs, lifecycle
 
 with db.transaction() as session:
@@ -482,6 +483,8 @@ with db.transaction() as session:
     caller = RunReference(task=task.id, run=run.id, slot=run.scheduled_for, attempt=1)
     for _ in range(2):
         failed_calls.store(session, caller, {"resize": failed_calls.Failures(1, "OSError")})
+    after_calls = incidents.report(session, "failed", [incidents.Problem(task_id=task.id, run_id=run.id)])
+    streaks.escalate(session, after_calls)
 """
 RECOVERY = """
 from app import db
@@ -500,7 +503,8 @@ def test_a_worker_can_report_a_failed_call_and_a_beat_can_check_its_incident(sep
         run(sys.executable, "-c", FAILED_CALL, DATABASE_URL=separate_databases["worker"])
         run(sys.executable, "-c", RECOVERY, DATABASE_URL=separate_databases["beat"])
 
-        assert server.execute("SELECT kind, occurrences, closed_at FROM incidents").fetchall() == [("failed", 1, None)]
+        rows = server.execute("SELECT kind, subject, occurrences, closed_at FROM incidents").fetchall()
+        assert rows == [("failed", "failed_run", 2, None)]
 
 
 def test_a_worker_can_give_an_unsent_run_back_to_an_ordinary_beat(separate_databases):

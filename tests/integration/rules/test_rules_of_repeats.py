@@ -2,6 +2,7 @@
 
 from datetime import datetime
 from urllib.parse import parse_qs, urlsplit
+from uuid import UUID
 
 import pytest
 from sqlalchemy import text
@@ -10,6 +11,7 @@ from support.browsing import form_values_of
 from support.chains import after
 
 from app import db
+from app.tasks import extra_runs
 from workers.targets import http
 
 DAY = 86_400
@@ -119,6 +121,24 @@ def test_a_repeat_is_on_time_links_to_its_cause_and_passes_its_date_on(chain, sy
     assert followed["planned_for"] == repeat["planned_for"] == chain.run["scheduled_for"] != repeat["scheduled_for"]
     assert system.get(f"/runs/{repeat['id']}")["lateness_ms"] < 10_000
     assert f"/runs/{chain.run['caused_by']}" in browser.get(f"/runs/{repeat['id']}").text
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("is_old", [False, True])
+def test_a_repeat_names_its_run_and_is_found_after_any_number_of_runs(system, browser, is_old):
+    task = system.create(target="debug.fail", schedule={"type": "manual"})
+    system.post(f"/tasks/{task['id']}/run")
+    [run] = system.ended(task)
+    system.advance(1)
+    repeat = system.post(f"/runs/{run['id']}/retry", kwargs={"message": "again"})
+    assert (run["repeat_of"], repeat["repeat_of"]) == (None, run["id"])
+    system.advance(1)
+    with db.transaction() as session:
+        for _ in range(101):
+            extra_runs.run(session, db.now(session), UUID(task["id"]), None, None)
+        if is_old:  # as 0.8.0 has stored it
+            session.execute(text("UPDATE runs SET repeat_of = NULL"))
+    assert f'{repeat["id"]}">repeated with other arguments' in browser.get(f"/runs/{run['id']}").text
 
 
 @pytest.mark.thorough

@@ -1,9 +1,11 @@
 """`notify.slow_after`: a run that takes too long opens a `late` incident, and continues."""
 
 import pytest
+from sqlalchemy import text
 from support import receivers
 from support.callers import signed_in
 
+from app import db
 from beat.chores import work
 
 MANUAL = {"type": "manual"}
@@ -115,8 +117,8 @@ def test_the_time_counts_from_the_first_attempt(system):
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("is_bulk", [False, True])
-def test_the_time_counts_again_from_a_manual_retry(system, is_bulk):
+@pytest.mark.parametrize(("is_bulk", "is_old"), [(False, False), (True, False), (False, True)])
+def test_the_time_counts_again_from_a_manual_retry(system, is_bulk, is_old):
     task = create(system, 1, 6, target="debug.fail")
     [run] = system.ended(task)
     system.advance(600)
@@ -125,6 +127,10 @@ def test_the_time_counts_again_from_a_manual_retry(system, is_bulk):
         system.post("/runs/bulk/retry", task_id=task["id"])
     else:
         system.post(f"/runs/{run['id']}/retry")
+    with db.transaction() as session:
+        assert session.scalar(text("SELECT count(retried_at) FROM runs")) == 1
+        if is_old:  # as 0.8.0 has stored it
+            session.execute(text("UPDATE runs SET retried_at = NULL"))
     system.run_until(lambda: system.worker.busy)
     system.run_for(5)
     assert late(system) == []

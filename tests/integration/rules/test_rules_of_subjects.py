@@ -3,6 +3,7 @@
 import json
 import re
 from contextlib import ExitStack, contextmanager
+from datetime import timedelta
 from itertools import permutations
 
 import pytest
@@ -13,7 +14,7 @@ from support.obstacles import BROKEN, PAY, deploy, payroll
 from support.sent_calls import fail_calls, header_of
 
 from app import db, enums
-from app.monitoring import causes
+from app.monitoring import causes, nodes
 from app.obstacles import survey
 from app.runs import failed_calls
 
@@ -144,7 +145,20 @@ SOURCE = """
     VALUES ('shop', '{}', 1, 'beat@shop', now(), now() + interval '2 days', 'It is wrong.', now() - interval '1 hour')
 """
 
+
+@contextmanager
+def disputed_clock(_system, _task):
+    details = {"role": "standby", "buckets": [], "last_tick_age": 0, "clock_ahead": 300}
+    details["problems"] = {"undeclared_queues": [], "invalid_entries": []}
+    for name in ("beat@two", "beat@three"):
+        nodes.announce(None, "beat", name, timedelta(0), details)
+    with db.transaction() as session:  # they stay present
+        session.execute(text("UPDATE nodes SET seen_at = now() + interval '1 hour' WHERE name LIKE 'beat@t%'"))
+    yield
+
+
 SYSTEM_SCENES = {
+    "disputed_clock": disputed_clock,
     "broker": broker,
     "disk": states.nearly_full_disk,
     "machine": states.absent_machine,
@@ -154,8 +168,8 @@ SYSTEM_SCENES = {
 
 
 def test_the_tables_have_each_subject():
-    """The clocks are in `scheduling/test_clocks.py`, because the fixture `system` has only one clock."""
-    assert {*KINDS, *SYSTEM_SCENES, "clock", "disputed_clock", "system_task"} == set(enums.IncidentSubject)
+    """`test_clocks.py` has the wrong clock, because that of `system` cannot disagree with PostgreSQL's."""
+    assert {*KINDS, *SYSTEM_SCENES, "clock", "system_task"} == set(enums.IncidentSubject)
 
 
 def create_one_per_choice(system):
@@ -347,6 +361,27 @@ def test_a_late_run_replaces_a_slow_one_that_has_ended(system, sink):
     start(system, [task], queue="unserved")
     wait(system, 60)
     assert [each["subject"] for each in open_incidents(system)] == ["late_run"]
+
+
+@pytest.mark.thorough
+def test_a_task_whose_runs_are_all_slow_and_held_is_notified_once(system, sink):
+    system.worker.durations["debug.echo"] = 100
+    schedule = {"type": "interval", "every": 30, "anchor": system.clock.at(1)}
+    system.create(schedule=schedule, overlap="queue", timeout=3600, notify={"slow_after": 5})
+    system.run_for(330, step=3)
+    [incident] = open_incidents(system)
+    assert incident["occurrences"] > 4, "three slow runs, and the held ones"
+    assert told(sink) == ["slow_run"]
+
+
+@pytest.mark.thorough
+def test_a_system_task_that_cannot_be_fired_is_a_problem_of_the_system(system, sink, configure):
+    configure(PUNCTUAL_NOTIFY_ON="failed")
+    system.run_until(lambda: system.get("/tasks", target="punctual.canary")["items"], within=60, step=3)
+    with db.transaction() as session:
+        session.execute(text("UPDATE tasks SET schedule = jsonb_build_object('type', 'lunar')"))
+    system.run_until(lambda: sink.posts, within=90, step=3)
+    assert set(told(sink)) == {"system_task"}
 
 
 @pytest.mark.thorough

@@ -96,13 +96,17 @@ def test_postgresql_is_blamed_only_if_most_machines_agree_on_another_time(browse
     assert ("differs from that of most machines" in browser.get("/cluster").text) == is_noticed
 
 
-def test_the_restart_of_a_beat_does_not_close_the_incident_of_a_disputed_clock(database):
+@pytest.mark.parametrize("change", ["UPDATE tasks SET note = 'Reworded.'", "UPDATE incidents SET subject = NULL"])
+def test_the_restart_of_a_beat_does_not_close_the_incident_of_a_disputed_clock(database, change):
     for name, minutes in {"a@one": 0, "b@two": 5, "c@three": 5}.items():
         announce(timedelta(minutes=minutes), name)
     [note] = clock_notes()
     assert "0:05:00 ahead of that of most machines" in note
-    db.run_in_transaction(lambda session: nodes.remove(session, "c@three"))
-    assert clock_notes() == [note]
+    with db.transaction() as session:
+        session.execute(text(change))
+        assert session.scalars(select(Incident.subject)).all() == ["disputed_clock"]
+        nodes.remove(session, "c@three")
+    assert len(clock_notes()) == 1
     announce(timedelta(0), "b@two")
     assert clock_notes() == []
 
