@@ -146,6 +146,8 @@ def test_a_worker_that_cannot_acknowledge_a_call_stops_in_order(stack, link, tmp
 
 @pytest.mark.parametrize(("delay", "env"), [(0.01, {}), (0, {"SLOW_RETURN": "on"})], ids=["far", "stuck"])
 def test_a_stopping_worker_returns_each_waiting_call_once(stack, link, tmp_path, delay, env):
+    with stack.app.connection() as connection:  # the previous test leaves a call that it could not acknowledge
+        Queue("punctual", channel=connection.default_channel).purge()
     stack.start_worker(**link.env, **env)
     wait_for_targets(stack)
     for _ in range(WAITING_CALLS):
