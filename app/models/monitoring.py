@@ -9,9 +9,7 @@ from sqlalchemy import (
     Index,
     LargeBinary,
     SmallInteger,
-    Text,
     false,
-    literal_column,
     text,
     true,
 )
@@ -133,18 +131,18 @@ class Incident(Base):
 
     id: Mapped[UUID] = mapped_column(primary_key=True)
     task_id: Mapped[UUID]
-    task_name: Mapped[str]
-    kind: Mapped[str]
+    task_name: Mapped[str] = mapped_column()
+    kind: Mapped[str] = mapped_column()
     stored_subject: Mapped[str | None] = mapped_column("subject")
     """Null in the rows of earlier releases, so read `subject`."""
-    subject: Mapped[str] = column_property(literal_column(old_rows.subject("incidents"), Text()).label("subject"))
-    """Its gravest problem that has not ended, see `IncidentSubject`. SQL text uses `incidents.SUBJECT`."""
     run_id: Mapped[UUID | None]
     """The run that opened or last reopened the incident, or changed its subject. Null if no run did."""
     scheduled_for: Mapped[datetime | None]
     """The first affected slot."""
-    note: Mapped[str | None]
+    note: Mapped[str | None] = mapped_column()
     """The reason for the incident, unless the error of its run explains it. See `incidents.HAS_FAILED_CALL`."""
+    subject: Mapped[str] = column_property(old_rows.subject(kind, stored_subject, note, task_name).label("subject"))
+    """Its gravest problem that has not ended, see `IncidentSubject`. SQL text uses `incidents.SUBJECT`."""
     cause: Mapped[str | None]
     """The cause, which incidents of several tasks may share: see `app.monitoring.causes`. Null if unknown."""
     occurrences: Mapped[int]

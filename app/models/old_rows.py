@@ -6,6 +6,8 @@ The sentences here are copies of those in the stored rows, so they never change.
 from collections.abc import Mapping
 from typing import Any
 
+from sqlalchemy import Boolean, ColumnElement, Text, case, func, literal_column
+
 from app.enums import DEFAULT_SUBJECTS, IncidentKind, IncidentSubject
 
 _SLOW = "A run takes longer than notify.slow_after."
@@ -14,26 +16,30 @@ _FAILED_CALL = "The Celery call "
 _DISPUTED_CLOCK = "Tasks fire at the wrong time."
 
 
-def subject(incident: str) -> str:
-    """Return the SQL expression for the subject of a row of `incidents` with this alias.
+def subject(kind: Any, stored: Any, note: Any, task_name: Any) -> ColumnElement[str]:
+    """Return the subject of an incident, given its columns."""
+    system_name = func.split_part(task_name, ".", 2)
+    return case(
+        # these precede the stored value, because a process of 0.8.0 may have changed the row last
+        ((kind == "failed") & note.is_(None), "failed_run"),
+        (note == _SLOW, "slow_run"),
+        (stored.is_not(None), stored),
+        (kind == "failed", "failed_call"),
+        (note == _HELD, "held_run"),
+        (kind == "late", "late_run"),
+        (kind == "missed", "missed_run"),
+        (~func.starts_with(task_name, "punctual.", type_=Boolean()), "paused_task"),
+        (func.strpos(note, _DISPUTED_CLOCK) > 0, "disputed_clock"),
+        (system_name.in_(["scheduler", "entries"]), "source"),
+        (system_name.in_(["broker", "clock", "disk", "machine", "module"]), system_name),
+        else_="system_task",
+    )
 
-    The first two cases precede the stored value, because a process of 0.8.0 may have changed the row last.
-    """
-    return f"""CASE
-        WHEN {incident}.kind = 'failed' AND {incident}.note IS NULL THEN 'failed_run'
-        WHEN {incident}.note = '{_SLOW}' THEN 'slow_run'
-        WHEN {incident}.subject IS NOT NULL THEN {incident}.subject
-        WHEN {incident}.kind = 'failed' THEN 'failed_call'
-        WHEN {incident}.note = '{_HELD}' THEN 'held_run'
-        WHEN {incident}.kind = 'late' THEN 'late_run'
-        WHEN {incident}.kind = 'missed' THEN 'missed_run'
-        WHEN NOT starts_with({incident}.task_name, 'punctual.') THEN 'paused_task'
-        WHEN strpos({incident}.note, '{_DISPUTED_CLOCK}') > 0 THEN 'disputed_clock'
-        WHEN split_part({incident}.task_name, '.', 2) IN ('scheduler', 'entries') THEN 'source'
-        WHEN split_part({incident}.task_name, '.', 2) IN ('broker', 'clock', 'disk', 'machine', 'module')
-            THEN split_part({incident}.task_name, '.', 2)
-        ELSE 'system_task'
-    END"""
+
+def subject_as_text(alias: str) -> str:
+    """Return `subject` as SQL text, for a row of `incidents` with this alias."""
+    columns = [literal_column(f"{alias}.{name}", Text()) for name in ("kind", "subject", "note", "task_name")]
+    return str(subject(*columns).compile(compile_kwargs={"literal_binds": True}))
 
 
 def subject_in_notice(incident: Mapping[str, Any]) -> str:

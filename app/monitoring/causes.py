@@ -74,8 +74,6 @@ def late_run_cause(
 HELD_NOTE = "Its previous run had not ended."
 """Why a run started late that waited for another run of its task. Other tasks do not share this cause."""
 
-SLOW_NOTE = "A run takes longer than notify.slow_after."
-
 MISSED_CAUSE = "No scheduler was running"
 """The cause of missed slots, and of runs that caught up after a stop. People read it as in `punctual.text.wording`."""
 

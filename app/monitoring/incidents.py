@@ -46,7 +46,7 @@ again."""
 MAX_SECONDS = 0.25
 """Seconds after which a transaction stops searching for late runs. The next transaction continues."""
 
-SUBJECT = old_rows.subject("incidents")
+SUBJECT = old_rows.subject_as_text("incidents")
 """`Incident.subject`, for SQL text."""
 
 HAS_FAILED_CALL = "(incidents.note IS NOT NULL)"
@@ -335,7 +335,7 @@ _REPORT = text(f"""
                 CASE WHEN is_as_grave THEN excluded.subject ELSE old_subject END,
                 CASE WHEN is_as_grave OR excluded.subject = 'failed_call' THEN excluded.note ELSE existing.note END,
                 CASE WHEN is_as_grave THEN excluded.cause ELSE existing.cause END
-            FROM (SELECT {old_rows.subject("existing")} AS old_subject) AS old_row,
+            FROM (SELECT {old_rows.subject_as_text("existing")} AS old_subject) AS old_row,
                 LATERAL (SELECT (old_subject IN ({_GRAVE})) = (excluded.subject IN ({_GRAVE})) AS is_as_grave) AS rank
         ),
         -- a task that had no contacts may have some now

@@ -11,7 +11,9 @@ from app import db
 from app.db import run_conditions
 from app.enums import IncidentKind, IncidentSubject, RunState
 from app.models import Run, Task, old_rows
-from app.monitoring import causes, incidents
+from app.monitoring import incidents
+
+NOTE = "A run takes longer than notify.slow_after."
 
 BATCH = 500
 """Maximum number of tasks to report in one transaction."""
@@ -60,7 +62,7 @@ def report(session: Session) -> int:
             subject=IncidentSubject.SLOW_RUN,
             run_id=row.run_id,
             count=row.number,
-            note=causes.SLOW_NOTE,
+            note=NOTE,
         )
         for row in rows
     ]

@@ -317,7 +317,7 @@ def _news(notice: Notice) -> str:
         parts.append(f"{wording.count(system_problems, 'problem')} of Punctual{' ended' if is_closed else ''}")
     if number := notice["tasks"] - system_problems:
         tasks = wording.count(number, "task")
-        kinds = Counter(notice["kinds"]) - Counter(paused=system_problems)
+        kinds = Counter[str](notice["kinds"]) - Counter(paused=system_problems)
         listed = ", ".join(f"{count:,} {kind}" for kind, count in _by_count(kinds))
         parts.append(f"{tasks} recovered" if is_closed else f"{tasks}: {listed}")
     return ", and ".join(parts)

@@ -155,7 +155,9 @@ def _group_by_cause(*, is_open: bool) -> Select[Any]:
 def affected_tasks(session: Session) -> list[AffectedTasks]:
     """Return the number of tasks with open incidents."""
     rows = session.execute(_count_affected_tasks())
-    return [AffectedTasks(TaskState(state), Health(health), *others) for state, health, *others in rows]
+    return [
+        AffectedTasks(TaskState(state), Health(health), is_system, number) for state, health, is_system, number in rows
+    ]
 
 
 @cache

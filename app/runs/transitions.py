@@ -304,6 +304,7 @@ def _json(value: Any) -> str | None:
 def _record_statement(*, has_moved: bool, replaces_skipped: bool) -> db.DriverStatement:
     """Build the INSERT of `record`. Only that for moved slots has their original times, so a burst carries less."""
     time = DateTime(timezone=True)
+    moved: dict[str, Any] = {"planned_for": time, "repeat_of": Uuid()}
     new = db.parameter_table(
         "new",
         id=Uuid(),
@@ -317,7 +318,7 @@ def _record_statement(*, has_moved: bool, replaces_skipped: bool) -> db.DriverSt
         resource=Text(),
         args=Text(),
         kwargs=Text(),
-        **({"planned_for": time, "repeat_of": Uuid()} if has_moved else {}),
+        **(moved if has_moved else {}),
     )
     at = bindparam("at", type_=time)
     values = {

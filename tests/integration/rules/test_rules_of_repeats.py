@@ -130,7 +130,7 @@ def test_a_repeat_names_its_run_and_is_found_after_any_number_of_runs(system, br
     system.post(f"/tasks/{task['id']}/run")
     [run] = system.ended(task)
     system.advance(1)
-    repeat = system.post(f"/runs/{run['id']}/retry", kwargs={"message": "again"})
+    repeat = system.post(f"/runs/{run['id']}/retry", kwargs={"times": 5})
     assert (run["repeat_of"], repeat["repeat_of"]) == (None, run["id"])
     system.advance(1)
     with db.transaction() as session:

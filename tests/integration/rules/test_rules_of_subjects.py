@@ -14,7 +14,7 @@ from support.obstacles import BROKEN, PAY, deploy, payroll
 from support.sent_calls import fail_calls, header_of
 
 from app import db, enums
-from app.monitoring import causes, nodes
+from app.monitoring import nodes, slow_runs
 from app.obstacles import survey
 from app.runs import failed_calls
 
@@ -386,7 +386,7 @@ def test_a_system_task_that_cannot_be_fired_is_a_problem_of_the_system(system, s
 
 @pytest.mark.thorough
 def test_rewording_the_notes_changes_nothing(system, sink, monkeypatch):
-    monkeypatch.setattr(causes, "SLOW_NOTE", "It drags on.")
+    monkeypatch.setattr(slow_runs, "NOTE", "It drags on.")
     monkeypatch.setattr(failed_calls, "NOTE", "{name} broke: {error}")
     task = system.create(name="sync", schedule=MANUAL, timeout=86_400, notify={"slow_after": 30})
     for scene in (failed_call, failed_run, slow_run):
