@@ -17,7 +17,7 @@ from sqlalchemy.orm import Session
 
 from app import db, secrets
 from app.messages import RunReference
-from punctual.execution.output import PROGRESS, REMARK, new_mark
+from punctual.execution.output import NOTE, PROGRESS, REMARK, new_mark
 
 PADDING = "padding"
 """The stream of the bytes that keep the size of a part whose secrets were masked after its position was fixed."""
@@ -31,8 +31,8 @@ OLD_WARNING = (
 )
 """The remarks that 0.8.0 stored in the stream `warning`, where only their text tells them from a target's lines."""
 
-PRINTED = f"\x1e[^ ]* (?!{REMARK}\x1f|{OLD_CALLS}\x1f|warning\x1f(?:{OLD_WARNING})+(?:\x1e|$))"
-"""An expression for PostgreSQL that matches a part with more than remarks."""
+PRINTED = f"\x1e[^ ]* (?!{REMARK}\x1f|{NOTE}\x1f|{OLD_CALLS}\x1f|warning\x1f(?:{OLD_WARNING})+(?:\x1e|$))"
+"""An expression for PostgreSQL that matches a part with more than remarks and notes."""
 
 _OLD_WARNING_LINE = re.compile(f"^({OLD_WARNING})", re.MULTILINE)
 
@@ -66,6 +66,9 @@ def mask(number: int, content: str) -> str:
 
 def split_old_remarks(stream: str, text: str) -> Iterator[tuple[str, str]]:
     """Yield the streams and texts after a mark. The remarks of 0.8.0 get the stream REMARK."""
+    if stream == NOTE:
+        yield "warning", text
+        return
     if stream != "warning":
         yield REMARK if stream == OLD_CALLS else stream, text
         return

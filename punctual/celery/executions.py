@@ -29,7 +29,7 @@ from punctual.celery.reporting import capture, reports
 from punctual.celery.reporting.reports import HEADER, IS_DEFERRED, OUTPUT_HEADER
 from punctual.celery.spawning import Channels
 from punctual.execution import endings, log_copy
-from punctual.execution.output import MAX_LINE_LENGTH
+from punctual.execution.output import MAX_LINE_LENGTH, NOTE
 from punctual.types import Json
 
 CALLBACKS = frozenset({"punctual.record_success", "punctual.record_failure"})
@@ -175,7 +175,7 @@ class Executions:
         if state is None and endings.is_clean_exit(sys.exc_info()[1]):
             state, retval = "SUCCESS", None
         if execution.has_timed_out and state in {"SUCCESS", "IGNORED"}:
-            self._put_text(execution, "warning", f"{endings.TIMEOUT_WARNING}\n")
+            self._put_text(execution, NOTE, f"{endings.TIMEOUT_WARNING}\n")
         if state is not None:  # otherwise the process is ending, and the main process reports the end
             self._report_end(execution, task, state, retval)
 

@@ -26,6 +26,9 @@ MAX_PROGRESS_TEXT = 200
 REMARK = "remark"
 """The stream of a line from Punctual. It is no part of the plain output, so its bytes have no position there."""
 
+NOTE = "note"
+"""The stream of a warning from Punctual. Readers show it as `warning`, but it is no reason to mail the output."""
+
 # These expressions take linear time, because they never scan the same characters for two possible matches.
 _ESCAPE = re.compile(r"\x1b(?:\[[0-?]*+[ -/]*+[@-~]|\][^\x07\x1b\n]*+(?:\x07|\x1b\\)?|[ -/]*+[0-~])")
 """Colours and other instructions to a terminal, see ECMA-48."""

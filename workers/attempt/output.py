@@ -23,7 +23,7 @@ from app.runs.output import Part
 from app.secret_search import MaskedStream
 from app.telemetry import logs
 from punctual.execution import log_copy, log_handlers
-from punctual.execution.output import MAX_LINE_LENGTH, REMARK, Parts, ProcessMemory, clean, last_state
+from punctual.execution.output import MAX_LINE_LENGTH, NOTE, REMARK, Parts, ProcessMemory, clean, last_state
 from workers.attempt import replaced_handlers
 from workers.attempt.log_streams import MaskedWriter
 from workers.attempt.output_memory import SharedMemory, own_page
@@ -168,9 +168,9 @@ def skip(stream: str, size: int) -> None:
 
 
 def warn(message: str) -> None:
-    """Add a warning to the current run's output."""
+    """Add a warning from Punctual to the current run's output."""
     if current := _current.get():
-        current.write("warning", f"{message}\n")
+        current.write(NOTE, f"{message}\n")
 
 
 def save() -> None:

@@ -12,7 +12,15 @@ OUTCOME = "outcome.json"
 STACK = "stack.txt"
 """The place of the function at SIGTERM, for a process that is killed before it has an outcome."""
 
-MARKS = {"stdout": "\ufdd0", "info": "\ufdd1", "warning": "\ufdd2", "error": "\ufdd3", "critical": "\ufdd4"}
+MARKS = {
+    "stdout": "\ufdd0",
+    "info": "\ufdd1",
+    "warning": "\ufdd2",
+    "error": "\ufdd3",
+    "critical": "\ufdd4",
+    "remark": "\ufdd5",
+    "note": "\ufdd6",
+}
 """The character on standard output after which the text belongs to each stream of the run's output.
 
 Log records share that pipe, so that they keep their order among printed lines. Unicode reserves these characters for

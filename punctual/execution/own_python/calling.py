@@ -169,7 +169,7 @@ def _limit_exit(deadline: float, capture: logs.Capture) -> None:
     def abandon() -> None:
         names = [each.name for each in threading.enumerate() if not each.daemon and each is not threading.main_thread()]
         work = ", ".join(names) or "child processes or exit handlers"
-        capture.send("warning", f"The timeout ended background work, which may be incomplete: {work}\n")
+        capture.send("note", f"The timeout ended background work, which may be incomplete: {work}\n")
         os._exit(0)
 
     seconds = max(deadline - time.monotonic(), MIN_EXIT_TIME)

@@ -137,6 +137,14 @@ def test_a_remark_of_this_or_the_last_release_is_not_mailed(system, box, remark)
     assert body(mail).endswith("\n\nlow on ink\n")
 
 
+def test_a_warning_of_punctual_is_no_reason_for_a_message_but_stays_in_the_output(system, box):
+    [run] = system.ended(create(system, {"warning": "It took too long."}, name="silent"))
+    create(system, {"warning": "It took too long.", "text": "hello"}, name="prints")
+    [mail] = mails(system, box)
+    assert body(mail).endswith("\n\nIt took too long.\nhello\n")
+    assert system.get(f"/runs/{run['id']}")["output"] == "It took too long.\n"
+
+
 def test_a_report_arrives_as_printed(system, box):
     lines = [
         "From git.example.com:shop",
@@ -147,7 +155,7 @@ def test_a_report_arrives_as_printed(system, box):
         "..hidden",
         "signatures=12 tokens=1234 passwords_expired=2",
         "a\ttab, 1\xa0000\u202f€, an ideographic\u3000space, a soft\xadhyphen and trailing spaces  ",
-        "\u200fשלום\u200e \u2067مرحبا\u2069 \u202bمی\u200cخواهم\u202c",
+        "\u200fשלום\u200e \u2067مرحبا\u2069 \u202bمی\u200cخواهم\u202c",  # noqa: RUF001 - other alphabets
         "e\u0301 क्\u200dष 👩\u200d👩\u200d👧 ❤\ufe0f \U0001fae9 \ue0b0 \u2028 =3D",
     ]
     printed = "\n".join(lines) + "\n"

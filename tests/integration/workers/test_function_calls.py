@@ -21,6 +21,7 @@ from support import pythons
 import punctual
 from app.enums import Reason
 from app.messages import RunReference
+from app.runs.output import split_by_mark
 from punctual.execution.own_python import MARKS
 from workers.attempt import outcomes, output, run_context
 from workers.targets import function_calls, shell
@@ -319,6 +320,24 @@ def test_a_result_that_the_worker_cannot_read_is_kept_as_text(project):
 def test_an_error_whose_traceback_cannot_be_formatted_keeps_its_type(project):
     code = "class Odd(Exception):\n    __getattr__ = {}.__getitem__\ndef job(): raise Odd('no')"
     assert project.call(code).error["type"] == "Odd"
+
+
+def test_punctuals_own_lines_do_not_count_as_the_output_of_a_function(project, monkeypatch):
+    monkeypatch.setattr(output._Process, "pid", os.getpid())
+    code = """
+        def job():
+            logging.basicConfig(force=True)
+            logging.root.handlers[-1].addFilter(lambda record: False)
+            logging.warning("hidden")
+            threading.Thread(target=time.sleep, args=[999]).start()
+    """
+    captured = output.Output(RunReference(run=uuid4(), task=uuid4(), task_name="", slot=RUN.scheduled_for, attempt=1))
+    token = run_context.deadline.set(time.monotonic())
+    with captured:
+        project.call(code)
+    run_context.deadline.reset(token)
+    output._unsaved.clear()
+    assert [stream for _, stream, _ in split_by_mark(captured.parts.memory.read(0)[1])] == ["remark", "note"]
 
 
 def test_a_gap_in_loud_log_records_leaves_no_half_of_a_line(monkeypatch):
