@@ -17,7 +17,7 @@ from sqlalchemy.orm import Session, aliased
 from app import db, settings
 from app.db import run_conditions
 from app.enums import WAITING, Reason, RunState, TaskState, Wait
-from app.messages import Message
+from app.messages import EMAIL, REPORT_PRIORITY, Message
 from app.models import Limit, Run, Task
 from app.runs import limits, run_messages
 from app.runs.apps import resends
@@ -44,7 +44,9 @@ _reserved = db.parameter_table("reserved", id=Uuid(), slot=DateTime(timezone=Tru
 _IS_AMONG_KEYS = (Run.id == _reserved.c.id) & (Run.scheduled_for == _reserved.c.slot)
 """Selects the runs whose ids and slots are the parameters of the statement."""
 
-_TASK_LIMIT = select(Limit.name).join(Task, Task.limit == Limit.name).where(Task.id == Run.task_id).scalar_subquery()
+_MAILS_OUTPUT = (Task.target == EMAIL) & (Task.priority == REPORT_PRIORITY)
+_IS_OF_TASK = Limit.name == case((_MAILS_OUTPUT, limits.MAILED_OUTPUT), else_=Task.limit)
+_TASK_LIMIT = select(Limit.name).join(Task, _IS_OF_TASK).where(Task.id == Run.task_id).scalar_subquery()
 _NEXT_LIMIT = func.coalesce(_TASK_LIMIT, case((run_conditions.is_bulk_retry(Run), Run.limit)))
 _LIMIT_VALUES = {
     "limit": _NEXT_LIMIT,

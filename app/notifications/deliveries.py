@@ -12,7 +12,7 @@ from sqlalchemy import text
 from sqlalchemy.orm import Session
 
 from app.access import actors
-from app.messages import CHANNEL, EMAIL, WEBHOOK
+from app.messages import CHANNEL, EMAIL, REPORT_PRIORITY, WEBHOOK
 from app.models import Incident
 
 STATES = ("sending", "retrying", "delivered", "failed", "cancelled")
@@ -23,9 +23,8 @@ RECENT = timedelta(days=7)
 MAX_RECENT = 100
 """Maximum number of deliveries to list for each system task."""
 
-PRIORITY, REPORT_PRIORITY = 9, 2
-"""Notifications about ended runs have their own system tasks. Their priority is below that of ordinary runs, and no
-query for an alert reads their runs."""
+PRIORITY = 9
+"""The priority of all notifications except those about ended runs."""
 
 TIME_BASED = 7
 """The version of UUIDs that begin with their time, see RFC 9562."""

@@ -53,6 +53,10 @@ SHARED_END_INTERVAL = 0.25
 RETRY_PREFIX = f"{SYSTEM_PREFIX}retry."
 """Start of the names of limits for runs that were retried together. The name of their broker queue follows."""
 
+MAILED_OUTPUT = "mailed-output"
+"""If a user creates this limit, the mails of `notify.runs` wait for it. Their system tasks do not name it, so it
+applies whenever it exists, however old these tasks are."""
+
 START_DELAY = timedelta(seconds=0.5)
 """A run that was sent longer ago than this and has not started waits for a free process."""
 

@@ -507,6 +507,25 @@ def test_a_worker_can_report_a_failed_call_and_a_beat_can_check_its_incident(sep
         assert rows == [("failed", "failed_run", 2, None)]
 
 
+MAILED_OUTPUT = """
+from app import db
+from app.notifications import delivery_runs, digest
+audience = digest.Audience(key="reader", webhook=None, email=("reader@example.com",))
+with db.transaction() as session:
+    delivery_runs.create(session, db.now(session), audience, {"type": digest.RUN_ENDED})
+"""
+
+
+def test_a_beat_can_hold_mailed_output_for_its_limit(separate_databases):
+    with connect(separate_databases["admin"]) as server:
+        run(sys.executable, "-c", MAILED_OUTPUT, DATABASE_URL=separate_databases["beat"])
+        server.execute("INSERT INTO limits (name, per_second) VALUES ('mailed-output', 1)")
+        run(sys.executable, "-c", MAILED_OUTPUT, DATABASE_URL=separate_databases["beat"])
+
+        waiting = server.execute('SELECT "limit", waits_for FROM runs ORDER BY scheduled_for').fetchall()
+        assert waiting == [(None, None), ("mailed-output", "limit")]
+
+
 def test_a_worker_can_give_an_unsent_run_back_to_an_ordinary_beat(separate_databases):
     with connect(separate_databases["admin"]) as server:
         server.execute(
