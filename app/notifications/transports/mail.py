@@ -6,14 +6,15 @@ import smtplib
 import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from datetime import datetime
+from datetime import datetime, timedelta
 from email.message import EmailMessage
 from email.policy import SMTP, EmailPolicy
 from email.utils import format_datetime
 from typing import Any
 
-from app import errors, settings
+from app import clock, errors, settings
 from app.notifications import text
+from app.runs.limits import MAILED_OUTPUT
 from app.settings import MailServer
 
 TIMEOUT = 15.0
@@ -27,6 +28,19 @@ AUTHENTICATED_CODE = 235
 
 MIN_PERMANENT_CODE = 500
 """The lowest SMTP status code of a permanent error, after which another attempt would be refused too."""
+
+BUDGET = re.compile(
+    r"\b[45]\.4\.5\b|quota|\brate(?:\b|limit)|throttl|too many (?:mess|e?mail|conn|login)"
+    r"|(?:send|sending|daily|hourly|messages?|mails?|relay|connections) limit|per (?:minute|hour|day)",
+    re.IGNORECASE,
+)
+"""A refusal for the sender's rate or quota. Only some providers use the status code of RFC 3463 for it."""
+
+OTHER_CAUSE = re.compile(r"\b[45]\.(?:1\.1|2\.[23]|3\.4)\b|mailbox (?:is )?(?:full|quota|over)", re.IGNORECASE)
+"""An unknown address, a full mailbox or an oversized mail. Their refusals may mention a quota too."""
+
+BUDGET_DELAY = timedelta(minutes=40)
+"""A mail of this age waits as long after each refusal for rate or quota, so that its attempts outlast a daily quota."""
 
 
 def send(notice: text.Notice, to: str) -> dict[str, Any]:
@@ -49,10 +63,12 @@ def send(notice: text.Notice, to: str) -> dict[str, Any]:
             connection.sock.settimeout(TIMEOUT)
     except smtplib.SMTPRecipientsRefused as exc:
         [(code, reply)] = exc.recipients.values()
-        raise _refusal_error(code, reply) from None
+        raise _refusal_error(code, reply, notice, to) from None
     except (smtplib.SMTPDataError, smtplib.SMTPSenderRefused, smtplib.SMTPAuthenticationError) as exc:
-        raise _refusal_error(exc.smtp_code, exc.smtp_error) from None
+        raise _refusal_error(exc.smtp_code, exc.smtp_error, notice, to) from None
     except (OSError, smtplib.SMTPException) as exc:
+        if isinstance(exc, smtplib.SMTPResponseException) and _is_about_budget(exc.smtp_error, to):
+            raise _refusal_error(exc.smtp_code, exc.smtp_error, notice, to) from None
         raise errors.DeliveryFailed(f"{server.host} port {server.port}: {type(exc).__name__}: {exc}") from None
     return {"sent": True, "message_id": mail["Message-ID"]}
 
@@ -120,9 +136,22 @@ def _log_in(smtp: smtplib.SMTP, user: str, password: str) -> None:
         raise smtplib.SMTPAuthenticationError(code, reply)
 
 
-def _refusal_error(code: int, reply: bytes | str) -> Exception:
-    reason = reply.decode(errors="replace") if isinstance(reply, bytes) else reply
-    message = f"The mail server refused the mail: {code} {text.single_line(reason)}"
+def _decode(reply: bytes | str) -> str:
+    return reply.decode(errors="replace") if isinstance(reply, bytes) else reply
+
+
+def _is_about_budget(reply: bytes | str, to: str) -> bool:
+    reason = _decode(reply).replace(to, "")
+    return bool(BUDGET.search(reason)) and not OTHER_CAUSE.search(reason)
+
+
+def _refusal_error(code: int, reply: bytes | str, notice: text.Notice, to: str) -> Exception:
+    message = f"The mail server refused the mail: {code} {text.single_line(_decode(reply))}"
+    if _is_about_budget(reply, to):
+        advice = f"If tasks mail their output, create or lower the limit {MAILED_OUTPUT} to leave room for alerts."
+        is_old = clock.now() - datetime.fromisoformat(notice["at"]) > BUDGET_DELAY
+        after = BUDGET_DELAY.total_seconds() if is_old else None
+        return errors.DeliveryFailed(f"{message.removesuffix('.')}. {advice}", after)
     return errors.Undeliverable(message) if code >= MIN_PERMANENT_CODE else errors.DeliveryFailed(message)
 
 

@@ -3,8 +3,10 @@
 import base64
 import json
 import shutil
+import socketserver
 import ssl
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from sqlalchemy import update
@@ -120,6 +122,50 @@ def test_a_temporary_rejection_of_a_mail_is_retried_and_a_permanent_one_is_not(b
         mail.send(NOTICE, TO)
     mail.send(NOTICE, TO)
     assert len(box.mails) == 1
+
+
+@pytest.mark.parametrize(
+    ("answer", "raised", "is_about_budget"),
+    [
+        ("550 5.4.5 Try again tomorrow", DeliveryFailed, True),
+        ("554 5.2.0 STOREDRV.Submission.Exception:SubmissionQuotaExceededException", DeliveryFailed, True),
+        ("550 Domain example.com has exceeded the max emails per hour", DeliveryFailed, True),
+        ("451 4.4.2 Message submission rate for this client has exceeded the configured limit", DeliveryFailed, True),
+        ("454 Throttling failure", DeliveryFailed, True),
+        ("451 4.7.1 Greylisted", DeliveryFailed, False),
+        ("552 5.2.2 The recipient is over quota", Undeliverable, False),
+        ("552 5.3.4 Message size exceeds fixed limit", Undeliverable, False),
+        ("550 <quota@corporate.example.com> is unknown", Undeliverable, False),
+    ],
+)
+def test_a_refusal_for_rate_or_quota_is_retried_and_recommends_the_limit(box, answer, raised, is_about_budget):
+    box.refusals = [answer]
+    with pytest.raises(raised, match=answer) as refusal:
+        mail.send(NOTICE, "quota@corporate.example.com")
+    assert ("mailed-output" in str(refusal.value)) == is_about_budget
+
+
+@pytest.mark.parametrize("step", ["greeting", "AUTH", "MAIL", "RCPT", "DATA", "."])
+def test_a_quota_error_is_retried_at_each_step_of_the_dialogue(use, tls, step):
+    replies = {"greeting": "220 hello", "EHLO": "250-hello\r\n250 AUTH PLAIN", "AUTH": "235 ok", "DATA": "354 go on"}
+    replies[step] = "550-5.4.5 Not today.\r\n550 5.4.5 Try again tomorrow."
+
+    class Dialogue(socketserver.StreamRequestHandler):
+        def handle(self):
+            self.wfile.write(f"{replies['greeting']}\r\n".encode())
+            for line in self.rfile:
+                verb = line[:4].decode().strip().upper()
+                self.wfile.write(f"{replies.get(verb, '250 ok')}\r\n".encode())
+                if verb == "DATA" != step:
+                    list(iter(self.rfile.readline, b".\r\n"))
+                    self.wfile.write(f"{replies['.']}\r\n".encode())
+
+    with socketserver.TCPServer(("127.0.0.1", 0), Dialogue) as server, ThreadPoolExecutor() as threads:
+        server.socket, server.timeout = tls.wrap_socket(server.socket, server_side=True), 30
+        use(f"smtps://user:s3cret@localhost:{server.server_address[1]}")
+        threads.submit(server.handle_request)
+        with pytest.raises(DeliveryFailed, match=r"550 5\.4\.5 Not today.*mailed-output"):
+            mail.send(NOTICE, TO)
 
 
 @pytest.mark.parametrize("refusals", [[], ["550 5.1.1 nobody"]])
