@@ -1,17 +1,23 @@
 """Collects the warnings about saved or resumed tasks: the findings of `app.obstacles.rules`, and then advice."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from typing import Any
 
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from app import clock, shards
+from app import clock, settings, shards
 from app.enums import NodeKind
 from app.models import Node, Run, Task
 from app.obstacles import inspection
 from app.tasks.checks import advice, argument_warnings, jittered_dates, schedule_warnings, target_options
 from app.tasks.checks import waits as wait_checks
+
+REPLACED_CONTACTS = (
+    "The default contacts get no alerts about this task, because the recipients of notify.runs replace them. Add the"
+    " default contacts to notify, and keep failed in notify.on. Addresses and chats then get the output too."
+)
 
 
 @dataclass(frozen=True)
@@ -41,6 +47,8 @@ def of_tasks(session: Session, tasks: Sequence[Task]) -> list[Saved]:
     now = clock.now()
     date_warnings = jittered_dates.of_tasks(session, tasks, now)
     wait_warnings = wait_checks.warnings(session, tasks, now)
+    reporting = {task.id: task.notify for task in tasks if task.notify and "runs" in task.notify}
+    default_contacts = _default_contacts(session) if reporting else {}
     saved = []
     for task in tasks:
         found = [finding.text for finding in findings[task.id]]
@@ -52,7 +60,8 @@ def of_tasks(session: Session, tasks: Sequence[Task]) -> list[Saved]:
         found += advice.notify_warnings(task.notify, task.schedule)
         found += advice.slow_after_warnings(task.notify, task.timeout, task.max_attempts)
         found += wait_warnings.get(task.id, ())
-        found += _report_warnings(session, task)
+        if task.id in reporting:
+            found += _report_warnings(reporting[task.id], default_contacts)
         found += date_warnings.get(task.id, ())
         is_aware = advice.uses_planned_for(task.target, task.args, task.kwargs)
         found += schedule_warnings.of_task(session, task, now, uses_planned_for=is_aware)
@@ -60,13 +69,38 @@ def of_tasks(session: Session, tasks: Sequence[Task]) -> list[Saved]:
     return saved
 
 
-def _report_warnings(session: Session, task: Task) -> list[str]:
-    """Warn if `notify.runs` relies on the default contacts, and the beats have no default address or channel."""
-    notify = task.notify or {}
-    if "runs" not in notify or any(notify.get(name) for name in ("webhook", "email", "channels")):
+def _default_contacts(session: Session) -> Mapping[str, Any]:
+    """Return the default contacts of the beat that was seen last, because web processes need not have its settings."""
+    of_beats = select(Node.details).where(Node.kind == NodeKind.BEAT)
+    beat = session.scalar(of_beats.order_by(Node.seen_at.desc()).limit(1)) or {}
+    if audience := beat.get("audience"):
+        return {**audience, "is_announced": True, "get_alerts": bool(beat.get("contacts"))}
+    config = settings.load()
+    return {
+        "webhook": config.PUNCTUAL_NOTIFY_WEBHOOK is not None,
+        "email": config.PUNCTUAL_NOTIFY_EMAIL,
+        "channels": config.PUNCTUAL_NOTIFY_CHANNELS,
+        "is_announced": False,
+        "get_alerts": bool(config.PUNCTUAL_NOTIFY_ON),
+    }
+
+
+def _report_warnings(notify: Mapping[str, Any], default: Mapping[str, Any]) -> list[str]:
+    """Warn if the messages of `notify.runs` reach nobody, or if their readers replace the default contacts."""
+    if not any(notify.get(name) for name in ("webhook", "email", "channels")):
+        if not default["is_announced"] or default["email"] or default["channels"]:
+            return []
+        return ["No contact gets the messages of notify.runs. Add one, or set a default address or channel."]
+    if not default["get_alerts"] or _names_all(notify, default):
         return []
-    of_beats = select(Node.details["audience"]).where(Node.kind == NodeKind.BEAT)
-    default = session.scalar(of_beats.order_by(Node.seen_at.desc()).limit(1))
-    if not default or default["email"] or default["channels"]:
-        return []
-    return ["No contact gets the messages of notify.runs. Add one, or set a default address or channel."]
+    return [REPLACED_CONTACTS]
+
+
+def _names_all(notify: Mapping[str, Any], default: Mapping[str, Any]) -> bool:
+    """Return whether a task names all default contacts. Beats do not announce the secret URL of their webhook."""
+    url = settings.load().PUNCTUAL_NOTIFY_WEBHOOK
+    if default["webhook"] and (url is None or notify.get("webhook") != url.get_secret_value()):
+        return False
+    addresses = {address.lower() for address in notify.get("email", ())}
+    has_addresses = all(address.lower() in addresses for address in default["email"])
+    return has_addresses and set(default["channels"]) <= set(notify.get("channels", ()))

@@ -12,6 +12,7 @@ from support.callers import KEY
 
 from app import db
 from app.monitoring import releases
+from app.notifications import contacts
 from punctual import declarations
 from workers.apps import remote_api
 
@@ -154,6 +155,34 @@ def test_they_are_accepted_while_a_process_of_the_previous_release_runs(client, 
         WAYS["PUT"](client, "", {"notify": notify}),
     ):
         assert answer.json["notify"].items() >= notify.items()
+
+
+@pytest.mark.parametrize("has_beat", [True, False])
+@pytest.mark.parametrize(
+    ("defaults", "notify", "warns"),
+    [
+        ({"EMAIL": "ops@example.com"}, {"email": ["reader@example.com"]}, True),
+        ({"EMAIL": "ops@example.com"}, {"email": ["reader@example.com"], "on": []}, True),
+        ({"EMAIL": "ops@example.com,oncall@example.com"}, {"email": ["ops@example.com"]}, True),
+        ({"WEBHOOK": "https://example.com/ops"}, {"email": ["reader@example.com"]}, True),
+        ({"WEBHOOK": "https://example.com/ops"}, {"webhook": "https://example.com/reader"}, True),
+        ({"WEBHOOK": "https://example.com/ops"}, {"webhook": "https://example.com/ops"}, False),
+        ({"EMAIL": "ops@example.com"}, {"email": ["reader@example.com", "Ops@example.com"]}, False),
+        ({"EMAIL": "ops@example.com"}, {"email": ["reader@example.com"], "runs": "none"}, False),
+        ({"EMAIL": "ops@example.com"}, {}, False),
+        ({"EMAIL": "ops@example.com", "ON": ","}, {"email": ["reader@example.com"]}, False),
+        ({}, {"email": ["reader@example.com"]}, False),
+    ],
+)
+def test_saving_warns_if_readers_replace_the_default_contacts(client, configure, has_beat, defaults, notify, warns):
+    configure(PUNCTUAL_SMTP_URL="smtp://127.0.0.1", PUNCTUAL_MAIL_FROM="punctual@example.com")
+    configure(**{f"PUNCTUAL_NOTIFY_{name}": value for name, value in defaults.items()})
+    if has_beat:
+        add_node("beat", "beat@test", release=releases.CURRENT, **contacts.announcement())
+        configure(PUNCTUAL_NOTIFY_EMAIL="")  # web processes need not have the beats' settings
+    answer = client.post(TASKS, json=TASK | {"notify": {"runs": "all"} | notify})
+    assert answer.status_code == 201
+    assert ("default contacts get no alerts" in " ".join(answer.json.get("warnings", ()))) == warns
 
 
 @pytest.mark.thorough
