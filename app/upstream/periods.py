@@ -153,4 +153,4 @@ def describe(runs: Sequence[Any]) -> str:
     """Return `succeeded` if one of the runs that count has succeeded, or else the state of the latest one."""
     if any(run.state == RunState.SUCCEEDED for run in runs):
         return RunState.SUCCEEDED
-    return str(max(runs, key=lambda run: run.scheduled_for).state) if runs else "no run yet"
+    return str(max(runs, key=lambda run: run.scheduled_for).state) if runs else "no run in this period"

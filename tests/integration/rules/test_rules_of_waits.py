@@ -161,7 +161,7 @@ def test_yesterdays_success_does_not_count_and_retrying_both_runs_starts_the_rep
 
 
 @slow
-@pytest.mark.parametrize(("action", "state"), [("pause", "no run yet"), ("skip", "skipped")])
+@pytest.mark.parametrize(("action", "state"), [("pause", "no run in this period"), ("skip", "skipped")])
 def test_a_paused_or_skipped_task_fails_the_wait(system, yesterday, action, state):
     act(system, yesterday, action)
     assert outcome(system, wait_today(system, "import")) == f"import ({state})."
@@ -236,7 +236,7 @@ def test_a_downstream_task_has_the_period_of_its_chain(system, repaired):
     system.ended(*tasks.values())
     system.broken.add("import")
     go_to(system, DAY + 1)
-    assert outcome(system, wait_today(system, "load", shard=0)) == "load (no run yet)."
+    assert outcome(system, wait_today(system, "load", shard=0)) == "load (no run in this period)."
     system.broken.clear()
     act(system, tasks[repaired], "run")
     assert outcome(system, wait(system, "load", shard=0, timeout=8)) == "succeeded"
@@ -306,7 +306,7 @@ def test_a_run_of_a_task_with_from_end_counts_until_the_next_one_is_due(system):
     go_to(system, 63)
     assert outcome(system, wait(system, "import")) == "succeeded"
     go_to(system, 80)
-    assert outcome(system, wait(system, "import")) == "import (no run yet)."
+    assert outcome(system, wait(system, "import")) == "import (no run in this period)."
     ready = wait(system, "import", timeout=30)
     running(system, ready)
     act(system, task, "resume")
@@ -391,7 +391,7 @@ def test_a_success_of_a_manual_task_counts_for_one_wait(system):
     act(system, task, "run")
     assert outcome(system, ready) == "succeeded"
     go_to(system, DAY + 5)
-    assert outcome(system, ready) == "import (no run yet)."
+    assert outcome(system, ready) == "import (no run in this period)."
 
 
 @slow
@@ -424,7 +424,7 @@ MISSING = "There is no task 'import' to wait for."
     [
         (2, "PATCH", {"name": "other"}, MISSING, MISSING),
         (1, "DELETE", None, MISSING, MISSING),
-        (1, None, None, "The awaited task import has ended.", "import (no run yet)."),
+        (1, None, None, "The awaited task import has ended.", "import (no run in this period)."),
     ],
     ids=["renamed", "deleted", "ended"],
 )
@@ -525,7 +525,7 @@ def test_a_restricted_key_must_read_each_named_task_also_for_a_manual_run(system
     assert send(team, "POST", f"/tasks/{ready['id']}/run", kwargs={"tasks": ["own"]}).status_code == 202
     system.patch(f"/tasks/{own['id']}", name="renamed")
     system.ended(job(system, "own", daily(system, 0)))
-    assert "Waiting for renamed (no run yet)" in system.run_until(lambda: capsys.readouterr().out)
+    assert "Waiting for renamed (no run in this period)" in system.run_until(lambda: capsys.readouterr().out)
 
 
 @thorough
@@ -581,7 +581,7 @@ def test_a_wait_without_a_stored_scope_reads_only_what_all_its_readers_can(syste
     with db.transaction() as session:
         session.execute(text("UPDATE tasks SET wait_scope = NULL"))
     act(system, ready, "run")
-    assert outcome(system, ready).startswith("import (no run yet)" if is_readable else MISSING)
+    assert outcome(system, ready).startswith("import (no run in this period)" if is_readable else MISSING)
 
 
 @thorough
@@ -661,13 +661,13 @@ def test_a_wait_of_two_hours_survives_drains_and_kills_and_keeps_its_deadline(sy
         system.run_until(lambda attempt=attempt: system.runs(ready)[0]["attempt"] > attempt, within=60, step=3)
     go_to(system, 2 * HOUR - 5)
     assert system.runs(ready)[0]["state"] == "running"
-    assert outcome(system, ready, within=6) == "import (no run yet)."
+    assert outcome(system, ready, within=6) == "import (no run in this period)."
     system.post(f"/runs/{system.runs(ready)[0]['id']}/retry")
     running(system, ready)
     system.run_for(2)
     go_to(system, 4 * HOUR - 10)
     assert system.runs(ready)[0]["state"] == "running"
-    assert outcome(system, ready, within=20) == "import (no run yet)."
+    assert outcome(system, ready, within=20) == "import (no run in this period)."
 
 
 @slow
