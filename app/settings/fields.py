@@ -138,7 +138,7 @@ class Fields(BaseModel):
     PUNCTUAL_NOTIFY_EMAIL: tuple[str, ...] = ()
     """The email addresses that are notified unless a task has its own contacts."""
     PUNCTUAL_NOTIFY_ON: tuple[IncidentKind, ...] = tuple(IncidentKind)
-    """The kinds of incidents to notify about."""
+    """The kinds of incidents to notify about. Both `failed` and `paused` include the problems of Punctual itself."""
     PUNCTUAL_SMTP_URL: SecretStr | None = None
     """The mail server for beats and workers: `smtps://user:password@host`, `smtp+starttls://user:password@host`, or
     `smtp://host` without a password. The default ports are 465, 587 and 25."""
