@@ -14,6 +14,7 @@ from kombu.transport import redis as redis_transport
 from kombu.utils.url import parse_url
 
 from app import machine
+from app.broker import redis_timeouts
 from app.redis import private_authority
 from app.telemetry import outages
 
@@ -52,7 +53,23 @@ class AmqpsTransport(AmqpTransport, pyamqp.SSLTransport):  # type: ignore[misc]
     """The same, with TLS even if the URL has no options."""
 
 
-class RedissChannel(redis_transport.Channel):  # type: ignore[misc]
+class RedisChannel(redis_transport.Channel):  # type: ignore[misc]
+    """Limits the reads of its subscription, with or without TLS."""
+
+    def _connparams(self, asynchronous: bool = False) -> Any:  # noqa: FBT001, FBT002 - kombu's signature
+        parameters = super()._connparams(asynchronous)
+        if asynchronous and self.connection.client.transport_options.get(OWN_OPTION):
+            parameters["connection_class"] = redis_timeouts.limit_reads(parameters["connection_class"])
+        return parameters
+
+
+class RedisTransport(redis_transport.Transport):  # type: ignore[misc]
+    """The transport for `redis://` and `redis+socket://`."""
+
+    Channel = RedisChannel
+
+
+class RedissChannel(RedisChannel):
     """Trusts only its own server on a joined machine."""
 
     @property
@@ -74,7 +91,10 @@ class RedissTransport(redis_transport.Transport):  # type: ignore[misc]
 
 # Registered by scheme, because kombu's pools drop a subclass of Connection, and its failover drops a chosen transport.
 TRANSPORT_ALIASES.update(
-    amqp=f"{__name__}:AmqpTransport", amqps=f"{__name__}:AmqpsTransport", rediss=f"{__name__}:RedissTransport"
+    amqp=f"{__name__}:AmqpTransport",
+    amqps=f"{__name__}:AmqpsTransport",
+    redis=f"{__name__}:RedisTransport",
+    rediss=f"{__name__}:RedissTransport",
 )
 
 
