@@ -37,6 +37,9 @@ CLOSE_TIMEOUT = 0.3
 SHORT_TIMEOUTS = {"read_timeout": 3, "write_timeout": 3, "socket_timeout": 3}
 """Seconds to wait for each response of the broker, for publishing, pings and queue depths."""
 
+HEARTBEAT = 10
+"""Seconds between two heartbeats. Without them, RabbitMQ keeps a closed connection until its alarm ends."""
+
 WAIT_LIMIT = 6.0
 """Seconds after which a beat's watchdog treats a wait for the broker as a hang. Longer than SHORT_TIMEOUTS, because a
 busy machine adds delays."""
@@ -195,7 +198,7 @@ def _configure(config: settings.Settings) -> dict[str, Any]:
         "broker_use_ssl": tls.celery_setting(url),
         "broker_transport_options": options,
         "broker_connection_timeout": 3,
-        "broker_heartbeat": 10,
+        "broker_heartbeat": HEARTBEAT,
         "broker_connection_retry": True,
         "broker_connection_retry_on_startup": True,
         "broker_connection_max_retries": None,
@@ -311,7 +314,9 @@ def open_connection(timeout: float | None = None) -> Iterator[Connection]:
     end waits until the broker has read them.
     """
     options = dict.fromkeys([*SHORT_TIMEOUTS, "socket_connect_timeout"], timeout) if timeout else SHORT_TIMEOUTS
-    connection = celery_app.connection_for_read(connect_timeout=timeout or CONNECT_TIMEOUT, transport_options=options)
+    connection = celery_app.connection_for_read(
+        connect_timeout=timeout or CONNECT_TIMEOUT, heartbeat=HEARTBEAT, transport_options=options
+    )
     try:
         connect(connection)
         yield connection

@@ -16,7 +16,7 @@ from kombu.exceptions import EncodeError, OperationalError
 from kombu.transport.redis import PRIORITY_STEPS
 
 from app import clock, messages, settings
-from app.broker import celery_app, envelopes, queue_names
+from app.broker import alarms, celery_app, envelopes, queue_names
 from app.messages import CALLS_QUEUE, BrokerMessage
 from app.process import failpoints, liveness
 from app.telemetry import metrics, outages
@@ -86,7 +86,7 @@ class Publisher:
         because other beats could not send them until the reservation expires. On Redis, this only checks that a
         connection was opened.
         """
-        if clock.monotonic() < max(self.next_check_at, self.paused_until):
+        if clock.monotonic() < self.next_check_at or self._is_paused():
             return False
         was_unavailable = self.next_check_at > 0
         started_at = time.monotonic()
@@ -120,7 +120,8 @@ class Publisher:
         """
         sent: list[BrokerMessage] = []
         liveness.mark("publishing")
-        if clock.monotonic() < self.paused_until:
+        if self._is_paused():
+            self.close()  # the admitter takes an open connection for a working broker
             return []
         started_at = time.monotonic()
         try:
@@ -154,11 +155,16 @@ class Publisher:
         if connection is not None:
             celery_app.close(connection)
 
+    def _is_paused(self) -> bool:
+        return alarms.alarm.is_on or clock.monotonic() < self.paused_until
+
     def _abandon(self, error: Exception, started_at: float) -> bool:
         """Close the connection after an error. Return whether it timed out; then all threads avoid its host."""
         has_timed_out = self.connection is not None and hosts.was_slow(started_at)
         if has_timed_out:
             failover.note_timeout(self.host, self.connection, error)
+            if self.is_amqp:
+                alarms.alarm.check(self.connection)
         self.close()
         return has_timed_out
 
