@@ -181,6 +181,7 @@ def _details(consumer: Any) -> dict[str, Any]:
         "blocked_loops": sum(each.blocked_for > 0 for each in loops.processes),
         **_capacities(max(processes, autoscaler.capacity) if autoscaler else processes),
         **_growth(autoscaler, processes),
+        "lacks_broker": consumer.lacks_broker(),
         "is_stalled": readiness.is_stalled(),
         "shortages": shortages.recent(),
         "running": len(requests.in_processes()),

@@ -201,8 +201,13 @@ def test_a_queue_that_cannot_be_declared_is_reported_until_it_can(fields, publis
         connection.default_channel.queue_delete("test.odd")
 
 
+def consumer_named(hostname):
+    pool = SimpleNamespace(num_processes=2)
+    return SimpleNamespace(hostname=hostname, pool=pool, controller=SimpleNamespace(), lacks_broker=lambda: False)
+
+
 def test_a_worker_whose_directory_was_deleted_still_reports(client, monkeypatch, tmp_path):
-    consumer = SimpleNamespace(hostname="celery@a", pool=SimpleNamespace(num_processes=2), controller=SimpleNamespace())
+    consumer = consumer_named("celery@a")
     with monkeypatch.context() as patch:
         patch.chdir(tmp_path)
         tmp_path.rmdir()
@@ -211,9 +216,7 @@ def test_a_worker_whose_directory_was_deleted_still_reports(client, monkeypatch,
 
 
 def test_a_worker_updates_its_row_and_deletes_it_when_it_stops():
-    consumer = SimpleNamespace(
-        hostname="celery-1@a", pool=SimpleNamespace(num_processes=2), controller=SimpleNamespace()
-    )
+    consumer = consumer_named("celery-1@a")
     announcements.announce_worker(consumer, 0.0)
     assert processes("default") == 2
     with db.transaction() as session:

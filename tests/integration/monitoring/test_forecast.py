@@ -196,6 +196,9 @@ def test_a_worker_announces_its_maximum_number_of_processes():
     class Consumer:
         pool, controller = Pool(), Controller()
 
+        def lacks_broker(self):
+            return False
+
     assert announcements._details(Consumer())["most"] == 8
     Consumer.controller.autoscaler = None
     assert announcements._details(Consumer())["most"] == 2

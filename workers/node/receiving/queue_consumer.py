@@ -4,6 +4,7 @@ Celery waits 2, 4, 6 … 30 s between attempts to connect. Methods run on the br
 """
 
 import logging
+import math
 import time
 from collections.abc import Callable
 from functools import partial
@@ -26,6 +27,12 @@ CHECK_INTERVAL = 5
 
 RECONNECT_INTERVAL = 0.5
 """Seconds between two attempts to connect to the broker."""
+
+CONTACT_INTERVAL = 2.0
+"""Seconds between two records that this worker consumes. A connection that fails sooner does not count."""
+
+MAX_CONTACT_AGE = 6.0
+"""Seconds without such a record, or since the start, after which this worker reports that it lacks the broker."""
 
 EVENTS_INTERVAL = 0.25
 """Seconds for which events of runs are collected before they are sent together, because sending them one by one would
@@ -63,8 +70,22 @@ class QueueConsumer(SplitConsumer):
         """Queues that this worker should consume but cannot."""
         self.has_declared = False
         self.prefetched_processes: int | None = None
+        self.contact_at = math.inf
+        """When this worker last consumed, or first tried to, on the monotonic clock."""
+
+    def lacks_broker(self) -> bool:
+        """Return whether this worker receives no messages. Called on any thread."""
+        return time.monotonic() - self.contact_at > MAX_CONTACT_AGE
+
+    def _note_contact(self) -> None:
+        self.contact_at = time.monotonic()
+
+    def register_with_event_loop(self, hub: Any) -> None:
+        super().register_with_event_loop(hub)
+        hub.call_repeatedly(CONTACT_INTERVAL, self._note_contact)  # Celery cancels it when the connection fails
 
     def connect(self) -> Any:
+        self.contact_at = min(self.contact_at, time.monotonic())
         if not self.has_declared:
             self._retry(celery_app.declare_queues)
             self.has_declared = True
