@@ -1,14 +1,20 @@
-"""The incident that is open while no beat reaches the broker. Runs stay on time, so nothing else would show that."""
+"""The incident that is open while beats or workers cannot use the broker.
 
+Runs stay on time, so nothing else would show that. All shards share the broker, so only the first has the incident.
+"""
+
+from dataclasses import replace
 from datetime import datetime, timedelta
 
 from sqlalchemy.orm import Session
 
-from app import shards
+from app import db, shards
 from app.enums import NodeKind
 from app.messages import BROKER
-from app.monitoring import nodes
-from app.tasks.system import problem_tasks
+from app.monitoring import broker_outages, nodes
+from app.monitoring.broker_outages import Outage
+from app.shards import availability
+from app.tasks.system import problem_tasks, problems
 
 MIN_OUTAGE = timedelta(seconds=30)
 """A shorter outage opens no incident, because it may be the failover to another node."""
@@ -19,13 +25,37 @@ REASON = (
 )
 
 
-def update_incident(session: Session, now: datetime, *, has_broker: bool) -> int:
-    """Open or close the incident if the beats' reports confirm this beat's check. Return the number of changes."""
-    if shards.current() != shards.FIRST:  # all shards share the broker
+def find_outage() -> Outage:
+    """Return the outage of the first shard, with the queues of all available shards."""
+    outage = _find_in_shard()
+    if not shards.others() or outage.is_unreachable:
+        return outage
+    queues: set[str] = set()
+    for shard, own in availability.attempt_each(lambda _shard: _find_in_shard()).items():
+        queues.update(f"{queue} (shard {shard})" for queue in own.queues)
+    return replace(outage, queues=frozenset(queues))
+
+
+def _find_in_shard() -> Outage:
+    with db.transaction() as session:
+        return broker_outages.find(session, db.now(session))
+
+
+def open_incident(session: Session, now: datetime, outage: Outage) -> int:
+    """Open the incident, or change its note without a further notification. Return the number of changes."""
+    if outage.is_unreachable:
+        return _update(session, now, {BROKER: REASON})
+    # A beat of 0.8.0 knows no other cause, and would close the incident again every few seconds.
+    if any(broker_outages.ALARM not in beat.details for beat in nodes.present(session, NodeKind.BEAT, now)):
         return 0
-    # A check races with the return of the broker. Without the confirmation, two beats would close and reopen it.
-    if nodes.lack_broker(nodes.present(session, NodeKind.BEAT, now)) == has_broker:
-        return 0
-    reasons = {} if has_broker else {BROKER: REASON}
-    description = "Paused while no beat can reach the broker."
+    return _update(session, now, {BROKER: " ".join(problem.text for problem in problems.of_broker(outage))})
+
+
+def close_incident(session: Session, now: datetime) -> int:
+    """Close the incident if it is open. Return the number of changes."""
+    return _update(session, now, {})
+
+
+def _update(session: Session, now: datetime, reasons: dict[str, str]) -> int:
+    description = "Paused while beats or workers cannot use the broker."
     return problem_tasks.update_all(session, now, reasons, target=BROKER, description=description)

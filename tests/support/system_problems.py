@@ -10,6 +10,7 @@ import psycopg
 from sqlalchemy import text, update
 
 from app import db
+from app.broker import alarms
 from app.db import stalls
 from app.models import Node, Task
 from app.monitoring import nodes, snapshots
@@ -117,6 +118,21 @@ def no_broker(system, task):
         system.post(f"/tasks/{task['id']}/run")
         system.run_for(21, step=3)
         yield
+
+
+@contextmanager
+def broker_alarm(system, _task=None):
+    with mock.patch.object(alarms.alarm, "is_on", new=True):
+        system.run_for(3, step=3)
+        yield
+
+
+@contextmanager
+def workers_without_broker(system, _task):
+    system.worker.lacks_broker = True
+    system.run_for(3, step=3)
+    yield
+    system.worker.lacks_broker = False
 
 
 def busy_for(*seconds):

@@ -17,7 +17,7 @@ from app.broker import celery_app
 from app.db import connection_limits, run_conditions
 from app.enums import NodeKind, ObstacleKind, RunState
 from app.models import Node, Run
-from app.monitoring import clocks, database_outages, nodes, snapshots
+from app.monitoring import broker_outages, clocks, database_outages, nodes, snapshots
 from app.queries import obstacles
 from app.queries.cluster import Cluster, Queue, count_queues
 from app.schedules import policies
@@ -43,6 +43,7 @@ class _Processes:
         self.beats = self.present(NodeKind.BEAT)
         self.workers = self.present(NodeKind.WORKER)
         self.accepting = [worker for worker in self.workers if not worker.details.get("draining")]
+        self.broker_outage = broker_outages.judge(self.beats, self.accepting)
 
     def present(self, kind: NodeKind) -> list[Node]:
         return [node for node in self.rows if node.kind == kind and nodes.is_present(node, self.now)]
@@ -166,8 +167,8 @@ def _of_path(session: Session, processes: _Processes) -> list[Problem]:
     have_fallen_silent = bool(processes.rows) and not (processes.beats and processes.workers)
     if have_fallen_silent and database_outages.is_stalled(session):
         return [problems.COMMITS_STALLED]
-    found = [*_of_beats(processes.beats), *_of_workers(processes)]
-    if problems.BROKER_UNAVAILABLE in found or any(problem.is_outage for problem in found):
+    found = [*_of_beats(processes.beats), *problems.of_broker(processes.broker_outage), *_of_workers(processes)]
+    if processes.broker_outage.is_total or any(problem.is_outage for problem in found):
         return found
     undeclared = _undeclared_queues(session, processes.beats)
     for queue, reason in undeclared.items():
@@ -176,7 +177,7 @@ def _of_path(session: Session, processes: _Processes) -> list[Problem]:
         statuses = canary.statuses(session, processes.now)
     for status in statuses:
         is_judged = status.queue not in undeclared and processes.have_settled(status.queue)
-        if status.is_silent and is_judged:
+        if status.is_silent and is_judged and not processes.broker_outage.affects(status.queue):
             found.append(problems.stuck(status.queue))
     return found
 
@@ -186,8 +187,6 @@ def _of_beats(beats: Sequence[Node]) -> Iterator[Problem]:
         yield problems.NO_BEAT
     elif all(abs(beat.details.get("clock_ahead", 0)) >= clocks.TOLERANCE.total_seconds() for beat in beats):
         yield problems.WRONG_CLOCK
-    elif nodes.lack_broker(beats):
-        yield problems.BROKER_UNAVAILABLE
 
 
 def _of_workers(processes: _Processes) -> Iterator[Problem]:
@@ -215,17 +214,16 @@ def _undeclared_queues(session: Session, beats: Sequence[Node]) -> dict[str, str
 def _of_queues(
     session: Session, processes: _Processes, queues: Sequence[Queue], known: Sequence[Problem]
 ) -> list[Problem]:
-    lacks_broker = problems.BROKER_UNAVAILABLE in known
     used = set(nodes.connected_apps(session))
     if processes.accepting:
         used.update(queue.name for queue in queues if queue.waiting)
-    if lacks_broker:  # the workers of apps cannot report
+    if processes.broker_outage.silences_apps:
         used -= settings.load().external_queues
     served = nodes.served_queues(session) if used else set()
     found = [problems.no_worker(name) for name in sorted(used - served)]
     stopped = {problem.queue for problem in known if problem.is_outage}
     for queue in queues:
-        is_explained = lacks_broker or None in stopped or queue.name in stopped
+        is_explained = processes.broker_outage.affects(queue.name) or None in stopped or queue.name in stopped
         if queue.delay > policies.START_TOLERANCE and processes.have_settled(queue.name) and not is_explained:
             found.append(problems.behind(queue.name))
     return found

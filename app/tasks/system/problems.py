@@ -9,10 +9,13 @@ from app.db import connection_limits
 from app.enums import IncidentSubject, TaskState
 from app.models import Task
 from app.monitoring import disks, obstacle
+from app.monitoring.broker_outages import Outage
 from app.monitoring.obstacle import Obstacle
 from app.monitoring.snapshots import OldSnapshot
 from app.queries.obstacles import Cause
 from punctual.text import wording
+
+MAX_NAMED_QUEUES = 10
 
 
 class Part(StrEnum):
@@ -117,6 +120,13 @@ BROKER_UNAVAILABLE = Problem(
     label="Unavailable",
     subject=IncidentSubject.BROKER,
 )
+BROKER_ALARM = Problem(
+    kind=Kind.BROKER_UNAVAILABLE,
+    message="The broker blocks publishers because of a memory or disk alarm, so the runs of Celery apps wait.",
+    remedy="Free memory or disk space on the node that `rabbitmq-diagnostics alarms` names.",
+    part=Part.BROKER,
+    label="Memory or disk alarm",
+)
 WORKERS_DOWN = Problem(
     kind=Kind.WORKERS_DOWN,
     message="No worker is running, so runs wait.",
@@ -141,6 +151,29 @@ NO_BUCKET = Problem(
     label="Not in use",
     is_warning=True,
 )
+
+
+def of_broker(outage: Outage) -> list[Problem]:
+    found = []
+    if outage.is_unreachable:
+        found.append(BROKER_UNAVAILABLE)
+    if outage.has_alarm:
+        found.append(BROKER_ALARM)
+    if outage.queues:
+        found.append(_workers_without_broker(sorted(outage.queues)))
+    return found
+
+
+def _workers_without_broker(queues: list[str]) -> Problem:
+    noun = "queues" if queues[1:] else "queue"
+    names = wording.listing(queues, MAX_NAMED_QUEUES)
+    return Problem(
+        kind=Kind.BROKER_UNAVAILABLE,
+        message=f"The workers of the {noun} {names} cannot reach the broker, so Celery calls to them wait.",
+        remedy="Check their BROKER_URL, their network and the logs.",
+        part=Part.BROKER,
+        label="Unavailable to workers",
+    )
 
 
 def stalled(count: int, *, are_all: bool) -> Problem:

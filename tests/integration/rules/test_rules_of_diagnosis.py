@@ -35,6 +35,8 @@ STATES = [
     State("wrong_clock", "problem clock", states.reported("beat", clock_ahead=-3600)),
     State("clock_skew", "warning database", states.clock_skew, stops_task=False),
     State("broker_unavailable", "problem broker", states.no_broker, stops_task=False),
+    State("broker_unavailable", "problem broker", states.broker_alarm, stops_task=False),
+    State("broker_unavailable", "problem broker", states.workers_without_broker, stops_task=False),
     State("workers_down", "problem queues", states.no_workers),
     State("workers_down", "problem queues", states.reported("worker", draining=True)),
     State("worker_stalled", "problem workers", states.reported("worker", is_stalled=True)),

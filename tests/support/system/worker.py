@@ -69,6 +69,8 @@ class Worker:
         self.processes = processes
         self.is_silent = False
         """Whether it does nothing at all. It keeps its runs, and continues with them afterwards."""
+        self.lacks_broker = False
+        """Whether only this worker cannot reach the broker."""
         self.durations = {}
         """Seconds for which a message occupies a process, by target. Others take no time."""
         self.busy = []
@@ -103,7 +105,10 @@ class Worker:
         pass
 
     def answers_claims(self):
-        return not self.is_silent and messages.CALLS_QUEUE in self.queues and self.broker.is_reachable(PUNCTUAL)
+        return not self.is_silent and messages.CALLS_QUEUE in self.queues and self.has_broker()
+
+    def has_broker(self):
+        return self.broker.is_reachable(PUNCTUAL) and not self.lacks_broker
 
     @in_own_shard
     def step(self):
@@ -131,6 +136,7 @@ class Worker:
                 "processes": self.processes,
                 "running": len(self.busy),
                 "event_loops": self.event_loops,
+                "lacks_broker": not self.has_broker(),
             }
             uptime = timedelta(seconds=clock.monotonic() - self.started_at)
             nodes.announce(None, NodeKind.WORKER, self.name, uptime, details)
@@ -162,7 +168,7 @@ class Worker:
     @in_own_shard
     def receive(self):
         """Receive one message, if a process is free for it. Return whether there was one."""
-        if len(self.intake.messages) >= self.intake.free() or not self.broker.is_reachable(PUNCTUAL):
+        if len(self.intake.messages) >= self.intake.free() or not self.has_broker():
             return False
         for name in self.queues:
             if message := self.broker.receive(queue_names.own(name)):
