@@ -15,9 +15,9 @@ from uuid import uuid4
 from prometheus_client import Metric
 
 from app import clock, db
-from app.broker import publisher
+from app.broker import alarms, publisher
 from app.enums import NodeKind
-from app.monitoring import bursts, disks, nodes
+from app.monitoring import broker_outages, bursts, disks, nodes
 from app.notifications import contacts
 from app.telemetry import metrics_server
 from beat import pacing
@@ -97,6 +97,7 @@ class BeatStatus:
         clock_ahead = round(self.clock_ahead.total_seconds(), 3)
         details = self.health() | {"problems": problems, "clock_ahead": clock_ahead, **contacts.announcement()}
         details["lacks_broker"] = _lacks_broker(self.publishers)
+        details[broker_outages.ALARM] = alarms.alarm.is_on
         details |= self.disks.announcement()
         if busy_since := self.busy.since(time_):
             details[bursts.BUSY_SINCE] = busy_since.timestamp()
