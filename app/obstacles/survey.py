@@ -9,11 +9,11 @@ from sqlalchemy import ARRAY, Uuid, any_, bindparam, false, func, select, text
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.orm import Session
 
-from app import clock, db, models
+from app import clock, db, models, settings
 from app.enums import ObstacleKind
 from app.messages import UPSTREAM_WAIT
 from app.models import Survey, Task, TaskObstacle
-from app.monitoring import offers
+from app.monitoring import broker_outages, offers
 from app.monitoring.obstacle import Obstacle
 from app.obstacles import changes, files, rules, task_groups
 from app.obstacles.task_groups import FIRST_ID, Group
@@ -114,13 +114,16 @@ def _update_offers(session: Session, now: datetime, survey: Survey) -> None:
     present = offers.digests_by_queue(session, now)
     used = set(task_groups.find_queues(session))
     known = {}
-    unserved = []
+    unserved = set()
     for queue in used | present.keys():
         absences = _count_offers(survey.known_offers.get(queue, {}), present.get(queue, ()), now)
         if absences:
             known[queue] = absences
         if queue not in present and not any(_is_in_grace(since, now) for since in absences.values()):
-            unserved.append(queue)
+            unserved.add(queue)
+    newly_silent_apps = (unserved & settings.load().external_queues) - set(survey.unserved_queues)
+    if newly_silent_apps and broker_outages.find(session, now).silences_apps:
+        unserved -= newly_silent_apps
     changed = {
         queue for queue in used & known.keys() if known[queue].keys() != survey.known_offers.get(queue, {}).keys()
     }
