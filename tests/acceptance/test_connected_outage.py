@@ -30,3 +30,23 @@ def test_runs_before_and_during_an_outage_of_the_broker_succeed_once(make_stack,
     assert datetime.fromisoformat(runs[-1]["started_at"]) - returned < timedelta(seconds=10)
     assert sorted(notes.read_text().split()) == sorted(run["id"] for run in runs)
     stack.stop_all()
+
+
+def test_a_worker_that_alone_loses_the_broker_reports_it_until_it_is_back(make_stack):
+    link, broker = server(GIVEN["BROKER_URL"])
+    stack = make_stack(BROKER, broker)
+    stack.start("web", BROKER_URL=GIVEN["BROKER_URL"])
+    stack.start("beat", BROKER_URL=GIVEN["BROKER_URL"])
+    stack.start("worker")
+    stack.wait_ready()
+
+    def messages():
+        found = stack.api.get("/cluster").json()["obstacles"]
+        return [each["message"] for each in found if each["kind"] == "broker_unavailable"]
+
+    assert not messages()
+    with link.cut():
+        [message] = poll(messages, within=20)
+    assert message.startswith("The workers of the queues default, punctual cannot reach the broker")
+    poll(lambda: not messages(), within=20)
+    stack.stop_all()
