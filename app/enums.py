@@ -238,6 +238,8 @@ class IncidentSubject(StrEnum):
 
     # The system's own problems. Their kind is `paused`, see `app.tasks.system.problem_tasks`.
     BROKER = "broker"
+    BROKER_OF_WORKERS = "broker_of_workers"
+    """Only the workers of some queues lack the broker. An outage for all processes is graver."""
     CLOCK = "clock"
     DISPUTED_CLOCK = "disputed_clock"
     DISK = "disk"
@@ -254,6 +256,9 @@ DEFAULT_SUBJECTS = {
     IncidentKind.MISSED: IncidentSubject.MISSED_RUN,
     IncidentKind.PAUSED: IncidentSubject.PAUSED_TASK,
 }
+
+GRAVE_SUBJECTS = (IncidentSubject.FAILED_RUN, IncidentSubject.SLOW_RUN, IncidentSubject.BROKER)
+"""The subjects that are notified even if the open incident of their kind has another one."""
 
 TASK_SUBJECTS = (
     *DEFAULT_SUBJECTS.values(),

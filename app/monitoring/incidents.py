@@ -16,7 +16,7 @@ from sqlalchemy.orm import Session
 
 from app import clock, db
 from app.db import connection_limits
-from app.enums import DEFAULT_SUBJECTS, IncidentKind, IncidentSubject, NodeKind, is_system_problem
+from app.enums import DEFAULT_SUBJECTS, GRAVE_SUBJECTS, IncidentKind, IncidentSubject, NodeKind, is_system_problem
 from app.models import Incident, Node, Rollup, old_rows
 from app.monitoring import bursts, capacities, causes, database_outages, nodes, offers, snapshots
 from app.monitoring.statistics import rollups
@@ -275,7 +275,7 @@ _PROBLEMS = """
     ) AS problems (task_id, subject, run_id, slot, last_slot, count, note, cause)
 """
 
-_GRAVE = f"'{IncidentSubject.FAILED_RUN}', '{IncidentSubject.SLOW_RUN}'"
+_GRAVE = ", ".join(f"'{subject}'" for subject in GRAVE_SUBJECTS)
 
 # Insert in the order of task ids, so that two transactions that report the same tasks cannot deadlock. If two
 # transactions reopen an incident at once, the second finds it open and adds to it.

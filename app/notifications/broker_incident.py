@@ -9,7 +9,7 @@ from datetime import datetime, timedelta
 from sqlalchemy.orm import Session
 
 from app import db, shards
-from app.enums import NodeKind
+from app.enums import IncidentSubject, NodeKind
 from app.messages import BROKER
 from app.monitoring import broker_outages, nodes
 from app.monitoring.broker_outages import Outage
@@ -42,13 +42,14 @@ def _find_in_shard() -> Outage:
 
 
 def open_incident(session: Session, now: datetime, outage: Outage) -> int:
-    """Open the incident, or change its note without a further notification. Return the number of changes."""
+    """Open the incident, or change its note. Only a graver cause is notified again. Return the number of changes."""
     if outage.is_unreachable:
         return _update(session, now, {BROKER: REASON})
     # A beat of 0.8.0 knows no other cause, and would close the incident again every few seconds.
     if any(broker_outages.ALARM not in beat.details for beat in nodes.present(session, NodeKind.BEAT, now)):
         return 0
-    return _update(session, now, {BROKER: " ".join(problem.text for problem in problems.of_broker(outage))})
+    found = problems.of_broker(outage)
+    return _update(session, now, {BROKER: " ".join(problem.text for problem in found)}, found[0].subject)
 
 
 def close_incident(session: Session, now: datetime) -> int:
@@ -56,6 +57,6 @@ def close_incident(session: Session, now: datetime) -> int:
     return _update(session, now, {})
 
 
-def _update(session: Session, now: datetime, reasons: dict[str, str]) -> int:
+def _update(session: Session, now: datetime, reasons: dict[str, str], subject: IncidentSubject | None = None) -> int:
     description = "Paused while beats or workers cannot use the broker."
-    return problem_tasks.update_all(session, now, reasons, target=BROKER, description=description)
+    return problem_tasks.update_all(session, now, reasons, target=BROKER, description=description, subject=subject)

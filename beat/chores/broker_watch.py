@@ -63,6 +63,8 @@ class BrokerWatch(ChoreThread):
 
     def _has_failed_for_long(self) -> bool:
         latest = clock.monotonic() - broker_incident.MIN_OUTAGE.total_seconds()
+        if ALL_QUEUES in self.failing_since:  # a short alarm must not make the incident of a queue graver
+            return self.failing_since[ALL_QUEUES] <= latest
         return any(since <= latest for since in self.failing_since.values())
 
     def _has_recovered(self) -> bool:

@@ -1,7 +1,7 @@
 """Incidents about problems that belong to no task of a user.
 
 Each belongs to a system task, which is paused for as long as the problem lasts. So the incident has the kind `paused`,
-and closes like that of any other paused task. Its subject is the task's target without the prefix.
+and closes like that of any other paused task. By default, its subject is the target without the prefix.
 """
 
 from collections.abc import Iterable, Mapping
@@ -11,7 +11,7 @@ from sqlalchemy import exists, select, update
 from sqlalchemy.orm import Session
 
 from app import models
-from app.enums import IncidentKind, IncidentSubject, TaskState
+from app.enums import GRAVE_SUBJECTS, IncidentKind, IncidentSubject, TaskState
 from app.messages import SYSTEM_PREFIX
 from app.models import Incident, Task
 from app.monitoring import incidents
@@ -41,7 +41,15 @@ def reasons_of(session: Session, target: str) -> dict[str, str | None]:
     return dict(session.execute(select(Task.name, Task.note).where(is_ours)).all())
 
 
-def update_all(session: Session, now: datetime, reasons: Mapping[str, str], *, target: str, description: str) -> int:
+def update_all(
+    session: Session,
+    now: datetime,
+    reasons: Mapping[str, str],
+    *,
+    target: str,
+    description: str,
+    subject: IncidentSubject | None = None,
+) -> int:
     """Pause the system task of each name in `reasons`, and end the pauses of the target's other tasks.
 
     Return the number of changes. If it is BATCH, more may be left.
@@ -60,6 +68,7 @@ def update_all(session: Session, now: datetime, reasons: Mapping[str, str], *, t
             continue
         changes += 1
         if reason:
-            problem = incidents.Problem(task_id=task_id, subject=_SUBJECTS[target], note=reason)
-            incidents.report(session, IncidentKind.PAUSED, [problem])
+            problem = incidents.Problem(task_id=task_id, subject=subject or _SUBJECTS[target], note=reason)
+            others = incidents.report(session, IncidentKind.PAUSED, [problem])
+            incidents.change_subject(session, IncidentKind.PAUSED, others, notifies=problem.subject in GRAVE_SUBJECTS)
     return changes

@@ -126,6 +126,7 @@ BROKER_ALARM = Problem(
     remedy="Free memory or disk space on the node that `rabbitmq-diagnostics alarms` names.",
     part=Part.BROKER,
     label="Memory or disk alarm",
+    subject=IncidentSubject.BROKER,
 )
 WORKERS_DOWN = Problem(
     kind=Kind.WORKERS_DOWN,
@@ -173,6 +174,7 @@ def _workers_without_broker(queues: list[str]) -> Problem:
         remedy="Check their BROKER_URL, their network and the logs.",
         part=Part.BROKER,
         label="Unavailable to workers",
+        subject=IncidentSubject.BROKER_OF_WORKERS,
     )
 
 

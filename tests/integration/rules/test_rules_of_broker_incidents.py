@@ -169,15 +169,22 @@ def test_a_restart_that_repairs_nothing_is_no_recovery(system, sink):
 
 
 @pytest.mark.thorough
-def test_a_new_cause_changes_the_incident_without_a_further_notification(system, sink):
+def test_only_a_graver_cause_is_notified_again(system, sink):
     system.worker.lacks_broker = True
     system.run_until(lambda: sink.posts, within=90, step=3)
+    with states.broker_alarm(system):
+        system.run_for(15, step=3)
+    system.run_for(15, step=3)
+    assert (len(sink.posts), only_incident(system)["subject"]) == (1, "broker_of_workers"), "the alarm was short"
+    sink.posts.clear()
     with system.broker.outage():
-        system.run_for(42, step=3)
-        assert only_incident(system)["note"].startswith("No beat can reach the broker")
+        system.run_for(51, step=3)
+        assert "No beat can reach the broker" in str(sink.posts)
     with states.broker_alarm(system):
         system.run_for(42, step=3)
         assert "memory or disk alarm" in only_incident(system)["note"]
+    system.run_for(42, step=3)
+    assert only_incident(system)["subject"] == "broker_of_workers"
     system.worker.lacks_broker = False
     check_recovery(system, sink)
 

@@ -134,6 +134,13 @@ def broker(system, _task):
 
 
 @contextmanager
+def broker_of_workers(system, task):
+    with states.workers_without_broker(system, task):
+        system.run_for(42, step=3)
+        yield
+
+
+@contextmanager
 def source(_system, _task):
     with db.transaction() as session:
         session.execute(text(SOURCE))
@@ -160,6 +167,7 @@ def disputed_clock(_system, _task):
 SYSTEM_SCENES = {
     "disputed_clock": disputed_clock,
     "broker": broker,
+    "broker_of_workers": broker_of_workers,
     "disk": states.nearly_full_disk,
     "machine": states.absent_machine,
     "module": states.unused_broken_module,
@@ -244,6 +252,7 @@ def test_a_problem_of_the_system_counts_as_no_task(system, browser, subject):
     assert (incident["kind"], incident["subject"]) == ("paused", subject)
     assert "The system needs attention" in overview.text
     assert overview.headers["X-Incidents"] == "1"
+    assert overview.text.count('<li data-key="paused') == 0, "the diagnosis already lists it"
     for page in pages:
         assert not re.search(r"is paused|has paused|Auto-paused|>\s*Paused\s*<", page)
     assert "\npunctual_tasks_auto_paused 0.0" in metrics
@@ -406,7 +415,7 @@ def forget_subjects():
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("subject", [*TASK_SCENES, *SYSTEM_SCENES])
+@pytest.mark.parametrize("subject", [each for each in (*TASK_SCENES, *SYSTEM_SCENES) if each != "broker_of_workers"])
 def test_an_incident_without_a_stored_subject_is_not_notified_again(system, sink, subject):
     states.age_processes()
     task = system.create(schedule=MANUAL, timeout=86_400, notify={"slow_after": 30})
