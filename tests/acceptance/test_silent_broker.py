@@ -113,6 +113,15 @@ def test_a_broker_that_goes_silent_during_a_reconnect_delays_no_run(stack, link,
     poll((tmp_path / "after").exists, within=2 * WITHIN)
 
 
+def test_a_worker_that_is_slow_to_connect_does_not_lack_the_broker(stack, link):
+    with link.slow(0.2):
+        stack.start("worker", **link.env)
+        poll(lambda: stack.api.get("/cluster").json()["workers"], within=2 * WITHIN)
+        for _ in range(10):
+            assert "cannot reach the broker" not in stack.api.get("/cluster").text
+            time.sleep(1)
+
+
 def test_the_answer_to_a_killed_call_does_not_stall_the_pool(stack, link, task_of, tmp_path):
     worker = stack.start_worker(**link.env)
     wait_for_targets(stack)

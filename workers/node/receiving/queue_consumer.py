@@ -31,8 +31,8 @@ RECONNECT_INTERVAL = 0.5
 CONTACT_INTERVAL = 2.0
 """Seconds between two records that this worker consumes. A connection that fails sooner does not count."""
 
-MAX_CONTACT_AGE = 6.0
-"""Seconds without such a record, or since the start, after which this worker reports that it lacks the broker."""
+MIN_FAILURE = 6.0
+"""Seconds from an error without such a record, after which this worker reports that it lacks the broker."""
 
 EVENTS_INTERVAL = 0.25
 """Seconds for which events of runs are collected before they are sent together, because sending them one by one would
@@ -70,22 +70,32 @@ class QueueConsumer(SplitConsumer):
         """Queues that this worker should consume but cannot."""
         self.has_declared = False
         self.prefetched_processes: int | None = None
-        self.contact_at = math.inf
-        """When this worker last consumed, or first tried to, on the monotonic clock."""
+        self.failing_since = math.inf
+        """The first error since this worker last consumed, on the monotonic clock."""
 
     def lacks_broker(self) -> bool:
-        """Return whether this worker receives no messages. Called on any thread."""
-        return time.monotonic() - self.contact_at > MAX_CONTACT_AGE
+        """Return whether the broker fails. A slow line or a busy handler is no failure. Called on any thread."""
+        return time.monotonic() - self.failing_since > MIN_FAILURE
 
     def _note_contact(self) -> None:
-        self.contact_at = time.monotonic()
+        self.failing_since = math.inf
+
+    def _note_failure(self) -> None:
+        self.failing_since = min(self.failing_since, time.monotonic())
+
+    def on_connection_error_after_connected(self, exc: Exception) -> None:
+        self._note_failure()
+        super().on_connection_error_after_connected(exc)
+
+    def on_connection_error_before_connected(self, exc: Exception) -> None:
+        self._note_failure()
+        super().on_connection_error_before_connected(exc)
 
     def register_with_event_loop(self, hub: Any) -> None:
         super().register_with_event_loop(hub)
         hub.call_repeatedly(CONTACT_INTERVAL, self._note_contact)  # Celery cancels it when the connection fails
 
     def connect(self) -> Any:
-        self.contact_at = min(self.contact_at, time.monotonic())
         if not self.has_declared:
             self._retry(celery_app.declare_queues)
             self.has_declared = True
@@ -182,6 +192,7 @@ class QueueConsumer(SplitConsumer):
                 call()
                 break
             except (OperationalError, *self.broker_errors) as exc:
+                self._note_failure()
                 if type(exc) not in reasons:  # a refused password may follow an outage
                     log.warning("broker unavailable, retrying; runs are taken from PostgreSQL: %s", exc)
                 reasons.add(type(exc))
