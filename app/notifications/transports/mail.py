@@ -36,7 +36,11 @@ BUDGET = re.compile(
 )
 """A refusal for the sender's rate or quota. Only some providers use the status code of RFC 3463 for it."""
 
-OTHER_CAUSE = re.compile(r"\b[45]\.(?:1\.1|2\.[23]|3\.4)\b|mailbox (?:is )?(?:full|quota|over)", re.IGNORECASE)
+OTHER_CAUSE = re.compile(
+    r"\b[45]\.(?:1\.1|2\.[23]|3\.4)\b|mailbox.{0,20}(?:full|quota|over)|(?:user|recipient) (?:is )?over.?quota"
+    r"|recipient quota|message size|too large|spam rate",
+    re.IGNORECASE,
+)
 """An unknown address, a full mailbox or an oversized mail. Their refusals may mention a quota too."""
 
 BUDGET_DELAY = timedelta(minutes=40)
@@ -63,12 +67,12 @@ def send(notice: text.Notice, to: str) -> dict[str, Any]:
             connection.sock.settimeout(TIMEOUT)
     except smtplib.SMTPRecipientsRefused as exc:
         [(code, reply)] = exc.recipients.values()
-        raise _refusal_error(code, reply, notice, to) from None
+        raise _refusal_error(code, reply, notice) from None
     except (smtplib.SMTPDataError, smtplib.SMTPSenderRefused, smtplib.SMTPAuthenticationError) as exc:
-        raise _refusal_error(exc.smtp_code, exc.smtp_error, notice, to) from None
+        raise _refusal_error(exc.smtp_code, exc.smtp_error, notice) from None
     except (OSError, smtplib.SMTPException) as exc:
-        if isinstance(exc, smtplib.SMTPResponseException) and _is_about_budget(exc.smtp_error, to):
-            raise _refusal_error(exc.smtp_code, exc.smtp_error, notice, to) from None
+        if isinstance(exc, smtplib.SMTPResponseException) and _is_about_budget(exc.smtp_error):
+            raise _refusal_error(exc.smtp_code, exc.smtp_error, notice) from None
         raise errors.DeliveryFailed(f"{server.host} port {server.port}: {type(exc).__name__}: {exc}") from None
     return {"sent": True, "message_id": mail["Message-ID"]}
 
@@ -140,14 +144,14 @@ def _decode(reply: bytes | str) -> str:
     return reply.decode(errors="replace") if isinstance(reply, bytes) else reply
 
 
-def _is_about_budget(reply: bytes | str, to: str) -> bool:
-    reason = _decode(reply).replace(to, "")
+def _is_about_budget(reply: bytes | str) -> bool:
+    reason = " ".join(word for word in _decode(reply).split() if "@" not in word)  # an address may contain "quota"
     return bool(BUDGET.search(reason)) and not OTHER_CAUSE.search(reason)
 
 
-def _refusal_error(code: int, reply: bytes | str, notice: text.Notice, to: str) -> Exception:
+def _refusal_error(code: int, reply: bytes | str, notice: text.Notice) -> Exception:
     message = f"The mail server refused the mail: {code} {text.single_line(_decode(reply))}"
-    if _is_about_budget(reply, to):
+    if _is_about_budget(reply):
         advice = f"If tasks mail their output, create or lower the limit {MAILED_OUTPUT} to leave room for alerts."
         is_old = clock.now() - datetime.fromisoformat(notice["at"]) > BUDGET_DELAY
         after = BUDGET_DELAY.total_seconds() if is_old else None
