@@ -36,6 +36,15 @@ TARGETS_FOR_PEOPLE = {
     "description": Column(TARGETS["description"], "cut"),
     "arguments": Column("signature", "cut", is_optional=True),
 }
+
+
+def _kind_for_people(incident: Json) -> str:
+    """Return the subject if the kind would mislead, as `paused` does for the broker. An earlier server has none."""
+    kind: str = incident["kind"]
+    subject: str = incident.get("subject", kind)
+    return kind if subject.startswith(kind) else subject
+
+
 INCIDENTS: dict[str, output.Column] = {
     "task": "task_name",
     "kind": "kind",
@@ -47,12 +56,12 @@ INCIDENTS: dict[str, output.Column] = {
 }
 INCIDENTS_FOR_PEOPLE = {
     "task": Column("task_name", "cut middle"),
-    "kind": Column("kind", "keep"),
+    "kind": Column(_kind_for_people, "keep"),
     "since": Column("opened_at"),
     "until": Column("closed_at"),
     "count": Column("occurrences"),
     "run": Column("run_id"),
-    "cause": Column(lambda incident: wording.cause(incident["cause"]) or None, "cut"),
+    "cause": Column(lambda incident: wording.cause(incident["cause"]) or incident.get("note"), "cut"),
 }
 BEATS: dict[str, output.Column] = {
     "beat": "name",
@@ -166,7 +175,9 @@ def system(console: Console, /, *, buckets: bool = False) -> None:
             click.echo(f"\ndraining: {output.cell(worker['name'])} finishes its runs and takes no new ones")
     for kind, items in response["problems"].items():
         for item in items:
-            click.echo(f"\n{kind.replace('_', ' ')}: {_describe(item)}")
+            is_own = kind == "paused_tasks" and item["name"].startswith("punctual.")
+            label = "problem of Punctual" if is_own and console.is_for_people else kind.replace("_", " ")
+            click.echo(f"\n{label}: {_describe(item)}")
     if not console.is_for_people:  # on standard error, because programs read the tables
         for obstacle in response.get("obstacles", ()):
             console.say(output.cell(f"problem: {obstacle['message']} {obstacle['remedy']}"))
