@@ -688,6 +688,7 @@ CREATE TABLE incidents (
     notified_by uuid,
     slow_at timestamp with time zone,
     subject text,
+    run_failed_at timestamp with time zone,
     CONSTRAINT ck_incidents_kind CHECK ((kind = ANY (ARRAY['failed', 'late', 'missed', 'paused']))),
     CONSTRAINT ck_incidents_notified CHECK ((notified = ANY (ARRAY['opened', 'closed', 'nothing']))),
     CONSTRAINT ck_incidents_resolution CHECK ((resolution = ANY (ARRAY['recovered', 'task_deleted', 'expired', 'dismissed']))),

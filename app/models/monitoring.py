@@ -140,7 +140,7 @@ class Incident(Base):
     scheduled_for: Mapped[datetime | None]
     """The first affected slot."""
     note: Mapped[str | None] = mapped_column()
-    """The reason for the incident, unless the error of its run explains it. See `incidents.HAS_FAILED_CALL`."""
+    """The reason for the incident, unless the error of its run explains it. So a failed call has one."""
     subject: Mapped[str] = column_property(old_rows.subject(kind, stored_subject, note, task_name).label("subject"))
     """Its gravest problem that has not ended, see `IncidentSubject`. SQL text uses `incidents.SUBJECT`."""
     cause: Mapped[str | None]
@@ -156,6 +156,8 @@ class Incident(Base):
     """The latest affected slot. A run that is only slow does not count."""
     slow_at: Mapped[datetime | None]
     """When the latest slow run exceeded `notify.slow_after`, see `app.monitoring.slow_runs`."""
+    run_failed_at: Mapped[datetime | None]
+    """When a run last failed, if Celery calls have failed too."""
     closed_at: Mapped[datetime | None]
     resolution: Mapped[str | None]
     notify_pending: Mapped[bool] = mapped_column(server_default=true())

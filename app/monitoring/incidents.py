@@ -49,9 +49,10 @@ MAX_SECONDS = 0.25
 SUBJECT = old_rows.subject_as_text("incidents")
 """`Incident.subject`, for SQL text."""
 
-HAS_FAILED_CALL = "(incidents.note IS NOT NULL)"
-"""The SQL condition that a Celery call has failed since a run last gave a `failed` incident its subject. Only a call
-needs a note, because a run has its own error."""
+CALL_FAILED_LAST = """(
+    incidents.note IS NOT NULL AND incidents.last_seen_at IS DISTINCT FROM incidents.run_failed_at
+)"""
+"""The SQL condition that the latest problem of a `failed` incident is a Celery call, whatever its subject."""
 
 TIME = DateTime(timezone=True)
 
@@ -194,7 +195,7 @@ def _report_late(session: Session, now: datetime, minute: datetime) -> int:
 
 
 def _replace_slow_runs(session: Session, problems: Sequence[Problem]) -> None:
-    """Let late runs replace the slow runs that have ended and were notified.
+    """Let late runs replace the slow runs that have ended, were notified and are older than REOPEN_WITHIN.
 
     A held run replaces none, because a task that is always slow would then be notified for each run.
     """
@@ -277,6 +278,11 @@ _PROBLEMS = """
 
 _GRAVE = ", ".join(f"'{subject}'" for subject in GRAVE_SUBJECTS)
 
+# A worker of 0.8.0 adds a failed run to the incident of a call without a notification. The next run must still count.
+_KNOWN_SUBJECT = (
+    f"CASE existing.subject WHEN 'failed_call' THEN 'failed_call' ELSE {old_rows.subject_as_text('existing')} END"
+)
+
 # Insert in the order of task ids, so that two transactions that report the same tasks cannot deadlock. If two
 # transactions reopen an incident at once, the second finds it open and adds to it.
 _REPORT = text(f"""
@@ -330,12 +336,17 @@ _REPORT = text(f"""
     SET occurrences = existing.occurrences + excluded.occurrences,
         last_seen_at = excluded.last_seen_at,
         last_slot = greatest(existing.last_slot, excluded.last_slot),
-        (subject, note, cause) = (
+        (subject, note, cause, run_failed_at) = (
             SELECT
                 CASE WHEN is_as_grave THEN excluded.subject ELSE old_subject END,
                 CASE WHEN is_as_grave OR excluded.subject = 'failed_call' THEN excluded.note ELSE existing.note END,
-                CASE WHEN is_as_grave THEN excluded.cause ELSE existing.cause END
-            FROM (SELECT {old_rows.subject_as_text("existing")} AS old_subject) AS old_row,
+                CASE WHEN is_as_grave THEN excluded.cause ELSE existing.cause END,
+                CASE
+                    WHEN excluded.subject = 'failed_run' THEN excluded.last_seen_at
+                    WHEN excluded.subject = 'failed_call' AND existing.note IS NULL THEN existing.last_seen_at
+                    ELSE existing.run_failed_at
+                END
+            FROM (SELECT {_KNOWN_SUBJECT} AS old_subject) AS old_row,
                 LATERAL (SELECT (old_subject IN ({_GRAVE})) = (excluded.subject IN ({_GRAVE})) AS is_as_grave) AS rank
         ),
         -- a task that had no contacts may have some now
@@ -362,10 +373,11 @@ _CHANGE_SUBJECT = text(f"""
 _WITHOUT_OPEN_RUN = text("""
     SELECT task_id FROM incidents
     WHERE task_id = ANY (CAST(:task_ids AS uuid[])) AND kind = 'late' AND closed_at IS NULL AND NOT notify_pending
+        AND slow_at < statement_timestamp() - CAST(:reopen_within AS interval)
         AND NOT EXISTS (
             SELECT FROM runs WHERE task_id = incidents.task_id AND finished_at IS NULL AND id = incidents.run_id
         )
-""")
+""").bindparams(reopen_within=REOPEN_WITHIN)
 
 _LATE_MINUTES = (
     select(Rollup.start, Rollup.computed_at)

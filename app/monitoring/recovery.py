@@ -11,7 +11,7 @@ from sqlalchemy.orm import Session
 
 from app import db
 from app.monitoring import nodes, slow_runs
-from app.monitoring.incidents import HAS_FAILED_CALL, REOPEN_WITHIN, SUBJECT
+from app.monitoring.incidents import CALL_FAILED_LAST, REOPEN_WITHIN, SUBJECT
 from app.monitoring.statistics import rollups
 from app.schedules import policies
 from punctual import schedule_types
@@ -45,7 +45,7 @@ HAS_SUCCEEDED = f"""
             AND scheduled_for >= incidents.last_slot
             AND state = 'succeeded'
             AND finished_at > incidents.last_seen_at
-            AND (NOT {HAS_FAILED_CALL} OR {_CALLS_HAVE_SUCCEEDED})
+            AND (NOT {CALL_FAILED_LAST} OR {_CALLS_HAVE_SUCCEEDED})
     )
 """
 """The SQL condition that a run has succeeded since the last failure of an incident."""
@@ -126,18 +126,18 @@ _DELAY_IS_OVER = f"""
 # Failed calls keep an incident open. It must lose its graver subject, or the next failed run would not be notified.
 # REOPEN_WITHIN keeps a task that fails every other minute from a notification for each failure.
 _ONLY_CALLS_FAIL = f"""
-    CASE WHEN incidents.subject = 'failed_run' AND {HAS_FAILED_CALL} AND NOT incidents.notify_pending THEN coalesce((
-        SELECT failed.finished_at < statement_timestamp() - CAST(:reopen_within AS interval) AND EXISTS (
-            SELECT FROM runs
-            WHERE task_id = incidents.task_id AND scheduled_for > failed.scheduled_for AND state = 'succeeded'
-        )
-        FROM runs AS failed
-        WHERE task_id = incidents.task_id AND scheduled_for >= incidents.scheduled_for
-            AND state IN ('failed', 'retrying')
-        ORDER BY scheduled_for DESC
-        LIMIT 1
-    ), true) END
-"""  # noqa: S608 - constants
+    incidents.subject = 'failed_run'
+    AND {CALL_FAILED_LAST}
+    AND NOT incidents.notify_pending
+    AND incidents.run_failed_at < statement_timestamp() - CAST(:reopen_within AS interval)
+    AND EXISTS (
+        SELECT FROM runs
+        WHERE task_id = incidents.task_id
+            AND scheduled_for >= least(incidents.last_slot, incidents.run_failed_at)
+            AND state = 'succeeded'
+            AND finished_at > incidents.run_failed_at
+    )
+"""
 
 # A late run of an app that is not connected counts as on time if it was fired on time, because its start is unknown.
 _FIND_RESOLUTIONS = text(f"""

@@ -1,6 +1,7 @@
 """Gives a restored task its incidents back, because its health follows from them."""
 
 from datetime import datetime
+from typing import NamedTuple
 from uuid import UUID
 
 from sqlalchemy import text
@@ -10,7 +11,13 @@ from app.enums import IncidentKind
 from app.monitoring import causes, incidents, recovery
 
 
-def reopen_incidents(session: Session, task_id: UUID, deleted_at: datetime) -> list[incidents.Problem]:
+class Failures(NamedTuple):
+    reported: list[incidents.Problem]
+    after_calls: list[incidents.Problem]
+    """Those whose incident is still about a failed call."""
+
+
+def reopen_incidents(session: Session, task_id: UUID, deleted_at: datetime) -> Failures:
     """Reopen the incidents that the deletion has closed, and report runs that have failed since.
 
     Return the failures among both, because `notify.after_failures` may hold back their notification.
@@ -24,7 +31,7 @@ def reopen_incidents(session: Session, task_id: UUID, deleted_at: datetime) -> l
     ]
     failed = session.execute(_FAILED_WHILE_DELETED, parameters).all()
     if not failed:
-        return reopened
+        return Failures(reopened, [])
     first, last = failed[0], failed[-1]
     problem = incidents.Problem(
         task_id=task_id,
@@ -35,8 +42,7 @@ def reopen_incidents(session: Session, task_id: UUID, deleted_at: datetime) -> l
         cause=causes.failure_cause(last.error or {}),
     )
     after_calls = incidents.report(session, IncidentKind.FAILED, [problem])
-    incidents.change_subject(session, IncidentKind.FAILED, after_calls, notifies=True)
-    return [*reopened, problem]
+    return Failures([*reopened, problem], after_calls)
 
 
 # A chore that has just seen the task as deleted skips locked incidents.

@@ -13,7 +13,7 @@ from app import db, errors, shards
 from app.access import actors
 from app.enums import Health, ObstacleKind, TaskState
 from app.models import Survey, Task, TaskObstacle
-from app.monitoring.incidents import HAS_FAILED_CALL
+from app.monitoring.incidents import CALL_FAILED_LAST
 from app.monitoring.obstacle import Obstacle
 from app.obstacles import survey as surveys
 from app.queries.health import STATUS
@@ -133,7 +133,7 @@ _STORED = select(*(column for column in TaskObstacle.__table__.columns if column
     TaskObstacle.predecessor_queue.is_not(None)
 )
 # A failed call does not fail its run, so the followers still run.
-_RUNS_FAIL = f"""(NOT {HAS_FAILED_CALL} OR (
+_RUNS_FAIL = f"""(NOT {CALL_FAILED_LAST} OR (
     SELECT state FROM runs WHERE task_id = incidents.task_id AND scheduled_for = incidents.last_slot
 ) = 'failed')"""  # noqa: S608 - a constant
 _FAILING_DIGEST = text(f"""

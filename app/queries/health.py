@@ -106,7 +106,7 @@ _HEALTH = text(f"""
         last_failure.id AS run_id,
         coalesce(
             last_failure.error,
-            CASE WHEN failing.note IS NOT NULL -- see `incidents.HAS_FAILED_CALL`
+            CASE WHEN failing.note IS NOT NULL -- only a failed call has one
                 THEN jsonb_build_object('type', 'FailedCall', 'message', failing.note, 'traceback', NULL)
             END
         ) AS error,

@@ -12,21 +12,18 @@ from app.monitoring import incidents
 from app.monitoring.incidents import Problem
 
 
-def hold_or_release(session: Session, problems: Sequence[Problem]) -> None:
+def hold_or_release(session: Session, problems: Sequence[Problem], after_calls: Sequence[Problem]) -> None:
     """Decide about the notifications of failures that this transaction has just reported.
 
+    `after_calls` are those whose incidents are about failed calls. They become the subject once they are due.
     A held incident has no pending notification, although its opening was not notified. Only beats may write `notified`.
     Reporting has locked the incident. If two runs fail at the same moment, the second transaction therefore sees both.
     """
     if problems:
         db.execute(session, _HOLD_OR_RELEASE, _values(problems))
-
-
-def escalate(session: Session, problems: Sequence[Problem]) -> None:
-    """Notify of failed runs whose incidents are about failed calls, unless their streaks are too short."""
-    if problems:
-        held = set(db.execute(session, _TOO_SHORT, _values(problems)).scalars())
-        due = [problem for problem in problems if problem.task_id not in held]
+    if after_calls:
+        held = set(db.execute(session, _TOO_SHORT, _values(after_calls)).scalars())
+        due = [problem for problem in after_calls if problem.task_id not in held]
         incidents.change_subject(session, IncidentKind.FAILED, due, notifies=True)
 
 

@@ -172,8 +172,7 @@ def _report_failures(session: Session, failures: Sequence[Failure], tasks: Mappi
     # always in the same order, so that two transactions that report or pause the same tasks cannot deadlock
     problems = [_problem(by_task[task_id]) for task_id in sorted(by_task)]
     after_calls = incidents.report(session, IncidentKind.FAILED, problems)
-    streaks.hold_or_release(session, problems)
-    streaks.escalate(session, after_calls)
+    streaks.hold_or_release(session, problems, after_calls)
     may_pause = []
     for of_task in by_task.values():
         last = max((each.reference for each in of_task), key=lambda reference: reference.slot)

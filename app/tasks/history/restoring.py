@@ -85,7 +85,7 @@ def reopen(session: Session, now: datetime, task: Task, name: str) -> None:
     if ended_as not in IN_USE:
         api_keys.add_tasks(session, task.created_by, 1)
     if ended_as == TaskState.DELETED:
-        streaks.hold_or_release(session, restored_tasks.reopen_incidents(session, task.id, ended_at))
+        streaks.hold_or_release(session, *restored_tasks.reopen_incidents(session, task.id, ended_at))
 
 
 def _reopen_state(now: datetime, task: Task, before: dict[str, Any]) -> None:
@@ -184,7 +184,7 @@ def _undelete(session: Session, now: datetime, task: Task) -> None:
             raise errors.Conflict(NAME_TAKEN.format(task.name))
         chains.link_one(session, task)
         api_keys.add_tasks(session, task.created_by, 1)
-    streaks.hold_or_release(session, restored_tasks.reopen_incidents(session, task.id, deleted_at))
+    streaks.hold_or_release(session, *restored_tasks.reopen_incidents(session, task.id, deleted_at))
 
 
 def _check(session: Session, task: Task) -> None:

@@ -484,7 +484,7 @@ with db.transaction() as session:
     for _ in range(2):
         failed_calls.store(session, caller, {"resize": failed_calls.Failures(1, "OSError")})
     after_calls = incidents.report(session, "failed", [incidents.Problem(task_id=task.id, run_id=run.id)])
-    streaks.escalate(session, after_calls)
+    streaks.hold_or_release(session, after_calls, after_calls)
 """
 RECOVERY = """
 from app import db

@@ -346,8 +346,45 @@ def test_a_failed_call_does_not_release_the_alert_of_a_held_crash(system, sink):
 
 
 @pytest.mark.thorough
-def test_a_crash_while_the_task_was_deleted_is_notified_after_its_restore(system, sink):
-    task = system.create(schedule=MANUAL)
+def test_a_success_after_a_held_crash_closes_the_incident_of_an_earlier_call(system, sink):
+    task = system.create(schedule=MANUAL, notify={"after_failures": 3})
+    failed_call(system, [task])
+    wait(system, 6)
+    failed_run(system, [task])
+    finish(system, [task], target="debug.echo")
+    wait(system, 12)
+    assert (told(sink), len(alerts(sink, "incident.closed"))) == (["failed_call"], 1)
+
+
+@pytest.mark.thorough
+def test_crashes_of_earlier_runs_between_failed_calls_are_notified_once(system, sink):
+    task = system.create(schedule=MANUAL, overlap="allow", timeout=3600)
+    for seconds in (40, 80, 120):
+        system.worker.durations[CRASH] = seconds
+        start(system, [task], target=CRASH)
+        system.settle()
+    for _ in range(3):
+        failed_call(system, [task])
+        system.run_for(42, step=3)
+    wait(system)
+    assert told(sink) == ["failed_call", "failed_run"]
+
+
+@pytest.mark.thorough
+def test_the_reminder_of_a_crash_does_not_quote_a_later_call(system, sink):
+    task = system.create(schedule=MANUAL, notify={"remind_after": 300})
+    [crashed] = failed_run(system, [task])
+    wait(system, 6)
+    failed_call(system, [task])
+    wait(system, 310)
+    [reminder] = alerts(sink, "incident.reminder")
+    assert (reminder["run_id"], reminder["why"]) == (crashed["id"], alerts(sink)[0]["why"])
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(("after_failures", "subject"), [(1, "failed_run"), (3, "failed_call")])
+def test_a_crash_while_the_task_was_deleted_counts_after_its_restore(system, sink, after_failures, subject):
+    task = system.create(schedule=MANUAL, notify={"after_failures": after_failures})
     failed_call(system, [task])
     wait(system, 6)
     system.worker.durations[CRASH] = 20
@@ -357,7 +394,7 @@ def test_a_crash_while_the_task_was_deleted_is_notified_after_its_restore(system
     system.run_for(24, step=3)
     system.post(f"/tasks/{task['id']}/restore")
     wait(system)
-    assert told(sink) == ["failed_call", "failed_run"]
+    assert told(sink) == ["failed_call", subject]
 
 
 @pytest.mark.thorough
@@ -368,18 +405,22 @@ def test_a_late_run_replaces_a_slow_one_that_has_ended(system, sink):
     for busy in system.worker.busy:
         busy.until = 0
     start(system, [task], queue="unserved")
+    wait(system, 600)
+    start(system, [task], queue="unserved")
     wait(system, 60)
     assert [each["subject"] for each in open_incidents(system)] == ["late_run"]
 
 
-@pytest.mark.thorough
-def test_a_task_whose_runs_are_all_slow_and_held_is_notified_once(system, sink):
+@pytest.mark.slow
+@pytest.mark.parametrize("overlap", ["queue", "allow"])
+def test_a_task_whose_runs_are_all_slow_and_late_is_notified_once(system, sink, overlap):
     system.worker.durations["debug.echo"] = 100
+    system.worker.processes = 1
     schedule = {"type": "interval", "every": 30, "anchor": system.clock.at(1)}
-    system.create(schedule=schedule, overlap="queue", timeout=3600, notify={"slow_after": 5})
+    system.create(schedule=schedule, overlap=overlap, timeout=3600, notify={"slow_after": 5})
     system.run_for(330, step=3)
     [incident] = open_incidents(system)
-    assert incident["occurrences"] > 4, "three slow runs, and the held ones"
+    assert incident["occurrences"] > 4, "three slow runs, and the late ones"
     assert told(sink) == ["slow_run"]
 
 
@@ -432,6 +473,18 @@ def test_an_incident_without_a_stored_subject_is_not_notified_again(system, sink
             TASK_SCENES[subject](system, [task])
         system.run_for(30, step=3)
         assert (told(sink), [each["subject"] for each in open_incidents(system)]) == before
+
+
+@pytest.mark.thorough
+def test_a_crash_that_an_old_worker_has_swallowed_does_not_hide_the_next(system, sink):
+    task = system.create(schedule=MANUAL)
+    failed_call(system, [task])
+    wait(system, 6)
+    with db.transaction() as session:  # as 0.8.0 reports a failed run
+        session.execute(text("UPDATE incidents SET note = NULL"))
+    failed_run(system, [task])
+    wait(system, 12)
+    assert told(sink) == ["failed_call", "failed_run"]
 
 
 @pytest.mark.thorough
