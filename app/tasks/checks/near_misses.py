@@ -15,8 +15,8 @@ from app.tasks.checks import advice, argument_warnings, jittered_dates, schedule
 from app.tasks.checks import waits as wait_checks
 
 REPLACED_CONTACTS = (
-    "The default contacts get no alerts about this task, because the recipients of notify.runs replace them. Add the"
-    " default contacts to notify, and keep failed in notify.on. Addresses and chats then get the output too."
+    "These default contacts get no alerts about this task, because the recipients of notify.runs replace them: {}."
+    " Add them to notify, and keep failed in notify.on. They then get the output too."
 )
 
 
@@ -91,16 +91,19 @@ def _report_warnings(notify: Mapping[str, Any], default: Mapping[str, Any]) -> l
         if not default["is_announced"] or default["email"] or default["channels"]:
             return []
         return ["No contact gets the messages of notify.runs. Add one, or set a default address or channel."]
-    if not default["get_alerts"] or _names_all(notify, default):
-        return []
-    return [REPLACED_CONTACTS]
+    missing = _missing_settings(notify, default) if default["get_alerts"] else []
+    return [REPLACED_CONTACTS.format(", ".join(missing))] if missing else []
 
 
-def _names_all(notify: Mapping[str, Any], default: Mapping[str, Any]) -> bool:
-    """Return whether a task names all default contacts. Beats do not announce the secret URL of their webhook."""
+def _missing_settings(notify: Mapping[str, Any], default: Mapping[str, Any]) -> list[str]:
+    """Return the settings whose contacts a task does not all name. Beats do not announce the secret URL."""
+    missing = []
+    addresses = {address.lower() for address in notify.get("email", ())}
+    if any(address.lower() not in addresses for address in default["email"]):
+        missing.append("PUNCTUAL_NOTIFY_EMAIL")
+    if not set(default["channels"]) <= set(notify.get("channels", ())):
+        missing.append("PUNCTUAL_NOTIFY_CHANNELS")
     url = settings.load().PUNCTUAL_NOTIFY_WEBHOOK
     if default["webhook"] and (url is None or notify.get("webhook") != url.get_secret_value()):
-        return False
-    addresses = {address.lower() for address in notify.get("email", ())}
-    has_addresses = all(address.lower() in addresses for address in default["email"])
-    return has_addresses and set(default["channels"]) <= set(notify.get("channels", ()))
+        missing.append("PUNCTUAL_NOTIFY_WEBHOOK")
+    return missing

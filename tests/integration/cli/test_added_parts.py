@@ -183,6 +183,8 @@ def test_saving_warns_if_readers_replace_the_default_contacts(client, configure,
     answer = client.post(TASKS, json=TASK | {"notify": {"runs": "all"} | notify})
     assert answer.status_code == 201
     assert ("default contacts get no alerts" in " ".join(answer.json.get("warnings", ()))) == warns
+    if warns:
+        assert f"replace them: PUNCTUAL_NOTIFY_{next(iter(defaults))}." in " ".join(answer.json["warnings"])
 
 
 @pytest.mark.thorough
