@@ -1,11 +1,12 @@
 """In each state of the system, all pages, commands and the API name the same cause."""
 
+import re
 from collections.abc import Callable
 from datetime import timedelta
 from typing import NamedTuple
 
 import pytest
-from support import obstacles
+from support import obstacles, terminals
 from support import system_problems as states
 from support.callers import KEY
 from support.views import ALL_IS_WELL, Views, words
@@ -228,3 +229,11 @@ def test_the_overview_counts_no_paused_task_for_the_incident_of_a_system_problem
         overview = browser.get("/").text
     assert "The system needs attention" in overview
     assert "paused with open incidents" not in overview
+
+
+@pytest.mark.thorough
+def test_a_terminal_calls_no_problem_of_the_system_a_pause(system, views, task):
+    with states.unused_broken_module(system, task):
+        _, incidents = terminals.call(["incidents"], columns=200)
+        assert re.search(r"punctual\.module\.jobs +module .*SyntaxError", incidents)
+        assert "paused" not in views.terminal()

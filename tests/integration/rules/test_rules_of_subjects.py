@@ -248,13 +248,15 @@ def test_a_problem_of_the_system_counts_as_no_task(system, browser, subject):
         [incident] = system.run_until(lambda: open_incidents(system), within=60, step=3)
         overview = browser.get("/")
         pages = [overview.text, browser.get("/incidents").text, browser.get("/cluster").text]
+        pages.append(browser.get(f"/tasks/{incident['task_id']}").text)
         metrics = system.client.get("/metrics").text
     assert (incident["kind"], incident["subject"]) == ("paused", subject)
     assert "The system needs attention" in overview.text
+    assert incident["note"][:10] in pages[-1]
     assert overview.headers["X-Incidents"] == "1"
     assert overview.text.count('<li data-key="paused') == 0, "the diagnosis already lists it"
     for page in pages:
-        assert not re.search(r"is paused|has paused|Auto-paused|>\s*Paused\s*<", page)
+        assert not re.search(r"is paused|has paused|Paused by|Auto-paused|>\s*Paused\s*<", page)
     assert "\npunctual_tasks_auto_paused 0.0" in metrics
     assert f'\npunctual_system_problems{{subject="{subject}"}} 1.0' in metrics
 
@@ -288,6 +290,7 @@ def test_a_crash_after_a_failed_call_has_its_own_error(system, sink, shard_count
     first, second = alerts(sink)
     assert first["why"].startswith("The Celery call resize failed")
     assert (second["id"], second["run_id"]) == (first["id"], crashed["id"])
+    assert second["scheduled_for"] == crashed["scheduled_for"]
     assert second["why"].startswith(system.get(f"/runs/{crashed['id']}")["error"]["type"])
     assert "throws" not in events(sink)[1]["text"]
 

@@ -20,7 +20,7 @@ from app.runs import other_arguments
 from app.sources import health as source_health
 from app.tasks import chains, extra_runs, lifecycle, upcoming
 from app.tasks.checks import near_misses
-from app.tasks.system import diagnosis
+from app.tasks.system import diagnosis, problem_tasks
 from punctual import schedule_types
 from web.access import auth
 from web.ui import charts, filters, form_values, once, rendering
@@ -58,6 +58,8 @@ def show_task(task_id: UUID) -> flask.Response:
         detail = queries.task_detail(session, task_id) if task.state != TaskState.DELETED else None
         incidents = queries.incidents(session, task_id=task_id, limit=INCIDENTS, after=None).items
         notified = deliveries.of_incidents(session, incidents)
+        if problem_tasks.subject_of(task.target):
+            return page("system_problem", task=task, incidents=incidents, notified=notified)
         selections = [
             Selection(since=each.scheduled_for, until=each.last_slot, task_id=task_id)
             for each in incidents
