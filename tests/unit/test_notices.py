@@ -10,7 +10,7 @@ from uuid import UUID
 
 import pytest
 
-from app.enums import Notified
+from app.enums import DEFAULT_SUBJECTS, Notified
 from app.notifications import digest
 from app.notifications import text as notification_text
 from app.notifications.digest import RecentNotifications
@@ -33,6 +33,7 @@ def row(n=1, kind="failed", **changed):
         "task_id": UUID(int=n),
         "task_name": f"task-{n}",
         "kind": kind,
+        "subject": DEFAULT_SUBJECTS[kind],
         "run_id": UUID(int=100 + n),
         "scheduled_for": NOW - timedelta(minutes=1),
         "timezone": "UTC",
@@ -188,7 +189,7 @@ def test_times_are_in_the_zone_of_the_schedule(zone, time):
         (row(kind="missed"), Notified.OPENED, "task-1 missed a run"),
         (row(kind="missed", occurrences=1204), Notified.OPENED, "task-1 missed 1,204 runs"),
         (row(kind="paused"), Notified.OPENED, "task-1 is paused"),
-        (row(kind="paused", task_name="punctual.entries.a"), Notified.OPENED, "punctual.entries.a has a problem"),
+        (row(kind="paused", subject="disk", task_name="punctual.disk"), Notified.OPENED, "punctual.disk has a problem"),
         (row(closed_at=NOW), Notified.CLOSED, "task-1 recovered"),
     ],
 )
@@ -239,6 +240,28 @@ def test_the_name_of_a_task_cannot_add_or_break_headers(name):
     assert all(line.isprintable() for line in mail.get_content().splitlines())
 
 
+@pytest.mark.parametrize(
+    ("changed", "text"),
+    [
+        ({"kind": "paused", "task_name": "punctual.entries.a"}, "Punctual found a problem"),
+        ({"kind": "late", "note": "A run takes longer than notify.slow_after."}, "a run has not ended in time"),
+        ({"note": "The Celery call resize failed: OSError"}, "a run has sent a Celery call that failed"),
+        ({}, "a run failed and no attempt is left"),
+    ],
+)
+def test_a_stored_notification_without_subjects_keeps_its_text(changed, text):
+    notice = compose(row(**changed))
+    del notice["incidents"][0]["subject"]
+    assert text in notification_text.mail_text(notice, "")
+
+
+def test_a_problem_of_the_system_is_listed_first_and_counts_as_no_task():
+    broker = row(99, kind="paused", subject="broker", task_name="punctual.broker")
+    notice = compose(*map(row, range(30)), broker)
+    assert notice["incidents"][0]["task_name"] == "punctual.broker"
+    assert notification_text.mail_subject(notice) == "[Punctual] 1 problem of Punctual, and 30 tasks: 30 failed"
+
+
 def test_the_body_of_a_webhook_has_the_documented_form():
     body = notification_text.webhook_body(compose(row()), "")
     assert body.pop("text").startswith("task-1 failed\ntask-1: a run failed and no attempt is left\nSince: Sat ")
@@ -254,6 +277,7 @@ def test_the_body_of_a_webhook_has_the_documented_form():
                 {
                     "id": str(UUID(int=1)),
                     "kind": "failed",
+                    "subject": "failed_run",
                     "task_id": str(UUID(int=1)),
                     "task_name": "task-1",
                     "description": "",

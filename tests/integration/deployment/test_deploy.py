@@ -61,7 +61,7 @@ def test_permissions_cover_every_table_and_every_column_of_runs_that_changes():
         for column in columns.replace('"', "").split(", ")
         if table == "runs"
     }
-    fixed = {"id", "task_id", "scheduled_for", "task_name", "missed", "args", "kwargs", "started_by"}
+    fixed = {"id", "task_id", "scheduled_for", "task_name", "missed", "args", "kwargs", "started_by", "repeat_of"}
     assert changed == set(models.Run.__table__.columns.keys()) - fixed
 
 
