@@ -21,14 +21,6 @@ PARTITIONS_WITHOUT_INDEX = """
     )
 """
 
-# Their notes are those of later Celery calls. Without a subject, the next failed run would be notified again.
-CRASHES_BEFORE_CALLS = """
-    UPDATE incidents
-    SET subject = 'failed_run', run_failed_at = last_seen_at - interval '1 microsecond'
-    WHERE closed_at IS NULL AND kind = 'failed' AND note IS NOT NULL
-        AND (SELECT state FROM runs WHERE id = incidents.run_id LIMIT 1) = 'failed'
-"""
-
 
 def upgrade() -> None:
     # The index comes first, because only these steps can be repeated.
@@ -39,7 +31,6 @@ def upgrade() -> None:
     # in the order in which a failure locks these tables
     op.execute("ALTER TABLE runs ADD COLUMN retried_at timestamptz, ADD COLUMN repeat_of uuid")
     op.execute("ALTER TABLE incidents ADD COLUMN subject text, ADD COLUMN run_failed_at timestamptz")
-    op.execute(CRASHES_BEFORE_CALLS)
 
 
 def _index(partition: str) -> None:

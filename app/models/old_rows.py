@@ -6,7 +6,7 @@ The sentences here are copies of those in the stored rows, so they never change.
 from collections.abc import Mapping
 from typing import Any
 
-from sqlalchemy import Boolean, ColumnElement, Text, case, func, literal_column
+from sqlalchemy import Boolean, ColumnElement, Text, case, func, literal_column, text
 
 from app.enums import DEFAULT_SUBJECTS, IncidentKind, IncidentSubject
 
@@ -14,6 +14,21 @@ _SLOW = "A run takes longer than notify.slow_after."
 _HELD = "Its previous run had not ended."
 _FAILED_CALL = "The Celery call "
 _DISPUTED_CLOCK = "Tasks fire at the wrong time."
+
+HAS_UNCERTAIN_SUBJECT = "incidents.subject IS NULL AND incidents.kind = 'failed' AND incidents.note IS NOT NULL"
+"""The note of a failed call may hide the crash that opened the incident. The next crash would be notified again."""
+
+STORE_SUBJECTS = text(f"""
+    UPDATE incidents
+    SET (subject, run_failed_at) = (
+        SELECT CASE WHEN count(*) > 0 THEN 'failed_run' ELSE 'failed_call' END, max(finished_at)
+        FROM runs WHERE id = incidents.run_id AND state = 'failed'
+    )
+    WHERE id = ANY (ARRAY(
+        SELECT id FROM incidents WHERE id = ANY (CAST(:ids AS uuid[])) AND {HAS_UNCERTAIN_SUBJECT}
+        FOR UPDATE SKIP LOCKED
+    ))
+""")  # noqa: S608 - a constant
 
 
 def subject(kind: Any, stored: Any, note: Any, task_name: Any) -> ColumnElement[str]:

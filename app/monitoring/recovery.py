@@ -10,6 +10,7 @@ from sqlalchemy import text
 from sqlalchemy.orm import Session
 
 from app import db
+from app.models import old_rows
 from app.monitoring import nodes, slow_runs
 from app.monitoring.incidents import CALL_FAILED_LAST, REOPEN_WITHIN, SUBJECT
 from app.monitoring.statistics import rollups
@@ -86,6 +87,8 @@ def close(session: Session, after: UUID | None = None) -> tuple[UUID | None, int
             resolution=(row.resolution for row in ended_incidents),
         )
         closed = db.execute(session, _CLOSE, arrays).rowcount
+    if uncertain := [row.id for row in rows if row.is_uncertain]:
+        db.execute(session, old_rows.STORE_SUBJECTS, {"ids": uncertain})
     if lessened := [row for row in rows if row.only_calls_fail]:
         arrays = db.table_values("seen", id=(row.id for row in lessened), count=(row.occurrences for row in lessened))
         db.execute(session, _LESSEN, arrays)
@@ -203,7 +206,8 @@ _FIND_RESOLUTIONS = text(f"""
                 AND NOT {HAS_UNSTARTED_RUN}
                 THEN 'expired'
         END AS resolution,
-        {_ONLY_CALLS_FAIL} AS only_calls_fail
+        {_ONLY_CALLS_FAIL} AS only_calls_fail,
+        {old_rows.HAS_UNCERTAIN_SUBJECT} AS is_uncertain
     FROM incidents
     JOIN tasks ON tasks.id = incidents.task_id
     -- With a range of ids, PostgreSQL might read the primary key, and so all closed incidents. `coalesce` hides it.

@@ -455,7 +455,7 @@ def test_rewording_the_notes_changes_nothing(system, sink, monkeypatch):
 def forget_subjects():
     """Make the incidents look as if 0.8.0 had written them."""
     with db.transaction() as session:
-        session.execute(text("UPDATE incidents SET subject = NULL"))
+        session.execute(text("UPDATE incidents SET subject = NULL, run_failed_at = NULL"))
 
 
 @pytest.mark.thorough
@@ -491,11 +491,25 @@ def test_a_crash_that_an_old_worker_has_swallowed_does_not_hide_the_next(system,
 
 
 @pytest.mark.thorough
+def test_a_crash_whose_note_an_old_worker_has_replaced_is_not_notified_again(system, sink):
+    task = system.create(schedule=MANUAL)
+    [run] = failed_run(system, [task])
+    wait(system, 6)
+    fail_calls(header_of(run))
+    forget_subjects()
+    wait(system, 6)
+    failed_run(system, [task])
+    wait(system)
+    assert told(sink) == ["failed_run"]
+
+
+@pytest.mark.thorough
 def test_a_crash_after_a_failed_call_without_a_stored_subject_is_notified(system, sink):
     task = system.create(schedule=MANUAL)
     failed_call(system, [task])
     wait(system, 6)
     forget_subjects()
+    wait(system, 6)
     failed_run(system, [task])
     wait(system, 12)
     assert told(sink) == ["failed_call", "failed_run"]
