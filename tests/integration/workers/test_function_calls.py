@@ -17,11 +17,13 @@ from zoneinfo import ZoneInfo
 import pytest
 from celery.exceptions import SoftTimeLimitExceeded
 from support import pythons
+from support.stores import fetched
 
 import punctual
 from app.enums import Reason
 from app.messages import RunReference
 from app.runs.output import split_by_mark
+from drill import programs
 from punctual.execution.own_python import MARKS
 from workers.attempt import outcomes, output, run_context
 from workers.targets import function_calls, shell
@@ -371,9 +373,9 @@ def test_a_gap_in_loud_log_records_leaves_no_half_of_a_line(monkeypatch):
     ],
 )
 def test_the_error_of_a_command_names_an_exception_above_its_last_line(capsys, program, code, exception):
-    argv = [sys.executable, "-c", code] if program == "python" else ["node", "-e", code]
-    if not shutil.which(argv[0]):
-        pytest.skip("needs Node.js")
+    argv = [sys.executable, "-c", code]
+    if program == "node":
+        argv = [shutil.which("node") or str(fetched(programs.conda, "nodejs=22") / "node"), "-e", code]
     with pytest.raises(shell.ProgramFailed) as failure:
         shell.run.run(argv)
     last_line = capsys.readouterr().err.rstrip().rpartition("\n")[2]
