@@ -223,7 +223,7 @@ class IncidentKind(StrEnum):
 
 
 class IncidentSubject(StrEnum):
-    """What an incident is about. The API declares it as a text, so that a release can add one."""
+    """The subject of an incident. The API declares it as a text, so that a release can add one."""
 
     FAILED_RUN = "failed_run"
     FAILED_CALL = "failed_call"
@@ -247,7 +247,7 @@ class IncidentSubject(StrEnum):
     MODULE = "module"
     SOURCE = "source"
     SYSTEM_TASK = "system_task"
-    """Punctual cannot fire one of its own tasks."""
+    """Punctual cannot fire a system task."""
 
 
 DEFAULT_SUBJECTS = {

@@ -52,7 +52,7 @@ SUBJECT = old_rows.subject_as_text("incidents")
 CALL_FAILED_LAST = """(
     incidents.note IS NOT NULL AND incidents.last_seen_at IS DISTINCT FROM incidents.run_failed_at
 )"""
-"""The SQL condition that the latest problem of a `failed` incident is a Celery call, whatever its subject."""
+"""The SQL condition that the latest problem of a `failed` incident is a Celery call, with either subject."""
 
 TIME = DateTime(timezone=True)
 

@@ -312,7 +312,7 @@ def _news(notice: Notice) -> str:
     if notice["total"] == 1:
         return f"{single_line(first['task_name'], MAX_NAME)} {_ending(first) if is_closed else _summary(first)}"
     parts = []
-    system_problems = notice.get("system_problems", 0)  # each has a task of its own, and the kind `paused`
+    system_problems = notice.get("system_problems", 0)  # each has one system task, and the kind `paused`
     if system_problems:
         parts.append(f"{wording.count(system_problems, 'problem')} of Punctual{' ended' if is_closed else ''}")
     if number := notice["tasks"] - system_problems:

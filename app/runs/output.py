@@ -29,7 +29,7 @@ OLD_WARNING = (
     r"(?:Log lines were left out of this output, because no log handler of your project accepted them\."
     r"|https?://\S+ asked to wait, retrying in [0-9.]+ s)\n"
 )
-"""The remarks that 0.8.0 stored in the stream `warning`, where only their text tells them from a target's lines."""
+"""The remarks that 0.8.0 stored in the stream `warning`. Only their text distinguishes them from a target's lines."""
 
 PRINTED = f"\x1e[^ ]* (?!{REMARK}\x1f|{NOTE}\x1f|{OLD_CALLS}\x1f|warning\x1f(?:{OLD_WARNING})+(?:\x1e|$))"
 """An expression for PostgreSQL that matches a part with more than remarks and notes."""

@@ -149,7 +149,7 @@ class IncidentSchema(RowSchema):
     kind = Choice(IncidentKind, metadata={"description": "The problem.", meanings.KEY: meanings.INCIDENT_KIND})
     subject = fields.String(
         metadata={
-            "description": "What exactly it is about, such as `failed_run`, `slow_run` or `broker`. Later releases may"
+            "description": "The exact problem, such as `failed_run`, `slow_run` or `broker`. Later releases may"
             " add values."
         }
     )

@@ -53,7 +53,7 @@ class Secret(NamedTuple):
 
 
 def find(config: Fields, environ: Mapping[str, str]) -> set[Secret]:
-    """Return the secrets of the settings and of their environment, without those that tasks can use."""
+    """Return the secrets of the settings and of their environment, except the secrets of tasks."""
     values = []
     for name, field in Fields.model_fields.items():
         if name == "PUNCTUAL_SECRET_NAME" or "SecretStr" not in str(field.annotation):

@@ -86,7 +86,7 @@ def _default_contacts(session: Session) -> Mapping[str, Any]:
 
 
 def _report_warnings(notify: Mapping[str, Any], default: Mapping[str, Any]) -> list[str]:
-    """Warn if the messages of `notify.runs` reach nobody, or if their readers replace the default contacts."""
+    """Warn if the messages of `notify.runs` have no contact, or if their readers replace the default contacts."""
     if not any(notify.get(name) for name in ("webhook", "email", "channels")):
         if not default["is_announced"] or default["email"] or default["channels"]:
             return []

@@ -31,7 +31,7 @@ def subject_of(target: str) -> IncidentSubject | None:
 
 
 def without(tasks: Iterable[Task]) -> list[Task]:
-    """Return the tasks except those that only carry an incident, because they count as no task."""
+    """Leave out the system tasks that only carry an incident."""
     return [task for task in tasks if subject_of(task.target) is None]
 
 
