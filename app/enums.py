@@ -78,18 +78,38 @@ class ObstacleKind(StrEnum):
     """Why the next run of a task cannot succeed: see docs/guides/troubleshooting.md#a-task-shows-cannot-run."""
 
     NO_WORKER = "no_worker"
+    """Outage: A queue has active tasks or waiting runs but no worker, or a connected app has lost its workers.
+    Fix: Start a worker for the queue, or move its tasks."""
     UNKNOWN_TARGET = "unknown_target"
+    """No worker of the queue has the target.
+    Fix: Correct the task's target or queue, or add the module to `PUNCTUAL_TASK_MODULES` and reload."""
     BROKEN_MODULE = "broken_module"
+    """A worker failed to import a task module, so its targets are missing. Fix: Correct the module, and reload."""
     ARGUMENTS = "arguments"
+    """The names or the number of arguments do not match the function. Fix: Edit the task or the function."""
     SECRET = "secret"  # noqa: S105 - the name of a kind
+    """A secret no longer exists, has no value on the workers, or may not be sent to this receiver.
+    Fix: Set the secret again, with the receiver's host."""
     COMMANDS_OFF = "commands_off"
+    """The task runs a shell command, but the workers allow none. Fix: Set `PUNCTUAL_SHELL=on` for the workers."""
     PRIVATE_ADDRESS = "private_address"
+    """The URL has a private IP address or `localhost`.
+    Fix: Set `PUNCTUAL_HTTP_ALLOW_PRIVATE=on`, if you trust everyone who can create tasks."""
     PLACEHOLDER = "placeholder"
+    """The task uses `{{caused_by.…}}`, but its schedule type is not `after`.
+    Fix: Remove the placeholder, or change the schedule."""
     MISSING_FILE = "missing_file"
+    """A command's program or working directory is missing. Only `punctual server` checks this.
+    Fix: Correct the command, or provide the file."""
     PREDECESSOR_FAILING = "predecessor_failing"
+    """The task waits for its upstream task to succeed, but that task's last run failed. Fix: Repair that task."""
     PREDECESSOR_PAUSED = "predecessor_paused"
+    """The upstream task, or an awaited task, is paused. Fix: Resume it."""
     PREDECESSOR_DELETED = "predecessor_deleted"
+    """The upstream task is deleted. Fix: Restore it, or change this task's schedule."""
     AWAITED_TASK = "awaited_task"
+    """The task waits for a task that was renamed or deleted, or has ended.
+    Fix: Correct the names in `kwargs`, or restore that task or extend its schedule."""
 
 
 class Wait(StrEnum):

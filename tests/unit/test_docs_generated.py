@@ -2,7 +2,7 @@
 
 import click
 import pytest
-from manual import commands, fields, generated, markdown, metrics, settings
+from manual import commands, fields, generated, markdown, metrics, problems, settings
 
 from app import schemas
 from app.schemas import meanings
@@ -43,6 +43,12 @@ def test_a_setting_without_description_is_found(monkeypatch, tmp_path):
 def test_a_metric_without_description_is_found():
     with pytest.raises(markdown.Undescribed, match="metric punctual_new"):
         list(metrics.declared('gauge("punctual_new", "", 1)'))
+
+
+@pytest.mark.parametrize(("docstring", "missing"), [("", "problem new"), ('"""It is broken."""', "fix of new")])
+def test_a_problem_without_description_or_fix_is_found(docstring, missing):
+    with pytest.raises(markdown.Undescribed, match=missing):
+        list(problems.declared(f'class Kind:\n    NEW = "new"\n    {docstring}', "Kind"))
 
 
 def test_the_reference_gives_a_subcommand_its_own_options_and_each_note_once():

@@ -32,23 +32,55 @@ class Kind(StrEnum):
     """The kinds that only the system has. It shares those of `ObstacleKind` with its tasks."""
 
     COMMITS_STALLED = "commits_stalled"
+    """Outage: PostgreSQL answers queries, but confirms no commits.
+    Fix: [Check its synchronous standby](docs/guides/troubleshooting.md#postgresql-confirms-no-commits) and its disk."""
     NO_BEAT = "no_beat"
+    """Outage: No beat has sent a heartbeat for 5 s. Fix: Start one with `punctual beat`, or check the logs."""
     WRONG_CLOCK = "wrong_clock"
+    """Outage: PostgreSQL's clock differs from every beat's clock by a minute.
+    Fix: [Correct the clock](docs/guides/troubleshooting.md#the-server-clock-is-wrong)."""
     CLOCK_SKEW = "clock_skew"
+    """PostgreSQL's clock differs by a minute from that of most machines with a beat.
+    Fix: [Correct the clock](docs/guides/troubleshooting.md#the-server-clock-is-wrong)."""
     BROKER_UNAVAILABLE = "broker_unavailable"
+    """The beats, or all workers of a queue, cannot use the broker.
+    Fix: [Check the broker](docs/guides/troubleshooting.md#the-broker-is-unavailable-or-has-an-alarm)."""
     WORKERS_DOWN = "workers_down"
+    """Outage: No worker has sent a heartbeat for 5 s, or all workers are draining.
+    Fix: Start one with `punctual worker`, or check the logs."""
     WORKER_STALLED = "worker_stalled"
+    """Outage: A worker cannot record the outcomes of its runs. This is an outage only if all workers are affected.
+    Fix: Check PostgreSQL's disk, and the logs."""
     QUEUE_UNDECLARED = "queue_undeclared"
+    """Outage: A queue has unsent runs, and the broker rejects the queue.
+    Fix: Check the queue's arguments in RabbitMQ, and the permissions of Punctual's user."""
     QUEUE_STUCK = "queue_stuck"
+    """Outage: A queue has workers, but they start no runs, not even its canary (a test run).
+    Fix: Add a worker if long runs occupy all processes. Otherwise check the logs."""
     QUEUE_BEHIND = "queue_behind"
+    """A run has waited more than 10 s for a free worker. Fix: Add a worker, or give slow tasks their own queue."""
     NO_BUCKET = "no_bucket"
+    """A bucket of tasks has no beat, so its runs start 3 s late. Fix: Check Redis, `REDIS_URL` and the logs."""
     NO_CONTACT = "no_contact"
+    """A beat or worker stopped sending heartbeats within the last minute, and has not been replaced.
+    Fix: Check its machine and the logs."""
     MACHINE_ABSENT = "machine_absent"
+    """A joined machine has had no contact for 30 s.
+    Fix: Run `punctual doctor` there. If it will not return, run `punctual machines remove NAME`."""
     DUPLICATE_MACHINE = "duplicate_machine"
+    """Two hosts are connected under the name of one joined machine.
+    Fix: Stop Punctual on one of them, or add it under another name."""
     CONNECTION_LIMIT = "connection_limit"
+    """A connection limit of PostgreSQL is below 20, or all its connections are in use. `punctual doctor` exits with 1
+    if it gets no connection itself. Fix: Raise the limit, or run fewer processes."""
     DISK_NEARLY_FULL = "disk_nearly_full"
+    """The disk of `punctual server` is nearly full. Below 200 MB, `punctual doctor` exits with 1.
+    Fix: Enlarge the disk, or move old backups away. Never delete files in `postgresql/` or `redis/`."""
     OLD_SNAPSHOT = "old_snapshot"
+    """An old PostgreSQL snapshot slows the queries for runs. Fix: End the long transaction or dump that holds it."""
     AUTO_PAUSED = "auto_paused"
+    """Punctual cannot read a task, or cannot sync an app's schedule.
+    Fix: Correct the cause that `punctual system` lists."""
 
 
 @dataclass(frozen=True, kw_only=True)
