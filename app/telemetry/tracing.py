@@ -119,13 +119,9 @@ def ended(reference: RunReference, state: str) -> None:
     """Trace that a run has ended. This is the root span of its trace, from the slot until now."""
     if _Tracing.tracer is None or not is_sampled(reference.run):
         return
-    _Tracing.ids.use_next(_root(reference.run).span_id)
     attributes = _attributes(reference) | {"punctual.state": state}
-    span: Any = _Tracing.tracer.start_span(
-        "run", _within(reference.run), start_time=_nanoseconds(reference.slot), attributes=attributes
-    )
-    span._parent = None  # noqa: SLF001 - the API cannot create a root span in a trace with a given id
-    span.end()
+    context = _Tracing.ids.prepare_root(_root(reference.run))
+    _Tracing.tracer.start_span("run", context, start_time=_nanoseconds(reference.slot), attributes=attributes).end()
 
 
 def inject(headers: MutableMapping[str, str]) -> None:
