@@ -14,7 +14,6 @@ from uuid import UUID
 
 import redis
 from redbeat import RedBeatScheduler
-from redbeat.schedulers import REDBEAT_REDIS_KEY
 
 from app import clock, db, errors, settings, shards
 from app.broker import publisher
@@ -71,11 +70,8 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
 
     def __init__(self, app: Any, lazy: bool = False, **kwargs: Any) -> None:  # noqa: FBT001, FBT002 - Celery's own
         availability.exit_on_contradiction()
-        # RedBeat's get_redis uses this client. Behind Sentinels it would otherwise make a new one for each call.
-        client = clients.connect()
-        setattr(app, REDBEAT_REDIS_KEY, client)
         super().__init__(app, lazy=lazy, **kwargs)
-        self.lock_key = None  # RedBeat has one lock per process; a Punctual beat has one per bucket
+        client = clients.connect()
         self.create_parts(client, Leases(client, settings.load().PUNCTUAL_BUCKETS), publisher.Publisher())
         self.watchdog = Watchdog(self.node)
         if not lazy:
