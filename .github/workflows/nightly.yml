@@ -47,7 +47,8 @@ jobs:
           rabbitmq-server -detached
           ln -s /usr/share/miniconda/bin/conda /usr/local/bin/conda
       - if: matrix.celery == 'newest'
-        run: script/setup test && .venv/bin/pip install --upgrade celery kombu billiard amqp
+        name: Install the newest Celery, even a release candidate
+        run: script/setup test && .venv/bin/pip install --upgrade --pre celery kombu billiard amqp
       - if: matrix.celery == 'lowest'
         name: Install the lowest permitted version of every requirement
         run: |
