@@ -160,7 +160,7 @@ def test_the_commands_for_script_server_lead_from_an_empty_clone_to_the_first_ta
             follow_in_browser(context.new_page(), link, section)
         with closing(Reader(clone, env)) as reader:
             reader.follow(section)
-    assert reader.compared == 8
+    assert reader.compared == 9
     print(f"script/server: ready after {seconds:.0f} s, .venv has {size} MB")
     assert size < 300
 

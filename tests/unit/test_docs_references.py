@@ -31,7 +31,7 @@ EXTERNAL = {
     *("HTTPS_PROXY", "REQUESTS_CA_BUNDLE", "CELERY_BROKER_CONNECTION_MAX_RETRIES", "realm_access.roles"),
     *("CLONE_URL", "db_token", "reports.async", "secrets.env", "channels.env"),
     *("docker-compose.override.yml", "my_tasks.py", "second.py", "jobs.cron", "at-boot.sh", "shop/celery.py"),
-    *("app/jobs.py", "app/main.py"),
+    *("app/jobs.py", "app/main.py", "tasks.yaml"),
     *("control.broadcast", "TaskRevokedError", "CONN_HEALTH_CHECKS"),
     *("app.control.enable_events", "app.send_task", "client.get", "client.post", "client.tasks", "requests.get"),
     *("send_report", "sum_orders", "monitor_beat_tasks"),
