@@ -1,1 +1,1 @@
-"""Everything on one machine: embedded stores and a supervisor. Nothing of the product imports it."""
+"""The local server and the commands of an operator. Nothing else of the product imports it."""

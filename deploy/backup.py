@@ -88,7 +88,7 @@ def databases(data: Path, at_least: int = 1) -> Iterator[Addresses]:
     """Yield the addresses of all shards, like `database`. An embedded server gets `at_least` so many databases."""
     with database(data) as url:
         environ = dict(os.environ)
-        if not any(embedded_stores.is_set(name, environ) for name in ("DATABASE_URL", "PUNCTUAL_SHARD_URLS")):
+        if not any(settings_file.is_set(name, environ) for name in ("DATABASE_URL", "PUNCTUAL_SHARD_URLS")):
             with suppress(psycopg.OperationalError):  # the command reports this when it connects
                 environ |= embedded_postgres.shard_setting(url, at_least)
         yield Addresses.read(url, environ)

@@ -36,8 +36,8 @@ def main() -> None:
         parser.error(str(exc))
     env = dict(os.environ)
     for name, url in _embedded_urls(options.data.resolve()).items():
-        if not embedded_stores.is_set(name, env):
+        if not settings_file.is_set(name, env):
             env[name] = url
-    if not embedded_stores.is_set("DATABASE_URL", env):
+    if not settings_file.is_set("DATABASE_URL", env):
         parser.error(f"{options.data} has no database. Name the server's folder with --data, or set DATABASE_URL")
     os.execve(sys.executable, [*launcher.argv("move-tasks"), str(options.number)], env)  # noqa: S606

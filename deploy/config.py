@@ -10,7 +10,7 @@ from pathlib import Path
 from app import settings
 from app.notifications.transports import channel_urls
 from app.settings import Settings, old_settings, session_keys
-from deploy import embedded_stores, locations
+from deploy import locations
 from deploy.local import control, data_folder, invocation, supervisor
 from deploy.local.settings import hidden_input, settings_file
 from deploy.local.settings.settings_file import Changes
@@ -141,7 +141,7 @@ def save(data: Path, plan: Callable[[Mapping[str, str]], Changes]) -> Settings:
 def _check_use_of_key(before: Mapping[str, str], after: Mapping[str, str]) -> None:
     """Refuse to turn the key for sessions into a secret for tasks or back, because a receiver could forge sessions."""
     name = old_settings.SESSION_KEY_NAME
-    stays = embedded_stores.is_set(name, before) and embedded_stores.is_set(name, after)
+    stays = settings_file.is_set(name, before) and settings_file.is_set(name, after)
     if stays and settings.is_task_secret(name, before) != settings.is_task_secret(name, after):
         raise StartError(
             f"{name}: either signs sessions, or holds the task secret KEY."
@@ -161,7 +161,7 @@ def _advise(data: Path, names: Iterable[str]) -> None:
 
 def check(values: Mapping[str, str]) -> Settings:
     """Check the file without this shell's variables, because a service does not get them."""
-    missing = {name: url for name, url in EMBEDDED_URLS.items() if not embedded_stores.is_set(name, values)}
+    missing = {name: url for name, url in EMBEDDED_URLS.items() if not settings_file.is_set(name, values)}
     try:
         return Settings.read({**missing, **values})
     except ValueError as exc:

@@ -23,10 +23,10 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from app import settings
 from deploy import locations
 from deploy.local import data_folder, supervisor
 from deploy.local.databases import embedded_postgres, packages, redis_files
+from deploy.local.settings.settings_file import is_set
 from deploy.local.supervisor import StartError, data_files, interrupts, leftovers
 
 SERVERS = {"DATABASE_URL": "database", "REDIS_URL": "redis", "BROKER_URL": "redis"}
@@ -131,12 +131,6 @@ def fetch_programs(data: Path, servers: Collection[str], *, yes: bool) -> None:
                 " The repository apt.postgresql.org has versions that a distribution lacks."
             ) from exc
         raise
-
-
-def is_set(name: str, environ: Mapping[str, str]) -> bool:
-    """Return whether a setting is given, directly or as a file."""
-    names = settings.variables_of(name, environ)
-    return any(environ.get(each) or environ.get(f"{each}_FILE") for each in names)
 
 
 @contextmanager

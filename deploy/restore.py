@@ -18,10 +18,11 @@ from psycopg import sql
 
 from app.db import connections, migration_checks, ownership, revision_0014, schema, shards
 from app.runs import retention
-from deploy import backup, embedded_stores, locations, pipes
+from deploy import backup, locations, pipes
 from deploy.backups import dumps, overdue
 from deploy.joining import names
 from deploy.local import data_folder
+from deploy.local.settings import settings_file
 from deploy.local.supervisor import StartError, interrupts
 from deploy.shards import links, members, references
 from deploy.shards.addresses import Addresses
@@ -224,7 +225,7 @@ def _restore_file(file: Path, data: Path, *, force: bool, hold: bool | None = Fa
             present, is_empty = shards.read_membership(connection), schema.revision(connection.execute) is None
         if saved.shards == present.shards == addresses.count == 1:
             # the server's next start gives the registered machines their logins, and removes the others
-            is_embedded = not embedded_stores.is_set("DATABASE_URL", os.environ)
+            is_embedded = not settings_file.is_set("DATABASE_URL", os.environ)
             keeps_machines = is_embedded and (data / data_folder.MACHINES).exists()
             restore(addresses.urls[0], file, force=force, keeps_machines=keeps_machines)
             settled = _settle_overdue(addresses.urls[0], hold=hold)

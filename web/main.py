@@ -82,7 +82,7 @@ def create_app() -> flask.Flask:
     app.url_map.converters |= {"string": SegmentConverter, "name": NameConverter}
     app.session_interface = Sessions()
     errors.register(app)
-    app.wsgi_app = path_prefix.PathPrefix(app.wsgi_app, app.url_map)  # type: ignore[method-assign]
+    app.wsgi_app = path_prefix.PathPrefix(app.wsgi_app, app.url_map, auth.API)  # type: ignore[method-assign]
     middleware.register(app)
     rate_limits.register(app)
     app.before_request(auth.check_access)

@@ -12,7 +12,6 @@ import flask
 from werkzeug.routing import Map
 
 from app import settings
-from web.access import auth
 
 METRICS = "/metrics"
 """Never served with the prefix, because that would be a way around a proxy's rule against it."""
@@ -23,9 +22,10 @@ _PREFIX_KEY = "punctual.path_prefix"
 class PathPrefix:
     """WSGI middleware that moves the prefix to SCRIPT_NAME, unless the server has set that variable."""
 
-    def __init__(self, app: WSGIApplication, routes: Map) -> None:
+    def __init__(self, app: WSGIApplication, routes: Map, api_path: str) -> None:
         self.app = app
         self.routes = routes
+        self.api_path = api_path
 
     def __call__(self, environ: WSGIEnvironment, start_response: StartResponse) -> Iterable[bytes]:
         prefix = _configured()
@@ -47,7 +47,7 @@ class PathPrefix:
 
     def _is_route(self, path: str) -> bool:
         routes = self.routes.bind("")
-        return path.startswith(auth.API) or any(routes.test(path, method) for method in ("GET", "POST"))
+        return path.startswith(self.api_path) or any(routes.test(path, method) for method in ("GET", "POST"))
 
 
 def public() -> str:

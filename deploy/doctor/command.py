@@ -75,11 +75,11 @@ def _add_embedded_urls(data: Path) -> set[str]:
     """Set the addresses that the server would give its processes. Return their names."""
     never_started = dict.fromkeys(embedded_stores.REDIS_DATABASES, "redis://embedded")
     urls = never_started | embedded_stores.redis_urls(data) | {"DATABASE_URL": embedded_postgres.database_url(data)}
-    missing = {name: url for name, url in urls.items() if not embedded_stores.is_set(name, os.environ)}
+    missing = {name: url for name, url in urls.items() if not settings_file.is_set(name, os.environ)}
     os.environ.update(as_defaults(missing))
     if missing:  # use the same remedies as the processes of `punctual server`
         os.environ.setdefault(hints.INVOCATION_VARIABLE, "{}")
-    if "DATABASE_URL" in missing and not embedded_stores.is_set("PUNCTUAL_SHARD_URLS", os.environ):
+    if "DATABASE_URL" in missing and not settings_file.is_set("PUNCTUAL_SHARD_URLS", os.environ):
         with suppress(psycopg.Error):  # the server is stopped, or the check of the database reports it
             os.environ.update(embedded_postgres.shard_setting(missing["DATABASE_URL"]))
     return set(missing)
@@ -187,7 +187,7 @@ def _stopped_server(data: Path, config: Settings) -> Iterator[Finding]:
         yield problem("server", f"there is no data folder {data}", remedy)
         return
     yield problem("server", "is not running, so no task fires", _start_remedy(data))
-    if embedded_stores.is_set("PORT", os.environ) and supervisor.free_port(config.HOST, config.PORT) != config.PORT:
+    if settings_file.is_set("PORT", os.environ) and supervisor.free_port(config.HOST, config.PORT) != config.PORT:
         remedy = "Stop that program, or run `punctual config set PORT=…`."
         yield problem("server", f"another program uses port {config.PORT}", remedy)
     yield from _modules(module_check.run(os.environ), "start the server")

@@ -74,7 +74,7 @@ def _check_folder(file: JoinFile, data: Path) -> None:
             raise StartError(f"{data} has already joined as {present}. {remedy}")
         return
     stored = settings_file.read(data) if data.is_dir() else {}
-    has_own_store = any(embedded_stores.is_set(name, stored) for name in embedded_stores.SERVERS)
+    has_own_store = any(settings_file.is_set(name, stored) for name in embedded_stores.SERVERS)
     has_files = any(data_folder.has_own(data, name) for name in SERVER_FILES)
     if has_own_store or has_files or (data.is_dir() and data_folder.is_in_use(data)):
         raise StartError(f"{data} already has a server. {remedy}, or delete it if you do not need that server's data")

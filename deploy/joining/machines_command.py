@@ -67,8 +67,8 @@ def add(data: Path, name: str, address: str | None) -> JoinFile:
 
 
 def _check_server(data: Path, given: dict[str, str]) -> None:
-    external = [name for name in embedded_stores.SERVERS if embedded_stores.is_set(name, given)]
-    has_shards = embedded_stores.is_set("PUNCTUAL_SHARD_URLS", given)
+    external = [name for name in embedded_stores.SERVERS if settings_file.is_set(name, given)]
+    has_shards = settings_file.is_set("PUNCTUAL_SHARD_URLS", given)
     with suppress(psycopg.OperationalError):  # no embedded database runs
         has_shards |= bool(embedded_postgres.shard_setting(embedded_postgres.database_url(data)))
     ports.check_stores(external, has_shards=has_shards)

@@ -92,7 +92,7 @@ def install(options: argparse.Namespace) -> None:
         return
     accounts.check_access(user, service.folder, data)
     _check_free(data, stored, port)
-    servers = {server for name, server in embedded_stores.SERVERS.items() if not embedded_stores.is_set(name, stored)}
+    servers = {server for name, server in embedded_stores.SERVERS.items() if not settings_file.is_set(name, stored)}
     embedded_stores.fetch_programs(data, servers, yes=True)  # now, because the service's account cannot do that
     _run(preparation)
     _prepare_data(data, user, port)
@@ -165,7 +165,7 @@ def _plan(options: argparse.Namespace) -> units.Service:
 def _preparation(service: units.Service, stored: Mapping[str, str]) -> list[Sequence[str]]:
     """Return the commands that create the account, and that keep the data's PostgreSQL installed."""
     commands: list[Sequence[str]] = [] if accounts.find(service.user) else [accounts.CREATE]
-    if embedded_stores.is_set("DATABASE_URL", stored):
+    if settings_file.is_set("DATABASE_URL", stored):
         return commands
     if package := embedded_postgres.autoremovable_package(service.data):
         commands.append(("apt-mark", "manual", package))

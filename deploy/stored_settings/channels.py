@@ -11,7 +11,7 @@ from pydantic import SecretStr
 
 from app import settings
 from app.notifications.transports import channel_urls
-from deploy import config, embedded_stores
+from deploy import config
 from deploy.local import control, data_folder, supervisor
 from deploy.local.settings import settings_file
 from deploy.local.settings.settings_file import Changes
@@ -41,8 +41,8 @@ def set_channel(data: Path, name: str, *, is_default: bool | None) -> int:
     environment = steps.environment(data)
 
     def plan(url: str, stored: Mapping[str, str]) -> Changes:
-        has_contacts = any(embedded_stores.is_set(each, {**stored, **environment}) for each in DEFAULT_CONTACTS)
-        is_first = not has_contacts and not embedded_stores.is_set(setting, stored)
+        has_contacts = any(settings_file.is_set(each, {**stored, **environment}) for each in DEFAULT_CONTACTS)
+        is_first = not has_contacts and not settings_file.is_set(setting, stored)
         if is_default is None and not is_first:
             return config.replacing(stored, {setting: url})
         defaults = [each for each in steps.entries(DEFAULT_CHANNELS, stored) if each.lower() != name]
@@ -73,7 +73,7 @@ def unset_channel(data: Path, name: str) -> int:
     setting = settings.CHANNEL_PREFIX + name.upper()
 
     def plan(stored: Mapping[str, str]) -> Changes:
-        if not embedded_stores.is_set(setting, stored):
+        if not settings_file.is_set(setting, stored):
             raise StartError(f"there is no channel {name} in {settings_file.path(data)}")
         defaults = [each for each in steps.entries(DEFAULT_CHANNELS, stored) if each.lower() != name]
         return config.replacing(stored, {setting: None, DEFAULT_CHANNELS: ",".join(defaults) or None})
@@ -82,7 +82,7 @@ def unset_channel(data: Path, name: str) -> int:
     config.save(data, plan)
     print(f"Removed {name} from {settings_file.path(data)}. Notifications of tasks that still name it will fail.")
     if not any(
-        embedded_stores.is_set(each, settings_file.read(data) | steps.environment(data)) for each in DEFAULT_CONTACTS
+        settings_file.is_set(each, settings_file.read(data) | steps.environment(data)) for each in DEFAULT_CONTACTS
     ):
         supervisor.print_event("warning:", "no default contact is left, so a failed run may notify nobody.")
     return int(steps.reload(data) is control.Outcome.FAILED)

@@ -6,10 +6,10 @@ from contextlib import suppress
 from pathlib import Path
 
 from app import settings
-from deploy import embedded_stores
 from deploy.local import start_report
 from deploy.local.address import ServerAddress
 from deploy.local.databases import embedded_postgres
+from deploy.local.settings import settings_file
 from deploy.local.supervisor import StartError
 from deploy.shards import plan as plans
 from deploy.shards import split as splitting
@@ -21,9 +21,9 @@ MAX_SHARDS = 8
 
 def setting(embedded_urls: Mapping[str, str], env: Mapping[str, str], wanted: int | None) -> dict[str, str]:
     """Return the URLs of the further shards, if the embedded server has any or must get them. May raise StartError."""
-    if embedded_stores.is_set("PUNCTUAL_SHARD", env):
+    if settings_file.is_set("PUNCTUAL_SHARD", env):
         raise StartError("PUNCTUAL_SHARD: this server runs the processes of all shards. Remove it")
-    if "DATABASE_URL" not in embedded_urls or embedded_stores.is_set("PUNCTUAL_SHARD_URLS", env):
+    if "DATABASE_URL" not in embedded_urls or settings_file.is_set("PUNCTUAL_SHARD_URLS", env):
         if wanted is not None:
             raise StartError("--shards splits only the embedded database. Use `punctual shards split` for yours")
         return {}

@@ -11,7 +11,6 @@ from pathlib import Path
 from app.machine import JOINED_VARIABLE
 from app.messages import CALLS_QUEUE
 from app.settings import PREFERRED_NAMES, PUBLIC_URL_PATTERN, Settings, as_defaults, read_setting
-from deploy import embedded_stores
 from deploy.local import data_folder, running_code, supervisor
 from deploy.local.address import ServerAddress
 from deploy.local.settings import settings_file
@@ -116,7 +115,7 @@ class Sources:
 
 
 def missing(defaults: Mapping[str, str], env: Mapping[str, str]) -> dict[str, str]:
-    return {name: value for name, value in defaults.items() if not embedded_stores.is_set(name, env)}
+    return {name: value for name, value in defaults.items() if not settings_file.is_set(name, env)}
 
 
 def with_stores(data: Path, urls: Mapping[str, str], given: Mapping[str, str]) -> dict[str, str]:
@@ -142,7 +141,7 @@ def environment(data: Path, urls: Mapping[str, str], given: Mapping[str, str] = 
         "FLOWER_PORT": lambda: str(supervisor.free_port(parse(env).HOST, 5555)),
     }
     for name, make in generators.items():
-        if not embedded_stores.is_set(name, env):
+        if not settings_file.is_set(name, env):
             env |= as_defaults({name: make()})
     return env
 

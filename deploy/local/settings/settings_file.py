@@ -82,6 +82,12 @@ def create(data: Path, template: str = TEMPLATE) -> None:
             _write(data, template)
 
 
+def is_set(name: str, environ: Mapping[str, str]) -> bool:
+    """Return whether a setting is given, directly or as a file."""
+    names = settings.variables_of(name, environ)
+    return any(environ.get(each) or environ.get(f"{each}_FILE") for each in names)
+
+
 def read(data: Path) -> dict[str, str]:
     """Return the settings in the file, or none if it does not exist. May raise StartError."""
     return _values(_lines(data))
