@@ -1,4 +1,8 @@
-"""The whole system on each combination of servers in docs/guides/operating/services.md."""
+"""The whole system on each combination of servers in docs/guides/operating/services.md.
+
+On Debian with micromamba, `DRILL=1 script/test tests/faults/test_services.py -k combination` downloads and starts the
+servers. `-k faults_of` instead runs the failure drill against Redis Cluster, PgBouncer and RabbitMQ 4.3.
+"""
 
 import os
 import random
