@@ -1,4 +1,10 @@
-"""The file `settings.env` in a data folder, which holds the server's settings. The environment wins over it."""
+r"""The file `settings.env` in a data folder, which holds the server's settings. The environment wins over it.
+
+Each line is `NAME=VALUE`, or a comment that starts with `#`. The last line of a name applies, and an empty value
+selects the default. A value that contains ` #` or spans several lines needs quotes. Inside single quotes, write `\'`
+for a quote, and `\\` for a backslash that precedes a quote or another backslash. Inside double quotes, `\n` is a line
+break and `\t` is a tab. `$` is never expanded.
+"""
 
 import io
 import os
