@@ -29,6 +29,20 @@ In scripts, match on `kind`, because a release may reword the texts. `punctual d
 not for a warning. Problems do not change the exit code of `punctual system`.
 """
 
+EVENT = """
+## The `obstacle.found` event
+
+If a task [cannot run](../guides/troubleshooting.md#notifications-about-tasks-that-cannot-run), its webhook receives an
+event with these fields in `data`:
+
+| field | meaning |
+| --- | --- |
+| `causes` | The number of causes. |
+| `obstacles` | The first 20 causes, each with `kind`, `message`, `remedy`, `since`, `tasks` and `examples`. |
+| `obstacles[].examples` | Up to three tasks, each with `task_id` and `task_name`. |
+| `is_warning` | Present and `true` if the tasks can run, but a wait accepts an outdated run. |
+"""
+
 OUTAGES = "Outages"
 OTHERS = "Other system problems"
 OF_TASKS = "Why a task cannot run"
@@ -61,7 +75,7 @@ def page():
     for heading, text in SECTIONS.items():
         table = markdown.table(["kind", "condition", "fix", "in `punctual doctor`"], rows[heading])
         parts += [f"## {heading}", text, table]
-    return markdown.page(SOURCE, INTRODUCTION, *parts)
+    return markdown.page(SOURCE, INTRODUCTION, *parts, EVENT)
 
 
 def declared(source, name):
