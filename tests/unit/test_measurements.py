@@ -20,7 +20,6 @@ from drill.faults import Bound
 from punctual.cli import version
 
 README = ROOT / "README.md"
-PERFORMANCE = ROOT / "docs/explanation/performance.md"
 RELIABILITY = ROOT / "docs/explanation/reliability.md"
 
 
@@ -92,7 +91,7 @@ def test_saving_replaces_only_the_benchmarks_that_ran(run_bench, tmp_path):
 def test_a_saved_delay_appears_in_the_pages_with_its_machine_and_is_bold_above_the_bound(run_bench, monkeypatch):
     monkeypatch.setattr(store, "machine", lambda: {"processor": "Abacus", "cores": 7})
     run_bench("--rounds=3", "--save", values=[12.34, 15.0, 1.0])
-    page = pages.render(PERFORMANCE)
+    page = pages.render(RELIABILITY)
     assert "| 10,000 daily no-op functions | **12.3 s** (worst of 3: **15.0 s**) |  | RabbitMQ | `daily` |" in page
     assert "Measured with Punctual 9.1.0 on 7 cores (Abacus)." in page
 
@@ -101,7 +100,7 @@ def test_a_result_from_another_machine_removes_all_other_rows_of_its_table(run_b
     other = "defaults-threads"
     shown = pages.shown_figures(other)
     saved.save(other, [Figure(name=name, system=system, value=1.0, unit="s") for name, system in shown], 1)
-    assert f"`{other}` |" in pages.render(PERFORMANCE)
+    assert f"`{other}` |" in pages.render(RELIABILITY)
     monkeypatch.setattr(store, "machine", lambda: {"processor": "Abacus", "cores": 7})
     run_bench("--rounds=1", "--save", values=[1.0])
     shown_results = [name for name in store.load(store.BENCH) if pages.shown_figures(name) and name != "steady-cost"]
@@ -153,19 +152,19 @@ def test_the_pages_show_the_worst_round_of_a_burst():
     benchmark = "peers-https-50-redis"
     save_rounds(benchmark, [6.0, 10.6, 6.0])
     assert "With Redis as the broker, the median was 6.0 s and the worst round 10.6 s" in unwrapped(README)
-    assert f"| 6.0 s (worst of 3: **10.6 s**) | pg-boss: 6.0 s | Redis | `{benchmark}` |" in pages.render(PERFORMANCE)
+    assert f"| 6.0 s (worst of 3: **10.6 s**) | pg-boss: 6.0 s | Redis | `{benchmark}` |" in pages.render(RELIABILITY)
 
 
 def test_the_cost_of_a_burst_is_shown_in_cpu_seconds_per_thousand_requests():
     save_rounds("peers-https-50", [1300.0, 2400.0, 900.0])  # microseconds per request
     assert "1.3 CPU seconds per 1,000 requests" in unwrapped(README)
-    assert "1.3 CPU seconds per 1,000 requests" in unwrapped(PERFORMANCE)
-    assert "50,000 requests need 65 CPU seconds, or at least 7 such cores" in unwrapped(PERFORMANCE)
+    assert "1.3 CPU seconds per 1,000 requests" in unwrapped(RELIABILITY)
+    assert "50,000 requests need 65 CPU seconds, or at least 7 such cores" in unwrapped(RELIABILITY)
 
 
 def test_the_cost_of_a_single_run_is_shown_beside_stock_celery():
     save_rounds("steady-cost", [1.0, 3.0])
-    assert "| stock Celery | 2.0 s | 2.0 s | 2.0 s | 2.0 s | 2.0 s |\n" in pages.render(PERFORMANCE)
+    assert "| stock Celery | 2.0 s | 2.0 s | 2.0 s | 2.0 s | 2.0 s |\n" in pages.render(RELIABILITY)
 
 
 def test_each_measured_part_names_a_shared_release_once(monkeypatch, tmp_path):

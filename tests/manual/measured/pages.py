@@ -14,7 +14,6 @@ PART = re.compile(r"^(<!-- measured: (?P<name>[^\n]+) -->)\n.*?^(<!-- end -->)$"
 
 PAGES = (
     ROOT / "README.md",
-    ROOT / "docs/explanation/performance.md",
     ROOT / "docs/explanation/reliability.md",
     ROOT / "docs/guides/operating/scaling.md",
     ROOT / "docs/guides/operating/shards.md",
