@@ -13,7 +13,7 @@ from email.utils import format_datetime
 from typing import Any
 
 from app import clock, errors, settings
-from app.notifications import text
+from app.notifications import markup, text
 from app.runs.limits import MAILED_OUTPUT
 from app.settings import MailServer
 
@@ -150,7 +150,7 @@ def _is_about_budget(reply: bytes | str) -> bool:
 
 
 def _refusal_error(code: int, reply: bytes | str, notice: text.Notice) -> Exception:
-    message = f"The mail server refused the mail: {code} {text.single_line(_decode(reply))}"
+    message = f"The mail server refused the mail: {code} {markup.single_line(_decode(reply))}"
     if _is_about_budget(reply):
         advice = f"If tasks mail their output, create or lower the limit {MAILED_OUTPUT} to leave room for alerts."
         is_old = clock.now() - datetime.fromisoformat(notice["at"]) > BUDGET_DELAY
