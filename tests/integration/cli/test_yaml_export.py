@@ -12,7 +12,7 @@ from app import db
 from app.enums import TaskState
 from app.models import SourceEntry, Task
 from app.tasks import manual
-from web.ui.tasks import forms
+from web.ui.fields import inputs
 
 API = "/api/v1"
 DAILY = {"type": "cron", "expression": "0 9 * * *"}
@@ -64,7 +64,7 @@ def any_json(rng, depth=2):
 
 def filled_form(rng, name, earlier_names):
     """Return the fields of a form in which some have random valid values."""
-    kind = rng.choice([*forms.KINDS] if earlier_names else ["cron"])
+    kind = rng.choice([*inputs.KINDS] if earlier_names else ["cron"])
     durations = ["1", "5", "90", "300", "600", "1.5", "3599"]
     optional = {
         "description": LONG_TEXTS,
@@ -72,9 +72,9 @@ def filled_form(rng, name, earlier_names):
         "timezone": ["Europe/Berlin", "America/Sao_Paulo"],
         "also": ["0 10 * * SAT\n*/5 1 * * *"],
         "calendar": ["no", "2027"],
-        "on_closed": list(forms.ON_CLOSED),
+        "on_closed": list(inputs.ON_CLOSED),
         "anchor": ["2030-01-01 08:00"],
-        "outcome": list(forms.OUTCOMES),
+        "outcome": list(inputs.OUTCOMES),
         "starts_at": [] if kind == "now" else ["2080-01-01 08:00"],
         "ends_at": ["2095-01-01 08:00"],
         "max_runs": ["1", "20"],
@@ -89,7 +89,7 @@ def filled_form(rng, name, earlier_names):
         **{name: ["1", "3"] for name in ("max_attempts", "pause_after_failures", "notify_after_failures")},
         "max_lost": ["0", "2"],
         "backoff_jitter": ["y"],
-        "notify_on": [list(forms.INCIDENT_KINDS)[:1]],
+        "notify_on": [list(inputs.INCIDENT_KINDS)[:1]],
         "notify_webhook": ["https://example.com/hook?a=1"],
     }
     if kind == "manual":

@@ -1,21 +1,14 @@
 """The fields under "Notify", and the value of `notify` that they stand for."""
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from app import errors
-from app.enums import IncidentKind
+from web.ui.fields.inputs import INCIDENT_KINDS, TaskInputs
 from web.ui.form_values import number_text, parse_number
 
-if TYPE_CHECKING:
-    from web.ui.tasks.forms import TaskForm
 
-INCIDENT_KINDS = {str(each): str(each) for each in IncidentKind}
-RECIPIENTS = {"default": "The contacts below, or else the default contacts", "nobody": "Nobody"}
-REPORTED_RUNS = {"none": "Never", "with_output": "After each run that has output", "all": "After each run"}
-
-
-def read(form: "TaskForm") -> dict[str, Any] | None:
+def read(form: TaskInputs) -> dict[str, Any] | None:
     """Return the notification settings, or None for the default contacts."""
     webhook, email = form.text("notify_webhook"), form.text("notify_email").replace(",", "\n").split()
     channels = sorted(form.notify_channels.data or ())

@@ -18,7 +18,7 @@ from app.tasks.checks import pipelines
 from punctual import CurrentRun, schedule_types
 from web.access import auth
 from web.ui import filters, form_values, rendering
-from web.ui.fields import curl, stored
+from web.ui.fields import curl, schedules, stored
 from web.ui.rendering import flat
 from web.ui.tasks import forms, wording
 
@@ -114,8 +114,8 @@ def _timing(form: forms.TaskForm) -> dict[str, Any]:
 
 
 def _typed_timing(form: forms.TaskForm) -> dict[str, Any]:
-    bounds = {name: datetime.fromisoformat(text) if text else None for name, text in form.bounds().items()}
-    return {"schedule": form.schedule()} | bounds
+    bounds = {name: datetime.fromisoformat(text) if text else None for name, text in schedules.bounds(form).items()}
+    return {"schedule": schedules.read(form)} | bounds
 
 
 def _difference(

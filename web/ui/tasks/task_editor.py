@@ -27,7 +27,17 @@ from app.tasks.calendars import calendars
 from app.tasks.checks import arguments, losses, near_misses
 from web.access import auth
 from web.ui import once, rendering
-from web.ui.fields import argument_types, calls, curl, preview, setting_lines, stored, target_parameters, wait_overlap
+from web.ui.fields import (
+    argument_types,
+    calls,
+    curl,
+    inputs,
+    preview,
+    setting_lines,
+    stored,
+    target_parameters,
+    wait_overlap,
+)
 from web.ui.rendering import PART, blp, page, redirect
 from web.ui.tasks import forms, queue_choices, wording
 
@@ -268,7 +278,7 @@ def _show(session: Session, form: forms.TaskForm, effect: Effect | None = None, 
         secrets=config.PUNCTUAL_SECRETS,
         queues=queues,
         asks_for_queue=asks_for_queue,
-        other_queue=forms.OTHER_QUEUE,
+        other_queue=inputs.OTHER_QUEUE,
         limits=sorted(
             {form.text("limit"), *session.scalars(select(Limit.name).where(~Limit.name.startswith(SYSTEM_PREFIX)))}
             - {""}
@@ -282,7 +292,7 @@ def _show(session: Session, form: forms.TaskForm, effect: Effect | None = None, 
         effect=effect,
         zones=sorted(timezones.names()),
         predecessors=[] if PART in flask.request.headers else _task_names(session, form.task),
-        further_fields=forms.FURTHER_FIELDS,
+        further_fields=inputs.FURTHER_FIELDS,
         examples=EXAMPLES,
         shell_advice=arguments.SHELL_ADVICE,
     )
@@ -290,7 +300,7 @@ def _show(session: Session, form: forms.TaskForm, effect: Effect | None = None, 
 
 def _queues(session: Session, form: forms.TaskForm) -> dict[str, str]:
     """Return the label of each queue to choose from, including the chosen one and that of the stored task."""
-    chosen = {form.text("queue")} - {forms.OTHER_QUEUE}
+    chosen = {form.text("queue")} - {inputs.OTHER_QUEUE}
     if form.task:
         chosen.add(form.task.queue)
     return queue_choices.for_form(session, chosen)
