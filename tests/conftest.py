@@ -1,8 +1,8 @@
 """Fixtures for PostgreSQL, Redis and the broker, each of which starts empty.
 
-`script/test` sets the three URLs, by default to servers that it starts. The database is created for each session and
-emptied for each test. The broker's virtual host and the Redis database must belong to the tests, because they are
-emptied too.
+`script/test` or plain_pytest.py sets the three URLs, by default to servers that it starts. The database is created for
+each session and emptied for each test. The broker's virtual host and the Redis database must belong to the tests,
+because they are emptied too.
 """
 
 import gc
@@ -157,7 +157,7 @@ def still_clock(request):
 @pytest.fixture(scope="session")
 def template() -> Iterator[str]:
     """Yield the name of a migrated, empty database without connections, from which others are cloned."""
-    need("PostgreSQL, Redis and a broker: run script/test", there=all(GIVEN.values()))
+    assert all(GIVEN.values()), "unit tests get no servers: move this test to tests/integration"
     name = f"{DATABASE}_template"
     with new_database(name) as url:
         env = os.environ | {"DATABASE_URL": url}
@@ -271,7 +271,7 @@ def chromium() -> Iterator[Browser]:
 def rabbitmq() -> str:
     """Return the URL of a RabbitMQ, for tests that need AMQP."""
     url = GIVEN["BROKER_URL"] or ""
-    need("RabbitMQ: set BROKER_URL to an amqp:// address", there=url.startswith("amqp"))
+    need("RabbitMQ in the BROKER_URL of script/test", there=url.startswith("amqp"))
     return url
 
 

@@ -1,0 +1,60 @@
+"""Plain pytest, as an IDE starts it, executes integration tests on servers that it starts and stops."""
+
+import os
+import subprocess
+import sys
+
+import psutil
+import pytest
+from support.stores import ROOT, poll
+
+from deploy import embedded_stores
+
+RULES = ROOT / "tests/integration/rules"
+TEST = ("test_rules_of_from_end.py", "-k", "next_run_comes")
+COMMAND = (sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider")
+CLOSED_PORT = {"REDIS_URL": "redis://127.0.0.1:1", "PUNCTUAL_DATABASE_URL": "postgresql://127.0.0.1:1/real"}
+
+
+@pytest.fixture
+def env(tmp_path):
+    """The environment of a developer, whose own app has set some URLs."""
+    kept = {name: value for name, value in os.environ.items() if name in {"PATH", "HOME", "LANG"}}
+    return kept | CLOSED_PORT | {"MARK": str(tmp_path)}
+
+
+def started_by(env):
+    """Return the processes with this environment, and their children."""
+    marked = [each for each in psutil.process_iter(["environ"]) if env["MARK"] in (each.info["environ"] or {}).values()]
+    return {process for parent in marked for process in [parent, *parent.children(recursive=True)]}
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("options", [(), pytest.param(("-n", "2"), marks=pytest.mark.slow)], ids=["alone", "xdist"])
+def test_an_integration_test_passes_without_the_servers_of_the_developer(env, options):
+    done = subprocess.run([*COMMAND, *TEST, *options], cwd=RULES, env=env, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "passed" in done.stdout
+    assert "skipped" not in done.stdout
+    assert started_by(env) == set()
+
+
+@pytest.mark.slow
+def test_the_servers_stop_if_an_ide_kills_pytest(env):
+    with subprocess.Popen([*COMMAND, TEST[0], "-v", "-v"], cwd=RULES, env=env, stdout=subprocess.PIPE) as process:
+        next(line for line in process.stdout if b"PASSED" in line)
+        started = started_by(env)
+        assert "postgres" in {each.name() for each in started}
+        process.kill()
+    poll(lambda: not any(each.is_running() and each.status() != psutil.STATUS_ZOMBIE for each in started))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("arguments", [["tests/unit/test_sampling.py"], ["--collect-only", str(RULES / TEST[0])]])
+def test_unit_tests_and_a_collection_start_no_server(env, tmp_path, arguments):
+    env["TMPDIR"] = str(tmp_path)
+    with subprocess.Popen([*COMMAND, *arguments], cwd=ROOT, env=env, stdout=subprocess.PIPE) as process:
+        process.stdout.read(1)  # the servers would start before the first output
+        assert list(tmp_path.glob(f"{embedded_stores.TEMPORARY_PREFIX}*")) == []
+        process.stdout.read()
+    assert process.returncode == 0
