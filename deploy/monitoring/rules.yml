@@ -1,4 +1,5 @@
-# Alerts. docs/guides/operating/monitoring.md#prometheus-alerts explains each alert and its remedy under its name.
+# Alerts. Each `description` gives the meaning and the remedy. `script/docs generate` copies it to
+# docs/reference/alerts.md, and rules_test.yml repeats it, because promtool compares all annotations.
 #
 # The promise: 99.9 % of all runs start within 10 s of their slot. So the error budget of a month is 0.1 % of its runs.
 # The first alerts measure its burn rate. A rate of 14.4 uses 2 % of the budget in an hour, 6 uses 5 % in six hours, and
@@ -15,6 +16,10 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the runs of the last hour did not start within 10 s."
+          description: >-
+            Late runs have used 2% of the monthly error budget in one hour. Find the slow stage with `punctual stats`.
+            If it is `fired`, a beat or PostgreSQL is slow. If it is `published`, RabbitMQ is slow. If it is `started`,
+            add workers.
       - alert: ErrorBudgetBurns
         expr: >-
           max(punctual_slo_missed_ratio{window="6h"}) > 6 * 0.001
@@ -23,6 +28,10 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the runs of the last six hours did not start within 10 s."
+          description: >-
+            Late runs have used 5% of the monthly error budget in six hours. Find the slow stage with `punctual stats`.
+            If it is `fired`, a beat or PostgreSQL is slow. If it is `published`, RabbitMQ is slow. If it is `started`,
+            add workers.
       - alert: ErrorBudgetBurnsSlowly
         expr: >-
           max(punctual_slo_missed_ratio{window="3d"}) > 0.001
@@ -31,18 +40,27 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the runs of three days did not start within 10 s."
+          description: >-
+            Late runs have used 10% of the monthly error budget in three days. Look for a daily burst with `punctual
+            forecast`, and spread it out with `jitter`.
       - alert: CanarySilent
         expr: max by (queue) (punctual_canary_silent) > 0
         for: 15s
         labels: {severity: page}
         annotations:
           summary: "Queue {{ $labels.queue }} executes neither its canary nor other runs."
+          description: >-
+            A queue is not executing runs. Check that the queue exists, and that its worker is running and has free
+            processes.
       - alert: TasksOverdue
         expr: max(punctual_tasks_overdue) > 0
         for: 30s
         labels: {severity: page}
         annotations:
           summary: "{{ $value }} tasks have been due for over 3 s and are not fired."
+          description: >-
+            The beats are not firing tasks that are due. Check that the beats are running and can reach PostgreSQL, and
+            read their logs.
 
   - name: processes
     rules:
@@ -53,36 +71,52 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "No web process answers Prometheus: the API is down, and most other alerts cannot fire."
+          description: >-
+            Prometheus cannot scrape any web process, so most other alerts cannot fire. Start a web process, and read
+            its logs.
       - alert: NoBeat
         expr: max(punctual_nodes{kind="beat"}) == 0
         for: 15s
         labels: {severity: page}
         annotations:
           summary: "No beat is running: no task is fired."
+          description: >-
+            No beat is running, so no task is fired. Start a beat. Each task's `catchup` policy determines what happens
+            to its missed runs.
       - alert: OneBeatLeft
         expr: max(punctual_nodes{kind="beat"}) == 1
         for: 5m
         labels: {severity: ticket}
         annotations:
           summary: "Only one beat is running. If it fails, runs will be late."
+          description: >-
+            Only one beat is running, so there is no failover. Start a second beat.
       - alert: BucketWithoutOwner
         expr: max by (bucket) (punctual_bucket_holders) == 0
         for: 30s
         labels: {severity: page}
         annotations:
           summary: "No beat holds bucket {{ $labels.bucket }}: the overdue sweep fires its runs, 3 s late."
+          description: >-
+            A bucket of tasks has no beat. The beats find its due tasks in PostgreSQL instead, and fire them 3 s late.
+            Check that the beats can reach Redis and have the same `PUNCTUAL_BUCKETS`.
       - alert: BeatHangs
         expr: max(punctual_oldest_tick_seconds) > 10
         for: 15s
         labels: {severity: page}
         annotations:
           summary: "A beat has not ticked for {{ $value | humanizeDuration }}."
+          description: >-
+            A beat is blocked. Read the stack trace in its last log line. The usual cause is a slow database.
       - alert: QueueWithoutWorkers
         expr: max by (queue) (punctual_queue_waiting) > 0 and max by (queue) (punctual_queue_processes) == 0
         for: 30s
         labels: {severity: page}
         annotations:
           summary: "{{ $value }} runs wait on queue {{ $labels.queue }}, which no worker consumes."
+          description: >-
+            A task uses a queue that has no workers. Start a worker for that queue with `-Q`, or change the task's
+            queue.
       # the metrics of queues add up all shards, so the workers of another shard hide this case
       - alert: ShardWithoutWorkers
         expr: max by (shard) (punctual_shard_workers) == 0
@@ -90,12 +124,16 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "Shard {{ $labels.shard }} has no worker: its runs do not start."
+          description: >-
+            A shard has no workers, so its runs do not start. Start a worker with that `PUNCTUAL_SHARD`.
       - alert: ProcessNotScraped
         expr: up{job=~"punctual-.*"} == 0
         for: 2m
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.job }} does not answer Prometheus."
+          description: >-
+            Prometheus cannot reach a process. Check that the process is running and that its port is open.
 
   - name: runs
     rules:
@@ -106,6 +144,8 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "A run was recorded {{ $value | humanizeDuration }} ago but has not been sent."
+          description: >-
+            Runs are not being sent to the broker. Check RabbitMQ. Its disk and memory alarms block publishers.
       - alert: RetriesPileUp
         expr: >-
           sum(rate(punctual_runs_total{state="retrying"}[10m]))
@@ -115,6 +155,9 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $value | humanize }} attempts per second will be retried: more than one for every two runs that end."
+          description: >-
+            Many attempts fail and are retried. Read the errors of the runs. A service that they call is probably
+            failing.
       - alert: RunsFail
         expr: >-
           sum(rate(punctual_runs_total{state="failed"}[15m]))
@@ -124,24 +167,36 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $value | humanize }} runs per second fail after their last attempt: more than one in ten."
+          description: >-
+            Over 10% of runs fail. Read the errors of the runs. A service that they call is probably failing.
       - alert: TasksAutoPaused
         expr: max(punctual_tasks_auto_paused) > 0
         for: 1m
         labels: {severity: ticket}
         annotations:
           summary: "Punctual has paused {{ $value }} tasks that cannot be fired."
+          description: >-
+            Punctual has paused tasks because it cannot fire them. Look up the reason on the System page (`/cluster`),
+            then fix and resume the tasks.
       - alert: SystemProblem
         expr: max by (subject) (punctual_system_problems) > 0
         for: 1m
         labels: {severity: ticket}
         annotations:
           summary: "Punctual has an open incident about itself: {{ $labels.subject }}."
+          description: >-
+            An incident is about Punctual itself, such as a broken task module. Follow the advice on the overview of the
+            web UI.
       - alert: DeadLetters
         expr: max(punctual_queue_messages{queue="punctual.dead"}) > 0
         for: 1m
         labels: {severity: ticket}
         annotations:
           summary: "{{ $value }} unreadable messages are in the queue punctual.dead."
+          description: >-
+            The dead letter queue contains messages that no worker can read. Inspect `punctual.dead` in RabbitMQ, and
+            purge it only if you need none of the messages. Once it holds 10,000 messages, workers discard further
+            unreadable messages, except deferred calls.
 
   - name: stores
     rules:
@@ -151,18 +206,26 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "No web process can connect to PostgreSQL."
+          description: >-
+            No web process can reach PostgreSQL, or one of the shards. `punctual_shard_up` is 0 for that shard. Repair
+            PostgreSQL. You do not need to restart Punctual.
       - alert: BrokerDoesNotConfirm
         expr: sum(increase(punctual_messages_total{result=~"none|refused"}[5m])) > 0
         for: 1m
         labels: {severity: page}
         annotations:
           summary: 'RabbitMQ did not confirm {{ $value | printf "%.0f" }} messages in five minutes.'
+          description: >-
+            RabbitMQ accepts messages but does not confirm them. Check for a full disk, or a queue that has lost the
+            majority of its nodes.
       - alert: DatabaseConnectionsRunOut
         expr: max(sum without (user) (punctual_database_connections)) > 0.8 * max(punctual_database_connections_max)
         for: 5m
         labels: {severity: ticket}
         annotations:
           summary: "{{ $value }} connections are open: four fifths of PostgreSQL's limit."
+          description: >-
+            80% of `max_connections` are in use. Raise `max_connections`, or run fewer processes.
       - alert: ChoreFails
         # the chores of the second line run once an hour
         expr: >-
@@ -172,3 +235,5 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: 'Chore {{ $labels.chore }} fails again and again: {{ $value | printf "%.0f" }} times lately.'
+          description: >-
+            One of the beats' background jobs keeps failing. Read the beats' logs.

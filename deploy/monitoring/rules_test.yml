@@ -20,7 +20,12 @@ tests:
         alertname: ErrorBudgetBurnsFast
         exp_alerts:
           - exp_labels: {severity: page}
-            exp_annotations: {summary: "2% of the runs of the last hour did not start within 10 s."}
+            exp_annotations:
+              summary: "2% of the runs of the last hour did not start within 10 s."
+              description: >-
+                Late runs have used 2% of the monthly error budget in one hour. Find the slow stage with `punctual
+                stats`. If it is `fired`, a beat or PostgreSQL is slow. If it is `published`, RabbitMQ is slow. If it is
+                `started`, add workers.
       - {eval_time: 25m, alertname: ErrorBudgetBurnsFast, exp_alerts: []}
 
   - name: ErrorBudgetBurnsFast does not fire for one late run if there were few runs
@@ -54,7 +59,11 @@ tests:
         alertname: ErrorBudgetBurnsSlowly
         exp_alerts:
           - exp_labels: {severity: ticket}
-            exp_annotations: {summary: "0.12% of the runs of three days did not start within 10 s."}
+            exp_annotations:
+              summary: "0.12% of the runs of three days did not start within 10 s."
+              description: >-
+                Late runs have used 10% of the monthly error budget in three days. Look for a daily burst with `punctual
+                forecast`, and spread it out with `jitter`.
 
   - name: ErrorBudgetBurns fires if runs start late for hours
     interval: 1m
@@ -70,7 +79,12 @@ tests:
         alertname: ErrorBudgetBurns
         exp_alerts:
           - exp_labels: {severity: page}
-            exp_annotations: {summary: "0.7% of the runs of the last six hours did not start within 10 s."}
+            exp_annotations:
+              summary: "0.7% of the runs of the last six hours did not start within 10 s."
+              description: >-
+                Late runs have used 5% of the monthly error budget in six hours. Find the slow stage with `punctual
+                stats`. If it is `fired`, a beat or PostgreSQL is slow. If it is `published`, RabbitMQ is slow. If it is
+                `started`, add workers.
 
   - name: CanarySilent fires while a queue executes no canary, and ends with the next one
     interval: 15s
@@ -85,7 +99,11 @@ tests:
         alertname: CanarySilent
         exp_alerts:
           - exp_labels: {severity: page, queue: default}
-            exp_annotations: {summary: "Queue default executes neither its canary nor other runs."}
+            exp_annotations:
+              summary: "Queue default executes neither its canary nor other runs."
+              description: >-
+                A queue is not executing runs. Check that the queue exists, and that its worker is running and has free
+                processes.
       - {eval_time: 120s, alertname: CanarySilent, exp_alerts: []}
 
   - name: alerts about beats that stop, and about the bucket and the tasks that wait for a beat
@@ -107,29 +125,47 @@ tests:
         alertname: BucketWithoutOwner
         exp_alerts:
           - exp_labels: {severity: page, bucket: "3"}
-            exp_annotations: {summary: "No beat holds bucket 3: the overdue sweep fires its runs, 3 s late."}
+            exp_annotations:
+              summary: "No beat holds bucket 3: the overdue sweep fires its runs, 3 s late."
+              description: >-
+                A bucket of tasks has no beat. The beats find its due tasks in PostgreSQL instead, and fire them 3 s
+                late. Check that the beats can reach Redis and have the same `PUNCTUAL_BUCKETS`.
       - eval_time: 2m
         alertname: BeatHangs
         exp_alerts:
           - exp_labels: {severity: page}
-            exp_annotations: {summary: "A beat has not ticked for 30s."}
+            exp_annotations:
+              summary: "A beat has not ticked for 30s."
+              description: >-
+                A beat is blocked. Read the stack trace in its last log line. The usual cause is a slow database.
       - eval_time: 2m
         alertname: TasksOverdue
         exp_alerts:
           - exp_labels: {severity: page}
-            exp_annotations: {summary: "7 tasks have been due for over 3 s and are not fired."}
+            exp_annotations:
+              summary: "7 tasks have been due for over 3 s and are not fired."
+              description: >-
+                The beats are not firing tasks that are due. Check that the beats are running and can reach PostgreSQL,
+                and read their logs.
       - {eval_time: 4m, alertname: OneBeatLeft, exp_alerts: []}
       - eval_time: 7m
         alertname: OneBeatLeft
         exp_alerts:
           - exp_labels: {severity: ticket}
-            exp_annotations: {summary: "Only one beat is running. If it fails, runs will be late."}
+            exp_annotations:
+              summary: "Only one beat is running. If it fails, runs will be late."
+              description: >-
+                Only one beat is running, so there is no failover. Start a second beat.
       - {eval_time: 7m, alertname: NoBeat, exp_alerts: []}
       - eval_time: 10m
         alertname: NoBeat
         exp_alerts:
           - exp_labels: {severity: page}
-            exp_annotations: {summary: "No beat is running: no task is fired."}
+            exp_annotations:
+              summary: "No beat is running: no task is fired."
+              description: >-
+                No beat is running, so no task is fired. Start a beat. Each task's `catchup` policy determines what
+                happens to its missed runs.
 
   - name: alert about a shard without workers
     interval: 15s
@@ -144,7 +180,10 @@ tests:
         alertname: ShardWithoutWorkers
         exp_alerts:
           - exp_labels: {severity: page, shard: "1"}
-            exp_annotations: {summary: "Shard 1 has no worker: its runs do not start."}
+            exp_annotations:
+              summary: "Shard 1 has no worker: its runs do not start."
+              description: >-
+                A shard has no workers, so its runs do not start. Start a worker with that `PUNCTUAL_SHARD`.
 
   - name: alerts about a queue without workers, and about a web process that does not answer Prometheus
     interval: 15s
@@ -165,12 +204,19 @@ tests:
         alertname: QueueWithoutWorkers
         exp_alerts:
           - exp_labels: {severity: page, queue: reports}
-            exp_annotations: {summary: "4 runs wait on queue reports, which no worker consumes."}
+            exp_annotations:
+              summary: "4 runs wait on queue reports, which no worker consumes."
+              description: >-
+                A task uses a queue that has no workers. Start a worker for that queue with `-Q`, or change the task's
+                queue.
       - eval_time: 4m
         alertname: ProcessNotScraped
         exp_alerts:
           - exp_labels: {severity: ticket, job: punctual-web, instance: "web1:8000"}
-            exp_annotations: {summary: "web1:8000 of punctual-web does not answer Prometheus."}
+            exp_annotations:
+              summary: "web1:8000 of punctual-web does not answer Prometheus."
+              description: >-
+                Prometheus cannot reach a process. Check that the process is running and that its port is open.
 
   - name: RetriesPileUp fires if many attempts fail, and RunsFail if many last attempts do
     interval: 1m
@@ -190,11 +236,17 @@ tests:
           - exp_labels: {severity: ticket}
             exp_annotations:
               summary: "1.5 attempts per second will be retried: more than one for every two runs that end."
+              description: >-
+                Many attempts fail and are retried. Read the errors of the runs. A service that they call is probably
+                failing.
       - eval_time: 35m
         alertname: RunsFail
         exp_alerts:
           - exp_labels: {severity: ticket}
-            exp_annotations: {summary: "500m runs per second fail after their last attempt: more than one in ten."}
+            exp_annotations:
+              summary: "500m runs per second fail after their last attempt: more than one in ten."
+              description: >-
+                Over 10% of runs fail. Read the errors of the runs. A service that they call is probably failing.
 
   - name: alerts about paused tasks, unreadable messages, and runs that stay pending
     interval: 15s
@@ -219,22 +271,38 @@ tests:
         alertname: PendingPilesUp
         exp_alerts:
           - exp_labels: {severity: page}
-            exp_annotations: {summary: "A run was recorded 20s ago but has not been sent."}
+            exp_annotations:
+              summary: "A run was recorded 20s ago but has not been sent."
+              description: >-
+                Runs are not being sent to the broker. Check RabbitMQ. Its disk and memory alarms block publishers.
       - eval_time: 4m
         alertname: TasksAutoPaused
         exp_alerts:
           - exp_labels: {severity: ticket}
-            exp_annotations: {summary: "Punctual has paused 2 tasks that cannot be fired."}
+            exp_annotations:
+              summary: "Punctual has paused 2 tasks that cannot be fired."
+              description: >-
+                Punctual has paused tasks because it cannot fire them. Look up the reason on the System page
+                (`/cluster`), then fix and resume the tasks.
       - eval_time: 4m
         alertname: SystemProblem
         exp_alerts:
           - exp_labels: {severity: ticket, subject: module}
-            exp_annotations: {summary: "Punctual has an open incident about itself: module."}
+            exp_annotations:
+              summary: "Punctual has an open incident about itself: module."
+              description: >-
+                An incident is about Punctual itself, such as a broken task module. Follow the advice on the overview of
+                the web UI.
       - eval_time: 4m
         alertname: DeadLetters
         exp_alerts:
           - exp_labels: {severity: ticket}
-            exp_annotations: {summary: "5 unreadable messages are in the queue punctual.dead."}
+            exp_annotations:
+              summary: "5 unreadable messages are in the queue punctual.dead."
+              description: >-
+                The dead letter queue contains messages that no worker can read. Inspect `punctual.dead` in RabbitMQ,
+                and purge it only if you need none of the messages. Once it holds 10,000 messages, workers discard
+                further unreadable messages, except deferred calls.
 
   - name: alerts about an unavailable database or broker, too many connections, and failing chores
     interval: 15s
@@ -261,23 +329,37 @@ tests:
         alertname: DatabaseUnavailable
         exp_alerts:
           - exp_labels: {severity: page}
-            exp_annotations: {summary: "No web process can connect to PostgreSQL."}
+            exp_annotations:
+              summary: "No web process can connect to PostgreSQL."
+              description: >-
+                No web process can reach PostgreSQL, or one of the shards. `punctual_shard_up` is 0 for that shard.
+                Repair PostgreSQL. You do not need to restart Punctual.
       - eval_time: 5m
         alertname: BrokerDoesNotConfirm
         exp_alerts:
           - exp_labels: {severity: page}
-            exp_annotations: {summary: "RabbitMQ did not confirm 5 messages in five minutes."}
+            exp_annotations:
+              summary: "RabbitMQ did not confirm 5 messages in five minutes."
+              description: >-
+                RabbitMQ accepts messages but does not confirm them. Check for a full disk, or a queue that has lost the
+                majority of its nodes.
       - {eval_time: 4m, alertname: DatabaseConnectionsRunOut, exp_alerts: []}
       - eval_time: 6m
         alertname: DatabaseConnectionsRunOut
         exp_alerts:
           - exp_labels: {severity: ticket}
-            exp_annotations: {summary: "85 connections are open: four fifths of PostgreSQL's limit."}
+            exp_annotations:
+              summary: "85 connections are open: four fifths of PostgreSQL's limit."
+              description: >-
+                80% of `max_connections` are in use. Raise `max_connections`, or run fewer processes.
       - eval_time: 10m
         alertname: ChoreFails
         exp_alerts:
           - exp_labels: {severity: ticket, chore: seal_audit}
-            exp_annotations: {summary: "Chore seal_audit fails again and again: 35 times lately."}
+            exp_annotations:
+              summary: "Chore seal_audit fails again and again: 35 times lately."
+              description: >-
+                One of the beats' background jobs keeps failing. Read the beats' logs.
 
   - name: ChoreFails fires for a chore that fails each hour, but not for one that failed once
     interval: 10m
@@ -292,7 +374,10 @@ tests:
         alertname: ChoreFails
         exp_alerts:
           - exp_labels: {severity: ticket, chore: make_partitions}
-            exp_annotations: {summary: "Chore make_partitions fails again and again: 6 times lately."}
+            exp_annotations:
+              summary: "Chore make_partitions fails again and again: 6 times lately."
+              description: >-
+                One of the beats' background jobs keeps failing. Read the beats' logs.
 
   - name: NoWeb fires if no web process is scraped, although other processes are
     interval: 15s
@@ -309,3 +394,6 @@ tests:
           - exp_labels: {severity: page}
             exp_annotations:
               summary: "No web process answers Prometheus: the API is down, and most other alerts cannot fire."
+              description: >-
+                Prometheus cannot scrape any web process, so most other alerts cannot fire. Start a web process, and
+                read its logs.

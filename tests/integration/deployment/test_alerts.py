@@ -47,7 +47,7 @@ def test_each_alert_has_a_test_case_in_which_it_fires_and_one_in_which_it_does_n
 
 
 def test_the_alerts_page_lists_exactly_the_existing_alerts():
-    runbook = (ROOT / "docs/guides/operating/monitoring.md").read_text()
+    runbook = (ROOT / "docs/reference/alerts.md").read_text()
     assert re.findall(r"^\| `(\w+)` \|", runbook, re.MULTILINE) == [rule["alert"] for rule in RULES]
 
 
