@@ -1,4 +1,4 @@
-"""Settings of earlier releases, see docs/upgrading.md."""
+"""Settings of earlier releases, see docs/reference/deprecated.md."""
 
 from collections.abc import Iterator, Mapping
 

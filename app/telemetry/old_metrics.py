@@ -1,4 +1,4 @@
-"""Names that metrics had in earlier releases, see docs/upgrading.md."""
+"""Names that metrics had in earlier releases, see docs/reference/deprecated.md."""
 
 from collections.abc import Iterator
 from copy import copy

@@ -1,4 +1,4 @@
-"""Names that fields of responses had in earlier releases, see docs/upgrading.md."""
+"""Names that fields of responses had in earlier releases, see docs/reference/deprecated.md."""
 
 from collections.abc import Callable
 from typing import Any
