@@ -1,10 +1,9 @@
 """Every chore, route and start-up check runs on an aged database, and on one ten times as large.
 
-A case may not read more than twice the buffers, unless `scaling.md` lists it with the reason.
+A case may not read more than twice the buffers, unless ALLOWED lists it with the reason.
 """
 
 import pkgutil
-import re
 from datetime import UTC, datetime
 from fnmatch import fnmatchcase
 
@@ -12,7 +11,7 @@ import pytest
 from support import openid_provider, receivers
 from support.growth import databases, processes
 from support.growth.meter import Meter, describe_growth
-from support.stores import GIVEN, ROOT
+from support.stores import GIVEN
 from support.system import connected_app
 
 from bench import environment
@@ -35,19 +34,44 @@ CAPS = (
 )
 """Bounds of counts and batches. A cost that ends at one of them must reach it in the smaller database too."""
 
-SCALING = ROOT / "docs/guides/operating/scaling.md"
+ALLOWED = (
+    # Reads up to all tasks. An export returns every match, sorted by name.
+    ["GET /api/v1/tasks/export?label=*"],
+    # Reads the tasks that are due within a day. A forecast simulates all of them. A label filter or a restricted key
+    # needs a separate forecast.
+    ["routine forecaster*", "GET /forecast?label=*", "GET */forecast with the key of a team"],
+    # Reads up to 5,000 candidates, or tasks until the page is full. The page counts and sorts the matches, and more
+    # tasks mean more matches.
+    ["GET /tasks?label=region:7"],
+    # Reads all tasks. The search index needs a word of at least three characters.
+    ["GET /tasks?search=zz"],
+    # Reads all tasks. An index on schedules would slow down the creation of every task.
+    ["GET /tasks?due_with=*"],
+    # Reads the runs in the selected period. An index on names or targets would slow down every run.
+    ["GET /runs?q=*", "GET /runs?target=*"],
+    # Reads runs until the page is full. Causes are stored with incidents, not with runs.
+    ["GET /runs?cause=*"],
+    # Reads the recent failures. These pages count failures, and more runs mean more failures.
+    ["GET /runs?state=failed", "GET /incidents?state=resolved", "GET / with the key of a team"],
+    # Reads the runs or incidents of other tasks too, until the page is full. Runs and incidents have no labels, so each
+    # row requires a lookup of its task.
+    [
+        "GET /api/v1/runs?state=failed with the key of *",
+        "GET /runs with the key of a team",
+        "GET /api/v1/incidents with the key of a team",
+    ],
+    # Reads the failed runs of other tasks too, if PostgreSQL's statistics are stale. The query planner then expects
+    # fewer failed runs in total than runs of this task.
+    ["POST /api/v1/runs/bulk/retry", "POST */runs/retry"],
+    # Reads all tasks in use. It checks that names are unique across shards, and that upstream tasks and limits exist.
+    ["doctor on two shards"],
+)
+"""The cases whose growth is inherent, in one row per reason. Filter values are examples."""
 
 ADVICE = (
     "These cases read over twice as many buffers with ten times the data. Fix them. If a constant bounds one, add it to"
-    " CAPS. If the growth is inherent, list the case in scaling.md."
+    " CAPS. If the growth is inherent, list the case in ALLOWED."
 )
-
-
-def listed_rows():
-    """Return the names in each row of the table in `scaling.md`."""
-    section = SCALING.read_text().partition("### Queries that grow with the database")[2].partition("\n#")[0]
-    first_cells = re.findall(r"^\| (`.*?) \|", section, re.MULTILINE)
-    return [re.findall(r"`(.+?)`", cell) for cell in first_cells]
 
 
 def is_in_row(case, row):
@@ -108,9 +132,8 @@ def test_only_the_listed_work_grows_with_the_stored_tasks_and_runs(trial, redis_
     assert "failed, retrying" not in caplog.text
     grown = find_growth(*costs)
     assert grown.pop(databases.PLANTED, None), "the meter has missed a scan of all tasks"
-    rows = listed_rows()
-    unlisted = [text for case, text in grown.items() if not any(is_in_row(case, row) for row in rows)]
+    unlisted = [text for case, text in grown.items() if not any(is_in_row(case, row) for row in ALLOWED)]
     if unlisted:
         pytest.fail("\n\n".join([ADVICE, *unlisted]), pytrace=False)
-    outdated = [row for row in rows if not any(is_in_row(case, row) for case in grown)]
-    assert not outdated, "scaling.md lists cases that no longer grow"
+    outdated = [row for row in ALLOWED if not any(is_in_row(case, row) for case in grown)]
+    assert not outdated, "ALLOWED lists cases that no longer grow"
