@@ -44,7 +44,7 @@ class Fields(BaseModel):
     PUNCTUAL_SERVER_BEATS: Annotated[int, Field(ge=1, le=2)] = 2
     """The number of beats of `punctual server`, 1 or 2. For the service, the default is 1."""
     PUNCTUAL_SERVER_QUEUES: tuple[str, ...] = ()
-    """The [queues](docs/guides/queues.md#add-a-queue-to-a-single-server) of the worker under `punctual server`,
+    """The [queues](docs/guides/backlogs.md#add-a-queue-to-a-single-server) of the worker under `punctual server`,
     separated by commas. The default is `default`, or the name of a joined machine."""
     PUNCTUAL_MACHINES_LISTEN: str | None = None
     """The IP address on which `punctual server` accepts

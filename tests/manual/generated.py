@@ -2,7 +2,7 @@
 
 from functools import partial
 
-from manual import client, commands, field_types, fields, metrics, settings
+from manual import alerts, client, commands, deprecated, field_types, fields, metrics, problems, settings
 from manual.markdown import ROOT
 from manual.measured import pages
 
@@ -14,6 +14,9 @@ FILES = {
     ROOT / "docs/reference/commands.md": commands.page,
     ROOT / "docs/reference/client.md": client.page,
     ROOT / "docs/reference/metrics.md": metrics.page,
+    ROOT / "docs/reference/alerts.md": alerts.page,
+    ROOT / "docs/reference/problems.md": problems.page,
+    ROOT / "docs/reference/deprecated.md": deprecated.page,
     ROOT / "docs/settings.md": settings.page,
     **{path: partial(pages.render, path) for path in pages.PAGES},
 }

@@ -18,7 +18,7 @@ sum by (reason) (increase(punctual_runs_total{state="failed"}[1h]))
 ```
 
 A histogram has the series `_bucket`, `_sum` and `_count`. Deprecated metric names
-[are served too](../upgrading.md#metrics).
+[are served too](deprecated.md#metrics).
 """
 
 SECTIONS = {

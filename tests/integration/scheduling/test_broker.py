@@ -46,7 +46,7 @@ def test_the_arguments_of_queues_never_change(name):
     declared = celery_app.queue(name)
     assert (declared.queue_arguments or {}, declared.durable, declared.exclusive, declared.auto_delete) == (
         (ARGUMENTS[name], True, False, False)
-    ), "RabbitMQ refuses changed arguments: see docs/guides/queues.md"
+    ), "RabbitMQ refuses changed arguments: see docs/guides/backlogs.md"
 
 
 def message(queue="default", **changed):
