@@ -1,4 +1,8 @@
-"""How every migration gets its locks: it waits briefly, starts again after a timeout, and gets past autovacuum."""
+"""How every migration gets its locks: it waits briefly, starts again after a timeout, and gets past autovacuum.
+
+It prepares each transaction of a migration, also for a statement in an autocommit block, and makes deferred triggers
+immediate.
+"""
 
 import re
 import time

@@ -90,7 +90,11 @@ def all_stacks(template, engine):
 
 @pytest.fixture(scope="session")
 def make_stack(all_stacks):
-    """Return a function that creates a stack. The test module starts and stops its processes."""
+    """Return a function that creates a stack. The test module starts and stops its processes.
+
+    Use it only if the web processes or the beats must differ. For a worker with other settings, call `start_worker` of
+    the shared `stack`: the next module gets the usual processes back.
+    """
     return all_stacks.make
 
 

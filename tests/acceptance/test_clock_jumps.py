@@ -1,4 +1,7 @@
-"""The main job on the real processes of `punctual server`, while the machine sleeps or its clock is wrong."""
+"""The main job on the real processes of `punctual server`, while the machine sleeps or its clock is wrong.
+
+The tests need a C compiler, for a library that shifts the time of day of one server.
+"""
 
 import os
 import signal

@@ -1,4 +1,7 @@
-"""The main job on the databases that providers and administrators hand out, judged at the receivers."""
+"""The main job on the databases that providers and administrators hand out, judged at the receivers.
+
+Add a row for a new kind of database.
+"""
 
 import subprocess
 import sys

@@ -1,4 +1,7 @@
-"""Clients from four generators compile, and manage tasks on real processes. Their programs are in `tests/clients/`."""
+"""Clients from four generators compile, and manage tasks on real processes. Their programs are in `tests/clients/`.
+
+The tests need Java, and fetch Node.js with conda. That folder also pins the generators.
+"""
 
 import json
 import os

@@ -1,4 +1,7 @@
-"""The main job after each event on an ordinary machine: a task starts once and on time, as its receiver sees it."""
+"""The main job after each event on an ordinary machine: a task starts once and on time, as its receiver sees it.
+
+Add a row for a new event. The events need a mount namespace.
+"""
 
 import json
 import time

@@ -1,7 +1,7 @@
 """A reader types the guide for joined machines on several machines, which then lose their network and their server.
 
 Each machine has its own network namespace and host name, and an account without privileges. No packet can leave their
-network. Punctual is installed from its wheel.
+network. Punctual is installed from its wheel. The tests need root.
 """
 
 import json

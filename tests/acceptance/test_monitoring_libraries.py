@@ -1,4 +1,7 @@
-"""A connected app and own targets beside the real SDKs of Sentry and OpenTelemetry, which report to this process."""
+"""A connected app and own targets beside the real SDKs of Sentry and OpenTelemetry, which report to this process.
+
+Extend these tests if you patch anything in an app's process.
+"""
 
 import signal
 

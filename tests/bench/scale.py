@@ -1,6 +1,7 @@
 """The size of the work: full, or tiny to check that a benchmark still runs.
 
-The names of figures always state the full size, so that a tiny run can compare them with the saved names.
+The names of figures always state the full size, so that a tiny run can compare them with the saved names. The
+nightly workflow makes such a run, so a new benchmark must take its sizes from here.
 """
 
 import os

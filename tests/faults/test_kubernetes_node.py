@@ -1,4 +1,12 @@
-"""The Helm chart and `overlays/small` on a real node, while a task is due each second. See CONTRIBUTING.md."""
+"""The Helm chart and `overlays/small` on a real node, while a task is due each second.
+
+`DRILL=1 script/test -m node -s` takes about 30 minutes, on an otherwise idle machine. It starts its own isolated node,
+which needs root, Debian 12 with cgroup v1, micromamba, mmdebstrap, iptables and iproute2. It never uses your current
+context. To test the chart in a new namespace of another cluster:
+
+    export TEST_KUBECONFIG=~/test.kubeconfig TEST_IMAGE=registry.example.com/punctual:v1
+    DRILL=1 script/test -m node -k TestChart -s
+"""
 
 import json
 import os

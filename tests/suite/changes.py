@@ -1,4 +1,8 @@
-"""Chooses the test files for `script/test --changed`, by their imports, names and commits."""
+"""Chooses the test files for `script/test --changed`, by their imports, names and commits.
+
+It adds the files that import a changed module, that changed in one of its last five commits, or that are named after
+that module, its package or a module that imports it. They run up to the level `ci`, unless `--full` is given.
+"""
 
 import ast
 import subprocess

@@ -1,6 +1,8 @@
 """No cached plan becomes slow when a burst fills the tables for which it was made.
 
 The statements are not listed: the meter sees all that the beat, the workers and the API execute, and their triggers.
+
+Give a new table with rows for tasks or runs the trigger `recount`, as migration 0140 does.
 """
 
 import re

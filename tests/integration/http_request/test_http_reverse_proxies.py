@@ -1,4 +1,7 @@
-"""One table of calls to an app behind HAProxy, Apache and nginx. The app counts the requests."""
+"""One table of calls to an app behind HAProxy, Apache and nginx. The app counts the requests.
+
+One attempt must send one request. Run this file after a change of `app/outgoing/` or of pycurl.
+"""
 
 import asyncio
 import threading

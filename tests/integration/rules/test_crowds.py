@@ -1,6 +1,8 @@
 """Every chore finishes 100 and 1,000 due items in bounded transactions. `support.crowds.scenes` makes them due.
 
 A transaction that grows with the due work exceeds its time limit one day, and is then repeated unchanged for ever.
+
+A new chore is measured automatically, and needs a scene there.
 """
 
 import inspect

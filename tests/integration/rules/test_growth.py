@@ -1,6 +1,9 @@
 """Every chore, route and start-up check runs on an aged database, and on one ten times as large.
 
 A case may not read more than twice the buffers, unless ALLOWED lists it with the reason.
+
+New chores and routes are included automatically. In `support.growth`, give a new chore some due work, and a new route
+its body and filters.
 """
 
 import pkgutil

@@ -1,6 +1,9 @@
 """Every slot is run once, or skipped for the expected reason, whatever people and faults do meanwhile.
 
 `MODEL_MINUTES=20 script/test tests/integration/rules/test_model.py` plays new games for that long.
+
+After each step, the runs are compared with the reference in `support.model`, which a changed rule for slots must change
+too. CI plays the same games each time. With `-s`, the steps of a failed game are printed.
 """
 
 import os

@@ -1,6 +1,8 @@
 """The cases of the claim. Each runs for the pool and for an event loop, by message and by pull.
 
 A case checks only the calls that the target saw. Its worker has one of the two paths, so the other cannot hide a fault.
+
+Add a case for each new guard of the claim.
 """
 
 from contextlib import suppress

@@ -1,6 +1,8 @@
 """The saved results of `script/bench` and `script/drill`, from which the manual's figures are generated.
 
 Each file maps the name of a benchmark or fault to its latest result. All results of a table are from one machine.
+
+If the design changes, delete the results that it outdates: a row without a result is left out.
 """
 
 import json

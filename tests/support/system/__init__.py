@@ -2,6 +2,13 @@
 
 Nothing happens by itself, and time stands still. A test calls the steps of `System`, or those of its parts, in any
 order. No step waits, so the same steps give the same result on any machine.
+
+Use `advance` for a long wait, such as a backoff. A jump of over 3 s looks like an outage of PostgreSQL to the beat, so
+use `run_for` if leases matter. A target cannot be interrupted. Only `add_worker(LoopWorker)` has an event loop.
+
+With `@pytest.mark.parametrize("shard_count", [1, 2])`, a test also runs on two shards. Each has one of the `beats` and
+one of the `workers`, and `create(shard=1)` places a task. A test that needs many empty systems, such as one for each
+example of Hypothesis, takes the fixture `make_system` and opens each by `with make_system() as system`.
 """
 
 import pytest
