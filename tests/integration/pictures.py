@@ -1,15 +1,18 @@
 """Takes the pictures in docs/images. It runs only by its name: `script/test tests/integration/pictures.py`."""
 
+from datetime import timedelta
+
 from sqlalchemy import select, update
-from support import notifying, sample_day
+from support import chains, notifying, sample_day
 from support.stores import ROOT
 from support.tabs import signed_in_tab
 
-from app import db, messages
+from app import clock, db, messages
 from app.models import Run
 
 IMAGES = ROOT / "docs/images"
 WINDOW = {"width": 1280, "height": 520}
+ZONE = "Europe/Berlin"
 
 
 def record_deliveries() -> None:
@@ -24,7 +27,7 @@ def record_deliveries() -> None:
 
 def test_take_the_pictures(chromium, url, configure):
     configure(PUNCTUAL_CHANNEL_OPS="json://127.0.0.1:1/", PUNCTUAL_NOTIFY_CHANNELS="ops")
-    with signed_in_tab(chromium, url, viewport=WINDOW, timezone_id="Europe/Berlin") as page:
+    with signed_in_tab(chromium, url, viewport=WINDOW, timezone_id=ZONE) as page:
         sample_day.fill()
         record_deliveries()
         page.goto("/")
@@ -44,3 +47,23 @@ def test_take_the_pictures(chromium, url, configure):
         page.mouse.move(0, 0)
         page.goto("/tasks")
         page.screenshot(path=IMAGES / "maintenance.png")
+
+
+def test_take_the_picture_of_a_pipeline(chromium, url, client, register):
+    extract = register(name="extract", schedule={"type": "cron", "expression": "0 2 * * *", "timezone": ZONE})
+    transform = register(name="transform", schedule=chains.after("extract"))
+    load = register(name="load", schedule=chains.after("transform"))
+    report = register(name="report", schedule=chains.after("load"))
+    days = {"since": (clock.now() - timedelta(days=14)).isoformat(), "until": clock.now().isoformat()}
+    client.post(f"{chains.TASKS}/{extract['id']}/backfill", json=days)
+    failed_slot = chains.runs_of(extract)[-1].scheduled_for
+    for task in (extract, transform, load, report):
+        for run in chains.runs_of(task):
+            if task is transform and run.scheduled_for == failed_slot:
+                chains.fail(chains.claimed(run))
+            else:
+                chains.succeed(chains.claimed(run))
+            chains.fire_followers()
+    with signed_in_tab(chromium, url, viewport=WINDOW, timezone_id=ZONE) as page:
+        page.goto(f"/tasks/{report['id']}")
+        page.locator("section.pipeline").screenshot(path=IMAGES / "pipeline.png")
