@@ -93,7 +93,7 @@ class ObstacleKind(StrEnum):
     COMMANDS_OFF = "commands_off"
     """The task runs a shell command, but the workers allow none. Fix: Set `PUNCTUAL_SHELL=on` for the workers."""
     PRIVATE_ADDRESS = "private_address"
-    """The URL has a private IP address or `localhost`.
+    """The URL has a private IP address or `localhost`, but the workers allow none.
     Fix: Set `PUNCTUAL_HTTP_ALLOW_PRIVATE=on`, if you trust everyone who can create tasks."""
     PLACEHOLDER = "placeholder"
     """The task uses `{{caused_by.…}}`, but its schedule type is not `after`.

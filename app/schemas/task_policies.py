@@ -73,6 +73,7 @@ class RetrySchema(RowSchema):
         metadata={
             "description": "Attempts that may be lost in a crash without counting toward `max_attempts`. null means"
             " 2, but 0 for your own targets with `batchable=False` and for apps that are not connected."
+            " Synced entries and deferred calls get 0, unless their Celery task has `acks_late`."
         },
     )
     backoff = Seconds(

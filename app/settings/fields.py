@@ -186,7 +186,7 @@ class Fields(BaseModel):
     keeps all of them running, but `punctual server` keeps one."""
     PUNCTUAL_ASYNC_RUNS: Annotated[int, Field(ge=1, le=10_000)] = 1_250
     """Concurrent runs per event loop process. A fifth of them is
-    [reserved](docs/guides/backlogs.md#slow-or-hanging-hosts)."""
+    [reserved](docs/guides/backlogs.md#reserved-capacity)."""
     PUNCTUAL_ASYNC_RUNS_PER_HOST: Annotated[int, Field(ge=1, le=10_000)] = 500
     """Concurrent calls of `http.request` to one host, per event loop process."""
     PUNCTUAL_FAIL_POINT: str = ""
@@ -201,10 +201,10 @@ class Fields(BaseModel):
     PUNCTUAL_WORKER_MAX_TASKS_PER_CHILD: Annotated[int, Field(ge=1)] | None = None
     """The number of runs after which a pool process is
     [replaced](docs/guides/backlogs.md#recycle-processes-that-leak-memory). It covers plain functions, but not threaded
-    or `async def` ones."""
+    or `async def` ones. The worker's `--max-tasks-per-child` overrides it."""
     PUNCTUAL_WORKER_MAX_MEMORY_PER_CHILD: Annotated[int, Field(ge=1)] | None = None
     """The resident memory in KiB above which a pool process is replaced after its run. It covers plain functions, but
-    not threaded or `async def` ones."""
+    not threaded or `async def` ones. The worker's `--max-memory-per-child` overrides it."""
     PUNCTUAL_LOST_AFTER: Annotated[float, Field(ge=3, le=3600)] = 30.0
     """Seconds without a heartbeat after which a long-running attempt is [lost](docs/explanation/crashes.md)."""
     PUNCTUAL_AUTOSCALE_COOLDOWN: Annotated[float, Field(gt=0)] = 30.0

@@ -115,7 +115,7 @@ groups:
         annotations:
           summary: "{{ $value }} runs wait on queue {{ $labels.queue }}, which no worker consumes."
           description: >-
-            A task uses a queue that has no workers. Start a worker for that queue with `-Q`, or change the task's
+            Runs wait in a queue that has no workers. Start a worker for that queue with `-Q`, or change the task's
             queue.
       # the metrics of queues add up all shards, so the workers of another shard hide this case
       - alert: ShardWithoutWorkers
@@ -168,7 +168,8 @@ groups:
         annotations:
           summary: "{{ $value | humanize }} runs per second fail after their last attempt: more than one in ten."
           description: >-
-            Over 10% of runs fail. Read the errors of the runs. A service that they call is probably failing.
+            Over 10% of runs fail, and over ten in 15 minutes. Read their errors. A service that they call is probably
+            failing.
       - alert: TasksAutoPaused
         expr: max(punctual_tasks_auto_paused) > 0
         for: 1m
@@ -216,7 +217,7 @@ groups:
         annotations:
           summary: 'RabbitMQ did not confirm {{ $value | printf "%.0f" }} messages in five minutes.'
           description: >-
-            RabbitMQ accepts messages but does not confirm them. Check for a full disk, or a queue that has lost the
+            RabbitMQ refuses messages, or does not confirm them. Check for a full disk, or a queue that has lost the
             majority of its nodes.
       - alert: DatabaseConnectionsRunOut
         expr: max(sum without (user) (punctual_database_connections)) > 0.8 * max(punctual_database_connections_max)
@@ -225,7 +226,8 @@ groups:
         annotations:
           summary: "{{ $value }} connections are open: four fifths of PostgreSQL's limit."
           description: >-
-            80% of `max_connections` are in use. Raise `max_connections`, or run fewer processes.
+            Punctual's database uses 80% of `max_connections`. Other databases are not counted. Raise `max_connections`,
+            or run fewer processes.
       - alert: ChoreFails
         # the chores of the second line run once an hour
         expr: >-

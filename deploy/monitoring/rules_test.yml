@@ -207,7 +207,7 @@ tests:
             exp_annotations:
               summary: "4 runs wait on queue reports, which no worker consumes."
               description: >-
-                A task uses a queue that has no workers. Start a worker for that queue with `-Q`, or change the task's
+                Runs wait in a queue that has no workers. Start a worker for that queue with `-Q`, or change the task's
                 queue.
       - eval_time: 4m
         alertname: ProcessNotScraped
@@ -246,7 +246,8 @@ tests:
             exp_annotations:
               summary: "500m runs per second fail after their last attempt: more than one in ten."
               description: >-
-                Over 10% of runs fail. Read the errors of the runs. A service that they call is probably failing.
+                Over 10% of runs fail, and over ten in 15 minutes. Read their errors. A service that they call is
+                probably failing.
 
   - name: alerts about paused tasks, unreadable messages, and runs that stay pending
     interval: 15s
@@ -341,7 +342,7 @@ tests:
             exp_annotations:
               summary: "RabbitMQ did not confirm 5 messages in five minutes."
               description: >-
-                RabbitMQ accepts messages but does not confirm them. Check for a full disk, or a queue that has lost the
+                RabbitMQ refuses messages, or does not confirm them. Check for a full disk, or a queue that has lost the
                 majority of its nodes.
       - {eval_time: 4m, alertname: DatabaseConnectionsRunOut, exp_alerts: []}
       - eval_time: 6m
@@ -351,7 +352,8 @@ tests:
             exp_annotations:
               summary: "85 connections are open: four fifths of PostgreSQL's limit."
               description: >-
-                80% of `max_connections` are in use. Raise `max_connections`, or run fewer processes.
+                Punctual's database uses 80% of `max_connections`. Other databases are not counted. Raise
+                `max_connections`, or run fewer processes.
       - eval_time: 10m
         alertname: ChoreFails
         exp_alerts:

@@ -60,13 +60,13 @@ class Kind(StrEnum):
     QUEUE_BEHIND = "queue_behind"
     """A run has waited more than 10 s for a free worker. Fix: Add a worker, or give slow tasks their own queue."""
     NO_BUCKET = "no_bucket"
-    """A bucket of tasks has no beat, so its runs start 3 s late. Fix: Check Redis, `REDIS_URL` and the logs."""
+    """No beat holds a lease in Redis, so all runs start 3 s late. Fix: Check Redis, `REDIS_URL` and the logs."""
     NO_CONTACT = "no_contact"
     """A beat or worker stopped sending heartbeats within the last minute, and has not been replaced.
     Fix: Check its machine and the logs."""
     MACHINE_ABSENT = "machine_absent"
     """A joined machine has had no contact for 30 s.
-    Fix: Run `punctual doctor` there. If it will not return, run `punctual machines remove NAME`."""
+    Fix: Run `punctual doctor` there. If it will not return, run `punctual machines remove NAME` on the server."""
     DUPLICATE_MACHINE = "duplicate_machine"
     """Two hosts are connected under the name of one joined machine.
     Fix: Stop Punctual on one of them, or add it under another name."""
@@ -79,7 +79,7 @@ class Kind(StrEnum):
     OLD_SNAPSHOT = "old_snapshot"
     """An old PostgreSQL snapshot slows the queries for runs. Fix: End the long transaction or dump that holds it."""
     AUTO_PAUSED = "auto_paused"
-    """Punctual cannot read a task, or cannot sync an app's schedule.
+    """Punctual has paused a task that it cannot read, or cannot sync an app's schedule.
     Fix: Correct the cause that `punctual system` lists."""
 
 
