@@ -1,16 +1,10 @@
 """The output of real commands arrives at a real mail server, and a hanging command is reported."""
 
 import pytest
-from support import receivers
+from support.receivers import module_box  # noqa: F401 - the fixture `box`
 from support.stores import BROKER, poll
 
 pytestmark = pytest.mark.timeout(600)
-
-
-@pytest.fixture(scope="module")
-def box():
-    with receivers.serving() as mailbox:
-        yield mailbox
 
 
 @pytest.fixture(scope="module")

@@ -11,6 +11,7 @@ from sqlalchemy import make_url
 from support import scripted as script_server
 from support.browsing import token
 from support.callers import KEY, Caller, signed_in
+from support.receivers import box  # noqa: F401 - a fixture
 from support.stores import poll
 from werkzeug.serving import make_server
 

@@ -11,6 +11,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import unquote
 
 import httpx
+import pytest
 from aiosmtpd.controller import Controller
 from aiosmtpd.smtp import AuthResult
 
@@ -59,6 +60,16 @@ def serving(tls=None, *, at_once=False):
         yield box
     finally:
         controller.stop()
+
+
+def _box():
+    """A mail server without TLS or a login. `serving` starts one with both."""
+    with serving() as mailbox:
+        yield mailbox
+
+
+box = pytest.fixture(_box, name="box")
+module_box = pytest.fixture(_box, name="box", scope="module")  # for a stack that serves a whole file
 
 
 class _Handler(BaseHTTPRequestHandler):

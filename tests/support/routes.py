@@ -1,7 +1,9 @@
 """Finds the routes of the app, so that a test includes new ones by itself."""
 
+import pytest
+
 from support.browsing import token
-from support.callers import signed_in
+from support.callers import KEY, signed_in
 
 
 def sign_in(app, key):
@@ -10,6 +12,12 @@ def sign_in(app, key):
     answer = client.post("/sign-in", data={"csrf_token": token(client.get("/sign-in").text), "key": key})
     assert answer.status_code == 303
     return client
+
+
+@pytest.fixture
+def browser(app):
+    """Replace the usual `browser` by a client that also sends the administrator's key to the API."""
+    return sign_in(app, KEY)
 
 
 def all_routes(app):

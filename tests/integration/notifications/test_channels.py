@@ -69,10 +69,9 @@ def use(configure):
 
 
 @pytest.fixture
-def box(use):
-    with receivers.serving() as mailbox:
-        use(f"smtp://127.0.0.1:{mailbox.port}")
-        yield mailbox
+def box(box, use):
+    use(f"smtp://127.0.0.1:{box.port}")
+    return box
 
 
 @pytest.fixture

@@ -184,9 +184,9 @@ def test_the_url_of_a_failing_channel_appears_nowhere(services, configure, clien
     assert TOKEN not in f"{run} {listed} {caplog.text} {capfd.readouterr()} {contacts.announcement()}"
 
 
-def test_a_test_reaches_the_contacts_that_beats_announce_or_those_of_a_task(configure, client, create):
+def test_a_test_reaches_the_contacts_that_beats_announce_or_those_of_a_task(configure, client, create, box):
     assert "No default contacts are set" in client.post(TEST).text
-    with receivers.sink() as sink, receivers.serving() as box:
+    with receivers.sink() as sink:
         configure(PUNCTUAL_SMTP_URL=f"smtp://127.0.0.1:{box.port}", PUNCTUAL_MAIL_FROM="punctual@example.com")
         configure(PUNCTUAL_NOTIFY_EMAIL="ops@example.com", PUNCTUAL_HTTP_ALLOW_PRIVATE="on")
         announce("beat", contacts.announcement())

@@ -24,12 +24,6 @@ def sink():
 
 
 @pytest.fixture
-def box():
-    with receivers.serving() as mailbox:
-        yield mailbox
-
-
-@pytest.fixture
 def host():
     """The server that all tasks call."""
     with receivers.sink() as server:

@@ -5,7 +5,6 @@ from datetime import UTC, datetime
 
 import pytest
 from celery import Celery
-from support import receivers
 from support.sent_calls import fail_calls, header_of
 
 from app.messages import RunReference
@@ -13,12 +12,6 @@ from workers.attempt import sent_calls
 from workers.attempt.output import Output
 
 MANUAL = {"type": "manual"}
-
-
-@pytest.fixture
-def box():
-    with receivers.serving() as mailbox:
-        yield mailbox
 
 
 @pytest.fixture

@@ -6,7 +6,7 @@ import pytest
 from sqlalchemy import Engine, event
 from support.callers import KEY
 from support.chains import after
-from support.routes import sign_in
+from support.routes import browser, sign_in  # noqa: F401 - `browser` is a fixture
 from support.waits import DAY, HOUR, MANUAL, act, daily, go_to, grid, job, page, wait, with_waits
 
 thorough, slow = pytest.mark.thorough, pytest.mark.slow
@@ -17,11 +17,6 @@ OK, PLANNED = "succeeded", "planned"
 def system(system):
     with with_waits(system):
         yield system
-
-
-@pytest.fixture
-def browser(app):
-    return sign_in(app, KEY)
 
 
 @pytest.fixture

@@ -11,12 +11,6 @@ thorough = pytest.mark.thorough
 
 
 @pytest.fixture
-def box():
-    with receivers.serving() as mailbox:
-        yield mailbox
-
-
-@pytest.fixture
 def system_settings(box):
     return {
         "PUNCTUAL_HTTP_ALLOW_PRIVATE": "on",

@@ -15,12 +15,6 @@ HOURLY = {"type": "interval", "every": 3600}
 
 
 @pytest.fixture
-def box():
-    with receivers.serving() as mailbox:
-        yield mailbox
-
-
-@pytest.fixture
 def sink():
     with receivers.sink() as receiver:
         yield receiver

@@ -12,12 +12,6 @@ from beat.chores.obstacles import ObstacleChores
 
 
 @pytest.fixture
-def box():
-    with receivers.serving() as mailbox:
-        yield mailbox
-
-
-@pytest.fixture
 def sink():
     with receivers.sink() as receiver:
         yield receiver

@@ -8,7 +8,7 @@ import pytest
 from support import obstacles, receivers
 from support.callers import KEY
 from support.chains import after
-from support.routes import sign_in
+from support.routes import browser, sign_in  # noqa: F401 - `browser` is a fixture
 from support.system import API
 from support.waits import DAY, HOUR, MANUAL, WAIT, act, go_to, grid, job, outcome, page, wait, with_waits
 
@@ -43,11 +43,6 @@ def system_settings(sink):
 def system(system):
     with with_waits(system):
         yield system
-
-
-@pytest.fixture
-def browser(app):
-    return sign_in(app, KEY)
 
 
 @pytest.fixture

@@ -40,12 +40,6 @@ def write(self, text="", repeats=1, failures=0, call="", pieces=(), warning="", 
 
 
 @pytest.fixture
-def box():
-    with receivers.serving() as mailbox:
-        yield mailbox
-
-
-@pytest.fixture
 def sink():
     with receivers.sink() as receiver:
         yield receiver

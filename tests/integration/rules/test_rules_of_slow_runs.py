@@ -2,7 +2,6 @@
 
 import pytest
 from sqlalchemy import text
-from support import receivers
 from support.callers import signed_in
 
 from app import db
@@ -10,12 +9,6 @@ from beat.chores import work
 
 MANUAL = {"type": "manual"}
 NOTE = "A run takes longer than notify.slow_after."
-
-
-@pytest.fixture
-def box():
-    with receivers.serving() as mailbox:
-        yield mailbox
 
 
 @pytest.fixture
