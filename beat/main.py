@@ -28,7 +28,6 @@ celery_app.conf.update(
     # without this setting, RedBeat would use the broker's URL
     redbeat_redis_url=settings.load().REDIS_URL.get_secret_value(),
     redbeat_redis_options={},
-    redbeat_lock_key=None,  # RedBeat has one lock per process; a Punctual beat has one per bucket
 )
 
 

@@ -70,6 +70,7 @@ class PunctualScheduler(RedBeatScheduler):  # type: ignore[misc]
 
     def __init__(self, app: Any, lazy: bool = False, **kwargs: Any) -> None:  # noqa: FBT001, FBT002 - Celery's own
         availability.exit_on_contradiction()
+        app.conf.redbeat_lock_key = None  # RedBeat has one lock per process; a Punctual beat has one per bucket
         super().__init__(app, lazy=lazy, **kwargs)
         client = clients.connect()
         self.create_parts(client, Leases(client, settings.load().PUNCTUAL_BUCKETS), publisher.Publisher())

@@ -4,6 +4,7 @@ from datetime import timedelta
 
 import pytest
 import redis
+from celery import Celery
 from sqlalchemy import select, update
 from support.firing import sweep_all
 
@@ -380,3 +381,9 @@ def lies_in(client, bucket, task_id):
     return (
         client.zscore(redbeat_entries.schedule_key(bucket), redbeat_entries.prefix(bucket) + str(task_id)) is not None
     )
+
+
+def test_a_beat_does_not_wait_for_the_single_lock_of_redbeat_whichever_app_starts_it(database, redis_client):
+    with Celery(set_as_current=False) as app:
+        app.conf.update(redbeat_redis_url="redis://127.0.0.1:1")
+        assert PunctualScheduler(app, lazy=True).lock_key is None
