@@ -99,7 +99,11 @@ def _warning(notice: Notice, site_url: str) -> Wording:
     first = notice["obstacles"][0]["examples"][0]
     subject = f"{notice['causes']:,} waits" if notice["causes"] > 1 else short_name(first)
     headline, link = f"Warning: {subject} may accept an outdated run", task_url(first, site_url)
-    words = _list_obstacles(notice, headline, link, lambda wait: {"task": task_url(wait, site_url)} if site_url else {})
+
+    def links_of(obstacle: Notice) -> dict[str, str]:
+        return {"task": task_url(obstacle["examples"][0], site_url)} if site_url else {}
+
+    words = _list_obstacles(notice, headline, link, links_of)
     return words._replace(webhook_data={"is_warning": True})
 
 
@@ -108,7 +112,7 @@ def _list_obstacles(notice: Notice, headline: str, link: str, links_of: Callable
     for obstacle in notice["obstacles"]:
         names, remedy = short_names(obstacle["examples"], obstacle["tasks"]), single_line(obstacle["remedy"], MAX_CAUSE)
         facts = {"since": local_time(obstacle, "since"), "tasks": names, "fix": remedy}
-        links = links_of(obstacle["examples"][0])
+        links = links_of(obstacle)
         paragraphs.append(Paragraph(single_line(obstacle["message"], MAX_CAUSE), facts, links))
         versions.append(paragraphs + notice_parts.and_more(notice["causes"] - len(paragraphs), links))
     return notice_parts.listing(notice, headline, link, versions[::-1], ["You are notified only once of each cause."])
