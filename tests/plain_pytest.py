@@ -13,11 +13,10 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).resolve().parent.parent
-URLS = ("DATABASE_URL", "REDIS_URL", "BROKER_URL")
-URL_VARIABLE = re.compile(r"(PUNCTUAL_)?(DATABASE|REDIS|BROKER)_URL(_FILE)?")
+URL_VARIABLE = re.compile(r"(PUNCTUAL_)?(DATABASE|DATABASE_READ|REDIS|BROKER|SHARD)_URLS?(_FILE)?")
 
-FOR_WORKERS = "TEST_WORKERS_START_SERVERS"
-"""Tells each worker of pytest-xdist to start its own servers, because tests empty them."""
+USE_GIVEN = "TEST_GIVEN_SERVERS"
+"""Set by `script/test`. Otherwise the URLs in the environment may name real servers, which the tests would empty."""
 
 REPORT_AND_WAIT = "import json, os, sys; print(json.dumps(dict(os.environ)), flush=True); sys.stdin.read()"
 """Keeps the servers running until its input is closed, which also happens if pytest is killed."""
@@ -28,21 +27,20 @@ def pytest_load_initial_conftests(early_config):
     programs = str(Path(sys.executable).parent)  # tests start `celery` and `punctual` by name
     if programs not in os.get_exec_path():
         os.environ["PATH"] = os.pathsep.join([programs, *os.get_exec_path()])
-    if os.environ.pop(FOR_WORKERS, None):
+    if os.environ.get(USE_GIVEN):
+        return
+    for name in list(filter(URL_VARIABLE.fullmatch, os.environ)):
+        del os.environ[name]
+    if needs_servers(early_config):
         start_servers(early_config)
-    elif needs_servers(early_config):
-        if getattr(early_config.known_args_namespace, "numprocesses", None):
-            os.environ[FOR_WORKERS] = "1"
-        else:
-            start_servers(early_config)
 
 
 def needs_servers(config):
     options = config.known_args_namespace
-    if "TEST_SERVERS" in os.environ or all(map(os.environ.get, URLS)):
-        return False
     if options.collectonly or options.help or options.version:
         return False
+    if getattr(options, "numprocesses", None) and not options.usepdb and "PYTEST_XDIST_WORKER" not in os.environ:
+        return False  # each worker starts its own, because tests empty them
     folder = config.invocation_params.dir
     paths = [folder / argument.partition("::")[0] for argument in options.file_or_dir] or [folder]
     return not all(path.resolve().is_relative_to(ROOT / "tests/unit") for path in paths)
@@ -50,12 +48,10 @@ def needs_servers(config):
 
 def start_servers(config):
     """Start the servers in another process, so that tests find neither their threads nor their signal handlers."""
-    # A single URL belongs to the developer's own app, and the tests would empty its server.
-    env = {name: value for name, value in os.environ.items() if not URL_VARIABLE.fullmatch(name)}
     command = [sys.executable, "-m", "deploy.embedded_stores", "--scratch", "--", sys.executable, "-c", REPORT_AND_WAIT]
     # in its own session, because fixtures need the servers after a Ctrl-C
     process = subprocess.Popen(
-        command, cwd=ROOT, env=env, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, start_new_session=True
+        command, cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, start_new_session=True
     )
 
     def stop():

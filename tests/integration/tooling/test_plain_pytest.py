@@ -13,12 +13,16 @@ from deploy import embedded_stores
 RULES = ROOT / "tests/integration/rules"
 TEST = ("test_rules_of_from_end.py", "-k", "next_run_comes")
 COMMAND = (sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider")
-CLOSED_PORT = {"REDIS_URL": "redis://127.0.0.1:1", "PUNCTUAL_DATABASE_URL": "postgresql://127.0.0.1:1/real"}
+CLOSED_PORT = {
+    **dict.fromkeys(["REDIS_URL", "BROKER_URL"], "redis://127.0.0.1:1"),
+    **dict.fromkeys(["DATABASE_URL", "PUNCTUAL_DATABASE_URL", "PUNCTUAL_SHARD_URLS"], "postgresql://127.0.0.1:1/real"),
+    "REDIS_URL_FILE": "/missing",
+}
 
 
 @pytest.fixture
 def env(tmp_path):
-    """The environment of a developer, whose own app has set some URLs."""
+    """The environment of a developer, whose own app has set its URLs."""
     kept = {name: value for name, value in os.environ.items() if name in {"PATH", "HOME", "LANG"}}
     return kept | CLOSED_PORT | {"MARK": str(tmp_path)}
 
@@ -30,9 +34,17 @@ def started_by(env):
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("options", [(), pytest.param(("-n", "2"), marks=pytest.mark.slow)], ids=["alone", "xdist"])
+@pytest.mark.parametrize(
+    "options",
+    [
+        pytest.param((), id="alone"),
+        pytest.param(("-n", "2"), id="xdist", marks=pytest.mark.slow),
+        pytest.param(("-n", "auto", "--pdb"), id="debugger", marks=pytest.mark.slow),
+    ],
+)
 def test_an_integration_test_passes_without_the_servers_of_the_developer(env, options):
-    done = subprocess.run([*COMMAND, *TEST, *options], cwd=RULES, env=env, capture_output=True, text=True, check=False)
+    command = [*COMMAND, *TEST, *options]
+    done = subprocess.run(command, cwd=RULES, env=env, input="", capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     assert "passed" in done.stdout
     assert "skipped" not in done.stdout
