@@ -102,7 +102,8 @@ class ObstacleKind(StrEnum):
     """A command's program or working directory is missing. Only `punctual server` checks this.
     Fix: Correct the command, or provide the file."""
     PREDECESSOR_FAILING = "predecessor_failing"
-    """The task waits for its upstream task to succeed, but that task's last run failed. Fix: Repair that task."""
+    """The task waits for its upstream task to succeed, but that task's last run failed.
+    Fix: Repair that task, and retry its run."""
     PREDECESSOR_PAUSED = "predecessor_paused"
     """The upstream task, or an awaited task, is paused. Fix: Resume it."""
     PREDECESSOR_DELETED = "predecessor_deleted"

@@ -25,8 +25,8 @@ symptom, see [Troubleshooting](../guides/troubleshooting.md). In `GET /cluster`,
 }
 ```
 
-In scripts, match on `kind`, because a release may reword the texts. `punctual doctor` exits with 1 for a problem, but
-not for a warning. Problems do not change the exit code of `punctual system`.
+In scripts, match on `kind`, because a release may reword the texts. `punctual doctor` exits with 1 at the level
+*problem*, but not at *warning*. Problems do not change the exit code of `punctual system`.
 """
 
 EVENT = """
@@ -73,7 +73,7 @@ def page():
             rows[section].append([f"`{kind}`", condition.removeprefix(OUTAGE_PREFIX), fix, level])
     parts = []
     for heading, text in SECTIONS.items():
-        table = markdown.table(["kind", "condition", "fix", "in `punctual doctor`"], rows[heading])
+        table = markdown.table(["kind", "condition", "fix", "level"], rows[heading])
         parts += [f"## {heading}", text, table]
     return markdown.page(SOURCE, INTRODUCTION, *parts, EVENT)
 
