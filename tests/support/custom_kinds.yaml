@@ -95,7 +95,7 @@ PrometheusRule:
   spec:
     groups:
       - name: str
-        rules: [{alert: str, expr: str, for: str, labels: {severity: str}, annotations: {summary: str}}]
+        rules: [{alert: str, expr: str, for: str, labels: {severity: str}, annotations: {summary: str, description: str}}]
 NodePool:
   apiVersion: karpenter.sh/v1
   spec:
