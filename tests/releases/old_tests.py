@@ -28,6 +28,9 @@ PARTS = {
 
 DIFFERENCES = tomllib.loads((FOLDER / "differences.toml").read_text("utf-8"))
 
+OLD_CONFIG = "previous.toml"
+"""The previous release's settings for pytest, because today's name plugins that its tests lack."""
+
 OWN_VARIABLES = ("PUNCTUAL_", "CI", "DRILL", "TEST_LOOPBACK_", "PYTHONPATH", "PYTEST_")
 """Prefixes of the variables that old tests must not inherit, because they have their own guard and import path."""
 
@@ -48,6 +51,7 @@ def combine(folder: Path) -> Path:
     old = previous_release.extract(folder / "old")
     (old / "docs").rename(checkout / "docs")
     (old / "tests").rename(checkout / "tests")
+    (old / "pyproject.toml").rename(checkout / OLD_CONFIG)
     # for `script/punctual`. A link to our `.venv` would not do, because the script clears one that has moved.
     subprocess.run([checkout / "script/setup"], env=environment(), check=True)
     return checkout
@@ -62,7 +66,7 @@ def run(checkout: Path, part: str) -> list[reports.Report]:
             raise RuntimeError(f"The previous release has no {pattern}. Correct PARTS.")
         files += found
     report_file = checkout / f"{part}.jsonl"
-    options = ["-q", "--tb=short", "--show-capture=no", "--continue-on-collection-errors"]
+    options = ["-c", OLD_CONFIG, "-q", "--tb=short", "--show-capture=no", "--continue-on-collection-errors"]
     env = environment() | {reports.VARIABLE: str(report_file)}
     done = subprocess.run([sys.executable, "-m", "pytest", *options, *files], cwd=checkout, env=env, check=False)
     if done.returncode not in {0, 1}:
