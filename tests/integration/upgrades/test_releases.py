@@ -337,15 +337,21 @@ def test_a_stored_task_sends_only_the_output_of_its_new_run(release, system):
 def test_a_stored_fixed_delay_counts_from_the_end_of_its_run(release, system):
     task = releases.expected(release)["fixed_delay"]
     path = f"/tasks/{task}"
-    system.api.patch(path, json={"starts_at": None}).raise_for_status()
+    # Run it while its `starts_at` still holds it back. Otherwise a due slot would race with the manual run, and leave
+    # a `next_run_at` that is only the earliest possible time.
     id_ = system.post(f"{path}/run")["id"]
-    poll(lambda: system.get(f"/runs/{id_}")["finished_at"], within=60, every=0.3)
-    end = datetime.fromisoformat(system.get(f"/runs/{id_}")["finished_at"])
+    end = poll(lambda: system.get(f"/runs/{id_}")["finished_at"], within=60, every=0.3)
 
-    def delay():
-        return (datetime.fromisoformat(system.get(path)["next_run_at"]) - end).total_seconds()
+    def is_due_after_the_delay():
+        delay = datetime.fromisoformat(system.get(path)["next_run_at"]) - datetime.fromisoformat(end)
+        return timedelta(seconds=300) <= delay <= timedelta(seconds=300, milliseconds=1)  # slots are rounded up
 
-    poll(lambda: 299.9 <= delay() <= 301, within=60, every=0.3)
+    system.api.patch(path, json={"starts_at": None}).raise_for_status()
+    assert is_due_after_the_delay()
+
+    execute(system.env["DATABASE_URL"], "UPDATE tasks SET next_run_at = now() WHERE id = %s", task)
+    poll(is_due_after_the_delay, within=60, every=0.3)  # the beat moves a slot that comes too early
+    assert system.items(f"{path}/runs").keys() <= {id_, *system.stored["runs"]}
 
 
 @since_0_8
