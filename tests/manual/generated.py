@@ -2,7 +2,7 @@
 
 from functools import partial
 
-from manual import alerts, client, commands, deprecated, field_types, fields, metrics, problems, settings
+from manual import alerts, client, commands, deprecated, field_types, fields, metrics, problems, redirects, settings
 from manual.markdown import ROOT
 from manual.measured import pages
 
@@ -18,5 +18,6 @@ FILES = {
     ROOT / "docs/reference/problems.md": problems.page,
     ROOT / "docs/reference/deprecated.md": deprecated.page,
     ROOT / "docs/settings.md": settings.page,
+    redirects.CONFIG: redirects.config,
     **{path: partial(pages.render, path) for path in pages.PAGES},
 }

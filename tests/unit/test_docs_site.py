@@ -1,7 +1,9 @@
 """The site contains every page, and the reader of the tests notices a wrong output."""
 
+import json
 import os
 import re
+import tomllib
 
 import pytest
 from manual.markdown import ROOT
@@ -14,7 +16,8 @@ SHOWN_ID, REAL_ID = "5503ab28-4632-52ae-80da-5aa4961b1e67", "371ef9cd-8bc6-5a6f-
 
 
 def test_the_navigation_has_every_page_for_users_once():
-    listed = re.findall(r'"([\w/-]+\.md)"', (ROOT / "zensical.toml").read_text())
+    navigation = tomllib.loads((ROOT / "zensical.toml").read_text())["project"]["nav"]
+    listed = re.findall(r'"([\w/-]+\.md)"', json.dumps(navigation))
     assert sorted(listed) == [page for page in PAGES if not page.startswith(FOR_CONTRIBUTORS)], (
         "add the page to `nav` in zensical.toml"
     )

@@ -1,4 +1,4 @@
-"""The site of the manual builds without a broken link, and its search finds the right page first."""
+"""The site of the manual builds without a broken link, keeps old addresses, and finds the right page first."""
 
 import json
 import subprocess
@@ -12,6 +12,8 @@ from playwright.sync_api import expect
 from support import loopback
 from support.stores import ROOT
 from support.tabs import new_context
+
+from web.ui.manual import MOVED_PAGES
 
 
 @pytest.fixture(scope="module")
@@ -122,3 +124,12 @@ def test_the_search_leaves_out_the_changelog_and_the_design_decisions(folder):
     assert (built / folder).is_dir()
     assert "upgrading/" in locations
     assert [location for location in locations if location.startswith(folder)] == []
+
+
+def test_the_address_of_each_moved_page_leads_to_its_section(site, chromium):
+    with new_context(chromium) as context:
+        page = context.new_page()
+        for old, new in MOVED_PAGES.items():
+            page.goto(f"{site}/{old.replace('.md', '/')}", wait_until="commit")
+            expect(page).to_have_url(f"{site}/{new.replace('.md', '/')}")
+            expect(page.locator(":target" if "#" in new else "article h1")).to_be_visible()
