@@ -70,7 +70,8 @@ def is_kept(urls):
 
 def running(data):
     """Return the processes that run for a data folder."""
-    return [process for process in psutil.process_iter() if leftovers._belongs_to(process, data)]
+    # with their names, because a backend of PostgreSQL may end before a test asks for it
+    return [process for process in psutil.process_iter(["name"]) if leftovers._belongs_to(process, data)]
 
 
 @contextmanager
@@ -121,7 +122,7 @@ def test_a_second_start_finds_the_data_of_the_first(data):
 def test_a_start_after_sigkill_ends_the_remaining_processes_and_finds_the_data(data, eventually):
     with command(data, "exec sleep 600") as process:
         processes = eventually(lambda: running(data))
-        assert {"postgres", REDIS, "sleep"} <= {each.name() for each in processes}
+        assert {"postgres", REDIS, "sleep"} <= {each.info["name"] for each in processes}
         process.send_signal(signal.SIGKILL)
         process.wait()
     assert running(data) != []
@@ -135,7 +136,7 @@ def test_a_start_after_sigkill_ends_the_remaining_processes_and_finds_the_data(d
 
 def processes_of(name, data):
     """Return the first process with this name, which is the parent of the others."""
-    return min((each for each in running(data) if each.name() == name), key=psutil.Process.create_time)
+    return min((each for each in running(data) if each.info["name"] == name), key=psutil.Process.create_time)
 
 
 @pytest.mark.slow

@@ -3,12 +3,14 @@
 import os
 import subprocess
 import sys
+from contextlib import suppress
 
 import psutil
 import pytest
 from support.stores import ROOT, poll
 
 from deploy import embedded_stores
+from deploy.local.supervisor import leftovers
 
 RULES = ROOT / "tests/integration/rules"
 TEST = ("test_rules_of_from_end.py", "-k", "next_run_comes")
@@ -28,9 +30,16 @@ def env(tmp_path):
 
 
 def started_by(env):
-    """Return the processes with this environment, and their children."""
-    marked = [each for each in psutil.process_iter(["environ"]) if env["MARK"] in (each.info["environ"] or {}).values()]
-    return {process for parent in marked for process in [parent, *parent.children(recursive=True)]}
+    """Return the processes with this environment, and their children, each with its name."""
+    # PostgreSQL's backends end at any time, so each fact is read once, and a process that is gone is left out.
+    names = {each: each.info["name"] for each in psutil.process_iter(["name"])}
+    started = set()
+    for process in names:
+        with suppress(psutil.Error):
+            if env["MARK"] in process.environ().values():
+                started.add(process)
+                started.update(process.children(recursive=True))
+    return {process: names.get(process) for process in started}
 
 
 @pytest.mark.thorough
@@ -48,7 +57,7 @@ def test_an_integration_test_passes_without_the_servers_of_the_developer(env, op
     assert done.returncode == 0, done.stdout + done.stderr
     assert "passed" in done.stdout
     assert "skipped" not in done.stdout
-    assert started_by(env) == set()
+    assert started_by(env) == {}
 
 
 @pytest.mark.slow
@@ -56,9 +65,9 @@ def test_the_servers_stop_if_an_ide_kills_pytest(env):
     with subprocess.Popen([*COMMAND, TEST[0], "-v", "-v"], cwd=RULES, env=env, stdout=subprocess.PIPE) as process:
         next(line for line in process.stdout if b"PASSED" in line)
         started = started_by(env)
-        assert "postgres" in {each.name() for each in started}
+        assert "postgres" in started.values()
         process.kill()
-    poll(lambda: not any(each.is_running() and each.status() != psutil.STATUS_ZOMBIE for each in started))
+    poll(lambda: not any(leftovers.is_alive(each) for each in started))
 
 
 @pytest.mark.slow
