@@ -166,8 +166,16 @@ def test_a_stopping_worker_returns_each_waiting_call_once(stack, link, tmp_path,
         assert stack.stop("worker") == 0
     with stack.app.connection() as connection:
         queue = Queue("punctual", channel=connection.default_channel)
-        poll(lambda: queue.queue_declare(passive=True).message_count >= WAITING_CALLS, within=WITHIN)
-        assert queue.purge() == WAITING_CALLS
+        returned = []
+
+        def have_all_returned():
+            while message := queue.get(no_ack=True):
+                if message.headers["task"] == "without_broker.touch":  # the beat's canary uses this queue too
+                    returned.append(message.headers["id"])
+            return len(set(returned)) >= WAITING_CALLS
+
+        poll(have_all_returned, within=WITHIN)
+        assert len(returned) == WAITING_CALLS
 
 
 def test_lost_connections_with_unacknowledged_calls_interrupt_no_run(stack, link, task_of, tmp_path):
