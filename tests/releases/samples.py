@@ -43,6 +43,9 @@ def store(system, name, recurring_task):
         "reporting_task": run_reporting_task(system, name),
         "fixed_delay": run_fixed_delay(system, name),
         "machine": run_on_machine(system, name),
+        "call": run_call(system, name),
+        "repeated_run": repeat_run(system, name),
+        "system_incident": break_module(system, name),
     }
 
 
@@ -275,3 +278,36 @@ def run_on_machine(system: System, name: str) -> dict[str, str]:
             seen = "SELECT seen_at FROM machines WHERE name = %s"
             poll(lambda: connection.execute(seen, [machine]).fetchone()[0], within=120, every=0.3)
     return {"name": machine, "task": task}
+
+
+def run_call(system, name):
+    """Create a task that calls a function in a project's own Python, and run it once. Return its id."""
+    kwargs = {"argv": ["python3"], "cwd": "/", "call": {"function": "math:hypot", "args": [3, 4]}}
+    task = create_task(system, name, "call", target="shell.run", kwargs=kwargs)
+    system.post(f"/tasks/{task}/run")
+    system.wait_for_new_run(task, ())
+    return task
+
+
+def repeat_run(system, name):
+    """Let a command fail, and repeat its run with other arguments. Return the ids of the task and both runs."""
+    task = create_task(system, name, "repeated", target="shell.run", kwargs={"argv": ["false"]}, **MANUAL)
+    failed = system.post(f"/tasks/{task}/run")["id"]
+    poll(lambda: system.get(f"/runs/{failed}")["state"] == "failed", within=60, every=0.3)
+    repeat = system.post(f"/runs/{failed}/retry", kwargs={"argv": ["true"]})["id"]
+    system.wait_for_new_run(task, ())
+    return {"task": task, "failed": failed, "repeat": repeat}
+
+
+def break_module(system, name):
+    """Start a worker that cannot import a task module. Return the id of the incident, which stays open."""
+    module = f"missing_{name.replace('.', '_')}"
+    system.start_worker("unused", PUNCTUAL_TASK_MODULES=module, PUNCTUAL_SKIP_BROKEN_MODULES="on")
+
+    def notified():
+        incidents = system.items("/incidents", open=1).values()
+        about_module = [each for each in incidents if each["task_name"] == f"punctual.module.{module}"]
+        return [each["id"] for each in about_module if each["deliveries"]]
+
+    [incident] = poll(notified, within=120, every=0.3)
+    return incident
