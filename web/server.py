@@ -1,3 +1,0 @@
-"""Old name of `web.gunicorn_config`."""
-
-from web.gunicorn_config import *  # noqa: F403

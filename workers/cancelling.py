@@ -1,5 +1,0 @@
-"""Old name of `workers.cancellation`."""
-
-from workers.cancellation import Cancelled
-
-__all__ = ["Cancelled"]
