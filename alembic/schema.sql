@@ -1,4 +1,4 @@
--- The functions, tables and triggers of revision 0151. `script/record schema` generates this file.
+-- The functions, tables and triggers of revision 0152. `script/record schema` generates this file.
 --
 -- It is for reading: create a database with `alembic upgrade head`, which also adds the monthly partitions and the
 -- first rows. app/models/ explains the columns, and deploy/permissions/postgresql.sql has the permissions.
@@ -987,9 +987,9 @@ CREATE TABLE sources (
 
 CREATE TABLE survey (
     id smallint NOT NULL,
-    offers jsonb NOT NULL,
-    stale_queues jsonb NOT NULL,
-    checked_name text NOT NULL,
+    offers jsonb NOT NULL DEFAULT '{}'::jsonb,
+    stale_queues jsonb NOT NULL DEFAULT '["*"]'::jsonb,
+    checked_name text NOT NULL DEFAULT '',
     failing_digest text,
     notified jsonb NOT NULL,
     known_offers jsonb NOT NULL DEFAULT '{}'::jsonb,

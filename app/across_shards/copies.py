@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
-from sqlalchemy import delete, func, select, text, update
+from sqlalchemy import delete, select, text, update
 from sqlalchemy.dialects.postgresql import insert as upsert
 
 from app import db, errors, models
@@ -68,10 +68,11 @@ def _update_some_limits(unpaused: str | None) -> int:
 
 def update_calendars() -> int:
     """Give the current shard the calendars of the first one. Return the number of changes."""
+    query = select(Calendar.name, Calendar.renewed_at, Calendar.changed_at)
     with db.statement() as session:
-        present = set(session.execute(select(Calendar.name, Calendar.renewed_at, _SEEN_VERSION)))
+        present = set(session.execute(query))
     # read second, so that an original is older than its copy only if the first shard has lost an edit
-    originals = set(_read_first(select(Calendar.name, Calendar.renewed_at, Calendar.changed_at)))
+    originals = set(_read_first(query))
     seen = {name: version for name, _, version in present}
     for name, _, version in originals:
         if name in seen and version < seen[name]:
@@ -134,12 +135,6 @@ def _read_first(query: Any) -> Sequence[Any]:
     with shards.on(shards.FIRST), db.statement() as session:
         return session.execute(query).all()
 
-
-# An earlier release may have replaced a copy by an older version, which left its tasks ahead of it.
-_VERSION_OF_TASKS = select(func.max(Task.calendar_version)).where(
-    Task.calendar_name == Calendar.name, models.is_in_use(Task)
-)
-_SEEN_VERSION = func.greatest(Calendar.changed_at, _VERSION_OF_TASKS.scalar_subquery())
 
 _KNOWN_PREDECESSORS = text("""
     SELECT DISTINCT predecessor_id, schedule ->> 'task' AS name, inherited_timezone AS zone FROM tasks

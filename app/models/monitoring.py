@@ -14,10 +14,9 @@ from sqlalchemy import (
     true,
 )
 from sqlalchemy.dialects.postgresql import JSONB
-from sqlalchemy.orm import Mapped, column_property, mapped_column
+from sqlalchemy.orm import Mapped, mapped_column
 
 from app import enums
-from app.models import old_rows
 from app.models.base import JSON, Base, one_of
 
 
@@ -131,18 +130,16 @@ class Incident(Base):
 
     id: Mapped[UUID] = mapped_column(primary_key=True)
     task_id: Mapped[UUID]
-    task_name: Mapped[str] = mapped_column()
-    kind: Mapped[str] = mapped_column()
-    stored_subject: Mapped[str | None] = mapped_column("subject")
-    """Null in the rows of earlier releases, so read `subject`."""
+    task_name: Mapped[str]
+    kind: Mapped[str]
+    subject: Mapped[str] = mapped_column(nullable=True)
+    """Its gravest problem that has not ended, see `IncidentSubject`."""
     run_id: Mapped[UUID | None]
     """The run that opened or last reopened the incident, or changed its subject. Null if no run did."""
     scheduled_for: Mapped[datetime | None]
     """The first affected slot."""
-    note: Mapped[str | None] = mapped_column()
+    note: Mapped[str | None]
     """The reason for the incident, unless the error of its run explains it. So a failed call has one."""
-    subject: Mapped[str] = column_property(old_rows.subject(kind, stored_subject, note, task_name).label("subject"))
-    """Its gravest problem that has not ended, see `IncidentSubject`. SQL text uses `incidents.SUBJECT`."""
     cause: Mapped[str | None]
     """The cause, which incidents of several tasks may share: see `app.monitoring.causes`. Null if unknown."""
     occurrences: Mapped[int]
@@ -223,7 +220,7 @@ class StoredForecast(Base):
     id: Mapped[int] = mapped_column(SmallInteger, primary_key=True, autoincrement=False)
     content: Mapped[bytes] = mapped_column(LargeBinary)
     baseline: Mapped[bytes | None] = mapped_column(LargeBinary)
-    """See `app.forecast.baseline`. It has its own start, because a beat of 0.6.0 replaces only `content`."""
+    """See `app.forecast.baseline`."""
 
     __table_args__ = (CheckConstraint("id = 1", name="one_row"),)
 

@@ -4,7 +4,7 @@ from datetime import datetime
 from typing import Any
 from uuid import UUID
 
-from sqlalchemy import CheckConstraint, Index, SmallInteger, text
+from sqlalchemy import CheckConstraint, Column, Index, SmallInteger, Text, text
 from sqlalchemy.dialects.postgresql import JSONB
 from sqlalchemy.orm import Mapped, mapped_column
 
@@ -26,7 +26,7 @@ class StoredOffer(Base):
 class TaskObstacle(Base):
     """An obstacle of a task. It counts only while the task is active or paused.
 
-    `no_worker` is derived from the task's queue. Rows of that kind come from 0.6.0, and are ignored.
+    `no_worker` is not stored, but derived from the task's queue.
     """
 
     __tablename__ = "obstacles"
@@ -66,13 +66,15 @@ class Survey(Base):
     """The groups of tasks that are being checked again because their offers have changed, each with its progress."""
     unserved_queues: Mapped[list[Any]] = mapped_column(server_default=text("'[]'::jsonb"))
     """The queues that have tasks, but had no worker at the last check. Read them with `nodes.UNSERVED_QUEUES`."""
-    offers: Mapped[JSON]
-    """This column and the next two only show whether 0.6.0 has stored the obstacles."""
-    stale_queues: Mapped[list[Any]]
-    checked_name: Mapped[str]
     failing_digest: Mapped[str | None]
     """Identifies the failing tasks at the last check of followers. Null if a task has changed since."""
     notified: Mapped[JSON]
     """For the message of each present cause, the notified contacts. Only the first shard uses it."""
 
-    __table_args__ = (CheckConstraint("id = 1", name="one_row"),)
+    __table_args__ = (
+        CheckConstraint("id = 1", name="one_row"),
+        # Only beats of 0.9.0 read these columns. Drop them in the next release.
+        Column("offers", JSONB, nullable=False, server_default="{}"),
+        Column("stale_queues", JSONB, nullable=False, server_default='["*"]'),
+        Column("checked_name", Text, nullable=False, server_default=""),
+    )

@@ -30,8 +30,8 @@ PATTERNS: tuple[tuple[re.Pattern[str], str], ...] = (
     (re.compile(rf"\berror '{_STATUS} .{{,99}}' for url '{_ORIGIN}"), ANSWERS),  # httpx
     (re.compile(r"\bFailed to connect to (?P<host>\S+)(?: port |:)(?P<port>\d+)"), UNREACHABLE),  # old and new curl
 )
-"""Messages about a failing host, and the cause for each. Those of `http.request` are for errors that are only known as
-text: in the history of a task, or from a worker of an earlier release."""
+"""Messages about a failing host, and the cause for each. Those of `http.request` are for the history of a task, which
+has its errors only as text."""
 
 
 def failure_cause(error: Mapping[str, Any]) -> str | None:
@@ -74,10 +74,10 @@ def late_run_cause(
 HELD_NOTE = "Its previous run had not ended."
 """Why a run started late that waited for another run of its task. Other tasks do not share this cause."""
 
-MISSED_CAUSE = "No scheduler was running"
-"""The cause of missed slots, and of runs that caught up after a stop. People read it as in `punctual.text.wording`."""
+MISSED_CAUSE = "No beat was running"
+"""The cause of missed slots, and of runs that caught up after a stop."""
 
-LATE_BEATS = "Schedulers were late"
+LATE_BEATS = "Beats were late"
 LATE_BROKER = "The broker did not accept messages in time"
 NO_CONNECTIONS = "PostgreSQL had no free connections"
 NO_WRITES = "PostgreSQL accepted no writes"

@@ -17,7 +17,7 @@ from sqlalchemy.orm import Session
 from app import clock, db
 from app.db import connection_limits
 from app.enums import DEFAULT_SUBJECTS, GRAVE_SUBJECTS, IncidentKind, IncidentSubject, NodeKind, is_system_problem
-from app.models import Incident, Node, Rollup, old_rows
+from app.models import Incident, Node, Rollup
 from app.monitoring import bursts, capacities, causes, database_outages, nodes, offers, snapshots
 from app.monitoring.statistics import rollups
 from app.schedules import policies
@@ -45,9 +45,6 @@ again."""
 
 MAX_SECONDS = 0.25
 """Seconds after which a transaction stops searching for late runs. The next transaction continues."""
-
-SUBJECT = old_rows.subject_as_text("incidents")
-"""`Incident.subject`, for SQL text."""
 
 CALL_FAILED_LAST = """(
     incidents.note IS NOT NULL AND incidents.last_seen_at IS DISTINCT FROM incidents.run_failed_at
@@ -278,11 +275,6 @@ _PROBLEMS = """
 
 _GRAVE = ", ".join(f"'{subject}'" for subject in GRAVE_SUBJECTS)
 
-# A worker of 0.8.0 adds a failed run to the incident of a call without a notification. The next run must still count.
-_KNOWN_SUBJECT = (
-    f"CASE existing.subject WHEN 'failed_call' THEN 'failed_call' ELSE {old_rows.subject_as_text('existing')} END"
-)
-
 # Insert in the order of task ids, so that two transactions that report the same tasks cannot deadlock. If two
 # transactions reopen an incident at once, the second finds it open and adds to it.
 _REPORT = text(f"""
@@ -338,7 +330,7 @@ _REPORT = text(f"""
         last_slot = greatest(existing.last_slot, excluded.last_slot),
         (subject, note, cause, run_failed_at) = (
             SELECT
-                CASE WHEN is_as_grave THEN excluded.subject ELSE old_subject END,
+                CASE WHEN is_as_grave THEN excluded.subject ELSE existing.subject END,
                 CASE WHEN is_as_grave OR excluded.subject = 'failed_call' THEN excluded.note ELSE existing.note END,
                 CASE WHEN is_as_grave THEN excluded.cause ELSE existing.cause END,
                 CASE
@@ -346,8 +338,7 @@ _REPORT = text(f"""
                     WHEN excluded.subject = 'failed_call' AND existing.note IS NULL THEN existing.last_seen_at
                     ELSE existing.run_failed_at
                 END
-            FROM (SELECT {_KNOWN_SUBJECT} AS old_subject) AS old_row,
-                LATERAL (SELECT (old_subject IN ({_GRAVE})) = (excluded.subject IN ({_GRAVE})) AS is_as_grave) AS rank
+            FROM (SELECT (existing.subject IN ({_GRAVE})) = (excluded.subject IN ({_GRAVE})) AS is_as_grave) AS rank
         ),
         -- a task that had no contacts may have some now
         notify_pending = existing.notify_pending OR existing.notified IS NOT DISTINCT FROM 'nothing',

@@ -10,9 +10,8 @@ from sqlalchemy import text
 from sqlalchemy.orm import Session
 
 from app import db
-from app.models import old_rows
 from app.monitoring import machines, nodes, slow_runs
-from app.monitoring.incidents import CALL_FAILED_LAST, REOPEN_WITHIN, SUBJECT
+from app.monitoring.incidents import CALL_FAILED_LAST, REOPEN_WITHIN
 from app.monitoring.statistics import rollups
 from app.schedules import policies
 from punctual import schedule_types
@@ -87,8 +86,6 @@ def close(session: Session, after: UUID | None = None) -> tuple[UUID | None, int
             resolution=(row.resolution for row in ended_incidents),
         )
         closed = db.execute(session, _CLOSE, arrays).rowcount
-    if uncertain := [row.id for row in rows if row.is_uncertain]:
-        db.execute(session, old_rows.STORE_SUBJECTS, {"ids": uncertain})
     if lessened := [row for row in rows if row.only_calls_fail]:
         arrays = db.table_values("seen", id=(row.id for row in lessened), count=(row.occurrences for row in lessened))
         db.execute(session, _LESSEN, arrays)
@@ -149,7 +146,7 @@ _FIND_RESOLUTIONS = text(f"""
         FROM incidents
         WHERE closed_at IS NULL
             AND kind = 'late'
-            AND {SUBJECT} = 'late_run' -- a held or slow run says nothing about the queue
+            AND subject = 'late_run' -- a held or slow run says nothing about the queue
             AND last_seen_at > statement_timestamp() - CAST(:punctual_for AS interval)
     )
     SELECT
@@ -208,8 +205,7 @@ _FIND_RESOLUTIONS = text(f"""
                 AND NOT {HAS_UNSTARTED_RUN}
                 THEN 'expired'
         END AS resolution,
-        {_ONLY_CALLS_FAIL} AS only_calls_fail,
-        {old_rows.HAS_UNCERTAIN_SUBJECT} AS is_uncertain
+        {_ONLY_CALLS_FAIL} AS only_calls_fail
     FROM incidents
     JOIN tasks ON tasks.id = incidents.task_id
     -- With a range of ids, PostgreSQL might read the primary key, and so all closed incidents. `coalesce` hides it.

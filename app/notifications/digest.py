@@ -93,8 +93,8 @@ def audience(notify: Mapping[str, Any] | None, config: Settings) -> Audience:
 
     If the task's field `notify` names no recipient, return the audience that the settings name.
     """
-    if notify and (notify["webhook"] or notify["email"] or notify.get("channels")):
-        addresses, channels = sorted(notify["email"]), sorted(notify.get("channels", ()))
+    if notify and (notify["webhook"] or notify["email"] or notify["channels"]):
+        addresses, channels = sorted(notify["email"]), sorted(notify["channels"])
         return Audience(
             key=hash_recipients(json.dumps([notify["webhook"], addresses, *channels])),
             webhook=hash_recipients(notify["webhook"]) if notify["webhook"] else None,

@@ -7,7 +7,6 @@ from itertools import groupby
 
 from app import redaction
 from app.enums import IncidentSubject, is_system_problem
-from app.models import old_rows
 from app.notifications import notice_parts
 from app.notifications.markup import Paragraph, single_line
 from app.notifications.notice_parts import MAX_CAUSE, Notice, Wording, local_time, page_links, short_name, short_names
@@ -132,7 +131,7 @@ def _ending(incident: Notice) -> str:
 
 def _kind(incident: Notice) -> str:
     """Return the key of an incident's texts. A system task is paused only to show a problem, and cannot be resumed."""
-    subject = old_rows.subject_in_notice(incident)
+    subject = incident["subject"]
     if is_system_problem(subject):
         return "system"
     if subject == IncidentSubject.SLOW_RUN:
@@ -151,7 +150,7 @@ def _summary_of_cause(incident: Notice) -> str:
 
 
 def _cause(incident: Notice) -> str:
-    return single_line(wording.cause(incident["cause"]))
+    return single_line(incident["cause"] or "")
 
 
 def _about_open(group: Sequence[Notice], site_url: str) -> Paragraph:
@@ -181,7 +180,7 @@ def _about_incident(incident: Notice, site_url: str) -> Paragraph:
     elif incident["cause"]:
         facts["why"] = _cause(incident)
     event = OPENED_TEXTS[_kind(incident)]
-    if old_rows.subject_in_notice(incident) == IncidentSubject.FAILED_CALL:
+    if incident["subject"] == IncidentSubject.FAILED_CALL:
         event = "a run has sent a Celery call that failed"
         facts["note"] = "If this exception is expected, list it in the `throws` option of the called Celery task."
     heading = f"{single_line(incident['task_name'])}: {event}"
@@ -192,7 +191,7 @@ def _descriptions(group: Sequence[Notice]) -> list[str]:
     """Return the different descriptions of these tasks, with the names of the tasks unless all have the same one."""
     names: dict[str, list[str]] = {}
     for incident in group:
-        description = incident.get("description", "")  # earlier releases did not store it
+        description = incident["description"]
         is_shown = _kind(incident) != "system"
         line = single_line(description, len(description)) if is_shown else ""
         names.setdefault(line, []).append(short_name(incident))

@@ -62,7 +62,7 @@ def task_url(subject: Notice, site_url: str) -> str:
 
 
 def local_time(subject: Notice, field: str) -> str:
-    """Format a time in the zone of the task's schedule. Notifications of earlier releases name no zone."""
+    """Format a time in the zone of the task's schedule. An obstacle names no zone, because many tasks share it."""
     zone = subject.get("timezone", "UTC")
     moment = datetime.fromisoformat(subject[field]).astimezone(ZoneInfo(zone if zone in timezones.names() else "UTC"))
     return f"{moment:%a %Y-%m-%d %H:%M:%S %Z}"

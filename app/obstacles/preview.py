@@ -179,7 +179,7 @@ def _read(session: Session, selection: _Selection, after: UUID, limit: int) -> l
     return [rules.Call._make(row) for row in session.execute(query.limit(limit))]
 
 
-_WITH_OBSTACLES = select(TaskObstacle.task_id).where(TaskObstacle.predecessor_queue.is_(None), obstacles.IS_CURRENT)
+_WITH_OBSTACLES = select(TaskObstacle.task_id).where(TaskObstacle.predecessor_queue.is_(None))
 
 # The literals match `ix_tasks_channels`. The recursion jumps from one list to the next in that index.
 _CHANNELS = "(notify -> 'channels')"

@@ -32,9 +32,6 @@ LASTING = timedelta(minutes=5)
 MAX_GROUPS = 50
 """Maximum number of groups in a batch. Each needs a query."""
 
-OLD_COLUMNS: Mapping[str, Any] = {"offers": {}, "stale_queues": ["*"], "checked_name": ""}
-"""Other values in these columns show that a beat of 0.6.0 has stored the obstacles."""
-
 Absences = dict[str, float | None]
 """The digests of a queue's offers, each with None or the timestamp since which it is absent."""
 
@@ -59,7 +56,7 @@ def lock(session: Session) -> Survey | None:
     survey = session.scalar(_LOCK)
     if survey or session.scalar(select(Survey.id)):
         return survey
-    first = insert(Survey).values(id=1, notified={}, **OLD_COLUMNS)
+    first = insert(Survey).values(id=1, notified={})
     return session.scalar(first.on_conflict_do_nothing().returning(Survey))  # another beat may be first
 
 
@@ -68,7 +65,6 @@ def advance(session: Session, now: datetime, survey: Survey) -> Progress:
     # before the offers are read, so that a task for a new target is not compared with earlier workers
     changed = list(session.scalars(_TAKE_CHANGED, {"limit": BATCH}))
     db.join_by_key(session, in_index_order=True)
-    _take_over(survey)
     _update_offers(session, now, survey)
     if changed:
         survey.failing_digest = None
@@ -99,14 +95,6 @@ def delete_ended(session: Session, _now: datetime) -> int:
 def recheck_files(session: Session) -> int:
     """Mark a batch of the tasks that lack a file as changed, because nothing announces a new file."""
     return db.execute(session, _RECHECK, {"kind": str(ObstacleKind.MISSING_FILE), "limit": BATCH}).rowcount
-
-
-def _take_over(survey: Survey) -> None:
-    """Forget the known offers if a beat of 0.6.0 has checked tasks since the last turn, because it has other rules."""
-    for name, value in OLD_COLUMNS.items():
-        if getattr(survey, name) != value:
-            setattr(survey, name, value)
-            survey.known_offers = {}
 
 
 def _update_offers(session: Session, now: datetime, survey: Survey) -> None:
@@ -256,8 +244,7 @@ _REMOVE = text("""
 _DELETE_ENDED = text("""
     DELETE FROM obstacles WHERE ctid = ANY (ARRAY(
         SELECT ctid FROM obstacles
-        WHERE kind = 'no_worker' -- stored by 0.6.0
-            OR NOT EXISTS (SELECT FROM tasks WHERE id = task_id AND state IN ('active', 'paused') OFFSET 0)
+        WHERE NOT EXISTS (SELECT FROM tasks WHERE id = task_id AND state IN ('active', 'paused') OFFSET 0)
         LIMIT :limit
     ))
 """)

@@ -92,7 +92,7 @@ _HEALTH = text(f"""
         (
             SELECT json_agg(json_build_array(kind, message, remedy, predecessor_queue, predecessor_labels))
             FROM obstacles
-            WHERE task_id = tasks.id AND kind <> 'no_worker' AND tasks.state IN ('active', 'paused')
+            WHERE task_id = tasks.id AND tasks.state IN ('active', 'paused')
         ) AS obstacles,
         tasks.state,
         tasks.labels,

@@ -154,7 +154,7 @@ def first_blocked(session: Session, condition: ColumnElement[bool], limit: int) 
 
 def cannot_run(session: Session) -> ColumnElement[bool]:
     """Return the condition that a task is active and has an obstacle."""
-    stored = select(TaskObstacle.task_id).where(IS_CURRENT, _is_visible(session))
+    stored = select(TaskObstacle.task_id).where(_is_visible(session))
     stored_ids = func.array(stored.scalar_subquery())
     # a join would ask the other shards once for each row
     has_stored = Task.id == func.any(stored_ids) if shards.others() else Task.id.in_(stored)
@@ -219,10 +219,7 @@ def _is_visible(session: Session) -> ColumnElement[bool]:
 
 
 _IS_ACTIVE = Task.state == TaskState.ACTIVE
-IS_CURRENT = TaskObstacle.kind != ObstacleKind.NO_WORKER  # see `TaskObstacle`
 _UNSERVED_QUEUES = text(nodes.UNSERVED_QUEUES).columns(unserved=Text)
 
-OF_ACTIVE_TASKS = (
-    select(TaskObstacle, Task.name).join(Task, Task.id == TaskObstacle.task_id).where(_IS_ACTIVE, IS_CURRENT)
-)
+OF_ACTIVE_TASKS = select(TaskObstacle, Task.name).join(Task, Task.id == TaskObstacle.task_id).where(_IS_ACTIVE)
 """The stored obstacles of active tasks."""

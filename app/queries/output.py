@@ -20,9 +20,9 @@ from app.enums import RunState
 from app.messages import SYSTEM_PREFIX, UPSTREAM_WAIT
 from app.models import Attempt, Duration, Run, Task
 from app.runs import failed_calls
-from app.runs.output import PADDING, split_by_mark, split_old_remarks
+from app.runs.output import PADDING, split_by_mark
 from punctual import Cause, CurrentRun
-from punctual.execution.output import PROGRESS, REMARK
+from punctual.execution.output import NOTE, PROGRESS, REMARK
 
 OMITTED = "omitted"
 """The stream of the line that replaces the middle of a long output."""
@@ -159,23 +159,20 @@ def read_stored(session: Session, attempts: Sequence[tuple[UUID, datetime, int]]
 
 def _pieces(rows: Sequence[models.Output], started_at: datetime | None) -> Iterator[Piece]:
     end = 0
-    hidden = 0  # the stored positions include padding, and the remarks of 0.8.0
+    hidden = 0  # the stored positions include padding
     for row in rows:
         start = row.start - hidden
         if start > end:
             yield Piece(end, None, OMITTED, f"\n… {start - end} bytes left out …\n", is_counted=False)
             end = start
-        for seconds, stored_stream, content in split_by_mark(row.content):
-            if stored_stream == PADDING:
+        for seconds, stream, content in split_by_mark(row.content):
+            if stream == PADDING:
                 hidden += len(content)
                 continue
             at = started_at and started_at + timedelta(seconds=seconds)
-            for stream, text in split_old_remarks(stored_stream, content):
-                yield Piece(end, at, stream, text, is_remark=stream == REMARK)
-                if stream != REMARK:
-                    end += len(text.encode())
-                elif stored_stream != REMARK:
-                    hidden += len(text.encode())
+            yield Piece(end, at, "warning" if stream == NOTE else stream, content, is_remark=stream == REMARK)
+            if stream != REMARK:
+                end += len(content.encode())
 
 
 def _request(session: Session, run: Run, start: int) -> Piece:

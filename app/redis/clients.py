@@ -115,7 +115,5 @@ def ping() -> None:
     """Raise Unavailable if Redis does not answer."""
     try:
         client().ping()
-    except redis.exceptions.NoPermissionError:
-        return  # the login has worked; the permissions of 0.6.0 allow a worker no PING
     except redis.RedisError as exc:
         raise errors.Unavailable("Redis is unavailable.") from exc

@@ -1,6 +1,6 @@
 """The failures of the ordinary Celery calls that a run has sent. They usually arrive after the run has ended.
 
-They are counted in one further part of the attempt's output. It holds JSON without marks, so earlier releases skip it.
+They are counted in one further part of the attempt's output. It holds JSON without marks, so the text lacks it.
 """
 
 import json

@@ -7,7 +7,6 @@ The content of a part is text. A mark precedes it wherever the time or the strea
 `\\x1e`, seconds since the start of the attempt, space, stream, `\\x1f`. Output contains no such characters.
 """
 
-import re
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 from uuid import UUID
@@ -22,19 +21,8 @@ from punctual.execution.output import NOTE, PROGRESS, REMARK, new_mark
 PADDING = "padding"
 """The stream of the bytes that keep the size of a part whose secrets were masked after its position was fixed."""
 
-OLD_CALLS = "calls"
-"""The stream in which 0.8.0 stored its remark about the Celery calls that a run has sent."""
-
-OLD_WARNING = (
-    r"(?:Log lines were left out of this output, because no log handler of your project accepted them\."
-    r"|https?://\S+ asked to wait, retrying in [0-9.]+ s)\n"
-)
-"""The remarks that 0.8.0 stored in the stream `warning`. Only their text distinguishes them from a target's lines."""
-
-PRINTED = f"\x1e[^ ]* (?!{REMARK}\x1f|{NOTE}\x1f|{OLD_CALLS}\x1f|warning\x1f(?:{OLD_WARNING})+(?:\x1e|$))"
+PRINTED = f"\x1e[^ ]* (?!{REMARK}\x1f|{NOTE}\x1f)"
 """An expression for PostgreSQL that matches a part with more than remarks and notes."""
-
-_OLD_WARNING_LINE = re.compile(f"^({OLD_WARNING})", re.MULTILINE)
 
 
 class Part(NamedTuple):
@@ -62,19 +50,6 @@ def mask(number: int, content: str) -> str:
     if missing <= 0 or number == PROGRESS:
         return masked
     return masked + new_mark(0, PADDING) + " " * missing
-
-
-def split_old_remarks(stream: str, text: str) -> Iterator[tuple[str, str]]:
-    """Yield the streams and texts after a mark. The remarks of 0.8.0 get the stream REMARK."""
-    if stream == NOTE:
-        yield "warning", text
-        return
-    if stream != "warning":
-        yield REMARK if stream == OLD_CALLS else stream, text
-        return
-    for index, piece in enumerate(_OLD_WARNING_LINE.split(text)):
-        if piece:
-            yield REMARK if index % 2 else stream, piece
 
 
 def store(session: Session, parts: Sequence[Part]) -> None:

@@ -27,7 +27,6 @@ def pause_if_failing(session: Session, *failed: RunReference) -> None:
         task, reference = tasks[row.id], by_task[row.id]
         count = "run" if task.pause_after_failures == 1 else f"{task.pause_after_failures} runs"
         task.state, task.note = TaskState.PAUSED, f"Paused by Punctual: its last {count} failed."
-        task.maintenance = None  # an earlier release leaves it behind when it resumes a task
         task.version += 1
         task.updated_at = row.now
         problems.append(Problem(task_id=task.id, run_id=reference.run, slot=reference.slot, note=task.note))

@@ -62,7 +62,7 @@ _HOLD_OR_RELEASE = text(f"""
     WHERE EXISTS (SELECT FROM streaks) -- otherwise PostgreSQL may read all open incidents for nothing
         AND incidents.task_id = streaks.task_id AND kind = 'failed' AND closed_at IS NULL AND CASE
             WHEN is_reached THEN NOT notify_pending AND (notified IS NULL OR notified = 'closed')
-            WHEN {incidents.SUBJECT} = 'failed_call' THEN false
+            WHEN incidents.subject = 'failed_call' THEN false
             WHEN notified = 'nothing' THEN needed > 1
             ELSE needed > 1 AND incidents.run_id = streaks.run_id AND notified IS DISTINCT FROM 'opened'
         END

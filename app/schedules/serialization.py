@@ -100,7 +100,7 @@ def dump(schedule: definitions.Schedule) -> dict[str, Any]:  # noqa: PLR0911 - o
 
 
 def _calendar_fields(schedule: definitions.Cron | definitions.Rrule) -> dict[str, Any]:
-    """Return no fields without a calendar, so that earlier releases can read the schedule."""
+    """Return no fields without a calendar, so that equal schedules have one stored form."""
     if not schedule.calendar:
         return {}
     fields = {"calendar": schedule.calendar, "on_closed": str(schedule.on_closed)}

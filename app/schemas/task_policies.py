@@ -189,9 +189,7 @@ class NotifySchema(RowSchema):
 
     @ma.pre_dump
     def _add_defaults(self, notify: Fields, **_: Any) -> Fields:
-        # earlier releases stored no `channels` and no `after_failures`, and an empty object as it was sent
-        defaults = {"on": list(IncidentKind), "webhook": None, "email": [], "channels": [], "after_failures": 1}
-        filled = {**defaults, "runs": ReportedRuns.NONE.value, **notify}
+        filled = {"runs": ReportedRuns.NONE.value, **notify}  # see `app.tasks.added_parts`
         for name in NOTIFY_DURATIONS:
             seconds = notify.get(name)
             filled[name] = None if seconds is None else timedelta(seconds=seconds)

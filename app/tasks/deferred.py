@@ -88,9 +88,8 @@ def _fields(call: DeferredCall) -> dict[str, Any]:
         "queue": queue,
         "schedule": {"type": "once", "at": call.at},
         "timeout": messages.MAX_TIMEOUT.total_seconds(),  # so that the limits of the call and the app apply
+        "retry": {"max_lost": 0},  # as Celery by default, see `allow_repeats`
     }
-    if call.follows_acks:
-        fields["retry"] = {"max_lost": 0}  # as Celery by default, see `allow_repeats`
     return schemas.load(_SCHEMA, fields) | {"id": call.key, "call_id": call_id, "call": call.to_stored()}
 
 

@@ -11,7 +11,6 @@ from sqlalchemy import text
 
 from app import db, errors, shards
 from app.enums import RunState, TaskState
-from app.models import old_rows
 from app.shards import availability
 from app.upstream import awaited, periods, reading, results
 from app.upstream.periods import Period
@@ -156,7 +155,7 @@ _RUNS = text(f"""
             greatest('0', coalesce(attempt_started_at, statement_timestamp()) - (
                 SELECT min(started_at) FROM attempts
                 WHERE run_id = own.id AND scheduled_for = own.scheduled_for
-                    AND started_at >= coalesce({old_rows.retried_at("own")}, '-infinity')
+                    AND started_at >= coalesce(own.retried_at, '-infinity')
             )) AS earlier,
             coalesce((
                 SELECT finished_at FROM runs

@@ -55,7 +55,7 @@ class Rescue(RunChores):
         queues = settings.load().external_queues
         excluded_queues = () if not queues or self._has_read_reports(external.ANSWER_GRACE) else queues
         with db.transaction() as session:
-            ended = backstop.end_overrun(session, external.lease(), excluded_queues, now)
+            ended = backstop.end_overrun(session, excluded_queues, now)
         if ended:
             log.warning("%d attempts outlived their timeout, and were ended without their workers", ended)
         return batch_result(ended, attempts.BATCH)

@@ -244,7 +244,7 @@ BEGIN
             ('punctual_beat', 'task_versions', 'SELECT (task_id, version, replaced_at), DELETE'),
             ('punctual_beat', 'due_followers', 'SELECT, DELETE'),
             ('punctual_beat', 'runs', 'SELECT, INSERT, UPDATE (target, queue, "limit", priority, state, reason, waits_for,'
-                ' limited_for, cancel_reason, attempt, worker, published_at, batch_id, started_at, attempt_started_at,'
+                ' limited_for, cancel_reason, attempt, worker, published_at, started_at, attempt_started_at,'
                 ' finished_at, heartbeat_at, claim_id, lease_until, overflow, retry_at, result, error, resends,'
                 ' returned_claims, sending, time_limit, caused_by, handover, due_at, skipped_by, expires_at, trigger,'
                 ' fired_at)'),
@@ -335,6 +335,10 @@ BEGIN
     LOOP
         EXECUTE format('GRANT %s ON %I TO %I', table_right.rights, table_right.table_name, table_right.role);
     END LOOP;
+    -- No process uses this column, but a beat of 0.9.0 is not ready without the right. The next release can drop both.
+    IF EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass('runs') AND attname = 'batch_id') THEN
+        GRANT UPDATE (batch_id) ON runs TO punctual_beat;
+    END IF;
     -- A process may read in all shards what it may read in this one.
     FOR table_right IN
         SELECT relname AS table_name, role

@@ -23,8 +23,6 @@ class Meaning(NamedTuple):
     value: str = ""
     is_mistake: bool = False
     """Whether the input must be typed again."""
-    label: str = ""
-    """Replaces `words` in the question. The warning keeps its released words, for scripts."""
 
 
 def option() -> click.Option:
@@ -33,7 +31,7 @@ def option() -> click.Option:
 
 
 def choose(ctx: click.Context, typed: str, meanings: Sequence[Meaning]) -> str:
-    """Return the value of one meaning. The first must be that of earlier releases, because scripts rely on it."""
+    """Return the value of one meaning. A script gets the first."""
     if _may_ask(ctx):
         try:
             chosen = _ask(typed, meanings)
@@ -54,7 +52,7 @@ def _ask(typed: str, meanings: Sequence[Meaning]) -> Meaning:
     by_number = {str(number): meaning for number, meaning in enumerate(meanings, 1)}
     click.echo(clean(f"{typed} can mean:"), err=True)
     for number, meaning in by_number.items():
-        click.echo(clean(f"  {number}  {meaning.label or meaning.words}: {meaning.spelling}"), err=True)
+        click.echo(clean(f"  {number}  {meaning.words}: {meaning.spelling}"), err=True)
     click.echo(f"Without an answer, the command continues with 1 after {prompts.TIMEOUT} s.", err=True)
     deadline = time.monotonic() + prompts.TIMEOUT
     while True:

@@ -117,7 +117,7 @@ class RunTime(Time):
             self.fail(f"{text!r} has passed. Choose a later time, or use --now.", param, ctx)
         if ctx and not ctx.resilient_parsing and _has_passed(time_):
             later = Meaning("a later run", f"{_flag(param)} and a date in the future", is_mistake=True)
-            now = Meaning("a run at once", "--now", label="an immediate run")
+            now = Meaning("an immediate run", "--now")
             meanings.choose(ctx, f"{_flag(param)} {text} has passed, and", [now, later])
         return time_
 

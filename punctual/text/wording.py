@@ -2,12 +2,6 @@
 
 from collections.abc import Sequence
 
-REWORDED_CAUSES = {"Schedulers were late": "Beats were late", "No scheduler was running": "No beat was running"}
-"""Causes of incidents, and their texts for people. The stored texts stay, because all releases group by them."""
-
-REWORDED_SCHEDULES = {"Only by hand": "Manual", "Once, at once": "Once, immediately"}
-"""Descriptions of schedules, and their texts for people. The API and pipes keep the released texts, for scripts."""
-
 
 def count(number: int, noun: str) -> str:
     """Return a number with its noun: `1 run`, `12,000 runs`, `2 processes`."""
@@ -32,13 +26,3 @@ def following(names: Sequence[str]) -> str:
 def lost_task(wait: str, key: str) -> str:
     """Return the warning about a wait after its awaited task was renamed or deleted."""
     return f"{wait} still waits for {key}, so it will fail. Change its tasks with --wait-for, or in its form."
-
-
-def cause(stored: str | None) -> str:
-    """Return the cause of an incident for people, or an empty text if it has none."""
-    return REWORDED_CAUSES.get(stored, stored) if stored else ""
-
-
-def schedule(description: str) -> str:
-    """Return the API's description of a schedule as the web UI and terminals show it."""
-    return REWORDED_SCHEDULES.get(description, description)

@@ -1,14 +1,18 @@
 """Migration jobs, further migrations, and database users who are no superusers."""
 
 import os
+import runpy
 import shutil
 import subprocess
 import sys
 import threading
 from contextlib import contextmanager
 
-from sqlalchemy import make_url
+from alembic.migration import MigrationContext
+from alembic.operations import Operations
+from sqlalchemy import NullPool, create_engine, make_url
 
+from app import settings
 from app.db import schema
 from support.shards import connect
 from support.stores import ROOT
@@ -22,6 +26,15 @@ revision, down_revision, branch_labels, depends_on = "0999", "{head}", None, Non
 def upgrade():
     {body}
 """
+
+
+def convert_old_rows(url=None):
+    """Repeat the migration 0152, for the rows that a test has given the form of an earlier release."""
+    upgrade = runpy.run_path(str(ROOT / "alembic/versions/0152_present_forms.py"))["upgrade"]
+    with create_engine(url or settings.load().DATABASE_URL.get_secret_value(), poolclass=NullPool).connect() as link:
+        context = MigrationContext.configure(link)
+        with Operations.context(context), context.begin_transaction():
+            upgrade()
 
 
 def copy_with_migration(folder, *lines):

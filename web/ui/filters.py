@@ -227,7 +227,6 @@ FILTERS = {
     "attempt_duration": attempt_duration,
     "is_late": is_late,
     "count": count,
-    "cause_text": wording.cause,
     "following_text": wording.following,
     "percent": percent,
     "advice": advice,

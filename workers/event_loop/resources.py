@@ -6,7 +6,7 @@ from collections.abc import Collection
 
 from app import machine, settings
 from app.broker.celery_app import celery_app
-from app.messages import COMMAND, HOST_PREFIX, HTTP_REQUEST
+from app.messages import COMMAND, HOST_PREFIX
 from app.monitoring import bottlenecks
 from app.monitoring.bottlenecks import Capacity
 from app.outgoing import http_client
@@ -64,7 +64,7 @@ def answer_time(resource: str) -> float | None:
 def room(resource: str, starts: Collection[float], max_commands: int | None) -> int:
     """Return how many more runs of a resource may start, beside those that started at these times."""
     config = settings.load()
-    if resource.startswith(HOST_PREFIX) or resource == HTTP_REQUEST:  # runs that 0.4.0 has stored have no host
+    if resource.startswith(HOST_PREFIX):
         return config.PUNCTUAL_ASYNC_RUNS_PER_HOST - len(starts)
     if resource == COMMAND:
         most = max_commands or config.PUNCTUAL_ASYNC_RUNS

@@ -38,8 +38,6 @@ class DeferredCall(BaseModel):
     priority: Annotated[int, Field(ge=0, le=255)]
     hidden: list[Literal["args", "kwargs"]] = []
     """The arguments that the call hides with `argsrepr` or `kwargsrepr`. Only `body` contains their values."""
-    follows_acks: bool = False
-    """Whether the claims of its app say if the task may be repeated. Those of earlier releases do not."""
 
     @model_validator(mode="after")
     def _check(self) -> Self:
@@ -68,9 +66,7 @@ class DeferredCall(BaseModel):
 
     @classmethod
     def from_stored(cls, text: str) -> Self:
-        fields = json.loads(text)
-        fields["body"] = fields.pop("hidden_body", fields["body"])  # 0.4.0 stores hidden arguments there
-        return cls.model_construct(**fields)
+        return cls.model_construct(**json.loads(text))
 
     def as_revoked(self) -> Self:
         """Return the call with headers that make any worker drop it at once, see `punctual.celery.revocations`."""

@@ -37,18 +37,12 @@ _IS_NOT_CUT_OFF = text(f"""(
 )""")
 
 
-def end_overrun(
-    session: Session, app_lease: timedelta, excluded_queues: Collection[str] = (), now: datetime | None = None
-) -> int:
-    """End a batch of attempts that were overrun at `now`, except in the `excluded_queues`. Return their number.
-
-    An attempt with a longer lease than `app_lease` waits for its next message in an app. A worker of an earlier release
-    records that without removing the time limit.
-    """
+def end_overrun(session: Session, excluded_queues: Collection[str] = (), now: datetime | None = None) -> int:
+    """End a batch of attempts that were overrun at `now`, except in the `excluded_queues`. Return their number."""
     query = (
         select(Run.id, Run.task_id, Run.scheduled_for, Run.attempt)
         .where(IS_OVERRUN, (now or func.statement_timestamp()) > _LATEST_END, Run.queue.not_in(excluded_queues))
-        .where((Run.lease_until > func.statement_timestamp() + app_lease).is_not(True), _IS_NOT_CUT_OFF)
+        .where(_IS_NOT_CUT_OFF)
         .limit(leases.BATCH)
         .with_for_update(skip_locked=True)
     )

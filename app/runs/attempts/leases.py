@@ -160,8 +160,6 @@ def rescue_lost(
 def expired_runs() -> str:
     """Return the FROM and WHERE clauses for running runs whose leases have expired. The column `lease` is the length.
 
-    A run that 0.2.0 has left in this state has a `heartbeat_at`, and no `lease_until`.
-
     After the clock was set back, a start in the future hides the age of an attempt, which then gets the longest lease.
     A heartbeat from the future is the last one before that jump, and proves nothing. But an idle worker sends none, so
     a run that it has just claimed keeps its first lease.
@@ -178,7 +176,7 @@ def expired_runs() -> str:
             END AS lease
         ) AS length
         WHERE state = 'running' AND (
-            greatest(lease_until, heartbeat_at + {shortest}, seen_at + lease) < statement_timestamp()
+            greatest(lease_until, seen_at + lease) < statement_timestamp()
             OR seen_at > {future} AND lease_until NOT BETWEEN statement_timestamp() AND {future} + {shortest}
         )
     """

@@ -35,11 +35,11 @@ def describe(schedule: definitions.Schedule, *, names_utc: bool = False) -> str:
     """Return a description such as `Every weekday at 09:00, Europe/Paris time`."""
     match schedule:
         case definitions.Now():
-            return "Once, at once"
+            return "Once, immediately"
         case definitions.Once():
             return f"Once, on {format_minute(schedule.at)} UTC"
         case definitions.Manual():
-            return "Only by hand"
+            return "Manual"
         case definitions.After():
             return f"After {schedule.task} has {schedule.on}"
         case definitions.Interval():

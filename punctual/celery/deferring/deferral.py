@@ -122,7 +122,7 @@ class Deferral:
             "reply_to": options["reply_to"],
             "priority": priority,
             "hidden": self._hidden(body, options["headers"]),
-            "follows_acks": True,
+            "follows_acks": True,  # a server of 0.9.0 needs it
         }
 
     def _hidden(self, body: Any, headers: Json) -> list[str]:

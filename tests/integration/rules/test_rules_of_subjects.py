@@ -10,6 +10,7 @@ import pytest
 from sqlalchemy import text
 from support import receivers
 from support import system_problems as states
+from support.migrations import convert_old_rows
 from support.obstacles import BROKEN, PAY, deploy, payroll
 from support.sent_calls import fail_calls, header_of
 
@@ -454,9 +455,10 @@ def test_rewording_the_notes_changes_nothing(system, sink, monkeypatch):
 
 
 def forget_subjects():
-    """Make the incidents look as if 0.8.0 had written them."""
+    """Make the incidents look as if 0.8.0 had written them, and migrate them."""
     with db.transaction() as session:
         session.execute(text("UPDATE incidents SET subject = NULL, run_failed_at = NULL"))
+    convert_old_rows()
 
 
 @pytest.mark.thorough
@@ -481,18 +483,6 @@ def test_an_incident_without_a_stored_subject_is_not_notified_again(system, sink
             TASK_SCENES[subject](system, [task])
         system.run_for(30, step=3)
         assert (told(sink), [each["subject"] for each in open_incidents(system)]) == before
-
-
-@pytest.mark.thorough
-def test_a_crash_that_an_old_worker_has_swallowed_does_not_hide_the_next(system, sink):
-    task = system.create(schedule=MANUAL)
-    failed_call(system, [task])
-    wait(system, 6)
-    with db.transaction() as session:  # as 0.8.0 reports a failed run
-        session.execute(text("UPDATE incidents SET note = NULL"))
-    failed_run(system, [task])
-    wait(system, 12)
-    assert told(sink) == ["failed_call", "failed_run"]
 
 
 @pytest.mark.thorough

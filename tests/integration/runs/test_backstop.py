@@ -34,7 +34,7 @@ def claimed(create, postbox):
 
 def ended_after(duration):
     do(executor.pass_time, duration)
-    return do(backstop.end_overrun, external.lease())
+    return do(backstop.end_overrun)
 
 
 def test_an_attempt_with_heartbeats_fails_after_its_timeout_and_the_grace_period(claimed):

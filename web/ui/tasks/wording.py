@@ -19,7 +19,6 @@ from app.settings import load as load_settings
 from app.tasks.system.problems import Problem
 from app.upstream import awaited
 from punctual import CurrentRun, _time_limits, schedule_types
-from punctual.text import wording as shared_wording
 from web.ui import filters, rendering
 from web.ui.fields import plain, scripts
 from web.ui.fields.calls import REQUEST
@@ -161,7 +160,7 @@ def describe(schedule: Mapping[str, Any], now: datetime, zone: str | None = None
         if isinstance(parsed, schedules.Once) and schedule["type"] == "once":
             return f"Once, on {filters.exact(parsed.at, zone).removesuffix(f' {zone}').removesuffix(':00')}"
         description = schedules.describe(parsed, names_utc=zone != "UTC")
-        return shared_wording.schedule(description).removesuffix(f", {zone} time")
+        return description.removesuffix(f", {zone} time")
     except (errors.Invalid, ValueError, OverflowError):
         return "unreadable schedule"  # an older release may have accepted it
 

@@ -172,9 +172,8 @@ def with_anchor(options: Json, schedule: Json | None, present: Json) -> Json | N
     anchor = result.get("anchor", "now")
     found = [
         Meaning(
-            f"a bound for slots that count from {anchor}",
+            f"no run before that time, with intervals counted from {anchor}",
             f"--starts-at {start} --anchor {anchor}",
-            label=f"no run before that time, with intervals counted from {anchor}",
         ),
         Meaning("a first run at that time", f"--anchor {start}", start),
     ]
