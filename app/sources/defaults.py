@@ -11,14 +11,9 @@ from app.tasks import columns
 Fields = Mapping[str, Any]
 
 
-def given(item: Fields, definition: Fields) -> dict[str, Any]:
-    """Return the app's values, as `SourceEntry.defaults` stores them. Clients of 0.5.0 send none."""
-    values = {}
-    if "retry" in item["task"]:
-        values["max_lost"] = definition["retry"]["max_lost"]
-    if "catchup" in item["task"]:
-        values["window"] = _seconds(definition["catchup"]["window"])
-    return values
+def given(definition: Fields) -> dict[str, Any]:
+    """Return the app's values, as `SourceEntry.defaults` stores them."""
+    return {"max_lost": definition["retry"]["max_lost"], "window": _seconds(definition["catchup"]["window"])}
 
 
 def changes(entry: SourceEntry, task: Task, values: Fields) -> dict[str, Any]:

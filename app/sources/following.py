@@ -36,7 +36,7 @@ def follow(
     session: Session, now: datetime, entry: SourceEntry, task: Task, item: Fields, definition: Fields, *, is_new: bool
 ) -> None:
     """Change and enable a task. Its pause stays. May raise Invalid, Conflict or Forbidden."""
-    values = defaults.given(item, definition)
+    values = defaults.given(definition)
     policy_changes = defaults.changes(entry, task, values)  # first, because a new schedule may reset the window
     if task.state == TaskState.ACTIVE or (task.state == TaskState.PAUSED and paused_slots.has_future(task, now)):
         _change(session, now, entry, task, item, definition, is_new=is_new)

@@ -16,7 +16,6 @@ from app.sources import gates, leases
 from app.tasks.import_export import definitions
 from app.tasks.system import problem_tasks
 from punctual import schedule_types
-from punctual.celery.calling import sending
 
 MAX_SILENCE = timedelta(minutes=2)
 """Time without a complete reading after which an incident opens. A deploy of the app takes less."""
@@ -49,7 +48,7 @@ def of_task(session: Session, now: datetime, task: Task) -> Management | None:
         source = first.get(Source, name)
         if source is None:
             return None
-        is_asked = schedule_types.of(task.schedule).is_on_demand or task.schedule == sending.NO_SLOTS
+        is_asked = schedule_types.of(task.schedule).is_on_demand
         return Management(name, source.compared_at, source.released_at, is_silent(source, now), is_asked)
 
 

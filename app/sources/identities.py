@@ -54,7 +54,7 @@ class Match(Enum):
 
 
 def match(session: Session, now: datetime, name: str, scheduler: str | None, *, is_ordinary: bool) -> Match:
-    if scheduler is None:  # the clients of 0.6.0 and earlier name no class
+    if scheduler is None:  # the beat has decided that the source is its own
         return Match.SAME
     source = session.get(Source, name)
     if source is not None and source.scheduler == scheduler:
@@ -69,12 +69,11 @@ def match(session: Session, now: datetime, name: str, scheduler: str | None, *, 
 
 
 def _match_other_class(source: Source, now: datetime, scheduler: str, *, is_ordinary: bool) -> Match:
-    is_running = now - source.lease_until < (MAX_RESTART_TIME if is_ordinary else MAX_REQUEST_GAP)
     if source.scheduler is not None:
+        is_running = now - source.lease_until < (MAX_RESTART_TIME if is_ordinary else MAX_REQUEST_GAP)
         return Match.IN_USE if is_running else Match.UNUSED
-    if is_ordinary and not is_running:  # a rollback from a client of 0.6.0 or earlier
-        return Match.SAME
-    if not is_ordinary and scheduler.startswith(LIBRARIES):  # an upgrade from it, which may also rename all entries
+    # Releases up to 0.6.0 stored no class. If all entries are renamed now, a further source would double their calls.
+    if not is_ordinary and scheduler.startswith(LIBRARIES):
         return Match.SAME
     return Match.UNUSED
 

@@ -19,7 +19,6 @@ from app.models import SourceEntry, Task
 from app.sources import defaults, earlier_tasks, entries, following, rhythm
 from app.tasks import lifecycle, ownership
 from app.tasks.checks import arguments
-from punctual.celery.calling import sending
 from punctual.errors import by_field
 
 Fields = Mapping[str, Any]
@@ -152,7 +151,7 @@ def create(session: Session, now: datetime, batch: Batch) -> None:
         try:
             if item["task"] is not None:
                 definition, after = rhythm.start(now, item, _load(session, batch.source, item))
-                batch.unsaved[key] = {**item, "defaults": defaults.given(item, definition)}
+                batch.unsaved[key] = {**item, "defaults": defaults.given(definition)}
                 task = following.build(session, now, definition)
                 if following.continue_after(task, now, after):
                     by_key[key], tasks[key] = definition, task
@@ -254,8 +253,6 @@ def _load(session: Session, source: str, item: Fields) -> Fields:
     actor = actors.current(session)
     labels = {**(actor.labels if actor else {}), ownership.LABEL: source}
     fields = {**item["task"], "name": item["name"], "target": item["target"], "labels": labels}
-    if fields.get("schedule") == sending.NO_SLOTS:
-        fields["schedule"] = {"type": "manual"}
     return schemas.load(_SCHEMA, fields)
 
 

@@ -253,7 +253,10 @@ def test_without_an_answer_a_first_message_runs_and_a_copy_waits(system, ledger)
     poll(lambda: [len(system.api.get(f"/runs/{run['id']}").json()["attempts"]) for run in runs] == [1, 1, 2])
 
 
-def test_a_worker_of_the_previous_release_works_beside_a_new_one(system, ledger, previous_code):
+def test_a_worker_with_an_outdated_client_is_named_and_runs_no_job_twice(system, ledger, previous_code):
+    def outdated_clients():
+        return [each for each in system.api.get("/cluster").json()["obstacles"] if each["kind"] == "outdated_client"]
+
     names = []
     with (
         app_worker(system, "-n", "old", code=previous_code) as old,
@@ -268,6 +271,8 @@ def test_a_worker_of_the_previous_release_works_beside_a_new_one(system, ledger,
             return all("ledger.retry[" in worker.logs() for worker in (old, new))
 
         poll(have_both_worked, within=WITHIN)
+        [problem] = poll(outdated_clients, within=WITHIN)
+        assert "@old is older than 0.9.0" in problem["message"]
         ledger.settle()
     assert ledger.counts() == once(*(f"{name}.{number}" for name in names for number in range(3)))
 
@@ -317,16 +322,3 @@ def test_claims_are_answered_while_all_processes_of_punctual_are_busy(system, le
                 poll(has_executed_a_copy, within=WITHIN, every=1)
         assert system.runs(blocker)[0]["state"] == "running"
         ledger.release()
-
-
-def test_an_app_needs_no_claims_with_workers_of_the_previous_release(system, ledger, previous_code):
-    with other_worker(system, PYTHONPATH=str(previous_code), PYTHONSAFEPATH="1", CELERY_WORKDIR=str(previous_code)):
-        task = ledger.send("retry", "copy")
-        with queue_of(system, "ledger") as queue:
-            message = take(queue)
-            with app_worker(system):
-                ledger.settle()  # now the app has an answer to its reports
-                put(queue, message, as_copy(message))
-                assert ledger.run_of(task, "succeeded")["attempt"] == 1
-        assert system.nodes["worker", 1].container.process.cwd() == str(previous_code)
-    assert ledger.counts() == once("copy.0", "copy.1", "copy.2")

@@ -134,7 +134,7 @@ def test_a_waiting_call_survives_a_restart_of_the_beat_while_the_worker_is_dead(
     assert len(agenda.calls("daily")) == 1
 
 
-@pytest.mark.parametrize("release", [None, "6a7e282", "5a832f5"], ids=["present", "0.6.0", "0.5.0"])
+@pytest.mark.parametrize("release", [None, "2bbd09d", "6a7e282"], ids=["present", "0.9.0", "0.6.0"])
 def test_a_call_that_comes_due_during_a_rollback_runs_once(stack, make_agenda, release):
     agenda = make_agenda(f"rollback-{release}", release)
     due = time.time() + 20

@@ -48,14 +48,14 @@ def check(worker: str, heartbeat: Fields, sent_at: datetime | None) -> None:
         overdue = resends.find_overdue(session, queues)
     details["worker"] = worker
     details["queues"] = queues
-    details["sends"] = bool(heartbeat.get("sends"))
-    if heartbeat.get("claims"):
-        details["claims"] = True
+    details["release"] = heartbeat.get("release")
+    if heartbeat.get("claims"):  # see `app.monitoring.clients`
+        details |= {"claims": True, "sends": True}  # beats of 0.9.0 read the second
     if sent_at and heartbeat["queues"]:  # otherwise it may hold messages that it has not seen
         details["reported_at"] = min(sent_at, now).timestamp()
     if sent_at and now - sent_at > external.MAX_REPORT_DELAY:  # see `app.runs.apps.unread_reports`
         details["delayed_at"] = now.timestamp()
-    _observe(details, overdue, heartbeat.get("markers"), now.timestamp())
+    _observe(details, overdue, heartbeat.get("markers", {}), now.timestamp())
     lost = []
     with db.transaction() as session:
         nodes.announce(session, NodeKind.APP, name, timedelta(0), details)
@@ -81,7 +81,7 @@ def _stored_details(session: Session, name: str) -> Fields:
     return dict(node.details)
 
 
-def _observe(details: Fields, queues: Collection[str], markers: Fields | None, now: float) -> None:
+def _observe(details: Fields, queues: Collection[str], markers: Fields, now: float) -> None:
     """Note for each queue up to when its messages have left it, and when that was seen."""
     drained = {}
     for queue in queues:
@@ -91,12 +91,12 @@ def _observe(details: Fields, queues: Collection[str], markers: Fields | None, n
         if now - seen_at < MAX_AGE:
             drained[queue] = [sent_before, seen_at]
     details["drained"] = drained
-    must_mark = markers is not None and now - details["marked_at"] > MARKER_INTERVAL  # older apps ignore markers
+    must_mark = now - details["marked_at"] > MARKER_INTERVAL
     try:
         for queue in set(queues) - drained.keys():
             if not celery_app.depth(queue):
                 drained[queue] = [now, now]
-            elif markers and queue in markers:
+            elif queue in markers:
                 drained[queue] = [min(markers[queue], now), now]
             elif must_mark:
                 _send_marker(queue, now)

@@ -177,7 +177,7 @@ def _spare_calls(session: Session, verdicts: Verdicts) -> Verdicts:
 
 
 def _orders(verdicts: Verdicts) -> Fields:
-    """Return the attempts that an app must stop. Apps of older releases read only `cancel`, which names no attempt."""
+    """Return the attempts that an app must stop. The client of 0.9.0 fails without `cancel`."""
     stop = {reference: verdict for reference, verdict in verdicts.items() if verdict != Verdict.KEEP}
     kept_runs = {reference.run for reference in verdicts.keys() - stop.keys()}
     return {

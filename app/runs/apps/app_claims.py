@@ -23,9 +23,6 @@ from app.runs.apps import external, resends
 from punctual.celery.claiming import claims
 from punctual.celery.claiming.claims import Answer
 
-UNKNOWN_VERSION = 0
-"""Stands for the version in a message of 0.3.0. Such a message fits every task without headers that Punctual sends."""
-
 STOPPED_ERROR = {"type": "Cancelled", "message": "The run was cancelled before its next try.", "traceback": None}
 
 
@@ -50,7 +47,7 @@ class AppClaim(NamedTuple):
         """The version that the task must have, if any. A change does not affect an attempt that has begun."""
         if self.continues or self.has_started or self.reference.is_sent_by_app or self.is_updated:
             return None
-        return self.reference.version or UNKNOWN_VERSION
+        return self.reference.version
 
 
 class _Grant(NamedTuple):
@@ -212,9 +209,7 @@ def record_repetition(
 _CLAIM_TEXT = f"""
     WITH locked AS MATERIALIZED (
         SELECT wanted.*, tasks.state = '{TaskState.DELETED}' AS is_deleted,
-            CASE WHEN wanted.version = {UNKNOWN_VERSION} THEN sent_by = 'punctual' AND message_headers = '{{{{}}}}'
-                ELSE coalesce(wanted.version = tasks.version, true)
-            END AS is_current,
+            coalesce(wanted.version = tasks.version, true) AS is_current,
             CASE WHEN wanted.target = runs.target AND NOT is_member
                 THEN nullif(timeout, {db.interval(MAX_TIMEOUT)}) END AS timeout
         FROM unnest(

@@ -16,9 +16,9 @@ from sqlalchemy.orm import Session
 
 from app import settings
 from app.db import run_conditions
-from app.enums import CLAIMABLE, NodeKind, Reason, RunState, SentBy
+from app.enums import CLAIMABLE, Reason, RunState, SentBy
 from app.messages import CLEANUP, EXTERNAL_GRACE, MAX_APP_ABSENCE, RunReference
-from app.models import Node, Run, Target, Task
+from app.models import Run, Target, Task
 from app.runs import attempts
 
 ANSWER_GRACE = timedelta(seconds=10)
@@ -41,8 +41,8 @@ MAX_CANCELLED = 10_000
 
 UNSENDABLE_ERROR = {
     "type": "AppCannotSend",
-    "message": 'This task has "sent_by": "app", but no worker of its app can send it. Upgrade the package punctual in'
-    ' the app and call `punctual.celery.connect(app)`, or set "sent_by": "punctual".',
+    "message": 'This task has "sent_by": "app", but no worker of its app can send it. Call'
+    ' `punctual.celery.connect(app)` in the app, or set "sent_by": "punctual".',
     "traceback": None,
 }
 
@@ -143,9 +143,7 @@ def fail_unanswered(session: Session, now: datetime | None = None) -> tuple[int,
 
 
 def _fail_unsendable(session: Session) -> int:
-    """Fail the runs that their app must send but cannot, because it is not connected or has an older client."""
-    workers = select(Node.name).where(Node.kind == NodeKind.APP, Node.details["queues"].has_key(Run.queue))
-    has_older_client = workers.exists() & ~workers.where(Node.details["sends"].as_boolean()).exists()
+    """Fail the runs that their app must send but cannot, because it is not connected."""
     runs = session.scalars(
         select(Run)
         .join(Task, Task.id == Run.task_id)
@@ -153,7 +151,7 @@ def _fail_unsendable(session: Session) -> int:
         .where(Task.sent_by == SentBy.APP, Run.waits_for.is_(None))
         .where(Run.sending["attempt"].as_integer().is_distinct_from(Run.attempt))
         .where(Run.fired_at < func.statement_timestamp() - MAX_SILENCE)
-        .where(has_older_client | ~connected_target(MAX_APP_ABSENCE).exists())
+        .where(~connected_target(MAX_APP_ABSENCE).exists())
         .limit(BATCH)
         .with_for_update(of=Run, skip_locked=True)
     )

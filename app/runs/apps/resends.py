@@ -19,6 +19,7 @@ from app.db import run_conditions
 from app.enums import NodeKind, Reason, RunState, Trigger
 from app.messages import EXTERNAL_GRACE, MAX_APP_ABSENCE, Message, RunReference
 from app.models import AppQueue, Node, Run, Target, Task
+from app.monitoring import clients
 from app.runs import attempts, expiry
 from app.runs.apps import external
 
@@ -132,9 +133,8 @@ def _is_sweepable() -> ColumnElement[bool]:
     return and_(
         _is_unheld(delay),
         has_reported,
-        ~_has_worker_without_claims(),
         external.connected_target(MAX_APP_ABSENCE).exists(),
-        ~_is_at_most_once(),
+        ~_must_not_be_copied(),
     )
 
 
@@ -159,8 +159,7 @@ def resend_lost(session: Session, queue: str, sent_before: datetime) -> list[UUI
 def _is_overdue() -> ColumnElement[bool]:
     """Return the condition for a suspicion. It comes sooner for the runs that the sweep leaves out."""
     is_old = Run.published_at < func.statement_timestamp() - EXTERNAL_GRACE - external.MAX_REPORT_DELAY
-    is_left_out = _is_at_most_once() & ~_has_worker_without_claims()
-    return _is_unheld(external.MAX_REPORT_DELAY) & (is_old | is_left_out)
+    return _is_unheld(external.MAX_REPORT_DELAY) & (is_old | _must_not_be_copied())
 
 
 def hold_back(session: Session, pending: Sequence[Any]) -> list[Any]:
@@ -177,9 +176,8 @@ def hold_back(session: Session, pending: Sequence[Any]) -> list[Any]:
             tuple_(Run.id, Run.scheduled_for).in_([(run.id, run.scheduled_for) for run in pending]),
             Run.queue.in_(settings.load().external_queues),
             may_be_sent,
-            _is_at_most_once(),
+            _must_not_be_copied(),
             external.connected_target(MAX_APP_ABSENCE).exists(),
-            ~_has_worker_without_claims(),
         )
     ).all()
     if keys := [(run.id, run.scheduled_for) for run in pending if run.id in held]:
@@ -206,6 +204,10 @@ def _is_unheld(delay: Any) -> ColumnElement[bool]:
     return and_(run_conditions.in_state(RunState.QUEUED), is_old, ~run_conditions.IS_HELD_BY_APP)
 
 
+def _must_not_be_copied() -> ColumnElement[bool]:
+    return _is_at_most_once() | _workers().where(clients.IS_OUTDATED).exists()
+
+
 def _is_at_most_once() -> ColumnElement[bool]:
     """Return the condition that `max_lost` is 0, which is the default for targets with `batchable=False`.
 
@@ -220,7 +222,3 @@ def _is_at_most_once() -> ColumnElement[bool]:
 def _workers() -> Select[Any]:
     """Return a subquery for the workers of a run's queue. A stopped worker stays listed for a minute."""
     return select(Node.name).where(Node.kind == NodeKind.APP, Node.details["queues"].has_key(Run.queue)).correlate(Run)
-
-
-def _has_worker_without_claims() -> ColumnElement[bool]:
-    return _workers().where(~Node.details.has_key("claims")).exists()

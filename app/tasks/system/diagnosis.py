@@ -17,7 +17,7 @@ from app.broker import celery_app
 from app.db import connection_limits, run_conditions
 from app.enums import NodeKind, ObstacleKind, RunState
 from app.models import Node, Run
-from app.monitoring import broker_outages, clocks, database_outages, nodes, snapshots
+from app.monitoring import broker_outages, clients, clocks, database_outages, nodes, snapshots
 from app.queries import obstacles
 from app.queries.cluster import Cluster, Queue, count_queues
 from app.schedules import policies
@@ -142,7 +142,7 @@ def _examine(session: Session, cluster: Cluster) -> list[Problem]:
     if problems.COMMITS_STALLED in found:  # no process can report
         return found
     found += _of_queues(session, processes, queues, found)
-    found += _of_modules(session, processes)
+    found += _of_user_code(session, processes)
     found += _of_processes(processes)
     if problems.WRONG_CLOCK not in found and clocks.find_dispute(processes.beats):
         found.append(problems.CLOCK_SKEW)
@@ -229,14 +229,15 @@ def _of_queues(
     return found
 
 
-def _of_modules(session: Session, processes: _Processes) -> list[Problem]:
+def _of_user_code(session: Session, processes: _Processes) -> list[Problem]:
     actor = actors.current(session)
     if actor and actor.is_restricted:  # an error may quote the code of other people. Its own tasks name theirs.
         return []
     broken: dict[str, str] = {}
     for worker in processes.accepting:
         broken |= worker.details.get("broken_modules", {})
-    return [problems.broken_module(error) for error in sorted(broken.values())]
+    outdated = clients.find_outdated(session, processes.now, processes.present(NodeKind.APP))
+    return [*map(problems.broken_module, sorted(broken.values())), *map(problems.outdated_client, outdated)]
 
 
 def _of_processes(processes: _Processes) -> Iterator[Problem]:

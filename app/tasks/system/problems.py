@@ -70,6 +70,9 @@ class Kind(StrEnum):
     DUPLICATE_MACHINE = "duplicate_machine"
     """Two hosts are connected under the name of one joined machine.
     Fix: Stop Punctual on one of them, or add it under another name."""
+    OUTDATED_CLIENT = "outdated_client"
+    """A worker or sync process of a connected app has a client package before 0.9.0.
+    Fix: Upgrade `punctual-client` in the app."""
     CONNECTION_LIMIT = "connection_limit"
     """A connection limit of PostgreSQL is below 20, or all its connections are in use. `punctual doctor` exits with 1
     if it gets no connection itself. Fix: Raise the limit, or run fewer processes."""
@@ -298,6 +301,17 @@ OF_REASON: dict[IncidentSubject | None, Callable[[str], Problem]] = {
 def broken_module(error: str) -> Problem:
     return Problem(
         **vars(obstacle.broken_module(error)), part=Part.WORKERS, label="Broken module", subject=IncidentSubject.MODULE
+    )
+
+
+def outdated_client(process: str) -> Problem:
+    return Problem(
+        kind=Kind.OUTDATED_CLIENT,
+        message=f"The client of {process} is older than 0.9.0.",
+        remedy="Upgrade the package `punctual-client` in its app, and restart the app's workers and beats.",
+        part=Part.WORKERS,
+        label="Outdated client",
+        is_warning=True,
     )
 
 

@@ -18,9 +18,6 @@ SCHEDULER_HEADER = "beat_queue"
 ENTRY_HEADER = "beat_entry"
 """The header with the key of the entry of such a task."""
 
-NO_SLOTS = {"type": "once", "at": "2100-01-01T00:00:00Z"}
-"""The schedule that clients of 0.5.0 send in place of `manual`, for an entry with its own `is_due`."""
-
 SCHEDULER_QUEUE = re.compile(r"[\w.\-]{1,200}", re.ASCII)
 
 MAX_MESSAGE = 256 * 1024

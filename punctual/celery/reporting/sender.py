@@ -14,6 +14,7 @@ from uuid import uuid4
 from celery import Celery
 from kombu import Connection, Consumer, Producer, Queue
 
+from punctual import release
 from punctual.celery import failover, silence
 from punctual.celery.reporting.reports import REPORT
 from punctual.celery.reporting.unanswered import Unanswered
@@ -154,7 +155,8 @@ class Sender:
         return {
             "kind": "held",
             "claims": True,
-            "sends": True,
+            "sends": True,  # a server of 0.9.0 needs it
+            "release": release.CURRENT,
             "markers": markers,
             "since": self.answer and self.answer[0].isoformat(),
             "consumes": self.state.latest["queues"],

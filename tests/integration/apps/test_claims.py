@@ -341,6 +341,15 @@ def test_an_unconfirmed_run_that_must_execute_at_most_once_is_not_sent_again(sen
     assert row(precious).state == RunState.QUEUED
 
 
+def test_a_worker_with_an_outdated_client_gets_no_copy_of_an_unconfirmed_run(send):
+    run = send()
+    heartbeat(has_claims=False)
+    change(Run, state=RunState.PENDING)
+    age(60)
+    assert publish_pending() == []
+    assert row(run).state == RunState.QUEUED
+
+
 def test_a_backfill_that_must_execute_at_most_once_is_sent_once(send):
     task_id = row(send(max_lost=0)).task_id
     db.run_in_transaction(lambda session: extra_runs.backfill(session, now(), task_id, [now() - timedelta(days=1)]))
