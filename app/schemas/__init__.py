@@ -16,6 +16,7 @@ from app.schemas.skips import SkipSchema as SkipSchema
 from app.schemas.skips import coming_skips as coming_skips
 from app.schemas.targets import TargetSchema as TargetSchema
 from app.schemas.task_actions import BackfillSchema as BackfillSchema
+from app.schemas.task_actions import PauseOneSchema as PauseOneSchema
 from app.schemas.task_actions import PauseSchema as PauseSchema
 from app.schemas.task_actions import ResumeSchema as ResumeSchema
 from app.schemas.task_actions import RunNowSchema as RunNowSchema

@@ -17,7 +17,7 @@ from app.schemas.tasks import SizedSchema
 
 
 class PauseSchema(Schema):
-    """A request to pause a task."""
+    """The note and the end of a pause."""
 
     empty_body = True
     note = Text(0, 1000, allow_none=True, metadata={"description": "If it is absent, a paused task keeps its note."})
@@ -28,6 +28,19 @@ class PauseSchema(Schema):
             "Without it, the pause lasts until somebody resumes the task."
         },
     )
+
+
+class PauseOneSchema(PauseSchema):
+    """A request to pause a task."""
+
+    disable = Boolean(
+        metadata={"description": "Disable the task instead, as an import does for a disabled entry. Any pause stays."}
+    )
+
+    @ma.validates_schema
+    def _check_disable(self, data: Fields, **_: Any) -> None:
+        if data.get("disable") and (data.get("note") or data.get("until")):
+            raise ma.ValidationError("Cannot have a note or an end. Send the pause as a separate request.", "disable")
 
 
 class ResumeFromSchema(Schema):

@@ -70,9 +70,7 @@ def pause(
     A pause of all tasks with a note is a maintenance. When it ends, they resume from `since`.
     """
     lifecycle.check_until(now, until)
-    is_unpaused = Task.state == TaskState.ACTIVE
-    if stops.reason_of(note) is None:  # such a note starts no pause, so the same tasks would match for ever
-        is_unpaused |= stops.IS_ONLY_DISABLED
+    is_unpaused = (Task.state == TaskState.ACTIVE) | stops.IS_ONLY_DISABLED
     query = _matching(session, filters, TaskState.ACTIVE, is_unpaused)
     if dry_run:
         return _dry_result(session, query)
@@ -100,12 +98,8 @@ def change_maintenance(
 def resume(
     session: Session, now: datetime, filters: Fields, since: lifecycle.Since | None, *, dry_run: bool = False
 ) -> BulkResult:
-    """End pauses. A disabled task is enabled only if it is selected by its note, and follows no entry of an app."""
-    enables = stops.reason_of(filters.get("note")) is not None
-    is_resumable = stops.IS_PAUSED
-    if enables:
-        is_resumable = (Task.state == TaskState.PAUSED) & (Task.disabled_reason.is_(None) | ~stops.HAS_ENTRY)
-    query = _matching(session, filters, TaskState.PAUSED, is_resumable)
+    """End pauses. Disabled tasks stay disabled."""
+    query = _matching(session, filters, TaskState.PAUSED, stops.IS_PAUSED)
     if dry_run:
         return _dry_result(session, query)
     tasks, more = _lock(session, query)
@@ -114,7 +108,7 @@ def resume(
         if clock.monotonic() > deadline:  # skipping the slots of a long pause takes long
             return BulkResult(tasks=count, more=True, warnings=inspection.summarize(session, tasks[:count]))
         step = tasks[count : count + RESUME_STEP]
-        lifecycle.resume_all(session, now, step, since, enables=enables)
+        lifecycle.resume_all(session, now, step, since)
     return BulkResult(tasks=len(tasks), more=more, warnings=inspection.summarize(session, tasks))
 
 

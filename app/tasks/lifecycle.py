@@ -18,7 +18,7 @@ from sqlalchemy.orm.attributes import flag_modified
 from app import db, errors, models, shards
 from app.access import actors, api_keys, audit_log
 from app.dispatch import firing, from_end, outbox, positions, wakeup
-from app.enums import IN_USE, Action, Reason, TaskState
+from app.enums import IN_USE, Action, DisabledReason, Reason, TaskState
 from app.messages import SYSTEM_PREFIX, resource_of
 from app.models import SourceEntry, Task
 from app.runs import expiry, transitions
@@ -217,19 +217,22 @@ def pause(
     *,
     version: int | None = None,
     keep_note: bool = False,
+    disables: bool = False,
     until: datetime | None = None,
 ) -> Task:
     """Stop firing the slots of a task until it is resumed, or until a time. Runs that were already fired continue.
 
     With `keep_note`, a task that is already paused keeps its note. The end of its pause is always replaced, and
-    it leaves a maintenance.
+    it leaves a maintenance. With `disables`, the task is disabled for an import instead, and any pause stays.
     Raise NotFound, PreconditionFailed, Forbidden, Invalid, or Conflict if the task has completed.
     """
     task = lock(session, task_id, version)
     if task.state == TaskState.COMPLETED:
         raise errors.Conflict("A completed task cannot be paused: it has no slots left.")
     check_until(now, until)
-    if not task.has_pause or not keep_note:
+    if disables:
+        disable_all(session, now, [task], task.disabled_reason or DisabledReason.IMPORT)
+    elif not task.has_pause or not keep_note:
         pause_all(session, now, [task], note, until)
     elif until != task.resumes_at or task.maintenance:
         pause_all(session, now, [task], task.note, until)
@@ -252,13 +255,8 @@ def pause_all(
 ) -> None:
     """Pause tasks that this transaction has locked. None of them may be completed.
 
-    Without `maintenance`, a task leaves the maintenance that it was paused for. One of `stops.NOTES` disables the
-    tasks instead, because imports and exports give the reason in this way.
+    Without `maintenance`, a task leaves the maintenance that it was paused for.
     """
-    reason = stops.reason_of(note)
-    if reason and until is None and maintenance is None:
-        disable_all(session, now, locked, reason)
-        return
     with audit_log.log_changes(session, now, Action.PAUSE, locked):
         for task in locked:
             stops.pause(task, note, until, maintenance)

@@ -173,8 +173,9 @@ def _state(task: Task, now: datetime) -> Line:
     if task.state == TaskState.PAUSED:
         state["note"] = task.note and task.note[:MAX_NOTE]
         origin |= {name: getattr(task, name) for name in ("maintenance", "auto_pause_reason") if getattr(task, name)}
-        if task.is_also_paused:  # otherwise the note gives the reason, which 0.5.0 can import too
+        if task.disabled_reason:
             origin["disabled_reason"] = task.disabled_reason
+        origin["has_pause"] = task.has_pause
     if task.skips or task.resumes_at:
         dumped = versions.SCHEMA.dump(task)
         state |= {name: dumped[name] for name in ("resumes_at", "skips") if dumped[name]}

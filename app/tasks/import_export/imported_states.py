@@ -23,17 +23,20 @@ from app.tasks.calendars import calendars
 from app.tasks.checks import arguments
 from app.tasks.import_export import outcomes
 from app.tasks.one_time import is_one_time
+from app.tasks.pauses import stops
 from punctual import schedule_types
 from punctual.errors import by_field
 
 Fields = Mapping[str, Any]
 
-FIELDS = ("state", "note", "run_count", "resumes_at", "skips", "origin", "adopt")
+FIELDS = ("state", "note", "run_count", "resumes_at", "skips", "origin", "adopt", "is_exported")
 """Fields of an imported task that are no part of a definition."""
 
 ENDED_WARNING = "It has no slot left, so it is imported as completed."
 OVERDUE_WARNING = "Its time has passed, so it runs at once, even if it has run in the old system since the export."
 OUTCOMES_WARNING = "The outcomes of its upstream task are left out, because only an administrator can import them."
+
+_REASONS_BY_NOTE = {note: reason for reason, note in stops.NOTES.items()}
 
 
 class Created(NamedTuple):
@@ -117,7 +120,7 @@ def _set_next_slot(now: datetime, item: Fields, task: Task) -> None:
         columns.set_next_slot(task, now)
     except errors.Invalid as exc:
         has_no_slot = "schedule" in exc.errors
-        if not has_no_slot or not (is_paused or "origin" in item):
+        if not has_no_slot or not (is_paused or item.get("is_exported")):
             raise
     if not schedule_types.of(task.schedule).has_timetable:
         return
@@ -125,7 +128,8 @@ def _set_next_slot(now: datetime, item: Fields, task: Task) -> None:
         is_missed = slot <= now
         if (is_missed and is_paused) or (not is_missed and calendars.moves_slots(task)):
             positions.move_to(task, _with_own_jitter(now, item, task, slot))
-    if task.next_run_at is None and not is_paused and not planning.may_get_slots(task, now):
+    # only a complete export states that the task is still in use
+    if task.next_run_at is None and not is_paused and not ("origin" in item and planning.may_get_slots(task, now)):
         task.state = TaskState.COMPLETED
 
 
@@ -170,7 +174,7 @@ def _check(session: Session, items: Mapping[int, Fields]) -> dict[str, list[str]
 
 
 def _timing_warning(now: datetime, item: Fields, task: Task) -> str | None:
-    if "origin" not in item or item.get("state", TaskState.ACTIVE) != TaskState.ACTIVE:
+    if not item.get("is_exported") or item.get("state", TaskState.ACTIVE) != TaskState.ACTIVE:
         return None
     if task.state == TaskState.COMPLETED:
         return ENDED_WARNING
@@ -187,16 +191,27 @@ def _pause(session: Session, now: datetime, items: Mapping[UUID, Fields]) -> Non
         return
     pauses: dict[tuple[Any, ...], list[Task]] = {}
     tasks = session.scalars(select(Task).where(Task.id.in_(items))).all()
+    origins = {task_id: _with_stops(item) for task_id, item in items.items()}
     for task in tasks:
-        item = items[task.id]
-        maintenance = item.get("origin", {}).get("maintenance") if item.get("note") else None
-        pauses.setdefault((item.get("note"), item.get("resumes_at"), maintenance), []).append(task)
+        item, origin = items[task.id], origins[task.id]
+        if origin["has_pause"] or "disabled_reason" not in origin:
+            maintenance = origin.get("maintenance") if item.get("note") else None
+            pauses.setdefault((item.get("note"), item.get("resumes_at"), maintenance), []).append(task)
     for pause, paused in pauses.items():
         lifecycle.pause_all(session, now, paused, *pause)
     for task in tasks:
-        origin = items[task.id].get("origin", {})
+        origin = origins[task.id]
         task.auto_pause_reason = origin.get("auto_pause_reason")
         if "disabled_reason" in origin:
             lifecycle.disable_all(session, now, [task], origin["disabled_reason"])
     followers = [task for task in tasks if chains.is_follower(task.schedule) and _is_trusted(session, items[task.id])]
     outcomes.record(session, now, {task: items[task.id] for task in followers})
+
+
+def _with_stops(item: Fields) -> Fields:
+    """Return the origin of a paused task. Exports up to 0.9.0 mark a task that is only disabled by its note."""
+    origin: Fields = item.get("origin", {})
+    reason = _REASONS_BY_NOTE.get(item.get("note", ""))
+    if reason is None or "has_pause" in origin or "maintenance" in origin or item.get("resumes_at"):
+        return {"has_pause": True, **origin}
+    return {**origin, "has_pause": False, "disabled_reason": reason}

@@ -16,7 +16,7 @@ NOTES: dict[str, str] = {
     DisabledReason.RELEASED: "The app's own scheduler has taken over again.",
     DisabledReason.IMPORT: "disabled in the imported schedule",
 }
-"""The note of a disabled task without a pause. Exports, imports and clients name the reason by these exact texts."""
+"""The note of a disabled task without a pause."""
 
 IS_PAUSED = (Task.state == TaskState.PAUSED) & (Task.disabled_reason.is_(None) | Task.is_also_paused)
 """Selects the tasks that have a pause, whether or not they are disabled."""
@@ -25,14 +25,6 @@ IS_ONLY_DISABLED = (Task.state == TaskState.PAUSED) & Task.disabled_reason.is_no
 
 HAS_ENTRY = exists().where(SourceEntry.task_id == Task.id)
 """Selects the tasks that only their app can enable."""
-
-
-def reason_of(note: str | None) -> str | None:
-    """Return the reason that a note from a client stands for, or None for an ordinary note."""
-    for reason, text in NOTES.items():
-        if note == text:
-            return reason
-    return None
 
 
 def pause(task: Task, note: str | None, until: datetime | None, maintenance: str | None) -> None:

@@ -74,16 +74,39 @@ def test_a_pause_does_not_catch_up_on_the_slots_of_a_disabled_entry(system):
     assert [run["state"] for run in system.runs(task)] == ["skipped"]
 
 
-def test_an_imported_task_is_enabled_only_by_a_resume_that_names_it_or_its_note(system):
-    for name in ("first", "second"):
-        system.create(name=name, schedule=HOURLY)
-        act(system, name, "pause", note=IMPORT_NOTE)
+def test_an_imported_task_is_enabled_only_by_a_resume_that_names_it(system):
+    system.create(name="first", schedule=HOURLY)
+    act(system, "first", "pause", disable=True)
 
     assert system.post("/tasks/bulk/resume", state="paused")["tasks"] == 0
+    assert system.post("/tasks/bulk/resume", note=IMPORT_NOTE)["tasks"] == 0
+    assert stop_of(system, "first") == ("paused", IMPORT_NOTE, "import")
     act(system, "first", "resume")
-    assert system.post("/tasks/bulk/resume", note=IMPORT_NOTE)["tasks"] == 1
 
-    assert stop_of(system, "first") == stop_of(system, "second") == ("active", None, None)
+    assert stop_of(system, "first") == ("active", None, None)
+
+
+def test_disabling_keeps_a_pause_and_takes_no_note(system):
+    task = system.create(name="first", schedule=HOURLY)
+    act(system, "first", "pause", note="repair")
+    act(system, "first", "pause", disable=True)
+    assert stop_of(system, "first") == ("paused", "repair", "import")
+    assert system.client.post(f"{API}/tasks/{task['id']}/pause", json={"disable": True, "note": "x"}).status_code == 422
+
+
+@pytest.mark.parametrize("note", [IMPORT_NOTE, "Disabled in the app."])
+def test_no_note_turns_a_pause_into_more_than_a_pause_even_in_an_export(make_system, note):
+    with make_system() as system:
+        for name in ("one", "many"):
+            system.create(name=name, schedule=HOURLY)
+        act(system, "one", "pause", note=note)
+        system.post("/tasks/bulk/pause", q="many", note=note)
+        assert stop_of(system, "one") == stop_of(system, "many") == ("paused", note, None)
+        lines = system.client.get(f"{API}/tasks/export?complete=1").text.splitlines()
+    with make_system() as system:
+        system.post("/tasks/import", items=[json.loads(line) for line in lines])
+        assert stop_of(system, "one") == ("paused", note, None)
+        assert system.post("/tasks/bulk/resume", state="paused")["tasks"] == 2
 
 
 def test_an_export_carries_both_facts(make_system):

@@ -196,7 +196,7 @@ def delete(query: Fields, task_id: UUID) -> None:
 
 @blp.view("POST", "/tasks/<uuid:task_id>/pause")
 @blp.arguments(web_schemas.IfMatchSchema, location="headers")
-@blp.arguments(schemas.PauseSchema, required=False)
+@blp.arguments(schemas.PauseOneSchema, required=False)
 @blp.response(200, schemas.TaskSchema, headers=ETAG)
 @blp.error_responses(404, 409, 412, 428)
 def pause(query: Fields, fields: Fields, task_id: UUID) -> tuple[models.Task, dict[str, str]]:
@@ -210,6 +210,7 @@ def pause(query: Fields, fields: Fields, task_id: UUID) -> tuple[models.Task, di
             note,
             version=query["version"],
             keep_note=keep_note,
+            disables=fields.get("disable", False),
             until=fields.get("until"),
         )
     return task, tag(task)
