@@ -28,7 +28,7 @@ FATAL_VARIABLE = "_PUNCTUAL_FATAL_MODULES"
 
 
 class _Unusable(Exception):
-    """A module is missing or hidden. The message needs no traceback."""
+    """A module is missing, hidden or outdated. The message needs no traceback."""
 
 
 def load(
@@ -89,6 +89,11 @@ def _load(name: str) -> None:
         )
     if not _imports(name):
         raise _Unusable(f"{name} was not found. Put it in {Path.cwd()}, or install it. {OWN_PYTHON_ADVICE}")
+    # Celery accepts any option. Without this check, a function that must run at most once would be repeated.
+    if outdated := sorted(target for target, task in celery_app.tasks.items() if hasattr(task, "packable")):
+        for target in outdated:
+            celery_app.tasks.unregister(target)
+        raise _Unusable(f"{name} gives {', '.join(outdated)} the option packable. Rename it to batchable.")
 
 
 def _find_collision(exc: BaseException) -> str | None:

@@ -155,7 +155,7 @@ def _target_row(task: Any) -> dict[str, Any]:
         "parameters": parameters,
         "is_async": task_class.is_async(task),
         "is_supervised": task_class.is_supervised(task),
-        "is_batchable": getattr(task, "batchable", getattr(task, "packable", True)),  # `packable` is its old name
+        "is_batchable": getattr(task, "batchable", True),
         "own_time_limit": declared_options.timeout(signatures.time_limit(task)),
         "own_max_attempts": declared_options.max_attempts(task),
         "documentation": (inspect.getdoc(task.run) or "").partition("\n\n")[0],

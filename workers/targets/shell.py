@@ -43,7 +43,7 @@ def run(
         arguments = {"argv": argv, "env": env, "cwd": cwd, "call": call}
         argv, env, cwd, call = placeholders.fill("shell.run", arguments, run, run_output.warn).values()
         env = {f"PUNCTUAL_{name.upper()}": value for name, value in placeholders.run_values(run).items()} | env
-        env.setdefault("RUN_ID", run.id)  # the old name of PUNCTUAL_RUN
+        env.setdefault("RUN_ID", run.id)
     # not `async def`, because beats would then send commands to the event loops of releases that block on them
     if call is not None:
         return coroutines.finish(function_calls.call(call, argv, _environment(env), cwd))

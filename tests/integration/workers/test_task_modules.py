@@ -19,6 +19,7 @@ FILES = {
     "imports_module.py": "import shop.tasks",
     "forgot.py": "from celery import Task, current_app, current_task\ndef sell(): pass",
     "broken.py": "import a_missing_library",
+    "outdated.py": "from celery import shared_task\n@shared_task(packable=False)\ndef charge(): pass",
 }
 
 
@@ -51,12 +52,24 @@ def test_only_a_module_without_targets_causes_a_warning(check):
         ("web.jobs", "hidden by Punctual's own package web"),
         ("shop.taks", "shop.taks was not found"),
         ("broken", "No module named 'a_missing_library'"),
+        ("outdated", "outdated gives outdated.charge the option packable. Rename it to batchable."),
     ],
 )
 def test_a_module_that_cannot_be_loaded_stops_the_start(check, module, problem):
     code, output = check(module)
     assert code == 1
     assert problem in output.splitlines()[-1]
+
+
+@pytest.mark.thorough
+def test_a_worker_that_skips_broken_modules_does_not_offer_a_target_with_packable(check, tmp_path):
+    program = "from workers import task_modules as t; print(*t.load(skips_broken=True)); print(*t.celery_app.tasks)"
+    env = os.environ | {"PUNCTUAL_TASK_MODULES": "outdated,shop.tasks", "PYTHONPATH": str(tmp_path)}
+    broken, targets = subprocess.check_output(
+        [sys.executable, "-c", program], cwd=ROOT, env=env, text=True
+    ).splitlines()
+    assert broken == "outdated"
+    assert ("outdated.charge" in targets, "shop.tasks." in targets) == (False, True)
 
 
 @pytest.mark.slow
