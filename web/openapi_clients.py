@@ -1,5 +1,6 @@
 """Adapts the OpenAPI document of the marshmallow schemas to the generators of clients."""
 
+import copy
 import json
 from collections.abc import Iterator
 from typing import Any
@@ -37,6 +38,9 @@ OPTIONAL = {
 INPUT_RULES = ("default", "readOnly", "pattern", "minLength", "maxLength", "minimum", "maximum", "maxProperties")
 """The keywords that responses do not have. Clients would reject a system task, for example, for its reserved name."""
 
+CLOSED = {"weekend"}
+"""The fields of responses whose values can never grow. Clients would reject a new value in the `enum` of any other."""
+
 
 def adapt(original: Json) -> Json:
     """Return a copy of the document from which generators make working clients."""
@@ -58,17 +62,38 @@ def adapt(original: Json) -> Json:
 def _separate_responses(document: Json, operations: list[Json]) -> None:
     """Give responses their own schemas, because they always have the fields that a request may omit."""
     schemas = document["components"]["schemas"]
+    schemas["ScheduleResponse"] = _merge_variants(schemas["Schedule"], schemas)
     responses = [document["components"]["responses"], *(operation["responses"] for operation in operations)]
     in_requests = _objects([operation.get("requestBody") for operation in operations], schemas)
     names = {name: f"{name}Response" if name in in_requests else name for name in sorted(_objects(responses, schemas))}
+    references = names | {"Schedule": "ScheduleResponse"}
     for name, response_name in names.items():
-        schema = schemas[response_name] = _rename(schemas[name], names)
+        schema = schemas[response_name] = _rename(schemas[name], references)
         schema["required"] = [field for field in schema["properties"] if (name, field) not in OPTIONAL]
-        for part in _walk(schema):
+    for name in references.values():
+        _loosen(schemas[name])
+    for response in responses:
+        response.update(_rename(response, references))
+
+
+def _merge_variants(union: Json, schemas: Json) -> Json:
+    """Return one object with the fields of all schedule types, because clients would reject a new variant."""
+    fields: Json = {}
+    for variant in union["oneOf"]:
+        fields = copy.deepcopy(schemas[_reference(variant)]["properties"]) | fields
+    fields["type"]["enum"] = list(union["discriminator"]["mapping"])
+    return {"type": "object", "description": "Its fields depend on `type`.", "properties": fields, "required": ["type"]}
+
+
+def _loosen(schema: Json) -> None:
+    """Remove the rules that only requests must follow, and let later releases add values."""
+    for name, field in schema["properties"].items():
+        for part in _walk(field):
             for keyword in INPUT_RULES:
                 part.pop(keyword, None)
-    for response in responses:
-        response.update(_rename(response, names))
+            if "enum" in part and name not in CLOSED:
+                known = ", ".join(f"`{value}`" for value in part.pop("enum") if value is not None)
+                field["description"] = f"{field.get('description', '')} Values: {known}. Releases may add more.".strip()
 
 
 def _widen_first_response(responses: Json, schemas: Json) -> None:
