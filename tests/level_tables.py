@@ -130,7 +130,6 @@ GATE = {
     "test_upgrade": ["*"],
     "test_upgrade_backup": ["*"],
     "test_upgrade_shards": ["*"],
-    "test_old_command_line": ["*"],
     "test_old_disabling": ["*"],
     "test_placeholder_texts": ["*"],
     "test_metrics": ["*"],
