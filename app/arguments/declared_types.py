@@ -112,7 +112,7 @@ class DeclaredType:
 
 
 def of_parameter(parameter: Mapping[str, Any]) -> DeclaredType | None:
-    """Return None if the worker has not described the type, as those of earlier releases do not."""
+    """Return None if the worker has not described the type."""
     match parameter.get("type"):
         case {"code": str(code), "classes": dict(classes), "is_converted": bool() | None as is_converted}:
             known = {_without_brackets(name): values for name, values in classes.items()}

@@ -32,7 +32,7 @@ from punctual.text import wording
 OLDEST_REDIS = (6, 2)
 
 FAILING_KINDS: dict[str, str] = {
-    Kind.COMMITS_STALLED: "beats",  # earlier releases reported it as `no_beat`
+    Kind.COMMITS_STALLED: "beats",
     Kind.NO_BEAT: "beats",
     Kind.NO_BUCKET: "beats",
     Kind.WRONG_CLOCK: "clock",

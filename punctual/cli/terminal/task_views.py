@@ -37,7 +37,7 @@ def schedule(fields: Mapping[str, Any]) -> str:
 
 
 def _obstacles(task: Task) -> list[Mapping[str, str]]:
-    return list((task.get("health") or {}).get("obstacles", ()))  # a server of 0.5.0 sends none
+    return list((task.get("health") or {}).get("obstacles", ()))
 
 
 def _health(task: Task) -> Cell:

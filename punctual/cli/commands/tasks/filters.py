@@ -49,9 +49,8 @@ def list_filters(function: Function) -> Function:
     return task_filters(function, (*STATES, "deleted"))
 
 
-def _labels(_ctx: click.Context, _param: click.Parameter, labels: tuple[str, ...]) -> str | tuple[str, ...] | None:
-    """Return a single label as a string, because the bulk actions of earlier releases accept no list."""
-    return labels[0] if len(labels) == 1 else labels or None
+def _labels(_ctx: click.Context, _param: click.Parameter, labels: tuple[str, ...]) -> tuple[str, ...] | None:
+    return labels or None
 
 
 def task_or_filters(function: Function) -> Function:
