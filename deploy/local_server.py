@@ -18,7 +18,7 @@ from functools import partial
 from pathlib import Path
 
 from app.notifications.transports import channel_urls
-from app.settings import session_keys, without_task_secrets
+from app.settings import without_task_secrets
 from deploy import embedded_stores, launcher, locations
 from deploy.backups import upgrade
 from deploy.joining import joined_server, register
@@ -126,8 +126,6 @@ def _start(reloader: Reloader, ports: Ports, mode: Mode, *, has_own_commands: bo
     sources, config, processes = reloader.sources, reloader.config, reloader.processes
     for note in sources.notes():
         supervisor.print_event("note:", note)
-    for warning in session_keys.warnings(config.env):
-        supervisor.print_event("warning:", warning)
     configuration.check_ports(config.settings)
     start_report.services(sources.data, config.env, sources.embedded_urls)
     modules = serving.check_task_modules(config)

@@ -4,12 +4,12 @@ from collections import defaultdict
 from collections.abc import Collection, Sequence
 from uuid import UUID
 
-from sqlalchemy import func, select
+from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from app import settings
+from app import db, settings
 from app.enums import TaskState
-from app.models import StoredOffer, Task
+from app.models import Task
 from app.monitoring import nodes, offers
 from app.monitoring.obstacle import Obstacle
 from app.monitoring.offers import Offer
@@ -68,12 +68,7 @@ def _read_call_ids(session: Session, tasks: Sequence[Task]) -> dict[UUID, str | 
 
 def _read_offers(session: Session, queues: Collection[str]) -> dict[str, list[Offer]]:
     found = {queue: [offers.FITTING] for queue in queues}
-    # after an upgrade, the role of web lacks this permission until deploy/permissions/postgresql.sql is applied again
-    is_readable = func.has_table_privilege(StoredOffer.__tablename__, "SELECT")
-    may_read, now = session.execute(select(is_readable, func.statement_timestamp())).one()
-    if not may_read:
-        return found
-    served = offers.by_queue(session, now)
+    served = offers.by_queue(session, db.now(session))
     if served.keys() <= settings.load().external_queues:  # an outage of all workers is no mistake in a task
         queues = served.keys() & queues
     for queue in queues:

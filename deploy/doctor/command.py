@@ -14,7 +14,7 @@ import psutil
 import psycopg
 
 from app import clock
-from app.settings import Settings, as_defaults, hints, session_keys
+from app.settings import Settings, as_defaults, hints
 from deploy import embedded_stores, locations
 from deploy.doctor import machine
 from deploy.doctor.findings import Finding, Level, ok, problem, skipped, warning
@@ -53,8 +53,6 @@ def examine(data: Path, backups: Path) -> Iterator[Finding]:
         yield problem("settings", str(exc), _settings_remedy(data))
         return
     yield ok("settings", "valid")
-    for text in session_keys.warnings(os.environ):
-        yield warning("settings", text, "Use only PUNCTUAL_SESSION_KEY and PUNCTUAL_SESSION_KEY_FALLBACK.")
     if "DATABASE_URL" in embedded and (data / data_folder.POSTGRESQL).exists():
         yield from _guarded("versions", machine.programs(data))
     for finding in _guarded("server", _servers(data, config, embedded)):

@@ -27,6 +27,6 @@ def find_changes(data: Path, digests: Mapping[str, str]) -> list[Path]:
     """Return the files that the server has not loaded, or has loaded with another content."""
     try:
         running = json.loads((data / data_folder.RUNNING_CODE).read_bytes())
-    except FileNotFoundError:  # the server belongs to an earlier release
+    except FileNotFoundError:  # the server is still starting
         return []
     return [Path(file) for file, digest in digests.items() if running.get(file) != digest]

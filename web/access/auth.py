@@ -15,7 +15,6 @@ from app.access import api_keys
 from app.access.actors import Actor
 from app.db import replica
 from app.enums import Role, Via
-from app.settings import session_keys
 from web.access import identity, sessions
 from web.oidc import config as oidc_config
 from web.shards import routes
@@ -314,11 +313,9 @@ def require_role(role: Role) -> None:
 def require_secrets() -> None:
     """Exit with an error message if a secret that web needs is not set, or the sign-in is misconfigured."""
     config = settings.load()
-    environ = settings.start_environment()
-    sys.stderr.writelines(f"punctual: warning: {warning}\n" for warning in session_keys.warnings(environ))
     try:
         if not config.secret_keys:
-            settings.Settings.read(environ)  # raises the cause if `load` has left out an unusable key
+            settings.Settings.read(settings.start_environment())  # raises why `load` has left out the keys
         for name in REQUIRED_SETTINGS:
             if getattr(config, name) is None:
                 variable = settings.PREFERRED_NAMES.get(name, name)

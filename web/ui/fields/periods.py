@@ -1,6 +1,5 @@
 """The fields "Starts at" and "Ends on" of the task form."""
 
-import re
 from datetime import datetime, timedelta
 
 from app import errors
@@ -14,8 +13,8 @@ def parse_end(day: str, time: str, zone: str) -> str | None:
     """Return the instant at which a task ends. Without a time, it is the end of the day. May raise Invalid."""
     if time and not day:
         raise errors.Invalid(errors={"ends_at": ["Choose a day, or remove the time beside it."]})
-    if not re.fullmatch(r"[0-9]{4}-[0-9]{2}-[0-9]{2}", day):  # earlier pages send both in one field
-        return form_values.parse_local_time(day, zone, "ends_at")
+    if not day:
+        return None
     return form_values.parse_local_time(f"{day}T{time or LAST_TIME}", zone, "ends_at")
 
 
