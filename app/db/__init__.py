@@ -15,8 +15,6 @@ from app.db.engine import make_engine as make_engine
 from app.db.engine import reserve_connection as reserve_connection
 from app.db.engine import reserve_lookups as reserve_lookups
 from app.db.engine import shard_engines as shard_engines
-from app.db.guard import TIMEOUT_SECONDS as TIMEOUT_SECONDS
-from app.db.guard import WAIT_LIMIT as WAIT_LIMIT
 from app.db.relay import relayed as relayed
 from app.db.session import BULK_LIMIT as BULK_LIMIT
 from app.db.session import Lock as Lock

@@ -19,12 +19,9 @@ from app.queries.incidents import affected_tasks as affected_tasks
 from app.queries.incidents import incident_groups as incident_groups
 from app.queries.incidents import incidents as incidents
 from app.queries.incidents import shared_causes as shared_causes
-from app.queries.maintenance import Maintenance as Maintenance
 from app.queries.maintenance import count_active as count_active
 from app.queries.maintenance import maintenances as maintenances
 from app.queries.matching.task_terms import candidates as candidates
-from app.queries.output import Output as Output
-from app.queries.output import Progress as Progress
 from app.queries.output import arguments as arguments
 from app.queries.output import cause as cause
 from app.queries.output import output as output

@@ -6,11 +6,9 @@ Only this package handles time zones. Its functions take and return aware dateti
 from app.schedules.bulk_slots import offsets as offsets
 from app.schedules.definitions import OUTCOMES as OUTCOMES
 from app.schedules.definitions import START_FIELDS as START_FIELDS
-from app.schedules.definitions import After as After
 from app.schedules.definitions import Cron as Cron
 from app.schedules.definitions import Interval as Interval
 from app.schedules.definitions import Manual as Manual
-from app.schedules.definitions import Now as Now
 from app.schedules.definitions import Once as Once
 from app.schedules.definitions import Rrule as Rrule
 from app.schedules.definitions import Schedule as Schedule

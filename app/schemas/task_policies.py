@@ -189,7 +189,7 @@ class NotifySchema(RowSchema):
 
     @ma.pre_dump
     def _add_defaults(self, notify: Fields, **_: Any) -> Fields:
-        filled = {"runs": ReportedRuns.NONE.value, **notify}  # see `app.tasks.added_parts`
+        filled = {"runs": ReportedRuns.NONE.value, **notify}  # see `columns.UNSTORED_DEFAULTS`
         for name in NOTIFY_DURATIONS:
             seconds = notify.get(name)
             filled[name] = None if seconds is None else timedelta(seconds=seconds)

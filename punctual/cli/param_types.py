@@ -200,7 +200,6 @@ class Pair(ParamType):
 
 
 DURATION = Duration()
-TIME = Time()
 RUN_TIME = RunTime()
 FUTURE_TIME = RelativeTime(is_future=True)
 PAST_TIME = RelativeTime(is_future=False)

@@ -5,7 +5,6 @@ While Redis is down, each process counts by itself and logs this once.
 
 import logging
 import threading
-import time
 from collections.abc import Callable
 from http import HTTPStatus
 from ipaddress import ip_address, ip_network
@@ -21,12 +20,6 @@ from app.redis import clients
 from web.access import auth
 
 Result = TypeVar("Result")
-
-REDIS_TIMEOUT = 0.3
-"""Seconds to wait for Redis before this process counts by itself."""
-
-COOLDOWN = 5.0
-"""Seconds after a failure until Redis is tried again."""
 
 UNLIMITED = auth.PUBLIC.keys() - {"ui.sign_in", "ui.begin_sign_on", "ui.finish_sign_on", "ui.calendar"}
 """Endpoints without a limit: health checks and static files."""
@@ -58,11 +51,9 @@ class Counters:
     """Counts in Redis, or in memory while Redis is unavailable."""
 
     def __init__(self) -> None:
-        client = clients.connect(socket_timeout=REDIS_TIMEOUT, socket_connect_timeout=REDIS_TIMEOUT)
-        self.shared = SlidingWindowCounterRateLimiter(Storage(client))
+        self.shared = SlidingWindowCounterRateLimiter(Storage(clients.client()))
         self.local = SlidingWindowCounterRateLimiter(MemoryStorage())
         self.is_down = False
-        self.paused_until = 0.0
         self.lock = threading.Lock()
 
     def add(self, counter: Counter) -> bool:
@@ -73,8 +64,6 @@ class Counters:
         return self._call(lambda limiter: limiter.get_window_stats(*counter))
 
     def _call(self, step: Callable[[RateLimiter], Result]) -> Result:
-        if time.monotonic() < self.paused_until:
-            return step(self.local)
         try:
             with clients.unless_silent():
                 result = step(self.shared)
@@ -82,9 +71,9 @@ class Counters:
             with self.lock:  # several threads may notice the outage at once
                 if not self.is_down:
                     log.warning("Redis unavailable, this process counts requests by itself: %s", type(exc).__name__)
-                self.is_down, self.paused_until = True, time.monotonic() + COOLDOWN
+                self.is_down = True
             return step(self.local)
-        self.is_down, self.paused_until = False, 0.0
+        self.is_down = False
         return result
 
 

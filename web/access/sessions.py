@@ -98,12 +98,6 @@ def start_for_person(holder: Person, login_hint: str | None) -> None:
     flask.session.update(person=asdict(holder), since=now, confirmed=now, login_hint=login_hint)
 
 
-def login_hint() -> str | None:
-    """Return the provider's name for the person's account. Sessions of earlier releases have only the address."""
-    holder = person()
-    return flask.session.get("login_hint") or (holder.email if holder else None)
-
-
 def is_renewable() -> bool:
     holder = person()
     is_our_provider = holder is not None and holder.issuer == settings.load().PUNCTUAL_OIDC_ISSUER

@@ -11,7 +11,7 @@ from zoneinfo import ZoneInfo
 import marshmallow as ma
 from werkzeug.datastructures import MultiDict
 
-from app import errors, schemas
+from app import errors
 from app.schedules import timezones
 from punctual.text import blanks
 from web.ui.rendering import lines
@@ -85,12 +85,6 @@ def labels(texts: Iterable[str]) -> dict[str, str]:
     """Parse labels such as `team: billing`."""
     pairs = (text.partition(":") for text in texts if text.strip())
     return {key.strip(): value.strip() for key, _, value in pairs}
-
-
-def arguments(form: Mapping[str, str]) -> dict[str, Any]:
-    """Return the `args` and `kwargs` of a form as `RunNowSchema` loads them. Empty ones are None. May raise Invalid."""
-    fields = {name: parse_json(form[name], name) for name in ("args", "kwargs") if form.get(name, "").strip()}
-    return schemas.load(schemas.RunNowSchema(), fields)
 
 
 def selected_ids(texts: Sequence[str]) -> list[UUID]:

@@ -93,7 +93,7 @@ def begin_sign_on() -> flask.typing.ResponseReturnValue:
     back = back if back and len(back.encode()) <= MAX_BACK else flask.url_for("ui.overview")
     parameters = {"prompt": query["prompt"]} if query.get("prompt") in {"none", "login"} else {}
     is_renewal = query.get("prompt") == "none"
-    if is_renewal and (hint := sessions.login_hint()):  # the provider may know several accounts of this browser
+    if is_renewal and (hint := flask.session.get("login_hint")):  # the provider may know several accounts
         parameters["login_hint"] = hint
     try:
         values = provider.authorization(_public_url("ui.finish_sign_on"), **parameters)

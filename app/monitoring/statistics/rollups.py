@@ -25,7 +25,7 @@ OPEN_FOR = MINUTE
 
 MIN_CLOSING_AGE = MINUTE + OPEN_FOR + timedelta(seconds=10)
 """Time from the start of a minute until it may close. It covers the minute itself, the time in which runs are added
-without `reopen` (OPEN_FOR), and the end of their transactions (`db.TIMEOUT_SECONDS`)."""
+without `reopen` (OPEN_FOR), and the end of their transactions (`db.guard.TIMEOUT_SECONDS`)."""
 
 MIN_INTERVAL = 4.0
 """Minimum number of seconds before an open minute is computed again."""

@@ -34,5 +34,4 @@ from app.runs.attempts.leases import renew as renew
 from app.runs.attempts.leases import renew_reported as renew_reported
 from app.runs.attempts.leases import rescue_lost as rescue_lost
 from app.runs.attempts.policy import LOST_ERROR as LOST_ERROR
-from app.runs.attempts.policy import REQUEUED as REQUEUED
 from app.runs.attempts.policy import Failure as Failure

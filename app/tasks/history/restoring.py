@@ -19,7 +19,7 @@ from app.enums import IN_USE, Action, Subject, TaskState
 from app.models import AuditEntry, Task, TaskVersion
 from app.monitoring import restored_tasks
 from app.runs import streaks
-from app.tasks import added_parts, chains, lifecycle, queues, upcoming
+from app.tasks import chains, columns, lifecycle, queues, upcoming
 from app.tasks.calendars import retiming
 from app.tasks.checks import arguments, losses, near_misses
 from app.tasks.history import versions
@@ -130,10 +130,10 @@ def _change_to(session: Session, now: datetime, task: Task, earlier: TaskVersion
     present = versions.definition(task)
     # a version of an earlier release lacks the fields that were added since
     wanted = present | earlier.definition | {"schedule": _schedule_of(session, task, earlier)}
-    changed = versions.changed_fields(added_parts.without_defaults(present), added_parts.without_defaults(wanted))
+    changed = versions.changed_fields(columns.with_short_notify(present), columns.with_short_notify(wanted))
     if not changed:
         return
-    fields = schemas.load(versions.SCHEMA, added_parts.with_defaults(wanted))
+    fields = schemas.load(versions.SCHEMA, wanted)
     if "schedule" in changed:
         _require_coming(wanted["schedule"], now)
     if wanted["schedule"]["type"] == task.schedule["type"]:

@@ -21,7 +21,7 @@ from app.json_values import format_time
 from app.messages import SYSTEM_PREFIX
 from app.models import Calendar, Limit, Run, Task
 from app.schedules import history
-from app.tasks import added_parts, chains
+from app.tasks import chains, columns
 from app.tasks.calendars import calendars
 from app.tasks.history import versions
 from app.tasks.import_export import outcomes
@@ -67,7 +67,7 @@ def importable(session: Session, tasks: Sequence[Task]) -> list[Task]:
 
 
 def masked(task: Task) -> Line:
-    return redaction.mask_arguments(added_parts.without_defaults(versions.definition(task)))
+    return redaction.mask_arguments(columns.with_short_notify(versions.definition(task)))
 
 
 def read_batch(session: Session, tasks: Sequence[Task]) -> Batch:
@@ -95,7 +95,7 @@ def complete(batch: Batch, limits: Collection[str]) -> Iterator[Line]:
     lines: dict[UUID | None, Line] = {}
     reasons = {}
     for task in batch.chained:
-        line = added_parts.without_defaults(versions.definition(task))
+        line = columns.with_short_notify(versions.definition(task))
         if reason := _obstacle(batch, task, line):
             reasons[task.id] = reason
             continue

@@ -11,6 +11,7 @@ import redis
 from support.callers import Caller, signed_in
 
 from app.access import api_keys
+from app.redis import clients
 from web import main
 from web.access import rate_limits
 
@@ -22,7 +23,10 @@ TASKS = "/api/v1/tasks"
 @pytest.fixture(autouse=True)
 def long_timeout(monkeypatch):
     """Keep a busy machine from looking like an outage of Redis."""
-    monkeypatch.setattr(rate_limits, "REDIS_TIMEOUT", 20)
+    monkeypatch.setattr(clients, "SHORT_TIMEOUT", 20)
+    clients.client.cache_clear()
+    yield
+    clients.client.cache_clear()
 
 
 def test_a_key_with_too_many_requests_is_rejected_with_the_time_to_wait(app_with, redis_client):
@@ -139,9 +143,8 @@ def test_without_redis_a_process_still_applies_the_limit(app_with, no_redis):
     assert 429 in [client.get(TASKS).status_code for _ in range(6)]
 
 
-def test_after_an_outage_requests_are_counted_in_redis_again(app_with, redis_client, monkeypatch):
+def test_after_an_outage_requests_are_counted_in_redis_again(app_with, redis_client):
     client = signed_in(app_with(PUNCTUAL_RATE_LIMIT_PER_KEY="50"))
-    monkeypatch.setattr(rate_limits, "COOLDOWN", 0)
     with mock.patch.object(redis.Redis, "evalsha", side_effect=redis.ConnectionError):
         assert client.get(TASKS).status_code == 200
     assert redis_client.keys() == []

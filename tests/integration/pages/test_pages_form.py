@@ -60,7 +60,8 @@ def test_every_field_of_the_form_reaches_the_task(client, send, browser):
     form = FORM | {
         "name": "all of it", "description": "What it does.", "labels": "team: billing\nregion: eu", "args": "[1]",
         "kwargs": '{"deep": [true]}', "queue": "reports", "priority": "9", "starts_at": "2090-01-01T00:00",
-        "ends_at": "2091-01-01", "ends_time": "00:00", "max_runs": "5", "jitter": "2.5", "timeout": "30", "overlap": "allow",
+        "ends_at": "2091-01-01", "ends_time": "00:00", "max_runs": "5",
+        "jitter": "2.5", "timeout": "30", "overlap": "allow",
         "catchup_policy": "all", "catchup_window": "60", "max_attempts": "3", "backoff": "0.5", "backoff_max": "60",
         "max_lost": "0", "expires": "540", "message_headers": '{"tenant": "acme"}', "message_priority": "3",
         "pause_after_failures": "4", "timezone": "Europe/Paris", "notify": "own", "notify_on": ["failed", "late"],

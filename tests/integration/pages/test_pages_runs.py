@@ -140,7 +140,7 @@ def test_selected_runs_and_all_that_match_the_filters_are_retried(client, browse
 def test_a_failed_run_is_started_again_with_other_arguments(client, browser, send, run):
     fail_all()
     assert "Retry with other arguments" in browser.get(f"/runs/{run['id']}").text
-    answer = send(f"/runs/{run['id']}/retry", args="[7]", kwargs="{}")
+    answer = send(f"/runs/{run['id']}/retry", what="celery", target="debug.echo", args="[7]", kwargs="{}")
     new = answer.headers["Location"].rpartition("/")[2]
     assert new != run["id"]
     assert client.get(f"/api/v1/runs/{new}").json["trigger"] == "manual"

@@ -98,9 +98,9 @@ def test_a_task_is_paused_with_a_note_resumed_run_and_deleted(client, browser, s
     assert client.get(f"/api/v1{address}").json["note"] == "The bank is closed."
     send(f"{address}/resume", **{"from": "now"})
     assert client.get(f"/api/v1{address}").json["state"] == "active"
-    run = send(f"{address}/run", args="[5]", kwargs="").headers["Location"]
+    run = send(f"{address}/run", what="celery", target="debug.echo", args="[5]", kwargs="").headers["Location"]
     assert browser.get(run).status_code == 200
-    assert send(f"{address}/run", args="[5").status_code == 422
+    assert send(f"{address}/run", what="celery", target="debug.echo", args="[5").status_code == 422
     assert send(f"{address}/delete").headers["Location"] == "/tasks"
     assert client.get(f"/api/v1{address}").status_code == 404
     assert "deleted" in browser.get(address).text
@@ -128,7 +128,12 @@ def test_only_an_editor_may_run_a_task_with_other_arguments(visitor, task):
         page = guest.get(address).text
         assert ("Run with other arguments" in page) is is_offered
         form = {"csrf_token": token(page)}
-        assert guest.post(f"{address}/run", data=form | {"args": '["id"]'}).status_code == status
+        assert (
+            guest.post(
+                f"{address}/run", data=form | {"what": "celery", "target": "debug.echo", "args": '["id"]'}
+            ).status_code
+            == status
+        )
         assert guest.post(f"{address}/run", data=form).status_code == 303
 
 

@@ -89,7 +89,10 @@ def test_the_dialog_hides_a_secret_and_the_run_gets_it(browser, send, register):
     task = register(schedule=MANUAL, kwargs={"token": "a-long-secret"})
     shown = form_values_of(browser.get(f"/tasks/{task['id']}").text)["kwargs"]
     assert json.loads(shown) == {"token": "***"}
-    assert send(f"/tasks/{task['id']}/run", args="[1]", kwargs=shown).status_code == 303
+    assert (
+        send(f"/tasks/{task['id']}/run", what="celery", target="debug.echo", args="[1]", kwargs=shown).status_code
+        == 303
+    )
     assert db.run_in_transaction(lambda session: session.scalar(select(Run.kwargs))) == {"token": "a-long-secret"}
 
 

@@ -28,7 +28,6 @@ from app.redis import clients
 from drill import tcp_proxy
 from punctual.celery import failover
 from punctual.execution import hosts
-from web.access import rate_limits
 
 pytestmark = [pytest.mark.real_clock, pytest.mark.real_timeouts, pytest.mark.slow]
 
@@ -218,7 +217,6 @@ def test_an_app_tries_a_silent_address_last_and_keeps_its_settings(migrated, lin
 @pytest.mark.parametrize("form", ["redis://{0}", "redis://{0},{1},{2}", "redis-sentinel://{0},{1},{2}/main"])
 def test_only_the_first_request_waits_for_a_silent_redis(app_with, dialled, monkeypatch, form):
     monkeypatch.setattr(hosts, "CHECK_INTERVAL", 0)
-    monkeypatch.setattr(rate_limits, "COOLDOWN", 0)
     with ExitStack() as stack:
         ports = [stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(3)]
         clients.client.cache_clear()
