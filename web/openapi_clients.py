@@ -86,7 +86,8 @@ def _merge_variants(union: Json, schemas: Json) -> Json:
 
 
 def _loosen(schema: Json) -> None:
-    """Remove the rules that only requests must follow, and let later releases add values."""
+    """Remove the rules that only requests must follow, and let later releases add fields and values."""
+    schema["additionalProperties"] = True
     for name, field in schema["properties"].items():
         for part in _walk(field):
             for keyword in INPUT_RULES:
@@ -111,7 +112,7 @@ def _widen_first_response(responses: Json, schemas: Json) -> None:
         "type": "object",
         "description": f"The fields of {created_name} with status 201, and those of {first_name} with status 200.",
         "properties": created["properties"] | first["properties"],
-        "additionalProperties": False,
+        "additionalProperties": True,
     }
     content["schema"] = {"$ref": PREFIX + name}
 

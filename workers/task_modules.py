@@ -92,7 +92,8 @@ def _load(name: str) -> None:
     # Celery accepts any option. Without this check, a function that must run at most once would be repeated.
     if outdated := sorted(target for target, task in celery_app.tasks.items() if hasattr(task, "packable")):
         for target in outdated:
-            celery_app.tasks.unregister(target)
+            sys.modules.pop(celery_app.tasks.pop(target).__module__, None)  # as after a failed import
+        sys.modules.pop(name, None)
         raise _Unusable(f"{name} gives {', '.join(outdated)} the option packable. Rename it to batchable.")
 
 

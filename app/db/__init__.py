@@ -1,7 +1,6 @@
 """Transactions and statements on PostgreSQL. Only `run_conditions` refers to particular tables."""
 
 from app.db.connections import try_hold as try_hold
-from app.db.engine import CONNECT_TIMEOUT as CONNECT_TIMEOUT
 from app.db.engine import DEFAULT_OPTIONS as DEFAULT_OPTIONS
 from app.db.engine import PRIMARY as PRIMARY
 from app.db.engine import READ_ONLY as READ_ONLY

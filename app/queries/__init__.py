@@ -1,6 +1,5 @@
 """Read-only queries for lists, pages and probes."""
 
-from app.monitoring.nodes import TARGET_TTL as TARGET_TTL
 from app.queries.bounds import AtLeast as AtLeast
 from app.queries.cluster import OWN_QUEUES as OWN_QUEUES
 from app.queries.cluster import Cluster as Cluster
@@ -37,7 +36,6 @@ from app.queries.runs import run as run
 from app.queries.runs import runs as runs
 from app.queries.runs import task_runs as task_runs
 from app.queries.task_counts import bounded_health_counts as bounded_health_counts
-from app.queries.task_counts import health_counts as health_counts
 from app.queries.tasks import ORDERS as ORDERS
 from app.queries.tasks import ListedTask as ListedTask
 from app.queries.tasks import TargetDetail as TargetDetail

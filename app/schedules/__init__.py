@@ -8,7 +8,6 @@ from app.schedules.definitions import OUTCOMES as OUTCOMES
 from app.schedules.definitions import START_FIELDS as START_FIELDS
 from app.schedules.definitions import Cron as Cron
 from app.schedules.definitions import Interval as Interval
-from app.schedules.definitions import Manual as Manual
 from app.schedules.definitions import Once as Once
 from app.schedules.definitions import Rrule as Rrule
 from app.schedules.definitions import Schedule as Schedule

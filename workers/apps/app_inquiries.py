@@ -55,7 +55,8 @@ def _answer_in_shard(inquiry: Fields, process: str, shard: int) -> Fields:
         is_held = inquiry["is_ordinary"] and gates.hold(session, now, source)
         if not inquiry["is_ordinary"] and shard == shards.FIRST:
             leases.note_on_broker(session, source, process)
-    if is_held:  # only up to the time of the inquiry, because on Redis it may outlive its beat
+    # On Redis, an inquiry may outlive its beat. An outdated client names no time, and repeats calls without an answer.
+    if is_held and inquiry.get("at"):
         with db.transaction() as session:  # the next inquiry continues with the rest
             unsent_runs.give_back(session, now, source, until=datetime.fromisoformat(inquiry["at"]))
     with db.transaction() as session:  # after the hold is visible, so that no later run is missing

@@ -31,7 +31,7 @@ from workers.node.drain import drain
 from workers.pool import requests, sizing
 
 TARGETS_INTERVAL = 15
-"""Seconds between two announcements of this worker's targets; see queries.TARGET_TTL."""
+"""Seconds between two announcements of this worker's targets; see nodes.TARGET_TTL."""
 
 broken_modules: dict[str, str] = {}
 """The problem of each task module that this worker runs without."""

@@ -44,7 +44,7 @@ def run(
         argv, env, cwd, call = placeholders.fill("shell.run", arguments, run, run_output.warn).values()
         env = {f"PUNCTUAL_{name.upper()}": value for name, value in placeholders.run_values(run).items()} | env
         env.setdefault("RUN_ID", run.id)
-    # not `async def`, because beats would then send commands to the event loops of releases that block on them
+    # not `async def`, because beats would then send commands to the event loops of other targets
     if call is not None:
         return coroutines.finish(function_calls.call(call, argv, _environment(env), cwd))
     return coroutines.finish(_supervise(argv, _environment(env), cwd))

@@ -134,7 +134,7 @@ def _is_sweepable() -> ColumnElement[bool]:
         _is_unheld(delay),
         has_reported,
         external.connected_target(MAX_APP_ABSENCE).exists(),
-        ~_must_not_be_copied(),
+        ~(_is_at_most_once() | _has_outdated_worker()),
     )
 
 
@@ -157,9 +157,9 @@ def resend_lost(session: Session, queue: str, sent_before: datetime) -> list[UUI
 
 
 def _is_overdue() -> ColumnElement[bool]:
-    """Return the condition for a suspicion. It comes sooner for the runs that the sweep leaves out."""
+    """Return the condition for a suspicion. It comes sooner for runs that are not copied, if claims protect them."""
     is_old = Run.published_at < func.statement_timestamp() - EXTERNAL_GRACE - external.MAX_REPORT_DELAY
-    return _is_unheld(external.MAX_REPORT_DELAY) & (is_old | _must_not_be_copied())
+    return _is_unheld(external.MAX_REPORT_DELAY) & (is_old | (_is_at_most_once() & ~_has_outdated_worker()))
 
 
 def hold_back(session: Session, pending: Sequence[Any]) -> list[Any]:
@@ -176,7 +176,7 @@ def hold_back(session: Session, pending: Sequence[Any]) -> list[Any]:
             tuple_(Run.id, Run.scheduled_for).in_([(run.id, run.scheduled_for) for run in pending]),
             Run.queue.in_(settings.load().external_queues),
             may_be_sent,
-            _must_not_be_copied(),
+            _is_at_most_once() | _has_outdated_worker(),
             external.connected_target(MAX_APP_ABSENCE).exists(),
         )
     ).all()
@@ -204,8 +204,8 @@ def _is_unheld(delay: Any) -> ColumnElement[bool]:
     return and_(run_conditions.in_state(RunState.QUEUED), is_old, ~run_conditions.IS_HELD_BY_APP)
 
 
-def _must_not_be_copied() -> ColumnElement[bool]:
-    return _is_at_most_once() | _workers().where(clients.IS_OUTDATED).exists()
+def _has_outdated_worker() -> ColumnElement[bool]:
+    return _workers().where(clients.IS_OUTDATED).exists()
 
 
 def _is_at_most_once() -> ColumnElement[bool]:

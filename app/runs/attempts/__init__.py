@@ -25,7 +25,6 @@ from app.runs.attempts.failures import fail_all as fail_all
 from app.runs.attempts.failures import requeue as requeue
 from app.runs.attempts.failures import retry as retry
 from app.runs.attempts.leases import BATCH as BATCH
-from app.runs.attempts.leases import MIN_LEASE as MIN_LEASE
 from app.runs.attempts.leases import RENEW_INTERVAL as RENEW_INTERVAL
 from app.runs.attempts.leases import Verdict as Verdict
 from app.runs.attempts.leases import held_by as held_by

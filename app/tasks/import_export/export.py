@@ -26,6 +26,7 @@ from app.tasks.calendars import calendars
 from app.tasks.history import versions
 from app.tasks.import_export import outcomes
 from app.tasks.one_time import is_one_time
+from app.tasks.pauses import stops
 from punctual.errors import by_field
 
 Line = dict[str, Any]
@@ -175,7 +176,8 @@ def _state(task: Task, now: datetime) -> Line:
         origin |= {name: getattr(task, name) for name in ("maintenance", "auto_pause_reason") if getattr(task, name)}
         if task.disabled_reason:
             origin["disabled_reason"] = task.disabled_reason
-        origin["has_pause"] = task.has_pause
+        if task.has_pause and task.note in stops.NOTES.values():  # an import would take the note for a reason
+            origin["has_pause"] = True
     if task.skips or task.resumes_at:
         dumped = versions.SCHEMA.dump(task)
         state |= {name: dumped[name] for name in ("resumes_at", "skips") if dumped[name]}

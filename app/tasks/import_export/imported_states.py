@@ -128,7 +128,7 @@ def _set_next_slot(now: datetime, item: Fields, task: Task) -> None:
         is_missed = slot <= now
         if (is_missed and is_paused) or (not is_missed and calendars.moves_slots(task)):
             positions.move_to(task, _with_own_jitter(now, item, task, slot))
-    # only a complete export states that the task is still in use
+    # a complete export keeps a task in use if an edit of its calendar may give it a slot
     if task.next_run_at is None and not is_paused and not ("origin" in item and planning.may_get_slots(task, now)):
         task.state = TaskState.COMPLETED
 
@@ -209,7 +209,7 @@ def _pause(session: Session, now: datetime, items: Mapping[UUID, Fields]) -> Non
 
 
 def _with_stops(item: Fields) -> Fields:
-    """Return the origin of a paused task. Exports up to 0.9.0 mark a task that is only disabled by its note."""
+    """Return the origin of a paused task. In an export, the note shows that a task is only disabled."""
     origin: Fields = item.get("origin", {})
     reason = _REASONS_BY_NOTE.get(item.get("note", ""))
     if reason is None or "has_pause" in origin or "maintenance" in origin or item.get("resumes_at"):

@@ -31,7 +31,7 @@ from support.stack import ENDED, KEY, Stack, at, parse
 from support.store_users import PASSWORDS, PREFIX, connect, create_users, find_refusals, password, run, serving
 from support.stores import poll
 
-from app import db
+from app.db.engine import CONNECT_TIMEOUT
 from deploy import embedded_stores
 from deploy.local.databases import embedded_postgres
 
@@ -231,7 +231,7 @@ class Callers:
             if not answer.is_success:
                 duration = time.monotonic() - started_at
                 # A refused login fails immediately. Other errors are caused by a busy machine.
-                slow = answer.status_code == httpx.codes.SERVICE_UNAVAILABLE and duration >= db.CONNECT_TIMEOUT
+                slow = answer.status_code == httpx.codes.SERVICE_UNAVAILABLE and duration >= CONNECT_TIMEOUT
                 (self.slow if slow else self.failed).append(
                     (answer.status_code, duration, f"{method} {path} {answer.text}")
                 )

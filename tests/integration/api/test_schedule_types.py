@@ -6,6 +6,7 @@ import pytest
 
 from app import schedules
 from app.schedules import serialization
+from app.schedules.definitions import Manual
 from punctual import schedule_types
 from punctual.schedule_types import ScheduleType, Slots
 
@@ -24,7 +25,7 @@ EXAMPLES = {
 """A series must have several slots a day."""
 
 
-class AtStart(schedules.Manual):
+class AtStart(Manual):
     pass
 
 

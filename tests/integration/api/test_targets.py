@@ -5,7 +5,8 @@ from celery import Celery
 from kombu import Queue
 from sqlalchemy import text
 
-from app import db, queries
+from app import db
+from app.monitoring import nodes
 from app.tasks.checks import arguments
 from workers.attempt.task_class import TargetTask
 from workers.node import announcements
@@ -93,7 +94,7 @@ def test_a_target_without_workers_is_shown_as_unavailable(offered, client, regis
     task = register(target="billing.charge", kwargs={"customer": "c", "amount": 1})
     address = f"{URL}/{task['id']}"
     assert client.get(address).json["target_available"] is True
-    age("billing.charge", queries.TARGET_TTL.total_seconds() + 1)
+    age("billing.charge", nodes.TARGET_TTL.total_seconds() + 1)
     assert listed(client)["available"] is False
     assert client.get(address).json["target_available"] is False
     assert listed(client, "debug.echo")["available"] is True
@@ -102,8 +103,8 @@ def test_a_target_without_workers_is_shown_as_unavailable(offered, client, regis
 
 
 def test_a_lost_worker_is_noticed_within_a_minute_although_two_announcements_may_be_late():
-    assert queries.TARGET_TTL.total_seconds() <= 60
-    assert queries.TARGET_TTL.total_seconds() >= 3 * announcements.TARGETS_INTERVAL
+    assert nodes.TARGET_TTL.total_seconds() <= 60
+    assert nodes.TARGET_TTL.total_seconds() >= 3 * announcements.TARGETS_INTERVAL
 
 
 def test_a_task_can_be_created_while_no_worker_offers_its_known_target(offered, client, age):

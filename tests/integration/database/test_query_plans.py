@@ -18,6 +18,7 @@ from app import db
 from app.db import engine
 from app.dispatch import outbox
 from app.runs import attempts, transitions
+from app.runs.attempts.leases import MIN_LEASE
 from app.tasks import lifecycle
 from beat.chores import work
 
@@ -108,7 +109,7 @@ def test_chores_find_their_runs_by_an_index_and_do_not_read_ended_ones(session, 
 
 def test_runs_are_found_by_key(lookups, reference):
     """A sequential scan for each batch would delay a burst."""
-    plan = plan_of(lookups, lambda: attempts.renew_reported(lookups, [reference] * 500, attempts.MIN_LEASE))
+    plan = plan_of(lookups, lambda: attempts.renew_reported(lookups, [reference] * 500, MIN_LEASE))
     assert full_scans(plan) == []
 
 

@@ -60,6 +60,19 @@ def test_the_stored_session_key_of_0_7_0_keeps_signing(tmp_path):
     assert "KEY" not in config.check(stored).PUNCTUAL_SECRET_NAME
 
 
+def test_no_change_of_the_file_decides_what_the_old_session_key_is(tmp_path):
+    read(tmp_path, f"PUNCTUAL_SECRET_KEY={KEY}")
+    with pytest.raises(StartError, match=r"rename it to PUNCTUAL_SESSION_KEY\. If it is a task secret"):
+        config.set_values(tmp_path, {"PORT": "8001"})
+    assert settings_file.path(tmp_path).read_text() == f"PUNCTUAL_SECRET_KEY={KEY}"
+
+
+def test_a_stored_setting_can_be_unset_by_its_old_name(tmp_path):
+    read(tmp_path, "PUNCTUAL_KEEP_RUNS_DAYS=7")
+    config.unset(tmp_path, ["PUNCTUAL_KEEP_RUNS_DAYS"])
+    assert settings_file.read(tmp_path) == {}
+
+
 def test_a_stored_task_secret_named_key_never_becomes_the_session_key(tmp_path, monkeypatch):
     secret = f"PUNCTUAL_SECRET_KEY={KEY}"
     monkeypatch.setenv("PUNCTUAL_SECRETS", "OTHER@shell")

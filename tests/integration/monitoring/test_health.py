@@ -16,6 +16,7 @@ from app.models import Incident, Run, Task
 from app.monitoring import incidents, nodes, recovery
 from app.monitoring.incidents import Problem
 from app.monitoring.statistics import rollups
+from app.queries.task_counts import health_counts
 from app.runs import transitions
 from app.tasks import extra_runs, lifecycle
 
@@ -91,8 +92,8 @@ def test_tasks_are_counted_and_listed_by_their_health(create, client):
     with db.transaction() as session:
         problems = [Problem(task_id=failed_once.id, slot=now)]
         incidents.report(session, IncidentKind.FAILED, problems)
-        assert queries.health_counts(session) == {"failing": 2, "late": 1, "healthy": 1, "paused": 1, "finished": 1}
-        assert queries.health_counts(session, label=[("n", "0")])["failing"] == 1
+        assert health_counts(session) == {"failing": 2, "late": 1, "healthy": 1, "paused": 1, "finished": 1}
+        assert health_counts(session, label=[("n", "0")])["failing"] == 1
     expected = {"failing": ["4", "0"], "late": ["1"], "healthy": ["5"], "paused": ["2"], "finished": ["3"]}
     for status, names in expected.items():
         items = client.get(f"/api/v1/tasks?health={status}").json["items"]

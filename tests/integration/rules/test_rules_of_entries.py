@@ -86,15 +86,16 @@ def test_an_imported_task_is_enabled_only_by_a_resume_that_names_it(system):
     assert stop_of(system, "first") == ("active", None, None)
 
 
-def test_disabling_keeps_a_pause_and_takes_no_note(system):
+@pytest.mark.parametrize("body", [{"disable": True}, {"note": IMPORT_NOTE}], ids=["present", "command line of 0.9.0"])
+def test_disabling_keeps_a_pause_and_takes_no_note(system, body):
     task = system.create(name="first", schedule=HOURLY)
     act(system, "first", "pause", note="repair")
-    act(system, "first", "pause", disable=True)
+    act(system, "first", "pause", **body)
     assert stop_of(system, "first") == ("paused", "repair", "import")
     assert system.client.post(f"{API}/tasks/{task['id']}/pause", json={"disable": True, "note": "x"}).status_code == 422
 
 
-@pytest.mark.parametrize("note", [IMPORT_NOTE, "Disabled in the app."])
+@pytest.mark.parametrize("note", ["Disabled in the app.", "The app's own scheduler has taken over again."])
 def test_no_note_turns_a_pause_into_more_than_a_pause_even_in_an_export(make_system, note):
     with make_system() as system:
         for name in ("one", "many"):

@@ -9,6 +9,7 @@ from app import db, errors
 from app.enums import Reason, RunState
 from app.models import Run
 from app.runs import attempts, transitions
+from app.runs.attempts.leases import MIN_LEASE
 from app.tasks import lifecycle
 
 pytestmark = pytest.mark.usefixtures("database")
@@ -57,7 +58,7 @@ def test_a_cancelled_run_of_a_dead_worker_is_not_retried(reference):
     executor.claim(reference, "one@host")
     cancel(reference)
     with db.transaction() as session:
-        executor.pass_time(session, attempts.MIN_LEASE)
+        executor.pass_time(session, MIN_LEASE)
     do(executor.rescue)
     assert reread(reference).state == RunState.CANCELLED
 

@@ -17,6 +17,7 @@ from app.enums import Reason, RunState
 from app.messages import RunReference
 from app.models import Attempt, Run, Task
 from app.runs import attempts, transitions
+from app.runs.attempts.leases import MIN_LEASE
 from app.tasks import extra_runs, lifecycle
 
 pytestmark = pytest.mark.usefixtures("database")
@@ -31,7 +32,7 @@ def test_a_run_is_claimed_once(reference):
     assert not executor.claim(reference, "two@host")
     run = reread(reference)
     assert (run.state, run.worker) == (RunState.RUNNING, "one@host")
-    assert run.started_at == run.attempt_started_at == run.lease_until - attempts.MIN_LEASE >= run.scheduled_for
+    assert run.started_at == run.attempt_started_at == run.lease_until - MIN_LEASE >= run.scheduled_for
 
 
 def test_a_result_is_recorded_once(reference):
@@ -92,7 +93,7 @@ def test_a_retry_is_sent_when_it_is_due(reference):
 def test_a_superseded_attempt_changes_nothing(reference):
     executor.claim(reference, "one@host")
     with db.transaction() as session:
-        executor.pass_time(session, attempts.MIN_LEASE)
+        executor.pass_time(session, MIN_LEASE)
     assert do(executor.rescue) == (1, 0)
     [message] = do(outbox.reserve_retries)
     executor.claim(message.reference, "two@host")
@@ -107,7 +108,7 @@ def test_a_run_whose_workers_died_twice_more_than_it_has_attempts_has_failed(ref
     for _ in range(5):
         executor.claim(reference, "one@host")
         with db.transaction() as session:
-            executor.pass_time(session, attempts.MIN_LEASE)
+            executor.pass_time(session, MIN_LEASE)
         rescued = do(executor.rescue)
         reference = next((message.reference for message in do(outbox.reserve_retries)), reference)
     assert rescued == (0, 1)
@@ -120,7 +121,7 @@ def test_all_runs_of_a_dead_worker_are_rescued_with_few_statements(reference):
     executor.claim(reference, "one@host")
     seen = []
     with db.transaction() as session:
-        executor.pass_time(session, attempts.MIN_LEASE * 2)
+        executor.pass_time(session, MIN_LEASE * 2)
         copy_runs(session, 400)
         event.listen(
             session.connection(), "before_cursor_execute", lambda *event_arguments: seen.append(event_arguments[2])
@@ -143,7 +144,7 @@ def test_all_runs_of_a_dead_worker_are_rescued_with_few_statements(reference):
 def test_a_run_with_heartbeats_does_not_count_as_lost(reference):
     executor.claim(reference, "one@host")
     with db.transaction() as session:
-        executor.pass_time(session, attempts.MIN_LEASE)
+        executor.pass_time(session, MIN_LEASE)
     do(executor.renew, reference)
     assert do(executor.rescue) == (0, 0)
 

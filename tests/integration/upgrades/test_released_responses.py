@@ -26,5 +26,6 @@ def test_responses_name_the_known_values_and_requests_keep_their_enums(document)
     schemas = document["components"]["schemas"]
     assert "Values: `schedule`, `manual`, `backfill`." in schemas["Run"]["properties"]["trigger"]["description"]
     assert "`cron`" in schemas["ScheduleResponse"]["properties"]["type"]["description"]
+    assert (schemas["Run"]["additionalProperties"], schemas["Task"]["additionalProperties"]) == (True, False)
     assert schemas["Task"]["properties"]["overlap"]["enum"] == ["allow", "skip", "queue", "cancel"]
     assert schemas["CronSchedule"]["properties"]["on_closed"]["enum"] == ["skip", "next", "previous", None]

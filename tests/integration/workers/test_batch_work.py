@@ -27,6 +27,7 @@ from app.enums import Reason, RunState
 from app.messages import Batch
 from app.models import Run, Target, Task
 from app.runs import attempts, transitions
+from app.runs.attempts.leases import MIN_LEASE
 from app.tasks import lifecycle
 from workers import cancellation
 from workers.attempt import write_queue
@@ -444,7 +445,7 @@ def test_a_batch_that_reaches_its_process_late_starts_unless_its_worker_has_lost
     job = executor.claim_job(batched({}, {}).messages, WORKER)
     if was_rescued:
         with db.transaction() as session:
-            executor.pass_time(session, attempts.MIN_LEASE * 20)
+            executor.pass_time(session, MIN_LEASE * 20)
             assert executor.rescue(session) == (2, 0)
     late = job._replace(answered_at=job.answered_at - 60)
     assert execution.execute(late, WORKER, executor.record_for(WORKER)).runs == started
@@ -456,7 +457,7 @@ def test_a_run_of_a_dead_worker_is_repeated_if_it_may_not_have_started_even_with
         renew(request(batch))  # now the first run counts as started
     with db.transaction() as session:
         session.execute(update(Task).values(max_lost=0))  # only now, because such runs are not claimed in a batch
-        executor.pass_time(session, attempts.MIN_LEASE * 20)
+        executor.pass_time(session, MIN_LEASE * 20)
         assert executor.rescue(session) == (1, 1)
     assert states(batch) == ["failed", "retrying"]
     assert work(batch) is None  # the results of the old attempt are ignored

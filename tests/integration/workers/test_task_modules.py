@@ -65,6 +65,8 @@ def test_a_module_that_cannot_be_loaded_stops_the_start(check, module, problem):
 def test_a_worker_that_skips_broken_modules_does_not_offer_a_target_with_packable(check, tmp_path):
     program = "from workers import task_modules as t; print(*t.load(skips_broken=True)); print(*t.celery_app.tasks)"
     env = os.environ | {"PUNCTUAL_TASK_MODULES": "outdated,shop.tasks", "PYTHONPATH": str(tmp_path)}
+    result = module_check.run(env)  # it also collects the warnings about the modules
+    assert result.problems == ["outdated gives outdated.charge the option packable. Rename it to batchable."]
     broken, targets = subprocess.check_output(
         [sys.executable, "-c", program], cwd=ROOT, env=env, text=True
     ).splitlines()

@@ -32,7 +32,7 @@ def task_filters(function: Function, states: tuple[str, ...] = STATES) -> Functi
             "--label",
             type=param_types.FILTER,
             multiple=True,
-            callback=_labels,
+            callback=lambda _context, _option, labels: labels or None,
             metavar="KEY:VALUE",
             help="Only tasks with this label. If it is repeated, all must match.",
         ),
@@ -47,10 +47,6 @@ def task_filters(function: Function, states: tuple[str, ...] = STATES) -> Functi
 def list_filters(function: Function) -> Function:
     """Add the options that select tasks to read, which may be deleted."""
     return task_filters(function, (*STATES, "deleted"))
-
-
-def _labels(_ctx: click.Context, _param: click.Parameter, labels: tuple[str, ...]) -> tuple[str, ...] | None:
-    return labels or None
 
 
 def task_or_filters(function: Function) -> Function:
