@@ -128,9 +128,10 @@ DELETE_NO_WORKER = f"""
     DELETE FROM obstacles USING batch WHERE obstacles.task_id = batch.task_id AND kind = 'no_worker'
 """
 
-IS_DELIVERY = """task_id = ANY (ARRAY(
-    SELECT id FROM tasks WHERE target IN ('punctual.webhook', 'punctual.email', 'punctual.channel')
-))"""
+SENDS = "target IN ('punctual.webhook', 'punctual.email', 'punctual.channel')"
+
+# The two alternatives have indexes.
+IS_DELIVERY = f"{SENDS} AND ({IS_OPEN} OR task_id = ANY (ARRAY(SELECT id FROM tasks WHERE {SENDS})))"
 
 
 def upgrade() -> None:

@@ -10,6 +10,7 @@ from datetime import datetime
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
+from app import settings
 from app.models import Node, Source
 
 IS_OUTDATED = ~Node.details.has_key("claims")
@@ -18,6 +19,8 @@ IS_OUTDATED = ~Node.details.has_key("claims")
 
 def find_outdated(session: Session, now: datetime, app_workers: Iterable[Node]) -> list[str]:
     """Return the workers and schedules whose apps must upgrade their clients."""
+    if not settings.load().external_queues:
+        return []
     workers = {f"the worker {node.details['worker']}" for node in app_workers if "claims" not in node.details}
     sources = session.scalars(select(Source.name).where(Source.scheduler.is_(None), Source.lease_until > now))
     return sorted({*workers, *(f"the sync process of {name}" for name in sources)})

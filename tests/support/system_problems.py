@@ -1,5 +1,6 @@
 """Puts the fixture `system` into each state with a problem. The end of a `with` block repairs it."""
 
+import os
 from contextlib import contextmanager
 from datetime import timedelta
 from pathlib import Path
@@ -9,7 +10,7 @@ from unittest import mock
 import psycopg
 from sqlalchemy import text, update
 
-from app import db
+from app import db, settings
 from app.broker import alarms
 from app.db import stalls
 from app.models import Node, Task
@@ -112,6 +113,16 @@ def duplicate_machine(system, _task):
     yield
     with db.transaction() as session:
         session.execute(text("UPDATE machines SET is_removed = true"))
+
+
+@contextmanager
+def outdated_client(system, _task):
+    with mock.patch.dict(os.environ, PUNCTUAL_EXTERNAL_TARGETS="till.*@till"):
+        settings.load.cache_clear()
+        system.post("/sources/till/lease", process="first")
+        yield
+        system.post("/sources/till/lease", process="first", is_leaving=True)
+    settings.load.cache_clear()
 
 
 def start_host(system, number, start=None):

@@ -25,7 +25,7 @@ def test_a_cause_contains_no_password(message, cause):
     [
         ("started", {"default"}, "Queue default is behind"),
         ("started", {"other"}, "Queue default has no worker"),
-        ("fired", {"default"}, "Schedulers were late"),
+        ("fired", {"default"}, "Beats were late"),
         ("published", {"default"}, "The broker did not accept messages in time"),
         ("held", {"default"}, None),
     ],

@@ -71,8 +71,5 @@ def test_a_service_with_a_limit_loses_the_description_first():
     assert whole == f"{shorter}\nAbout: Call Ops."
 
 
-def test_a_recovery_and_a_notification_of_an_earlier_release_show_no_description():
-    earlier = notice("Call Ops.")
-    del earlier["incidents"][0]["description"]
-    for sent in (earlier, notice("Call Ops.", step=Notified.CLOSED)):
-        assert "about" not in text.mail_text(sent, "")
+def test_a_recovery_shows_no_description():
+    assert "about" not in text.mail_text(notice("Call Ops.", step=Notified.CLOSED), "")

@@ -47,12 +47,13 @@ def test_guides_show_the_current_files_of_the_examples():
     assert [name for name, source in shown if source != (ROOT / name).read_text()] == []
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+@pytest.mark.parametrize(
+    "page", [page for page in PAGES if page.stem.lower() != "changelog"], ids=lambda page: page.name
+)
 def test_documentation_names_existing_metrics(page):
     text = page.read_text()
     metrics = set(re.findall(r"`(punctual_\w+(?:_seconds|_runs|_ratio|_total|_processes))`", text))
     declared = (ROOT / "docs/reference/metrics.md").read_text()
-    declared += (ROOT / "app/telemetry/old_metrics.py").read_text()
     assert [name for name in metrics if name.removesuffix("_total") not in declared] == []
 
 

@@ -36,9 +36,8 @@ EXTERNAL = {
     *("app.control.enable_events", "app.send_task", "client.get", "client.post", "client.tasks", "requests.get"),
     *("send_report", "sum_orders", "monitor_beat_tasks"),
     *("idle_transaction_timeout", "max_standby_streaming_delay", "manage_etc_hosts", "pg_read_all_stats"),
-    *("DatabaseAway", "FailedElsewhere", "NoAnswer", "NotTaken", "TasksSetAside", "too_many"),
 }
-"""Names that belong to the reader's project, to other programs or to an earlier release."""
+"""Names that belong to the reader's project or to other programs."""
 
 
 @functools.cache
@@ -184,6 +183,8 @@ def unknown_arguments(program, words):
 
 def unknown_references(text, page):
     links = [link for link in re.findall(r"\]\((?!\w+:)([^)]+)\)", text) if not leads_somewhere(link, page)]
+    if page.stem.lower() == "changelog":  # it also names what was removed
+        return set(links)
     return {*links, *unknown_words(text), *unknown_files(text), *unknown_functions(text), *unknown_commands(text)}
 
 

@@ -30,7 +30,7 @@ def warnings_of(fields, **bounds):
 @pytest.mark.parametrize(
     ("fields", "words"),
     [
-        ({"type": "now"}, "Once, at once"),
+        ({"type": "now"}, "Once, immediately"),
         ({"type": "once", "at": "2026-12-24T18:00:00+01:00"}, "Once, on 2026-12-24 17:00 UTC"),
         ({"type": "interval", "every": 1}, "Every second"),
         ({"type": "interval", "every": 90}, "Every 90 seconds"),

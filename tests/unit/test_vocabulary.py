@@ -7,7 +7,6 @@ from pathlib import Path
 import click
 import pytest
 
-from app.monitoring import causes
 from punctual.cli.__main__ import main
 from punctual.text import wording
 
@@ -56,11 +55,6 @@ def test_the_help_uses_the_terms_of_the_field():
 @pytest.mark.parametrize("name", ["guides/pages", "guides/operating/scaling", "guides/cli", "guides/troubleshooting"])
 def test_the_guides_use_the_same_words(name):
     assert replaced_words((ROOT / f"docs/{name}.md").read_text()) == {}
-
-
-def test_stored_causes_are_shown_in_these_words():
-    stored = [causes.MISSED_CAUSE, causes.late_run_cause("fired", "default", {}), "Queue default has no worker"]
-    assert [*map(wording.cause, stored)] == ["No beat was running", "Beats were late", "Queue default has no worker"]
 
 
 def test_one_is_singular():

@@ -78,7 +78,6 @@ VIEWER = dict.fromkeys(
         "ui.show_run",
         "ui.show_task",
         "ui.sign_out",
-        "ui.week",
     ),
     Role.VIEWER,
 )

@@ -6,6 +6,7 @@ from uuid import UUID
 import pytest
 from support.callers import signed_in
 from support.chains import TASKS, after, runs_of
+from support.migrations import convert_old_rows
 
 from app import db, queries
 from app.dispatch import firing
@@ -89,14 +90,15 @@ def test_an_added_empty_value_is_a_change(client, register, empty):
     ]
 
 
-def test_an_empty_notify_gets_its_defaults_also_if_a_release_stored_it(client, register):
+def test_an_empty_notify_gets_its_defaults_and_a_stored_one_becomes_null(client, register):
     expected = register(notify={})["notify"]
     task = register()
     assert change(client, task, notify={})["notify"] == expected
     with db.transaction() as session:
         assert session.get(Task, UUID(task["id"])).notify | {"runs": "none", "slow_after": None} == expected
         session.get(Task, UUID(task["id"])).notify = {}
-    assert change(client, task, priority=7)["notify"] == expected
+    convert_old_rows()
+    assert change(client, task, priority=7)["notify"] is None  # it had the same effect
 
 
 def test_only_a_changed_definition_makes_a_version(client, register):

@@ -103,7 +103,7 @@ def change(table, **values):
 
 def sweep_after(seconds):
     """Let time pass, and return the messages that a sweep leads to."""
-    names = ("fired_at", "published_at", "heartbeat_at")
+    names = ("fired_at", "published_at", "app_holds_until")
     change(Run, **{name: getattr(Run, name) - timedelta(seconds=seconds) for name in names})
     heartbeat(sends=True)
     db.run_in_transaction(lambda session: resends.sweep(session, "till"))
@@ -242,7 +242,6 @@ def test_an_expired_run_is_sent_anew_if_a_person_wants_it(start):
     [
         ("till.sell", {"sends": True}, "queued"),
         ("till.sell", None, "queued"),
-        ("till.sell", {}, "failed"),
         ("till.unconnected", None, "failed"),
     ],
 )
@@ -271,20 +270,6 @@ def test_a_message_is_replaced_if_its_headers_or_sender_have_changed(start, valu
     headers = published(start(sent_by="punctual", message_headers={"tenant": "acme"}))[-1]
     change(Task, version=2, **values)
     assert execute(headers["punctual"]) == {"answer": "outdated"}
-
-
-@pytest.mark.parametrize(
-    ("values", "answer"),
-    [
-        ({"sent_by": "app"}, "outdated"),
-        ({"sent_by": "punctual", "message_headers": {"tenant": "acme"}}, "outdated"),
-        ({"sent_by": "punctual"}, "granted"),
-    ],
-)
-def test_the_message_of_an_earlier_release_is_refused_if_it_lacks_something(start, values, answer):
-    reference = run_signatures.sign(start(**values).reference).encode()
-    del reference["version"]
-    assert execute(reference) == {"answer": answer}
 
 
 @pytest.mark.parametrize(("priority", "sent"), [(0, 0), (4, 0), (5, None), (6, 6), (9, 9)])

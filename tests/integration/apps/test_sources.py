@@ -196,9 +196,10 @@ def test_a_pause_by_hand_outlasts_the_disabling_and_enabling_of_its_entry(client
 
 def test_a_pause_by_hand_outlasts_the_move_to_another_server(client, process, register, tasks):
     """An export has the label and the state of a task, but not its entry."""
-    for name, note in {"report": "by hand", "mail": "Disabled in the app."}.items():
-        task = register(name=name, labels={"owner": "shop-beat"})
-        client.post(f"{API}/tasks/{task['id']}/pause", json={"note": note})
+    line = {"target": "debug.echo", "schedule": HOURLY, "labels": {"owner": "shop-beat"}, "state": "paused"}
+    notes = {"report": "by hand", "mail": "Disabled in the app."}
+    items = [line | {"name": name, "note": note} for name, note in notes.items()]
+    assert client.post(f"{API}/tasks/import", json={"items": items}).status_code == 200
 
     process.sync(entry("report"), entry("mail"))
 

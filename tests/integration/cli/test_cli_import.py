@@ -62,8 +62,7 @@ def test_an_import_prints_created_changed_and_unchanged_tasks(punctual, tasks):
     assert result.stderr == "1 would be created, 1 would be updated, 1 unchanged\n"
     assert result.script.requests[0]["query"] == {"dry_run": "1"}
     output = punctual(answers, "import", tasks(3), "--json")
-    old = {"added": ["t0"], "changed": [changed], "left": ["t2"]}
-    assert json.loads(output.stdout) == old | {
+    assert json.loads(output.stdout) == {
         "created": ["t0"],
         "updated": [changed],
         "unchanged": ["t2"],

@@ -114,13 +114,13 @@ def test_a_task_ends_with_the_chosen_end_of_its_day(answering, stored, answer, t
 def test_a_passed_date_can_be_withdrawn_on_a_terminal_and_runs_in_a_script(punctual, ask, answering, stored, time):
     assert "1  an immediate run: --now" in answering(2, *CREATE, "--at", time, code=1)
     assert ask("tasks", "list") == []
-    assert "is read as a run at once, like --now" in punctual(*CREATE, "--at", time).stderr
+    assert "is read as an immediate run, like --now" in punctual(*CREATE, "--at", time).stderr
     assert delay(stored()) < 0
 
 
 def test_the_start_of_an_interval_is_its_first_run_only_if_a_person_chooses_it(punctual, answering, stored):
     warning = punctual(*CREATE, "--every", "14d", "--starts-at", START).stderr
-    assert "is read as a bound for slots that count from now" in warning
+    assert "is read as no run before that time, with intervals counted from now" in warning
     assert f"write --anchor {START}" in warning
     assert datetime.fromisoformat(stored()["schedule"]["anchor"]) == datetime.fromisoformat(stored()["created_at"])
     assert "1  no run before that time" in answering(2, "tasks", "change", "pay", "--starts-at", START)
@@ -150,13 +150,11 @@ def test_a_terminal_shows_a_new_schedule_in_words(answering):
     assert "In words  Every day at 08:00" in answering("", "tasks", "change", "pay", "--cron", "0 8 * * *")
 
 
-@pytest.mark.parametrize(
-    ("kind", "released", "shown"), [("manual", "Only by hand", "Manual"), ("now", "Once, at once", "Once, immediately")]
-)
-def test_only_a_terminal_rewords_the_description_of_a_schedule(punctual, ask, answering, kind, released, shown):
+@pytest.mark.parametrize(("kind", "shown"), [("manual", "Manual"), ("now", "Once, immediately")])
+def test_a_schedule_has_one_description_everywhere(punctual, ask, answering, kind, shown):
     schedule = f'{{"type": "{kind}"}}'
-    assert ask("preview", schedule)["description"] == released
-    assert punctual("preview", schedule).stdout.splitlines()[0] == released
+    assert ask("preview", schedule)["description"] == shown
+    assert punctual("preview", schedule).stdout.splitlines()[0] == shown
     assert answering("", "preview", schedule).splitlines()[0] == shown
     assert f"Schedule  {shown.lower()}\n" in answering("", *CREATE, f"--{kind}")
 

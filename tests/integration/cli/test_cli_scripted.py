@@ -192,7 +192,7 @@ def test_a_bulk_operation_asks_for_confirmation_and_continues_until_no_task_is_l
     assert "pause every task with label=team:billing (2 now)?" in result.stderr
     assert result.stdout.removeprefix(" y\n") == "paused: 1007\n"  # the runner of Click 8.3 echoes the answer there
     sent = result.script.of("/tasks/bulk/pause")
-    assert [request["body"] for request in sent] == 2 * [{"label": "team:billing", "note": "holidays"}]
+    assert [request["body"] for request in sent] == 2 * [{"label": ["team:billing"], "note": "holidays"}]
     assert len({request["headers"]["Idempotency-Key"] for request in sent}) == 2
     refused = punctual(answers, *words, stdin="n\n", code=1)
     assert refused.script.of("/tasks/bulk/pause") == []

@@ -131,7 +131,7 @@ def test_removing_one_of_three_equal_lines_of_a_crontab_changes_no_other_task(pu
         "updated": [],
         "unchanged": kept_entries,
         "deleted": [],
-    } | {"added": [], "changed": [], "left": kept_entries}
+    }
 
 
 def test_tasks_with_a_label_can_be_paused_resumed_and_deleted(punctual, ask, register):

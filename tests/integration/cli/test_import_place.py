@@ -118,10 +118,9 @@ def test_control_characters_of_a_directory_do_not_reach_the_terminal(punctual):
     assert "\x1b" not in note
 
 
-@pytest.mark.parametrize("cluster", [(403, {"message": "No."}, {}), {"queues": [{"name": "default", "processes": 2}]}])
-def test_the_import_continues_if_the_server_does_not_name_the_machines(scripted, cluster):
+def test_the_import_continues_if_the_server_does_not_name_the_machines(scripted):
     answers = {
-        "GET /cluster": cluster,
+        "GET /cluster": (403, {"message": "No."}, {}),
         "GET /tasks": {"items": [], "next": None},
         "POST /tasks/import": {"created": ["a"], "updated": [], "unchanged": [], "deleted": []},
     }

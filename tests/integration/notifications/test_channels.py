@@ -41,6 +41,8 @@ NOTICE = {
         {
             "id": "1",
             "kind": "failed",
+            "subject": "failed_run",
+            "description": "",
             "task_id": "00000000-0000-0000-0000-000000000001",
             "task_name": "nightly-report",
             "run_id": "2",

@@ -10,6 +10,7 @@ from sqlalchemy import func, select, update
 from support import chat_services, incident_rows, receivers
 from support.browsing import FORM, form_values_of
 from support.chat_services import TOKEN
+from support.migrations import convert_old_rows
 from support.notifying import PAGES, deliver, fail, notify, recover, start_sending
 from support.stores import ROOT, poll
 
@@ -234,6 +235,7 @@ def test_channels_survive_the_form_and_an_export_and_old_tasks_have_none(service
     assert json.loads(client.get("/api/v1/tasks/export").text)["notify"]["channels"] == ["pager"]
     with db.transaction() as session:
         session.execute(update(Task).values(notify={"on": ["late"], "webhook": None, "email": []}))
+    convert_old_rows()
     assert client.get(f"/api/v1{address}").json["notify"]["channels"] == []
 
 

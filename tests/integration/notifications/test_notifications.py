@@ -159,6 +159,7 @@ def test_an_incident_that_closed_immediately_causes_two_notifications(create):
 
 def test_a_task_can_have_its_own_recipients_and_kinds_of_incidents(create):
     channels = {"on": ["failed"], "webhook": "https://example.com/hooks/0THER", "email": ["me@example.com"]}
+    channels["channels"] = []
     own_task = create(notify=channels)
     late_only_task = create(notify={"on": ["late"], "webhook": None, "email": []})
     silent = create(notify={"on": []})

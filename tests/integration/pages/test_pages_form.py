@@ -247,17 +247,14 @@ def test_the_preview_has_the_schedule_in_words_its_slots_and_warnings(send, brow
     assert "problem" in never
 
 
-@pytest.mark.parametrize(
-    ("kind", "released", "shown"), [("manual", "Only by hand", "Manual"), ("now", "Once, at once", "Once, immediately")]
-)
-def test_pages_reword_the_description_that_the_api_keeps(browser, client, register, kind, released, shown):
-    assert client.post("/api/v1/schedules/preview", json={"schedule": {"type": kind}}).json["description"] == released
+@pytest.mark.parametrize(("kind", "shown"), [("manual", "Manual"), ("now", "Once, immediately")])
+def test_pages_describe_a_schedule_as_the_api_does(browser, client, register, kind, shown):
+    assert client.post("/api/v1/schedules/preview", json={"schedule": {"type": kind}}).json["description"] == shown
     fields = FORM | {"kind": kind, "csrf_token": token(browser.get("/tasks/new").text)}
     preview = browser.post("/tasks/new", data=fields, headers={"X-Part": "preview"}).text
     task = register(schedule={"type": kind})
     for text in (preview, browser.get("/tasks").text, browser.get(f"/tasks/{task['id']}").text):
         assert f">{shown}<" in text
-        assert released not in text
 
 
 def test_the_preview_of_a_moved_slot_has_its_planned_date(browser, client):

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 from sqlalchemy import update
 from support.browsing import HOSTILE, PAGES, Tags, add_node, token
+from support.migrations import convert_old_rows
 
 from app import db
 from app.models import Run, Task
@@ -99,6 +100,7 @@ def test_an_automatic_pause_is_no_maintenance_after_an_earlier_release_has_resum
     send("/tasks/pause-all", note="Upgrade")
     with db.transaction() as session:
         session.execute(update(Task).values(state="active", note=None))  # that release keeps `maintenance`
+    convert_old_rows()
     send(f"/tasks/{task['id']}/run")
     with db.transaction() as session:
         failed = update(Run).values(state="failed", finished_at=db.now(session) + timedelta(days=1))

@@ -49,6 +49,7 @@ STATES = [
     State("no_contact", "warning workers", states.lost_worker, stops_task=False),
     State("machine_absent", "problem machines", states.absent_machine, stops_task=False),
     State("duplicate_machine", "warning machines", states.duplicate_machine, stops_task=False),
+    State("outdated_client", "warning workers", states.outdated_client, stops_task=False),
     State("connection_limit", "warning database", states.reached_connection_limit, stops_task=False),
     State("disk_nearly_full", "warning disk", states.nearly_full_disk, stops_task=False),
     State("old_snapshot", "warning snapshot", states.old_snapshot, stops_task=False),

@@ -107,7 +107,7 @@ def test_its_failure_can_be_dismissed(system):
 def test_questions_about_its_slots_have_answers(client, register):
     task = register(schedule=MANUAL)
     preview = client.post(f"{API}/schedules/preview", json={"schedule": MANUAL}).json
-    assert (preview["description"], preview["slots"], preview["warnings"]) == ("Only by hand", [], [])
+    assert (preview["description"], preview["slots"], preview["warnings"]) == ("Manual", [], [])
     assert client.get(API + path(task, "/upcoming")).json["slots"] == []
     assert client.get(f"{API}/forecast").json["runs"] == 0
     skip = client.post(API + path(task, "/skip"))

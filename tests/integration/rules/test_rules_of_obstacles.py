@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 from sqlalchemy import text, true, update
+from support.migrations import convert_old_rows
 from support.obstacles import CASES, MONTHLY, PAY, PAY_RENAMED, UNFIT, check, deploy, obstacles_of, payroll, wait_for
 from support.system import connected_app
 from support.system.worker import TARGETS
@@ -273,8 +274,8 @@ def test_the_findings_of_a_beat_of_0_6_are_replaced(system):
     )
     check(system)
     with db.transaction() as session:
-        assert session.scalar(text("SELECT stale_queues FROM survey")) == ["*"], "after a rollback, it checks all tasks"
         session.execute(text(OLD_CHECK))
+    convert_old_rows()
     assert obstacles_of(system, task) == blocked(system) == db.run_in_transaction(obstacles.causes) == []
     check(system)
     assert [each["kind"] for each in obstacles_of(system, task)] == ["placeholder"]

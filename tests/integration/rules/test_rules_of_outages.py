@@ -56,7 +56,7 @@ def test_late_and_missed_runs_share_the_outage_as_their_cause(system, configure,
         if fires_first:
             system.beat.fire()
             system.beat.threads[1].fire_overdue()
-            assert causes(system) == {("missed", "No scheduler was running")}
+            assert causes(system) == {("missed", "No beat was running")}
         system.run_for(21, step=3)
         assert causes(system) == {("late", CAUSE), ("missed", CAUSE)}
         assert f"Why: {CAUSE}" in str(sink.posts)

@@ -121,10 +121,8 @@ def test_the_line_about_sent_calls_is_no_reason_for_a_message(system, box):
     assert body(mail).endswith("\n\nhello\n")
 
 
-@pytest.mark.parametrize(
-    "remark", [("remark", LEFT_OUT), ("warning", LEFT_OUT), ("calls", "Sent 1 Celery call: resize\n")]
-)
-def test_a_remark_of_this_or_the_last_release_is_not_mailed(system, box, remark):
+def test_a_remark_is_not_mailed(system, box):
+    remark = ("remark", LEFT_OUT)
     create(system, {"pieces": [remark]}, name="silent")
     create(system, {"pieces": [remark, ("warning", "low on ink\n")]}, name="logs")
     [mail] = mails(system, box)
@@ -268,7 +266,7 @@ def test_open_runs_report_to_the_present_contacts_despite_a_pause(system, box):
         system.post(f"/tasks/{task['id']}/run")
     system.run_until(lambda: len(system.worker.busy) == len(tasks))
     system.post(f"/tasks/{paused['id']}/pause")
-    system.patch(f"/tasks/{edited['id']}", notify={"email": ["new@example.com"]})
+    system.patch(f"/tasks/{edited['id']}", notify={"email": ["new@example.com"], "runs": "all"})
     system.patch(f"/tasks/{muted['id']}", notify={"email": [OWN], "runs": "none"})
     system.call("DELETE", f"/tasks/{deleted['id']}")
     system.ended(paused, edited, muted)

@@ -3,6 +3,7 @@
 import pytest
 from sqlalchemy import text
 from support.callers import signed_in
+from support.migrations import convert_old_rows
 
 from app import db
 from beat.chores import work
@@ -124,6 +125,8 @@ def test_the_time_counts_again_from_a_manual_retry(system, is_bulk, is_old):
         assert session.scalar(text("SELECT count(retried_at) FROM runs")) == 1
         if is_old:  # as 0.8.0 has stored it
             session.execute(text("UPDATE runs SET retried_at = NULL"))
+    if is_old:
+        convert_old_rows()
     system.run_until(lambda: system.worker.busy)
     system.run_for(5)
     assert late(system) == []

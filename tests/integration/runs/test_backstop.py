@@ -6,6 +6,7 @@ import pytest
 from sqlalchemy import update
 from support import executor
 from support.firing import fire
+from support.migrations import convert_old_rows
 from support.run_rows import RETRY, do, kept, reread
 
 from app import db
@@ -108,6 +109,7 @@ def test_a_waiting_retry_that_a_worker_of_an_earlier_release_has_recorded_is_lef
     reference = app_run()
     claim_in_app(reference)
     do(attempts.renew_reported, [reference], external.MAX_BACKLOG)
+    convert_old_rows()
     assert ended_after(10 * TIMEOUT) == 0
 
 

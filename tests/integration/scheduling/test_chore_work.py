@@ -23,7 +23,7 @@ SIGNS = {
     "restored_runs": ("WITH resumed AS (UPDATE tasks SET state = 'completed') UPDATE runs SET waits_for = 'resume'"),
     "limited_runs": "UPDATE runs SET waits_for = 'limit', \"limit\" = 'crm'",
     "retries": "UPDATE runs SET state = 'retrying', retry_at = now()",
-    "lost_runs": "UPDATE runs SET state = 'running', heartbeat_at = now() - interval '3.1 s'",
+    "lost_runs": "UPDATE runs SET state = 'running', lease_until = now() - interval '0.1 s'",
     "overrun_runs": "UPDATE runs SET state = 'running', attempt_started_at = '2000-01-01', time_limit = '10 s'",
     "queued_runs": "UPDATE runs SET state = 'queued', published_at = now() - interval '3.1 s'",
     "expired_runs": "UPDATE runs SET expires_at = now() - interval '0.1 s'",

@@ -7,6 +7,7 @@ from datetime import timedelta
 
 import pytest
 from sqlalchemy import select, text
+from support.migrations import convert_old_rows
 
 from app import clock, db, errors
 from app.dispatch import firing
@@ -104,6 +105,8 @@ def test_the_restart_of_a_beat_does_not_close_the_incident_of_a_disputed_clock(d
     assert "0:05:00 ahead of that of most machines" in note
     with db.transaction() as session:
         session.execute(text(change))
+    convert_old_rows()
+    with db.transaction() as session:
         assert session.scalars(select(Incident.subject)).all() == ["disputed_clock"]
         nodes.remove(session, "c@three")
     assert len(clock_notes()) == 1
