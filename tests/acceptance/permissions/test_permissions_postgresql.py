@@ -411,7 +411,8 @@ def test_each_process_can_do_its_work_on_slow_and_ended_runs(separate_databases)
             " VALUES ('t', 'default', '', '', now())"
         )
         run(sys.executable, "-c", ANNOUNCING, DATABASE_URL=separate_databases["worker"])
-        notify = '{"on": [], "webhook": null, "email": ["a@example.com"], "runs": "with_output", "slow_after": 1}'
+        notify = '{"on": [], "webhook": null, "email": ["a@example.com"], "channels": [], "runs": "with_output",'
+        notify += ' "slow_after": 1}'
         server.execute("UPDATE tasks SET notify = %s", [notify])
         server.execute("""
             INSERT INTO runs (
