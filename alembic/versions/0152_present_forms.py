@@ -101,7 +101,7 @@ CONVERSIONS = (
     ),
     # A resume has cleared the note of a maintenance, but not this column.
     ("tasks", "maintenance IS NOT NULL AND note IS NULL", "maintenance = NULL"),
-    # The old date makes a beat compute the holidays again, now with those that regions would add.
+    # The old date makes a beat compute the holidays again, now with the regional ones.
     (
         "calendars",
         "holidays IS NOT NULL AND NOT public_days ? 'regions'",

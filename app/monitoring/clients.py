@@ -1,7 +1,7 @@
 """The clients of connected apps that are too old for this release.
 
 Clients announce their release only since 0.10.0. An earlier one counts as outdated if its requests lack a field that
-0.9.0 always sends. So the workers of 0.4.0 to 0.8.0 cannot be told from those of 0.9.0, and are treated like them.
+0.9.0 always sends. So the workers of 0.4.0 to 0.8.0 look like those of 0.9.0, and are treated like them.
 """
 
 from collections.abc import Iterable

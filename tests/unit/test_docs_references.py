@@ -183,7 +183,7 @@ def unknown_arguments(program, words):
 
 def unknown_references(text, page):
     links = [link for link in re.findall(r"\]\((?!\w+:)([^)]+)\)", text) if not leads_somewhere(link, page)]
-    if page.stem.lower() == "changelog":  # it also names what was removed
+    if page.stem.lower() == "changelog":  # it also lists the removed names
         return set(links)
     return {*links, *unknown_words(text), *unknown_files(text), *unknown_functions(text), *unknown_commands(text)}
 

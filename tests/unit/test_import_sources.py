@@ -17,14 +17,8 @@ from dateutil import rrule
 
 from punctual.cli.errors import CliError
 from punctual.cli.importers import crontab, yaml_tasks
-from punctual.cli.importers.from_beat import (
-    celery_app,
-    celery_beat,
-    django_celery_beat,
-    django_fixtures,
-    fixed_offsets,
-)
-from punctual.converters import redbeat_rules
+from punctual.cli.importers.from_beat import celery_app, django_celery_beat, django_fixtures
+from punctual.converters import celery_beat, fixed_offsets, redbeat_rules
 from punctual.converters.drafts import Conversion, Unconvertible
 
 NOW = datetime(2026, 11, 21, tzinfo=UTC)

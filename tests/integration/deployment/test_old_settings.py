@@ -60,16 +60,23 @@ def test_the_stored_session_key_of_0_7_0_keeps_signing(tmp_path):
     assert "KEY" not in config.check(stored).PUNCTUAL_SECRET_NAME
 
 
-def test_no_change_of_the_file_decides_what_the_old_session_key_is(tmp_path):
+def test_no_change_of_another_setting_decides_what_the_old_session_key_is(tmp_path):
     read(tmp_path, f"PUNCTUAL_SECRET_KEY={KEY}")
-    with pytest.raises(StartError, match=r"rename it to PUNCTUAL_SESSION_KEY\. If it is a task secret"):
-        config.set_values(tmp_path, {"PORT": "8001"})
-    assert settings_file.path(tmp_path).read_text() == f"PUNCTUAL_SECRET_KEY={KEY}"
+    config.set_values(tmp_path, {"PORT": "8001"})
+    assert settings_file.path(tmp_path).read_text() == f"PUNCTUAL_SECRET_KEY={KEY}\nPORT=8001\n"
 
 
-def test_a_stored_setting_can_be_unset_by_its_old_name(tmp_path):
-    read(tmp_path, "PUNCTUAL_KEEP_RUNS_DAYS=7")
-    config.unset(tmp_path, ["PUNCTUAL_KEEP_RUNS_DAYS"])
+def test_a_new_session_key_replaces_the_stored_old_one(tmp_path):
+    read(tmp_path, f"PUNCTUAL_SECRET_KEY={KEY}")
+    config.set_values(tmp_path, {"PUNCTUAL_SESSION_KEY": OTHER_KEY})
+    assert settings_file.path(tmp_path).read_text() == f"PUNCTUAL_SESSION_KEY={OTHER_KEY}\n"
+
+
+@pytest.mark.parametrize("old", ["PUNCTUAL_KEEP_RUNS_DAYS", "PUNCTUAL_SECRET_KEY"])
+@pytest.mark.parametrize("is_by_old_name", [True, False])
+def test_a_stored_setting_can_be_unset_by_either_name(tmp_path, old, is_by_old_name):
+    read(tmp_path, f"{old}=7")
+    config.unset(tmp_path, [old if is_by_old_name else RENAMED[old]])
     assert settings_file.read(tmp_path) == {}
 
 
