@@ -5,6 +5,7 @@ from itertools import pairwise
 
 from app import settings
 from app.settings import session_keys
+from app.settings.fields import MAX_DEFAULT_LOOPS
 from manual import markdown
 
 SOURCE = "app/settings/fields.py"
@@ -46,7 +47,7 @@ SECTIONS = {
 DEFAULTS = {
     "SECRET_KEY": "required by web processes ¹",
     "PUNCTUAL_ADMIN_KEY": "required by web processes ¹",
-    "PUNCTUAL_ASYNC_PROCESSES": f"one per CPU, at most {settings.MAX_DEFAULT_LOOPS}",
+    "PUNCTUAL_ASYNC_PROCESSES": f"one per CPU, at most {MAX_DEFAULT_LOOPS}",
     "PUNCTUAL_WORKER_MAX_PROCESSES": "as memory permits",
     "PUNCTUAL_EXPIRE_HISTORY": "on",
 }
