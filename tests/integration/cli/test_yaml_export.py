@@ -76,7 +76,7 @@ def filled_form(rng, name, earlier_names):
         "anchor": ["2030-01-01 08:00"],
         "outcome": list(inputs.OUTCOMES),
         "starts_at": [] if kind == "now" else ["2080-01-01 08:00"],
-        "ends_at": ["2095-01-01 08:00"],
+        "ends_at": ["2095-01-01"],
         "max_runs": ["1", "20"],
         "jitter": [] if kind == "after" else ["1", "30"],
         "queue": ["no", "1.10"],
