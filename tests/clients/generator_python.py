@@ -29,5 +29,5 @@ started = tasks.tasks_run(once.id)
 run = api.RunsApi(client).runs_show(started.id, wait=30)
 tasks.tasks_delete(once.id)
 
-listed = [task.schedule.actual_instance.type for task in page.items]
+listed = [task.schedule.type for task in page.items]
 print(json.dumps({"listed": listed, "state": run.state, "result": run.result}))
