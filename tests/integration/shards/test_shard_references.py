@@ -5,6 +5,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from sqlalchemy import select
 from support.chains import TASKS, after
+from support.migrations import convert_old_rows
 from support.shards import create_in, forget_connections
 
 from app import db, shards
@@ -64,6 +65,7 @@ def test_tasks_of_other_shards_follow_a_restored_calendar(two, client, go_back, 
     if was_copied:
         with shards.on(1):
             copies._update_calendar("office")
+        convert_old_rows(two.urls[1])
     do_chores()
     for shard, task in enumerate(tasks):
         assert client.get(f"{TASKS}/{task['id']}").json["next_run_at"] == task["next_run_at"]
