@@ -171,7 +171,8 @@ def test_a_mask_in_the_run_dialog_stands_for_the_secret_of_the_task(client, regi
     task = register(schedule={"type": "manual"}, kwargs={"password": "first-secret"})
     for kwargs in ({"password": "second-secret"}, {"url": "/items?token=p7"}):
         client.post(f"{TASKS}/{task['id']}/run", json={"kwargs": kwargs})
-    send(f"/tasks/{task['id']}/run", kwargs='{"url": "/items?token=***"}')
-    address = send(f"/tasks/{task['id']}/run", kwargs='{"password": "***"}').location
+    form = {"what": "celery", "target": task["target"]}
+    send(f"/tasks/{task['id']}/run", **form, kwargs='{"url": "/items?token=***"}')
+    address = send(f"/tasks/{task['id']}/run", **form, kwargs='{"password": "***"}').location
     assert client.get(f"/api/v1{address}").json["kwargs"] == {"password": "first-secret"}
     assert len(client.get(f"{TASKS}/{task['id']}/runs").json["items"]) == 3
