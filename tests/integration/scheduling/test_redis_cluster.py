@@ -43,9 +43,11 @@ def connect(cluster, configure, monkeypatch):
 
         def as_user(process, hosts=f"127.0.0.1:{cluster.nodes[0].port}"):
             configure(REDIS_URL=f"redis://punctual_{process}:secret@{hosts}/0")
+            clients.client.cache_clear()
             return clients.connect()
 
         yield as_user
+    clients.client.cache_clear()
 
 
 @pytest.mark.slow
