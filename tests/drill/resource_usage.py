@@ -60,7 +60,8 @@ class ResourceMonitor:
 
 def read(stack: Stack) -> Reading:
     """Measure once. Raise psutil.Error or psycopg.Error if a process or PostgreSQL is down."""
-    processes = [each for process in stack.processes.values() for each in _family(process.pid)]
+    started = list(stack.processes.values())  # a fault may replace one meanwhile
+    processes = [each for process in started for each in _family(process.pid)]
     url = stack.record_url.replace("postgresql+psycopg:", "postgresql:", 1)
     with psycopg.connect(url, connect_timeout=3) as connection:
         row = connection.execute(CONNECTIONS).fetchone()

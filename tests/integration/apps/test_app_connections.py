@@ -40,7 +40,8 @@ app = Celery("shop", broker="memory://", result_expires=0)
 app.conf.beat_schedule = {"index": {"task": "shop.index", "schedule": AsksReplica(1)}}
 scheduler = punctual.celery.Scheduler(app, schedule_filename="schedule")
 scheduler.lease.renew()  # no worker is there to record the inquiry
-connections["default"].cursor().execute("UPDATE sources SET on_broker = on_broker || %s", [f'"{scheduler.lease.process}"'])
+process = f'"{scheduler.lease.process}"'
+connections["default"].cursor().execute("UPDATE sources SET on_broker = on_broker || %s", [process])
 step(3)
 connections["default"].cursor().execute("SELECT pg_terminate_backend(%s, 60000)", backends[-1:])
 step(3)
