@@ -60,8 +60,10 @@ class ResourceMonitor:
 
 def read(stack: Stack) -> Reading:
     """Measure once. Raise psutil.Error or psycopg.Error if a process or PostgreSQL is down."""
-    started = list(stack.processes.values())  # a fault may replace one meanwhile
-    processes = [each for process in started for each in _family(process.pid)]
+    pids = [process.supervised.pid for process in list(stack.processes.values())]
+    if None in pids:  # it was killed, and is not restarted yet
+        raise psutil.NoSuchProcess(0)
+    processes = [each for pid in pids for each in _family(pid)]
     url = stack.record_url.replace("postgresql+psycopg:", "postgresql:", 1)
     with psycopg.connect(url, connect_timeout=3) as connection:
         row = connection.execute(CONNECTIONS).fetchone()
