@@ -41,9 +41,6 @@ ACCOUNT = """\
 User={user}
 WorkingDirectory={folder}
 NoNewPrivileges=yes
-# logind deletes an account's shared memory when it logs out, also that of PostgreSQL
-PrivateIPC=yes
-TemporaryFileSystem=/dev/shm:mode=1777
 """
 
 SERVER_TEXT = """\

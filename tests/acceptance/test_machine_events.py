@@ -4,6 +4,7 @@ Add a row for a new event. The events need a mount namespace.
 """
 
 import json
+import subprocess
 import time
 from contextlib import contextmanager
 from datetime import UTC, datetime
@@ -113,13 +114,18 @@ def lost_zone_and_locale(server):
 
 
 @contextmanager
-def emptied_shm(server):
+def logout(server):
+    """Delete the shared memory of the server, as logind does when its account logs out."""
     server.start()
+    _, segment = (server.mounts.disk / "postgresql/postmaster.pid").read_text().splitlines()[6].split()
+    subprocess.run(["ipcrm", "--shmem-id", segment], check=True)
     empty(server.mounts.shm)
     run_once(server, "die", args=["SIGKILL"], retry=ONCE)  # so that the pool needs a new process
     yield
     server.call("backup")  # with new connections
     poll(lambda: "punctual_http_request_seconds_count" in metrics(server), within=WITHIN)
+    server.stop()
+    server.start()
 
 
 @contextmanager
@@ -168,7 +174,7 @@ def nearly_full_disk(server):
 
 
 @pytest.mark.parametrize(
-    "event", [power_loss, lost_zone_and_locale, emptied_shm, full_shm, full_shm_at_the_start, nearly_full_disk]
+    "event", [power_loss, lost_zone_and_locale, logout, full_shm, full_shm_at_the_start, nearly_full_disk]
 )
 def test_a_task_starts_once_and_on_time(server, event):
     with event(server):

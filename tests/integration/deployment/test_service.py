@@ -100,6 +100,12 @@ def test_systemd_accepts_the_units_of_a_folder_with_spaces_and_percent_signs(fol
         assert [line for line in result.stderr.splitlines() if "punctual" in line and "nobody" not in line] == []
 
 
+def test_jobs_share_memory_with_the_rest_of_the_machine(tmp_path):
+    files = units.render(units.Service(user="nobody", folder=tmp_path, data=tmp_path, keep=1))
+    options = {line.partition("=")[0] for text in files.values() for line in text.splitlines()}
+    assert options & {"User", "TemporaryFileSystem", "PrivateIPC", "PrivateDevices"} == {"User"}
+
+
 def start(text):
     """Run the command of a unit as systemd does."""
     line = text.replace("\\\n", " ").partition("\nExecStart=")[2].partition("\n")[0]
