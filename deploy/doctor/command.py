@@ -41,6 +41,7 @@ def examine(data: Path, backups: Path) -> Iterator[Finding]:
         yield from of_disk
         yield from _guarded("Redis", machine.unreadable_redis_files(data))
     yield from machine.time_sync()
+    yield from machine.memory_limit(data)
     if data_folder.is_joined(data):
         yield from _guarded("settings", _joined_machine(data))
         return

@@ -3,6 +3,7 @@
 import http.client
 import platform
 import pwd
+import re
 import shutil
 import subprocess
 from collections.abc import Iterator
@@ -74,14 +75,32 @@ def unreadable_redis_files(data: Path) -> Iterator[Finding]:
         yield warning("Redis", text, f"The files are in {folder}. Check these apps, then delete that folder.")
 
 
-def time_sync() -> Iterator[Finding]:
+def _output(*argv: str) -> str | None:
+    """Return the output of a program, or None if it fails."""
     try:
-        command = ["timedatectl", "show", "--property=NTPSynchronized", "--value"]
-        answer = subprocess.run(command, capture_output=True, text=True, timeout=10, check=True).stdout.strip()
+        return subprocess.run(argv, capture_output=True, text=True, timeout=10, check=True).stdout.strip()
     except (OSError, subprocess.SubprocessError):
-        yield skipped("clock", "timedatectl is unavailable, so the time may not be synchronised")
+        return None
+
+
+def memory_limit(data: Path) -> Iterator[Finding]:
+    """Ask systemd for the limits of the service, because this process is usually outside its control group."""
+    if not units.service_of(data):
         return
-    if answer == "yes":
+    answer = _output("systemctl", "show", units.SERVER, "--property=MemoryHigh,MemoryMax") or ""
+    limits = dict(re.findall(r"(MemoryHigh|MemoryMax)=(\d+|infinity)", answer))
+    if not limits:
+        yield skipped("memory", "systemctl did not report the memory limits of the service")
+    elif float(limits.get("MemoryHigh", "inf")) < float(limits.get("MemoryMax", "inf")):
+        remedy = "Run `systemctl edit punctual`, replace MemoryHigh with MemoryMax, and restart the service."
+        yield warning("memory", "the service has MemoryHigh, so one large job can stall all its processes", remedy)
+
+
+def time_sync() -> Iterator[Finding]:
+    answer = _output("timedatectl", "show", "--property=NTPSynchronized", "--value")
+    if answer is None:
+        yield skipped("clock", "timedatectl is unavailable, so the time may not be synchronised")
+    elif answer == "yes":
         yield ok("clock", "synchronised with a time server")
     else:
         remedy = "Install systemd-timesyncd or chrony, and run `timedatectl set-ntp true`."

@@ -106,6 +106,26 @@ def test_jobs_share_memory_with_the_rest_of_the_machine(tmp_path):
     assert options & {"User", "TemporaryFileSystem", "PrivateIPC", "PrivateDevices"} == {"User"}
 
 
+@pytest.mark.parametrize(
+    ("answer", "levels"),
+    [
+        ("echo MemoryHigh=1073741824; echo MemoryMax=infinity", ["warning"]),
+        ("echo MemoryMax=4294967296; echo MemoryHigh=1073741824", ["warning"]),
+        ("echo MemoryHigh=1073741824; echo MemoryMax=1073741824", []),
+        ("echo MemoryHigh=infinity; echo MemoryMax=1073741824", []),
+        ("echo MemoryHigh=infinity; echo MemoryMax=infinity", []),
+        ("exit 1", ["skipped"]),
+    ],
+)
+def test_doctor_warns_of_a_memory_limit_that_stalls_the_service(service, tmp_path, answer, levels):
+    service("install")
+    (tmp_path / "bin/systemctl").write_text(f'#!/bin/sh\n[ "$1 $2" = "show punctual.service" ] || exit 1\n{answer}')
+    findings = list(machine.memory_limit(tmp_path / "data"))
+    assert [each.level for each in findings] == levels
+    assert all("MemoryHigh with MemoryMax" in each.remedy for each in findings if each.level == "warning")
+    assert list(machine.memory_limit(tmp_path / "other data")) == []
+
+
 def start(text):
     """Run the command of a unit as systemd does."""
     line = text.replace("\\\n", " ").partition("\nExecStart=")[2].partition("\n")[0]
