@@ -20,7 +20,7 @@ class Cause:
     state: str
     """`succeeded` or `failed`."""
     result: Any = None
-    """The return value of its target, as JSON keeps it. Flags such as `stdout_truncated` show what was cut."""
+    """The return value of its target, as JSON keeps it. Reading a truncated part fails the run."""
     error: dict[str, str] | None = None
     """The `type` and `message` of its error."""
 

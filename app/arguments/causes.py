@@ -3,22 +3,15 @@
 import difflib
 import json
 import re
-from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-from punctual import Cause
+from punctual import Cause, PermanentFailure
 from punctual.execution import excerpts
 
 PATTERN = r"caused_by\.(?:run|task|state|error|result(?:\.[^{}]+)?)"
 
 PREFIX = "caused_by."
-
-WHOLE = ":whole"
-"""The suffix with which a placeholder fails instead of inserting the excerpt of an output."""
-
-OUTPUTS = (["stdout"], ["stderr"])
-"""The paths of a command's outputs."""
 
 NAMES = {"run": "run", "id": "run", "task": "task", "task_name": "task", "name": "task"}
 NAMES |= {"state": "state", "status": "state", "error": "error", "result": "result"}
@@ -29,7 +22,9 @@ REPLACED = re.compile("[\N{SYMBOL FOR NULL}\N{REPLACEMENT CHARACTER}]")
 
 NEARLY = re.compile(r"caused[-_ ]?by(?:\s*\.\s*(?P<name>\w*)(?P<path>.*))?", re.IGNORECASE)
 
-Warn = Callable[[str], object]
+
+class IncompleteResult(PermanentFailure, ValueError):
+    """A placeholder reads a part that was not kept whole. Another attempt would get the same result."""
 
 
 class _Number(str):
@@ -38,11 +33,8 @@ class _Number(str):
     __slots__ = ()
 
 
-def value(placeholder: str, cause: Cause | None, warn: Warn | None = None) -> str:
-    """Return the text for a placeholder such as `caused_by.result.rows`. Raise ValueError if it has no value.
-
-    `warn` gets a sentence if the text is not exactly what a command has printed.
-    """
+def value(placeholder: str, cause: Cause | None) -> str:
+    """Return the text for a placeholder such as `caused_by.result.rows`. Raise ValueError if it has no value."""
     if cause is None:
         raise ValueError(
             f"{{{{{placeholder}}}}} has no value, because no run of an upstream task caused this run."
@@ -53,12 +45,9 @@ def value(placeholder: str, cause: Cause | None, warn: Warn | None = None) -> st
         error = f"{cause.error['type']}: {cause.error['message']}" if cause.error else ""
         return {"run": cause.id, "task": cause.task_name, "state": cause.state, "error": error}[name]
     try:
-        text, loss = _read(excerpts.plain(cause.result), path, cause.task_name)
+        return _read(excerpts.plain(cause.result), path, cause.task_name)
     except ValueError as exc:
-        raise ValueError(f"{{{{{placeholder}}}}} has no value. {exc}") from None
-    if loss and warn:
-        warn(f"{{{{{placeholder}}}}} is not the exact output. {loss}")
-    return text
+        raise type(exc)(f"{{{{{placeholder}}}}} has no value. {exc}") from None
 
 
 def corrected(text: str) -> str | None:
@@ -78,35 +67,37 @@ def corrected(text: str) -> str | None:
     return f"{PREFIX}result{path}" if name == "result" and path.startswith(".") else PREFIX + name
 
 
-def _read(result: Any, path: list[str], task_name: str) -> tuple[str, str | None]:
-    """Return a part of a result, and what it has lost. Raise ValueError if it is missing, or must lose nothing."""
-    is_of_command = excerpts.is_of_command(result)
-    accepts_loss = is_of_command and (not path or path in OUTPUTS)
-    path = _without_suffix(result, path, task_name)
+def _read(result: Any, path: list[str], task_name: str) -> str:
+    """Return a part of a result. Raise ValueError if it is missing or incomplete."""
+    path, suffix = _split_suffix(result, path, task_name)
+    parts = path[:1] or excerpts.cut_parts(result)
+    has_excerpt = excerpts.is_of_command(result) or excerpts.is_response(result)
+    accepts_loss = has_excerpt and suffix == "excerpt" and len(path) == 1
+    remedy = f" If a part is enough, write {{{{{PREFIX}result.{parts[0]}:excerpt}}}}." if has_excerpt and parts else ""
     loss = excerpts.describe_cut(result, task_name, path[0] if path else None)
     if _is_kept_header(result, path):  # it is whole, even if other headers are missing
         path, loss = ["headers", path[1].lower(), *path[2:]], None
     if loss and not accepts_loss:
-        raise ValueError(loss)
+        raise IncompleteResult(loss + remedy)
     found = _find(result, path, task_name)
     text = str(found) if isinstance(found, str) else _to_json(found)
-    if not loss and REPLACED.search(text) and _has_replaced_bytes(result):
+    if has_excerpt and not accepts_loss and REPLACED.search(text) and _has_replaced_bytes(result):
         loss = f"The result of {task_name} had bytes that are no text. Send UTF-8 without null bytes, or use base64."
-        if not accepts_loss:
-            raise ValueError(loss)
-    if is_of_command and path in OUTPUTS:
+        raise IncompleteResult(loss + remedy)
+    if excerpts.is_of_command(result) and path in (["stdout"], ["stderr"]):
         text = text.rstrip("\r\n")  # as in a shell's $(…)
-    return text, loss
+    return text
 
 
-def _without_suffix(result: Any, path: list[str], task_name: str) -> list[str]:
-    """Remove WHOLE from a path, unless the result has a key that ends with it."""
-    if path and path[-1].endswith(WHOLE):
+def _split_suffix(result: Any, path: list[str], task_name: str) -> tuple[list[str], str | None]:
+    """Return a path and its suffix. It has none if the result has a key that ends with the suffix."""
+    key, colon, suffix = path[-1].rpartition(":") if path else ("", "", "")
+    if colon and suffix in {"excerpt", "whole"}:  # `:whole` only states the default
         try:
             _find(result, path, task_name)
         except ValueError:
-            return [*path[:-1], path[-1].removesuffix(WHOLE)]
-    return path
+            return [*path[:-1], key], suffix
+    return path, None
 
 
 def _is_kept_header(result: Any, path: list[str]) -> bool:
@@ -123,8 +114,6 @@ def _find(result: Any, path: list[str], task_name: str) -> Any:
 
 def _has_replaced_bytes(result: Any) -> bool:
     """Return whether a response or an output was not all text. An escape in a JSON text does not count."""
-    if not (excerpts.is_response(result) or excerpts.is_of_command(result)):
-        return False
     return any(REPLACED.search(str(result.get(key))) for key in ("body", "stdout", "stderr"))
 
 

@@ -116,9 +116,9 @@ def used_secrets(target: str, arguments: Mapping[str, Any]) -> list[tuple[str, s
     return used
 
 
-def fill(target: str, arguments: Mapping[str, Any], run: CurrentRun, warn: causes.Warn | None = None) -> dict[str, Any]:
+def fill(target: str, arguments: Mapping[str, Any], run: CurrentRun) -> dict[str, Any]:
     """Return a call's arguments with the values of this run. Raise ValueError, for example if a secret is missing."""
-    return {name: _fill(target, arguments, name, run, secrets.reveal, warn) for name in arguments}
+    return {name: _fill(target, arguments, name, run, secrets.reveal) for name in arguments}
 
 
 def fill_hidden(target: str, arguments: Mapping[str, Any], run: CurrentRun) -> dict[str, Any]:
@@ -138,12 +138,7 @@ def fill_masked(url: str, run: CurrentRun) -> str:
 
 
 def _fill(
-    target: str,
-    arguments: Mapping[str, Any],
-    name: str,
-    run: CurrentRun,
-    reveal: Callable[[str, str], str],
-    warn: causes.Warn | None = None,
+    target: str, arguments: Mapping[str, Any], name: str, run: CurrentRun, reveal: Callable[[str, str], str]
 ) -> Any:
     def replace(match: re.Match[str]) -> str:
         if match[1].startswith(ESCAPE):
@@ -155,7 +150,7 @@ def _fill(
             value = reveal(placeholder.removeprefix("secret."), _receiver(target, arguments, name))
         elif key.startswith(causes.PREFIX):
             # before a run exists, the placeholder stands for itself
-            value = causes.value(placeholder, run.caused_by, warn) if run.task_id else placeholder
+            value = causes.value(placeholder, run.caused_by) if run.task_id else placeholder
         else:
             value = _value_of_run(run, key, format_text)
         if encoding:

@@ -1,89 +1,97 @@
 """Results of which Punctual has kept only a part."""
 
-import logging
-from collections.abc import Iterator
+import sys
+from collections.abc import Callable
 from typing import Any
 
+from punctual.exceptions import PermanentFailure
 from punctual.execution import results
 
 NOTE_KEYS = frozenset({"truncated", "size", "start"})
 """The keys of the note that `results.truncate` stores in place of a result."""
 
+NOTE = ""
+"""The name of the cut part if that note has replaced the whole result."""
+
 LIMITS = {
+    NOTE: f"{results.MAX_RESULT // 1024} KiB and 200 levels of a result",
     "body": "16,384 characters of a response's body",
     "headers": "8 KiB of a response's headers",
     "stdout": "16,384 characters of a command's stdout",
     "stderr": "16,384 characters of a command's stderr",
 }
-"""The parts of the results of `http.request` and `shell.run` that may be cut, and how much is kept of each."""
+"""The parts of results that may be cut, and how much is kept of each."""
 
-WHOLE_LIMIT = f"{results.MAX_RESULT // 1024} KiB and 200 levels of a result"
+PRINTERS = ("json.encoder", "pprint", "dataclasses", "celery.utils.saferepr", "punctual.execution.json_forms")
+"""Modules that may read a cut result, because they log or return it together with its flags."""
 
-log = logging.getLogger(__name__)
+
+def _guard(method: Callable[..., Any], *, reads: str) -> Any:
+    """Wrap a method of `dict` that reads one `value`, all `values`, or only `keys`."""
+
+    def guarded(self: "Excerpt", *args: Any) -> Any:
+        key = args[0] if args else None
+        for part, loss in list(self.losses.items()):
+            flag = f"{part}_truncated" if part else "truncated"
+            is_read = part == NOTE or reads == "values" or (reads == "value" and key == part)
+            if key == flag:
+                self.losses.pop(part, None)
+            # by the caller, because `json.dumps` calls `items` just as a function's own loop does
+            elif is_read and sys._getframe(1).f_globals.get("__name__") not in PRINTERS:  # noqa: SLF001
+                remedy = f"call result.excerpt({part or 'start'!r}), or check result.get({flag!r}) first"
+                raise PermanentFailure(f"{loss} If a part is enough, {remedy}.")
+        return method(self, *args)
+
+    return guarded
 
 
 class Excerpt(dict[str, Any]):
-    """A result that was cut. The first reading of an incomplete part adds a warning to the output of the run."""
+    """A result that may be cut. Reading a cut part raises PermanentFailure until the function has read its flag."""
 
-    task_name = "the predecessor"
-    has_warned = False
+    def __init__(self, result: Any = (), task_name: str = "the upstream task") -> None:
+        super().__init__(result)
+        kept = plain(self)
+        self.losses = {part: describe_cut(kept, task_name, part) for part in cut_parts(kept)}
 
     def excerpt(self, key: str) -> Any:
-        """Return a part as it was kept, without a warning."""
+        """Return a part as it was kept."""
         return super().__getitem__(key)
 
-    def __getitem__(self, key: str) -> Any:
-        self._warn(key)
-        return super().__getitem__(key)
+    __getitem__, get = _guard(dict.__getitem__, reads="value"), _guard(dict.get, reads="value")
+    pop, setdefault = _guard(dict.pop, reads="value"), _guard(dict.setdefault, reads="value")
+    items, values = _guard(dict.items, reads="values"), _guard(dict.values, reads="values")
+    popitem = _guard(dict.popitem, reads="values")
+    keys, __contains__ = _guard(dict.keys, reads="keys"), _guard(dict.__contains__, reads="keys")
+    __len__, __reversed__ = _guard(dict.__len__, reads="keys"), _guard(dict.__reversed__, reads="keys")
+    __iter__ = _guard(dict.__iter__, reads="keys")  # also makes `dict()`, `**` and `copy()` call `__getitem__`
 
-    def get(self, key: str, default: Any = None, /) -> Any:
-        self._warn(key)
-        return super().get(key, default)
+    def __bool__(self) -> bool:
+        return super().__len__() > 0
 
-    def __iter__(self) -> Iterator[str]:
-        self._warn()
-        return super().__iter__()
-
-    def items(self) -> Any:  # `json.dumps` calls this too
-        self._warn()
-        return super().items()
-
-    def values(self) -> Any:
-        self._warn()
-        return super().values()
-
-    def _warn(self, key: str | None = None) -> None:
-        if not self.has_warned and (loss := describe_cut(plain(self), self.task_name, key)):
-            self.has_warned = True
-            log.warning("%s", loss)
+    def __reduce__(self) -> Any:
+        return (Excerpt, (plain(self),), vars(self)) if self.losses else (dict, (plain(self),))
 
 
 def mark(result: Any, task_name: str) -> Any:
-    """Return a complete result unchanged, and another one as an Excerpt."""
-    if not describe_cut(result, task_name):
-        return result
-    excerpt = Excerpt(result)
-    excerpt.task_name = task_name
-    return excerpt
+    """Return a result as an Excerpt if it is cut, or if that depends on the length of an output or a response."""
+    if is_response(result) or is_of_command(result) or _is_note(result):
+        return Excerpt(result, task_name)
+    return result
 
 
 def plain(result: Any) -> Any:
-    """Return a result that logs no warning."""
+    """Return a result whose cut parts can be read."""
     return dict(dict.items(result)) if isinstance(result, Excerpt) else result
 
 
 def describe_cut(result: Any, task_name: str, key: str | None = None) -> str | None:
     """Return why a plain result, or its part `key`, is incomplete. Return None if it is whole."""
-    if not isinstance(result, dict):
+    parts = [part for part in cut_parts(result) if part == NOTE or key in {None, part}]
+    if not parts:
         return None
-    limits = [LIMITS[each] for each in _cut_keys(result) if key in {None, each}]
-    if _is_note(result):
-        limits = [WHOLE_LIMIT]
-    if not limits:
-        return None
-    reason = f"Punctual keeps at most {limits[0]}"
+    reason = f"Punctual keeps at most {LIMITS[parts[0]]}"
     headers = result.get("headers")
-    if limits[0] == LIMITS["body"] and isinstance(headers, dict) and "content-encoding" in headers:
+    if parts[0] == "body" and isinstance(headers, dict) and "content-encoding" in headers:
         reason += ", or because the compressed body ended early"
     return (
         f"The result of {task_name} is incomplete, because {reason}."
@@ -99,11 +107,11 @@ def is_of_command(result: Any) -> bool:
     return isinstance(result, dict) and result.keys() >= {"code", "stdout", "stdout_truncated"}
 
 
-def _is_note(result: dict[str, Any]) -> bool:
-    return result.keys() == NOTE_KEYS and result["truncated"] is True
+def _is_note(result: Any) -> bool:
+    return isinstance(result, dict) and result.keys() == NOTE_KEYS and result["truncated"] is True
 
 
-def _cut_keys(result: dict[str, Any]) -> list[str]:
-    if not (is_response(result) or is_of_command(result)):
-        return []
-    return [key for key in LIMITS if result.get(f"{key}_truncated") is True]
+def cut_parts(result: Any) -> list[str]:
+    if is_response(result) or is_of_command(result):
+        return [key for key in LIMITS if result.get(f"{key}_truncated") is True]
+    return [NOTE] if _is_note(result) else []

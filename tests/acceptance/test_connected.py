@@ -89,6 +89,18 @@ def test_a_large_result_passes_through_a_chain_of_the_app_and_punctuals_worker(s
     assert (runs[2]["result"], runs[3]["state"]) == (len(text), "succeeded")
 
 
+def test_an_app_can_forward_a_cut_result_but_not_read_it(stack, shop):
+    chain = [stack.create(target="debug.echo", args=["tea " * 7_000], schedule={"type": "manual"})]
+    for target in ("shop.quadruple", "shop.forward", "shop.measure"):
+        schedule = {"type": "after", "task": chain[-1]["id"]}
+        chain.append(stack.create(target=target, schedule=schedule, retry={"max_attempts": 3}))
+    assert stack.api.post(f"/tasks/{chain[0]['id']}/run").is_success
+    *_, forwarded, measured = [run for task in chain for run in stack.ended(task, within=60)]
+    assert forwarded["result"]["truncated"] is True
+    assert (measured["state"], measured["attempt"]) == ("failed", 1)
+    assert "64 KiB" in measured["error"]["message"]
+
+
 @pytest.mark.parametrize(
     ("target", "args", "state", "kind"),
     [

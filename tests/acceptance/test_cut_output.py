@@ -1,10 +1,22 @@
 """Followers of a command that prints more than its result keeps."""
 
+import sys
+
 import pytest
 from support import receivers
 from support.stores import ON_ONE_BROKER, poll
 
 pytestmark = ON_ONE_BROKER
+
+JOBS = """
+import punctual
+
+def count():
+    return len(punctual.current_run().caused_by.result["stdout"].split())
+
+async def last():
+    return punctual.current_run().caused_by.result.excerpt("stdout").split()[-1]
+"""
 
 
 @pytest.fixture(scope="module")
@@ -13,31 +25,32 @@ def echo():
         yield server
 
 
-def test_followers_get_the_excerpt_with_a_warning_unless_they_ask_for_the_whole(stack, echo):
+def test_followers_fail_at_their_first_attempt_unless_they_ask_for_the_excerpt(stack, echo, tmp_path):
+    (tmp_path / "jobs.py").write_text(JOBS)
     stack.start_worker(PUNCTUAL_SHELL="on")
     poll(lambda: "shell.run" in stack.api.get("/targets").text, within=30, every=0.1)
     backup = stack.create(target="shell.run", args=[["seq", "10000"]], schedule={"type": "manual"})
 
     def follow(target, **kwargs):
-        return stack.create(target=target, kwargs=kwargs, schedule={"type": "after", "task": backup["id"]})
+        schedule = {"type": "after", "task": backup["id"]}
+        return stack.create(target=target, kwargs=kwargs, schedule=schedule, retry={"max_attempts": 3})
 
-    def outcome(task):
-        [run] = stack.ended(task, within=30)
-        return run, stack.api.get(f"/runs/{run['id']}/output").text
+    def readers(placeholder, function):
+        return [
+            follow("shell.run", argv=["sh", "-c", 'echo "$A" | tail -1'], env={"A": placeholder}),
+            follow("http.request", url=echo.url, method="POST", json=placeholder),
+            follow("shell.run", argv=[sys.executable], cwd=str(tmp_path), call={"function": function}),
+        ]
 
-    command = follow("shell.run", argv=["sh", "-c", 'echo "$A" | tail -1'], env={"A": "{{caused_by.result.stdout}}"})
-    request = follow("http.request", url=echo.url, method="POST", json="{{caused_by.result.stdout}}")
-    strict = follow("http.request", url=echo.url, method="POST", json="{{caused_by.result.stdout:whole}}")
-    assert "{{caused_by.result.stdout:whole}}" in request["warnings"][0]
-    assert not strict.get("warnings")
+    strict = readers("{{caused_by.result.stdout}}", "jobs:count")
+    tolerant = readers("{{caused_by.result.stdout:excerpt}}", "jobs:last")
     stack.api.post(f"/tasks/{backup['id']}/run").raise_for_status()
 
-    run, output = outcome(command)
-    assert (run["result"]["stdout"], run["result"]["stderr"]) == ("10000\n", "")
-    assert output.count("is incomplete") == 1
-    run, output = outcome(request)
-    assert "bytes left out" in run["result"]["body"]
-    assert output.count("is incomplete") == 1
-    assert f"POST {echo.url}" in output
-    run, _ = outcome(strict)
-    assert "16,384 characters" in run["error"]["message"]
+    for task in strict:
+        [run] = stack.ended(task, within=30)
+        assert (run["state"], run["attempt"]) == ("failed", 1)
+        assert "excerpt" in run["error"]["message"]
+    command, request, call = (stack.ended(task, within=30)[0]["result"] for task in tolerant)
+    assert (command["stdout"], call) == ("10000\n", "10000")
+    assert "bytes left out" in request["body"]
+    assert len(echo.seen) == 1

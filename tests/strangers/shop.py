@@ -136,6 +136,16 @@ def measure():
     return len(punctual.current_run().caused_by.result)
 
 
+@app.task(name="shop.quadruple")
+def quadruple():
+    return punctual.current_run().caused_by.result["args"][0] * 4
+
+
+@app.task(name="shop.forward")
+def forward():
+    return punctual.current_run().caused_by.result
+
+
 @app.task(name="shop.decline", bind=True)
 def decline(self):
     self.update_state(state="FAILURE", meta={"exc_type": "Declined", "exc_message": "no tea"})

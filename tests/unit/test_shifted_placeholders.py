@@ -21,7 +21,7 @@ def sent(text):
 
 def warnings(body, content_type="text/plain"):
     kwargs = {"body": body, "headers": {"Content-Type": content_type}}
-    return " ".join(task_advice.warnings("http.request", [], kwargs, {"type": "after"}))
+    return " ".join(task_advice.warnings("http.request", [], kwargs))
 
 
 @pytest.mark.parametrize(

@@ -17,7 +17,7 @@ from app.monitoring import request_causes
 from app.outgoing import exchange, http_client, retry_after, safe_http
 from punctual import CurrentRun, ReceiverBusy
 from punctual.execution import results
-from workers.attempt import output, run_context
+from workers.attempt import run_context
 
 MAX_BODY = 16 * 1024
 """Characters of a response's body that are kept."""
@@ -68,7 +68,7 @@ def _with_cause(error: Exception, cause: str | None) -> Exception:
 class Call:
     """A call of `request` for a run, or for the id of a Celery call. Only `send` has effects."""
 
-    __slots__ = ("expect", "id", "omitted", "request", "timeout", "url", "warnings")
+    __slots__ = ("expect", "id", "omitted", "request", "timeout", "url")
 
     def __init__(
         self,
@@ -88,9 +88,8 @@ class Call:
         self.omitted = safe_http.omitted_headers(headers or {})
         sent = given["headers"] = safe_http.sent_headers(headers or {})
         content = validation.request_content(json, body)
-        self.warnings: list[str] = []
         if isinstance(run, CurrentRun) and (b"{{" in content or "{{" in url or "{{" in "".join(sent.values())):
-            url, sent, json, body = placeholders.fill("http.request", given, run, self.warnings.append).values()
+            url, sent, json, body = placeholders.fill("http.request", given, run).values()
             content = validation.request_content(json, body)
         self.id, about = (run.id, _about(run)) if isinstance(run, CurrentRun) else (run, {})
         sent = safe_http.with_defaults(validation.without_length(sent, content), about) if sent else about
@@ -105,8 +104,6 @@ class Call:
 
     async def send(self) -> dict[str, Any]:
         """Sign and send the request, and return the result of the run."""
-        for warning in self.warnings:
-            output.warn(warning)
         config, sent = settings.load(), self.request
         if keys := config.webhook_keys:
             signature = safe_http.signature_headers(self.id, sent.content or b"", keys)

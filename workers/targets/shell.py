@@ -10,7 +10,6 @@ from app import messages
 from app.arguments import placeholders, validation
 from app.broker.celery_app import celery_app
 from workers.attempt import coroutines, run_context
-from workers.attempt import output as run_output
 from workers.targets import commands, function_calls
 from workers.targets.commands import ProgramFailed, Stream
 
@@ -41,7 +40,7 @@ def run(
     env = env or {}
     if run := run_context.current():
         arguments = {"argv": argv, "env": env, "cwd": cwd, "call": call}
-        argv, env, cwd, call = placeholders.fill("shell.run", arguments, run, run_output.warn).values()
+        argv, env, cwd, call = placeholders.fill("shell.run", arguments, run).values()
         env = {f"PUNCTUAL_{name.upper()}": value for name, value in placeholders.run_values(run).items()} | env
         env.setdefault("RUN_ID", run.id)
     # not `async def`, because beats would then send commands to the event loops of other targets

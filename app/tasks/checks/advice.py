@@ -20,8 +20,6 @@ _ADDED_HEADERS = re.compile(
     re.IGNORECASE,
 )
 _BRACES = re.compile(r"\{\{([^{}]{1,100})\}\}")
-_OUTPUT = re.compile(r"\{\{((?:url:|json:)?caused_by\.result\.std(?:out|err))\}\}")
-_WRONG_SUFFIX = re.compile(r"\{\{((?:url:|json:)?caused_by\.result\.std(?:out|err)):(?!whole\}\})")
 _NEARLY_SHIFTED = re.compile(
     r"(?P<encoding>url:|json:)?(?P<name>[a-z_ -]{1,20}?)\s*(?P<shift>[+-]\s*[0-9][^:]*)(?P<format>:.+)?", re.IGNORECASE
 )
@@ -32,7 +30,7 @@ _NEARLY = re.compile(
 )
 
 
-def warnings(target: str, args: Sequence[Any], kwargs: Mapping[str, Any], schedule: Mapping[str, Any]) -> list[str]:
+def warnings(target: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> list[str]:
     """Return a sentence for each probable mistake in the arguments."""
     arguments = placeholders.by_name(target, args, kwargs)
     found = [
@@ -40,8 +38,6 @@ def warnings(target: str, args: Sequence[Any], kwargs: Mapping[str, Any], schedu
         *_body_warnings(arguments.get("body"), arguments.get("headers")),
         *(warning for text in json_values.texts(arguments) for warning in _misspellings(text)),
     ]
-    if schedule_types.of(schedule).has_upstream:
-        found += _excerpt_warnings(arguments)
     if target not in placeholders.ARGUMENTS:
         found += _unfilled_warnings(target, [list(args), dict(kwargs)])
     if redaction.contains_inner_mask([list(args), dict(kwargs)]):
@@ -60,17 +56,6 @@ def _unfilled_warnings(target: str, values: list[Any]) -> Iterator[str]:
                 f"{target} gets {match[0][:100]} as text, because only URL calls and commands have placeholders."
                 f" Let the function read the value from {source}."
             )
-
-
-def _excerpt_warnings(arguments: Mapping[str, Any]) -> Iterator[str]:
-    for text in json_values.texts(arguments):
-        for name in _OUTPUT.findall(text):
-            yield (
-                f"If the output is long, {{{{{name}}}}} has only its start and its end."
-                f" To fail the run instead, write {{{{{name}{causes.WHOLE}}}}}."
-            )
-        for name in _WRONG_SUFFIX.findall(text):
-            yield f"{{{{{name}}}}} has an unknown suffix. Did you mean {{{{{name}{causes.WHOLE}}}}}?"
 
 
 def uses_planned_for(target: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bool:

@@ -59,7 +59,7 @@ def of_tasks(session: Session, tasks: Sequence[Task]) -> list[Saved]:
         found += argument_warnings.of_known_target(task, target)
         found += target_options.warnings(task.target, target_options.read(target), task.timeout, task.max_attempts)
         found += target_options.request_warnings(task)
-        found += advice.warnings(task.target, task.args, task.kwargs, task.schedule)
+        found += advice.warnings(task.target, task.args, task.kwargs)
         found += advice.notify_warnings(task.notify, task.schedule)
         found += advice.slow_after_warnings(task.notify, task.timeout, task.max_attempts)
         found += wait_warnings.get(task.id, ())

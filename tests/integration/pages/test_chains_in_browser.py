@@ -160,7 +160,7 @@ def test_the_form_of_a_follower_inserts_the_whole_output(page):
     page.get_by_label("After another task").check()
     page.locator("#url").fill("https://example.com/?file=")
     button.click()
-    expect(page.locator("#url")).to_have_value("https://example.com/?file={{caused_by.result.stdout:whole}}")
+    expect(page.locator("#url")).to_have_value("https://example.com/?file={{caused_by.result.stdout}}")
 
 
 def test_a_join_is_picked_from_the_tasks_and_links_to_them(page, client, register, extract):
