@@ -1,10 +1,12 @@
 """Keeps names and results from becoming code in a command such as `sh -c "echo {{task}}"`."""
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import PurePosixPath
 
-SHELLS = re.compile(r"(a|ba|c|da|fi|k|mk|rba|tc|z)?sh|su|runuser|flock")
+INTERPRETERS = re.compile(r"(a|ba|c|da|fi|k|mk|rba|tc|z)?sh")
+
+SHELLS = re.compile(rf"{INTERPRETERS.pattern}|su|runuser|flock")
 """Programs whose option `-c` takes a script."""
 
 PLAIN_NAME = re.compile(r"[\w .,:/@%+=-]*")
@@ -28,6 +30,9 @@ def check_causes(argv: object) -> None:
 
 
 def scripts(argv: object) -> Iterator[str]:
+    if isinstance(argv, list) and file_runner(argv):
+        yield argv[-1]
+        return
     is_shell = awaits_script = False
     previous = ""
     for word in map(str, argv if isinstance(argv, list) else ()):
@@ -47,6 +52,17 @@ def shebang(script: str) -> list[str]:
         return []
     words = script[2:].partition("\n")[0].partition("#")[0].split()
     return [word for word in words if word not in {"-", "--"}]  # these would turn a later `-c` into a file name
+
+
+def file_runner(argv: Sequence[object]) -> list[str]:
+    """Return the command that runs the script of `INTERPRETER -c '#!…'` as a file. It is empty for other commands."""
+    match list(map(str, argv)):
+        case [*runner, option, script] if runner and shebang(script) and re.fullmatch("-[a-zA-Z]*c[a-zA-Z]*", option):
+            # Other programs, such as `sudo` or `docker`, may start the shell where it cannot read the file.
+            is_shell = INTERPRETERS.fullmatch(PurePosixPath(runner[0]).name) and not any(scripts(runner))
+            if is_shell or runner == shebang(script):
+                return runner if option == "-c" else [*runner, option.replace("c", "")]
+    return []
 
 
 def check_name(argv: object, name: str) -> None:

@@ -7,10 +7,10 @@ import sys
 from typing import Any
 
 from app import messages
-from app.arguments import placeholders, validation
+from app.arguments import placeholders, shell_scripts, validation
 from app.broker.celery_app import celery_app
 from workers.attempt import coroutines, run_context
-from workers.targets import commands, function_calls
+from workers.targets import commands, function_calls, script_folders
 from workers.targets.commands import ProgramFailed, Stream
 
 DEFAULT_VARIABLES = {"PATH": os.defpath, "PYTHONUNBUFFERED": "1"}
@@ -46,7 +46,16 @@ def run(
     # not `async def`, because beats would then send commands to the event loops of other targets
     if call is not None:
         return coroutines.finish(function_calls.call(call, argv, _environment(env), cwd))
+    if runner := shell_scripts.file_runner(argv):
+        return coroutines.finish(_supervise_file(runner, argv[-1], _environment(env), cwd))
     return coroutines.finish(_supervise(argv, _environment(env), cwd))
+
+
+async def _supervise_file(runner: list[str], script: str, env: dict[str, str], cwd: str | None) -> dict[str, Any]:
+    """Run a script with a `#!` line as a file, because it may refer to itself."""
+    with script_folders.create("script", {"script": script}) as folder:
+        (folder / "script").chmod(0o700)
+        return await _supervise([*runner, str(folder / "script")], env, cwd)
 
 
 async def _supervise(argv: list[str], env: dict[str, str], cwd: str | None) -> dict[str, Any]:

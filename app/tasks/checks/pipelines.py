@@ -4,7 +4,6 @@ import re
 from pathlib import PurePosixPath
 
 from app.arguments import shell_scripts
-from app.tasks.checks import self_references
 
 WARNING = (
     "Only the last command of a pipeline decides whether the run succeeds, so an earlier failure goes unnoticed."
@@ -42,12 +41,15 @@ def warnings(argv: object) -> list[str]:
             found.append(QUIET_GREP_WARNING)
     if hide_failures(argv):
         found.append(WARNING)
-    return found + self_references.warnings(argv)
+    return found
 
 
 def hide_failures(argv: object) -> bool:
     """Return whether a command passes a pipeline to a shell that ignores its earlier exit codes."""
-    if re.search("pipe_?fail|pipestatus", str(argv), re.IGNORECASE):
+    is_shell = isinstance(argv, list) and any(
+        shell_scripts.SHELLS.fullmatch(PurePosixPath(str(word)).name) for word in argv
+    )
+    if not is_shell or re.search("pipe_?fail|pipestatus", str(argv), re.IGNORECASE):
         return False
     # a test with `grep -q` is better off without pipefail
     return any(_PIPE.search(_QUIET_GREP.sub("", _code(script))) for script in shell_scripts.scripts(argv))

@@ -50,6 +50,7 @@ def outcome(task, folder):
         ("#!/bin/bash -e\nfalse\necho done", True, (1, "")),
         ("#!/usr/bin/env bash\nfalse\necho as written", False, (0, "as written")),
         (f"#!/bin/sh\n{SEARCH}", False, (0, "found")),
+        ("#!/usr/bin/env python3\nprint(1 | 2)", True, (0, "3")),
         (SEARCH, False, (0, "found")),
     ],
 )
@@ -69,7 +70,6 @@ def test_a_script_runs_as_the_form_shows_it(*, page, client, tmp_path, script, s
     ("script", "warning"),
     [
         (SEARCH, "can count a match as a failure"),
-        ("#!/usr/bin/python3\nprint", "has no effect"),
         ("#!/bin/sh\ndf", "will not stop"),
     ],
 )
