@@ -44,5 +44,16 @@ def after(exc: BaseException) -> float | None:
     return math.inf if isinstance(exc, PermanentFailure) else None
 
 
+def unwrap(exc: BaseException) -> BaseException:
+    """Return the only exception of a group, as from a `TaskGroup`, or the one that delays a retry the longest."""
+    if not isinstance(exc, BaseExceptionGroup):
+        return exc
+    members = [unwrap(each) for each in exc.exceptions]
+    if len(members) == 1:
+        return members[0]
+    deciding = [each for each in members if after(each) is not None]
+    return max(deciding, key=lambda each: after(each) or 0, default=exc)
+
+
 def _again(kind: type[RetryLater], message: str, seconds: float) -> RetryLater:
     return kind(message, after=seconds)

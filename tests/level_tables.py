@@ -101,6 +101,7 @@ GATE = {
     "test_django_targets": ["*"],
     "test_used_process": ["*"],
     "test_stop_signal": ["*"],
+    "test_stopped_attempts": ["*"],
     "test_programs": ["*"],
     "test_shards": ["*"],
     "test_two_paths": ["*rabbitmq*"],

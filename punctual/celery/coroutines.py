@@ -10,11 +10,6 @@ from celery import Celery, Task
 
 from punctual.execution import django_connections, unwrapping
 
-NOT_AWAITED = (
-    "The task returned a coroutine, which was never executed. Await it with `asyncio.run` in the task or in the"
-    " `__call__` of its class."
-)
-
 
 def await_tasks(app: Celery, pool_class: Any) -> None:
     """Wrap the tasks of a starting worker, unless their class or the pool may await them itself."""

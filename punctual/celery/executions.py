@@ -4,12 +4,14 @@ import contextlib
 import errno
 import inspect
 import json
+import math
 import os
 import re
 import signal
 import socket
 import sys
 import time
+import traceback
 from collections import deque
 from collections.abc import Mapping
 from contextvars import ContextVar
@@ -23,13 +25,14 @@ from billiard import pool
 from celery.exceptions import Reject, SoftTimeLimitExceeded
 
 from punctual import context, exceptions
-from punctual.celery import canvas, coroutines, interruptions
+from punctual.celery import canvas, interruptions
 from punctual.celery.claiming import claims
+from punctual.celery.claiming.claimer import ANSWER_TIMEOUT
 from punctual.celery.reporting import capture, reports
 from punctual.celery.reporting.reports import HEADER, IS_DEFERRED, OUTPUT_HEADER
 from punctual.celery.spawning import Channels
 from punctual.execution import endings, log_copy
-from punctual.execution.output import MAX_LINE_LENGTH, NOTE
+from punctual.execution.output import MAX_LINE_LENGTH
 from punctual.types import Json
 
 CALLBACKS = frozenset({"punctual.record_success", "punctual.record_failure"})
@@ -174,21 +177,28 @@ class Executions:
         execution.current.__exit__(None, None, None)
         if state is None and endings.is_clean_exit(sys.exc_info()[1]):
             state, retval = "SUCCESS", None
-        if execution.has_timed_out and state in {"SUCCESS", "IGNORED"}:
-            self._put_text(execution, NOTE, f"{endings.TIMEOUT_WARNING}\n")
+        if os.getpid() != self.main_process and signal.getsignal(pool.SIG_SOFT_TIMEOUT) is not _time_out:
+            # A task has installed its own handler. Celery starts its timer before the claim, which may take that long.
+            limit = (task.request.timelimit or (None, None))[1] or task.soft_time_limit or math.inf
+            execution.has_timed_out |= time.monotonic() - execution.started_at > max(limit - ANSWER_TIMEOUT, limit / 2)
         if state is not None:  # otherwise the process is ending, and the main process reports the end
             self._report_end(execution, task, state, retval)
 
     def _report_end(self, execution: _Execution, task: Any, state: str, retval: Any) -> None:
-        if inspect.iscoroutine(retval):
-            retval.close()
-            state, retval = "FAILURE", TypeError(coroutines.NOT_AWAITED)
+        has_returned = state == "SUCCESS" or (
+            state == "IGNORED" and not (execution.is_continued or execution.successor)
+        )
+        if has_returned and (refusal := self._refuse_result(execution, task, retval)):
+            state, retval, execution.is_continued = "FAILURE", refusal, False
         is_last = execution.reference.get(canvas.LAST) in {None, message_id(execution.reference)}
         is_continued = execution.is_continued or (state == "SUCCESS" and not is_last)
         if isinstance(retval, Reject):
             is_continued = retval.requeue and task.acks_late
         # with the start, because Punctual may read this report before the one about the start
-        send = partial(self.send, reference=execution.reference, duration=time.monotonic() - execution.started_at)
+        duration = time.monotonic() - execution.started_at
+        send = partial(
+            self.send, reference=execution.reference, duration=duration, has_timed_out=execution.has_timed_out
+        )
         if execution.successor and state in {"RETRY", "IGNORED"}:
             send("succeeded", result={"continued_in_task": execution.successor})
         elif is_continued and isinstance(retval, Reject) and claims.is_exclusive(execution.reference):
@@ -204,9 +214,23 @@ class Executions:
         elif state == "IGNORED":
             send("succeeded", result=None)
         else:
-            after = exceptions.after(retval) if isinstance(retval, BaseException) else None
-            error, is_busy = execution.error or reports.error(retval), isinstance(retval, exceptions.ReceiverBusy)
-            send("failed", error=error, after=after, is_busy=is_busy)
+            exc, error = exceptions.unwrap(retval), execution.error or reports.error(retval)
+            is_busy = isinstance(exc, exceptions.ReceiverBusy)
+            send("failed", error=error, after=exceptions.after(exc), is_busy=is_busy)
+
+    def _refuse_result(self, execution: _Execution, task: Any, retval: Any) -> Any:
+        """Return the error that replaces the result of a task whose work may be incomplete."""
+        if execution.is_interrupted or self.orders.has(interruptions.attempt_of(execution.reference), "cancel"):
+            return SoftTimeLimitExceeded()
+        if execution.has_timed_out and not endings.expects_timeout(task):
+            return TimeoutError(endings.CAUGHT_TIMEOUT)
+        try:
+            endings.check_result(retval)
+        except TypeError as exc:
+            if inspect.iscoroutine(retval):
+                retval.close()
+            return exc.with_traceback(None)
+        return None
 
     def _capture_output(self) -> None:
         """Capture the output of tasks, in addition to the app's own log. This is prepared once in each process."""
@@ -282,11 +306,13 @@ class Executions:
         return True
 
 
-def _time_out(*signal_and_frame: Any) -> None:
+def _time_out(number: int, frame: Any) -> None:
     """Note the soft time limit before Celery raises it, because the task may catch the exception."""
     if execution := _execution.get():
-        execution.has_timed_out = True
-    pool.soft_timeout_sighandler(*signal_and_frame)
+        # Celery's tracer has a state once the function has ended, and the signal then interrupts only a hook
+        tracers = [each for each, _ in traceback.walk_stack(frame) if each.f_code.co_name == "trace_task"]
+        execution.has_timed_out = not (tracers and tracers[-1].f_locals.get("state"))
+    pool.soft_timeout_sighandler(number, frame)
 
 
 def _note_state(task_id: str, state: str, result: Any) -> None:

@@ -1,25 +1,46 @@
 """How a function ends in every executor: the endings that count as a success, and interruptions."""
 
 import inspect
+import sys
 import traceback
-from itertools import pairwise
+from itertools import pairwise, takewhile
 from types import AsyncGeneratorType, CoroutineType, FrameType, GeneratorType
+from typing import Any
 
-TIMEOUT_WARNING = "The function hit its timeout, but caught the exception and returned. Its work may be incomplete."
-
-NOT_YET_RUN = (CoroutineType, GeneratorType, AsyncGeneratorType)
+CAUGHT_TIMEOUT = (
+    "It did not end within its timeout. The function returned afterwards, so its work may be incomplete."
+    " Raise the timeout, or declare soft_time_limit if the function stops early on purpose."
+)
 
 
 class Interrupted(Exception):
     """A timeout or cancellation in a Python without Celery."""
 
 
-def check_result(result: object) -> None:
-    """Raise TypeError if a function has returned code that has not run."""
-    if isinstance(result, NOT_YET_RUN):
+def check_result(result: Any) -> None:
+    """Raise TypeError if a function has returned code that has not run, or a collection of coroutines."""
+    items = result.values() if type(result) is dict else result
+    has_coroutines = type(result) in {dict, list, tuple, set} and CoroutineType in map(type, items)
+    if has_coroutines or inspect.isawaitable(result) or isinstance(result, GeneratorType | AsyncGeneratorType):
         raise TypeError(
-            f"The target returned {result!r}, whose code has not run. Await coroutines, and do not use `yield`."
+            f"The target returned {result!r:.200}, whose code has not run. Await it, or use `asyncio.run` in a plain"
+            " function, and do not use `yield`."
         )
+
+
+def expects_timeout(task: Any) -> bool:
+    """Return whether a Celery task declares `soft_time_limit`. Any other catches its timeout only by accident."""
+    # Celery copies the limit of the whole app into the class of each task, after it has set `__bound__`.
+    is_own = "soft_time_limit" in takewhile("__bound__".__ne__, vars(type(task)))
+    is_inherited = any(vars(base).get("soft_time_limit") for base in type(task).__mro__[1:])
+    return bool(task.soft_time_limit) and (
+        is_own or is_inherited or task.soft_time_limit != task.app.conf.task_soft_time_limit
+    )
+
+
+def is_success(exc: BaseException) -> bool:
+    """Return whether an exception ends a function without an error. A project's own Python may lack Celery."""
+    return is_clean_exit(exc) or isinstance(exc, getattr(sys.modules.get("celery.exceptions"), "Ignore", ()))
 
 
 def is_clean_exit(exc: BaseException | None) -> bool:

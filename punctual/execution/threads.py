@@ -52,8 +52,10 @@ def _patch_submit(run: ContextVar[Any]) -> None:
 
     @wraps(original)
     def submit(self: Any, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+        # Python 3.14's pool of interpreters is a subclass, but it cannot send a closure
+        is_isolated = any(kind.__name__ == "InterpreterPoolExecutor" for kind in type(self).__mro__)
         # the threads of a pool may outlive the run that started them, and later calls must not see that run
-        if run.get(None) is not None or hasattr(self, "punctual_has_served_run"):
+        if not is_isolated and (run.get(None) is not None or hasattr(self, "punctual_has_served_run")):
             self.punctual_has_served_run = True
             function = _with_context(function)
         return original(self, function, *args, **kwargs)

@@ -180,7 +180,7 @@ def test_a_run_that_replaces_itself_ends_or_fails_with_its_replacement(site, kin
 def test_a_coroutine_is_awaited_or_its_run_fails(site):
     [awaited], [forgotten] = map(site.stack.ended, [site.create("fetch"), site.create("forget_to_await")])
     assert awaited["result"] == awaited["id"]
-    assert "never executed" in forgotten["error"]["message"]
+    assert "has not run" in forgotten["error"]["message"]
 
 
 def test_each_of_the_apps_own_calls_runs_once_beside_runs(site):

@@ -106,10 +106,35 @@ def test_an_exit_from_a_signal_handler_is_no_success(stack, executor):
 
 
 @EVERYWHERE
-def test_the_output_says_that_a_function_has_swallowed_its_timeout(stack, executor):
+def test_the_error_of_a_function_that_has_swallowed_its_timeout_names_the_timeout(stack, executor):
     run = ended(stack, create(stack, executor, "ignore errors", timeout=2))
-    assert (run["state"], run["result"]) == ("succeeded", "partly")
-    assert "hit its timeout" in stack.api.get(f"/runs/{run['id']}/output").text
+    assert (run["state"], run["reason"], run["result"]) == ("failed", "timeout", None)
+    assert run["error"]["message"].startswith("It did not end within its timeout.")
+    assert ("declare soft_time_limit" in run["error"]["message"]) == (executor not in CALLS)
+
+
+@EVERYWHERE
+@pytest.mark.parametrize("kind", ["awaitable", "generator", "list of coroutines"])
+def test_a_function_that_returns_code_which_has_not_run_fails(stack, executor, kind):
+    run = ended(stack, create(stack, executor, "return unrun", kind))
+    assert (run["state"], run["error"]["type"]) == ("failed", "TypeError")
+    assert "whose code has not run" in run["error"]["message"]
+
+
+@EVERYWHERE
+@pytest.mark.parametrize(
+    ("members", "error", "attempts"),
+    [
+        (["permanent"], "PermanentFailure", 1),
+        (["plain", "later", "permanent"], "PermanentFailure", 1),
+        (["plain"], "ValueError", 2),
+    ],
+    ids=["permanent", "mixed", "plain"],
+)
+def test_the_members_of_an_exception_group_decide_the_retry(stack, executor, members, error, attempts):
+    run = ended(stack, create(stack, executor, "group", members, retry={"max_attempts": 2, "backoff": 1}))
+    assert (run["error"]["type"], run["error"]["message"], run["attempt"]) == (error, members[-1], attempts)
+    assert all(f": {member}" in run["error"]["traceback"] for member in members)
 
 
 def test_a_python_script_that_hangs_has_its_printed_lines(stack):
@@ -286,7 +311,7 @@ def test_the_traceback_of_an_interrupted_call_shows_where_its_function_was(stack
 def test_a_call_removes_its_temporary_folder_if_its_worker_dies(stack, start_jobs):
     [job] = start_jobs(["oldest"], retry={"max_lost": 0})
     python = psutil.Process(job.pids()[0]).parent()
-    folder = Path(python.cmdline()[1]).parent
+    folder = Path(python.cmdline()[1]).parents[1]
     assert folder.name.startswith("punctual-call-")
     python.parent().parent().kill()
     assert ended(stack, job.task)["reason"] == "lost"

@@ -80,9 +80,18 @@ def is_child(stack, process):
     return process.ppid() == stack.nodes["worker", 1].container.process.pid
 
 
-def test_helpers_may_finish_and_the_wait_for_them_does_not_cause_a_timeout(stack):
-    task = program(stack, "bash", "-c", "sleep 300 & exec > >(sleep 0.3; cat); echo last line", timeout=60)
+def test_helpers_may_finish_and_the_wait_for_a_daemon_does_not_cause_a_timeout(stack):
+    task = program(stack, "bash", "-c", "setsid sleep 300 & exec > >(sleep 0.3; cat); echo last line", timeout=60)
     [run] = stack.ended(task)
     assert (run["state"], run["result"]["stdout"], run["result"]["killed"]) == ("succeeded", "last line\n", ["sleep"])
     assert "Punctual killed sleep" in stack.api.get(f"/runs/{run['id']}/output").text
     assert processes(run) == []
+
+
+def test_a_run_names_the_process_that_it_waits_for(stack, tmp_path):
+    script = f"(until [ -e {tmp_path}/go ]; do sleep 0.1; done; seq 3 >{tmp_path}/out) | cat &"
+    task = program(stack, "bash", "-c", script)
+    [run] = poll(lambda: stack.runs(task))
+    poll(lambda: "Waiting for bash, cat" in stack.api.get(f"/runs/{run['id']}/output").text)
+    (tmp_path / "go").touch()
+    assert (stack.ended(task)[0]["state"], (tmp_path / "out").read_text()) == ("succeeded", "1\n2\n3\n")

@@ -28,7 +28,7 @@ class Script(Job):
 
 @pytest.fixture
 def worker(stack):
-    node = stack.start_worker(options="--concurrency=6", **SETTINGS)
+    node = stack.start_worker(options="--concurrency=8", **SETTINGS)
     poll(lambda: "pool.behave" in stack.api.get("/targets").text, within=30)
     return node
 
@@ -37,11 +37,12 @@ def test_functions_get_their_grace_period_and_programs_count_as_interrupted(stac
     functions = [Job(stack, executor, tmp_path, "log", retry=ONCE) for executor in OWN]
     repeated = [Job(stack, "command", tmp_path), Job(stack, "pool", tmp_path), Job(stack, "thread", tmp_path)]
     repeated += [Job(stack, "pool", tmp_path, "check_late"), Job(stack, "pool", tmp_path, "exit at signal")]
-    unchecked = Job(stack, "pool", tmp_path, "unchecked")
+    repeated.append(Job(stack, "pool", tmp_path, "unchecked"))
+    functions += [Job(stack, executor, tmp_path, "log after a program", retry=ONCE) for executor in ("pool", "thread")]
     at_most_once = Job(stack, "command", tmp_path, "once", retry=ONCE)
     catching = Script(stack, tmp_path / "catching", trap="exit 1")
     ignoring = Script(stack, tmp_path / "ignoring", trap="")
-    jobs = [*functions, *repeated, unchecked, at_most_once, catching, ignoring]
+    jobs = [*functions, *repeated, at_most_once, catching, ignoring]
     poll(lambda: all(job.events() for job in jobs), within=60)
     main = psutil.Process(worker.container.process.pid)
     for process in [*main.children(recursive=True), main]:
@@ -50,9 +51,8 @@ def test_functions_get_their_grace_period_and_programs_count_as_interrupted(stac
     stack.start_worker(2, **SETTINGS)
     for job in jobs:
         job.end()
-    assert [outcomes(ended(stack, job.task)) for job in functions] == [["succeeded"]] * 3
-    assert [outcomes(ended(stack, job.task)) for job in repeated] == [["requeued", "succeeded"]] * 5
-    assert "may have ended early" in stack.api.get(f"/runs/{ended(stack, unchecked.task)['id']}/output").text
+    assert [outcomes(ended(stack, job.task)) for job in functions] == [["succeeded"]] * 5
+    assert [outcomes(ended(stack, job.task)) for job in repeated] == [["requeued", "succeeded"]] * 6
     assert (ended(stack, at_most_once.task)["reason"], at_most_once.events()) == ("lost", ["start"])
     assert outcomes(ended(stack, catching.task)) == ["requeued", "failed"]
     assert outcomes(ended(stack, ignoring.task)) == ["failed"]

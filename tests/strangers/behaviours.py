@@ -15,6 +15,7 @@ from concurrent.futures import ProcessPoolExecutor
 from contextlib import suppress
 from datetime import UTC, date, datetime
 from decimal import Decimal
+from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 from uuid import UUID
@@ -129,7 +130,32 @@ def exit_at_signal(file):
         signal.signal(signal.SIGTERM, previous)
 
 
+class Query:
+    def __await__(self):
+        yield
+
+
+def return_unrun(kind):
+    if kind == "list of coroutines":
+        coroutine = asyncio.sleep(0)
+        coroutine.close()
+        return [coroutine]
+    return Query() if kind == "awaitable" else (row for row in ())
+
+
+def raise_group(members):
+    kinds = {
+        "permanent": punctual.PermanentFailure,
+        "later": partial(punctual.RetryLater, after=1),
+        "plain": ValueError,
+    }
+    raise ExceptionGroup("outer", [ExceptionGroup("inner", [kinds[member](member) for member in members])])
+
+
 LONGER = {
+    "return unrun": return_unrun,
+    "group": raise_group,
+    "log after a program": lambda file: (subprocess.run(["true"], check=True), time.sleep(1.5), log_until(file)),
     "unchecked": run_unchecked,
     "check_late": check_late,
     "exit at signal": exit_at_signal,

@@ -290,6 +290,8 @@ def _ending(reference: RunReference, report: Fields) -> attempts.Success | attem
         return attempts.Success(reference, result=outcomes.success(report["result"]).result)
     error = outcomes.clean_error(report["error"])
     reason = Reason.BUSY if report.get("is_busy") else REASONS.get(error["type"], Reason.ERROR)
+    if report.get("has_timed_out"):  # the task may have caught that exception, and raised another one
+        reason = Reason.TIMEOUT
     retry_after = math.inf if report.get("is_final") else report.get("after")
     return attempts.Failure(reference=reference, reason=reason, error=error, retry_after=retry_after)
 

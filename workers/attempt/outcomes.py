@@ -22,7 +22,7 @@ from punctual.execution import output as output_text
 from punctual.execution import results
 from workers import programs
 from workers.attempt import output, tracebacks
-from workers.cancellation import Cancelled
+from workers.cancellation import Cancelled, Stop
 from workers.programs import NoRoom
 
 MAX_TRACEBACK = 16 * 1024
@@ -83,15 +83,18 @@ def success(result: Any) -> Outcome:
     return Outcome(result=None if result is None else encode_result(result))
 
 
-def failed(exc: BaseException, message: str | None = None, reason: Reason = Reason.ERROR) -> Outcome:
-    """Return the outcome of a target that raised an exception."""
-    after = exceptions.after(exc)
+def failed(raised: BaseException, stop: Stop = None) -> Outcome:
+    """Return the outcome of a target that raised an exception. A stop decides the reason, whatever it has caused."""
+    exc = exceptions.unwrap(raised)
+    after, message, reason = exceptions.after(exc), None, Reason.ERROR
     if isinstance(exc, Retry):  # from `self.retry` or `autoretry_for`, with the cause in one of these attributes
         retry: Any = exc
-        exc, after = retry.__context__ or retry.exc or retry, reports.seconds_until(retry.when)
-    if isinstance(exc, Cancelled):
+        raised = exc = retry.__context__ or retry.exc or retry
+        after = reports.seconds_until(retry.when)
+    kind = stop or type(exc)
+    if issubclass(kind, Cancelled):
         message = CANCELLED_MESSAGE
-    elif isinstance(exc, SoftTimeLimitExceeded):
+    elif issubclass(kind, SoftTimeLimitExceeded):
         message, reason = TIMEOUT_MESSAGE, Reason.TIMEOUT
     elif isinstance(exc, exceptions.ReceiverBusy):
         reason = Reason.BUSY
@@ -99,7 +102,7 @@ def failed(exc: BaseException, message: str | None = None, reason: Reason = Reas
         reason = Reason.LOST
     elif isinstance(exc, NoRoom):
         reason, after = Reason.LOST, NO_ROOM_DELAY
-    return Outcome(reason=reason, error=describe(exc, message), retry_after=after)
+    return Outcome(reason=reason, error=describe(raised, message), retry_after=after)
 
 
 def record(ended: Sequence[EndedAttempt], worker: str) -> None:
@@ -167,11 +170,12 @@ def reject(keys: Sequence[RunKey], worker: str, exc: BaseException) -> None:
     attempts.finish([Failure(reference=each.reference, reason=Reason.REJECTED, error=error) for each in claimed])
 
 
-def describe(exc: BaseException, message: str | None = None) -> dict[str, Any]:
+def describe(raised: BaseException, message: str | None = None) -> dict[str, Any]:
     """Return an error as it is stored. Errors of built-in targets may add `punctual_details`."""
+    exc = exceptions.unwrap(raised)
     details = vars(exc).get("punctual_details", {})
     text = message or results.to_text(exc, str)
-    return clean_error({"type": type(exc).__name__, "message": text, "traceback": tracebacks.text(exc), **details})
+    return clean_error({"type": type(exc).__name__, "message": text, "traceback": tracebacks.text(raised), **details})
 
 
 def clean_error(error: dict[str, Any]) -> dict[str, Any]:

@@ -17,7 +17,7 @@ from billiard.common import terminate_handler_fired
 from billiard.einfo import ExceptionInfo
 from celery import Task, signals, states
 from celery.app.task import Context
-from celery.exceptions import Ignore, Retry
+from celery.exceptions import Retry
 
 import punctual
 from app.messages import Message, RunReference
@@ -25,6 +25,7 @@ from app.telemetry import logs, tracing
 from punctual import context
 from punctual.execution import django_connections, endings
 from workers.attempt import output, stop_signal
+from workers.cancellation import Cancelled, Stop
 from workers.celery_internals import task_stack
 from workers.programs import tracking
 
@@ -41,12 +42,13 @@ log = logging.getLogger(__name__)
 
 @contextmanager
 def enter(
-    task: Any, message: Message, worker: str, has_timed_out: Callable[[], bool] = lambda: False
+    task: Any, message: Message, worker: str, find_stop: Callable[[], Stop] = lambda: None
 ) -> Iterator[Callable[[Any], Any]]:
     """Surround the call of a target for a run.
 
     The target finds its run in `punctual.current_run`, Celery's `self.request`, log lines and traces. Celery's hooks
     and signals are called as for other tasks. Yield a function that must get the result of the target, and returns it.
+    After a stop, raise its exception instead of accepting the result.
     """
     reference = message.reference
     run = _to_current_run(reference)
@@ -66,7 +68,8 @@ def enter(
     )
     results: list[Any] = []
     fields = logs.context.set(reference.log_fields)
-    earlier_deadline = deadline.set(time.monotonic() + message.timeout.total_seconds())
+    started = time.monotonic()
+    earlier_deadline = deadline.set(started + message.timeout.total_seconds())
     task_stack.push(task, request)
     try:
         with (
@@ -78,18 +81,19 @@ def enter(
             if signals.task_prerun.receivers:
                 signals.task_prerun.send(sender=task, task=task, **_fields(request))
             try:
-                task.before_start(request.id, request.args, request.kwargs)
-                yield partial(_add_result, results)
+                try:
+                    task.before_start(request.id, request.args, request.kwargs)
+                    yield partial(_add_result, results)
+                except BaseException as exc:
+                    if not endings.is_success(exc) or terminate_handler_fired():  # a script may exit while it is killed
+                        raise
+                    results.append(None)
+                _check_stop(task, find_stop())
+                stop_signal.check_function(started, tracking.current.get())
             except BaseException as exc:
-                if not _is_success(exc):
-                    state = states.RETRY if isinstance(exc, Retry) else states.FAILURE
-                    _notify(task, request, state, exc, ExceptionInfo() if _has_failure_hooks(task) else None)
-                    raise
-                results.append(None)
-            if has_timed_out():
-                output.warn(endings.TIMEOUT_WARNING)
-            if stop_signal.has_reached(tracking.current.get()):
-                output.warn(stop_signal.WARNING)
+                state = states.RETRY if isinstance(exc, Retry) else states.FAILURE
+                _notify(task, request, state, exc, ExceptionInfo() if _has_failure_hooks(task) else None)
+                raise
             _notify(task, request, states.SUCCESS, results[0], None)
     finally:
         task_stack.pop(task, request)
@@ -125,9 +129,16 @@ def _has_own(task: Any, hooks: Iterable[str]) -> bool:
     return any(getattr(getattr(task, name), "__func__", None) is not getattr(Task, name) for name in hooks)
 
 
-def _is_success(exc: BaseException) -> bool:
-    """Return whether an exception ends a run without an error. A script may also exit cleanly while it is killed."""
-    return isinstance(exc, Ignore) or (endings.is_clean_exit(exc) and not terminate_handler_fired())
+def _check_stop(task: Any, stop: Stop) -> None:
+    """Raise the exception of a stop that a function has caught or missed, because its work may be incomplete."""
+    if stop is None:
+        return
+    error = stop()
+    if not isinstance(error, Cancelled):
+        if endings.expects_timeout(task):
+            return
+        vars(error)["punctual_details"] = {"message": endings.CAUGHT_TIMEOUT}
+    raise error
 
 
 def _add_result(results: list[Any], result: Any) -> Any:

@@ -1,14 +1,17 @@
 """SIGTERM to all processes of a worker, as Heroku and systemd's default send it.
 
 The processes that execute runs leave the stop to the main process, so functions get their grace period. Programs cannot
-be shielded. If an attempt fails because the signal has ended its program, it counts as interrupted by the shutdown.
+be shielded. If the signal has reached a program of an attempt or its own handler, the attempt counts as interrupted by
+the shutdown, also if it ends without an error.
 """
 
+import _signal  # type: ignore[import-not-found]
 import enum
 import math
 import mmap
 import signal
 import time
+from functools import partial
 from types import FrameType
 from typing import Any
 
@@ -26,7 +29,13 @@ POLL_INTERVAL = 0.01
 EXIT_CODES = (-signal.SIGTERM, 128 + signal.SIGTERM)
 """The codes of a program that SIGTERM has ended, and of its shell."""
 
-WARNING = "SIGTERM reached all processes of the worker, so a subprocess of this run may have ended early."
+
+class Interrupted(RuntimeError):
+    """A target has ended without an error, but perhaps only because of the signal."""
+
+    def __init__(self) -> None:
+        super().__init__("SIGTERM reached all processes of the worker, so the work of this run may be incomplete.")
+        self.returncode = -signal.SIGTERM
 
 
 class _Phase(enum.IntEnum):
@@ -39,6 +48,8 @@ class _Process:
     phase = mmap.mmap(-1, 1)
     """The worker's phase, in memory that its processes share."""
     signalled_at = -math.inf
+    handled_at = -math.inf
+    """When a target's own handler got the signal."""
     end: Any
     """Billiard's handler, which ends a pool process."""
 
@@ -71,6 +82,21 @@ def note(*_: object) -> None:
 def shield_pool_process() -> None:
     """Keep this process alive during the grace period. With SIG_IGN, its programs would ignore the signal too."""
     _Process.end = signal.signal(signal.SIGTERM, _note_or_end)
+    install = _signal.signal  # `signal.signal` calls it, under whatever name a module has imported that function
+
+    def install_noting(number: int, handler: Any) -> Any:
+        is_noted = handler is _note_or_end or getattr(handler, "func", None) is _note_and_call
+        if number == signal.SIGTERM and callable(handler) and not is_noted:
+            handler = partial(_note_and_call, handler)
+        return install(number, handler)
+
+    _signal.signal = install_noting
+
+
+def _note_and_call(handler: Any, number: int, frame: FrameType | None) -> None:
+    """Call a target's own handler, which may let the function return early."""
+    _Process.handled_at = time.monotonic()
+    handler(number, frame)
 
 
 def unshield_pool_process() -> None:
@@ -111,7 +137,25 @@ def may_have_caused(exc: BaseException, outcome: Outcome, started: tracking.Prog
 
 def has_reached(started: tracking.Programs | None) -> bool:
     """Return whether the signal may have ended a subprocess of a function, which may notice that at any later time."""
-    return started is not None and started.first_start < _Process.signalled_at
+    return started is not None and started.has_run_at(_Process.signalled_at, MAX_SKEW)
+
+
+def check_function(start: float, started: tracking.Programs | None) -> None:
+    """Raise Interrupted if the signal has reached the handler or a subprocess of a function that has returned."""
+    if start < _Process.handled_at or has_reached(started):
+        _raise_if_stopping()
+
+
+def check_program(start: float) -> None:
+    """Raise Interrupted if the signal has come since the start of a program that has succeeded."""
+    if start < _Process.signalled_at:
+        _raise_if_stopping()
+
+
+def _raise_if_stopping() -> None:
+    wait_for_main_process()
+    if is_stopping():
+        raise Interrupted
 
 
 def is_stopping() -> bool:

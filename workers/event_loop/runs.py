@@ -22,7 +22,7 @@ from app.messages import COMMAND, Message
 from punctual.execution import django_connections
 from workers.attempt import coroutines, outcomes, output, run_context, stop_signal, task_class
 from workers.attempt.outcomes import Outcome
-from workers.cancellation import STOP_TIMEOUT, Cancelled
+from workers.cancellation import STOP_TIMEOUT, Cancelled, Stop
 from workers.event_loop import threads, wire
 from workers.event_loop.threads import RunThread
 from workers.programs import process_reaper, tracking
@@ -164,7 +164,7 @@ class Execution:
                 self.task.cancel()
             else:
                 self.report_damage()
-                self.thread.interrupt(SoftTimeLimitExceeded if reason == Reason.TIMEOUT else Cancelled)
+                self.thread.interrupt(self._stop())
             _after_pause(self._ask_programs)
             self._set_timer(asyncio.get_running_loop().time() + STOP_TIMEOUT[reason], self._end)
 
@@ -185,7 +185,7 @@ class Execution:
         if task_class.needs_thread(task):
             self.thread = RunThread()
             return await self.thread.execute(partial(self._execute_in_thread, self.thread, task, worker))
-        with run_context.enter(task, message, worker, self._has_timed_out) as returned:
+        with run_context.enter(task, message, worker, self._stop) as returned:
             result = task_class.function(task)(*message.args, **message.kwargs)
             return returned(await result if inspect.isawaitable(result) else result)
 
@@ -194,13 +194,15 @@ class Execution:
         message, function = self.message, task_class.function(task)
         tracking.current.set(self.programs)
         try:
-            with run_context.enter(task, message, worker, self._has_timed_out) as returned:
+            with run_context.enter(task, message, worker, lambda: thread.stop) as returned:
                 return returned(thread.call(lambda: coroutines.finish(function(*message.args, **message.kwargs))))
         finally:
             django_connections.close_all()  # no later run uses this thread
 
-    def _has_timed_out(self) -> bool:
-        return self.interrupt_reason == Reason.TIMEOUT
+    def _stop(self) -> Stop:
+        if self.interrupt_reason is None:
+            return None
+        return SoftTimeLimitExceeded if self.interrupt_reason == Reason.TIMEOUT else Cancelled
 
     def _time_out_after(self, seconds: float) -> None:
         deadline = asyncio.get_running_loop().time() + seconds
@@ -280,10 +282,8 @@ class Execution:
         return outcome
 
     def _failure(self, raised: BaseException) -> Outcome:
-        if self.interrupt_reason and self.message.target == COMMAND:  # the same error as for a command in the pool
-            cause = raised
-            raised = SoftTimeLimitExceeded() if self.interrupt_reason == Reason.TIMEOUT else Cancelled()
+        stop = self._stop()
+        if stop and self.message.target == COMMAND:  # the same error as for a command in the pool
+            cause, raised = raised, stop()
             raised.__cause__ = cause
-        if self.interrupt_reason == Reason.TIMEOUT:
-            return outcomes.failed(raised, outcomes.TIMEOUT_MESSAGE, Reason.TIMEOUT)
-        return outcomes.failed(raised, outcomes.CANCELLED_MESSAGE if self.interrupt_reason else None)
+        return outcomes.failed(raised, stop)

@@ -10,6 +10,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import ContextVar
 from typing import Any
 
+from workers.cancellation import Stop
 from workers.programs import NoRoom
 
 _REENTRANT = type(threading.RLock())
@@ -36,7 +37,9 @@ class RunThread:
         self.lock = threading.Lock()
         self.thread_id: int | None = None
         """Set while the target executes, because the system reuses the ids of threads."""
-        self.interruption: type[BaseException] | None = None
+        self.interruption: Stop = None
+        self.stop: Stop = None
+        """The interruption, if it came before the end of the target."""
 
     async def execute(self, function: Callable[[], Any]) -> Any:
         """Call a function in a new thread. A pool of threads would keep them, and their memory, after a burst."""
@@ -66,11 +69,11 @@ class RunThread:
             return target()
         finally:
             with self.lock:
-                self.thread_id = None
+                self.thread_id, self.stop = None, self.interruption
             if self.interruption:
                 _release_logging()
 
-    def interrupt(self, exception: type[BaseException]) -> None:
+    def interrupt(self, exception: Stop) -> None:
         """Raise an exception in the target as soon as it executes Python code. A call that blocks returns first."""
         with self.lock:
             self.interruption = exception

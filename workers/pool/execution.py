@@ -166,7 +166,7 @@ class Execution:
             with (
                 isolation.of(message.target),
                 programs.in_whole_process(),
-                run_context.enter(task, message, self.worker, time_limits.has_timed_out) as handle_result,
+                run_context.enter(task, message, self.worker, time_limits.latest_stop) as handle_result,
             ):
                 result = handle_result(time_limits.call(target, message.id, timeout, programs.ask))
             return outcomes.success(result)
@@ -175,7 +175,7 @@ class Execution:
                 raise
             return _failure(exc, programs)  # also SystemExit, which does not end a worker
         finally:
-            if programs.kill_at is not None:
+            if programs.kill_at is not None or time_limits.latest_stop():
                 self.is_spent = recycling.usage.is_interrupted = True
                 with contextlib.suppress(OSError):  # the target has used up all descriptors
                     programs.end()
@@ -183,8 +183,9 @@ class Execution:
 
 def _failure(exc: BaseException, programs: tracking.Programs) -> Outcome:
     """Return the outcome of a target that raised an exception, perhaps only because its worker is being stopped."""
-    outcome = outcomes.failed(exc)
-    if programs.kill_at is None and stop_signal.may_have_caused(exc, outcome, programs):
+    stop = time_limits.latest_stop()
+    outcome = outcomes.failed(exc, stop)
+    if stop is None and stop_signal.may_have_caused(exc, outcome, programs):
         stop_signal.wait_for_main_process()
         if stop_signal.is_stopping():
             programs.ask()  # any others would run beside the next attempt

@@ -7,6 +7,7 @@ because the timer starts with the target, and the signal that cancels a run is s
 
 import _signal  # type: ignore[import-not-found]
 import signal
+import time
 from collections.abc import Callable
 from types import FrameType
 from typing import Any
@@ -16,7 +17,7 @@ from celery.exceptions import SoftTimeLimitExceeded
 
 from punctual.execution import endings
 from workers import cancellation
-from workers.cancellation import Cancelled
+from workers.cancellation import Cancelled, Stop
 
 POSTPONEMENT = 0.001
 """Seconds until the next try, if a signal arrives inside asyncio or a finalizer."""
@@ -29,9 +30,9 @@ class _Current:
     """The run whose target this process executes, or None while it claims and records runs."""
 
     run: UUID | None = None
-    postponed: type[SoftTimeLimitExceeded] | None = None
+    postponed: Stop = None
     postponements = 0
-    raised: type[SoftTimeLimitExceeded] | None = None
+    stop: Stop = None
     on_interrupt: Callable[[], object]
 
 
@@ -46,21 +47,26 @@ def call(
     # previous handler to an enum, which takes a tenth of a short call.
     _signal.signal(signal.SIGALRM, _time_out)
     _signal.signal(cancellation.SIGNAL, _cancel)
-    _Current.postponed = _Current.raised = None
+    _Current.postponed = _Current.stop = None
     _Current.postponements = 0
     _Current.on_interrupt = on_interrupt
     _Current.run = run
+    deadline = time.monotonic() + seconds
     try:
         signal.setitimer(signal.ITIMER_REAL, seconds)
         return function()
     finally:
         _Current.run = None
         signal.setitimer(signal.ITIMER_REAL, 0)
+        # The target may have replaced the handlers with its own, and so may have ended early without the exception.
+        if cancellation.must_cancel(run):
+            _Current.stop = Cancelled
+        elif time.monotonic() >= deadline:
+            _Current.stop = _Current.stop or SoftTimeLimitExceeded
 
 
-def has_timed_out() -> bool:
-    """Return whether the latest call got the exception of its timeout."""
-    return _Current.raised is SoftTimeLimitExceeded
+def latest_stop() -> Stop:
+    return _Current.stop
 
 
 def _time_out(_signum: int, frame: FrameType | None) -> None:
@@ -76,7 +82,7 @@ def _cancel(_signum: int, frame: FrameType | None) -> None:
 def _raise(error: type[SoftTimeLimitExceeded], frame: FrameType | None) -> None:
     """Raise now, or a moment later if a finalizer or the target's own event loop would drop the exception."""
     if endings.can_raise(frame) or _Current.postponements >= MAX_POSTPONEMENTS:
-        _Current.raised = error
+        _Current.stop = error
         _Current.run = None
         signal.setitimer(signal.ITIMER_REAL, 0)  # the exception may cut the `finally` of `call` short
         try:

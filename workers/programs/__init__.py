@@ -7,6 +7,7 @@ import errno
 import marshal
 import mmap
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -23,7 +24,7 @@ GRACE = 2.0
 """Seconds between SIGTERM and SIGKILL for a program; less than messages.HARD_LIMIT_GRACE."""
 
 LEFTOVER_TIMEOUT = 5.0
-"""Seconds in which the processes that a program leaves behind may end by themselves, as `gzip` in `tee >(gzip)`."""
+"""Seconds in which daemons and the leftovers of a failed program may end by themselves."""
 
 STOP_TIMEOUT = GRACE + 2.0
 """Seconds in which the reaper must have ended a program."""
@@ -103,14 +104,27 @@ class _Reaper:
 
 
 async def run(
-    argv: Sequence[str], env: Mapping[str, str], cwd: str | None, stdout: Reader, stderr: Reader, *, deadline: float
+    argv: Sequence[str],
+    env: Mapping[str, str],
+    cwd: str | None,
+    stdout: Reader,
+    stderr: Reader,
+    *,
+    deadline: float,
+    on_wait: Callable[[str], None],
 ) -> Ending:
     """Run a program until it and all its descendants have ended. After any exception, end them first.
 
-    Leftovers are killed at the monotonic time `deadline` at the latest. Raise NoRoom or OSError if the program cannot
-    be started.
+    Daemons are killed at the monotonic time `deadline` at the latest. `on_wait` gets the names of other leftovers that
+    delay the end. Raise NoRoom or OSError if the program cannot be started.
     """
     answer = bytearray()
+
+    def add_answer(chunk: bytes) -> None:
+        answer.extend(chunk)
+        for names in re.findall("^waiting (.*)", chunk.decode(errors="replace"), re.MULTILINE):
+            on_wait(names)
+
     earlier_kills = machine.count_memory_kills()
     with contextlib.ExitStack() as resources:
         try:
@@ -120,7 +134,7 @@ async def run(
             if exc.errno in SHORTAGES:
                 raise NoRoom(exc.strerror) from None
             raise
-        streams = _Streams(line.fileno(), {line.fileno(): answer.extend, pipes[0]: stdout, pipes[1]: stderr})
+        streams = _Streams(line.fileno(), {line.fileno(): add_answer, pipes[0]: stdout, pipes[1]: stderr})
         try:
             with request:
                 content = marshal.dumps((list(argv), dict(env), cwd))

@@ -3,9 +3,10 @@
 Started as `python -I -S process_reaper.py GRACE LEFTOVER_TIMEOUT`. Its standard input is a socket that brings the
 deadline and four descriptors of each program: a line for the answer, the request, and the program's two streams.
 
-When a program has ended, its leftovers get LEFTOVER_TIMEOUT seconds to end by themselves, at most until its deadline.
-The line closes when the worker gives up, and also when it is killed. Then, or after that wait, all processes that the
-program has started are asked to end, and are killed after GRACE seconds.
+A successful program has not finished while it has leftovers in this session: only the worker's timeout ends that wait.
+Daemons, which have their own session, and all leftovers of a failed program get LEFTOVER_TIMEOUT seconds to end by
+themselves, at most until the deadline. The line closes when the worker gives up, and also when it is killed. Then, or
+after that wait, all processes that the program has started are asked to end, and are killed after GRACE seconds.
 
 On Linux this includes processes that have left the program's group. A program adopts its orphans while it lives, and
 this process adopts them afterwards. So every child of this process that is no program is a leftover.
@@ -17,6 +18,7 @@ find the secrets of another one here.
 import contextlib
 import ctypes
 import marshal
+import math
 import os
 import resource
 import selectors
@@ -37,13 +39,19 @@ RLIMIT_LOCKS = 10
 session. So a program never waits for the leftovers of another one."""
 
 DEADLINE = struct.Struct("d")
-"""The message that starts a program: the monotonic time until which its leftovers may run."""
+"""The message that starts a program: the monotonic time until which its daemons may run."""
 
 KILL_TIMEOUT = 1.0
 """Seconds to wait for killed processes. A process that hangs in the kernel is left alone."""
 
 POLL_INTERVAL = 0.02
 """Seconds between two checks of processes that should end."""
+
+WAIT_INTERVAL = 0.25
+"""Seconds between two checks of leftovers that may still run. The end of a child wakes this process at once."""
+
+QUIET_WAIT = 1.0
+"""Seconds until the worker gets the names of the leftovers that a program waits for."""
 
 UNNAMED = "a process"
 
@@ -73,6 +81,16 @@ class _Program:
         self.deadline = deadline
         self.code: int | None = None
         self.leftovers: set[int] = set()
+        self.announce_at = math.inf
+
+    def find_work(self) -> set[str]:
+        """Return the names of the processes that a successful program has left in this session."""
+        if self.code != 0:
+            return set()
+        pids = [pid for pid in self.leftovers if os.getsid(pid) == os.getsid(0)]
+        if not pids and _kill(-self.pid, 0):  # other systems know only the group
+            return {UNNAMED}
+        return {_name(each) for pid in pids for each in (pid, *_listed_children(pid))}
 
     def signal(self, number: int) -> bool:
         """Send a signal to all its processes. Return whether there are any."""
@@ -108,7 +126,8 @@ class _Reaper:
         self.selector.register(wakeup, selectors.EVENT_READ, lambda: wakeup.recv(4096))
         self.selector.register(self.requests, selectors.EVENT_READ, self._start)
         while self.programs or self.requests in self.selector.get_map():
-            for key, _ in self.selector.select(POLL_INTERVAL if self.stop_at or self.kill_at else None):
+            interval = WAIT_INTERVAL if self.stop_at else None
+            for key, _ in self.selector.select(POLL_INTERVAL if self.kill_at else interval):
                 key.data()
             if self._reap() or self.stop_at or self.kill_at:
                 self._adopt()
@@ -153,8 +172,12 @@ class _Reaper:
                 if program := self.programs.get(ended[0]):
                     program.code = os.waitstatus_to_exitcode(ended[1])
                     if program not in self.kill_at:
-                        self.stop_at[program] = min(time.monotonic() + self.leftover_timeout, program.deadline)
+                        program.announce_at = min(time.monotonic() + QUIET_WAIT, program.deadline)
+                        self._allow_leftovers(program)
         return has_reaped
+
+    def _allow_leftovers(self, program: _Program) -> None:
+        self.stop_at[program] = min(time.monotonic() + self.leftover_timeout, program.deadline)
 
     def _forget(self, pid: int) -> None:
         if pid in self.leftovers:
@@ -181,7 +204,12 @@ class _Reaper:
         """End the wait of programs that have no leftovers, or whose leftovers have had their time."""
         now = time.monotonic()
         for program, stop_at in tuple(self.stop_at.items()):
-            if not program.signal(0):
+            if work := program.find_work():
+                self._allow_leftovers(program)  # the work may need the daemons
+                if now > program.announce_at:
+                    program.announce_at = math.inf
+                    _answer(program.line, "waiting", ", ".join(sorted(work)))
+            elif not program.signal(0):
                 self._end(program)
             elif now > stop_at:
                 for name in sorted(set(map(_name, program.leftovers))) or [UNNAMED]:
@@ -269,10 +297,16 @@ def _wake_on_children() -> socket.socket:
     return woken
 
 
+def _listed_children(pid: int) -> list[int]:
+    with contextlib.suppress(OSError):
+        return list(map(int, Path(f"/proc/{pid}/task/{pid}/children").read_bytes().split()))
+    return []
+
+
 def _children() -> Iterator[int]:
     """Yield the children of this process, on Linux."""
-    with contextlib.suppress(OSError):  # much quicker, but not every kernel has this file
-        yield from map(int, Path(f"/proc/self/task/{os.getpid()}/children").read_bytes().split())
+    if Path("/proc/thread-self/children").exists():  # much quicker, but not every kernel has this file
+        yield from _listed_children(os.getpid())
         return
     me = str(os.getpid()).encode()
     for stat in Path("/proc").glob("[0-9]*/stat") if sys.platform == "linux" else ():

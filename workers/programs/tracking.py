@@ -15,6 +15,7 @@ import subprocess
 import sys
 import threading
 import time
+import weakref
 from collections.abc import Iterable, Iterator
 from contextvars import ContextVar
 from functools import wraps
@@ -55,6 +56,9 @@ class Programs:
         self.mark = mark_of(os.getpid(), reference.run, reference.attempt)
         self.first_start = math.inf
         """When the attempt was first seen to start a program or to fork, on the monotonic clock."""
+        self.starts = self.ends = 0
+        """The end of a fork is never seen, and that of a subprocess only once its `Popen` is freed."""
+        self.last_end = -math.inf
         self.known: set[psutil.Process] = set()
         """The programs that were seen, on systems without marks."""
         self.asked: set[psutil.Process] = set()
@@ -69,6 +73,15 @@ class Programs:
 
     def note_start(self) -> None:
         self.first_start = min(self.first_start, time.monotonic())
+        self.starts += 1
+
+    def note_end(self) -> None:
+        self.last_end = time.monotonic()
+        self.ends += 1
+
+    def has_run_at(self, moment: float, margin: float) -> bool:
+        """Return whether a program may have been running at a past moment, or within the margin before it."""
+        return self.first_start < moment and (self.ends < self.starts or self.last_end > moment - margin)
 
     @contextlib.contextmanager
     def in_whole_process(self) -> Iterator[None]:
@@ -134,7 +147,10 @@ def _track_system() -> None:
     @wraps(system)
     def noted_system(command: Any) -> int:
         _note_fork()
-        return system(command)
+        status = system(command)
+        if owner := current.get():
+            owner.note_end()
+        return status
 
     noted_system.__module__ = "os"  # so that pickle finds it, as for `Pool.map(os.system, commands)`
     os.system = noted_system
@@ -148,6 +164,7 @@ def _track_subprocess() -> None:
         owner = current.get()
         if owner is not None:
             owner.note_start()
+            weakref.finalize(self, owner.note_end)
         if not program_marks.ARE_AVAILABLE:
             start(self, *args, **kwargs)
             if owner is not None:

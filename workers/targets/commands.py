@@ -2,6 +2,7 @@
 
 import codecs
 import signal
+import time
 from collections.abc import Sequence
 from functools import partial
 from typing import NamedTuple, TextIO
@@ -9,7 +10,7 @@ from typing import NamedTuple, TextIO
 from app import secrets
 from punctual.execution import output
 from workers import memory_kills, programs
-from workers.attempt import outcomes, run_context
+from workers.attempt import outcomes, run_context, stop_signal
 from workers.attempt import output as run_output
 from workers.programs import printed_errors
 from workers.programs.backlog import Backlog
@@ -25,7 +26,7 @@ KEPT_END = 32 * 1024
 """Characters in which an exception is searched. Its message may list hundreds of invalid fields."""
 
 TIMEOUT_MARGIN = 1.0
-"""Seconds before the timeout at which the wait for leftovers ends, so that it does not fail a finished program."""
+"""Seconds before the timeout at which the wait for daemons ends, so that it does not fail a finished program."""
 
 
 class ProgramFailed(RuntimeError):
@@ -82,12 +83,6 @@ class Stream:
             run_output.skip(self.name, size)
             self.excerpt.skip(size)
 
-    def add_notice(self, text: str) -> None:
-        """Print a line that is not from the program, and therefore belongs neither to its result nor to its error."""
-        if self.end and not self.end.endswith("\n"):
-            self.file.write("\n")
-        self.file.write(f"{text}\n")
-
     def last_text(self) -> str:
         """Return the end of the stream without secrets. They are masked before any cut."""
         return secrets.mask(output.clean(secrets.mask(self.end))).strip()
@@ -105,9 +100,10 @@ async def execute(argv: list[str], env: dict[str, str], cwd: str | None, stdout:
     """Run a program. Raise OSError if it cannot start."""
     backlog = Backlog(margin=2 * secrets.max_length())
     readers = partial(backlog.add, stdout), partial(backlog.add, stderr)
-    deadline = run_context.deadline.get() - TIMEOUT_MARGIN
+    start, deadline = time.monotonic(), run_context.deadline.get() - TIMEOUT_MARGIN
     try:
-        code, killed, has_lacked_memory = await programs.run(argv, env, cwd, *readers, deadline=deadline)
+        ending = await programs.run(argv, env, cwd, *readers, deadline=deadline, on_wait=_announce_wait)
+        code, killed, has_lacked_memory = ending
     except ConnectionError:  # the reaper was killed before it had started the program
         code, killed, has_lacked_memory = programs.Ending(None)
     finally:
@@ -115,11 +111,17 @@ async def execute(argv: list[str], env: dict[str, str], cwd: str | None, stdout:
     if code is None:
         raise ProgramLost(f"{argv[0]} was lost, because the process that watches it was killed")
     if killed:
-        stderr.add_notice(
-            f"Punctual killed {', '.join(killed)}, which the program had left running. Its work may be incomplete."
-            " Let the script wait for it: `set -o pipefail; { SCRIPT; } 2>&1 | cat`."
-        )
+        run_output.warn(f"Punctual killed {', '.join(killed)}, which the program had left running.")
+    if code == 0:
+        stop_signal.check_program(start)
     return Exit(code, killed, has_lacked_memory)
+
+
+def _announce_wait(names: str) -> None:
+    run_output.warn(
+        f"The program has ended. Waiting for {names} until the timeout. If that is only a helper, stop it before the"
+        " end, as with `trap 'kill $!' EXIT`."
+    )
 
 
 def describe_failure(program: str, end: Exit, stdout: Stream, stderr: Stream) -> str:

@@ -7,36 +7,40 @@ import re
 import shlex
 import signal
 import sys
-import tempfile
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import punctual
 from app import redaction, secrets
 from punctual.execution import excerpts, results
-from punctual.execution.own_python import MARKS, OUTCOME, REQUEST, STACK
+from punctual.execution.own_python import MARKS, NEW_OUTCOME, OUTCOME, REQUEST, RUN, STACK
 from punctual.types import Json
-from workers import programs
 from workers.attempt import output, run_context
 from workers.attempt.tracebacks import RemoteError
-from workers.targets import commands
+from workers.targets import commands, script_folders
 from workers.targets.commands import ProgramFailed, ProgramLost, Stream
 
 SCRIPT_NAME = "punctual-call.py"
 
 SCRIPT = """\
-if __name__ == "__main__":
+if __name__ in ("__main__", "__mp_main__"):
     import os, sys
     if sys.version_info < (3, 11):
         sys.exit("Python %d.%d is too old" % sys.version_info[:2])
-    folder = os.path.dirname(__file__)
-    sys.path[:] = [folder] + [each for each in sys.path if each != folder]
+    folder, path = os.path.dirname(__file__), sys.path[:]
+    sys.path[:] = [folder] + [each for each in path if each != folder]
     from punctual.execution.own_python import calling
-    calling.main(folder)
+    if __name__ == "__main__":
+        calling.main(folder)
+    else:
+        sys.path[:] = path
+        calling.join_run(folder)
 """
-"""Any Python can parse it, and a shell executes none of its lines. Its folder links to the package `punctual` alone."""
+"""Any Python can parse it, and a shell executes none of its lines. Its folder links to the package `punctual` alone.
+
+`multiprocessing` imports it as `__mp_main__` in each process that is no plain fork.
+"""
 
 PYTHON_ADVICE = "argv must start a Python 3.11 or newer without a script, as .venv/bin/python or `uv run python` does."
 
@@ -66,29 +70,29 @@ async def call(request: Json, python: list[str], env: dict[str, str], cwd: str |
     place = {"python": shlex.join(redaction.mask_thoroughly(python)), "directory": _directory(cwd)}
     failure = f"Cannot call {function} with {place['python']} in {place['directory']}"
     stdout, stderr = _Output(), Stream("stderr", sys.stderr)
-    with _folder({"args": [], "kwargs": {}} | request | place | _describe_run()) as folder:
+    request = {"args": [], "kwargs": {}} | request | place | {"worker_bin": str(Path(sys.executable).parent)}
+    # in files, because other users would see the arguments in a command line
+    files = {SCRIPT_NAME: SCRIPT, REQUEST: json.dumps(request), RUN: json.dumps(_describe_run())}
+    with script_folders.create("call", files, ["punctual", OUTCOME, NEW_OUTCOME, STACK]) as folder:
         try:
+            (folder / "punctual").symlink_to(Path(punctual.__file__).parent)
             end = await commands.execute([*python, str(folder / SCRIPT_NAME), function], env, cwd, stdout, stderr)
         except OSError as exc:
             raise ProgramFailed(f"{failure}: {exc}. Check argv and cwd.") from None
         except asyncio.CancelledError:
-            outcome = _read_outcome(folder)
-            if "result" in outcome:  # as any target, the function may catch the exception and return
-                return _result(outcome)
-            raise RemoteError(outcome.get("error", {}).get("traceback") or _read_stack(folder)) from None
-        outcome, has_started = _read_outcome(folder), not (folder / REQUEST).exists()
-    code = end.code
-    if "error" in outcome:
-        raise _error(outcome, code)
+            raise RemoteError(_read_outcome(folder).get("error", {}).get("traceback") or _read_stack(folder)) from None
+        outcome, has_started, code = _read_outcome(folder), not (folder / REQUEST).exists(), end.code
+        if "error" in outcome:
+            raise _error(outcome, code)
     if outcome and outcome["is_interrupted"]:  # a shutdown's signal, so the run must be repeated
         raise ProgramFailed(f"SIGTERM interrupted {function}. Its work may be incomplete.", returncode=-signal.SIGTERM)
-    if outcome:
-        if code != 0:
-            output.warn(f"The function returned, but then {python[0]} {commands.describe_ending(code)}.")
+    if outcome and code == 0:
         return _result(outcome)
     cause = _MARK.sub("", commands.describe_failure(python[0], end, stdout, stderr))
     if not has_started:
         raise ProgramFailed(f"{failure}: {cause}. {PYTHON_ADVICE}", returncode=code)
+    if outcome:  # its threads and exit handlers may not have finished
+        raise ProgramFailed(f"{function} has returned, but then its Python failed: {cause}", returncode=code)
     kind = ProgramLost if _is_crash(code) else ProgramFailed
     raise kind(f"{function} has not returned: {cause}", returncode=code)
 
@@ -100,32 +104,14 @@ def _directory(cwd: str | None) -> str:
         return cwd or "."
 
 
-def _describe_run() -> Json:
-    deadline = run_context.deadline.get() - commands.TIMEOUT_MARGIN
+def _describe_run() -> Json | None:
     run = run_context.current()
     if run is None:
-        return {"run": None, "deadline": deadline}
+        return None
     fields = vars(run) | {"scheduled_for": run.scheduled_for.isoformat(), "planned_for": run.planned_for.isoformat()}
     if cause := run.caused_by:
         fields["caused_by"] = json.dumps(vars(cause) | {"result": excerpts.plain(cause.result)})
-    return {"run": fields, "zone": str(run.scheduled_for.tzinfo), "deadline": deadline}
-
-
-@contextmanager
-def _folder(request: Json) -> Iterator[Path]:
-    """Yield a private folder with the script and its request. Other users would see the arguments in a command line."""
-    try:
-        temporary = tempfile.TemporaryDirectory(prefix="punctual-call-", ignore_cleanup_errors=True)
-        folder = Path(temporary.name).resolve()
-        (folder / "punctual").symlink_to(Path(punctual.__file__).parent)
-        (folder / SCRIPT_NAME).write_text(SCRIPT)
-        (folder / REQUEST).write_text(json.dumps(request))
-    except OSError as exc:
-        if exc.errno in programs.SHORTAGES:
-            raise programs.NoRoom(exc.strerror) from None
-        raise ProgramFailed(f"Cannot create the temporary folder of a call: {exc}. Check TMPDIR.") from None
-    with temporary:
-        yield folder
+    return fields | {"zone": str(run.scheduled_for.tzinfo)}
 
 
 def _read_outcome(folder: Path) -> Json:
@@ -161,7 +147,7 @@ def _error(outcome: Json, code: int) -> Exception:
     """Return an exception that has the same effect on retries as the function's, and is recorded like it."""
     after = outcome["after"]
     exc: Exception
-    if after is None:
+    if after is None or outcome["is_interrupted"]:  # the signal may have caused that exception
         exc = ProgramFailed(returncode=code)
     elif after == math.inf:
         exc = punctual.PermanentFailure()

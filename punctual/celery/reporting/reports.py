@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from functools import cache
 from typing import Any
 
-from punctual.exceptions import MAX_DELAY
+from punctual.exceptions import MAX_DELAY, unwrap
 from punctual.execution import results
 from punctual.text import text_files
 from punctual.text.masks import MASK
@@ -61,6 +61,7 @@ def error(exc: Any) -> Json:
     while frames and frames.tb_next and f"{os.sep}celery{os.sep}" in frames.tb_frame.f_code.co_filename:
         frames = frames.tb_next
     text = without_key("".join(traceback.format_exception(type(exc), exc, frames)))
+    exc = unwrap(exc)
     message = without_key(results.to_text(exc, str)).encode(errors="replace")[: MAX_TEXT // 8]
     return {
         "type": type(exc).__name__,

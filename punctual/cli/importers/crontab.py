@@ -36,9 +36,6 @@ _SIXTH_FIELD = re.compile(r"[\d*?][\d*?/,#LW-]*|((SUN|MON|TUE|WED|THU|FRI|SAT)([
 _USERS = "root|www-data|nobody|postgres|apache|ubuntu|ec2-user|munin"
 _WITH_USER = re.compile(rf"^[ \t]*(?!#)(?:-?@\w+|(?:\S+[ \t]+){{4}}\S+)[ \t]+(?:{_USERS})[ \t]+[^\s-]", re.MULTILINE)
 """A line with a user before its command. None of these users has the name of a common command."""
-_TEXT = re.compile(r"""\\.|'[^']*+'|"(?:\\.|[^"\\])*+"|(?<!\S)#.*""")
-"""The parts of a command that are quoted, escaped or a comment."""
-_BACKGROUND = re.compile(r"(?<![&|<>])&(?![&>])(?!.*\bwait\b)")
 _FIRST_PROCESS = re.compile(r"/proc/1/fd/[12]\b")
 _TWO_WORDS = re.compile(r"([a-z_][\w-]{1,31})\s+(?:-[nqs]+\s+)*(\S+)")
 _UNLOGGED = re.compile(r"^-(?=[\d*@])")
@@ -169,7 +166,7 @@ def _note_line(state: _State, line: _Line, place: str, conversion: Conversion) -
         conversion.note(place, _COMMAND_NOTE)
     elif state.comment and command_passwords.mask(state.comment) != state.comment:
         conversion.note(place, _COMMENT_NOTE)
-    for difference in _differences(command, state.shell):
+    for difference in _differences(command):
         conversion.note(place, difference)
     for name in shell_variables.find_unset(command, state.shell, state.env):
         if name not in state.unset_variables:
@@ -182,16 +179,10 @@ def _note_line(state: _State, line: _Line, place: str, conversion: Conversion) -
         conversion.note(place, _USER_NOTE.format(user))
 
 
-def _differences(command: str, shell: str) -> Iterator[str]:
+def _differences(command: str) -> Iterator[str]:
     """Yield the differences of a command under `shell.run`."""
     if command.startswith("-"):
         yield "its command begins with -, so it will fail. Only the flags -n, -q and -s are converted"
-    syntax = _TEXT.sub("_", command)
-    consequence = "shell.run kills it 5 s after the rest of the line has ended"
-    if _BACKGROUND.search(syntax):
-        yield f"its & starts a process in the background, and {consequence}. Remove the &, or add `wait`"
-    elif "&>" in syntax and shell.endswith(("/sh", "/dash")):
-        yield f"if sh is dash, its &> starts a process in the background, and {consequence}. Write >FILE 2>&1"
     if found := _FIRST_PROCESS.search(command):
         yield (
             f"{found[0]} is the log of the worker's container, and the worker may not be allowed to write there."

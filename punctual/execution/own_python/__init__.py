@@ -4,10 +4,13 @@ The worker's side is `workers.targets.function_calls`. The two exchange these fi
 """
 
 REQUEST = "request.json"
-"""The call and its run. The Python deletes this file, which shows that it has started."""
+"""The call. The Python deletes this file, which shows that it has started."""
 
-OUTCOME = "outcome.json"
-"""The result or the error."""
+RUN = "run.json"
+"""The current run. Child processes read it too."""
+
+OUTCOME, NEW_OUTCOME = "outcome.json", "outcome.new"
+"""The result or the error, and its name while it is written."""
 
 STACK = "stack.txt"
 """The place of the function at SIGTERM, for a process that is killed before it has an outcome."""

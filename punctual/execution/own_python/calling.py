@@ -7,9 +7,8 @@ import select
 import signal
 import sys
 import threading
-import time
 from collections.abc import Callable
-from contextlib import ExitStack, nullcontext, suppress
+from contextlib import ExitStack, suppress
 from datetime import datetime
 from operator import attrgetter
 from pathlib import Path
@@ -18,17 +17,19 @@ from zoneinfo import ZoneInfo
 
 from punctual import context, exceptions
 from punctual.execution import endings, results, tracebacks
-from punctual.execution.own_python import OUTCOME, REQUEST, STACK, logs
+from punctual.execution.own_python import NEW_OUTCOME, OUTCOME, REQUEST, RUN, STACK, logs
 from punctual.execution.own_python.stopping import Stop
 from punctual.types import Json
 
 MAX_TEXT = 4 * results.MAX_RESULT
 """Characters of a result or error that the worker gets. It cuts them again, after it has masked their secrets."""
 
-MIN_EXIT_TIME = 0.5
-"""Seconds that the Python gets for its exit, even at the timeout."""
+QUIET_WAIT = 1.0
+"""Seconds after the function's end at which the output names the background work that remains."""
 
 HIDDEN_FILES = (f"{Path(context.__file__).parent}/", f"{Path(inspect.__file__).parent}/asyncio/", "<frozen importlib")
+
+_lifetime = ExitStack()
 
 
 class NotFound(Exception):
@@ -39,14 +40,15 @@ def main(folder_name: str) -> None:
     folder = Path(folder_name)
     request = json.loads((folder / REQUEST).read_bytes())
     (folder / REQUEST).unlink()
-    run = request["run"] and _current_run(request["run"], request["zone"])
+    join_run(folder_name)
     # Only now, so that the project's modules hide none that this program needs. Spawned processes get this path too.
-    sys.path.insert(1, os.getcwd())  # noqa: PTH109 - the path holds texts
+    sys.path.insert(0, os.getcwd())  # noqa: PTH109 - the path holds texts
+    _prefer_own_programs(request["worker_bin"])
     sys.argv[:] = [request["function"]]
     capture, stop, pid = logs.Capture(), Stop(), os.getpid()
     capture.install()
     stop.install(folder / STACK)
-    with context.running(run) if run else nullcontext(), ExitStack() as cleanup:
+    with ExitStack() as cleanup:
         try:
             try:
                 function = _import(request)
@@ -63,10 +65,26 @@ def main(folder_name: str) -> None:
             return
         outcome["is_interrupted"] = stop.is_requested
         _report(outcome, folder, capture.pipe, stop)
-        _limit_exit(request["deadline"], capture)
+        _announce_wait(capture)
     if stop.is_requested:
         sys.exit(128 + signal.SIGTERM)
     sys.exit("error" in outcome)
+
+
+def join_run(folder_name: str) -> None:
+    """Make `current_run` work in this process, until its exit."""
+    if fields := json.loads(Path(folder_name, RUN).read_bytes()):
+        _lifetime.enter_context(context.running(_current_run(fields, fields.pop("zone"))))
+
+
+def _prefer_own_programs(worker_bin: str) -> None:
+    """Let subprocesses find the programs of this Python's environment, and those of the worker's only last."""
+    own, path = str(Path(sys.executable).parent), os.get_exec_path()
+    if path[0] == worker_bin != own:
+        path.append(path.pop(0))
+    if sys.prefix != sys.base_prefix or own not in path:  # a folder of the system keeps its position
+        path.insert(0, own)
+    os.environ["PATH"] = os.pathsep.join(path)
 
 
 def _current_run(fields: Json, zone: str) -> context.CurrentRun:
@@ -98,8 +116,8 @@ def _call(function: Callable[..., Any], request: Json, stop: Stop, cleanup: Exit
         result = function(*request["args"], **request["kwargs"])
         if inspect.iscoroutine(result):
             result = stop.finish(result, cleanup)
-    except SystemExit as exc:
-        if not endings.is_clean_exit(exc):
+    except BaseException as exc:
+        if not endings.is_success(exc):
             raise
         return None
     endings.check_result(result)
@@ -138,6 +156,7 @@ def _failure(exc: BaseException) -> Json:
     trace = None
     with suppress(Exception):  # formatting runs the exception's own code
         trace = tracebacks.text(exc, lambda file: not file.startswith(HIDDEN_FILES))
+    exc = exceptions.unwrap(exc)
     error = {
         "type": type(exc).__name__,
         "message": results.to_text(exc, str)[:MAX_TEXT],
@@ -155,25 +174,23 @@ def _report(outcome: Json, folder: Path, pipe: int, stop: Stop) -> None:
         if any(events & (select.POLLERR | select.POLLHUP) for _, events in poll.poll(0)):
             import shutil  # noqa: PLC0415 - it would slow each start down
 
-            shutil.rmtree(folder, ignore_errors=True)
+            shutil.rmtree(folder.parent, ignore_errors=True)
 
-    (folder / f"{OUTCOME}.new").write_text(json.dumps(outcome))
-    (folder / f"{OUTCOME}.new").replace(folder / OUTCOME)  # the process may be killed at any moment
+    (folder / NEW_OUTCOME).write_text(json.dumps(outcome))
+    (folder / NEW_OUTCOME).replace(folder / OUTCOME)  # the process may be killed at any moment
     stop.on_late_signal = delete_if_abandoned  # the end of the worker causes SIGTERM
     delete_if_abandoned()
 
 
-def _limit_exit(deadline: float, capture: logs.Capture) -> None:
-    """Let Python wait for the function's background work as after any script, but only until the run's timeout."""
+def _announce_wait(capture: logs.Capture) -> None:
+    """Name the background work that delays the exit. Python waits for it, as after any script."""
 
-    def abandon() -> None:
+    def announce() -> None:
         names = [each.name for each in threading.enumerate() if not each.daemon and each is not threading.main_thread()]
         work = ", ".join(names) or "child processes or exit handlers"
-        capture.send("note", f"The timeout ended background work, which may be incomplete: {work}\n")
-        os._exit(0)
+        capture.send("note", f"The function has ended. Waiting for {work} until the timeout.\n")
 
-    seconds = max(deadline - time.monotonic(), MIN_EXIT_TIME)
-    timer = threading.Timer(min(seconds, threading.TIMEOUT_MAX), abandon)
+    timer = threading.Timer(QUIET_WAIT, announce)
     timer.daemon = True
-    with suppress(RuntimeError):  # the system has no thread left, so the timeout ends the wait
+    with suppress(RuntimeError):  # the system has no thread left
         timer.start()

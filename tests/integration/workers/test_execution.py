@@ -198,10 +198,10 @@ def test_the_signal_for_another_run_is_ignored(message, execute):
 @pytest.mark.parametrize("number", [signal.SIGALRM, cancellation.SIGNAL])
 def test_a_signal_between_two_targets_is_ignored(message, execute, monkeypatch, number):
     """While a run is claimed or recorded, an exception would break the connection to PostgreSQL."""
-    cancellation.publish([message.id])
     record = outcomes.record
 
     def disturbed(*arguments):
+        cancellation.publish([message.id])
         os.kill(os.getpid(), number)
         record(*arguments)
 

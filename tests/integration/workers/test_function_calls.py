@@ -9,7 +9,6 @@ import shutil
 import sys
 import tempfile
 import textwrap
-import time
 from datetime import datetime
 from uuid import uuid4
 from zoneinfo import ZoneInfo
@@ -25,7 +24,7 @@ from app.messages import RunReference
 from app.runs.output import split_by_mark
 from drill import programs
 from punctual.execution.own_python import MARKS
-from workers.attempt import outcomes, output, run_context
+from workers.attempt import outcomes, output
 from workers.targets import function_calls, shell
 
 RUN = punctual.CurrentRun(
@@ -79,9 +78,11 @@ class Project:
 
 
 @pytest.fixture
-def project(tmp_path, monkeypatch):
+def project(tmp_path, monkeypatch, request):
     (tmp_path / "tmp").mkdir()
     pythons.empty()
+    if age := getattr(request.node, "callspec", None) and request.node.callspec.params.get("age"):
+        pythons.empty(age)
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "tmp"))
     yield Project(tmp_path / "shop")
     assert list((tmp_path / "tmp").iterdir()) == []
@@ -301,17 +302,66 @@ def test_the_run_waits_for_the_threads_of_its_function(project):
 @pytest.mark.parametrize(
     ("work", "name"),
     [
-        ("threading.Thread(target=time.sleep, args=[999], name='poller').start()", "poller"),
-        ("__import__('atexit').register(time.sleep, 999)", "exit handlers"),
+        ("threading.Thread(target=time.sleep, args=[2], name='poller').start()", "poller"),
+        ("__import__('atexit').register(time.sleep, 2)", "child processes or exit handlers"),
     ],
 )
-def test_endless_background_work_is_named_at_the_timeout(project, capsys, work, name):
-    token = run_context.deadline.set(time.monotonic())
-    try:
-        assert project.result(f"def job(): {work}; return 1") == 1
-    finally:
-        run_context.deadline.reset(token)
-    assert name in capsys.readouterr().out.partition("may be incomplete")[2]
+def test_the_output_names_the_background_work_that_the_run_waits_for(project, capsys, work, name):
+    assert project.result(f"def job(): {work}; return 1") == 1
+    assert f"Waiting for {name}" in capsys.readouterr().out
+
+
+def test_a_python_that_dies_during_its_background_work_fails(project):
+    outcome = project.call("def job(): threading.Timer(0.2, os.kill, [os.getpid(), 9]).start()")
+    assert (outcome.reason, "has returned, but then" in outcome.error["message"]) == (Reason.ERROR, True)
+
+
+def test_celerys_ignore_is_a_success_as_in_a_target(project):
+    code = "from celery.exceptions import Ignore\ndef job(): raise Ignore"
+    assert project.result(code, argv=[sys.executable]) is None
+
+
+def test_the_first_folder_of_the_path_is_the_project(project):
+    assert project.result("def job(): return sys.path[0]") == str(project.folder)
+
+
+def test_subprocesses_get_the_programs_of_the_project_and_the_workers_only_last(project):
+    worker_bin, own_bin = os.path.dirname(sys.executable), os.path.dirname(pythons.empty())  # noqa: PTH120
+    code = "import shutil\ndef job(): return shutil.which('python3'), os.get_exec_path()"
+    found = project.result(code, env={"PATH": f"{worker_bin}:/usr/bin"})
+    assert found == [f"{own_bin}/python3", [own_bin, "/usr/bin", worker_bin]]
+
+
+def test_a_file_that_a_function_saves_beside_the_main_script_fails_the_run_and_is_kept(project, tmp_path):
+    code = "import __main__\ndef job(): pathlib.Path(__main__.__file__).with_name('readings.csv').write_text('21')"
+    outcome = project.call(code)
+    [saved] = tmp_path.glob("tmp/*/*/*")
+    assert (saved.read_text(), str(saved) in outcome.error["message"]) == ("21", True)
+    shutil.rmtree(saved.parents[1])
+
+
+@pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
+@pytest.mark.parametrize("age", ["oldest", "newest"])
+def test_a_child_process_sees_the_run(project, capsys, age, method):
+    code = f"""
+        import concurrent.futures, multiprocessing
+        def name(): return punctual.current_run().task_name, sys.path[0]
+        def job():
+            with concurrent.futures.ProcessPoolExecutor(1, multiprocessing.get_context({method!r})) as pool:
+                return pool.submit(name).result()
+    """
+    assert project.result(code, argv=[pythons.empty(age)], env={"TMPDIR": "/tmp"}) == ["nightly", str(project.folder)]
+    assert capsys.readouterr().err == ""
+
+
+@pytest.mark.parametrize("age", ["newest"])
+def test_a_function_may_use_a_pool_of_interpreters(project, age):
+    code = """
+        from concurrent.futures import InterpreterPoolExecutor
+        def job():
+            with InterpreterPoolExecutor(1) as pool: return pool.submit(abs, -2).result()
+    """
+    assert project.result(code, argv=[pythons.empty(age)]) == 2
 
 
 def test_a_result_that_the_worker_cannot_read_is_kept_as_text(project):
@@ -331,13 +381,11 @@ def test_punctuals_own_lines_do_not_count_as_the_output_of_a_function(project, m
             logging.basicConfig(force=True)
             logging.root.handlers[-1].addFilter(lambda record: False)
             logging.warning("hidden")
-            threading.Thread(target=time.sleep, args=[999]).start()
+            threading.Thread(target=time.sleep, args=[2]).start()
     """
     captured = output.Output(RunReference(run=uuid4(), task=uuid4(), task_name="", slot=RUN.scheduled_for, attempt=1))
-    token = run_context.deadline.set(time.monotonic())
     with captured:
         project.call(code)
-    run_context.deadline.reset(token)
     output._unsaved.clear()
     assert [stream for _, stream, _ in split_by_mark(captured.parts.memory.read(0)[1])] == ["remark", "note"]
 

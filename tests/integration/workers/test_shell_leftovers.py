@@ -44,22 +44,41 @@ def test_the_output_of_helpers_is_captured(tmp_path, script):
     assert bash(script, tmp_path)["stdout"] == "last line\n"
 
 
+@pytest.mark.parametrize(
+    "script",
+    [
+        "seq 3 | tee >(sleep 1; cat >out) >/dev/null",
+        "nohup sh -c 'sleep 1; seq 3 >out' >/dev/null 2>&1 &",
+        "set -m; (sleep 1; seq 3 >out) &",
+        "(sleep 0.5; (sleep 0.5; seq 3 >out) &) &",
+        "setsid sleep 300 & agent=$!; (sleep 1; kill -0 $agent && seq 3 >out) &",
+    ],
+)
+def test_a_successful_program_waits_for_its_session_longer_than_for_a_daemon(tmp_path, monkeypatch, script):
+    monkeypatch.setattr(programs, "LEFTOVER_TIMEOUT", 0.1)
+    result = bash(script, tmp_path)
+    assert ((tmp_path / "out").read_text(), "killed" in result) == ("1\n2\n3\n", "setsid" in script)
+
+
+def test_a_helper_that_the_script_stops_delays_nothing(tmp_path):
+    assert "killed" not in bash("sleep 300 & trap 'kill $!' EXIT; sleep 0.2", tmp_path)
+
+
 LEAVES_SLEEP = "setsid sleep 300 & until [ $(cat /proc/$!/comm) = sleep ]; do sleep 0.01; done; echo $! >pid"
 
 
-def test_a_killed_leftover_is_named_in_the_result_and_the_output(tmp_path, monkeypatch, capsys):
+def test_a_killed_leftover_is_named_in_the_result(tmp_path, monkeypatch):
     monkeypatch.setattr(programs, "LEFTOVER_TIMEOUT", 0.1)
     result = bash(LEAVES_SLEEP, tmp_path)
     assert (result["code"], result["killed"], result["stderr"]) == (0, ["sleep"], "")
-    assert capsys.readouterr().err.startswith("Punctual killed sleep, which the program had left running.")
     assert not psutil.pid_exists(int((tmp_path / "pid").read_text()))
 
 
-def test_a_failed_program_keeps_its_own_error(tmp_path, monkeypatch, capsys):
+def test_a_failed_program_keeps_its_own_error_and_does_not_wait_for_its_session(tmp_path, monkeypatch):
     monkeypatch.setattr(programs, "LEFTOVER_TIMEOUT", 0.1)
     with pytest.raises(shell.ProgramFailed, match=r"^no paper \("):
-        bash(f"{LEAVES_SLEEP}; printf 'no paper' >&2; exit 3", tmp_path)
-    assert capsys.readouterr().err.startswith("no paper\nPunctual killed sleep")
+        bash("sleep 3000 & echo $! >pid; printf 'no paper' >&2; exit 3", tmp_path)
+    assert not psutil.pid_exists(int((tmp_path / "pid").read_text()))
 
 
 def test_the_wait_ends_before_the_timeout(tmp_path, database):

@@ -99,7 +99,7 @@ def test_both_output_streams_of_a_program_are_captured():
 def print_in_two_steps(folder, stdout, stderr):
     script = "echo first; until [ -e busy ]; do sleep 0.01; done; echo last; echo why >&2; touch printed"
     argv, env = ["sh", "-c", script], {"PATH": os.defpath}
-    asyncio.run(programs.run(argv, env, str(folder), stdout, stderr, deadline=time.monotonic() + 60))
+    asyncio.run(programs.run(argv, env, str(folder), stdout, stderr, deadline=time.monotonic() + 60, on_wait=print))
 
 
 def wait_for_last_lines(folder):
@@ -270,10 +270,10 @@ def test_fifty_megabytes_of_output_need_little_memory_and_time(monkeypatch, data
     assert duration < 60
 
 
-def test_processes_that_a_program_leaves_running_are_ended(marker, monkeypatch):
+def test_daemons_that_a_program_leaves_running_are_ended(marker, monkeypatch):
     monkeypatch.setattr(programs, "LEFTOVER_TIMEOUT", 0.1)
     started_at = time.monotonic()
-    assert call(["sh", "-c", "sleep 300 & setsid sleep 300 & echo done"], marker)[0] == "done\n"
+    assert call(["sh", "-c", "setsid sh -c 'sleep 300 & sleep 300' & echo done"], marker)[0] == "done\n"
     assert marked_processes(marker) == []
     assert time.monotonic() - started_at < 10
 
