@@ -1,4 +1,4 @@
--- The functions, tables and triggers of revision 0152. `script/record schema` generates this file.
+-- The functions, tables and triggers of revision 0153. `script/record schema` generates this file.
 --
 -- It is for reading: create a database with `alembic upgrade head`, which also adds the monthly partitions and the
 -- first rows. app/models/ explains the columns, and deploy/permissions/postgresql.sql has the permissions.
@@ -1098,6 +1098,8 @@ CREATE TABLE tasks (
     disabled_reason text,
     is_also_paused boolean NOT NULL DEFAULT false,
     wait_scope jsonb,
+    celery_retries boolean NOT NULL DEFAULT false,
+    default_timeout interval,
     CONSTRAINT ck_tasks_catchup_policy CHECK ((catchup_policy = ANY (ARRAY['latest', 'all', 'none']))),
     CONSTRAINT ck_tasks_overlap CHECK ((overlap = ANY (ARRAY['allow', 'skip', 'queue', 'cancel']))),
     CONSTRAINT ck_tasks_sent_by CHECK ((sent_by = ANY (ARRAY['punctual', 'app']))),

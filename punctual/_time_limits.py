@@ -1,9 +1,17 @@
-"""The time limit of a task that calls a URL. The form and the command line turn it into two timeouts here."""
+"""The default timeout of tasks, and the two timeouts into which the form and the command line turn that of a URL."""
 
 from punctual.types import Json
 
+DEFAULT_TIMEOUT = 300
+
+WITHOUT_OPTIONS = frozenset({"http.request", "shell.run", "upstream.wait", "debug.echo", "debug.fail", "debug.sleep"})
+"""The built-in targets. Unlike a user's function, they have no Celery time limit or retries that a task could take."""
+
 REQUEST_TIMEOUT = 30
 """The default timeout of `http.request` in seconds."""
+
+TIMEOUT_POSITION = 6
+"""The index of `timeout` among the arguments of `http.request`."""
 
 MARGIN = 5
 """Seconds by which the request's timeout precedes the task's, because the request's error is more precise."""

@@ -301,6 +301,7 @@ def fields():
             "catchup": {"policy": "latest", "window": None},
             "retry": {
                 "max_attempts": 1,
+                "celery_retries": False,
                 "backoff": timedelta(seconds=5),
                 "backoff_max": timedelta(minutes=10),
                 "jitter": False,

@@ -88,7 +88,7 @@ def copy_rows(session: Session, table: Any, rows: Sequence[Mapping[str, Any]]) -
     try:
         with driver.cursor() as cursor, cursor.copy(copy_statement) as stream:
             for row in rows:
-                values = zip(row.values(), is_json, strict=True)
+                values = zip((row[name] for name in rows[0]), is_json, strict=True)
                 stream.write_row([Jsonb(value) if json and value is not None else value for value, json in values])
     except psycopg.IntegrityError as exc:
         raise IntegrityError(copy_statement.as_string(), None, exc) from exc

@@ -57,13 +57,13 @@ class RetrySchema(RowSchema):
     """How failed attempts are retried."""
 
     max_attempts = Integer(
-        1,
-        MAX_ATTEMPTS,
-        load_default=1,
+        1, MAX_ATTEMPTS, load_default=1, metadata={"description": "Attempts after any error, including the first."}
+    )
+    celery_retries = Boolean(
         metadata={
-            "description": "Attempts of a run, including the first. Raise it for `RetryLater` and `autoretry_for` to"
-            " have an effect in Punctual's workers."
-        },
+            "description": "Whether `self.retry` and `autoretry_for` repeat a run. True if a new task of your"
+            " workers states no `max_attempts`. Several attempts or `max_lost` 0 make it false."
+        }
     )
     max_lost = Integer(
         0,
@@ -95,6 +95,10 @@ class RetrySchema(RowSchema):
             " retried together."
         },
     )
+
+    @ma.post_load(pass_original=True)
+    def _prefer_stated_attempts(self, data: Fields, sent: Fields, **_: Any) -> Fields:
+        return {"celery_retries": False} | data if "max_attempts" in sent else data
 
 
 class NotifySchema(RowSchema):

@@ -88,7 +88,7 @@ _RETRY: Fields = RetrySchema().load({})
 
 NESTED_COLUMNS = {
     "catchup": {part: f"catchup_{part}" for part in _CATCHUP},
-    "retry": {part: part for part in _RETRY} | {"jitter": "backoff_jitter"},
+    "retry": {part: part for part in RetrySchema().fields} | {"jitter": "backoff_jitter"},
 }
 """The objects of a task that have a column for each part, with the names of these columns."""
 
@@ -203,17 +203,14 @@ class TaskSchema(SizedSchema):
         metadata={"description": "What happens to missed runs, for example after downtime."},
     )
     retry = fields.Nested(
-        RetrySchema,
-        load_default=lambda: dict(_RETRY),
-        metadata={"description": "How often and when a failed attempt is repeated. By default, a run has one attempt."},
+        RetrySchema, load_default=lambda: dict(_RETRY), metadata={"description": "How failed attempts are retried."}
     )
     timeout = Seconds(
         1,
         DAY,
-        load_default=timedelta(seconds=300),
         metadata={
-            "description": "Punctual stops an attempt after this time, and the attempt fails. It replaces Celery's"
-            " `time_limit` and `soft_time_limit`."
+            "description": "Punctual stops an attempt after this time, and the attempt fails. A new task has 300 s,"
+            " or its function's `soft_time_limit` or `time_limit` if that is longer."
         },
     )
     expires = Seconds(

@@ -128,7 +128,8 @@ def _keep_anchor(task: Task, definition: Fields) -> Fields:
 
 def _differences(now: datetime, task: Task, definition: Fields) -> dict[str, Any]:
     """Return the fields of a definition that would change its task. May raise Invalid."""
-    fields = {name: definition[name] for name in MANAGED_FIELDS} | {"labels": task.labels | definition["labels"]}
+    fields = {name: definition[name] for name in MANAGED_FIELDS if name in definition}
+    fields["labels"] = task.labels | definition["labels"]
     fields["schedule"] = _keep_calendar(task, fields["schedule"])
     if not schedule_types.of(fields["schedule"]).has_slots:
         fields["jitter"] = definition["jitter"]  # a person's jitter needs slots

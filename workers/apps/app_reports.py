@@ -34,7 +34,7 @@ from punctual.celery.claiming import claims
 from punctual.celery.reporting.reports import REPORT
 from workers.apps import app_queues, remote_api, shard_calls
 from workers.attempt import outcomes
-from workers.node import announcements, declared_options
+from workers.node import announcements
 
 Fields = dict[str, Any]
 Verdicts = dict[RunReference, Verdict]
@@ -321,7 +321,7 @@ def _store_targets(session: Session, targets: list[Fields], consumed: list[str])
             {field: target[field] for field in ("name", "signature", "parameters", "documentation")}
             | {"queue": routes.get(name, allowed[0]), "is_async": False}
             | {"is_batchable": bool(target.get("batchable", True))}
-            | {"own_time_limit": declared_options.timeout(target.get("time_limit"))}
+            | {"own_time_limit": announcements.own_time_limit(target.get("time_limit"))}
         )
     queues.follow_routes(session, db.now(session), routes)
     announcements.store_targets(session, rows)

@@ -50,6 +50,7 @@ class Outcome(NamedTuple):
     error: dict[str, Any] | None = None
     retry_after: float | None = None
     """Seconds until the next attempt, if the exception sets them: see `punctual.exceptions.after`."""
+    asks_for_retry: bool = False
 
     @property
     def has_timed_out(self) -> bool:
@@ -87,6 +88,7 @@ def failed(raised: BaseException, stop: Stop = None) -> Outcome:
     """Return the outcome of a target that raised an exception. A stop decides the reason, whatever it has caused."""
     exc = exceptions.unwrap(raised)
     after, message, reason = exceptions.after(exc), None, Reason.ERROR
+    asks_for_retry = vars(exc).get("punctual_repeats", False)
     if isinstance(exc, Retry):  # from `self.retry` or `autoretry_for`, with the cause in one of these attributes
         retry: Any = exc
         raised = exc = retry.__context__ or retry.exc or retry
@@ -102,7 +104,7 @@ def failed(raised: BaseException, stop: Stop = None) -> Outcome:
         reason = Reason.LOST
     elif isinstance(exc, NoRoom):
         reason, after = Reason.LOST, NO_ROOM_DELAY
-    return Outcome(reason=reason, error=describe(raised, message), retry_after=after)
+    return Outcome(reason=reason, error=describe(raised, message), retry_after=after, asks_for_retry=asks_for_retry)
 
 
 def record(ended: Sequence[EndedAttempt], worker: str) -> None:
@@ -139,6 +141,7 @@ def _ending(ended: EndedAttempt, worker: str) -> attempts.Success | Failure:
         reason=outcome.reason,
         error=outcome.error or {},
         retry_after=outcome.retry_after,
+        asks_for_retry=outcome.asks_for_retry,
         started_at=started_at,
         worker=worker,
         is_requeued=outcome.had_no_room or outcome in (INTERRUPTED, HANDED_OVER),

@@ -22,7 +22,7 @@ from celery.exceptions import Retry
 import punctual
 from app.messages import Message, RunReference
 from app.telemetry import logs, tracing
-from punctual import context
+from punctual import context, exceptions
 from punctual.execution import django_connections, endings
 from workers.attempt import output, stop_signal
 from workers.cancellation import Cancelled, Stop
@@ -91,6 +91,8 @@ def enter(
                 _check_stop(task, find_stop())
                 stop_signal.check_function(started, tracking.current.get())
             except BaseException as exc:
+                if isinstance(retry := exceptions.unwrap(exc), Retry):
+                    vars(retry)["punctual_repeats"] = _may_repeat(task, request, retry)
                 state = states.RETRY if isinstance(exc, Retry) else states.FAILURE
                 _notify(task, request, state, exc, ExceptionInfo() if _has_failure_hooks(task) else None)
                 raise
@@ -139,6 +141,15 @@ def _check_stop(task: Any, stop: Stop) -> None:
             return
         vars(error)["punctual_details"] = {"message": endings.CAUGHT_TIMEOUT}
     raise error
+
+
+def _may_repeat(task: Any, request: Context, retry: Any) -> bool:
+    """Return whether a `Retry` allows another attempt, if the run's task has `retry.celery_retries`."""
+    if retry.sig is None:  # it is not from `self.retry`, which checks the maximum itself
+        return task.max_retries is None or bool(request.retries < task.max_retries)
+    # an attempt cannot have other arguments, and the old ones would repeat finished work
+    has_same_arguments = (list(retry.sig.args), retry.sig.kwargs) == (list(request.args or ()), request.kwargs)
+    return has_same_arguments and not isinstance(retry.exc, punctual.PermanentFailure)
 
 
 def _add_result(results: list[Any], result: Any) -> Any:

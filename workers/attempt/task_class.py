@@ -2,10 +2,11 @@
 
 import inspect
 from collections.abc import Callable
-from functools import cache
+from functools import cache, wraps
 from typing import Any
 
 from celery import Task
+from celery.app.autoretry import add_autoretry_behaviour
 
 from app.messages import COMMAND
 from punctual.execution import django_connections
@@ -35,8 +36,35 @@ PLAIN_CALLS = (Task.__call__, TargetTask.__call__)
 
 def function(task: Any) -> Callable[..., Any]:
     """Return the callable of a target. As in Celery, that is the task itself if its class defines `__call__`."""
+    if getattr(task, "autoretry_for", None) and is_async(task):
+        _add_async_autoretry(task)
     chosen: Callable[..., Any] = task.run if type(task).__call__ in PLAIN_CALLS else task
     return chosen
+
+
+@cache
+def _add_async_autoretry(task: Any) -> None:
+    """Apply `autoretry_for` to an `async def`, once. Celery's wrapper returns before the coroutine has started."""
+    run = task.run
+
+    def raise_again(exc: Exception) -> None:
+        raise exc
+
+    async def finish(coroutine: Any) -> Any:
+        try:
+            return await coroutine
+        except Exception as exc:  # noqa: BLE001 - Celery's wrapper decides, on a twin because runs share the task
+            twin = object.__new__(type(task))
+            vars(twin).update(run=raise_again, retry=task.retry, request_stack=task.request_stack)
+            add_autoretry_behaviour(twin)
+            return twin.run(exc)
+
+    @wraps(run)
+    def call(*args: Any, **kwargs: Any) -> Any:
+        result = run(*args, **kwargs)
+        return finish(result) if inspect.iscoroutine(result) else result
+
+    task.run = call
 
 
 def is_async(task: Any) -> bool:

@@ -2,6 +2,7 @@
 
 import contextlib
 import inspect
+import math
 import platform
 import time
 from collections.abc import Iterable, Mapping
@@ -26,7 +27,7 @@ from app.obstacles import files
 from punctual.execution import signatures
 from workers.attempt import outcomes, shortages, task_class
 from workers.event_loop.parent.pool import loops
-from workers.node import declared_options, readiness
+from workers.node import readiness
 from workers.node.drain import drain
 from workers.pool import requests, sizing
 
@@ -45,7 +46,6 @@ TARGET_COLUMNS = (
     "is_supervised",
     "is_batchable",
     "own_time_limit",
-    "own_max_attempts",
     "last_seen_at",
 )
 
@@ -156,10 +156,16 @@ def _target_row(task: Any) -> dict[str, Any]:
         "is_async": task_class.is_async(task),
         "is_supervised": task_class.is_supervised(task),
         "is_batchable": getattr(task, "batchable", True),
-        "own_time_limit": declared_options.timeout(signatures.time_limit(task)),
-        "own_max_attempts": declared_options.max_attempts(task),
+        "own_time_limit": own_time_limit(signatures.time_limit(task)),
         "documentation": (inspect.getdoc(task.run) or "").partition("\n\n")[0],
     }
+
+
+def own_time_limit(declared: object) -> int | None:
+    """Return the timeout for a time limit. It may come from another app, so anything but seconds gives None."""
+    if isinstance(declared, int | float) and declared > 0:
+        return math.ceil(min(declared, messages.MAX_TIMEOUT.total_seconds()))
+    return None
 
 
 def _details(consumer: Any) -> dict[str, Any]:

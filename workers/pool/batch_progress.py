@@ -58,19 +58,13 @@ class EndedRun(NamedTuple):
     outcome: Outcome
 
     def encode(self) -> bytes:
-        outcome = self.outcome
         times = _to_microseconds(self.started_at), _to_microseconds(self.finished_at)
-        return (
-            json.dumps(
-                [self.position, *times, outcome.result, outcome.reason, outcome.error, outcome.retry_after]
-            ).encode()
-            + b"\n"
-        )
+        return json.dumps([self.position, *times, *self.outcome]).encode() + b"\n"
 
     @classmethod
     def decode(cls, text: bytes) -> Self:
-        position, started_at, finished_at, result, reason, error, retry_after = json.loads(text)
-        outcome = Outcome(result=result, reason=reason and Reason(reason), error=error, retry_after=retry_after)
+        position, started_at, finished_at, result, reason, *others = json.loads(text)
+        outcome = Outcome(result, reason and Reason(reason), *others)
         return cls(position, _from_microseconds(started_at), _from_microseconds(finished_at), outcome)
 
 

@@ -18,8 +18,8 @@ REQUEUED = "requeued"
 DEFAULT_MAX_LOST = 2
 """Lost attempts that do not count toward `max_attempts`, unless the task or its target chooses otherwise."""
 
-MAX_BUSY_ATTEMPTS = 100
-"""Attempts after which a run fails even if the receiver asks for another pause."""
+MAX_ASKED_ATTEMPTS = 100
+"""Attempts after which a run fails even if the receiver asks for another pause, or the function for a retry."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -41,6 +41,8 @@ class Failure:
     """Whether Punctual itself ended the attempt, for example because its worker stops."""
     is_unstarted: bool = False
     """Whether the target is known not to have started, although the claim has recorded a start."""
+    asks_for_retry: bool = False
+    """Whether the function raised Celery's `Retry`, and has retries left."""
 
 
 class Facts(NamedTuple):
@@ -57,6 +59,7 @@ class Facts(NamedTuple):
     task_name: str
     target: str
     max_attempts: int
+    celery_retries: bool
     max_lost: int
     backoff: timedelta
     backoff_max: timedelta
@@ -87,8 +90,9 @@ def decide(failure: Failure, facts: Facts, random_factor: float) -> Decision:
     counted = failure.reference.attempt - facts.past_uncounted - min(facts.past_lost, facts.max_lost)
     is_crash = failure.reason == Reason.LOST and not failure.is_own_fault
     is_free_loss = is_crash and (facts.past_lost < facts.max_lost or not has_begun)
-    is_busy = failure.reason == Reason.BUSY and failure.reference.attempt < MAX_BUSY_ATTEMPTS
-    if not (counted < facts.max_attempts or is_free_loss or is_busy) or failure.retry_after == math.inf:
+    is_asked = failure.reason == Reason.BUSY or (failure.asks_for_retry and facts.celery_retries)
+    is_granted = is_asked and failure.reference.attempt < MAX_ASKED_ATTEMPTS
+    if not (counted < facts.max_attempts or is_free_loss or is_granted) or failure.retry_after == math.inf:
         return Decision(RunState.FAILED, failure.reason)
     if facts.task_state == TaskState.DELETED:
         return Decision(RunState.CANCELLED, Reason.TASK_DELETED)

@@ -7,11 +7,12 @@ from datetime import timedelta
 from itertools import islice
 from typing import Any
 
-from app import json_values, redaction
+from app import json_values, messages, redaction
 from app.arguments import causes, placeholders, shell_scripts, shifts
 from app.db import placeholder_texts
+from app.models import Task
 from app.tasks.checks import pipelines
-from punctual import schedule_types
+from punctual import _time_limits, schedule_types
 
 MAX_WARNINGS = 10
 
@@ -60,6 +61,26 @@ def _unfilled_warnings(target: str, values: list[Any]) -> Iterator[str]:
 
 def uses_planned_for(target: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bool:
     return any("planned_for" in text.lower() for text in json_values.texts(placeholders.by_name(target, args, kwargs)))
+
+
+def request_warnings(task: Task) -> Iterator[str]:
+    """Yield a sentence if only one of the two timeouts of a URL call was raised."""
+    if task.target != messages.HTTP_REQUEST:
+        return
+    given = task.kwargs.get("timeout", dict(enumerate(task.args)).get(_time_limits.TIMEOUT_POSITION))
+    of_task = json_values.seconds_number(task.timeout)
+    of_request: float = _time_limits.REQUEST_TIMEOUT
+    margin: float = _time_limits.MARGIN
+    if isinstance(given, int | float):
+        of_request = given
+        margin = max(given, _time_limits.REQUEST_TIMEOUT)  # the author knows both timeouts, and may leave room
+        if given > of_task:
+            yield f"The request may take {given:g} s, but the task's timeout stops it after {of_task} s. Raise timeout."
+    if of_task != _time_limits.DEFAULT_TIMEOUT and of_task > of_request + margin:
+        yield (
+            f"The task's timeout is {of_task} s, but the request fails after {of_request:g} s."
+            " To wait longer, set timeout in kwargs too."
+        )
 
 
 def notify_warnings(notify: Mapping[str, Any] | None, schedule: Mapping[str, Any]) -> Iterator[str]:

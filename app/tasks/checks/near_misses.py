@@ -11,7 +11,7 @@ from app import clock, db, settings, shards
 from app.enums import NodeKind
 from app.models import Node, Run, Task
 from app.obstacles import inspection
-from app.tasks.checks import advice, argument_warnings, consequences, jittered_dates, schedule_warnings, target_options
+from app.tasks.checks import advice, argument_warnings, consequences, jittered_dates, schedule_warnings
 from app.tasks.checks import waits as wait_checks
 
 REPLACED_CONTACTS = (
@@ -55,10 +55,8 @@ def of_tasks(session: Session, tasks: Sequence[Task]) -> list[Saved]:
     saved = []
     for task in tasks:
         found = [finding.text for finding in findings[task.id]]
-        target = targets.get(task.target)
-        found += argument_warnings.of_known_target(task, target)
-        found += target_options.warnings(task.target, target_options.read(target), task.timeout, task.max_attempts)
-        found += target_options.request_warnings(task)
+        found += argument_warnings.of_known_target(task, targets.get(task.target))
+        found += advice.request_warnings(task)
         found += advice.warnings(task.target, task.args, task.kwargs)
         found += advice.notify_warnings(task.notify, task.schedule)
         found += advice.slow_after_warnings(task.notify, task.timeout, task.max_attempts)

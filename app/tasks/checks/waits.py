@@ -14,12 +14,12 @@ from app.access import actors
 from app.messages import NAMES_TASKS, UPSTREAM_WAIT
 from app.models import Task
 from app.obstacles import waits as wait_obstacles
-from app.tasks.checks.target_options import DEFAULT_TASK_TIMEOUT
 from app.upstream import awaited
 from app.upstream.awaited import Scope
+from punctual._time_limits import DEFAULT_TIMEOUT
 
 DEFAULT_TIMEOUT_WARNING = (
-    f"It fails after waiting for {DEFAULT_TASK_TIMEOUT // 60} minutes, the default timeout."
+    f"It fails after waiting for {DEFAULT_TIMEOUT // 60} minutes, the default timeout."
     " If its tasks may take longer, set timeout, for example to 2h."
 )
 
@@ -135,6 +135,6 @@ def warnings(session: Session, tasks: Sequence[Any]) -> dict[UUID, list[str]]:
     result: dict[UUID, list[str]] = {}
     for task in waits:
         result[task.id] = [each.text for each in wait_obstacles.of_call(task.kwargs, found, scope)]
-        if task.timeout == timedelta(seconds=DEFAULT_TASK_TIMEOUT):
+        if task.timeout == timedelta(seconds=DEFAULT_TIMEOUT):
             result[task.id].append(DEFAULT_TIMEOUT_WARNING)
     return result

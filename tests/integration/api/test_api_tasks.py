@@ -39,7 +39,14 @@ FULL = {
     "jitter": 2.5,
     "overlap": "allow",
     "catchup": {"policy": "all", "window": 86400},
-    "retry": {"max_attempts": 3, "max_lost": 1, "backoff": 0.5, "backoff_max": 60, "jitter": False},
+    "retry": {
+        "max_attempts": 3,
+        "celery_retries": False,
+        "max_lost": 1,
+        "backoff": 0.5,
+        "backoff_max": 60,
+        "jitter": False,
+    },
     "timeout": 30,
     "expires": 540,
 }
@@ -82,7 +89,7 @@ def test_omitted_fields_get_the_documented_defaults(register):
     expected = {
         "description": "", "labels": {}, "args": [], "kwargs": {}, "queue": "default", "priority": 5,
         "starts_at": None, "ends_at": None, "max_runs": None, "jitter": 0, "overlap": "skip", "timeout": 300,
-        "retry": {"max_attempts": 1, "max_lost": None, "backoff": 5, "backoff_max": 600, "jitter": True},
+        "retry": {"max_attempts": 1, "celery_retries": False, "max_lost": None, "backoff": 5, "backoff_max": 600, "jitter": True},
         "state": "active", "note": None, "last_run_at": None, "version": 1, "expires": None,
     }  # fmt: skip
     assert {name: task[name] for name in expected} == expected

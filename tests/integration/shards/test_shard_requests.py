@@ -298,11 +298,12 @@ def test_the_schedule_of_an_app_takes_over_and_changes_tasks_in_each_shard(clien
 @pytest.mark.parametrize("without_worker", [0, 1])
 def test_a_listed_target_is_known_in_a_shard_whose_worker_has_not_started(client, two, without_worker):
     two.execute(without_worker, "DELETE FROM targets")
-    two.execute(1 - without_worker, "UPDATE targets SET parameters = '[]', own_time_limit = 7200")
+    two.execute(1 - without_worker, "UPDATE targets SET parameters = '[]'")
     assert [target["name"] for target in client.get("/api/v1/targets").json["items"]] == ["debug.echo"]
-    task = create_in(client, without_worker, name="early")
-    assert "has a longer time limit" in str(task["warnings"])
+    create_in(client, without_worker, name="early")
     assert list(post_task(client, without_worker, kwargs={"extra": 1}).json["errors"]) == ["kwargs"]
     assert "Unknown target" in post_task(client, without_worker, target="debug.ech").json["errors"]["target"][0]
+    two.execute(1 - without_worker, "UPDATE targets SET name = 'backup', own_time_limit = 7200")
+    assert create_in(client, without_worker, target="backup")["timeout"] == 7200
     items = [HOURLY | {"name": name, "description": "new"} for name in ("early", "imported")]
     assert client.post(f"{TASKS}/import", json={"items": items}).json["created"] == ["imported"]

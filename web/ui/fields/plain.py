@@ -95,3 +95,4 @@ def find(schema: ma.Schema) -> dict[str, PlainField]:
 
 
 FIELDS = find(schemas.TaskSchema())
+del FIELDS["celery_retries"]  # the form shows it as an empty number of attempts

@@ -27,14 +27,15 @@ LINES_BY_FIELD = {
 def of_form(session: Session, form: forms.TaskForm, now: datetime, *, names_queue: bool) -> dict[str, wording.Setting]:
     """Return the lines, even while call and schedule are incomplete. A line with an invalid field shows its error."""
     settings, problems = form.read(*form.setting_parts())
-    fields = settings | _placeholder_call(form)
+    fields = settings | _placeholder_call(form) | {"target": calls.TARGETS.get(form.card, form.text("target"))}
     with suppress(errors.Invalid):
         fields |= form.call()
     if not names_queue:  # its field is outside of the folds
         fields["queue"] = DEFAULT_QUEUE
     loaded, invalid = _load_valid(fields, _placeholder_call(form))
     problems |= invalid
-    draft = Task(**columns.from_fields(loaded, now), run_count=form.task.run_count if form.task else 0)
+    values = columns.from_fields(loaded, now)
+    draft = Task(**values | columns.target_options(session, values), run_count=form.task.run_count if form.task else 0)
     lines = wording.settings(draft, contacts.defaults(session), names_queue=names_queue)
     for path, sentence in flat(problems):
         if key := LINES_BY_FIELD.get(path[0], "more"):

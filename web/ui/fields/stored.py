@@ -31,6 +31,8 @@ def from_task(task: Task, parameters: Sequence[Parameter]) -> TaskForm:
     }
     data |= _schedule_values(task.schedule, zone) | _plain_values(task) | notifications.texts_of(task.notify)
     form = from_call(task.target, task.args, task.kwargs, parameters, data)
+    if task.celery_retries:
+        form.max_attempts.data = ""
     if form.card == "wait":
         form.wait_limit.data = number_text(seconds_number(task.timeout))
         form.timeout.data = ""

@@ -43,6 +43,7 @@ TITLES = {
     "catchup.policy": "After an outage",
     "catchup.window": "Oldest missed run",
     "retry.max_attempts": "Attempts",
+    "retry.celery_retries": "Celery retries",
     "retry.max_lost": "Repeats after a crash",
     "retry.backoff": "First retry after",
     "retry.backoff_max": "Longest wait for a retry",

@@ -197,8 +197,9 @@ def _failure(task: Task) -> str:
     expect = task.kwargs.get("expect")
     statuses = " or ".join(map(str, expect)) if expect and isinstance(expect, list) else "2xx"
     duty = f"respond with {statuses}" if task.target == REQUEST else "finish"
+    single = "Retries only if the function asks for it." if task.celery_retries else "No retry."
     sentences = [
-        f"{task.max_attempts} attempts, {waits}." if task.max_attempts > 1 else "No retry.",
+        f"{task.max_attempts} attempts, {waits}." if task.max_attempts > 1 else single,
         f"It must {duty} within {filters.duration(time_limit(task))}.",
         _interruption(task),
         task.pause_after_failures and f"Pauses after {filters.count(task.pause_after_failures, 'failure')} in a row.",

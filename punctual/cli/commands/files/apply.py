@@ -10,14 +10,13 @@ from typing import Any
 import click
 
 from punctual import declarations, schedule_types
+from punctual._time_limits import DEFAULT_TIMEOUT
 from punctual.cli.console import Command, Console, pass_console
 from punctual.cli.errors import CliError
 from punctual.cli.importers import conversion, limit_entries, python_code, upload, yaml_tasks
 from punctual.converters.drafts import Conversion, Draft
 from punctual.errors import Rejected
 from punctual.execution import signatures
-
-DEFAULT_TIMEOUT = 300
 
 
 class HasDifferences(CliError):
@@ -51,7 +50,7 @@ def apply(console: Console, /, source: str, owner: str, *, prune: bool, adopt: b
     check, dry_run = modes["check"], modes["check"] or modes["dry_run"]
     path = Path(source)
     is_code = source.endswith(".py") or not path.exists() or (path / "__init__.py").exists()
-    declared_tasks = _from_code(source) if is_code else yaml_tasks.read(path)
+    declared_tasks = _from_code(console, source) if is_code else yaml_tasks.read(path)
     calendars = conversion.take_kind(declared_tasks, "calendar")
     limits = conversion.take_kind(declared_tasks, "limit")
     conversion.reject_duplicates(declared_tasks)
@@ -71,15 +70,16 @@ def apply(console: Console, /, source: str, owner: str, *, prune: bool, adopt: b
     has_changed_limits = bool(limits) and _apply_limits(console, limits, plan, dry_run=dry_run)
     result = upload.send(console, plan.tasks, calendars=calendars, dry_run=dry_run, owner=owner, prune=prune)
     _name_adopted(console, result, dry_run=dry_run)
-    available_targets = {
-        target["name"] for target in console.api.items("/targets", {}, is_sized=False) if target["available"]
-    }
-    unavailable_targets = sorted({draft.fields["target"] for draft in declared_tasks.drafts} - available_targets)
+    unavailable_targets = sorted({draft.fields["target"] for draft in declared_tasks.drafts} - _offered(console))
     for target in unavailable_targets:
         console.say(f"no worker offers {target!r} yet")
     has_changes = result.created or result.updated or result.deleted or result.calendars or has_changed_limits
     if check and (has_changes or unavailable_targets):
         raise HasDifferences(f"{source} and the server differ.")
+
+
+def _offered(console: Console) -> set[str]:
+    return {target["name"] for target in console.api.items("/targets", {}, is_sized=False) if target["available"]}
 
 
 def _apply_limits(console: Console, limits: list[Draft], plan: _Plan, *, dry_run: bool) -> bool:
@@ -130,14 +130,14 @@ def _reject_emptied_files(console: Console, folder: Path, declared_tasks: Conver
         )
 
 
-def _from_code(source: str) -> Conversion:
+def _from_code(console: Console, source: str) -> Conversion:
     conversion_ = Conversion()
     with python_code.import_context(source.partition(":")[0]):
         _import_task_modules(python_code.load_project(source), source)
         for declaration in declarations.declared:
             task = declaration.task()
             conversion_.add(task["name"], task)
-            for warning in _warnings(declaration.target, task):
+            for warning in _warnings(console, declaration.target, task):
                 conversion_.note(task["name"], warning)
     return conversion_
 
@@ -156,7 +156,7 @@ def _import_task_modules(module: ModuleType, source: str) -> None:
             app.loader.import_default_modules()
 
 
-def _warnings(target: Any, task: dict[str, Any]) -> Iterator[str]:
+def _warnings(console: Console, target: Any, task: dict[str, Any]) -> Iterator[str]:
     """Name the settings of the app that do not apply to a task. Applying them would change existing tasks."""
     if not hasattr(target, "app"):
         return
@@ -164,6 +164,6 @@ def _warnings(target: Any, task: dict[str, Any]) -> Iterator[str]:
     has_zone = str(config.timezone or "UTC") not in {"UTC", "Etc/UTC"}
     if has_zone and schedule_types.of(schedule).has_local_times and not schedule.get("timezone"):
         yield f'its schedule has no time zone, so it uses UTC; add timezone="{config.timezone}" to follow the app'
-    limit = signatures.time_limit(target)
-    if limit and limit != DEFAULT_TIMEOUT and "timeout" not in task:
+    limit = ("timeout" not in task and signatures.time_limit(target)) or DEFAULT_TIMEOUT
+    if limit < DEFAULT_TIMEOUT or (limit > DEFAULT_TIMEOUT and task["target"] not in _offered(console)):
         yield f"its timeout of {DEFAULT_TIMEOUT} s replaces the app's time limit; add timeout={limit} to keep that"

@@ -8,7 +8,7 @@ from typing import Any
 
 import yaml
 
-from punctual import chain_order, schedule_types
+from punctual import _time_limits, chain_order, schedule_types
 from punctual.cli import output, times
 from punctual.cli.commands.files import field_types
 from punctual.cli.console import Console
@@ -121,9 +121,13 @@ def _entry(kind: str, item: Mapping[str, Any]) -> Json:
 
 
 def _short_task(task: Json) -> Json:
-    defaults = field_types.DEFAULTS["task"]
+    defaults = field_types.DEFAULTS["task"] | {"retry.celery_retries": task["retry"]["celery_retries"]}
     if not schedule_types.of(task["schedule"]).is_one_time:
         defaults = defaults | {"catchup.window": DEFAULT_WINDOW}
+    if task["target"] in _time_limits.WITHOUT_OPTIONS:
+        defaults = defaults | {"timeout": _time_limits.DEFAULT_TIMEOUT}
+    elif not task["retry"]["celery_retries"]:  # a new task without `max_attempts` would get them
+        defaults = defaults | {"retry.max_attempts": None}
     # the database sorts the keys by their length
     schedule = {name: task["schedule"][name] for name in ("type", "expression", "rule") if name in task["schedule"]}
     return _short(task | {"schedule": schedule | task["schedule"]}, defaults)

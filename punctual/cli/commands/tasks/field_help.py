@@ -38,10 +38,10 @@ FIELD_HELP = {
     "catchup":
         "What happens to missed runs, for example after downtime.",
     "retry":
-        "How often and when a failed attempt is repeated. By default, a run has one attempt.",
+        "How failed attempts are retried.",
     "timeout":
-        "Punctual stops an attempt after this time, and the attempt fails. It replaces Celery's "
-        "`time_limit` and `soft_time_limit`. New tasks have 300 s.",
+        "Punctual stops an attempt after this time, and the attempt fails. A new task has 300 s, "
+        "or its function's `soft_time_limit` or `time_limit` if that is longer.",
     "expires":
         "Skip a run that has not started this long after its scheduled time. Without it, a run "
         "starts however late it is.",

@@ -54,9 +54,6 @@ WAIT_HELP = (
 
 TIMEOUT_ADVICE = "For a URL, it sets the request's timeout instead of 30 s, and the task gets 5 s more."
 
-TIMEOUT_POSITION = 6
-"""The index of `timeout` among the positional arguments of `http.request`."""
-
 
 def _field_option(field: str, *, advice: str = "", **attributes: Any) -> Callable[[Function], Function]:
     """Return the option for a field of a task, with the description from the field's schema."""
@@ -205,11 +202,11 @@ def with_time_limit(fields: Json, options: Json, present: Mapping[str, Any]) -> 
     args, kwargs = whole.get("args", []), whole.get("kwargs", {})
     if not isinstance(args, list) or not isinstance(kwargs, dict):  # the server rejects them
         return fields
-    if "timeout" in fields.get("kwargs", {}) or len(fields.get("args", [])) > TIMEOUT_POSITION:
+    if "timeout" in fields.get("kwargs", {}) or len(fields.get("args", [])) > _time_limits.TIMEOUT_POSITION:
         return fields
     fields = fields | {"timeout": _time_limits.task_timeout(seconds)}
-    if len(args) > TIMEOUT_POSITION:
-        return fields | {"args": [*args[:TIMEOUT_POSITION], seconds]}
+    if len(args) > _time_limits.TIMEOUT_POSITION:
+        return fields | {"args": [*args[: _time_limits.TIMEOUT_POSITION], seconds]}
     return fields | {"kwargs": _time_limits.request_arguments(kwargs, seconds)}
 
 
