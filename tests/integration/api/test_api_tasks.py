@@ -89,7 +89,8 @@ def test_omitted_fields_get_the_documented_defaults(register):
     expected = {
         "description": "", "labels": {}, "args": [], "kwargs": {}, "queue": "default", "priority": 5,
         "starts_at": None, "ends_at": None, "max_runs": None, "jitter": 0, "overlap": "skip", "timeout": 300,
-        "retry": {"max_attempts": 1, "celery_retries": False, "max_lost": None, "backoff": 5, "backoff_max": 600, "jitter": True},
+        "retry": {"max_attempts": 1, "celery_retries": False, "max_lost": None}
+        | {"backoff": 5, "backoff_max": 600, "jitter": True},
         "state": "active", "note": None, "last_run_at": None, "version": 1, "expires": None,
     }  # fmt: skip
     assert {name: task[name] for name in expected} == expected

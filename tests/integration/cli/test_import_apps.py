@@ -14,6 +14,8 @@ from redbeat.schedulers import get_redis
 from redbeat.schedules import rrule
 from support.stores import GIVEN, ROOT
 
+from app import db
+from app.models import Target
 from punctual.cli.importers.from_beat import django_celery_beat
 
 LAST_RUN = datetime.now(UTC).replace(microsecond=0) - timedelta(days=2, minutes=13)
@@ -62,6 +64,17 @@ def test_apply_sets_up_django_and_warns_without_moving_the_schedule(command, cli
     assert 'add timezone="Europe/Madrid"' in messages
     assert "add timeout=3" in messages
     assert tasks(client)["orders.tasks.invoices"]["schedule"]["timezone"] == "UTC"
+
+
+@pytest.mark.parametrize(("is_announced", "timeout"), [(True, 900), (False, 300)])
+def test_apply_warns_of_a_longer_time_limit_only_if_it_is_unknown(command, client, tmp_path, is_announced, timeout):
+    (tmp_path / "orders.py").write_text(TASKS.replace("shared_task", "shared_task(time_limit=900)"))
+    if is_announced:
+        with db.transaction() as session:
+            row = {"name": "orders.sync", "queue": "celery", "signature": "()", "documentation": ""}
+            session.add(Target(**row, own_time_limit=900, last_seen_at=db.now(session)))
+    messages = command(tmp_path, "apply orders --owner shop")
+    assert ("add timeout=900" not in messages, tasks(client)["orders.sync"]["timeout"]) == (is_announced, timeout)
 
 
 @pytest.mark.parametrize("source", ["website", "website:create_app()"])

@@ -78,7 +78,8 @@ def test_every_field_of_the_form_reaches_the_task(client, send, browser):
         "message_headers": {"tenant": "acme"}, "message_priority": 3,
         "notify": {"on": ["failed", "late"], "webhook": "https://example.com/hook", "email": [], "channels": []}
         | {"after_failures": 1, "remind_after": 4 * 3600, "runs": "none", "slow_after": None},
-        "retry": {"max_attempts": 3, "celery_retries": False, "max_lost": 0, "backoff": 0.5, "backoff_max": 60, "jitter": False},
+        "retry": {"max_attempts": 3, "celery_retries": False, "max_lost": 0}
+        | {"backoff": 0.5, "backoff_max": 60, "jitter": False},
     }  # fmt: skip
     assert {name: task[name] for name in expected} == expected
     assert (

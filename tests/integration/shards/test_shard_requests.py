@@ -303,7 +303,7 @@ def test_a_listed_target_is_known_in_a_shard_whose_worker_has_not_started(client
     create_in(client, without_worker, name="early")
     assert list(post_task(client, without_worker, kwargs={"extra": 1}).json["errors"]) == ["kwargs"]
     assert "Unknown target" in post_task(client, without_worker, target="debug.ech").json["errors"]["target"][0]
-    two.execute(1 - without_worker, "UPDATE targets SET name = 'backup', own_time_limit = 7200")
-    assert create_in(client, without_worker, target="backup")["timeout"] == 7200
     items = [HOURLY | {"name": name, "description": "new"} for name in ("early", "imported")]
     assert client.post(f"{TASKS}/import", json={"items": items}).json["created"] == ["imported"]
+    two.execute(1 - without_worker, "UPDATE targets SET name = 'backup', own_time_limit = 7200")
+    assert create_in(client, without_worker, target="backup")["timeout"] == 7200
