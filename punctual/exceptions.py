@@ -49,6 +49,8 @@ def unwrap(exc: BaseException) -> BaseException:
     if not isinstance(exc, BaseExceptionGroup):
         return exc
     members = [unwrap(each) for each in exc.exceptions]
+    # a busy receiver costs no attempt, so it must not hide another error
+    members = [each for each in members if not isinstance(each, ReceiverBusy)] or members
     if len(members) == 1:
         return members[0]
     deciding = [each for each in members if after(each) is not None]

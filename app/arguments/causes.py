@@ -9,7 +9,7 @@ from typing import Any
 from punctual import Cause, PermanentFailure
 from punctual.execution import excerpts
 
-PATTERN = r"caused_by\.(?:run|task|state|error|result(?:\.[^{}]+)?)"
+PATTERN = r"caused_by\.(?:run|task|state|error|result(?:\.[^{}]+|:excerpt)?)"
 
 PREFIX = "caused_by."
 
@@ -41,6 +41,8 @@ def value(placeholder: str, cause: Cause | None) -> str:
             " Run the upstream task instead."
         )
     name, *path = placeholder.removeprefix(PREFIX).split(".")
+    if name == "result:excerpt":
+        return cause.result if isinstance(cause.result, str) else _to_json(excerpts.plain(cause.result))
     if name != "result":
         error = f"{cause.error['type']}: {cause.error['message']}" if cause.error else ""
         return {"run": cause.id, "task": cause.task_name, "state": cause.state, "error": error}[name]

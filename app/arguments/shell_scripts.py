@@ -57,7 +57,9 @@ def shebang(script: str) -> list[str]:
 def file_runner(argv: Sequence[object]) -> list[str]:
     """Return the command that runs the script of `INTERPRETER -c '#!…'` as a file. It is empty for other commands."""
     match list(map(str, argv)):
-        case [*runner, option, script] if runner and shebang(script) and re.fullmatch("-[a-zA-Z]*c[a-zA-Z]*", option):
+        case [*runner, option, script] if (
+            runner and shebang(script.lstrip()) and re.fullmatch("-[a-zA-Z]*c[a-zA-Z]*", option)
+        ):
             # Other programs, such as `sudo` or `docker`, may start the shell where it cannot read the file.
             is_shell = INTERPRETERS.fullmatch(PurePosixPath(runner[0]).name) and not any(scripts(runner))
             if is_shell or runner == shebang(script):

@@ -4,7 +4,6 @@ import contextlib
 import errno
 import inspect
 import json
-import math
 import os
 import re
 import signal
@@ -17,22 +16,21 @@ from collections.abc import Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from datetime import datetime
-from functools import partial
+from functools import cache, partial
 from typing import Any
 from zoneinfo import ZoneInfo
 
 from billiard import pool
-from celery.exceptions import Reject, SoftTimeLimitExceeded
+from celery.exceptions import Reject, SoftTimeLimitExceeded, WorkerLostError
 
 from punctual import context, exceptions
 from punctual.celery import canvas, interruptions
 from punctual.celery.claiming import claims
-from punctual.celery.claiming.claimer import ANSWER_TIMEOUT
 from punctual.celery.reporting import capture, reports
 from punctual.celery.reporting.reports import HEADER, IS_DEFERRED, OUTPUT_HEADER
 from punctual.celery.spawning import Channels
-from punctual.execution import endings, log_copy
-from punctual.execution.output import MAX_LINE_LENGTH
+from punctual.execution import endings, log_copy, own_handlers
+from punctual.execution.output import MAX_LINE_LENGTH, NOTE
 from punctual.types import Json
 
 CALLBACKS = frozenset({"punctual.record_success", "punctual.record_failure"})
@@ -78,6 +76,7 @@ class _Execution:
     is_interrupted: bool = False
     """Whether the task was interrupted because the run is cancelled. This happens once, so that it can clean up."""
     has_timed_out: bool = False
+    is_terminated: bool = False
     has_left_out_lines: bool = False
     has_ended: bool = False
     """Threads of the task may still print after its end."""
@@ -117,8 +116,7 @@ class Executions:
             signal.signal(interruptions.SIGNAL, self._cancel)
         if os.getpid() != self.main_process:  # other pools execute several tasks in one process
             interruptions.mark_programs(interruptions.attempt_of(reference))
-            if signal.getsignal(pool.SIG_SOFT_TIMEOUT) is pool.soft_timeout_sighandler:
-                signal.signal(pool.SIG_SOFT_TIMEOUT, _time_out)
+            _watch_stops()
         self._capture_output()
         capture.watch_states(task.backend, _note_state)
         current = context.running(_current_run(reference))
@@ -177,10 +175,6 @@ class Executions:
         execution.current.__exit__(None, None, None)
         if state is None and endings.is_clean_exit(sys.exc_info()[1]):
             state, retval = "SUCCESS", None
-        if os.getpid() != self.main_process and signal.getsignal(pool.SIG_SOFT_TIMEOUT) is not _time_out:
-            # A task has installed its own handler. Celery starts its timer before the claim, which may take that long.
-            limit = (task.request.timelimit or (None, None))[1] or task.soft_time_limit or math.inf
-            execution.has_timed_out |= time.monotonic() - execution.started_at > max(limit - ANSWER_TIMEOUT, limit / 2)
         if state is not None:  # otherwise the process is ending, and the main process reports the end
             self._report_end(execution, task, state, retval)
 
@@ -222,8 +216,12 @@ class Executions:
         """Return the error that replaces the result of a task whose work may be incomplete."""
         if execution.is_interrupted or self.orders.has(interruptions.attempt_of(execution.reference), "cancel"):
             return SoftTimeLimitExceeded()
-        if execution.has_timed_out and not endings.expects_timeout(task):
-            return TimeoutError(endings.CAUGHT_TIMEOUT)
+        if execution.is_terminated:
+            return WorkerLostError("The task returned after SIGTERM, so its work may be incomplete.")
+        if execution.has_timed_out:
+            if not endings.expects_timeout(task):
+                return TimeoutError(endings.CAUGHT_TIMEOUT)
+            self._put_text(execution, NOTE, f"{endings.USED_TIMEOUT}\n")
         try:
             endings.check_result(retval)
         except TypeError as exc:
@@ -306,13 +304,22 @@ class Executions:
         return True
 
 
-def _time_out(number: int, frame: Any) -> None:
-    """Note the soft time limit before Celery raises it, because the task may catch the exception."""
-    if execution := _execution.get():
-        # Celery's tracer has a state once the function has ended, and the signal then interrupts only a hook
-        tracers = [each for each, _ in traceback.walk_stack(frame) if each.f_code.co_name == "trace_task"]
-        execution.has_timed_out = not (tracers and tracers[-1].f_locals.get("state"))
-    pool.soft_timeout_sighandler(number, frame)
+@cache
+def _watch_stops() -> None:
+    """Note the soft time limit and SIGTERM in a pool process, because a task may catch or handle them."""
+    own_handlers.watch({pool.SIG_SOFT_TIMEOUT, signal.SIGTERM}, _note_stop)
+    if callable(handler := signal.getsignal(pool.SIG_SOFT_TIMEOUT)):
+        signal.signal(pool.SIG_SOFT_TIMEOUT, handler)
+
+
+def _note_stop(_handler: object, number: int, frame: Any) -> None:
+    # Celery's tracer has a state once the function has ended, and the signal then interrupts only a hook
+    states = [
+        each.f_locals.get("state") for each, _ in traceback.walk_stack(frame) if each.f_code.co_name == "trace_task"
+    ]
+    if (execution := _execution.get()) and not any(states[-1:]):
+        execution.has_timed_out |= number == pool.SIG_SOFT_TIMEOUT
+        execution.is_terminated |= number == signal.SIGTERM
 
 
 def _note_state(task_id: str, state: str, result: Any) -> None:

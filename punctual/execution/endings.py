@@ -12,6 +12,10 @@ CAUGHT_TIMEOUT = (
     " Raise the timeout, or declare soft_time_limit if the function stops early on purpose."
 )
 
+USED_TIMEOUT = "The function has ended at its timeout. Its result counts, because it declares soft_time_limit."
+
+NOT_YET_RUN = (GeneratorType, AsyncGeneratorType, map, filter)
+
 
 class Interrupted(Exception):
     """A timeout or cancellation in a Python without Celery."""
@@ -21,10 +25,10 @@ def check_result(result: Any) -> None:
     """Raise TypeError if a function has returned code that has not run, or a collection of coroutines."""
     items = result.values() if type(result) is dict else result
     has_coroutines = type(result) in {dict, list, tuple, set} and CoroutineType in map(type, items)
-    if has_coroutines or inspect.isawaitable(result) or isinstance(result, GeneratorType | AsyncGeneratorType):
+    if has_coroutines or inspect.isawaitable(result) or isinstance(result, NOT_YET_RUN):
         raise TypeError(
-            f"The target returned {result!r:.200}, whose code has not run. Await it, or use `asyncio.run` in a plain"
-            " function, and do not use `yield`."
+            f"The target returned {result!r:.200}, whose code has not run. Await it or make a list of it, and do"
+            " not use `yield`."
         )
 
 

@@ -114,7 +114,7 @@ def test_the_error_of_a_function_that_has_swallowed_its_timeout_names_the_timeou
 
 
 @EVERYWHERE
-@pytest.mark.parametrize("kind", ["awaitable", "generator", "list of coroutines"])
+@pytest.mark.parametrize("kind", ["awaitable", "generator", "map", "list of coroutines"])
 def test_a_function_that_returns_code_which_has_not_run_fails(stack, executor, kind):
     run = ended(stack, create(stack, executor, "return unrun", kind))
     assert (run["state"], run["error"]["type"]) == ("failed", "TypeError")
@@ -128,8 +128,9 @@ def test_a_function_that_returns_code_which_has_not_run_fails(stack, executor, k
         (["permanent"], "PermanentFailure", 1),
         (["plain", "later", "permanent"], "PermanentFailure", 1),
         (["plain"], "ValueError", 2),
+        (["busy", "plain"], "ValueError", 2),
     ],
-    ids=["permanent", "mixed", "plain"],
+    ids=["permanent", "mixed", "plain", "busy and plain"],
 )
 def test_the_members_of_an_exception_group_decide_the_retry(stack, executor, members, error, attempts):
     run = ended(stack, create(stack, executor, "group", members, retry={"max_attempts": 2, "backoff": 1}))

@@ -67,3 +67,16 @@ def test_without_a_shutdown_the_signal_fails_a_program_and_ends_a_pool_process(s
     for job in jobs:
         os.kill(job.pids()[0], signal.SIGTERM)
     assert [outcomes(ended(stack, job.task)) for job in jobs] == [["failed"], ["failed"], ["lost"]]
+
+
+def test_a_signal_to_the_workers_group_lets_a_command_finish_once(stack, worker, tmp_path):
+    job = Job(stack, "command", tmp_path)
+    poll(job.events, within=60)
+    main = psutil.Process(worker.container.process.pid)
+    for process in [main, *main.children(recursive=True)]:  # as dumb-init sends it
+        with suppress(psutil.NoSuchProcess, ProcessLookupError):
+            if os.getsid(process.pid) == os.getsid(main.pid):
+                process.terminate()
+    job.end()
+    assert worker.container.wait(within=60) == 0
+    assert (outcomes(ended(stack, job.task)), job.events()) == (["succeeded"], ["start", "end"])

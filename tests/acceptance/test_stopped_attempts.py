@@ -40,6 +40,12 @@ PATH = {"PYTHONPATH": f"{ROOT}:{FOLDER}"}
 WORKER = PATH | {"PUNCTUAL_TASK_MODULES": "resisting", "PUNCTUAL_SHUTDOWN_GRACE": "4"}
 
 
+def start_app(stack):
+    env = {"PATH": stack.env["PATH"], "APP_BROKER_URL": stack.env["BROKER_URL"]} | PATH
+    command = ["celery", "-A", "resisting", "worker", "--concurrency=9"]
+    stack.nodes["other", 1] = Worker(WorkerContainer(stack.engine.python("other", command, env, FOLDER)), stack.app)
+
+
 @pytest.fixture(scope="module")
 def stack(make_stack):
     pythons.empty()
@@ -49,9 +55,7 @@ def stack(make_stack):
     stack.start("beat")
     stack.start("worker", **WORKER)
     stack.wait_ready()
-    env = {"PATH": stack.env["PATH"], "APP_BROKER_URL": stack.env["BROKER_URL"]} | PATH
-    command = ["celery", "-A", "resisting", "worker", "--concurrency=9"]
-    stack.nodes["other", 1] = Worker(WorkerContainer(stack.engine.python("other", command, env, FOLDER)), stack.app)
+    start_app(stack)
     poll(lambda: "other.resist" in stack.api.get("/targets").text, within=60)
     yield stack
     stack.stop_all()
@@ -70,6 +74,8 @@ def definition(executor, way, file):
 def is_tried(stop, executor, way):
     if executor != "other":
         return True
+    if stop == "SIGTERM to all processes":  # without a handler, the signal simply kills an app's process
+        return way == "handle the signal"
     # An app's own workers do not stop with Punctual's, and only a timeout kills one of their processes.
     return stop == "timeout" or (stop == "cancellation" and way != "go on")
 
@@ -77,11 +83,15 @@ def is_tried(stop, executor, way):
 def shut_down(stack, *, signals_all):
     container = stack.nodes["worker", 1].container
     main = psutil.Process(container.process.pid)
-    for process in [main, *main.children(recursive=True)] if signals_all else [main]:
+    app = psutil.Process(stack.nodes["other", 1].container.process.pid)
+    for process in [main, *main.children(recursive=True), app, *app.children()] if signals_all else [main]:
         with suppress(psutil.NoSuchProcess):
             process.terminate()
     container.wait(within=60)
     stack.start("worker", **WORKER)
+    if signals_all:
+        stack.nodes["other", 1].container.wait(within=60)
+        start_app(stack)
 
 
 def expected(stop, way):
@@ -121,3 +131,7 @@ def test_the_stop_decides_the_state_the_alert_and_the_downstream_task(stack, tmp
     found = {cell: judge(stack, tasks[cell], downstream[cell]) for cell in cells}
     wrong = [f"{cell}: {found[cell]}" for cell in cells if found[cell] != expected(stop, way=cell[1])]
     assert not wrong, "\n".join(wrong)
+    if stop == "timeout":
+        assert "had left sleep running" in stack.runs(tasks["command", "leave a process"])[0]["error"]["message"]
+        assert "had left sleep running" in stack.runs(tasks["call", "leave a process"])[0]["error"]["message"]
+        assert "left a thread" in stack.runs(tasks["call", "leave a thread"])[0]["error"]["message"]

@@ -140,7 +140,17 @@ def return_unrun(kind):
         coroutine = asyncio.sleep(0)
         coroutine.close()
         return [coroutine]
+    if kind == "map":
+        return map(print, [1])
     return Query() if kind == "awaitable" else (row for row in ())
+
+
+def log_after_program(file):
+    with subprocess.Popen(["true"]) as program:
+        pass
+    time.sleep(1.5)
+    log_until(file)
+    return program.returncode
 
 
 def raise_group(members):
@@ -149,13 +159,14 @@ def raise_group(members):
         "later": partial(punctual.RetryLater, after=1),
         "plain": ValueError,
     }
+    kinds["busy"] = partial(punctual.ReceiverBusy, after=0)
     raise ExceptionGroup("outer", [ExceptionGroup("inner", [kinds[member](member) for member in members])])
 
 
 LONGER = {
     "return unrun": return_unrun,
     "group": raise_group,
-    "log after a program": lambda file: (subprocess.run(["true"], check=True), time.sleep(1.5), log_until(file)),
+    "log after a program": log_after_program,
     "unchecked": run_unchecked,
     "check_late": check_late,
     "exit at signal": exit_at_signal,

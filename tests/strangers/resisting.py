@@ -26,9 +26,9 @@ def react(way):
 
 def resist(way, file):
     stops = []
+    handlers = {}
     if way == "handle the signal":  # as Scrapy does
-        for number in STOPS:
-            signal.signal(number, lambda *_: stops.append(1))
+        handlers = {number: signal.signal(number, lambda *_: stops.append(1)) for number in STOPS}
     if way == "leave a thread":
         threading.Thread(target=time.sleep, args=[300]).start()
     if way == "leave a process":
@@ -44,6 +44,8 @@ def resist(way, file):
         if way == "none":
             raise
         return react(way)
+    for number, handler in handlers.items():
+        signal.signal(number, handler)
     return "partly"
 
 
@@ -78,6 +80,6 @@ if find_spec("celery"):
     elif "APP_BROKER_URL" in os.environ:
         app = Celery("other", broker=os.environ["APP_BROKER_URL"])
         # the same limit for the whole app, which shows nothing about a single function
-        app.conf.update(task_default_queue="other", task_soft_time_limit=600, worker_max_tasks_per_child=1)
+        app.conf.update(task_default_queue="other", task_soft_time_limit=600)
         register(app.task, "other", resist)
         punctual.celery.connect(app)

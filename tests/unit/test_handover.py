@@ -38,6 +38,7 @@ def cause(result):
         (CUT_RESPONSE, ".status", "200"),
         (CUT_COMMAND, ".code", "0"),
         (CUT_COMMAND | {"stderr": "slow\n"}, ".stderr:whole", "slow"),
+        ({"truncated": True, "size": 9, "start": "["}, ":excerpt", '{"truncated": true, "size": 9, "start": "["}'),
         (CUT_COMMAND | {"stderr": "slow\n"}, ".stderr", "slow"),
         ({"stdout:whole": "a", "stdout": "b"}, ".stdout:whole", "a"),
         (COMMAND | {"stdout": "a\nb\r\n\n"}, ".stdout", "a\nb"),

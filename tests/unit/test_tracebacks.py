@@ -1,14 +1,18 @@
 """The tracebacks of failed runs."""
 
 import asyncio
+import math
 import re
 from datetime import UTC, datetime, timedelta
 from uuid import uuid4
 
 import pytest
+from celery.exceptions import Retry
 
 from app.broker.celery_app import celery_app
 from app.messages import Message, RunReference
+from punctual import PermanentFailure
+from workers.attempt import outcomes
 from workers.pool import time_limits
 from workers.pool.execution import Execution
 from workers.targets import debug, http
@@ -89,3 +93,8 @@ def test_the_debug_target_shows_an_example_of_a_traceback():
 
 def test_http_request_shows_no_traceback():
     assert error_of(http.request.run, "https://{}/")["traceback"] is None
+
+
+def test_autoretry_for_does_not_repeat_a_permanent_failure():
+    outcome = outcomes.failed(Retry(exc=PermanentFailure("no account"), when=1))
+    assert (outcome.retry_after, outcome.error["type"]) == (math.inf, "PermanentFailure")

@@ -2,6 +2,7 @@
 
 import json
 import logging
+import math
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from datetime import datetime
@@ -92,12 +93,13 @@ def failed(raised: BaseException, stop: Stop = None) -> Outcome:
     if isinstance(exc, Retry):  # from `self.retry` or `autoretry_for`, with the cause in one of these attributes
         retry: Any = exc
         raised = exc = retry.__context__ or retry.exc or retry
-        after = reports.seconds_until(retry.when)
+        is_permanent = isinstance(exceptions.unwrap(exc), exceptions.PermanentFailure)
+        after = math.inf if is_permanent else reports.seconds_until(retry.when)
     kind = stop or type(exc)
     if issubclass(kind, Cancelled):
         message = CANCELLED_MESSAGE
     elif issubclass(kind, SoftTimeLimitExceeded):
-        message, reason = TIMEOUT_MESSAGE, Reason.TIMEOUT
+        message, reason = " ".join([TIMEOUT_MESSAGE, *getattr(exc.__cause__, "__notes__", ())]), Reason.TIMEOUT
     elif isinstance(exc, exceptions.ReceiverBusy):
         reason = Reason.BUSY
     elif isinstance(exc, ProcessLost):

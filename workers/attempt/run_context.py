@@ -138,6 +138,7 @@ def _check_stop(task: Any, stop: Stop) -> None:
     error = stop()
     if not isinstance(error, Cancelled):
         if endings.expects_timeout(task):
+            output.warn(endings.USED_TIMEOUT)
             return
         vars(error)["punctual_details"] = {"message": endings.CAUGHT_TIMEOUT}
     raise error
@@ -148,8 +149,7 @@ def _may_repeat(task: Any, request: Context, retry: Any) -> bool:
     if retry.sig is None:  # it is not from `self.retry`, which checks the maximum itself
         return task.max_retries is None or bool(request.retries < task.max_retries)
     # an attempt cannot have other arguments, and the old ones would repeat finished work
-    has_same_arguments = (list(retry.sig.args), retry.sig.kwargs) == (list(request.args or ()), request.kwargs)
-    return has_same_arguments and not isinstance(retry.exc, punctual.PermanentFailure)
+    return (list(retry.sig.args), retry.sig.kwargs) == (list(request.args or ()), request.kwargs)
 
 
 def _add_result(results: list[Any], result: Any) -> Any:

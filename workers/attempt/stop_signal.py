@@ -5,18 +5,16 @@ be shielded. If the signal has reached a program of an attempt or its own handle
 the shutdown, also if it ends without an error.
 """
 
-import _signal  # type: ignore[import-not-found]
 import enum
 import math
 import mmap
 import signal
 import time
-from functools import partial
 from types import FrameType
 from typing import Any
 
 from app.enums import Reason
-from punctual.execution import endings
+from punctual.execution import endings, own_handlers
 from workers import programs
 from workers.attempt.outcomes import Outcome
 from workers.programs import tracking
@@ -82,26 +80,17 @@ def note(*_: object) -> None:
 def shield_pool_process() -> None:
     """Keep this process alive during the grace period. With SIG_IGN, its programs would ignore the signal too."""
     _Process.end = signal.signal(signal.SIGTERM, _note_or_end)
-    install = _signal.signal  # `signal.signal` calls it, under whatever name a module has imported that function
-
-    def install_noting(number: int, handler: Any) -> Any:
-        is_noted = handler is _note_or_end or getattr(handler, "func", None) is _note_and_call
-        if number == signal.SIGTERM and callable(handler) and not is_noted:
-            handler = partial(_note_and_call, handler)
-        return install(number, handler)
-
-    _signal.signal = install_noting
+    own_handlers.watch({signal.SIGTERM}, _note_handler)
 
 
-def _note_and_call(handler: Any, number: int, frame: FrameType | None) -> None:
-    """Call a target's own handler, which may let the function return early."""
-    _Process.handled_at = time.monotonic()
-    handler(number, frame)
+def _note_handler(handler: object, _number: int, _frame: FrameType | None) -> None:
+    if handler is not _note_or_end:
+        _Process.handled_at = time.monotonic()
 
 
 def unshield_pool_process() -> None:
     """Restore billiard's handler in a process that is ending, because it waits for SIGTERM from its pool."""
-    if signal.getsignal(signal.SIGTERM) is _note_or_end:
+    if own_handlers.current(signal.SIGTERM) is _note_or_end:
         signal.signal(signal.SIGTERM, _Process.end)
 
 
@@ -143,16 +132,10 @@ def has_reached(started: tracking.Programs | None) -> bool:
 def check_function(start: float, started: tracking.Programs | None) -> None:
     """Raise Interrupted if the signal has reached the handler or a subprocess of a function that has returned."""
     if start < _Process.handled_at or has_reached(started):
-        _raise_if_stopping()
+        raise_if_stopping()
 
 
-def check_program(start: float) -> None:
-    """Raise Interrupted if the signal has come since the start of a program that has succeeded."""
-    if start < _Process.signalled_at:
-        _raise_if_stopping()
-
-
-def _raise_if_stopping() -> None:
+def raise_if_stopping() -> None:
     wait_for_main_process()
     if is_stopping():
         raise Interrupted

@@ -97,7 +97,7 @@ class PoolRequest(RunRequest):
     def on_timeout(self, soft: bool, timeout: float) -> None:  # noqa: FBT001 - Celery's own
         if not soft:  # otherwise, from `celery worker --soft-time-limit`, the target may continue
             tracking.kill_process(self.worker_pid, current_runs([self]))
-            message = f"It did not end within {timeout:g} s and its process was killed."
+            message = f"{outcomes.TIMEOUT_MESSAGE} Its process was killed after {timeout:g} s."
             self._record(Reason.TIMEOUT, {"type": "TimeLimitExceeded", "message": message, "traceback": None})
         super().on_timeout(soft, timeout)  # last, because it calls the target's hooks, which may fail
 

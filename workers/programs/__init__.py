@@ -46,10 +46,11 @@ class NoRoom(Exception):
 class Ending(NamedTuple):
     """How a program has ended."""
 
-    code: int | None
-    """Its exit code, or None if the reaper was killed."""
+    code: int
     killed: Sequence[str] = ()
     """The names of the leftovers that did not end in time."""
+    is_signalled: bool = False
+    """Whether SIGTERM to all processes has reached it."""
     has_lacked_memory: bool = False
     """Whether the kernel has killed it, or the last program of its script, for lack of memory."""
 
@@ -116,7 +117,7 @@ async def run(
     """Run a program until it and all its descendants have ended. After any exception, end them first.
 
     Daemons are killed at the monotonic time `deadline` at the latest. `on_wait` gets the names of other leftovers that
-    delay the end. Raise NoRoom or OSError if the program cannot be started.
+    delay the end. Raise NoRoom or OSError if the program cannot start, and ConnectionError if the reaper was killed.
     """
     answer = bytearray()
 
@@ -231,8 +232,9 @@ def _ending(answer: str) -> Ending:
     if "error" in fields:
         raise OSError(fields["error"])
     if "code" in fields:
-        return Ending(int(fields["code"]), [value for name, value in pairs if name == "killed"])
+        killed = {name for field, names in pairs if field == "killed" for name in names.split(", ")}
+        return Ending(int(fields["code"]), sorted(killed), is_signalled="signalled" in fields)
     if "group" in fields:  # the program died with the reaper, but its children did not
         with contextlib.suppress(OSError):
             os.killpg(int(fields["group"]), signal.SIGKILL)
-    return Ending(None)
+    raise ConnectionResetError

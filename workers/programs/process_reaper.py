@@ -83,14 +83,10 @@ class _Program:
         self.leftovers: set[int] = set()
         self.announce_at = math.inf
 
-    def find_work(self) -> set[str]:
-        """Return the names of the processes that a successful program has left in this session."""
-        if self.code != 0:
-            return set()
-        pids = [pid for pid in self.leftovers if os.getsid(pid) == os.getsid(0)]
-        if not pids and _kill(-self.pid, 0):  # other systems know only the group
-            return {UNNAMED}
-        return {_name(each) for pid in pids for each in (pid, *_listed_children(pid))}
+    def divide(self) -> tuple[set[int], set[int]]:
+        """Return the leftovers that a successful program waits for, and the others."""
+        work = {pid for pid in self.leftovers if self.code == 0 and os.getsid(pid) == os.getsid(0)}
+        return work, self.leftovers - work
 
     def signal(self, number: int) -> bool:
         """Send a signal to all its processes. Return whether there are any."""
@@ -120,8 +116,9 @@ class _Reaper:
         """Work until the worker has closed its socket and all programs have ended."""
         _set_origin()  # with the inherited mark, its worker would kill it before it has cleaned up
         _prctl(PR_SET_CHILD_SUBREAPER, 1)
-        for signum in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+        for signum in (signal.SIGINT, signal.SIGHUP):
             signal.signal(signum, signal.SIG_IGN)  # these signals are meant for the programs
+        signal.signal(signal.SIGTERM, self._note_sigterm)
         wakeup = _wake_on_children()
         self.selector.register(wakeup, selectors.EVENT_READ, lambda: wakeup.recv(4096))
         self.selector.register(self.requests, selectors.EVENT_READ, self._start)
@@ -133,6 +130,11 @@ class _Reaper:
                 self._adopt()
                 self._wait()
                 self._clear()
+
+    def _note_sigterm(self, *_: object) -> None:
+        """Report a signal to all processes. One to the worker's group reaches neither this process nor a program."""
+        for program in tuple(self.programs.values()):
+            _answer(program.line, "signalled", 1)
 
     def _start(self) -> None:
         data, descriptors, _, _ = socket.recv_fds(self.requests, DEADLINE.size, 4)
@@ -204,17 +206,22 @@ class _Reaper:
         """End the wait of programs that have no leftovers, or whose leftovers have had their time."""
         now = time.monotonic()
         for program, stop_at in tuple(self.stop_at.items()):
-            if work := program.find_work():
+            work, others = program.divide()
+            if not (work or (program.code == 0 and _kill(-program.pid, 0))):  # other systems know only the group
+                if now > stop_at and program.signal(0):
+                    _answer(program.line, "killed", _names(others))
+                if now > stop_at or not program.signal(0):
+                    self._end(program)
+                continue
+            if now > program.announce_at:
+                program.announce_at = math.inf
+                _answer(program.line, "waiting", _names(work.union(*map(_listed_children, work))))
+            if not (others and work and _files(work, "0") <= _files(others, "*") - {os.devnull}):
                 self._allow_leftovers(program)  # the work may need the daemons
-                if now > program.announce_at:
-                    program.announce_at = math.inf
-                    _answer(program.line, "waiting", ", ".join(sorted(work)))
-            elif not program.signal(0):
-                self._end(program)
-            elif now > stop_at:
-                for name in sorted(set(map(_name, program.leftovers))) or [UNNAMED]:
-                    _answer(program.line, "killed", name)
-                self._end(program)
+            elif now > stop_at:  # it reads from them, as the proxy of a persistent ssh does, so it ends only after them
+                _answer(program.line, "killed", _names(others))
+                for pid in others:
+                    _kill(pid, signal.SIGKILL if now > stop_at + self.grace else signal.SIGTERM)
 
     def _clear(self) -> None:
         """Kill processes whose grace period is over, and answer for the programs that have none left."""
@@ -222,8 +229,8 @@ class _Reaper:
         for program, kill_at in tuple(self.kill_at.items()):
             if not program.signal(signal.SIGKILL if now > kill_at else 0) or now > kill_at + KILL_TIMEOUT:
                 _answer(program.line, "code", -signal.SIGKILL if program.code is None else program.code)
-                os.close(program.line)
                 del self.kill_at[program], self.programs[program.pid]
+                os.close(program.line)
 
 
 def _become(reaper: int, line: int, request: int, stdout: int, stderr: int) -> NoReturn:
@@ -270,10 +277,23 @@ def _origin(pid: int) -> int:
     return 0
 
 
-def _name(pid: int) -> str:
-    with contextlib.suppress(OSError):
-        return " ".join(Path(f"/proc/{pid}/comm").read_text(errors="replace").split())
-    return UNNAMED
+def _names(pids: set[int]) -> str:
+    names = set()
+    for pid in pids:
+        with contextlib.suppress(OSError):
+            names.add(" ".join(Path(f"/proc/{pid}/comm").read_text(errors="replace").split()))
+    return ", ".join(sorted(names)) or UNNAMED
+
+
+def _files(pids: set[int], descriptors: str) -> set[str]:
+    """Return the names of open files and pipes. A process that hides them counts as one unknown file."""
+    found = set()
+    for pid in pids:
+        try:
+            found |= {str(link.readlink()) for link in Path(f"/proc/{pid}/fd").glob(descriptors)} or {str(pid)}
+        except OSError:
+            found.add(str(pid))
+    return found
 
 
 def _answer(line: int, name: str, value: object) -> None:

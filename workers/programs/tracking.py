@@ -57,7 +57,7 @@ class Programs:
         self.first_start = math.inf
         """When the attempt was first seen to start a program or to fork, on the monotonic clock."""
         self.starts = self.ends = 0
-        """The end of a fork is never seen, and that of a subprocess only once its `Popen` is freed."""
+        """The end of a fork is never seen, and that of a subprocess when its `Popen` is awaited or freed."""
         self.last_end = -math.inf
         self.known: set[psutil.Process] = set()
         """The programs that were seen, on systems without marks."""
@@ -157,14 +157,20 @@ def _track_system() -> None:
 
 
 def _track_subprocess() -> None:
-    start = subprocess.Popen.__init__
+    start, wait = subprocess.Popen.__init__, subprocess.Popen.wait
+
+    @wraps(wait)
+    def wait_noted(self: "subprocess.Popen[Any]", timeout: float | None = None) -> int:
+        code = wait(self, timeout)
+        vars(self).get("_punctual_end", int)()
+        return code
 
     @wraps(start)
     def start_marked(self: "subprocess.Popen[Any]", *args: Any, **kwargs: Any) -> None:
         owner = current.get()
         if owner is not None:
             owner.note_start()
-            weakref.finalize(self, owner.note_end)
+            vars(self)["_punctual_end"] = weakref.finalize(self, owner.note_end)
         if not program_marks.ARE_AVAILABLE:
             start(self, *args, **kwargs)
             if owner is not None:
@@ -179,7 +185,7 @@ def _track_subprocess() -> None:
             finally:  # calls no Python function, because an interruption could arrive at its first instruction
                 resource.setrlimit(RLIMIT_LOCKS, (_Process.mark, UNLIMITED))
 
-    subprocess.Popen.__init__ = start_marked  # type: ignore[method-assign]
+    subprocess.Popen.__init__, subprocess.Popen.wait = start_marked, wait_noted  # type: ignore[method-assign]
 
 
 def _track_multiprocessing() -> None:

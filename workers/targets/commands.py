@@ -1,18 +1,17 @@
 """Executes a program of `shell.run`: passes its output on to the run, and describes its failure."""
 
+import asyncio
 import codecs
 import signal
-import time
-from collections.abc import Sequence
 from functools import partial
-from typing import NamedTuple, TextIO
+from typing import TextIO
 
 from app import secrets
 from punctual.execution import output
 from workers import memory_kills, programs
 from workers.attempt import outcomes, run_context, stop_signal
 from workers.attempt import output as run_output
-from workers.programs import printed_errors
+from workers.programs import Ending, printed_errors
 from workers.programs.backlog import Backlog
 from workers.programs.excerpt import Excerpt
 
@@ -88,43 +87,33 @@ class Stream:
         return secrets.mask(output.clean(secrets.mask(self.end))).strip()
 
 
-class Exit(NamedTuple):
-    """A `programs.Ending` whose code is known."""
-
-    code: int
-    killed: Sequence[str]
-    has_lacked_memory: bool
-
-
-async def execute(argv: list[str], env: dict[str, str], cwd: str | None, stdout: Stream, stderr: Stream) -> Exit:
+async def execute(argv: list[str], env: dict[str, str], cwd: str | None, stdout: Stream, stderr: Stream) -> Ending:
     """Run a program. Raise OSError if it cannot start."""
-    backlog = Backlog(margin=2 * secrets.max_length())
+    backlog, waits = Backlog(margin=2 * secrets.max_length()), []
     readers = partial(backlog.add, stdout), partial(backlog.add, stderr)
-    start, deadline = time.monotonic(), run_context.deadline.get() - TIMEOUT_MARGIN
+    deadline = run_context.deadline.get() - TIMEOUT_MARGIN
+
+    def announce(names: str) -> None:
+        waits.append(f"The program had ended, but had left {names} running. Let it stop any mere helper.")
+        run_output.warn(f"The program has ended. Waiting for {names}.")
+
     try:
-        ending = await programs.run(argv, env, cwd, *readers, deadline=deadline, on_wait=_announce_wait)
-        code, killed, has_lacked_memory = ending
-    except ConnectionError:  # the reaper was killed before it had started the program
-        code, killed, has_lacked_memory = programs.Ending(None)
+        end = await programs.run(argv, env, cwd, *readers, deadline=deadline, on_wait=announce)
+    except ConnectionError:
+        raise ProgramLost(f"{argv[0]} was lost, because the process that watches it was killed") from None
+    except asyncio.CancelledError as exc:
+        exc.__notes__ = waits
+        raise
     finally:
         backlog.flush()
-    if code is None:
-        raise ProgramLost(f"{argv[0]} was lost, because the process that watches it was killed")
-    if killed:
-        run_output.warn(f"Punctual killed {', '.join(killed)}, which the program had left running.")
-    if code == 0:
-        stop_signal.check_program(start)
-    return Exit(code, killed, has_lacked_memory)
+    if end.killed:
+        run_output.warn(f"Punctual killed {', '.join(end.killed)}, which the program had left running.")
+    if end.code == 0 and end.is_signalled:
+        stop_signal.raise_if_stopping()
+    return end
 
 
-def _announce_wait(names: str) -> None:
-    run_output.warn(
-        f"The program has ended. Waiting for {names} until the timeout. If that is only a helper, stop it before the"
-        " end, as with `trap 'kill $!' EXIT`."
-    )
-
-
-def describe_failure(program: str, end: Exit, stdout: Stream, stderr: Stream) -> str:
+def describe_failure(program: str, end: Ending, stdout: Stream, stderr: Stream) -> str:
     """Return the last line of a program, its exception if that line is not its first one, and its exit code."""
     code = end.code
     text, ending = stderr.last_text() or stdout.last_text(), f"{program} {describe_ending(code)}"

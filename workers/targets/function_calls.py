@@ -14,14 +14,12 @@ from typing import Any
 import punctual
 from app import redaction, secrets
 from punctual.execution import excerpts, results
-from punctual.execution.own_python import MARKS, NEW_OUTCOME, OUTCOME, REQUEST, RUN, STACK
+from punctual.execution.own_python import LAUNCHER, MARKS, OUTCOME, REQUEST, RUN, STACK
 from punctual.types import Json
 from workers.attempt import output, run_context
 from workers.attempt.tracebacks import RemoteError
 from workers.targets import commands, script_folders
 from workers.targets.commands import ProgramFailed, ProgramLost, Stream
-
-SCRIPT_NAME = "punctual-call.py"
 
 SCRIPT = """\
 if __name__ in ("__main__", "__mp_main__"):
@@ -43,6 +41,8 @@ if __name__ in ("__main__", "__mp_main__"):
 """
 
 PYTHON_ADVICE = "argv must start a Python 3.11 or newer without a script, as .venv/bin/python or `uv run python` does."
+
+RETURNED = "The function returned only afterwards, or left a thread running, so its work may be incomplete."
 
 _STREAMS = {mark: stream for stream, mark in MARKS.items()}
 _MARK = re.compile(f"([{''.join(_STREAMS)}])")
@@ -72,15 +72,18 @@ async def call(request: Json, python: list[str], env: dict[str, str], cwd: str |
     stdout, stderr = _Output(), Stream("stderr", sys.stderr)
     request = {"args": [], "kwargs": {}} | request | place | {"worker_bin": str(Path(sys.executable).parent)}
     # in files, because other users would see the arguments in a command line
-    files = {SCRIPT_NAME: SCRIPT, REQUEST: json.dumps(request), RUN: json.dumps(_describe_run())}
-    with script_folders.create("call", files, ["punctual", OUTCOME, NEW_OUTCOME, STACK]) as folder:
+    files = {REQUEST: json.dumps(request), RUN: json.dumps(_describe_run())}
+    with script_folders.create("call", LAUNCHER, SCRIPT, files) as folder:
         try:
             (folder / "punctual").symlink_to(Path(punctual.__file__).parent)
-            end = await commands.execute([*python, str(folder / SCRIPT_NAME), function], env, cwd, stdout, stderr)
+            end = await commands.execute([*python, str(folder / LAUNCHER), function], env, cwd, stdout, stderr)
         except OSError as exc:
             raise ProgramFailed(f"{failure}: {exc}. Check argv and cwd.") from None
-        except asyncio.CancelledError:
-            raise RemoteError(_read_outcome(folder).get("error", {}).get("traceback") or _read_stack(folder)) from None
+        except asyncio.CancelledError as exc:
+            outcome = _read_outcome(folder)
+            error = RemoteError(outcome.get("error", {}).get("traceback") or _read_stack(folder))
+            error.__notes__ = getattr(exc, "__notes__", None) or [RETURNED] * ("result" in outcome)
+            raise error from None
         outcome, has_started, code = _read_outcome(folder), not (folder / REQUEST).exists(), end.code
         if "error" in outcome:
             raise _error(outcome, code)

@@ -1,11 +1,12 @@
 """The private folder of a script that Punctual writes for one run."""
 
 import tempfile
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import punctual
+from punctual.execution import own_python
 from workers import programs
 from workers.attempt import output
 from workers.targets.commands import ProgramFailed
@@ -14,46 +15,33 @@ MAX_NAMES = 5
 
 
 @contextmanager
-def create(kind: str, files: dict[str, str], other_names: Sequence[str] = ()) -> Iterator[Path]:
-    """Yield a folder with these files. Afterwards delete only them and `other_names`, and fail if anything remains.
-
-    A job may take the folder of its script for its project, and save a backup there or in the parent.
-    """
-    root = None
+def create(kind: str, script: str, text: str, other_files: dict[str, str]) -> Iterator[Path]:
+    """Yield a folder with a script. Fail if the job leaves anything there or in the parent, such as a backup."""
+    folder = None
     try:
-        root = Path(tempfile.mkdtemp(prefix=f"punctual-{kind}-")).resolve()
-        folder = root / "bin"
-        folder.mkdir()
-        for name, text in files.items():
-            (folder / name).write_text(text, encoding="utf-8")
-    except OSError as exc:
-        if root:
-            _clear(root, [*files])
-        if exc.errno in programs.SHORTAGES:
-            raise programs.NoRoom(exc.strerror) from None
-        raise ProgramFailed(f"Cannot create the temporary folder of a {kind}: {exc}. Check TMPDIR.") from None
-    try:
+        try:
+            folder = Path(tempfile.mkdtemp(prefix=f"punctual-{kind}-"), "bin").resolve()
+            folder.mkdir()
+            for name, content in (other_files | {script: text}).items():
+                (folder / name).write_text(content, encoding="utf-8")
+            (folder / script).chmod(0o700)
+        except OSError as exc:
+            if exc.errno in programs.SHORTAGES:
+                raise programs.NoRoom(exc.strerror) from None
+            raise ProgramFailed(f"Cannot create the temporary folder of a {kind}: {exc}. Check TMPDIR.") from None
         yield folder
-    except BaseException:
-        if problem := _clear(root, [*files, *other_names]):
+    finally:
+        if problem := folder and _clear(folder, script):
             output.warn(problem)
-        raise
-    if problem := _clear(root, [*files, *other_names]):
+    if problem:
         raise punctual.PermanentFailure(problem)
 
 
-def _clear(root: Path, own_names: Sequence[str]) -> str | None:
-    """Delete Punctual's files and the empty folders. Return a message if the job has left anything."""
-    folder = root / "bin"
-    for name in own_names:
-        with suppress(OSError):
-            (folder / name).unlink()
-    for each in (folder, root):
-        with suppress(OSError):
-            each.rmdir()
-    if not root.exists():
+def _clear(folder: Path, script: str) -> str | None:
+    own_python.clear(folder, script)
+    if not folder.parent.exists():
         return None
-    left = sorted(str(path) for path in (*root.glob("*"), *folder.glob("*")) if path != folder)
+    left = sorted(str(path) for path in (*folder.parent.glob("*"), *folder.glob("*")) if path != folder)
     return (
         f"The job has left {', '.join(left[:MAX_NAMES])} beside its script, in a temporary folder that no later run"
         " sees. Move what you need from there, and let the job use an absolute path or its working directory."

@@ -53,8 +53,7 @@ def run(
 
 async def _supervise_file(runner: list[str], script: str, env: dict[str, str], cwd: str | None) -> dict[str, Any]:
     """Run a script with a `#!` line as a file, because it may refer to itself."""
-    with script_folders.create("script", {"script": script}) as folder:
-        (folder / "script").chmod(0o700)
+    with script_folders.create("script", "script", script, {}) as folder:
         return await _supervise([*runner, str(folder / "script")], env, cwd)
 
 
@@ -67,7 +66,7 @@ async def _supervise(argv: list[str], env: dict[str, str], cwd: str | None) -> d
         if argv[0] == "bash" and str(exc) == os.strerror(errno.ENOENT):
             message += f". {BASH_ADVICE}"
         raise ProgramFailed(message) from None
-    code, killed, _ = end
+    code = end.code
     if code != 0:
         message = commands.describe_failure(argv[0], end, stdout, stderr)
         if code in SIGPIPE_CODES:
@@ -76,8 +75,8 @@ async def _supervise(argv: list[str], env: dict[str, str], cwd: str | None) -> d
     result: dict[str, Any] = {"code": code}
     result["stdout"], result["stdout_truncated"] = stdout.excerpt.finish()
     result["stderr"], result["stderr_truncated"] = stderr.excerpt.finish()
-    if killed:
-        result["killed"] = list(killed)
+    if end.killed:
+        result["killed"] = list(end.killed)
     return result
 
 

@@ -3,6 +3,11 @@
 The worker's side is `workers.targets.function_calls`. The two exchange these files in a temporary folder.
 """
 
+from contextlib import suppress
+from pathlib import Path
+
+LAUNCHER = "punctual-call.py"
+
 REQUEST = "request.json"
 """The call. The Python deletes this file, which shows that it has started."""
 
@@ -29,3 +34,13 @@ MARKS = {
 Log records share that pipe, so that they keep their order among printed lines. Unicode reserves these characters for
 such internal uses.
 """
+
+
+def clear(folder: Path, script: str = LAUNCHER) -> None:
+    """Delete Punctual's own files, and then the folder and its parent, unless the job has saved anything there."""
+    for name in (script, "punctual", REQUEST, RUN, OUTCOME, NEW_OUTCOME, STACK):
+        with suppress(OSError):
+            (folder / name).unlink()
+    for each in (folder, folder.parent):
+        with suppress(OSError):
+            each.rmdir()

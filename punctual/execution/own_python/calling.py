@@ -10,6 +10,7 @@ import threading
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from datetime import datetime
+from functools import partial
 from operator import attrgetter
 from pathlib import Path
 from typing import Any
@@ -17,7 +18,7 @@ from zoneinfo import ZoneInfo
 
 from punctual import context, exceptions
 from punctual.execution import endings, results, tracebacks
-from punctual.execution.own_python import NEW_OUTCOME, OUTCOME, REQUEST, RUN, STACK, logs
+from punctual.execution.own_python import NEW_OUTCOME, OUTCOME, REQUEST, RUN, STACK, clear, logs
 from punctual.execution.own_python.stopping import Stop
 from punctual.types import Json
 
@@ -26,6 +27,9 @@ MAX_TEXT = 4 * results.MAX_RESULT
 
 QUIET_WAIT = 1.0
 """Seconds after the function's end at which the output names the background work that remains."""
+
+FAILED_WAIT = 5.0
+"""Seconds that background work gets after an error."""
 
 HIDDEN_FILES = (f"{Path(context.__file__).parent}/", f"{Path(inspect.__file__).parent}/asyncio/", "<frozen importlib")
 
@@ -65,10 +69,13 @@ def main(folder_name: str) -> None:
             return
         outcome["is_interrupted"] = stop.is_requested
         _report(outcome, folder, capture.pipe, stop)
-        _announce_wait(capture)
-    if stop.is_requested:
-        sys.exit(128 + signal.SIGTERM)
-    sys.exit("error" in outcome)
+        code = 128 + signal.SIGTERM if stop.is_requested else int("error" in outcome)
+        # Python waits for background work, as after any script. That cannot turn an error into a success.
+        if code:
+            _call_later(FAILED_WAIT, partial(os._exit, code))
+        else:
+            _call_later(QUIET_WAIT, partial(_announce_wait, capture))
+    sys.exit(code)
 
 
 def join_run(folder_name: str) -> None:
@@ -172,9 +179,7 @@ def _report(outcome: Json, folder: Path, pipe: int, stop: Stop) -> None:
         poll = select.poll()
         poll.register(pipe, 0)  # a pipe without a reader reports an error
         if any(events & (select.POLLERR | select.POLLHUP) for _, events in poll.poll(0)):
-            import shutil  # noqa: PLC0415 - it would slow each start down
-
-            shutil.rmtree(folder.parent, ignore_errors=True)
+            clear(folder)
 
     (folder / NEW_OUTCOME).write_text(json.dumps(outcome))
     (folder / NEW_OUTCOME).replace(folder / OUTCOME)  # the process may be killed at any moment
@@ -183,14 +188,12 @@ def _report(outcome: Json, folder: Path, pipe: int, stop: Stop) -> None:
 
 
 def _announce_wait(capture: logs.Capture) -> None:
-    """Name the background work that delays the exit. Python waits for it, as after any script."""
+    names = [each.name for each in threading.enumerate() if not each.daemon and each is not threading.main_thread()]
+    capture.send("note", f"The function has ended. Waiting for {', '.join(names) or 'processes or exit handlers'}.\n")
 
-    def announce() -> None:
-        names = [each.name for each in threading.enumerate() if not each.daemon and each is not threading.main_thread()]
-        work = ", ".join(names) or "child processes or exit handlers"
-        capture.send("note", f"The function has ended. Waiting for {work} until the timeout.\n")
 
-    timer = threading.Timer(QUIET_WAIT, announce)
+def _call_later(seconds: float, function: Callable[[], None]) -> None:
+    timer = threading.Timer(seconds, function)
     timer.daemon = True
     with suppress(RuntimeError):  # the system has no thread left
         timer.start()

@@ -303,7 +303,7 @@ def test_the_run_waits_for_the_threads_of_its_function(project):
     ("work", "name"),
     [
         ("threading.Thread(target=time.sleep, args=[2], name='poller').start()", "poller"),
-        ("__import__('atexit').register(time.sleep, 2)", "child processes or exit handlers"),
+        ("__import__('atexit').register(time.sleep, 2)", "processes or exit handlers"),
     ],
 )
 def test_the_output_names_the_background_work_that_the_run_waits_for(project, capsys, work, name):
@@ -314,6 +314,14 @@ def test_the_output_names_the_background_work_that_the_run_waits_for(project, ca
 def test_a_python_that_dies_during_its_background_work_fails(project):
     outcome = project.call("def job(): threading.Timer(0.2, os.kill, [os.getpid(), 9]).start()")
     assert (outcome.reason, "has returned, but then" in outcome.error["message"]) == (Reason.ERROR, True)
+
+
+@pytest.mark.thorough
+def test_a_thread_does_not_turn_a_permanent_failure_into_a_timeout(project):
+    code = (
+        "def job():\n    threading.Thread(target=time.sleep, args=[999]).start()\n    raise punctual.PermanentFailure"
+    )
+    assert project.call(code).retry_after == math.inf
 
 
 def test_celerys_ignore_is_a_success_as_in_a_target(project):

@@ -28,6 +28,7 @@ def paste(script):
     [
         f"#!/bin/bash\n{MAIN}",
         f"#!/usr/bin/env bash\n{MAIN}",
+        f"\n#!/bin/bash\n{MAIN}",
         "#!/bin/sh -e\npgrep -f sync_orders_4711 >/dev/null || echo worked",
         '#!/bin/sh\ncd "$(dirname "$0")"; [ -e sh ] || echo worked',
         '#!/bin/sh\n[ "$1" ] || exec "$0" worked; echo $1',

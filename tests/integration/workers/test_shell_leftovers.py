@@ -60,6 +60,13 @@ def test_a_successful_program_waits_for_its_session_longer_than_for_a_daemon(tmp
     assert ((tmp_path / "out").read_text(), "killed" in result) == ("1\n2\n3\n", "setsid" in script)
 
 
+def test_a_process_that_reads_from_a_daemon_finishes_after_the_daemon_is_ended(tmp_path, monkeypatch):
+    """A persistent ssh and its proxy behave like this."""
+    monkeypatch.setattr(programs, "LEFTOVER_TIMEOUT", 0.5)
+    result = bash("(seq 3; setsid sleep 3000 &) | (cat; sleep 1; echo end) >out &", tmp_path)
+    assert ((tmp_path / "out").read_text(), result["killed"]) == ("1\n2\n3\nend\n", ["sleep"])
+
+
 def test_a_helper_that_the_script_stops_delays_nothing(tmp_path):
     assert "killed" not in bash("sleep 300 & trap 'kill $!' EXIT; sleep 0.2", tmp_path)
 
