@@ -43,13 +43,9 @@ class Cancelled(SoftTimeLimitExceeded):  # type: ignore[misc]
     time limit also cleans up after a cancellation."""
 
 
-Stop = type[SoftTimeLimitExceeded] | None
-"""The exception for the stop that began before a function had ended, even if the function never got it."""
-
-
 def must_cancel(run: UUID | None) -> bool:
     """Return whether a run must be cancelled. Called in a child process, by the signal handler."""
-    return run is not None and _memory[:_SIZE] != bytes(_SIZE) and _memory.find(run.bytes, 0) >= 0
+    return run is not None and any(_memory[n : n + _SIZE] == run.bytes for n in range(0, MAX_CANCELLED * _SIZE, _SIZE))
 
 
 def publish(runs: Iterable[UUID]) -> None:
