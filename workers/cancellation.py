@@ -43,6 +43,10 @@ class Cancelled(SoftTimeLimitExceeded):  # type: ignore[misc]
     time limit also cleans up after a cancellation."""
 
 
+Stop = type[SoftTimeLimitExceeded] | None
+"""The exception for the stop that began before a function had ended, even if the function never got it."""
+
+
 def must_cancel(run: UUID | None) -> bool:
     """Return whether a run must be cancelled. Called in a child process, by the signal handler."""
     return run is not None and any(_memory[n : n + _SIZE] == run.bytes for n in range(0, MAX_CANCELLED * _SIZE, _SIZE))

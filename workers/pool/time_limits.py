@@ -58,11 +58,14 @@ def call(
     finally:
         _Current.run = None
         signal.setitimer(signal.ITIMER_REAL, 0)
-        # The target may have replaced the handlers with its own, and so may have ended early without the exception.
-        if cancellation.must_cancel(run):
-            _Current.stop = Cancelled
-        elif time.monotonic() >= deadline:
+        if time.monotonic() >= deadline:  # the target may have replaced the timer or its handler
             _Current.stop = _Current.stop or SoftTimeLimitExceeded
+
+
+def note_cancellation(*_: object) -> None:
+    """Note the signal before any handler gets it, because a target may have its own."""
+    if cancellation.must_cancel(_Current.run):
+        _Current.stop = Cancelled
 
 
 def latest_stop() -> Stop:

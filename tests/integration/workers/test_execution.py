@@ -190,6 +190,12 @@ def test_a_cancelled_run_is_interrupted_and_recorded_as_cancelled(message, execu
     assert (run.state, run.reason, run.error["type"]) == ("cancelled", Reason.BY_USER, "Cancelled")
 
 
+def test_the_order_to_stop_an_earlier_attempt_does_not_fail_the_next_one(message, execute):
+    cancellation.publish([message.id])
+    execute(message, lambda: "done")
+    assert reread(message).state == RunState.SUCCEEDED
+
+
 def test_the_signal_for_another_run_is_ignored(message, execute):
     execute(message, cancel(uuid4()))
     assert (reread(message).state, reread(message).result) == (RunState.SUCCEEDED, "done")
