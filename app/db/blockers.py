@@ -14,6 +14,7 @@ from typing import NamedTuple, Self
 import psycopg
 
 from app.db import connections
+from punctual.text import wording
 
 APPLICATION_NAME = "punctual-migration"
 
@@ -74,9 +75,7 @@ class Wait:
         return self.lock_type == "relation" and any(blocker.holds_vacuum_lock for blocker in self.blockers)
 
     def __str__(self) -> str:
-        named = ", ".join(map(str, self.blockers[:MAX_NAMED]))
-        if len(self.blockers) > MAX_NAMED:
-            named += f", and {len(self.blockers) - MAX_NAMED} more"
+        named = wording.listing(list(map(str, self.blockers)), MAX_NAMED, before_rest=", and ")
         if self.lock_type == "virtualxid":
             return f"an index of {self.table} can change only after older transactions have ended: {named}"
         return f"{UNKNOWN_WAIT}: {self.table}, by {named}"

@@ -14,6 +14,7 @@ from sqlalchemy import text
 from sqlalchemy.orm import Session
 
 from app.db import shards
+from punctual.text import wording
 
 FILE = Path(__file__).parents[2] / "deploy/permissions/postgresql.sql"
 
@@ -65,9 +66,7 @@ def problem(session: Session, process: str) -> str | None:
     missing = session.scalars(_FIND_MISSING, {"rights": json.dumps(rights)}).all()
     if not missing:
         return None
-    listed = ", ".join(missing[:MAX_NAMED])
-    if len(missing) > MAX_NAMED:
-        listed += f", and {len(missing) - MAX_NAMED} more"
+    listed = wording.listing(missing, MAX_NAMED, before_rest=", and ")
     return f"the database user lacks {listed}. Apply deploy/permissions/postgresql.sql after the migration"
 
 

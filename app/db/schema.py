@@ -10,6 +10,8 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
+from punctual.text import wording
+
 Execute = Callable[[Any], Iterable[Any]]
 """Executes the text of a statement and returns its rows, with psycopg or SQLAlchemy."""
 
@@ -140,8 +142,7 @@ def mismatch(execute: Execute, number: str, without: Collection[str] = ()) -> st
 
 def shorten(items: list[str]) -> str:
     """List the first items for a message, and count the others."""
-    more = f", and {len(items) - MAX_NAMED} more" if len(items) > MAX_NAMED else ""
-    return ", ".join(items[:MAX_NAMED]) + more
+    return wording.listing(items, MAX_NAMED, before_rest=", and ")
 
 
 def pending_migration(execute: Execute) -> str | None:

@@ -14,6 +14,7 @@ from app.monitoring import nodes, offers
 from app.monitoring.obstacle import Obstacle
 from app.monitoring.offers import Offer
 from app.obstacles import files, predecessors, rules
+from punctual.text import wording
 
 MAX_SUMMARY = 10
 """Causes that the summary of many tasks names."""
@@ -35,8 +36,8 @@ def summarize(session: Session, tasks: Sequence[Task]) -> list[str]:
         for obstacle in found[task.id]:
             names[obstacle].append(task.name)
     lines = []
-    for obstacle, (first, *others) in names.items():
-        subject = f"{first} and {len(others):,} more" if others else first
+    for obstacle, affected in names.items():
+        subject = wording.listing(affected, 1, " and ")
         lines.append(f"{subject}: {obstacle.text}")
     return lines[:MAX_SUMMARY]
 

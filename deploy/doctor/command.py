@@ -24,6 +24,7 @@ from deploy.local.settings import settings_file
 from deploy.local.supervisor import StartError, data_files
 from deploy.reload import command as reload_command
 from deploy.service import accounts, units
+from punctual.text import wording
 
 CLIENT_ADDRESS = re.compile(r"PUNCTUAL_URL='?http://\[?(?P<host>[^/\]]+)\]?:(?P<port>\d+)/")
 
@@ -167,10 +168,10 @@ def _changes(data: Path, loaded_at: float, env: Mapping[str, str]) -> Iterator[F
         modules = module_check.run(env)
     yield from _modules(modules, "run `punctual reload`")
     if not modules.problems and (changed := running_code.find_changes(data, modules.digests)):
-        more = f" and {len(changed) - 1} more" if changed[1:] else ""
+        files = wording.listing(list(map(str, changed)), 1, " and ")
         # not st_mtime, because rsync and tar restore an old one
         relation = "is newer than" if changed[0].stat().st_ctime > loaded_at else "differs from"
-        yield warning("targets", f"the code on disk {relation} the running one: {changed[0]}{more}", remedy)
+        yield warning("targets", f"the code on disk {relation} the running one: {files}", remedy)
 
 
 def _working_folder(data: Path) -> Path:

@@ -4,6 +4,8 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple
 from uuid import UUID
 
+from punctual.text import wording
+
 Execute = Callable[[str], Iterable[Any]]
 
 MAX_NAMED = 50
@@ -56,10 +58,7 @@ def _find_circles(followers: Mapping[UUID, tuple[UUID, str]]) -> list[list[str]]
 
 
 def _list(names: list[str]) -> str:
-    listed = ", ".join(map(ascii, names[:MAX_NAMED]))
-    if len(names) > MAX_NAMED:
-        return f"{listed}, and {len(names) - MAX_NAMED:,} more"
-    return listed
+    return wording.listing(list(map(ascii, names)), MAX_NAMED, before_rest=", and ")
 
 
 _TASKS = "punctual_everywhere.tasks"

@@ -10,12 +10,18 @@ def count(number: int, noun: str) -> str:
     return f"{number:,} {noun}{'es' if noun.endswith('s') else 's'}"
 
 
-def listing(items: Sequence[str], maximum: int, separator: str = ", ") -> str:
-    """Join the first items, and count the others: `web1, web2, 3 more`."""
+def abridge(items: Sequence[str], maximum: int) -> list[str]:
+    """Return the first items, and one that counts the others: `["web1", "web2", "3 more"]`."""
     named = list(items[:maximum])
     if len(items) > maximum:
         named.append(f"{len(items) - maximum:,} more")
-    return separator.join(named)
+    return named
+
+
+def listing(items: Sequence[str], maximum: int, separator: str = ", ", *, before_rest: str = "") -> str:
+    """Join the first items, and count the others: `web1, web2, 3 more`. `before_rest` separates that count."""
+    named = abridge(items, maximum)
+    return (before_rest or separator).join([separator.join(named[:maximum]), *named[maximum:]])
 
 
 def following(names: Sequence[str]) -> str:

@@ -16,7 +16,7 @@ from app.schedules import day_lists
 from app.schedules.day_lists import found_days
 from app.schedules.wording import descriptions
 from app.tasks.calendars import calendar_days, calendar_effects, calendars
-from punctual.text import text_files
+from punctual.text import text_files, wording
 from web.access import auth
 from web.schemas import calendars as calendar_schemas
 from web.ui import rendering
@@ -204,9 +204,7 @@ def _write(given: dict[str, Any], *, is_new: bool, is_dry: bool) -> dict[str, An
 
 
 def _effect(saved: Mapping[str, Any]) -> list[str]:
-    names = [task.name[:60] for task in saved.get("affected_tasks", ())]
-    if names[MAX_NAMED:]:
-        names[MAX_NAMED:] = [f"{len(names) - MAX_NAMED} more"]
+    names = wording.abridge([task.name[:60] for task in saved.get("affected_tasks", ())], MAX_NAMED)
     sentences = [f"It changes runs of {descriptions.join_words(names)}."] if names else []
     if saved.get("unchecked_tasks"):
         sentences.append(f"Further tasks that were not checked: {saved['unchecked_tasks']:,}.")

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from datetime import date, timedelta
 
 from app import errors
+from punctual.text import wording
 
 FIRST_YEAR, LAST_YEAR = 2000, 2099
 """The years in which the own days of a calendar can lie."""
@@ -53,8 +54,8 @@ class FoundDays:
     def warnings(self) -> list[str]:
         found = []
         for reason, places in self._doubts.items():
-            more = f" and {len(places) - _MAX_NAMED:,} more" if len(places) > _MAX_NAMED else ""
-            found.append(f"{reason}: {', '.join(map(str, places[:_MAX_NAMED]))}{more}.")
+            listed = wording.listing(list(map(str, places)), _MAX_NAMED, before_rest=" and ")
+            found.append(f"{reason}: {listed}.")
         return found
 
     @property

@@ -14,6 +14,7 @@ from cronsim import CronSim
 from app.schedules import definitions, plain_slots, timetable, timezones
 from app.schedules.recurrence import cron, rrule
 from app.schedules.wording import descriptions
+from punctual.text import wording
 
 YEAR = timedelta(days=366)
 
@@ -179,8 +180,7 @@ def _is_slot(table: timetable.Timetable, slot: datetime) -> bool:
 
 
 def _clock_change_warning(times: list[datetime], change: timezones.Change, zone: ZoneInfo) -> str:
-    omitted = [f"{len(times) - MAX_LISTED_TIMES} more"] if len(times) > MAX_LISTED_TIMES else []
-    text = descriptions.join_words([*(f"{each:%H:%M}" for each in times[:MAX_LISTED_TIMES]), *omitted])
+    text = descriptions.join_words(wording.abridge([f"{each:%H:%M}" for each in times], MAX_LISTED_TIMES))
     day, is_single = f"{times[0]:%Y-%m-%d}", len(times) == 1
     if change.after > change.before:
         verb, runs = ("does", "it runs once,") if is_single else ("do", "they run once, together,")

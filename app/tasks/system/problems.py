@@ -226,10 +226,10 @@ def stalled(count: int, *, are_all: bool) -> Problem:
 
 
 def no_contact(part: Part, names: list[str]) -> Problem:
-    others = f" and {len(names) - 1} more" if names[1:] else ""
+    listed = wording.listing(names, 1, " and ")
     return Problem(
         kind=Kind.NO_CONTACT,
-        message=f"There is no contact with {names[0]}{others}.",
+        message=f"There is no contact with {listed}.",
         remedy="Check the machine and the logs.",
         part=part,
         label=f"{len(names)} without contact",
