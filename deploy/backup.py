@@ -26,7 +26,7 @@ from deploy import embedded_stores, locations, pipes
 from deploy.local import data_folder, supervisor
 from deploy.local.databases import embedded_postgres, postgres_tools
 from deploy.local.settings import settings_file
-from deploy.local.supervisor import StartError, data_files, interrupts
+from deploy.local.supervisor import StartError, data_files, interrupts, report_errors
 from deploy.service import accounts
 from deploy.shards.addresses import Addresses
 
@@ -291,6 +291,7 @@ def _sleep(seconds: float) -> None:
         time.sleep(1)
 
 
+@report_errors
 def main() -> int:
     """Parse the command line and run the command."""
     parser = argparse.ArgumentParser(prog=locations.command("backup"), description="Back up Punctual's tables.")
@@ -312,16 +313,13 @@ def main() -> int:
     )
     options = parser.parse_args()
     interrupts.interrupt_on_signal()
-    try:
-        if options.every is None:
-            return _run_once(options)
-        while True:
-            folders = [options.folder, *options.folder.glob("shard-*/")]
-            if any(is_due(folder, timedelta(hours=options.every), clock.now()) for folder in folders):
-                _run_once(options)
-            _sleep(CHECK_INTERVAL)
-    except KeyboardInterrupt:
-        return 130
+    if options.every is None:
+        return _run_once(options)
+    while True:
+        folders = [options.folder, *options.folder.glob("shard-*/")]
+        if any(is_due(folder, timedelta(hours=options.every), clock.now()) for folder in folders):
+            _run_once(options)
+        _sleep(CHECK_INTERVAL)
 
 
 if __name__ == "__main__":

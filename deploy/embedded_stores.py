@@ -27,7 +27,7 @@ from deploy import locations
 from deploy.local import data_folder, supervisor
 from deploy.local.databases import embedded_postgres, packages, redis_files
 from deploy.local.settings.settings_file import is_set
-from deploy.local.supervisor import StartError, data_files, interrupts, leftovers
+from deploy.local.supervisor import StartError, data_files, interrupts, leftovers, report_errors
 
 SERVERS = {"DATABASE_URL": "database", "REDIS_URL": "redis", "BROKER_URL": "redis"}
 """Maps settings to the server that they need. The embedded Redis is the message broker too."""
@@ -310,6 +310,7 @@ def _handle_signals(forward: Callable[[int], None]) -> None:
         signal.signal(number, lambda number, _frame: forward(number))
 
 
+@report_errors
 def main() -> int:
     """Parse the command line and run the command."""
     usage = "python -m deploy.embedded_stores [--data DIR] [--scratch] [--yes] -- COMMAND…"
@@ -324,15 +325,9 @@ def main() -> int:
     if not command:
         parser.error("no command after --")
     interrupts.interrupt_on_signal()
-    try:
-        with ExitStack() as stack:
-            data = options.data or stack.enter_context(temporary_folder())
-            return run(command, data, scratch=options.scratch, yes=options.yes)
-    except (StartError, OSError) as exc:  # OSError: another account's folder, or a full disk
-        print(f"punctual: {exc}", file=sys.stderr)
-        return 1
-    except KeyboardInterrupt:
-        return 130
+    with ExitStack() as stack:
+        data = options.data or stack.enter_context(temporary_folder())
+        return run(command, data, scratch=options.scratch, yes=options.yes)
 
 
 if __name__ == "__main__":

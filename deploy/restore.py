@@ -23,7 +23,7 @@ from deploy.backups import dumps, overdue
 from deploy.joining import names
 from deploy.local import data_folder
 from deploy.local.settings import settings_file
-from deploy.local.supervisor import StartError, interrupts
+from deploy.local.supervisor import StartError, interrupts, report_errors
 from deploy.shards import links, members, references
 from deploy.shards.addresses import Addresses
 
@@ -289,6 +289,7 @@ def _ask_to_hold() -> bool:
     return answer.strip().lower() not in {"n", "no"}
 
 
+@report_errors
 def main() -> int:
     """Parse the command line and run the command."""
     parser = argparse.ArgumentParser(
@@ -309,13 +310,7 @@ def main() -> int:
     if hold is None and not (sys.stdin and sys.stdin.isatty() and sys.stdout.isatty()):
         hold = False
     interrupts.interrupt_on_signal()
-    try:
-        message = _restore_file(options.backup.resolve(), options.data, force=options.force, hold=hold)
-    except (StartError, OSError) as exc:
-        print(f"punctual: {exc}", file=sys.stderr)
-        return 1
-    except KeyboardInterrupt:
-        return 130
+    message = _restore_file(options.backup.resolve(), options.data, force=options.force, hold=hold)
     print(message)
     return 0
 

@@ -4,7 +4,6 @@ import argparse
 import os
 import shlex
 import subprocess
-import sys
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -17,7 +16,7 @@ from deploy.joining import connection, join_file
 from deploy.local import data_folder, supervisor
 from deploy.local.databases import database, embedded_postgres, packages
 from deploy.local.settings import settings_file
-from deploy.local.supervisor import StartError, data_files
+from deploy.local.supervisor import StartError, data_files, report_errors
 from deploy.service import accounts, units
 
 SYSTEMD = Path("/run/systemd/system")
@@ -272,6 +271,7 @@ def _count(text: str) -> int:
     return int(text)
 
 
+@report_errors
 def main() -> int:
     """Parse the command line and run the command."""
     parser = argparse.ArgumentParser(
@@ -295,11 +295,5 @@ def main() -> int:
         "--keep", type=_count, metavar="N", help="number of backups to keep (default: as before, or 14)"
     )
     options = parser.parse_args()
-    try:
-        (install if options.action == "install" else uninstall)(options)
-    except (StartError, OSError) as exc:
-        print(f"punctual: {exc}", file=sys.stderr)
-        return 1
-    except KeyboardInterrupt:
-        return 130
+    (install if options.action == "install" else uninstall)(options)
     return 0

@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 from deploy import locations
 from deploy.local import data_folder
 from deploy.local.settings import settings_file
-from deploy.local.supervisor import StartError
+from deploy.local.supervisor import StartError, report_errors
 from deploy.service import accounts, units
 from deploy.stored_settings import channels, secrets
 from punctual.cli import local_server
@@ -52,6 +52,7 @@ def _address(url: str) -> tuple[str | None, int | None]:
     return ("localhost" if parts.hostname in LOOPBACK_NAMES else parts.hostname), parts.port
 
 
+@report_errors
 def main() -> int:
     """Run the command. `punctual.cli.commands.stored_settings` has checked the arguments, and has their help."""
     parser = argparse.ArgumentParser()
@@ -80,8 +81,4 @@ def main() -> int:
         return channels.set_channel(data, options.name, is_default=options.default)
     except PermissionError as exc:
         print(f"punctual: this account cannot use {exc.filename}. Run this as its owner, or with sudo", file=sys.stderr)
-    except (StartError, OSError) as exc:
-        print(f"punctual: {exc}", file=sys.stderr)
-    except KeyboardInterrupt:
-        return 130
-    return 1
+        return 1
