@@ -242,12 +242,6 @@ def run(name: str, argv: Sequence[str | Path], env: Mapping[str, str] | None = N
         raise StartError(f"{name} failed: {' / '.join(lines[:3]) if lines else f'code {process.returncode}'}")
 
 
-def _positive_integer(text: str) -> int:
-    if (number := int(text)) < 1:
-        raise ValueError(text)
-    return number
-
-
 def _run_once(options: argparse.Namespace) -> int:
     """Back up each shard, also if another one fails. Return the exit code."""
     try:
@@ -303,13 +297,13 @@ def main() -> int:
         help="folder for the backups",
     )
     parser.add_argument(
-        "--keep", type=_positive_integer, metavar="N", help="afterwards delete all but the N newest backups"
+        "--keep", type=locations.count, metavar="N", help="afterwards delete all but the N newest backups"
     )
     parser.add_argument(
         "--data", type=locations.path, default=locations.DATA, help="data folder of the embedded PostgreSQL"
     )
     parser.add_argument(
-        "--every", type=_positive_integer, metavar="HOURS", help="keep running, and make a backup this often"
+        "--every", type=locations.count, metavar="HOURS", help="keep running, and make a backup this often"
     )
     options = parser.parse_args()
     interrupts.interrupt_on_signal()

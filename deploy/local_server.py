@@ -189,12 +189,7 @@ def _check_tasks(reloader: Reloader, earlier_workers: set[str]) -> None:
     from deploy.reload import task_check  # noqa: PLC0415 - its imports read the settings
 
     serving.wait_for_worker(reloader, earlier_workers)
-    try:
-        warnings = task_check.check_present(reloader.config.settings, earlier_workers)
-    except Exception as exc:  # noqa: BLE001 - no stored task may keep the server from starting
-        warnings = [task_check.describe_failure(exc)]
-    for warning in warnings:
-        supervisor.print_event("warning:", warning)
+    task_check.warn(partial(task_check.check_present, reloader.config.settings, earlier_workers))
 
 
 def migrate(line: str, env: Mapping[str, str], root: Path = ROOT, log: Path | None = None) -> None:

@@ -28,6 +28,13 @@ def word(text: str) -> str:
     return text
 
 
+def count(text: str) -> int:
+    """Convert an argument that must be a positive number."""
+    if not text.isdecimal() or int(text) < 1:
+        raise argparse.ArgumentTypeError("must be a number from 1")
+    return int(text)
+
+
 def command(name: str) -> str:
     """Return a command such as `backup` as the user types it."""
     return f"punctual {name}" if IS_INSTALLED else f"script/{name}"

@@ -12,7 +12,7 @@ from sqlalchemy import URL
 
 from deploy import embedded_stores
 from deploy.joining import names
-from deploy.local import data_folder
+from deploy.local import data_folder, git_ignore
 from deploy.local.databases import embedded_postgres
 from deploy.local.supervisor import StartError, data_files
 from punctual.text import text_files
@@ -132,5 +132,5 @@ def path(data: Path) -> Path:
 
 
 def store(data: Path, file: JoinFile) -> None:
-    data_folder.ignore(data, data_folder.JOIN_FILE)
+    git_ignore.add_later(data, data_folder.JOIN_FILE)
     data_files.write_for_owner(path(data), file.render())

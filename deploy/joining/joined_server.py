@@ -159,12 +159,7 @@ def _check_tasks(config: Configuration, modules: module_check.Result) -> None:
     """Warn about the tasks of this machine that cannot run."""
     from deploy.reload import task_check  # noqa: PLC0415 - its imports read the settings
 
-    try:
-        warnings = task_check.check_offer(config.settings, modules.offer | {"queues": config.queues})
-    except Exception as exc:  # noqa: BLE001 - no stored task may keep the worker from starting
-        warnings = [task_check.describe_failure(exc)]
-    for warning in warnings:
-        supervisor.print_event("warning:", warning)
+    task_check.warn(partial(task_check.check_offer, config.settings, modules.offer | {"queues": config.queues}))
 
 
 def _announce(file: JoinFile, config: Configuration, *, is_service: bool) -> None:

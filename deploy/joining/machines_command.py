@@ -21,7 +21,7 @@ from deploy.joining.join_file import JoinFile
 from deploy.joining.register import Register
 from deploy.local import control, data_folder, supervisor
 from deploy.local.databases import embedded_postgres
-from deploy.local.settings import settings_file
+from deploy.local.settings import configuration, settings_file
 from deploy.local.supervisor import StartError, data_files, report_errors
 from deploy.reload import command as reload_command
 from deploy.service import accounts
@@ -37,7 +37,7 @@ def add(data: Path, name: str, address: str | None) -> JoinFile:
     """Let a machine connect, and return its file. May raise StartError or OSError."""
     given = settings_file.read(data) | steps.environment(data)
     _check_server(data, given)
-    stored = _read_settings(given)
+    stored = configuration.parse(config.EMBEDDED_URLS | given)
     _check_name(name, stored)
     with data_files.editing(data):
         before = register.read(data)
@@ -74,13 +74,6 @@ def _check_server(data: Path, given: dict[str, str]) -> None:
     ports.check_stores(external, has_shards=has_shards)
     if not data_folder.is_in_use(data):
         raise StartError(f"no server runs on {data}. Start it, or name its data folder with --data")
-
-
-def _read_settings(given: dict[str, str]) -> Settings:
-    try:
-        return Settings.read(config.EMBEDDED_URLS | given)
-    except ValueError as exc:
-        raise StartError(str(exc)) from None  # the chain could show a secret
 
 
 def _check_name(name: str, stored: Settings) -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 from pydantic import BaseModel, Field, ValidationError
 
 from deploy.joining import names
-from deploy.local import data_folder
+from deploy.local import data_folder, git_ignore
 from deploy.local.supervisor import StartError, data_files
 
 ALL_ADDRESSES = "*"
@@ -50,5 +50,5 @@ def read(data: Path) -> Register | None:
 
 
 def write(data: Path, register: Register) -> None:
-    data_folder.ignore(data, data_folder.MACHINES)
+    git_ignore.add_later(data, data_folder.MACHINES)
     data_files.write_for_owner(data / data_folder.MACHINES, register.model_dump_json(indent=2) + "\n")

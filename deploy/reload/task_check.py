@@ -4,7 +4,7 @@ Import this module only after `forks.load_code`, because its imports read the se
 """
 
 import json
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import replace
 from fnmatch import fnmatchcase
 from typing import Any, NamedTuple
@@ -23,6 +23,7 @@ from app.obstacles import preview, rules, task_groups
 from app.queries import obstacles
 from app.queries.obstacles import Cause, Example
 from app.settings import Settings
+from deploy.local import supervisor
 from deploy.local.databases import database
 from punctual.execution import output
 from punctual.text import wording
@@ -102,6 +103,16 @@ def _lose_workers(session: Session, queues: Collection[str]) -> list[Cause]:
             examples = [Example(task_id, name) for task_id, name, _ in rows]
             causes.append(Cause(obstacle=obstacle.no_worker(queue), count=rows[0][2], examples=examples))
     return causes
+
+
+def warn(check: Callable[[], list[str]]) -> None:
+    """Print the lines of a check as warnings."""
+    try:
+        warnings = check()
+    except Exception as exc:  # noqa: BLE001 - no stored task may keep a server or a worker from starting
+        warnings = [describe_failure(exc)]
+    for warning in warnings:
+        supervisor.print_event("warning:", warning)
 
 
 def describe_failure(exc: Exception) -> str:

@@ -265,12 +265,6 @@ def _port(text: str) -> int:
     return int(text)
 
 
-def _count(text: str) -> int:
-    if not text.isdecimal() or int(text) < 1:
-        raise argparse.ArgumentTypeError("must be a number from 1")
-    return int(text)
-
-
 @report_errors
 def main() -> int:
     """Parse the command line and run the command."""
@@ -292,7 +286,7 @@ def main() -> int:
         "--port", type=_port, metavar="N", help="port of the web UI and API (default: the stored PORT, or 8000)"
     )
     parser.add_argument(
-        "--keep", type=_count, metavar="N", help="number of backups to keep (default: as before, or 14)"
+        "--keep", type=locations.count, metavar="N", help="number of backups to keep (default: as before, or 14)"
     )
     options = parser.parse_args()
     (install if options.action == "install" else uninstall)(options)
