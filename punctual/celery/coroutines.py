@@ -28,7 +28,7 @@ def _awaiting(task: Any, function: Callable[..., Any]) -> Callable[..., Any]:
     @functools.wraps(function)
     def call(*args: Any, **kwargs: Any) -> Any:
         result = function(*args, **kwargs)
-        is_for_caller = task.request.called_directly or _is_in_loop()  # `await task()` must still work
+        is_for_caller = task.request.called_directly or is_on_loop()  # `await task()` must still work
         if is_for_caller or not inspect.iscoroutine(result):
             return result
         with django_connections.Checks():  # Celery's own cleanup misses the thread of the asynchronous ORM
@@ -38,7 +38,7 @@ def _awaiting(task: Any, function: Callable[..., Any]) -> Callable[..., Any]:
     return call
 
 
-def _is_in_loop() -> bool:
+def is_on_loop() -> bool:
     try:
         asyncio.get_running_loop()
     except RuntimeError:

@@ -11,6 +11,7 @@ from typing import Any
 
 from celery.exceptions import SoftTimeLimitExceeded
 
+from punctual.celery import coroutines
 from punctual.execution import endings
 
 SIGNALS = (signal.SIGALRM, signal.SIGUSR1, signal.SIGUSR2)
@@ -34,15 +35,7 @@ def finish(result: Any) -> Any:
     On an event loop, return the coroutine instead, so that the loop awaits it.
     """
     # not `iscoroutinefunction`, which decorators such as Celery's `autoretry_for` hide
-    return _run(result) if inspect.iscoroutine(result) and not _is_on_loop() else result
-
-
-def _is_on_loop() -> bool:
-    try:
-        asyncio.get_running_loop()
-    except RuntimeError:
-        return False
-    return True
+    return _run(result) if inspect.iscoroutine(result) and not coroutines.is_on_loop() else result
 
 
 def _run(coroutine: Coroutine[Any, Any, Any]) -> Any:
