@@ -48,13 +48,23 @@ class BlankValue(Rejected, ValueError):
         super().__init__(HTTPStatus.UNPROCESSABLE_ENTITY, "Nothing was changed.", {name: [blanks.RULE]})
 
 
-def by_field(errors: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[str, str]]:
-    """Yield each message with the path of its field: `("schedule.expression", "…")`."""
+def flat(errors: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, ...], str]]:
+    """Yield each message of nested field errors with the path to its field."""
     if isinstance(errors, Mapping):
         for name, inner in errors.items():
-            yield from by_field(inner, (*path, str(name)))
+            yield from flat(inner, (*path, str(name)))
     elif isinstance(errors, list):
         for inner in errors:
-            yield from by_field(inner, path)
+            yield from flat(inner, path)
     else:
-        yield ".".join(path), str(errors)
+        yield path, str(errors)
+
+
+def by_field(errors: Any) -> list[tuple[str, str]]:
+    """Return each message with the path of its field: `("schedule.expression", "…")`."""
+    return [(".".join(path), message) for path, message in flat(errors)]
+
+
+def error_lines(errors: Any) -> list[str]:
+    """Format nested field errors as sentences that name the field."""
+    return [f"{field}: {message}" if field else message for field, message in by_field(errors)]

@@ -19,7 +19,7 @@ from app.models import SourceEntry, Task
 from app.sources import defaults, earlier_tasks, entries, following, rhythm
 from app.tasks import lifecycle, ownership
 from app.tasks.checks import arguments
-from punctual.errors import by_field
+from punctual.errors import error_lines
 
 Fields = Mapping[str, Any]
 
@@ -48,8 +48,7 @@ class Batch:
         return [item for item in self.unsaved.values() if item["task"] is not None]
 
     def reject(self, key: str, error: errors.PunctualError) -> None:
-        reasons = [f"{path}: {reason}" for path, reason in by_field(error.errors)]
-        self.problems[key] = " ".join(reasons) or error.message
+        self.problems[key] = " ".join(error_lines(error.errors)) or error.message
         self.unsaved.pop(key, None)
 
 

@@ -14,7 +14,7 @@ from app.enums import IN_USE, Reason
 from app.models import Run, Task
 from app.runs import transitions
 from app.tasks import lifecycle
-from punctual.errors import by_field
+from punctual.errors import error_lines
 
 LABELS = {"source": "apply_async"}
 
@@ -94,4 +94,4 @@ def _fields(call: DeferredCall) -> dict[str, Any]:
 
 
 def _reason(problems: Any) -> str:
-    return "; ".join(f"{path}: {problem}" for path, problem in by_field(problems))
+    return "; ".join(error_lines(problems))

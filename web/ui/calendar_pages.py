@@ -16,11 +16,12 @@ from app.schedules import day_lists
 from app.schedules.day_lists import found_days
 from app.schedules.wording import descriptions
 from app.tasks.calendars import calendar_days, calendar_effects, calendars
+from punctual.errors import flat
 from punctual.text import text_files, wording
 from web.access import auth
 from web.schemas import calendars as calendar_schemas
 from web.ui import rendering
-from web.ui.rendering import blp, flat, page, redirect
+from web.ui.rendering import blp, page, redirect
 
 MAX_TASKS = 50
 

@@ -13,8 +13,8 @@ from werkzeug.datastructures import MultiDict
 
 from app import errors
 from app.schedules import timezones
+from punctual.errors import error_lines
 from punctual.text import blanks
-from web.ui.rendering import lines
 
 MAX_SELECTED = 200
 """Maximum number of selected rows that one action changes."""
@@ -25,7 +25,7 @@ def filters(schema: ma.Schema, query: Mapping[str, Any]) -> tuple[dict[str, Any]
     known_fields = {name: value for name, value in query.items() if name in schema.fields}
     problems = schema.validate(known_fields)
     loaded_fields = schema.load({name: value for name, value in known_fields.items() if name not in problems})
-    return dict(loaded_fields), lines(problems)
+    return dict(loaded_fields), error_lines(problems)
 
 
 def check_action_filters(args: MultiDict[str, str], known: Collection[str]) -> None:

@@ -6,7 +6,6 @@ header `X-Part`. The response has only this block, or is empty if nothing has ch
 
 import hashlib
 import secrets
-from collections.abc import Iterator, Mapping
 from datetime import timedelta
 from functools import cache
 from pathlib import Path
@@ -23,6 +22,7 @@ from werkzeug.datastructures import MultiDict
 
 from app import clock, errors, queries
 from app.schedules import timezones
+from punctual.errors import error_lines
 from web import path_prefix
 from web.access import auth
 from web.ui import filters
@@ -166,7 +166,7 @@ def back_to_dialog(error: errors.Invalid) -> flask.Response:
     """Return to the page of a rejected dialog. The script opens it again, with its input and this error."""
     if (address := form_page()) is None:
         raise error
-    return redirect(" ".join(lines(error.errors))[:500] or error.message, address, "lasting unsaved")
+    return redirect(" ".join(error_lines(error.errors))[:500] or error.message, address, "lasting unsaved")
 
 
 def form_page() -> str | None:
@@ -221,18 +221,3 @@ def url_with(**changes: Any) -> str:
     """Return the address of this page with changed query parameters. None removes a parameter."""
     parameters = {name: value for name, value in (query_parameters() | changes).items() if value is not None}
     return flask.url_for(flask.request.endpoint or "ui.overview", **parameters | (flask.request.view_args or {}))
-
-
-def flat(problems: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, ...], str]]:
-    """Yield each message of nested field errors with the path to its field."""
-    if isinstance(problems, Mapping):
-        for name, inner in problems.items():
-            yield from flat(inner, (*path, str(name)))
-    else:
-        for sentence in problems:
-            yield path, str(sentence)
-
-
-def lines(problems: Any) -> list[str]:
-    """Format nested field errors as sentences that name the field."""
-    return [f"{'.'.join(path)}: {sentence}" if path else sentence for path, sentence in flat(problems)]

@@ -6,9 +6,10 @@ from http import HTTPStatus
 import flask
 
 from app import errors
+from punctual.errors import error_lines
 from web.access import auth, sessions
 from web.ui import single_sign_on
-from web.ui.rendering import NOT_SAVED, add_security_headers, blp, form_page, lines, page, safe_address
+from web.ui.rendering import NOT_SAVED, add_security_headers, blp, form_page, page, safe_address
 
 
 @blp.route("/sign-in", methods=["GET", "POST"])
@@ -58,6 +59,6 @@ def refuse(status: int, message: str, problems: errors.FieldErrors) -> flask.typ
     if status == HTTPStatus.NOT_FOUND and auth.actor() is None:  # unknown addresses are not authorized
         with suppress(errors.PunctualError):
             flask.g.actor = sessions.actor()
-    values = {"phrase": HTTPStatus(status).phrase, "message": message, "problems": lines(problems)}
+    values = {"phrase": HTTPStatus(status).phrase, "message": message, "problems": error_lines(problems)}
     # an unknown address has no blueprint that would add the headers
     return add_security_headers(page("error", status=status, **values))

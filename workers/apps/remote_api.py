@@ -30,7 +30,7 @@ from app.schemas.task_actions import ResumeFromSchema
 from app.shards import availability, sessions
 from app.tasks import extra_runs, lifecycle, sent_back
 from app.tasks.checks import argument_warnings
-from punctual.errors import by_field
+from punctual.errors import error_lines
 from workers.apps import shard_calls
 
 Fields = dict[str, Any]
@@ -239,7 +239,7 @@ def get_run(session: Session, fields: Fields) -> Fields:
 
 def error_text(exc: errors.PunctualError) -> str:
     """Return an error as one line: the message, then the problem of each field."""
-    problems = "; ".join(f"{path}: {problem}" for path, problem in by_field(exc.errors))
+    problems = "; ".join(error_lines(exc.errors))
     return f"{exc.message} {problems}".strip()
 
 

@@ -27,7 +27,7 @@ from app.tasks.history import versions
 from app.tasks.import_export import outcomes
 from app.tasks.one_time import is_one_time
 from app.tasks.pauses import stops
-from punctual.errors import by_field
+from punctual.errors import error_lines
 
 Line = dict[str, Any]
 
@@ -143,7 +143,7 @@ def _obstacle(batch: Batch, task: Task, definition: Line) -> str | None:
         schemas.load(versions.SCHEMA, definition)
         planning.timetable(task, batch.now)
     except errors.Invalid as exc:
-        problems = " ".join(f"{path}: {problem}" for path, problem in by_field(exc.errors))
+        problems = " ".join(error_lines(exc.errors))
         return f"It is no longer valid. {problems or exc.message}"
     return None
 

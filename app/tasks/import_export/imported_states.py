@@ -25,7 +25,7 @@ from app.tasks.import_export import outcomes
 from app.tasks.one_time import is_one_time
 from app.tasks.pauses import stops
 from punctual import schedule_types
-from punctual.errors import by_field
+from punctual.errors import by_field, error_lines
 
 Fields = Mapping[str, Any]
 
@@ -160,14 +160,13 @@ def _check(session: Session, items: Mapping[int, Fields]) -> dict[str, list[str]
     warnings, problems = {}, {}
     for position, problem in found.items():
         item = items[indexes[position]]
-        sentences = list(by_field(problem))
-        has_mask = any(sentence == redaction.MASKED_MESSAGE for _, sentence in sentences)
+        has_mask = any(sentence == redaction.MASKED_MESSAGE for _, sentence in by_field(problem))
         is_wrong = has_mask or problem.keys() & {"limit", "schedule"} or item["target"].startswith(SYSTEM_PREFIX)
         is_too_new = bool(nodes.upgrade_errors(session, releases.used_by("task", item)))
         if is_wrong or is_too_new or not _is_trusted(session, item):
             problems[indexes[position]] = problem
         elif item.get("state") != TaskState.COMPLETED:
-            warnings[item["name"]] = [f"{path}: {sentence}" for path, sentence in sentences]
+            warnings[item["name"]] = error_lines(problem)
     if problems:
         raise errors.Invalid(errors={"items": problems})
     return warnings

@@ -16,10 +16,10 @@ from app.models import Task
 from app.tasks import chains, skips, upcoming
 from app.tasks.checks import pipelines
 from punctual import CurrentRun, schedule_types
+from punctual.errors import flat
 from web.access import auth
 from web.ui import filters, form_values, rendering
 from web.ui.fields import curl, schedules, stored
-from web.ui.rendering import flat
 from web.ui.tasks import forms, wording
 
 SLOTS = 3

@@ -11,8 +11,8 @@ from app.messages import DEFAULT_QUEUE
 from app.models import Task
 from app.notifications import contacts
 from app.tasks import columns
+from punctual.errors import flat
 from web.ui.fields import calls
-from web.ui.rendering import flat
 from web.ui.tasks import forms, wording
 
 LINES_BY_FIELD = {

@@ -9,11 +9,12 @@ from app import db, errors, queries, schemas
 from app.access import api_keys
 from app.enums import Action, Subject
 from app.schemas import meanings
+from punctual.errors import error_lines
 from web.access import auth, identity
 from web.incoming import lists
 from web.schemas import access
 from web.ui import form_values, rendering
-from web.ui.rendering import blp, lines, page, redirect
+from web.ui.rendering import blp, page, redirect
 
 LIMIT = 50
 
@@ -33,7 +34,7 @@ def create_key() -> flask.Response:
         with auth.transaction() as session:
             new_key = api_keys.create(session, db.now(session), fields)
     except errors.Invalid as exc:
-        return _keys(status=422, problems=lines(exc.errors), typed=form)
+        return _keys(status=422, problems=error_lines(exc.errors), typed=form)
     response = _keys(made=new_key)
     response.headers["Cache-Control"] = "no-store"  # the browser's Back button must not show the key again
     return response

@@ -6,10 +6,11 @@ import flask
 
 from app import db, errors, schemas
 from app.runs import limits
+from punctual.errors import error_lines
 from web.access import auth
 from web.schemas.limits import LimitNameSchema, NewLimitSchema
 from web.ui import form_values
-from web.ui.rendering import blp, lines, page, redirect
+from web.ui.rendering import blp, page, redirect
 
 
 @blp.get("/limits")
@@ -29,7 +30,7 @@ def put_limit() -> flask.Response:
         }
         fields = schemas.load(NewLimitSchema(), parsed)
     except errors.Invalid as exc:
-        return _limits(status=422, problems=lines(exc.errors), typed=form)
+        return _limits(status=422, problems=error_lines(exc.errors), typed=form)
     with auth.transaction() as session:
         limits.save(session, db.now(session), name, fields)
     return redirect(f"Limit {name} saved.", flask.url_for("ui.all_limits"))

@@ -13,9 +13,9 @@ from app.enums import Action, TaskState
 from app.models import Task
 from app.tasks import chains
 from app.tasks.history import restoring, versions
+from punctual.errors import flat
 from web.access import auth
 from web.schemas.tasks.versions import RestoreSchema
-from web.ui import rendering
 from web.ui.rendering import blp, page, redirect
 from web.ui.tasks import change_wording, task_actions, task_list
 
@@ -108,7 +108,7 @@ def _restore(session: Session, now: datetime, task_id: UUID) -> bool:
 
 def _reasons(error: errors.PunctualError) -> str:
     """Return the sentences of an error. They must fit into the cookie of the session."""
-    sentences = [sentence for _, sentence in rendering.flat(error.errors)]
+    sentences = [sentence for _, sentence in flat(error.errors)]
     return (" ".join(sentences) or error.message)[:500]
 
 
