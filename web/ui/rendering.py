@@ -78,6 +78,7 @@ def register(app: flask.Flask) -> None:
         "may": auth.may,
         "url_with": url_with,
         "asset": asset,
+        "cookie_path": path_prefix.cookie_path,
         "random_value": secrets.token_hex,
         "server_time": clock.now,
     }
@@ -181,11 +182,6 @@ def safe_address(address: str | None) -> str | None:
     if urlsplit(address).netloc or not address.isprintable():
         return None
     return path_prefix.confine(address)
-
-
-@blp.app_template_global()
-def cookie_path() -> str:
-    return path_prefix.cookie_path()
 
 
 def asset(endpoint: str, name: str) -> str:
