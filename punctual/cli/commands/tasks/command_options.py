@@ -1,15 +1,13 @@
 """The options --call, --cwd and --env, which stand for arguments of `shell.run`."""
 
-from collections.abc import Callable, Mapping
-from typing import Any, TypeVar
+from collections.abc import Mapping
+from typing import Any
 
 import click
 
 from punctual.cli import param_types
-from punctual.cli.console import AFTER_DASHES
+from punctual.cli.console import AFTER_DASHES, Function
 from punctual.types import Json
-
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 POSITIONS = ("argv", "env", "cwd", "call")
 

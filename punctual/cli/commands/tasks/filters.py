@@ -1,21 +1,17 @@
 """Pause, resume or delete one task, or all that match a filter."""
 
 from collections import Counter
-from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, TypeVar
 
 import click
 
 from punctual._http import PAGE
 from punctual.cli import output, param_types
-from punctual.cli.console import Console
+from punctual.cli.console import Console, Function
 from punctual.cli.terminal import task_views
 from punctual.errors import PunctualError
 from punctual.text import wording
 from punctual.types import Json, Task
-
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 STATES = ("active", "paused", "completed")
 PAST_TENSES = {"pause": "paused", "resume": "resumed", "delete": "deleted"}

@@ -1,7 +1,7 @@
 """The options of `tasks create` and `tasks change`, and the JSON that they stand for."""
 
 from collections.abc import Callable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -9,9 +9,8 @@ from punctual import _time_limits
 from punctual.cli import param_types
 from punctual.cli.commands.tasks import command_options, schedule_options
 from punctual.cli.commands.tasks.field_help import FIELD_HELP
+from punctual.cli.console import Function
 from punctual.types import Json
-
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 UNCHANGED_OPTIONS = (
     "name",
