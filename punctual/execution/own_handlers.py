@@ -12,7 +12,7 @@ Note = Callable[[Any, int, FrameType | None], None]
 
 def watch(numbers: Container[int], note: Note) -> None:
     """Call `note` before each handler that this process installs for these signals from now on."""
-    install = _signal.signal  # `signal.signal` calls it, under whatever name a module has imported that function
+    install = _signal.signal  # `signal.signal` calls it, also after `from signal import signal`
 
     def install_watched(number: int, handler: Any) -> Any:
         if number in numbers and callable(handler):

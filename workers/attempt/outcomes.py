@@ -86,7 +86,7 @@ def success(result: Any) -> Outcome:
 
 
 def failed(raised: BaseException, stop: Stop = None) -> Outcome:
-    """Return the outcome of a target that raised an exception. A stop decides the reason, whatever it has caused."""
+    """Return the outcome of a target that raised an exception. After a stop, the stop is the reason."""
     exc = exceptions.unwrap(raised)
     after, message, reason = exceptions.after(exc), None, Reason.ERROR
     asks_for_retry = vars(exc).get("punctual_repeats", False)

@@ -44,5 +44,5 @@ def _clear(folder: Path, script: str) -> str | None:
     left = sorted(str(path) for path in (*folder.parent.glob("*"), *folder.glob("*")) if path != folder)
     return (
         f"The job has left {', '.join(left[:MAX_NAMES])} beside its script, in a temporary folder that no later run"
-        " sees. Move what you need from there, and let the job use an absolute path or its working directory."
+        " sees. Move the files, and let the job use an absolute path or its working directory."
     )
