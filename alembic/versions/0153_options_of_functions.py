@@ -13,8 +13,8 @@ depends_on = None
 
 def upgrade() -> None:
     op.execute(
-        "ALTER TABLE tasks ADD COLUMN celery_retries boolean NOT NULL DEFAULT false,"
-        " ADD COLUMN default_timeout interval"
+        "ALTER TABLE tasks ADD COLUMN IF NOT EXISTS celery_retries boolean NOT NULL DEFAULT false,"
+        " ADD COLUMN IF NOT EXISTS default_timeout interval"
     )
 
 

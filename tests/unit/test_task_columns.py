@@ -27,6 +27,7 @@ def _external_app(monkeypatch):
 def changed(fields, **task):
     """Return the columns of a task that a change modifies."""
     before = {"target": "debug.echo", "queue": "default", "schedule": HOURLY, "catchup_window": DAY} | task
+    before |= {"timeout": DAY, "max_attempts": 1, "max_lost": None, "celery_retries": False}
     after = merge(Task(args=[], kwargs={}, **before), fields, NOW)
     return {name: value for name, value in after.items() if name not in before or value != before[name]}
 
