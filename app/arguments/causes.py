@@ -81,6 +81,10 @@ def _read(result: Any, path: list[str], task_name: str) -> str:
         path, loss = ["headers", path[1].lower(), *path[2:]], None
     if loss and not accepts_loss:
         raise IncompleteResult(loss + remedy)
+    for depth in range(1, len(path)):  # a task in between may have returned a cut result inside its own
+        inner_loss = excerpts.describe_cut(_find(result, path[:depth], task_name), task_name, path[depth])
+        if inner_loss and suffix != "excerpt":
+            raise IncompleteResult(inner_loss)
     found = _find(result, path, task_name)
     text = str(found) if isinstance(found, str) else _to_json(found)
     if has_excerpt and not accepts_loss and REPLACED.search(text) and _has_replaced_bytes(result):
