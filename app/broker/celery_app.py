@@ -16,6 +16,7 @@ import click
 from amqp import AccessRefused
 from celery import Celery
 from celery.app.amqp import AMQP, Queues
+from celery.exceptions import Retry
 from kombu import Connection, Exchange, Queue
 from kombu.transport.redis import GlobalKeyPrefixMixin
 
@@ -157,6 +158,9 @@ class _App(Celery):  # type: ignore[misc]
         """Send a call. Do nothing if `self.retry` calls this in a run, because Punctual starts the next attempt."""
         with contextlib.suppress(RuntimeError):  # not called by a run
             if options.get("retries") and options.get("task_id") == punctual.current_run().id:
+                # for a function that catches this exception, or has `throw=False`
+                when = options.get("eta") or options.get("countdown")
+                self.tasks[name].request.punctual_retry = Retry(when=when, sig=self.signature(name, args, kwargs))
                 return None
         options["headers"] = (options.get("headers") or {}) | {OWN_CALL_HEADER: True}
         return super().send_task(name, args, kwargs, **options)

@@ -155,6 +155,11 @@ def test_a_busy_receiver_costs_no_attempt_and_pauses_the_limit(stack, executor):
         assert connection.execute("SELECT paused_until FROM limits WHERE name = %s", [executor]).fetchone()[0]
 
 
+@pytest.mark.parametrize("executor", OWN)
+def test_a_function_that_returns_after_self_retry_is_repeated(stack, executor):
+    assert outcomes(ended(stack, create(stack, executor, "retry without raising"))) == ["failed", "succeeded"]
+
+
 @EVERYWHERE
 def test_a_run_is_repeated_after_a_crash(stack, executor):
     assert outcomes(ended(stack, create(stack, executor, "crash", 1))) == ["lost", "succeeded"]

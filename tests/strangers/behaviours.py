@@ -188,6 +188,8 @@ def behave(behaviour, value=None, *, is_wrapped=False):
         raise Busier("later", after=0.1)
     if behaviour == "crash" and attempt <= value:
         os.kill(os.getpid(), signal.SIGKILL)
+    if behaviour == "retry without raising" and attempt == 1:
+        current_task.retry(countdown=0, throw=False)
     if behaviour == "exit":
         sys.exit(value)
     if behaviour == "print":

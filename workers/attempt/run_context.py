@@ -90,6 +90,7 @@ def enter(
                     results.append(None)
                 _check_stop(task, find_stop())
                 stop_signal.check_function(started, tracking.current.get())
+                _check_retry(request)
             except BaseException as exc:
                 if isinstance(retry := exceptions.unwrap(exc), Retry):
                     vars(retry)["punctual_repeats"] = _may_repeat(task, request, retry)
@@ -142,6 +143,12 @@ def _check_stop(task: Any, stop: Stop) -> None:
             return
         vars(error)["punctual_details"] = {"message": endings.CAUGHT_TIMEOUT}
     raise error
+
+
+def _check_retry(request: Context) -> None:
+    """Raise the `Retry` of a function that has returned after `self.retry`. Celery would repeat it too."""
+    if retry := vars(request).get("punctual_retry"):
+        raise retry
 
 
 def _may_repeat(task: Any, request: Context, retry: Any) -> bool:

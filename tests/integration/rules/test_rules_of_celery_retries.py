@@ -38,7 +38,10 @@ def fail(*kinds):
     """Raise the error of each attempt. The last kind repeats itself."""
     retries = current_task.request.retries
     retries_seen.append(retries)
-    if kind := kinds[min(retries, len(kinds) - 1)]:
+    kind = kinds[min(retries, len(kinds) - 1)]
+    if kind == "unraised":
+        current_task.retry(throw=False)
+    elif kind:
         error = ERRORS[kind]()
         raise error
 
@@ -79,6 +82,7 @@ def start(system):
     ("kinds", "state", "attempts"),
     [
         (["listed", None], "succeeded", 2),
+        (["unraised", None], "succeeded", 2),
         (["listed"], "failed", 3),
         (["listed", "other"], "failed", 2),
         (["retry"], "failed", 3),
