@@ -171,6 +171,10 @@ class FollowedBeat(Beat):
         self.copier = copier.Copier(client, lease.Lease(client, schedule), reader)
         self.caller = own_calls.OwnCaller(self.scheduler, reader, "beat")
 
+    def ask_for_lease(self):
+        self.copier.lease.renew()
+        return self.copier.lease.owner, self.copier.lease.process
+
     def tick(self):
         self.copier.lease.renew()
         self.copier.changes.idle_scan_at = self.copier.sync_at = 0

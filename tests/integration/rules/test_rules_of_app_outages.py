@@ -590,7 +590,7 @@ def test_a_process_with_another_broker_never_gets_the_lease(shop, system, caplog
 
 
 @pytest.mark.slow
-def test_a_process_whose_broker_permits_no_inquiry_copies_with_a_warning(shop, caplog):
+def test_a_process_whose_broker_permits_no_inquiry_copies_nothing_and_names_the_permissions(shop, caplog):
     url, user = urlsplit(GIVEN["REDIS_URL"]), uuid4().hex
     with Redis.from_url(url.geturl()) as redis:
         redis.execute_command("ACL", "SETUSER", user, "on", ">secret", "~shop*", "+@all")
@@ -600,8 +600,8 @@ def test_a_process_whose_broker_permits_no_inquiry_copies_with_a_warning(shop, c
         finally:
             redis.acl_deluser(user)
 
-    assert shop.times("often") == [20]
-    assert caplog.text.count("refuses the inquiry") == 1
+    assert shop.times("often") == []
+    assert caplog.text.count("needs the permissions of a connected app") == 1
 
 
 @pytest.mark.slow

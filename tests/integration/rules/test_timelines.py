@@ -17,6 +17,8 @@ from support.browsing import KEY
 from support.stores import GIVEN
 from support.system import connected_app
 
+from app import db
+from app.sources import leases
 from punctual.celery.calling import caller, sending
 from punctual.celery.claiming import gate
 from punctual.celery.reporting.reports import HEADER, OUTPUT_HEADER
@@ -129,18 +131,22 @@ def edit(beat, rows, second):
                 beat("edit", action, name, row.entry, fields)
 
 
-def step(beat, rows, second):
+def step(beat, rows, second, *, is_followed=False):
     beat("move", second)
     edit(beat, rows, second)
     if second == 0:
         beat("start")
+    if second == 0 and is_followed:  # its broker is in memory, so no worker can record its inquiry
+        owner, process = beat("ask_for_lease")
+        with db.transaction() as session:
+            leases.note_on_broker(session, owner, process)
     beat("tick")
 
 
 def play(system, receiver, rows, stock, followed):
     for second in range(timelines.LENGTH):
         step(stock, rows, second)
-        step(followed, rows, second)
+        step(followed, rows, second, is_followed=True)
         system.settle()
         for beat in (stock, followed):
             edit(beat, rows, second + timelines.AFTER_FIRING)
