@@ -9,6 +9,7 @@ import re
 import signal
 import socket
 import sys
+import threading
 import time
 import traceback
 from collections import deque
@@ -116,6 +117,7 @@ class Executions:
             signal.signal(interruptions.SIGNAL, self._cancel)
         if os.getpid() != self.main_process:  # other pools execute several tasks in one process
             interruptions.mark_programs(interruptions.attempt_of(reference))
+        if threading.current_thread() is threading.main_thread():
             _watch_stops()
         self._capture_output()
         capture.watch_states(task.backend, _note_state)
@@ -306,13 +308,17 @@ class Executions:
 
 @cache
 def _watch_stops() -> None:
-    """Note the soft time limit and SIGTERM in a pool process, because a task may catch or handle them."""
-    own_handlers.watch({pool.SIG_SOFT_TIMEOUT, signal.SIGTERM}, _note_stop)
-    if callable(handler := signal.getsignal(pool.SIG_SOFT_TIMEOUT)):
-        signal.signal(pool.SIG_SOFT_TIMEOUT, handler)
+    """Note the soft time limit and SIGTERM, because a task may catch or handle them."""
+    numbers = {pool.SIG_SOFT_TIMEOUT, signal.SIGTERM}
+    own_handlers.watch(numbers, _note_stop)
+    for number in numbers:
+        if callable(handler := signal.getsignal(number)):
+            signal.signal(number, handler)
 
 
-def _note_stop(_handler: object, number: int, frame: Any) -> None:
+def _note_stop(handler: object, number: int, frame: Any) -> None:
+    if getattr(handler, "__module__", None) == "celery.apps.worker":  # a solo worker lets its task finish
+        return
     # Celery's tracer has a state once the function has ended, and the signal then interrupts only a hook
     states = [
         each.f_locals.get("state") for each, _ in traceback.walk_stack(frame) if each.f_code.co_name == "trace_task"
