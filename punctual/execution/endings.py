@@ -37,9 +37,9 @@ def expects_timeout(task: Any) -> bool:
     # Celery copies the limit of the whole app into the class of each task, after it has set `__bound__`.
     is_own = "soft_time_limit" in takewhile("__bound__".__ne__, vars(type(task)))
     is_inherited = any(vars(base).get("soft_time_limit") for base in type(task).__mro__[1:])
-    return bool(task.soft_time_limit) and (
-        is_own or is_inherited or task.soft_time_limit != task.app.conf.task_soft_time_limit
-    )
+    for_all = [getattr(each, "annotate_any", dict)() or {} for each in task.app.annotations]
+    app_limits = [task.app.conf.task_soft_time_limit, *(each.get("soft_time_limit") for each in for_all)]
+    return bool(task.soft_time_limit) and (is_own or is_inherited or task.soft_time_limit not in app_limits)
 
 
 def is_success(exc: BaseException) -> bool:
