@@ -53,8 +53,10 @@ def run(
 
 async def _supervise_file(runner: list[str], script: str, env: dict[str, str], cwd: str | None) -> dict[str, Any]:
     """Run a script with a `#!` line as a file, because it may refer to itself."""
-    with script_folders.create("script", "script", script, {}) as folder:
-        return await _supervise([*runner, str(folder / "script")], env, cwd)
+    run = run_context.current()
+    name = f"task-{run.task_id}" if run else "script"  # scripts name their locks and logs after `$0`
+    with script_folders.create("script", name, script, {}) as folder:
+        return await _supervise([*runner, str(folder / name)], env, cwd)
 
 
 async def _supervise(argv: list[str], env: dict[str, str], cwd: str | None) -> dict[str, Any]:

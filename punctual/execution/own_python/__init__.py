@@ -38,7 +38,7 @@ such internal uses.
 
 def clear(folder: Path, script: str = LAUNCHER) -> None:
     """Delete Punctual's own files, and then the folder and its parent, unless the job has saved anything there."""
-    for name in (script, "punctual", REQUEST, RUN, OUTCOME, NEW_OUTCOME, STACK):
+    for name in (script, "punctual", REQUEST, RUN, OUTCOME, NEW_OUTCOME, STACK) if script == LAUNCHER else (script,):
         with suppress(OSError):
             (folder / name).unlink()
     for each in (folder, folder.parent):

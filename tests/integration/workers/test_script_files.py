@@ -51,7 +51,7 @@ def test_a_program_that_may_not_see_the_file_gets_the_text(start):
     assert shell_scripts.file_runner([*start.split(), "#!/bin/bash\ntrue"]) == []
 
 
-@pytest.mark.parametrize("name", ["backup.sql", ".state", "../backup.sql"])
+@pytest.mark.parametrize("name", ["backup.sql", ".state", "../backup.sql", "run.json"])
 def test_a_file_beside_the_script_fails_the_run_and_is_kept(temporary, name):
     with pytest.raises(punctual.PermanentFailure, match="use an absolute path") as failure:
         paste(f'#!/bin/sh\ncd "$(dirname "$0")"; echo rows >{name}')
