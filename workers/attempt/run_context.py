@@ -1,5 +1,6 @@
 """The surroundings of a target's call, in pool processes and on event loops alike."""
 
+import copy
 import inspect
 import logging
 import math
@@ -66,6 +67,7 @@ def enter(
         delivery_info={"routing_key": message.queue},
         headers=dict(message.headers),
     )
+    arguments = copy.deepcopy((list(message.args), message.kwargs))  # the function may change them in place
     results: list[Any] = []
     fields = logs.context.set(reference.log_fields)
     started = time.monotonic()
@@ -93,7 +95,7 @@ def enter(
                 _check_retry(request)
             except BaseException as exc:
                 if isinstance(retry := exceptions.unwrap(exc), Retry):
-                    vars(retry)["punctual_repeats"] = _may_repeat(task, request, retry)
+                    vars(retry)["punctual_repeats"] = _may_repeat(task, request, retry, arguments)
                 state = states.RETRY if isinstance(exc, Retry) else states.FAILURE
                 _notify(task, request, state, exc, ExceptionInfo() if _has_failure_hooks(task) else None)
                 raise
@@ -151,12 +153,12 @@ def _check_retry(request: Context) -> None:
         raise retry
 
 
-def _may_repeat(task: Any, request: Context, retry: Any) -> bool:
+def _may_repeat(task: Any, request: Context, retry: Any, arguments: object) -> bool:
     """Return whether a `Retry` allows another attempt, if the run's task has `retry.celery_retries`."""
     if retry.sig is None:  # it is not from `self.retry`, which checks the maximum itself
         return task.max_retries is None or bool(request.retries < task.max_retries)
     # an attempt cannot have other arguments, and the old ones would repeat finished work
-    return (list(retry.sig.args), retry.sig.kwargs) == (list(request.args or ()), request.kwargs)
+    return (list(retry.sig.args), retry.sig.kwargs) == arguments
 
 
 def _add_result(results: list[Any], result: Any) -> Any:

@@ -61,6 +61,12 @@ def endless(*kinds):
     fail(*kinds)
 
 
+@celery_app.task(name="test.retries.consuming", **OPTIONS)
+def consuming(recipients):
+    retries_seen.append(recipients.pop(0))
+    raise current_task.retry(args=[recipients])
+
+
 EXECUTORS = {"pool": (Worker, plain), "coroutine in pool": (Worker, coroutine), "loop": (LoopWorker, coroutine)}
 
 
@@ -104,6 +110,11 @@ def test_only_celerys_retry_repeats_a_run(system, start, executor, kinds, state,
 def test_a_stated_policy_gains_no_repeat(system, start, retry, attempts):
     [run] = system.ended(start(["listed"], retry=retry))
     assert (run["state"], len(retries_seen)) == ("failed", attempts)
+
+
+def test_arguments_that_were_changed_in_place_repeat_no_work(system, start):
+    [run] = system.ended(start([["ann", "bob"]], target=consuming))
+    assert (run["state"], retries_seen) == ("failed", ["ann"])
 
 
 def test_the_next_attempt_waits_for_the_countdown(system, start):
