@@ -86,6 +86,8 @@ def _read(result: Any, path: list[str], task_name: str) -> str:
         if inner_loss and suffix != "excerpt":
             raise IncompleteResult(inner_loss)
     found = _find(result, path, task_name)
+    if suffix != "excerpt" and (inner_loss := excerpts.describe_inner_cut(found, task_name)):
+        raise IncompleteResult(inner_loss)
     text = str(found) if isinstance(found, str) else _to_json(found)
     if has_excerpt and not accepts_loss and REPLACED.search(text) and _has_replaced_bytes(result):
         loss = f"The result of {task_name} had bytes that are no text. Send UTF-8 without null bytes, or use base64."

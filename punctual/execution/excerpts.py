@@ -76,12 +76,30 @@ def mark(result: Any, task_name: str) -> Any:
     """Return a result as an Excerpt if it is cut, or if that depends on the length of an output or a response."""
     if is_response(result) or is_of_command(result) or _is_note(result):
         return Excerpt(result, task_name)
-    return result
+    return _mark_inner(result, task_name)
+
+
+def _mark_inner(value: Any, task_name: str) -> Any:
+    """Mark the cut results that a task in between has returned inside its own."""
+    if cut_parts(value):
+        return Excerpt(value, task_name)
+    if isinstance(value, dict):
+        return {key: _mark_inner(item, task_name) for key, item in value.items()}
+    return [_mark_inner(item, task_name) for item in value] if isinstance(value, list) else value
+
+
+def describe_inner_cut(value: Any, task_name: str) -> str | None:
+    """Return why a plain value, or a result inside it, is incomplete. Return None if all are whole."""
+    items = value.values() if isinstance(value, dict) else value if isinstance(value, list) else ()
+    losses = (describe_inner_cut(item, task_name) for item in items)
+    return describe_cut(value, task_name) or next(filter(None, losses), None)
 
 
 def plain(result: Any) -> Any:
     """Return a result whose cut parts can be read."""
-    return dict(dict.items(result)) if isinstance(result, Excerpt) else result
+    if isinstance(result, dict):
+        return {key: plain(item) for key, item in dict.items(result)}
+    return [plain(item) for item in result] if isinstance(result, list) else result
 
 
 def describe_cut(result: Any, task_name: str, key: str | None = None) -> str | None:

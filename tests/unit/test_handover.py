@@ -245,3 +245,18 @@ def test_a_misspelt_placeholder_gets_a_warning(written, meant):
 def test_other_braces_get_no_warning():
     kwargs = {"argv": ["echo", "{{caused_by.result.id}} {{.Names}} {{ user.name }} {{created_by}}"]}
     assert task_advice.warnings("shell.run", [], kwargs) == []
+
+
+def test_a_function_cannot_read_a_cut_result_inside_another_result():
+    result = cause({"export": CUT_COMMAND, "pages": [CUT_RESULT]}).result
+    with pytest.raises(PermanentFailure, match="stdout"):
+        result["export"]["stdout"]
+    with pytest.raises(PermanentFailure, match="64 KiB"):
+        result["pages"][0].get("rows", [])
+    assert json.loads(json.dumps(result)) == {"export": CUT_COMMAND, "pages": [CUT_RESULT]}
+
+
+@pytest.mark.parametrize("path", ["", ".pages", ".pages.0"])
+def test_a_placeholder_fails_if_its_value_contains_a_cut_result(path):
+    with pytest.raises(PermanentFailure, match="64 KiB"):
+        causes.value(f"caused_by.result{path}", cause({"pages": [CUT_RESULT]}))
