@@ -27,7 +27,8 @@ if __name__ in ("__main__", "__mp_main__"):
     if sys.version_info < (3, 11):
         sys.exit("Python %d.%d is too old" % sys.version_info[:2])
     folder, path = os.path.dirname(__file__), sys.path[:]
-    sys.path[:] = [folder] + [each for each in path if each != folder]
+    order = path if __name__ == "__main__" else path[1:] + path[:1]  # the project must hide no standard module yet
+    sys.path[:] = [folder] + [each for each in order if each != folder]
     from punctual.execution.own_python import calling
     if __name__ == "__main__":
         calling.main(folder)

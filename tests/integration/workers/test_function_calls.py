@@ -293,6 +293,17 @@ def test_a_function_may_use_and_terminate_a_pool_of_processes(project, capsys, m
     assert capsys.readouterr().err == ""
 
 
+def test_a_module_of_the_project_hides_none_that_a_spawned_process_needs(project):
+    (project.folder / "uuid.py").write_text("")
+    code = """
+        import concurrent.futures, multiprocessing
+        def job():
+            with concurrent.futures.ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
+                return pool.submit(abs, -2).result()
+    """
+    assert project.result(code) == 2
+
+
 def test_the_run_waits_for_the_threads_of_its_function(project):
     project.result("def job(): threading.Timer(0.7, pathlib.Path('uploaded').touch).start()")
     assert (project.folder / "uploaded").exists()
