@@ -47,7 +47,7 @@ def of_tasks(session: Session, tasks: Sequence[Task]) -> list[Saved]:
     findings = inspection.of_tasks(session, tasks)
     targets = shards.find_targets(session, {task.target for task in tasks})
     now = clock.now()
-    date_warnings = jittered_dates.of_tasks(session, tasks)
+    date_warnings = jittered_dates.of_tasks(session, tasks, now)
     wait_warnings = wait_checks.warnings(session, tasks)
     order_warnings = consequences.of_order(session, tasks, now)
     reporting = {task.id: task.notify for task in tasks if task.notify and "runs" in task.notify}

@@ -66,7 +66,9 @@ def test_similar_correct_tasks_get_no_warning(system):
         request(10),
         request(660) | {"kwargs": {"url": URL, "timeout": 600}},
         request(path="{{literal:caused_by.run}}"),
-        jittered("30 23 * * *", jitter=0),
+        jittered("0 23 * * *"),
+        jittered("*/5 * * * *"),
+        jittered("30 23 15 * *", "{{scheduled_for:%Y-%m}}"),
         jittered("30 23 * * *", "{{planned_for-1d:%Y-%m-%d}}"),
         jittered("30 23 * * *", "{{scheduled_for:%Y%m%d-%H%M}}"),
     ]:
