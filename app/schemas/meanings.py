@@ -48,7 +48,7 @@ RUN_STATE = {
     "queued": "It waits for a worker, on the broker or in a backlog.",
     "running": "A worker executes it.",
     "retrying": "An attempt has failed, and the next one is due at `retry_at`.",
-    "succeeded": "The target has returned.",
+    "succeeded": "The target has returned before any timeout or cancellation.",
     "failed": "Its last attempt has failed. You can retry it manually.",
     "cancelled": "It was stopped, or removed from the queue, before it could end by itself.",
     "skipped": "The run is recorded, but was not executed. You can retry or backfill it.",

@@ -3,8 +3,8 @@
 import inspect
 import sys
 import traceback
-from itertools import pairwise, takewhile
-from types import AsyncGeneratorType, CoroutineType, FrameType, GeneratorType
+from itertools import pairwise, starmap, takewhile
+from types import AsyncGeneratorType, FrameType, GeneratorType
 from typing import Any
 
 CAUGHT_TIMEOUT = (
@@ -14,7 +14,12 @@ CAUGHT_TIMEOUT = (
 
 USED_TIMEOUT = "The function has ended at its timeout. Its result counts, because it declares soft_time_limit."
 
-NOT_YET_RUN = (GeneratorType, AsyncGeneratorType, map, filter)
+NOT_YET_RUN = (GeneratorType, AsyncGeneratorType, map, filter, starmap)
+
+PLAIN = frozenset({str, int, float, bool, type(None)})
+
+MAX_DEPTH = 3
+"""Levels of a result that are searched for coroutines. A result may contain itself."""
 
 
 class Interrupted(Exception):
@@ -22,14 +27,22 @@ class Interrupted(Exception):
 
 
 def check_result(result: Any) -> None:
-    """Raise TypeError if a function has returned code that has not run, or a collection of coroutines."""
-    items = result.values() if type(result) is dict else result
-    has_coroutines = type(result) in {dict, list, tuple, set} and CoroutineType in map(type, items)
-    if has_coroutines or inspect.isawaitable(result) or isinstance(result, NOT_YET_RUN):
+    """Raise TypeError if a function has returned code that has not run, or a collection with coroutines."""
+    if inspect.isawaitable(result) or isinstance(result, NOT_YET_RUN) or _is_unfinished(result, MAX_DEPTH):
         raise TypeError(
-            f"The target returned {result!r:.200}, whose code has not run. Await it or make a list of it, and do"
-            " not use `yield`."
+            f"The target returned {result!r:.200}, whose code has not run. Await each coroutine, turn an iterator"
+            " into a list, and do not use `yield`."
         )
+
+
+def _is_unfinished(value: Any, depth: int) -> bool:
+    """Return whether a value is or contains a coroutine, or an asyncio task without an outcome."""
+    if type(value) in {dict, list, tuple, set}:
+        items = value.values() if type(value) is dict else value
+        return depth > 0 and any(_is_unfinished(item, depth - 1) for item in items if type(item) not in PLAIN)
+    if hasattr(type(value), "__await__") and hasattr(type(value), "cancelled"):
+        return bool(value.cancelled() or not value.done())
+    return inspect.iscoroutine(value)
 
 
 def expects_timeout(task: Any) -> bool:
@@ -37,7 +50,7 @@ def expects_timeout(task: Any) -> bool:
     # Celery copies the limit of the whole app into the class of each task, after it has set `__bound__`.
     is_own = "soft_time_limit" in takewhile("__bound__".__ne__, vars(type(task)))
     is_inherited = any(vars(base).get("soft_time_limit") for base in type(task).__mro__[1:])
-    for_all = [getattr(each, "annotate_any", dict)() or {} for each in task.app.annotations]
+    for_all: list[Any] = [getattr(each, "annotate_any", dict)() or {} for each in task.app.annotations]
     app_limits = [task.app.conf.task_soft_time_limit, *(each.get("soft_time_limit") for each in for_all)]
     return bool(task.soft_time_limit) and (is_own or is_inherited or task.soft_time_limit not in app_limits)
 

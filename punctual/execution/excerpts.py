@@ -53,9 +53,14 @@ class Excerpt(dict[str, Any]):
         kept = plain(self)
         self.losses = {part: describe_cut(kept, task_name, part) for part in cut_parts(kept)}
 
-    def excerpt(self, key: str) -> Any:
-        """Return a part as it was kept."""
-        return super().__getitem__(key)
+    def excerpt(self, key: str | None = None) -> Any:
+        """Return a part as it was kept, or all parts."""
+        return plain(self) if key is None else super().__getitem__(key)
+
+    def __str__(self) -> str:
+        if NOTE in self.losses and str(self.excerpt("start")).startswith('"'):  # the function expects that text
+            raise PermanentFailure(f"{self.losses[NOTE]} If a part is enough, call result.excerpt('start').")
+        return repr(self)
 
     __getitem__, get = _guard(dict.__getitem__, reads="value"), _guard(dict.get, reads="value")
     pop, setdefault = _guard(dict.pop, reads="value"), _guard(dict.setdefault, reads="value")

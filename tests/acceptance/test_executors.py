@@ -114,7 +114,7 @@ def test_the_error_of_a_function_that_has_swallowed_its_timeout_names_the_timeou
 
 
 @EVERYWHERE
-@pytest.mark.parametrize("kind", ["awaitable", "generator", "map", "list of coroutines"])
+@pytest.mark.parametrize("kind", ["awaitable", "generator", "map", "list of coroutines", "nested tasks"])
 def test_a_function_that_returns_code_which_has_not_run_fails(stack, executor, kind):
     run = ended(stack, create(stack, executor, "return unrun", kind))
     assert (run["state"], run["error"]["type"]) == ("failed", "TypeError")

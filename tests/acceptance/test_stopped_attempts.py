@@ -23,7 +23,7 @@ WAYS = {
     "pool": [*CATCHING, DECLARE, "handle the signal"],
     "thread": [*CATCHING, DECLARE],
     "loop": [*CATCHING, DECLARE],
-    "other": [*CATCHING, DECLARE, "handle the signal"],
+    "other": [*CATCHING, DECLARE, "handle the signal", "catch everything"],
     "call": [*CATCHING, "handle the signal", "leave a thread", "leave a process"],
     "async call": CATCHING,
     "command": list(SCRIPTS),
@@ -75,7 +75,7 @@ def is_tried(stop, executor, way):
     if executor != "other":
         return True
     if stop == "SIGTERM to all processes":  # without a handler, the signal simply kills an app's process
-        return way == "handle the signal"
+        return way in {"handle the signal", "catch everything"}
     # An app's own workers do not stop with Punctual's, and only a timeout kills one of their processes.
     return stop == "timeout" or (stop == "cancellation" and way != "go on")
 

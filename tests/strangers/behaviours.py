@@ -140,6 +140,10 @@ def return_unrun(kind):
         coroutine = asyncio.sleep(0)
         coroutine.close()
         return [coroutine]
+    if kind == "nested tasks":
+        loop = asyncio.new_event_loop()
+        loop.close()
+        return {"sent": [asyncio.Future(loop=loop)]}
     if kind == "map":
         return map(print, [1])
     return Query() if kind == "awaitable" else (row for row in ())

@@ -27,6 +27,7 @@ def react(way):
 def resist(way, file):
     stops = []
     handlers = {}
+    caught = BaseException if way == "catch everything" else Exception
     if way == "handle the signal":  # as Scrapy does
         handlers = {number: signal.signal(number, lambda *_: stops.append(1)) for number in STOPS}
     if way == "leave a thread":
@@ -37,7 +38,7 @@ def resist(way, file):
         Path(file).touch()
         while not (stops or way.startswith(("leave", "finish"))):
             time.sleep(0.05)
-    except Exception:
+    except caught:
         while way == "go on":
             with suppress(Exception):
                 time.sleep(0.05)

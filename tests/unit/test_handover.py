@@ -260,3 +260,11 @@ def test_a_function_cannot_read_a_cut_result_inside_another_result():
 def test_a_placeholder_fails_if_its_value_contains_a_cut_result(path):
     with pytest.raises(PermanentFailure, match="64 KiB"):
         causes.value(f"caused_by.result{path}", cause({"pages": [CUT_RESULT]}))
+
+
+@pytest.mark.parametrize("to_text", [str, "Report: {}".format])
+def test_a_cut_text_cannot_be_read_as_text(to_text):
+    result = cause({"truncated": True, "size": 99_999, "start": '"line 1'}).result
+    with pytest.raises(PermanentFailure, match="64 KiB"):
+        to_text(result)
+    assert result.excerpt()["start"] == '"line 1'

@@ -24,6 +24,7 @@ import punctual
 from app.messages import Message, RunReference
 from app.telemetry import logs, tracing
 from punctual import context, exceptions
+from punctual._time_limits import WITHOUT_OPTIONS
 from punctual.execution import django_connections, endings
 from workers.attempt import output, stop_signal
 from workers.cancellation import Cancelled, Stop
@@ -37,6 +38,8 @@ _RECEIVERS = attrgetter("receivers")
 
 deadline: ContextVar[float] = ContextVar("deadline", default=math.inf)
 """The monotonic time at which the current attempt reaches its timeout."""
+
+OTHER_ARGUMENTS = "self.retry cannot repeat a run with other arguments. Use a loop, or send a new call with .delay()."
 
 log = logging.getLogger(__name__)
 
@@ -67,7 +70,8 @@ def enter(
         delivery_info={"routing_key": message.queue},
         headers=dict(message.headers),
     )
-    arguments = copy.deepcopy((list(message.args), message.kwargs))  # the function may change them in place
+    # a function may change them in place before `self.retry`
+    arguments = None if message.target in WITHOUT_OPTIONS else copy.deepcopy((list(message.args), message.kwargs))
     results: list[Any] = []
     fields = logs.context.set(reference.log_fields)
     started = time.monotonic()
@@ -157,8 +161,11 @@ def _may_repeat(task: Any, request: Context, retry: Any, arguments: object) -> b
     """Return whether a `Retry` allows another attempt, if the run's task has `retry.celery_retries`."""
     if retry.sig is None:  # it is not from `self.retry`, which checks the maximum itself
         return task.max_retries is None or bool(request.retries < task.max_retries)
-    # an attempt cannot have other arguments, and the old ones would repeat finished work
-    return (list(retry.sig.args), retry.sig.kwargs) == arguments
+    if (list(retry.sig.args), retry.sig.kwargs) == arguments:
+        return True
+    output.warn(OTHER_ARGUMENTS)  # the old ones would repeat finished work
+    vars(retry)["punctual_details"] = {"message": OTHER_ARGUMENTS}
+    return False
 
 
 def _add_result(results: list[Any], result: Any) -> Any:

@@ -27,6 +27,8 @@ KEPT_END = 32 * 1024
 TIMEOUT_MARGIN = 1.0
 """Seconds before the timeout at which the wait for daemons ends, so that it does not fail a finished program."""
 
+STOP_HELPERS = """`trap 'trap "" TERM; kill 0' EXIT`"""
+
 
 class ProgramFailed(RuntimeError):
     """The program could not be started, or ended with a code other than 0."""
@@ -94,7 +96,7 @@ async def execute(argv: list[str], env: dict[str, str], cwd: str | None, stdout:
     deadline = run_context.deadline.get() - TIMEOUT_MARGIN
 
     def announce(names: str) -> None:
-        waits.append(f"The program had ended, but had left {names} running. Let it stop any mere helper.")
+        waits.append(f"The program had left {names} running. Raise the timeout, or end helpers with {STOP_HELPERS}.")
         run_output.warn(f"The program has ended. Waiting for {names}.")
 
     try:

@@ -43,7 +43,7 @@ if __name__ in ("__main__", "__mp_main__"):
 
 PYTHON_ADVICE = "argv must start a Python 3.11 or newer without a script, as .venv/bin/python or `uv run python` does."
 
-RETURNED = "The function returned only afterwards, or left a thread running, so its work may be incomplete."
+RETURNED = "The function returned only afterwards, or left a thread running. Raise the timeout, or end the thread."
 
 _STREAMS = {mark: stream for stream, mark in MARKS.items()}
 _MARK = re.compile(f"([{''.join(_STREAMS)}])")

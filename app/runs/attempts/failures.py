@@ -220,7 +220,7 @@ def archive(session: Session, references: Sequence[RunReference]) -> None:
 _LOCK_RUNS = text(f"""
     SELECT position, runs.id, runs.state, runs.worker, cancel_reason, runs."limit",
         attempt_started_at IS NOT NULL OR is_external, tasks.state, tasks.name, tasks.target, tasks.max_attempts,
-        celery_retries, CASE
+        celery_retries AND max_lost IS DISTINCT FROM 0, CASE
             WHEN runs.target = '{UPSTREAM_WAIT}' AND wait_scope IS NOT NULL THEN runs.attempt
             WHEN max_lost IS NOT NULL THEN max_lost
             WHEN is_external AND (last_seen_at > now() - {db.interval(MAX_APP_ABSENCE)}) IS NOT TRUE THEN 0

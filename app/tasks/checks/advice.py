@@ -63,6 +63,12 @@ def uses_planned_for(target: str, args: Sequence[Any], kwargs: Mapping[str, Any]
     return any("planned_for" in text.lower() for text in json_values.texts(placeholders.by_name(target, args, kwargs)))
 
 
+def time_limit_warnings(task: Task, target: Any | None) -> Iterator[str]:
+    """Yield a sentence if a function's limit has grown since a task got its default timeout."""
+    if target and task.timeout == task.default_timeout and (target.own_time_limit or 0) > task.timeout.total_seconds():
+        yield f"{task.target} now declares a longer time limit. To use it, set timeout to {target.own_time_limit}."
+
+
 def request_warnings(task: Task) -> Iterator[str]:
     """Yield a sentence if only one of the two timeouts of a URL call was raised."""
     if task.target != messages.HTTP_REQUEST:

@@ -56,6 +56,7 @@ def of_tasks(session: Session, tasks: Sequence[Task]) -> list[Saved]:
     for task in tasks:
         found = [finding.text for finding in findings[task.id]]
         found += argument_warnings.of_known_target(task, targets.get(task.target))
+        found += advice.time_limit_warnings(task, targets.get(task.target))
         found += advice.request_warnings(task)
         found += advice.warnings(task.target, task.args, task.kwargs)
         found += advice.notify_warnings(task.notify, task.schedule)

@@ -205,3 +205,11 @@ def test_a_task_of_a_connected_app_gets_its_time_limit_and_the_app_retries_by_it
     with db.transaction() as session:
         app_reports._store_targets(session, list(sender._targets(app)), [])
     assert options_of(client.post(URL, json=TASK)) == (timeout, False)
+
+
+@pytest.mark.parametrize(("fields", "warnings"), [({}, 1), (SINGLE, 0)], ids=str)
+def test_saving_names_a_time_limit_that_the_function_has_gained_since(client, fields, warnings):
+    offer()
+    client.put(NIGHTLY, json=TASK | fields)
+    offer(time_limit=7200)
+    assert str(client.put(NIGHTLY, json=TASK | fields).json.get("warnings")).count("timeout to 7200") == warnings

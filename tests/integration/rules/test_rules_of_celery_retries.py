@@ -115,6 +115,7 @@ def test_a_stated_policy_gains_no_repeat(system, start, retry, attempts):
 def test_arguments_that_were_changed_in_place_repeat_no_work(system, start):
     [run] = system.ended(start([["ann", "bob"]], target=consuming))
     assert (run["state"], retries_seen) == ("failed", ["ann"])
+    assert "other arguments" in run["error"]["message"]
 
 
 def test_the_next_attempt_waits_for_the_countdown(system, start):

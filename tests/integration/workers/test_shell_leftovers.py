@@ -68,7 +68,8 @@ def test_a_process_that_reads_from_a_daemon_finishes_after_the_daemon_is_ended(t
 
 
 def test_a_helper_that_the_script_stops_delays_nothing(tmp_path):
-    assert "killed" not in bash("sleep 300 & trap 'kill $!' EXIT; sleep 0.2", tmp_path)
+    helpers = "set -e; true & (while true; do sleep 300; done) & sleep 300 &"
+    assert "killed" not in bash(f"{helpers} {commands.STOP_HELPERS.strip('`')}; sleep 0.2", tmp_path)
 
 
 LEAVES_SLEEP = "setsid sleep 300 & until [ $(cat /proc/$!/comm) = sleep ]; do sleep 0.01; done; echo $! >pid"

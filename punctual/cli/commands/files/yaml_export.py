@@ -121,12 +121,12 @@ def _entry(kind: str, item: Mapping[str, Any]) -> Json:
 
 
 def _short_task(task: Json) -> Json:
-    defaults = field_types.DEFAULTS["task"] | {"retry.celery_retries": task["retry"]["celery_retries"]}
+    defaults = field_types.DEFAULTS["task"] | {"retry.celery_retries": task["retry"].get("celery_retries")}
     if not schedule_types.of(task["schedule"]).is_one_time:
         defaults = defaults | {"catchup.window": DEFAULT_WINDOW}
     if task["target"] in _time_limits.WITHOUT_OPTIONS:
         defaults = defaults | {"timeout": _time_limits.DEFAULT_TIMEOUT}
-    elif not task["retry"]["celery_retries"]:  # a new task without `max_attempts` would get them
+    elif not defaults["retry.celery_retries"]:  # a new task without `max_attempts` would get them
         defaults = defaults | {"retry.max_attempts": None}
     # the database sorts the keys by their length
     schedule = {name: task["schedule"][name] for name in ("type", "expression", "rule") if name in task["schedule"]}
