@@ -1,4 +1,4 @@
--- The functions, tables and triggers of revision 0153. `script/record schema` generates this file.
+-- The functions, tables and triggers of revision 0154. `script/record schema` generates this file.
 --
 -- It is for reading: create a database with `alembic upgrade head`, which also adds the monthly partitions and the
 -- first rows. app/models/ explains the columns, and deploy/permissions/postgresql.sql has the permissions.
@@ -371,6 +371,7 @@ BEGIN
             OFFSET 0
         ) AS follower
         WHERE run.state IN ('succeeded', 'failed') AND (run.id, run.state) NOT IN (SELECT id, state FROM old_runs)
+            AND (run.before_retry IS NOT NULL OR run.id NOT IN (SELECT id FROM old_runs WHERE before_retry IS NOT NULL))
         ON CONFLICT DO NOTHING;
     END IF;
     IF has_report THEN
@@ -382,6 +383,7 @@ BEGIN
         ) AS task
         WHERE run.state IN ('succeeded', 'failed') AND run.trigger <> 'backfill'
             AND (run.id, run.state) NOT IN (SELECT id, state FROM old_runs)
+            AND (run.before_retry IS NOT NULL OR run.id NOT IN (SELECT id FROM old_runs WHERE before_retry IS NOT NULL))
         ON CONFLICT DO NOTHING;
     END IF;
     RETURN NULL;
@@ -396,6 +398,9 @@ CREATE FUNCTION note_outgoing_outcomes()
  SET search_path TO 'public', 'pg_temp'
 AS $function$
 BEGIN
+    IF OLD.before_retry IS NOT NULL AND NEW.before_retry IS NULL THEN
+        RETURN NULL;
+    END IF;
     IF EXISTS (SELECT FROM followed_tasks WHERE task_id = NEW.task_id) THEN
         INSERT INTO outgoing_outcomes (
             shard, run_id, run_state, task_id, slot, run_name, run_trigger, result, error, due_at, planned_for
@@ -875,6 +880,7 @@ CREATE TABLE runs (
     started_by text,
     retried_at timestamp with time zone,
     repeat_of uuid,
+    before_retry jsonb,
     CONSTRAINT ck_runs_reason CHECK ((reason = ANY (ARRAY['error', 'timeout', 'lost', 'rejected', 'busy', 'by_user', 'overlap', 'task_deleted', 'missed', 'paused', 'expired']))),
     CONSTRAINT ck_runs_state CHECK ((state = ANY (ARRAY['pending', 'queued', 'running', 'retrying', 'succeeded', 'failed', 'cancelled', 'skipped']))),
     CONSTRAINT ck_runs_trigger CHECK ((trigger = ANY (ARRAY['schedule', 'manual', 'backfill']))),
@@ -1100,6 +1106,7 @@ CREATE TABLE tasks (
     wait_scope jsonb,
     celery_retries boolean NOT NULL DEFAULT false,
     default_timeout interval,
+    next_maintenance text,
     CONSTRAINT ck_tasks_catchup_policy CHECK ((catchup_policy = ANY (ARRAY['latest', 'all', 'none']))),
     CONSTRAINT ck_tasks_overlap CHECK ((overlap = ANY (ARRAY['allow', 'skip', 'queue', 'cancel']))),
     CONSTRAINT ck_tasks_sent_by CHECK ((sent_by = ANY (ARRAY['punctual', 'app']))),

@@ -29,6 +29,7 @@ from sqlalchemy import (
     true,
     tuple_,
     union_all,
+    update,
 )
 from sqlalchemy.orm import Session
 
@@ -39,8 +40,8 @@ from app.enums import Action, RunState, TaskState
 from app.messages import COMMAND, async_queue
 from app.models import Run, Target, Task
 from app.monitoring.statistics import rollups
-from app.runs import attempts, limits, other_arguments
-from app.tasks import extra_runs
+from app.runs import attempts, limits, manual_retries, other_arguments
+from app.tasks import extra_runs, lifecycle
 from app.tasks.checks import consequences
 
 MAX_RUNS = 10_000
@@ -93,7 +94,7 @@ def retry_one(
     *,
     tag: str | None = None,
 ) -> Run:
-    """Retry a failed run, or execute a skipped one.
+    """Retry a failed or cancelled run, or execute a skipped one.
 
     If `args` or `kwargs` are given, start a new run of its task with these arguments instead. The other argument is
     copied from the given run. Raise the errors of `attempts.retry`, `extra_runs.backfill` and `extra_runs.run`.
@@ -105,6 +106,9 @@ def retry_one(
     old = queries.run(session, run_id).run
     run_conditions.require_tag(old, tag)
     if not has_arguments:
+        is_skipped = (*run_conditions.is_attempt(run_conditions.reference(old)), Run.state == RunState.SKIPPED)
+        lifecycle.lock(session, old.task_id)  # before the run, as everywhere
+        db.execute(session, update(Run).where(*is_skipped).values(before_retry=text(manual_retries.SNAPSHOT)), {})
         extra_runs.backfill(session, now, old.task_id, [old.scheduled_for], old.id)
         session.refresh(old)
         return old
@@ -261,11 +265,12 @@ def _set_limits(session: Session, now: datetime, kinds: Collection[tuple[str, bo
     return names
 
 
-_RETRY = text("""
+_RETRY = text(f"""
     UPDATE runs
     SET state = 'retrying',
         retry_at = chosen.retry_at,
         retried_at = :now,
+        before_retry = {manual_retries.SNAPSHOT},
         finished_at = NULL,
         expires_at = NULL,
         "limit" = chosen."limit",
@@ -278,4 +283,4 @@ _RETRY = text("""
         CAST(:chosen_limit AS text[])
     ) AS chosen (id, slot, retry_at, "limit")
     WHERE runs.id = chosen.id AND runs.scheduled_for = chosen.slot
-""")
+""")  # noqa: S608 - a constant

@@ -22,6 +22,7 @@ from sqlalchemy import (
     bindparam,
     case,
     cast,
+    exists,
     func,
     literal_column,
     select,
@@ -39,7 +40,7 @@ from app.enums import OPEN, WAITING, Action, Reason, RunState, Trigger, Wait
 from app.messages import RunReference, resource_of
 from app.models import Run, Task, TaskLike
 from app.monitoring.statistics import rollups
-from app.runs import recent_months
+from app.runs import manual_retries, recent_months
 from app.telemetry import metrics, tracing
 from punctual.celery.claiming import claims
 
@@ -229,9 +230,12 @@ def is_waiting(run: Run) -> bool:
 
 
 def cancel_locked(session: Session, now: datetime, runs: Sequence[Run]) -> None:
-    """Cancel open runs that this transaction has locked."""
+    """Cancel open runs that this transaction has locked. A manual retry that has not started is undone instead."""
     with audit_log.log_changes(session, now, Action.CANCEL, runs):
-        for run in runs:
+        restored = manual_retries.undo(session, Run.id.in_(run.id for run in runs))
+        if restored:
+            session.scalars(select(Run).where(Run.id.in_(restored)).execution_options(populate_existing=True)).all()
+        for run in (run for run in runs if run.id not in restored):
             if is_waiting(run):
                 run.state, run.reason, run.finished_at, run.waits_for = RunState.CANCELLED, Reason.BY_USER, now, None
                 db.after_commit(session, partial(metrics.count_runs, RunState.CANCELLED, Reason.BY_USER))
@@ -247,6 +251,7 @@ def supersede(session: Session, now: datetime, task_ids: Collection[UUID]) -> se
     This must be a single UPDATE, because an UPDATE sees the latest state of each row that it changes. It therefore does
     not miss a run that a worker claims or requeues at the same moment.
     """
+    manual_retries.undo(session, Run.task_id.in_(task_ids), run_conditions.can_overlap(Run))
     running = Run.state == RunState.RUNNING
     updated = session.execute(
         update(Run)
@@ -269,6 +274,7 @@ def supersede(session: Session, now: datetime, task_ids: Collection[UUID]) -> se
 
 def cancel_waiting(session: Session, now: datetime, task_ids: Collection[UUID], reason: Reason) -> None:
     """Cancel all runs of these tasks that no worker has claimed."""
+    manual_retries.undo(session, Run.task_id.in_(task_ids))
     updated: Any = session.execute(
         update(Run)
         .where(Run.task_id.in_(task_ids), Run.finished_at.is_(None), Run.state.in_(WAITING))
@@ -286,6 +292,13 @@ def open_tasks(session: Session, task_ids: Collection[UUID]) -> set[UUID]:
         in_months = recent_months.condition(session)
     statement = _open_tasks_statement(in_months)
     return {task_id for (task_id,) in statement(db.table_values("wanted", id=task_ids), session)}
+
+
+def tasks_with_other_work(session: Session, task_ids: Collection[UUID]) -> set[UUID]:
+    """Return the tasks whose open runs replace no scheduled run, because they have other arguments or another time."""
+    if not task_ids:
+        return set()
+    return set(db.execute(session, _WITH_OTHER_WORK, db.table_values("wanted", id=task_ids)).scalars())
 
 
 def held_tasks(session: Session, task_ids: Collection[UUID]) -> set[UUID]:
@@ -386,6 +399,11 @@ _MARK_QUEUED = (
     .where(run_conditions.is_in_with_state(_sent, {RunState.PENDING}))
     .values(state=RunState.QUEUED, published_at=func.coalesce(_sent.c.sent_at, func.statement_timestamp()))
 )
+
+_wanted = db.parameter_table("wanted", id=Uuid())
+_HAS_TASKS_ARGUMENTS = exists().where(Task.id == Run.task_id, Task.args == Run.args, Task.kwargs == Run.kwargs)
+_IS_USUAL_WORK = ~Run.is_manual_retry & Run.repeat_of.is_(None) & (Run.args.is_(None) | _HAS_TASKS_ARGUMENTS)
+_WITH_OTHER_WORK = select(_wanted.c.id).where(~run_conditions.open_runs(Run, _wanted.c.id, _IS_USUAL_WORK).exists())
 
 
 @lru_cache(maxsize=2)

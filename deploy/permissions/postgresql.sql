@@ -204,7 +204,8 @@ BEGIN
             ('punctual_web', 'task_versions', 'SELECT, INSERT, DELETE'),
             ('punctual_web', 'runs', 'SELECT, INSERT, UPDATE (trigger, state, reason, waits_for, cancel_reason,'
                 ' fired_at, finished_at, retry_at, expires_at, "limit", priority, limited_for, respects_overlap,'
-                ' resends, caused_by, handover, due_at, skipped_by, planned_for, retried_at)'),
+                ' resends, caused_by, handover, due_at, skipped_by, planned_for, retried_at, before_retry, error,'
+                ' attempt, worker, attempt_started_at, sending)'),
             ('punctual_web', 'due_followers', 'SELECT, DELETE'),
             ('punctual_web', 'attempts', 'SELECT, INSERT'),
             ('punctual_web', 'output', 'SELECT'),
@@ -238,7 +239,8 @@ BEGIN
             ('punctual_beat', 'followed_tasks', 'SELECT'),
             ('punctual_beat', 'tasks', 'SELECT, INSERT, UPDATE (state, note, auto_pause_reason, next_run_at,'
                 ' last_run_at, run_count, updated_at, version, synced_version, resumes_at, calendar_version,'
-                ' calendar_fired_until, maintenance, skips, slot_history, resumed_at, disabled_reason, is_also_paused)'),
+                ' calendar_fired_until, maintenance, skips, slot_history, resumed_at, disabled_reason, is_also_paused,'
+                ' next_maintenance)'),
             ('punctual_beat', 'calendars', 'SELECT, UPDATE (public_days, renewed_at, working_days, changed_at,'
                 ' is_retiming)'),
             ('punctual_beat', 'task_versions', 'SELECT (task_id, version, replaced_at), DELETE'),
@@ -247,7 +249,7 @@ BEGIN
                 ' limited_for, cancel_reason, attempt, worker, published_at, started_at, attempt_started_at,'
                 ' finished_at, heartbeat_at, claim_id, lease_until, overflow, retry_at, result, error, resends,'
                 ' returned_claims, sending, time_limit, caused_by, handover, due_at, skipped_by, expires_at, trigger,'
-                ' fired_at)'),
+                ' fired_at, before_retry)'),
             ('punctual_beat', 'heartbeats', 'SELECT, INSERT, UPDATE (seen_at), DELETE'),
             ('punctual_beat', 'attempts', 'SELECT, INSERT, UPDATE (outcome, error, finished_at)'),
             ('punctual_beat', 'output', 'SELECT'),
@@ -283,7 +285,8 @@ BEGIN
             ('punctual_worker', 'runs', 'SELECT, INSERT, UPDATE ("limit", priority, state, reason, waits_for, limited_for,'
                 ' cancel_reason, worker, published_at, started_at, attempt_started_at, finished_at, heartbeat_at,'
                 ' attempt, target, queue, claim_id, lease_until, overflow, retry_at, expires_at, result, error, resends,'
-                ' returned_claims, sending, time_limit, skipped_by, handover, caused_by, due_at, trigger, fired_at)'),
+                ' returned_claims, sending, time_limit, skipped_by, handover, caused_by, due_at, trigger, fired_at,'
+                ' before_retry)'),
             ('punctual_worker', 'due_followers', 'SELECT, DELETE'),
             ('punctual_worker', 'heartbeats', 'SELECT, INSERT, UPDATE (seen_at), DELETE'),
             ('punctual_worker', 'attempts', 'SELECT, INSERT, UPDATE (outcome, error, finished_at)'),

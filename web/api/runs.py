@@ -135,7 +135,8 @@ def _has_disconnected(client: socket.socket | None) -> bool:
 def cancel(query: Fields, run_id: UUID) -> tuple[models.Run, dict[str, str]]:
     """Cancel a run.
 
-    A waiting run never starts; a running one is stopped by its worker.
+    A waiting run does not start; a running one is stopped by its worker. If a manual retry has not started, the run
+    gets its earlier state and error back.
     """
     with auth.transaction() as session:
         run = transitions.cancel(session, db.now(session), run_id, tag=query["tag"])
@@ -148,7 +149,7 @@ def cancel(query: Fields, run_id: UUID) -> tuple[models.Run, dict[str, str]]:
 @blp.response(200, task_schemas.StartedRunSchema, headers=ETAG)
 @blp.error_responses(404, 409, 412, 428)
 def retry(query: Fields, fields: Fields, run_id: UUID) -> tuple[near_misses.Started, dict[str, str]]:
-    """Retry a failed run with another attempt under the same ID, or execute a skipped run.
+    """Retry a failed or cancelled run with another attempt under the same ID, or execute a skipped run.
 
     With `args` or `kwargs`, start a new run instead, because the arguments of a run never change. The new run
     inherits `planned_for` and the upstream result. The task keeps its arguments.

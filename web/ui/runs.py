@@ -176,8 +176,8 @@ def show_run(run_id: UUID) -> flask.Response:
 def cancel_run(run_id: UUID) -> flask.Response:
     with auth.transaction() as session:
         run = transitions.cancel(session, db.now(session), run_id)
-    ended = run.finished_at is not None
-    return redirect_back("Run cancelled." if ended else "Cancelling…", _address(run_id))
+    ended = "Run cancelled." if run.state == RunState.CANCELLED else "Retry cancelled."
+    return redirect_back(ended if run.finished_at else "Cancelling…", _address(run_id))
 
 
 @blp.post("/runs/<uuid:run_id>/retry")

@@ -187,10 +187,10 @@ def _orders(verdicts: Verdicts) -> Fields:
 
 
 def _cancelled_runs(session: Session, report: Fields) -> list[str]:
-    """Return the runs that a worker must drop when it receives them, unless its last answer has named them."""
+    """Return the attempts that a worker must drop when it receives them, unless its last answer has named them."""
     since = datetime.fromisoformat(report["since"]) if report.get("since") else None
     queues = [settings.app_queue(name) for name in report.get("consumes", ())]
-    return [str(run) for run in external.cancelled_in_queue(session, queues, since)]
+    return external.cancelled_in_queue(session, queues, since)
 
 
 def _record_held_runs(session: Session, report: Fields) -> Verdicts:

@@ -9,7 +9,7 @@ from sqlalchemy import select
 
 from app import db
 from app.access.actors import Actor
-from app.enums import Role, RunState, Via
+from app.enums import Role, Via
 from app.models import Run
 from app.runs import transitions
 from workers.attempt import write_queue
@@ -17,15 +17,19 @@ from workers.attempt import write_queue
 ACTOR = Actor(id=str(Via.CELERY), name="revoke", role=Role.OPERATOR, via=Via.CELERY)
 
 
-def cancel(run_ids: Collection[UUID], *, interrupts: bool) -> dict[UUID, RunState]:
-    """Cancel the waiting runs, and with `interrupts` the running ones too. Return the states of the others."""
+def cancel(run_ids: Collection[UUID], *, interrupts: bool) -> list[UUID]:
+    """Cancel the waiting runs, and with `interrupts` the running ones too. Return those that keep running."""
     # in the order of their ids, because all workers do this at once
     query = select(Run).where(Run.id.in_(run_ids)).order_by(Run.id).with_for_update()
     with db.transaction(ACTOR) as session:
         runs = session.scalars(query).all()
-        chosen = {run.id: run for run in runs if not run.finished_at and (interrupts or transitions.is_waiting(run))}
-        transitions.cancel_locked(session, db.now(session), list(chosen.values()))
-        return {run.id: RunState(run.state) for run in runs if run.id not in chosen}
+        chosen = [run for run in runs if not run.finished_at and (interrupts or transitions.is_waiting(run))]
+        transitions.cancel_locked(session, db.now(session), chosen)
+        spared = [run.id for run in runs if not run.finished_at and not run.cancel_reason]
+        settled = {run.id for run in runs}.difference(spared)
+    for run_id in settled:  # PostgreSQL decides from now on, and somebody may retry the run
+        state.revoked.discard(str(run_id))
+    return spared
 
 
 def cancel_remembered(run_ids: Iterable[UUID], *, is_claimed: bool) -> set[UUID]:

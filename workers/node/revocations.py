@@ -5,7 +5,7 @@ worker that has started since.
 """
 
 import contextlib
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from functools import partial
 from typing import Any
 from uuid import UUID
@@ -15,7 +15,6 @@ from celery.backends.rpc import RPCBackend
 from celery.utils.functional import maybe_list
 from celery.worker import control, state
 
-from app.enums import RunState
 from workers.attempt import revoked_runs, write_queue
 from workers.celery_internals.requests import RunRequest
 from workers.celery_internals.threads import broker_steps
@@ -80,18 +79,6 @@ def _runs_of(celery_ids: set[str]) -> set[UUID]:
 
 
 def _cancel(consumer: Any, runs: Collection[UUID], *, interrupts: bool) -> None:
-    spared = revoked_runs.cancel(runs, interrupts=interrupts)
-    consumer.handover.call(partial(_follow, consumer, spared))
-
-
-def _follow(consumer: Any, spared: Mapping[UUID, RunState]) -> None:
-    """Check running runs again, to cancel their retries. Forget ended ones, because somebody may retry them by hand."""
-    running = []
-    for run, run_state in spared.items():
-        if run_state == RunState.RUNNING:
-            running.append(run)
-        elif run_state != RunState.CANCELLED:
-            state.revoked.discard(str(run))
-    if running:
+    if running := revoked_runs.cancel(runs, interrupts=interrupts):  # check them again, to cancel their retries
         check = partial(_cancel, consumer, running, interrupts=False)
-        consumer.main_hub.call_later(CHECK_INTERVAL, write_queue.put, check)
+        consumer.handover.call(partial(consumer.main_hub.call_later, CHECK_INTERVAL, write_queue.put, check))

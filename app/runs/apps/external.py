@@ -180,11 +180,11 @@ def _timeout_error(queue: str) -> dict[str, Any]:
     return {"type": "ExternalTaskTimeout", "message": message, "traceback": None}
 
 
-def cancelled_in_queue(session: Session, queues: Collection[str], since: datetime | None) -> list[UUID]:
-    """Return the latest runs that were cancelled while their messages waited in these queues."""
+def cancelled_in_queue(session: Session, queues: Collection[str], since: datetime | None) -> list[str]:
+    """Return the latest attempts that were cancelled while their messages waited in these queues, as RUN/ATTEMPT."""
     oldest = func.statement_timestamp() - MAX_APP_ABSENCE
     query = (
-        select(Run.id)
+        select(func.concat(Run.id, "/", Run.attempt))
         .where(run_conditions.in_state(RunState.CANCELLED), Run.scheduled_for > oldest)
         .where(Run.queue.in_(settings.load().external_queues.intersection(queues)), Run.published_at.is_not(None))
         .where(Run.finished_at > (since - ANSWER_GRACE if since else oldest))  # a cancellation may commit late

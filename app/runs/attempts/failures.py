@@ -26,7 +26,7 @@ from app.models import Attempt, Run, Task
 from app.monitoring import causes, incidents
 from app.monitoring.incidents import Problem
 from app.monitoring.statistics import rollups
-from app.runs import events, limits, pausing, streaks
+from app.runs import events, limits, manual_retries, pausing, streaks
 from app.runs.attempts import policy
 from app.runs.attempts.policy import Decision, Facts, Failure
 
@@ -80,7 +80,7 @@ def _lock(session: Session, failures: Sequence[Failure]) -> list[tuple[Failure, 
 
 
 def retry(session: Session, now: datetime, run_id: UUID, *, tag: str | None = None) -> Run:
-    """Retry a failed run under the same id.
+    """Retry a failed or cancelled run under the same id.
 
     Raise NotFound, PreconditionFailed if the run no longer matches `tag`, or Conflict if it cannot be retried.
     """
@@ -91,15 +91,15 @@ def retry(session: Session, now: datetime, run_id: UUID, *, tag: str | None = No
         raise errors.NotFound("There is no such run.")
     run: Run = row[0]
     run_conditions.require_tag(run, tag)
-    if run.state != RunState.FAILED:
-        raise errors.Conflict(f"Only failed and skipped runs can be retried; this one is {run.state}.")
+    if run.state not in {RunState.FAILED, RunState.CANCELLED}:
+        raise errors.Conflict(f"Only failed, cancelled and skipped runs can be retried; this one is {run.state}.")
     if row[1] == TaskState.DELETED:
         raise errors.Conflict("The task of this run was deleted, so the run cannot be retried.")
     archive(session, [run_conditions.reference(run)])
     # without a priority, the run no longer counts as retried together with others
-    values: dict[str, Any] = dict.fromkeys(("priority", "finished_at", "expires_at"))
+    values: dict[str, Any] = dict.fromkeys(("priority", "finished_at", "expires_at", "cancel_reason"))
     values |= {"state": RunState.RETRYING, "retry_at": func.statement_timestamp(), "retry_respects_overlap": False}
-    values["retried_at"] = now
+    values |= {"retried_at": now, "before_retry": text(manual_retries.SNAPSHOT)}
     with audit_log.log_changes(session, now, Action.RETRY, [run]):
         session.execute(update(Run).where(*run_conditions.is_attempt(run_conditions.reference(run))).values(values))
         rollups.reopen(session, [run.scheduled_for])  # the rollup of its minute may have been closed
@@ -238,7 +238,7 @@ _LOCK_RUNS = text(f"""
             count(*) FILTER (WHERE outcome = 'lost' AND (attempts.started_at IS NOT NULL OR is_external)) AS lost
         FROM attempts
         WHERE wanted.attempt > 1 AND run_id = wanted.id AND attempts.scheduled_for = slot
-            AND outcome IN ('requeued', 'busy', 'lost')
+            AND outcome IN ('requeued', 'busy', 'lost', 'cancelled')
     ) AS past
     ORDER BY runs.id
     FOR UPDATE OF runs
@@ -276,6 +276,7 @@ _ATTEMPT_COLUMNS = {
     Attempt.started_at: Run.attempt_started_at,
     Attempt.finished_at: func.coalesce(Run.finished_at, func.statement_timestamp()),
     Attempt.outcome: case(
+        (Run.state == RunState.CANCELLED, RunState.CANCELLED),
         (Run.reason == Reason.ERROR, RunState.FAILED),
         (Run.reason.is_(None) & (Run.state == RunState.FAILED), RunState.FAILED),
         else_=func.coalesce(Run.reason, policy.REQUEUED),

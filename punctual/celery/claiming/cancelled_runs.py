@@ -1,7 +1,8 @@
 """Drops the messages of runs that were cancelled while they waited in the app's queue."""
 
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
+from typing import Any
 
 from celery.worker import state
 
@@ -12,7 +13,7 @@ FIRST_ANSWER_TIMEOUT = 2.0
 
 
 class CancelledRuns:
-    """The runs that Punctual's answers have named. The helper process adds them, and the main process reads them."""
+    """The attempts that Punctual's answers have named. The helper process adds them, and the main one reads them."""
 
     def __init__(self, channels: Channels) -> None:
         self.runs: dict[str, None] = {}
@@ -26,19 +27,20 @@ class CancelledRuns:
             self.memory[: len(lines)] = lines  # if the main process misses a run meanwhile, its claim is refused
         self.is_known[0] = 1
 
-    def revoke(self, run: str, message_id: str) -> None:
+    def revoke(self, reference: Mapping[str, Any], message_id: str) -> None:
         """Let Celery drop a message if its run is cancelled."""
         end = time.monotonic() + FIRST_ANSWER_TIMEOUT
         while not self.is_known[0] and time.monotonic() < end:
             time.sleep(0.02)
         self.is_known[0] = 1  # Punctual may be unavailable
-        if self._has(run):
+        if self._has(reference):
             state.revoked.add(message_id)
 
-    def forget(self, run: str, message_id: str) -> None:
+    def forget(self, reference: Mapping[str, Any], message_id: str) -> None:
         """Accept the id of a dropped message again, because all runs of a deferred call share it."""
-        if self._has(run):
+        if self._has(reference):
             state.revoked.discard(message_id)
 
-    def _has(self, run: str) -> bool:
-        return self.memory.find(f"{run}\n".encode(), 0, self.memory.find(b"\0", 0)) >= 0
+    def _has(self, reference: Mapping[str, Any]) -> bool:
+        line = f"{reference['run']}/{reference['attempt']}\n"  # a manual retry has the same run
+        return self.memory.find(line.encode(), 0, self.memory.find(b"\0", 0)) >= 0

@@ -128,7 +128,7 @@ class Reporter:
         if markers := request.request_dict.get(MARKER_HEADER):
             self.executions.send("marked", {}, markers=markers)
         if isinstance(reference := request.request_dict.get(HEADER), Mapping):
-            self.cancelled_runs.revoke(reference["run"], request.id)
+            self.cancelled_runs.revoke(reference, request.id)
             self._pass_reference(request)
 
     def _pass_reference(self, request: Any) -> None:
@@ -140,7 +140,7 @@ class Reporter:
     def revoked(self, request: Any, *, expired: bool = False, terminated: bool = False, **_: Any) -> None:
         """Report a message that Celery dropped, or a process that it terminated."""
         if isinstance(reference := getattr(request, HEADER, None), Mapping):
-            self.cancelled_runs.forget(reference["run"], request.id)
+            self.cancelled_runs.forget(reference, request.id)
             if expired:  # Celery remembers the id, and would drop the run again if a person executes it after all
                 state.revoked.discard(request.id)
             # a dropped message would have begun its attempt, and a copy of it may be executing

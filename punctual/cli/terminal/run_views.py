@@ -69,7 +69,8 @@ def queued(verb: str, run: Run) -> None:
 
 
 def cancelled(run: Run) -> None:
-    started("Cancelled run" if run["state"] == "cancelled" else "Stopping run", run)
+    ended = "Cancelled run" if run["state"] == "cancelled" else "Cancelled the retry of run"
+    started(ended if run["finished_at"] else "Stopping run", run)
 
 
 def introduce(run: Run) -> None:
