@@ -11,7 +11,7 @@ from sqlalchemy.orm import Session
 from app.dispatch import planning, positions
 from app.enums import Overlap, Reason, Trigger
 from app.monitoring import incidents
-from app.runs import kept_slots, transitions
+from app.runs import absent_workers, kept_slots, transitions
 from app.runs.apps import unread_reports
 from app.schedules import policies
 from app.schedules.policies import SlotDecision
@@ -49,6 +49,10 @@ def plan_runs(session: Session, now: datetime, plans: Sequence[planning.Plan]) -
     held_tasks = transitions.held_tasks(session, open_by_policy[Overlap.QUEUE])
     if to_cancel := open_by_policy[Overlap.CANCEL]:
         open_tasks = open_tasks - to_cancel | transitions.supersede(session, now, to_cancel)
+    skipping = open_by_policy[Overlap.SKIP]
+    if absent_workers.skip_older(session, now, [plan.task for plan in overlapping if plan.task.id in skipping]):
+        open_tasks = open_tasks - skipping | transitions.open_tasks(session, skipping)
+    with_other_work = transitions.tasks_with_other_work(session, skipping & open_tasks)
     still_open = [plan.task for plan in overlapping if plan.task.id in open_tasks]
     keeping = kept_slots.find_keeping(session, still_open) | unread_reports.find_keeping(session, now, still_open)
     new = []
@@ -56,7 +60,8 @@ def plan_runs(session: Session, now: datetime, plans: Sequence[planning.Plan]) -
         is_open = plan.task.id in open_tasks
         has_held = plan.task.id in held_tasks
         keeps = (is_open and plan.task.id in keeping) or kept_slots.keeps_together(plan.task, plan.due)
-        decisions = _apply_overlap(tuple(plan.due), plan.task.overlap, is_open=is_open, has_held=has_held, keeps=keeps)
+        overlap = Overlap.QUEUE if plan.task.id in with_other_work else plan.task.overlap
+        decisions = _apply_overlap(tuple(plan.due), overlap, is_open=is_open, has_held=has_held, keeps=keeps)
         if plan.task.max_runs is not None:
             decisions = policies.apply_max_runs(decisions, plan.task.max_runs - plan.task.run_count)
         for due, decision in zip(plan.due, decisions, strict=False):

@@ -3,7 +3,7 @@
 Only `overlap: allow` lets such runs pile up. Firing knows nothing of this, so a burst needs no further statement.
 """
 
-from datetime import datetime, timedelta
+from datetime import datetime
 
 from sqlalchemy import text
 from sqlalchemy.orm import Session
@@ -11,13 +11,9 @@ from sqlalchemy.orm import Session
 from app import db, settings
 from app.db import run_conditions
 from app.enums import Reason
-from app.monitoring import causes, machines, nodes
-from app.runs import expiry
-from app.tasks.system import canary
+from app.monitoring import canary_runs, causes, machines, nodes
+from app.runs import absent_workers, expiry
 from punctual import schedule_types
-
-MIN_ABSENCE = timedelta(minutes=5)
-"""After a shorter absence, such as a reboot, all runs start."""
 
 BATCH = 500
 
@@ -26,11 +22,11 @@ NOTE = "Only the newest run waits for the machine."
 
 def skip_older(session: Session, now: datetime) -> int:
     """Skip a batch of runs that a newer run of their task replaces. Return their number."""
-    since = now - MIN_ABSENCE
+    since = now - absent_workers.MIN_ABSENCE
     count = 0
     for unread in db.execute(session, _UNREAD_QUEUES, {"since": since}).all():
         # An ordinary worker may read the queue too. While it restarts, only the canary shows that.
-        if unread.queue in settings.load().external_queues or canary.has_run(session, unread.queue, since):
+        if unread.queue in settings.load().external_queues or canary_runs.has_run(session, unread.queue, since):
             continue
         db.join_by_key(session)
         values = {"queue": unread.queue, "since": since, "has_connected": unread.has_connected, "limit": BATCH - count}

@@ -6,8 +6,8 @@ from datetime import timedelta
 from app import db, settings
 from app.dispatch import outbox, publishing
 from app.messages import CALLS_QUEUE, Message
+from app.monitoring import canary_runs
 from app.runs.apps import external
-from app.tasks.system import canary
 from beat.chores.contact import DatabaseContact
 from beat.chores.shard_chores import FirstCanary
 from beat.chores.turns import ChoreThread, TurnResult, batch_result
@@ -29,7 +29,7 @@ class RunChores(ChoreThread):
             return False
         with db.transaction() as session:
             since = db.now(session) - age
-            return FirstCanary.has_run(since) and canary.has_run(session, CALLS_QUEUE, since)
+            return FirstCanary.has_run(since) and canary_runs.has_run(session, CALLS_QUEUE, since)
 
     def _publish(
         self, reserve: Callable[..., list[Message]], without_broker: Callable[..., list[Message]] | None = None

@@ -6,8 +6,8 @@ from app import db, settings, shards
 from app.across_shards import copies
 from app.broker import publisher
 from app.messages import CALLS_QUEUE
+from app.monitoring import canary_runs
 from app.shards import followers, sessions
-from app.tasks.system import canary
 from beat.chores.turns import Chore, ChoreThread, TurnResult, batch_result
 
 LOOK_BACK = timedelta(minutes=5)
@@ -52,5 +52,5 @@ def copy_definitions() -> TurnResult:
 
 def watch_reports() -> TurnResult:
     with sessions.transaction(shards.FIRST) as session:
-        FirstCanary.slot = canary.last_slot(session, CALLS_QUEUE, db.now(session) - LOOK_BACK) or FirstCanary.slot
+        FirstCanary.slot = canary_runs.last_slot(session, CALLS_QUEUE, db.now(session) - LOOK_BACK) or FirstCanary.slot
     return TurnResult()
