@@ -28,6 +28,8 @@ class DisabledReason(StrEnum):
     """The app's own scheduler sends its calls, until a process copies the entry again."""
     IMPORT = "import"
     """Its entry was disabled at the last import."""
+    APPLY = "apply"
+    """Its task file had `state: paused` at the last `apply`."""
 
 
 IN_USE = frozenset({TaskState.ACTIVE, TaskState.PAUSED})

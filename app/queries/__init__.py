@@ -19,6 +19,7 @@ from app.queries.incidents import incident_groups as incident_groups
 from app.queries.incidents import incidents as incidents
 from app.queries.incidents import shared_causes as shared_causes
 from app.queries.maintenance import count_active as count_active
+from app.queries.maintenance import in_maintenance as in_maintenance
 from app.queries.maintenance import maintenances as maintenances
 from app.queries.matching.task_terms import candidates as candidates
 from app.queries.output import arguments as arguments

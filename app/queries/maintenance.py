@@ -53,13 +53,17 @@ def maintenances(session: Session) -> list[Maintenance]:
         found.append(
             Maintenance(
                 note=task.note,
-                tasks=_count(session, is_visible & (key == _NOTE_KEY) & (Task.note == task.note)),
+                tasks=_count(session, is_visible & in_maintenance(task.note)),
                 until=task.resumes_at,
                 catches_up=task.maintenance == "last",
                 health=health(session, [task.id])[task.id],
             )
         )
     return found
+
+
+def in_maintenance(note: str) -> ColumnElement[bool]:
+    return _IS_IN_MAINTENANCE & (note[:200] == _NOTE_KEY) & (Task.note == note)
 
 
 def count_active(session: Session) -> int:

@@ -67,7 +67,8 @@ def pause(
     """Pause active tasks. Tasks that are already paused keep their notes and the ends of their pauses.
 
     Disabled tasks get the pause too, because their apps may enable them before it ends.
-    A pause of all tasks with a note is a maintenance. When it ends, they resume from `since`.
+    A pause of all tasks with a note is a maintenance. When it ends, they resume from `since`. A task whose
+    pause ends meanwhile joins it.
     """
     lifecycle.check_until(now, until)
     is_unpaused = (Task.state == TaskState.ACTIVE) | stops.IS_ONLY_DISABLED
@@ -79,6 +80,10 @@ def pause(
     maintenance = None
     if note and is_of_all:
         maintenance = since
+        is_timed = (Task.state == TaskState.PAUSED) & Task.resumes_at.is_not(None) & Task.note.is_distinct_from(note)
+        timed = _matching(session, {}, TaskState.PAUSED, is_timed & Task.next_maintenance.is_distinct_from(note))
+        for task in session.scalars(timed.order_by(Task.id).with_for_update()):
+            task.next_maintenance = note
     lifecycle.pause_all(session, now, tasks, note, until, maintenance)
     return BulkResult(tasks=len(tasks), more=more)
 

@@ -1,4 +1,4 @@
-"""The two facts that stop a task: an app or an import disables it, and an operator pauses it.
+"""The two facts that stop a task: an app, an import or a task file disables it, and an operator pauses it.
 
 `state` is `paused` while either holds, so firing needs only that column. These steps need locked tasks.
 """
@@ -15,6 +15,7 @@ NOTES: dict[str, str] = {
     DisabledReason.REJECTED: "Its entry in the app cannot be followed.",
     DisabledReason.RELEASED: "The app's own scheduler has taken over again.",
     DisabledReason.IMPORT: "disabled in the imported schedule",
+    DisabledReason.APPLY: "Its task file has state: paused.",
 }
 """The note of a disabled task without a pause."""
 
@@ -29,12 +30,12 @@ HAS_ENTRY = exists().where(SourceEntry.task_id == Task.id)
 
 def pause(task: Task, note: str | None, until: datetime | None, maintenance: str | None) -> None:
     task.state = TaskState.PAUSED
-    task.note, task.resumes_at, task.maintenance = note, until, maintenance
+    task.note, task.resumes_at, task.maintenance, task.next_maintenance = note, until, maintenance, None
     task.is_also_paused = task.disabled_reason is not None
 
 
 def end_pause(task: Task) -> None:
-    task.note = task.resumes_at = task.maintenance = None
+    task.note = task.resumes_at = task.maintenance = task.next_maintenance = None
     task.is_also_paused = False
     if task.disabled_reason:
         task.note = NOTES[task.disabled_reason]

@@ -2,17 +2,19 @@
 
 import logging
 from collections.abc import Sequence
+from contextlib import suppress
 from datetime import datetime
 from itertools import groupby
+from typing import Any
 
-from sqlalchemy import Text, func, literal_column, select
+from sqlalchemy import Text, func, literal_column, select, true
 from sqlalchemy.orm import Session
 
-from app import clock, errors
+from app import clock, errors, queries, shards
 from app.dispatch import planning
-from app.enums import TaskState
+from app.enums import IN_USE, TaskState
 from app.models import Task
-from app.tasks import lifecycle
+from app.tasks import chains, lifecycle, one_time
 from app.tasks.pauses import stops
 
 BATCH = 500
@@ -48,7 +50,9 @@ def _resume(session: Session, tasks: Sequence[Task], until: datetime) -> int:
     """Resume tasks. A task whose slots cannot be computed becomes active as it is, so that firing reports it."""
     try:
         with session.begin_nested():
-            lifecycle.resume_all(session, until - planning.MICROSECOND, tasks, None)
+            for note in {task.next_maintenance for task in tasks}:
+                covered = [task for task in tasks if task.next_maintenance == note and task.resumes_at == until]
+                _end_pauses(session, until, covered, _find_maintenance(session, note, until) if note else None)
     except (errors.Invalid, errors.TooSlow, ValueError, OverflowError):
         if len(tasks) > 1:
             return sum(_resume(session, [task], until) for task in tasks)
@@ -57,3 +61,26 @@ def _resume(session: Session, tasks: Sequence[Task], until: datetime) -> int:
         stops.end_pause(task)
         task.version += 1
     return len(tasks)
+
+
+def _end_pauses(session: Session, until: datetime, tasks: Sequence[Task], maintenance: Any | None) -> None:
+    end = until - planning.MICROSECOND
+    if maintenance is None:
+        lifecycle.resume_all(session, end, tasks, None)
+        return
+    # Resuming first skips the slots of the task's own pause. But it would start the only run of a one-time task.
+    one_time_ids = chains.find_one_time(session, [task for task in tasks if task.predecessor_id])
+    recurring = [task for task in tasks if task.id not in one_time_ids and not one_time.has_one_slot(task, end)]
+    lifecycle.resume_all(session, end, recurring, None)
+    lifecycle.pause_all(session, end, [task for task in tasks if task.state in IN_USE], *maintenance)
+
+
+def _find_maintenance(session: Session, note: str, until: datetime) -> Any | None:
+    """Return the note, end and `from` of a maintenance that outlasts this time. Other shards may have all its tasks."""
+    query = select(Task.note, Task.resumes_at, Task.maintenance).where(queries.in_maintenance(note)).limit(1)
+    query = query.where(func.coalesce(Task.resumes_at > until, true()))
+    found = session.execute(query).first()
+    if found is None:
+        with suppress(errors.Unavailable):  # another shard must not extend the pauses of this one
+            found = next(filter(None, shards.ask_each(session, lambda each: each.execute(query).first())), None)
+    return found
