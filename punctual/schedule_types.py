@@ -99,3 +99,8 @@ def of(schedule: Mapping[str, Any]) -> ScheduleType:
 def names(has_property: Callable[[ScheduleType], bool]) -> list[str]:
     """Return the names of the types with a property, for conditions in SQL."""
     return [name for name, each in TYPES.items() if has_property(each)]
+
+
+def default_catchup(schedule: Mapping[str, Any], overlap: str) -> str:
+    """Return a task's default catch-up policy. Each upstream result is other work, so none may replace another."""
+    return "all" if of(schedule).has_upstream and overlap == "skip" else "latest"

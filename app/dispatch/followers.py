@@ -36,10 +36,6 @@ OVERLAP_NOTE = (
     "An outcome of its upstream task was left out, because the previous run had not ended."
     " Retry the skipped run, and choose the catch-up policy `all` to let outcomes wait."
 )
-WAIT_OVERLAP_NOTE = (
-    "A period was left out, because the run of an earlier period was still waiting."
-    " Retry the skipped run, and set `overlap: allow` so that each period waits by itself."
-)
 
 
 class Fired(NamedTuple):
@@ -177,21 +173,13 @@ def report_left_out(session: Session, new_runs: Sequence[NewRun]) -> None:
     problems = []
     for task_id, runs in by_task.items():
         first, last = runs[0], runs[-1]
-        note = _advice(last)
+        note = expiry.NOTE if last.skipped == Reason.EXPIRED else OVERLAP_NOTE
         problems.append(
             incidents.Problem(
                 task_id=task_id, run_id=first.id, slot=first.slot, last_slot=last.slot, count=len(runs), note=note
             )
         )
     incidents.report(session, IncidentKind.MISSED, problems)
-
-
-def _advice(skipped: NewRun) -> str:
-    if skipped.skipped == Reason.EXPIRED:
-        return expiry.NOTE
-    # with the catch-up policy `all`, the good periods of a wait would queue behind the failed one
-    is_wait = isinstance(skipped.task, Task) and skipped.task.is_wait
-    return WAIT_OVERLAP_NOTE if is_wait else OVERLAP_NOTE
 
 
 def _is_within_bounds(task: TaskLike, slot: datetime) -> bool:

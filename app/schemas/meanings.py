@@ -5,7 +5,7 @@ KEY = "x-enumDescriptions"
 
 OVERLAP = {
     "allow": "Both runs execute at the same time.",
-    "skip": "The new run is recorded as skipped.",
+    "skip": "The new run is skipped. It waits behind a manual retry or a run with other arguments.",
     "queue": "The new run waits until the earlier one has ended. Only one run waits; later runs are skipped.",
     "cancel": "The earlier run is cancelled, and the new one starts when it has ended.",
 }
@@ -33,6 +33,7 @@ DISABLED_REASON = {
     "rejected": "Its entry in the app cannot be synced.",
     "released": "The app's own scheduler sends its calls.",
     "import": "Its entry was disabled at the last import.",
+    "apply": "Its task file has `state: paused`.",
 }
 
 HEALTH = {

@@ -35,9 +35,9 @@ class CatchupSchema(RowSchema):
 
     policy = Choice(
         Catchup,
-        load_default=str(Catchup.LATEST),
         metadata={
-            "description": "Which runs still start if an outage has delayed them by more than 10 s.",
+            "description": "Which runs still start if an outage has delayed them by more than 10 s. The default is"
+            " `latest`, but `all` for the schedule `after` with `overlap: skip`.",
             meanings.KEY: meanings.CATCHUP,
         },
     )

@@ -25,6 +25,7 @@ from app.schemas.obstacles import ObstacleSchema
 from app.schemas.schema import Fields, RowSchema, Schema
 from app.schemas.skips import SkippedSlotSchema, coming_skips
 from app.schemas.task_policies import DAY, YEAR, CatchupSchema, NotifySchema, RetrySchema
+from punctual import schedule_types
 
 MAX_ARGUMENTS = 32 * 1024
 """Bytes of args and kwargs together, as JSON."""
@@ -87,7 +88,7 @@ _RETRY: Fields = RetrySchema().load({})
 """Loaded once, because creating a schema takes longer than everything else that a request does with a task."""
 
 NESTED_COLUMNS = {
-    "catchup": {part: f"catchup_{part}" for part in _CATCHUP},
+    "catchup": {part: f"catchup_{part}" for part in CatchupSchema().fields},
     "retry": {part: part for part in RetrySchema().fields} | {"jitter": "backoff_jitter"},
 }
 """The objects of a task that have a column for each part, with the names of these columns."""
@@ -285,7 +286,7 @@ class TaskSchema(SizedSchema):
         dump_only=True,
         allow_none=True,
         metadata={
-            "description": "Why an app or an import has disabled the task, whose `state` is then `paused`.",
+            "description": "Why the task is disabled. Its `state` is then `paused`.",
             meanings.KEY: meanings.DISABLED_REASON,
         },
     )
@@ -325,6 +326,13 @@ class TaskSchema(SizedSchema):
     def _keep_checked_fields(self, data: Fields, sent: Fields, **_: Any) -> Fields:
         if kept := {name: sent[name] for name in ("id", "state", "version") if name in sent and name not in data}:
             data[read_only.KEY] = kept
+        return data
+
+    @ma.post_load
+    def _add_catchup_policy(self, data: Fields, **_: Any) -> Fields:
+        if not self.partial:
+            policy = schedule_types.default_catchup(data["schedule"], data["overlap"])
+            data["catchup"] = {"policy": policy} | data["catchup"]
         return data
 
     @ma.validates_schema(skip_on_field_errors=True)

@@ -158,3 +158,10 @@ def test_the_obstacles_of_0_6_0_are_checked_again(stored):
     stored.migrate()
     assert stored.execute("SELECT known_offers, stale_queues FROM survey").fetchall() == [({}, ["*"])]
     assert stored.column("SELECT kind FROM obstacles") == ["unknown_target"]
+
+
+def test_downstream_tasks_that_skip_overlaps_keep_every_result(stored):
+    stored.execute("UPDATE tasks SET overlap = 'skip', catchup_policy = 'latest'")
+    stored.migrate()
+    policies = stored.column("SELECT DISTINCT concat(schedule ->> 'type' = 'after', catchup_policy) FROM tasks")
+    assert sorted(policies) == ["flatest", "tall"]

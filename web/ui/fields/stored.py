@@ -10,6 +10,7 @@ from app.messages import UPSTREAM_WAIT
 from app.models import Task
 from app.schedules import timezones
 from app.schemas.signatures import Parameter
+from punctual import schedule_types
 from web.ui import form_values, rendering
 from web.ui.fields import argument_types, calls, notifications, periods, pickers, plain, target_parameters
 from web.ui.fields.inputs import UNITS
@@ -31,6 +32,8 @@ def from_task(task: Task, parameters: Sequence[Parameter]) -> TaskForm:
     }
     data |= _schedule_values(task.schedule, zone) | _plain_values(task) | notifications.texts_of(task.notify)
     form = from_call(task.target, task.args, task.kwargs, parameters, data)
+    if task.catchup_policy == schedule_types.default_catchup(task.schedule, task.overlap):
+        form.catchup_policy.data = ""
     if task.celery_retries:
         form.max_attempts.data = ""
     if form.card == "wait":

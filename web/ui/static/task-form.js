@@ -58,17 +58,6 @@ function watchPaste(form) {
   });
 }
 
-/* Each outcome of a predecessor has its own data, so a follower should run them all. A choice by hand stays. */
-function watchFollower(form) {
-  const policy = form.elements.catchup_policy;
-  const before = policy.value;
-  let isChosen = form.elements.kind.value === "after";
-  policy.addEventListener("change", () => { isChosen = true; });
-  form.addEventListener("input", (event) => {
-    if (event.target.name === "kind" && !isChosen) policy.value = event.target.value === "after" ? "all" : before;
-  });
-}
-
 /* These methods usually send a body, so its field appears. */
 function watchMethod(form) {
   form.elements.method.addEventListener("change", (event) => {
@@ -113,4 +102,4 @@ function watchTaskPicker(form) {
   });
 }
 
-for (const watch of [watchTaskPicker, watchFollower, watchMethod, watchPreview, watchButtons, watchPaste]) watch(document.querySelector("form[data-draft]"));
+for (const watch of [watchTaskPicker, watchMethod, watchPreview, watchButtons, watchPaste]) watch(document.querySelector("form[data-draft]"));

@@ -178,7 +178,9 @@ def settings(task: Task, default_contacts: Sequence[str], *, names_queue: bool =
     overlap = f"{OVERLAPS[task.overlap]} if still running. After an outage, {CATCHUPS[task.catchup_policy].lower()}"
     window = f", up to {filters.duration(task.catchup_window)} old" if task.catchup_window is not None else ""
     if schedule_types.of(task.schedule).has_upstream:
-        overlap, window = f"{OVERLAPS[task.overlap]} if still running. After an outage, run however late", ""
+        waits = task.catchup_policy == "all" and task.overlap == "skip"
+        policy = OVERLAPS["queue" if waits else task.overlap]
+        overlap, window = f"{policy} if still running. After an outage, run however late", ""
     expires = f" Runs must start within {filters.duration(task.expires)}." if task.expires is not None else ""
     if schedule_types.of(task.schedule).is_on_demand:
         overlap, window = "Manual runs start even if another one is still running", ""

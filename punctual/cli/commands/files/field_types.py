@@ -71,7 +71,7 @@ DEFAULTS: dict[str, dict[str, Any]] = {
         "jitter": 0,
         "overlap": "skip",
         "catchup": {},
-        "catchup.policy": "latest",
+        "catchup.policy": None,
         "catchup.window": None,
         "retry": {},
         "retry.max_attempts": 1,
