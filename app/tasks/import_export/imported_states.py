@@ -12,7 +12,7 @@ from sqlalchemy.orm import Session
 from app import errors, redaction, shards
 from app.access import actors
 from app.dispatch import planning, positions
-from app.enums import IN_USE, Role, TaskState
+from app.enums import IN_USE, DisabledReason, Role, TaskState
 from app.messages import SYSTEM_PREFIX
 from app.models import Task
 from app.monitoring import nodes, releases
@@ -29,7 +29,7 @@ from punctual.errors import by_field, error_lines
 
 Fields = Mapping[str, Any]
 
-FIELDS = ("state", "note", "run_count", "resumes_at", "skips", "origin", "adopt", "is_exported")
+FIELDS = ("state", "note", "run_count", "resumes_at", "skips", "origin", "adopt", "disabled", "is_exported")
 """Fields of an imported task that are no part of a definition."""
 
 ENDED_WARNING = "It has no slot left, so it is imported as completed."
@@ -72,7 +72,25 @@ def create(session: Session, now: datetime, items: Mapping[int, Fields]) -> Crea
     lifecycle.insert_all(session, now, tasks, [task.name for task in tasks.values() if task.state in IN_USE])
     paused = {task.id: items[index] for index, task in tasks.items() if _stays_paused(items[index], task)}
     _pause(session, now, paused)
+    if disabled := [task.id for index, task in tasks.items() if items[index].get("disabled")]:
+        rows = session.scalars(select(Task).where(Task.id.in_(disabled))).all()
+        lifecycle.disable_all(session, now, rows, DisabledReason.APPLY)
     return Created(tasks, warnings)
+
+
+def follow_file(session: Session, now: datetime, item: Fields, task: Task) -> dict[str, dict[str, Any]]:
+    """Disable or enable an existing task as its item asks. Return the change. May raise Invalid."""
+    before = {name: getattr(task, name) for name in ("state", "disabled_reason")}
+    if item.get("disabled") and task.disabled_reason is None:
+        if problems := nodes.upgrade_errors(session, releases.used_by("task", {"disabled": True})):
+            raise errors.Invalid(errors=problems)
+        lifecycle.disable_all(session, now, [task], DisabledReason.APPLY)
+    elif item.get("disabled") is False and task.disabled_reason == DisabledReason.APPLY:
+        lifecycle.enable(session, now, task, "now")
+    for name, value in before.items():
+        if value != getattr(task, name):
+            return {name: {"before": value, "after": getattr(task, name)}}
+    return {}
 
 
 def _is_trusted(session: Session, item: Fields) -> bool:
@@ -120,7 +138,7 @@ def _set_next_slot(now: datetime, item: Fields, task: Task) -> None:
         columns.set_next_slot(task, now)
     except errors.Invalid as exc:
         has_no_slot = "schedule" in exc.errors
-        if not has_no_slot or not (is_paused or item.get("is_exported")):
+        if not has_no_slot or not (is_paused or item.get("is_exported") or item.get("disabled")):
             raise
     if not schedule_types.of(task.schedule).has_timetable:
         return

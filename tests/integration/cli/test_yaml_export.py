@@ -340,3 +340,53 @@ def test_secrets_in_the_words_and_variables_of_a_command_are_named(punctual, cre
     create("sync", args=exposed + harmless, kwargs={"env": {"DB_PASS": "abc", "FTP_PASS": "{{secret.FTP}}"}})
     paths = "args.0, args.1, args.2, args.3, args.4, kwargs.env.DB_PASS"
     assert punctual("export", "--yaml").stderr == f"warning: sync: not masked, but perhaps secret: {paths}\n"
+
+
+def test_a_file_disables_and_enables_an_existing_task(apply, client, punctual, file):
+    apply([{"name": "invoices"}], "--owner", "pay")
+    paused = [{"name": "invoices", "state": "paused"}, {"name": "fresh", "state": "paused"}]
+    assert "state" in apply(paused, "--owner", "pay", "--check", code=3).stdout
+    assert stored(client, "invoices")["state"] == "active"
+    apply(paused, "--owner", "pay")
+    assert [stored(client, name)["disabled_reason"] for name in ("invoices", "fresh")] == ["apply"] * 2
+
+    punctual("export", "--yaml", "--output", str(file))
+    apply(None, "--owner", "pay", "--check")
+
+    assert "2 updated" in apply([{"name": "invoices"}, {"name": "fresh", "state": "active"}], "--owner", "pay").output
+    assert [stored(client, name)["state"] for name in ("invoices", "fresh")] == ["active"] * 2
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("pause", [{"note": "incident"}, {"disable": True}])
+def test_a_file_enables_only_the_tasks_that_it_has_disabled(apply, client, pause):
+    apply([{"name": "invoices"}], "--owner", "pay")
+    client.post(f"{API}/tasks/{stored(client, 'invoices')['id']}/pause", json=pause)
+    note = stored(client, "invoices")["note"]
+    apply([{"name": "invoices", "state": "paused"}], "--owner", "pay")
+    apply([{"name": "invoices"}], "--owner", "pay")
+    assert (stored(client, "invoices")["state"], stored(client, "invoices")["note"]) == ("paused", note)
+
+
+@pytest.mark.thorough
+def test_an_import_changes_no_state(apply, client, punctual, tmp_path):
+    apply([{"name": "off", "state": "paused"}, {"name": "on"}], "--owner", "pay")
+    task = {"target": "debug.echo", "schedule": DAILY, "labels": {"owner": "pay"}}
+    (lines := tmp_path / "tasks.jsonl").write_text(
+        "\n".join(json.dumps(task | each) for each in [{"name": "off"}, {"name": "on", "state": "paused"}])
+    )
+    punctual("import", str(lines))
+    assert [stored(client, name)["state"] for name in ("off", "on")] == ["paused", "active"]
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("policy", ["latest", "all"])
+def test_the_catchup_policy_of_a_downstream_task_survives_export_and_apply(
+    create, apply, client, punctual, file, policy
+):
+    create("first")
+    create("second", {"type": "after", "task": "first"}, catchup={"policy": policy})
+    punctual("export", "--yaml", "--output", str(file))
+    assert ("catchup" in file.read_text()) == (policy == "latest")
+    apply(None, *ADOPT)
+    assert stored(client, "second")["catchup"]["policy"] == policy

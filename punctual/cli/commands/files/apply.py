@@ -11,6 +11,7 @@ import click
 
 from punctual import declarations, schedule_types
 from punctual._time_limits import DEFAULT_TIMEOUT
+from punctual.cli.commands.files import applied_states
 from punctual.cli.console import Command, Console, pass_console
 from punctual.cli.errors import CliError
 from punctual.cli.importers import conversion, limit_entries, python_code, upload, yaml_tasks
@@ -45,7 +46,7 @@ def apply(console: Console, /, source: str, owner: str, *, prune: bool, adopt: b
     """Create and update the tasks that `@punctual.schedule` declares in MODULE, or a YAML FILE, or those in FOLDER.
 
     If MODULE has a Celery app or a Flask app factory, all task modules of that app are read.
-    All tasks change together or none. Paused tasks stay paused.
+    All tasks change together or none. `state: paused` disables a task, and an operator's pause stays.
     """
     check, dry_run = modes["check"], modes["check"] or modes["dry_run"]
     path = Path(source)
@@ -66,6 +67,7 @@ def apply(console: Console, /, source: str, owner: str, *, prune: bool, adopt: b
     if adopt:
         for draft in declared_tasks.drafts:
             draft.fields["adopt"] = True
+    applied_states.translate(console.api, declared_tasks.drafts, owner)
     plan = _Plan(declared_tasks.drafts, calendars, owner, prune)
     has_changed_limits = bool(limits) and _apply_limits(console, limits, plan, dry_run=dry_run)
     result = upload.send(console, plan.tasks, calendars=calendars, dry_run=dry_run, owner=owner, prune=prune)

@@ -10,7 +10,7 @@ import yaml
 
 from punctual import _time_limits, chain_order, schedule_types
 from punctual.cli import output, times
-from punctual.cli.commands.files import field_types
+from punctual.cli.commands.files import applied_states, field_types
 from punctual.cli.console import Console
 from punctual.cli.errors import clean, clean_json
 from punctual.types import Json
@@ -60,6 +60,8 @@ def lines(console: Console, exported: Iterable[Json]) -> Iterator[str]:
         console.say(f"note: `apply` changes a task with an owner only with that --owner: {', '.join(owners)}")
     entries = [*_calendars(console, tasks.values()), *_limits(console, tasks.values())]
     order = chain_order.predecessors_first({name: task["schedule"].get("task") for name, task in tasks.items()})
+    for name in applied_states.find_disabled(console.api) & tasks.keys():
+        tasks[name]["state"] = "paused"
     entries += [_short_task(tasks[name]) for name in dict.fromkeys([*order, *tasks])]
     if not entries:
         yield "[]"
@@ -122,6 +124,7 @@ def _entry(kind: str, item: Mapping[str, Any]) -> Json:
 
 def _short_task(task: Json) -> Json:
     defaults = field_types.DEFAULTS["task"] | {"retry.celery_retries": task["retry"].get("celery_retries")}
+    defaults["catchup.policy"] = schedule_types.default_catchup(task["schedule"], task["overlap"])
     if not schedule_types.of(task["schedule"]).is_one_time:
         defaults = defaults | {"catchup.window": DEFAULT_WINDOW}
     if task["target"] in _time_limits.WITHOUT_OPTIONS:
