@@ -83,7 +83,7 @@ class JoinFile:
 def read(source: str | BinaryIO, label: str) -> JoinFile:
     """Read a path or a stream. Raise StartError with a message that quotes no line, because one is the password."""
     try:
-        text = text_files.read(source, max_bytes=text_files.MIB, has_comments=True)
+        text = text_files.read(source, max_bytes=text_files.MIB)
     except text_files.Unreadable as exc:
         raise StartError(f"{label} cannot be read: {exc}") from None
     lines = [line.strip() for line in text.splitlines() if line.strip()]

@@ -274,12 +274,10 @@ def _check(value: Any) -> None:
             _check(inner)
 
 
-def read_text(path: str, *, max_bytes: int = text_files.MAX_BYTES, has_comments: bool = False) -> str:
+def read_text(path: str, *, max_bytes: int = text_files.MAX_BYTES) -> str:
     """Read a file, or standard input for `-`."""
     try:
-        return text_files.read(
-            sys.stdin.buffer if path == "-" else path, max_bytes=max_bytes, has_comments=has_comments
-        )
+        return text_files.read(sys.stdin.buffer if path == "-" else path, max_bytes=max_bytes)
     except text_files.Unreadable as exc:
         raise CliError(f"{path}: cannot be read: {exc}") from None
 

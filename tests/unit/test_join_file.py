@@ -42,11 +42,10 @@ def read(content):
         TEXT.encode(),
         TEXT.rstrip().encode(),
         TEXT.replace("\n", "\r\n").encode("utf-8-sig"),
-        TEXT.replace("\n", "\r\n").encode("utf-16"),
         TEXT.replace("\n", " \n\n    ").encode(),
         f"Added web2.\n{TEXT}Connection to server closed.\n".encode(),
     ],
-    ids=["plain", "no-last-newline", "windows", "powershell", "pasted", "with-messages"],
+    ids=["plain", "no-last-newline", "windows", "pasted", "with-messages"],
 )
 def test_a_join_file_is_read_as_it_was_written(content):
     assert read(content) == FILE

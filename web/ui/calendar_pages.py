@@ -167,7 +167,7 @@ def _read_days(typed: dict[str, Any]) -> tuple[dict[str, day_lists.FoundDays], l
     if upload := flask.request.files.get("closed_file"):
         try:
             file = cast("BinaryIO", upload.stream)
-            texts["closed_file"] = text_files.read(file, max_bytes=found_days.MAX_LIST, is_lenient=True)
+            texts["closed_file"] = text_files.read(file, max_bytes=found_days.MAX_LIST)
         except text_files.Unreadable as exc:
             message = f"This file cannot be read: {exc}. Choose CSV or .ics."
             raise errors.Invalid(errors={"closed_file": [message]}) from exc

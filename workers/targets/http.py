@@ -43,8 +43,6 @@ REDIRECTS = {301, 302, 303, 307, 308}
 CHARSET_ALIASES = {"windows-31j": "cp932", "x-sjis": "cp932", "windows-874": "cp874", "windows-949": "cp949"}
 """Names that servers send and Python does not know."""
 
-BYTE_ORDER_MARKS = (codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
-
 TEXT_CODECS = re.compile(
     r"utf|iso8859|iso2022|cp125|cp874|cp932|cp949|cp950|cp866|tis-620|ascii|koi8|shift_jis|euc|gb|big5"
 )
@@ -198,25 +196,20 @@ def _result(response: exchange.Response) -> dict[str, Any]:
 
 
 def _decode(response: exchange.Response) -> str:
-    """Return the body as text. As in browsers, a byte order mark counts more than the header."""
-    if response.body.startswith(BYTE_ORDER_MARKS):
-        charset = "utf-8-sig" if response.body.startswith(codecs.BOM_UTF8) else "utf-16"
-    else:
-        charset = _charset(response.headers.get("content-type", ""))
-    return response.body.decode(charset, errors="replace")
+    return response.body.decode(_charset(response.headers.get("content-type", "")), errors="replace")
 
 
 @lru_cache(maxsize=1024)
 def _charset(content_type: str) -> str:
-    """Return the codec that the header names if it is one for text, otherwise UTF-8."""
+    """Return the codec that the header names if it is one for text, otherwise UTF-8 with an optional mark."""
     message = Message()
     message["Content-Type"] = content_type
     try:
         charset = message.get_content_charset("utf-8")
         name = codecs.lookup(CHARSET_ALIASES.get(charset, charset)).name
     except (LookupError, ValueError):
-        return "utf-8"
-    return name if TEXT_CODECS.match(name) else "utf-8"
+        return "utf-8-sig"
+    return name if name != "utf-8" and TEXT_CODECS.match(name) else "utf-8-sig"
 
 
 def _limit_headers(headers: Mapping[str, str]) -> dict[str, str]:

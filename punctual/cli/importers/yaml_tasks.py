@@ -41,9 +41,7 @@ def read(path: Path) -> Conversion:
     """Read a file, or the YAML files below a folder."""
     conversion = Conversion()
     for file in _files(path, conversion) if path.is_dir() else [path]:
-        add_tasks(
-            conversion, str(file), param_types.read_text(str(file), max_bytes=yaml_limits.MAX_BYTES, has_comments=True)
-        )
+        add_tasks(conversion, str(file), param_types.read_text(str(file), max_bytes=yaml_limits.MAX_BYTES))
     return conversion
 
 

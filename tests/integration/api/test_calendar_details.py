@@ -189,6 +189,8 @@ def test_an_edit_and_its_dry_run_name_the_affected_tasks(client, punctual, regis
 def test_the_command_line_loads_days_and_names_mistakes(ask, punctual, tmp_path):
     file = tmp_path / "days.csv"
     file.write_bytes("Datum;Grund\r\n24.12.2027;Büro zu\r\n".encode("cp1252"))
+    assert "Save it as UTF-8" in punctual("calendars", "set", "office", "--closed-file", str(file), code=2).stderr
+    file.write_text(file.read_text("cp1252"), "utf-8-sig")
     saved = ask("calendars", "set", "office", "--closed-file", str(file), "--closed", "2027-12-30..2027-12-31")
     assert saved["closed"] == ["2027-12-24", "2027-12-30", "2027-12-31"]
     refused = punctual("calendars", "set", "office", "--closed", "2027-02-30", code=2)

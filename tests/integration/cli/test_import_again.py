@@ -68,7 +68,7 @@ def test_random_tasks_survive_export_and_import(punctual, ask, register):
         args = [word, {word: rng.choice([None, True, rng.random(), rng.getrandbits(60)])}]
         register(name=f"t{number}", args=args, schedule=rng.choice(schedules), priority=rng.randrange(10))
     exported = punctual("export").stdout
-    assert len(ask("import", "-", stdin=exported.encode("utf-16"))["unchanged"]) == 30
+    assert len(ask("import", "-", stdin=exported.encode("utf-8-sig"))["unchanged"]) == 30
     with db.transaction() as session:
         session.execute(text("UPDATE tasks SET state = 'deleted', next_run_at = NULL"))
     assert len(ask("import", "-", stdin=exported)["created"]) == 30

@@ -151,10 +151,13 @@ def test_a_body_whose_later_parts_are_not_read_is_marked(allowed, server, url, n
         assert call(f"{url}/")["body_truncated"]
 
 
-@pytest.mark.parametrize("codec", ["utf-8-sig", "utf-16"])
-def test_a_byte_order_mark_chooses_the_codec_and_is_removed(allowed, server, url, codec):
-    server.answers["/"] = b"HTTP/1.0 200 OK\r\nContent-Type: text/plain; charset=latin-1\r\n\r\n" + "é".encode(codec)
-    assert call(f"{url}/")["body"] == "é"
+@pytest.mark.parametrize(("charset", "body"), [(b"", "é"), (b"; charset=UTF-8", "é"), (b"; charset=latin-1", "ï»¿Ã©")])
+def test_the_header_chooses_the_codec_and_utf_8_may_have_a_mark(allowed, server, url, charset, body):
+    server.answers["/"] = b"HTTP/1.0 200 OK\r\nContent-Type: text/plain%s\r\n\r\n%s" % (
+        charset,
+        "é".encode("utf-8-sig"),
+    )
+    assert call(f"{url}/")["body"] == body
 
 
 @pytest.mark.parametrize(
