@@ -1,7 +1,13 @@
-"""Notes about values that YAML reads as numbers or booleans."""
+"""Numbers and booleans in task files."""
+
+import json
+import random
 
 import pytest
+import yaml
 
+from punctual.cli.commands.files import yaml_export
+from punctual.cli.errors import CliError
 from punctual.cli.importers import yaml_tasks
 from punctual.converters.drafts import Conversion
 
@@ -23,3 +29,42 @@ def test_a_value_that_loses_its_spelling_has_a_note(field, text, value, has_note
     conversion = Conversion()
     assert yaml_tasks.entries(conversion, "a.yaml", f"{field}:\n  a: {text}") == [{field: {"a": value}}]
     assert any(f"{text} is read as" in str(note) for note in conversion.notes) == has_note
+
+
+def read(text, path="a.yaml"):
+    conversion = Conversion()
+    found = yaml_tasks.entries(conversion, path, text)
+    assert not conversion.notes
+    return found
+
+
+@pytest.mark.parametrize("text", ["1e-5", "-1E-5", "3e+8", "5e-324", "2.5e3", ".5e3", "1e6", "1.0e-5"])
+def test_a_number_may_have_an_exponent(text):
+    assert read(f"args: [{text}, '{text}', !!str {text}]") == [{"args": [float(text), text, text]}]
+    assert read(f"name: {text}\ntimeout: {text}") == [{"name": text, "timeout": float(text)}]
+
+
+@pytest.mark.parametrize("text", ["12e3456", "1234e56", "123456789e12", "1e", "e5", "1e-5x"])
+def test_the_hash_of_a_commit_stays_text(text):
+    assert read(f"args: [{text}]") == [{"args": [text]}]
+
+
+def test_exported_texts_and_numbers_keep_their_types():
+    rng = random.Random(0)
+    texts = ["".join(rng.choices("0112eE+-.", k=rng.randint(2, 7))) for _ in range(2000)]
+    entry = {"args": [*texts, 1e-5, 1e22], "kwargs": {"1e-5": "1e-5"}}
+    assert read(yaml.dump([entry], Dumper=yaml_export._Dumper)) == [entry]
+
+
+@pytest.mark.parametrize("path", ["a.json", "A.JSON", "/dev/stdin"])
+def test_a_json_file_is_read_as_json(path):
+    text = '[\n\t{"args": [1234e56, 3.10, "a\x85b\x7f"], "kwargs": {"%s": 1}}\n]' % ("k" * 2000)
+    assert read(text, path) == json.loads(text)
+
+
+@pytest.mark.parametrize(
+    ("text", "words"), [('{\n"a": None}', "line 2"), ('{"a": 1, "a": 2}', "given twice"), ('{"a": NaN}', "NaN")]
+)
+def test_a_mistake_in_a_json_file_is_refused(text, words):
+    with pytest.raises(CliError, match=f"a.json: invalid JSON: .*{words}"):
+        read(text, "a.json")

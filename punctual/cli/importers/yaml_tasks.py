@@ -1,4 +1,4 @@
-"""Read tasks from YAML files.
+"""Read tasks from YAML and JSON files.
 
 PyYAML parses the text. The values are built here, because YAML 1.1 reads `on` as true and `17:30` as 1050, and keeps
 the last of two equal keys.
@@ -29,6 +29,9 @@ ARGUMENT_FIELDS = {"args", "kwargs"}
 
 UNTYPED_FIELDS = {*ARGUMENT_FIELDS, "message_headers"}
 """The fields whose values may have any type, so that the server cannot notice a wrong one."""
+
+EXPONENT = re.compile(r"(?![\de]{7,}$)[-+]?(\d+\.?\d*|\.\d+)[eE][-+]?\d+$", re.ASCII)
+"""A number such as 1e-5, which YAML 1.1 reads as text. The hash of a commit, such as 12e3456, stays text."""
 
 _TAG = "tag:yaml.org,2002:"
 _AMBIGUOUS = re.compile(r"yes|no|on|off|-?0[\d_]+|\+\d+|-?\d+\.\d+0|-?0\d+\.\d*|0[xb]\w+|.*:.*", re.IGNORECASE)
@@ -91,6 +94,14 @@ def add_tasks(conversion: Conversion, path: str, text: str) -> None:
 
 def entries(conversion: Conversion, path: str, text: str) -> list[Any]:
     """Return the documents of a text, or the items of those that are lists. May raise CliError."""
+    suffix = Path(path).suffix.lower()
+    if suffix not in SUFFIXES:
+        try:
+            document = param_types.loads(text)
+            return document if isinstance(document, list) else [document]
+        except (ValueError, RecursionError) as exc:
+            if suffix == ".json":  # a pipe has no suffix, and may be YAML
+                raise CliError(f"{path}: invalid JSON: {exc}") from None
     try:
         yaml_limits.check(path, text)
         return list(_Loader(text, path, conversion).tasks())
@@ -209,3 +220,6 @@ class _Loader(yaml.SafeLoader):
 
     def _error(self, node: Any, reason: str) -> CliError:
         return CliError(f"{self._place(node)}: {reason}")
+
+
+_Loader.add_implicit_resolver(f"{_TAG}float", EXPONENT, list("+-.0123456789"))

@@ -13,6 +13,7 @@ from punctual.cli import output, times
 from punctual.cli.commands.files import applied_states, field_types
 from punctual.cli.console import Console
 from punctual.cli.errors import clean, clean_json
+from punctual.cli.importers import yaml_tasks
 from punctual.types import Json
 
 MASK = "***"
@@ -206,6 +207,8 @@ def _represent_text(dumper: yaml.SafeDumper, text: str) -> yaml.ScalarNode:
     style = None
     if not text.replace("\n", "").isprintable():
         style = '"'  # only this style has escapes
+    elif yaml_tasks.EXPONENT.fullmatch(text):
+        style = "'"
     elif "\n" in text:
         # a block that ends with an empty line would also take the one between two entries
         style = "|" if text.strip() and not text.endswith("\n\n") else '"'
