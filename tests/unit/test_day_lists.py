@@ -35,14 +35,25 @@ def ics(*events):
         "Holiday\tDay\tDate\nChristmas Eve\tFriday\t12/24/27",
         "date,reason\n46745,Bridge day",
         "Date,Reason\nDecember 24, 2027,Christmas Eve",
+        *("1955/1/1\n2027/12/24", "Plant 2 closures\nDate,Reason\n2027-12-24,Store 12 closed\n\nSubject to change,"),
+        *("# Exported: 2026-11-30\n#,Date,Name\n1,2027-12-24,Eve", "Когда;Что\n24.12.2027;Сочельник"),
+        *("| Date | Name |\n|---|---|\n| 2027-12-24 | Eve |", "Closed days, Berlin office\nDec 24, 2027 Eve"),
+        *("date,is_holiday\n2027-12-23,0\n2027-12-24,1", "date,open\n2027-12-23,yes\n2027-12-24,no"),
+        *("date,staff,type\n2027-12-24,12,Public\n2027-12-24,3,Company", "date,lastModified\n2027-12-24,2027-12-30"),
+        *("Date,Name\n2027,\n2027-12-24,Eve\nDate,Name\nHolidays 2028,", "Date\n2027-12-24", ",date\n0,2027-12-24"),
+        *('"2027-12-24","Eve"', "2027-12-24;Eve;\n;;", "Eve,2027-12-24\nStocktaking,2027-12-24"),
+        ics("DTSTART;VALUE=DATE:20271224", "DTSTART:20271223T120000Z\nDTEND:20271223T130000Z"),
+        ics("DTSTART;VALUE=DATE:20271224", "DTSTART;VALUE=DATE:20271223\nSTATUS:CANCELLED"),
+        ics("DTSTART:20271224", "DTSTART:19600615\nRRULE:FREQ=YEARLY;UNTIL=19900615"),
+        ics("DTSTART:20271217\nRRULE:FREQ=WEEKLY;UNTIL=20271223T230000Z\nEXDATE:20271217"),
         ics("DTSTART;VALUE=DATE:20271224"),
         ics("DTSTART;VALUE=DATE:20271224\nDTEND;VALUE=DATE:20271224"),
         ics("DTSTART:20271223T230000Z\nDTEND:20271224T230000Z"),
         ics("DTSTART;TZID=Europe/Berlin:20271224T000000\nDTEND;TZID=Europe/Berlin:20271224T235900"),
     ],
 )
-def test_a_day_is_read_without_a_warning(text):
-    assert (read(text), day_lists.read(text, TODAY).warnings) == (EVE, [])
+def test_a_day_is_read(text):
+    assert read(text) == EVE
 
 
 @pytest.mark.parametrize(
@@ -50,6 +61,8 @@ def test_a_day_is_read_without_a_warning(text):
     [
         *("2027-12-27..2027-12-29", "27.12.2027 \u2013 29.12.2027 Break", "Mon 27 Dec 2027 to Wed 29 Dec 2027"),
         *("2027-12-27, 2027-12-28; 2027-12-29", '["2027-12-27", "2027-12-28", "2027-12-29"]'),
+        "2027-12-27 to 2027-12-29 Winter break\n2027-12-28 Party",
+        "start,end\n2027-12-27 00:00:00,2027-12-28 00:00:00\n2027-12-29 00:00:00,2027-12-29 00:00:00",
         "name,start_date,end_date\nBreak,2027-12-27,2027-12-28\nDay,2027-12-29,",
         "Subject,Start Date,Start Time,End Date,End Time\nBreak,12/27/2027,12:00:00 AM,12/30/2027,12:00:00 AM",
         ics("DTSTART;VALUE=DATE:20271227\nDTEND;VALUE=DATE:20271230"),
@@ -72,33 +85,10 @@ def test_a_yearly_day_is_listed_for_ten_more_years(text):
     assert read(text) == [f"{year}-12-24" for year in range(2026, 2037)]
 
 
-def test_a_column_with_the_last_change_is_no_end_of_a_range():
-    assert read("date,lastModified\n2027-12-24,2027-12-30") == EVE
-
-
 def test_the_order_of_day_and_month_is_proven_or_given():
     assert read("01/02/2027\n12/24/2027") == ["2027-01-02", *EVE]
     assert read("01/02/2027\n24/12/2027") == ["2027-02-01", *EVE]
     assert read("01/02/2027", "day-first") == ["2027-02-01"]
-
-
-@pytest.mark.parametrize(
-    ("text", "words"),
-    [
-        ("2027-12-24 (instead of 2027-12-25)", "Only the first date"),
-        ("Mon 24 December 2027 party", "The weekday does not fit"),
-        ("2027-12-24\nChristmas Day", "line 2 “Christmas Day”"),
-        ("1955/1/1\n2027/12/24", "Days before 2000"),
-        ("date,changed\n2027-12-24,2026-01-01", "columns with dates were left out: “changed”"),
-        ("Exported,2026-11-30\nDate,Reason\n2027-12-24,Eve", "above the header"),
-        ("Date,Reason\n2027-12-24,Eve\nExported on 2026-11-30", "line 3"),
-        (ics("DTSTART;VALUE=DATE:20271224", "DTSTART:20271223T120000Z\nDTEND:20271223T130000Z"), "shorter than a day"),
-        (ics("DTSTART;VALUE=DATE:20271224", "DTSTART;VALUE=DATE:20271223\nSTATUS:CANCELLED"), "Cancelled"),
-    ],
-)
-def test_a_warning_names_what_is_left_out(text, words):
-    [warning] = day_lists.read(text, TODAY).warnings
-    assert (read(text), words in warning) == (EVE, True)
 
 
 @pytest.mark.parametrize(
@@ -130,49 +120,91 @@ def test_an_error_names_the_place_and_the_fix(text, words):
 
 
 @pytest.mark.parametrize(
-    ("text", "days", "words"),
+    ("text", "line", "fix"),
     [
-        ("Holidays 01.01.2027 - 31.12.2027\n24.12.2027 Eve", EVE, "left out with their dates: line 1"),
-        ("26 maart 2027\n24 december 2027", EVE, "line 1 “26 maart 2027”"),
-        ("2027-12-24\nSee rule 2.516", EVE, "line 2"),
-        ("23, 24 December 2027", EVE, "Numbers beside the date"),
-        ("Dec 24, 27", EVE, "Two digits were read as a year"),
-        ("2027-12-24,2027-12-31", [*EVE, "2027-12-31"], "single days"),
-        ("date,is_holiday\n2027-12-23,0\n2027-12-24,1", EVE, "working days were left out: line 2"),
-        ("date,state\n2027-12-24,NSW\n2027-12-24,VIC", EVE, "“state” (“NSW”, “VIC”)"),
-        ("start,end\n2027-12-24T00:00:00,2027-12-25T00:00:00", [*EVE, "2027-12-25"], "last date was included"),
-        ("Results published 2027-12-24\nBreak 2027-12-27 to 2027-12-29", EVE + BREAK, "were read as days"),
-        ("Last updated: 2026-11-30\n2027-12-24", EVE, "left out with their dates"),
-        ("2027-12-24 → 2 people on call", EVE, "Numbers beside the date"),
-        ("date,open\n2027-12-24,yes", EVE, "marks all rows as working days"),
-        ("Date,Start Time,End Time\n2027-12-24,2:00,4:00", EVE, "count as whole days"),
-        ("2027-12-24 13:00 to 2027-12-24 17:00\n2027-12-27 to 2027-12-29", EVE + BREAK, "count as whole days"),
-        ("start,end\n2027-12-27 00:00:00,2027-12-29 00:00:00", BREAK, "last date was included"),
-        ("Date,Start Time,End Time\n2027-12-23,12:00 PM,1:00 PM\n2027-12-24,,", EVE, "few hours were left out"),
-        ("2027-12-24 补班", EVE, "may be working days"),
-        (ics("DTSTART;VALUE=DATE:20271224\nDESCRIPTION:Observance"), EVE, "Observances"),
-        (ics("DTSTART;VALUE=DATE:20271224", "DTSTART:soon"), EVE, "Odd events"),
-        (ics("DTSTART:20271224", "DTSTART:19600615\nRRULE:FREQ=YEARLY;UNTIL=19900615"), EVE, "before 2000"),
-        (ics("DTSTART;VALUE=DATE:20271227\nRRULE:FREQ=DAILY;UNTIL=20271229T120000Z"), BREAK, "lacks 2027-12-30"),
-        (ics("DTSTART:20271224\nRRULE:FREQ=WEEKLY;UNTIL=20271230T230000Z"), [*EVE, "2027-12-31"], "local midnight"),
-        ("August 1-31, 2027", [f"2027-08-{day:02}" for day in range(1, 32)], "weeks in a row"),
+        ("Results published 2027-12-24", 1, "put # before"),
+        ("Results published 2027-12-24\nBreak 2027-12-27 to 2027-12-29", 1, "put # before"),
+        ("2027-05-07\nBoard meets 2027-12-24", 2, "put # before"),
+        ("Holidays 01.01.2027 - 31.12.2027\n24.12.2027 Eve", 1, "put # before"),
+        ("2027-01-01 to 2027-12-31 Plant closed\n2027-12-24 Eve", 1, "put # before"),
+        ("Exported,2026-11-30\nDate,Reason\n2027-12-24,Eve", 1, "put # before"),
+        ("Date,Reason\n2027-12-24,Eve\nExported on 2026-11-30", 3, "put # before"),
+        ("2027-12-24\nChristmas Day", 2, "no whole date"),
+        ("Date,Reason\n,Party\n2027-12-24,Eve", 2, "no whole date"),
+        ("26 maart 2027\n24 december 2027", 1, "no whole date"),
+        ("2027-12-24 (instead of 2027-12-25)", 1, "one per line"),
+        ("2027-12-24,2027-12-31", 1, "one per line"),
+        ("24.12.2027 / 31.12.2027", 1, "one per line"),
+        ("Mon 24 December 2027 party", 1, "is a Friday"),
+        ("Dec 24, 27", 1, "four digits"),
+        *((text, 1, "further days") for text in ("23, 24 December 2027", "2027-12-24 Closed for 3 days")),
+        *((text, 1, "further days") for text in ("2027-07-01 - July 4th", "2027-12-24 and 27th too")),
+        ("date,note\n2027-12-24,until Dec 31", 2, "further days"),
+        ("date,note\n2027-12-24,for 3 days", 2, "further days"),
+        ("2027-12-24 补班", 1, "working day"),
+        ("date,type\n2027-12-24,Holiday\n2027-02-14,Observance", 3, "working day"),
+        ("date,holiday\n2027-12-24,Eve\n2027-12-23,No", 3, "working day"),
+        ("date,closed\n2027-12-24,yes\n2027-12-23,", 3, "yes or no"),
+        ("date,state\n2027-12-24,NSW\n2027-12-31,VIC", 1, "“state”"),
+        ("date,vrij\n2027-12-24,j\n2027-12-23,n", 1, "“vrij”"),
+        ("date,days\n2027-12-20,3\n2027-12-27,3", 1, "“days”"),
+        ("date,observed\n2027-12-25,2027-12-27", 1, "both have dates"),
+        ("start,end\n2027-12-24,TBD", 2, "the end is no date"),
+        ("start,end\n2027-12-24T00:00:00,2027-12-25T00:00:00", 2, "without a time"),
+        ("Date,Start Time,End Time\n2027-12-23,12:00 PM,1:00 PM\n2027-12-24,,", 2, "whole days"),
+        ("2027-12-24 13:00 to 2027-12-24 17:00", 1, "whole days"),
     ],
 )
-def test_a_doubtful_entry_gets_one_warning(text, days, words):
-    [warning] = day_lists.read(text, TODAY).warnings
-    assert (read(text), words in warning) == (days, True)
+def test_a_line_with_two_readings_is_refused(text, line, fix):
+    with pytest.raises(errors.Invalid, match=f"^Line {line} .*{fix}"):
+        read(text)
+
+
+@pytest.mark.parametrize(
+    ("event", "fix"),
+    [
+        ("DTSTART:soon", "no valid start"),
+        ("DTSTART;VALUE=DATE:20270214\nDESCRIPTION:Observance", "working day"),
+        ("DTSTART:20271223T080000Z\nDTEND:20271223T170000Z", "all-day event"),
+        ("DTSTART:20271226T110000Z\nDTEND:20271229T110000Z", "all-day event"),
+        ("DTSTART;VALUE=DATE:20271227\nRRULE:FREQ=DAILY;UNTIL=20271229T120000Z", "2027-12-29 or 2027-12-30"),
+        ("DTSTART:20271227\nRRULE:FREQ=DAILY;COUNT=3\nEXRULE:FREQ=WEEKLY", "single events"),
+    ],
+)
+def test_an_event_with_two_readings_is_refused(event, fix):
+    with pytest.raises(errors.Invalid, match=f"^Event “Break”.*{fix}"):
+        read(ics("DTSTART;VALUE=DATE:20271224", event))
+
+
+@pytest.mark.parametrize("text", ["date,open\n2027-12-24,yes", ics("DTSTART:20271224\nSTATUS:CANCELLED"), "1999-12-24"])
+def test_a_list_without_a_closed_day_is_refused(text):
+    with pytest.raises(errors.Invalid, match="No day was found"):
+        read(text)
+
+
+@pytest.mark.parametrize(
+    ("year", "repetition"),
+    [
+        *((year, "RRULE:FREQ=YEARLY") for year in (1990, 2020, 2025)),
+        (2024, "RRULE:FREQ=YEARLY;COUNT=2"),
+        (2024, "RRULE:FREQ=YEARLY;UNTIL=20251230"),
+        (2025, "RRULE:FREQ=YEARLY;BYMONTH=6"),
+    ],
+)
+def test_a_yearly_event_over_new_year_closes_its_days_in_january(year, repetition):
+    days = read(ics(f"DTSTART;VALUE=DATE:{year}1230\nDTEND;VALUE=DATE:{year + 1}0103\n{repetition}"))
+    assert [day for day in days if day.startswith("2026-01")] == ["2026-01-01", "2026-01-02"]
+
+
+def test_a_season_that_began_last_year_is_closed_to_its_end():
+    days = read(ics("DTSTART;VALUE=DATE:20251101\nDTEND;VALUE=DATE:20260301\nRRULE:FREQ=YEARLY"))
+    assert ("2026-02-28" in days, "2026-03-01" in days) == (True, False)
 
 
 @pytest.mark.parametrize("text", ["Dec 24-31", "December 24, 25, 2027", "February 27-30, 2027"])
 def test_a_second_day_is_not_read_as_a_year(text):
     with pytest.raises(errors.Invalid, match="Line 1"):
         read(text)
-
-
-def test_a_long_closure_above_one_of_its_days_is_no_title():
-    found = day_lists.read("2027-01-01 to 2027-12-31 Plant closed\n2027-12-24 Eve", TODAY)
-    assert len(found.days) == 365
-    assert "If one is a title" in found.warnings[0]
 
 
 @pytest.mark.parametrize(
@@ -197,11 +229,11 @@ MANY = [date.fromordinal(date(2001, 1, 1).toordinal() + number) for number in ra
 @pytest.mark.parametrize(
     "text",
     [
-        "2027-02-30\n" + "\n".join(map(str, MANY)),
+        "\n".join(map(str, MANY)),
         ics(*(f"DTSTART:{day:%Y%m%d}" for day in MANY))[:-20],
         ics(*["DTSTART:20260101\nDTEND:20261231\nRRULE:FREQ=DAILY"] * 5),
     ],
-    ids=["before a wrong line is read", "before an incomplete file is parsed", "repetitions of known days"],
+    ids=["lines", "before an incomplete file is parsed", "repetitions of known days"],
 )
 def test_a_list_past_the_limit_is_refused(text):
     with pytest.raises(errors.Invalid, match="more than 10,000 days"):
@@ -217,19 +249,9 @@ def test_a_few_days_may_be_repeated_by_many_events():
     assert read(ics(*[fridays, past] * 20)) == read(ics(fridays))
 
 
-@pytest.mark.parametrize(("header", "joint"), [("", " to "), ("start,end", ",")])
-def test_a_range_that_crosses_the_limit_is_found_before_the_lines_are_read(header, joint):
-    lines = [header, "2027-02-30", *map(str, MANY[:9_990]), f"2040-01-01{joint}2040-01-"]
-    with pytest.raises(errors.Invalid, match="more than 10,000 days"):
-        read("\n".join(lines) + "11")
-    with pytest.raises(errors.Invalid, match="Line 2"):
-        read("\n".join(lines) + "10")
-
-
-def test_a_long_list_reads_a_repeated_line_once_and_keeps_the_numbers_of_others():
-    found = day_lists.read("2027-12-27 to 2027-12-29\nNote\n" * 10_000 + "End", TODAY)
-    assert len(found.days) == 3
-    assert found.warnings[0].endswith("line 2 “Note”, line 20001 “End”.")
+def test_a_long_list_keeps_the_numbers_of_its_lines():
+    with pytest.raises(errors.Invalid, match="Line 20001 “End”"):
+        read("2027-12-27 to 2027-12-29\n" * 20_000 + "End")
 
 
 @pytest.mark.parametrize(
@@ -241,25 +263,5 @@ def test_a_long_list_reads_a_repeated_line_once_and_keeps_the_numbers_of_others(
         "date,country,name\n2027-12-24,US,Eve\n2027-12-31,US,Eve",
     ],
 )
-def test_ordinary_names_and_columns_cause_no_warning(text):
-    assert day_lists.read(text, TODAY).warnings == []
-
-
-@pytest.mark.parametrize(
-    "text",
-    [
-        *("2027-12-24 to Dec 31st", "2027-12-24 Closed for 3 days", "2027-07-01 until July 4th"),
-        *("2027-07-01 - July 4th", "2027-12-24 and 27th too", "23rd, 24th December 2027", "2027-12-24 Friday 31"),
-        "date,state\n2027-12-24,BY\n2027-12-31,",
-        "date,days\n2027-12-20,3\n2027-12-27,3",
-    ],
-)
-def test_numbers_and_columns_that_may_change_the_days_cause_a_warning(text):
-    assert day_lists.read(text, TODAY).warnings
-
-
-@pytest.mark.parametrize(("starts", "ends"), [(11, 11), (11, 12), (12, 11)])
-def test_midnights_of_new_zealand_in_utc_give_the_local_days(starts, ends):
-    text = ics(f"DTSTART:20271226T{starts}0000Z\nDTEND:20271229T{ends}0000Z")
-    assert read(text) == BREAK
-    assert "New Zealand" in day_lists.read(text, TODAY).warnings[0]
+def test_ordinary_names_and_columns_are_accepted(text):
+    assert read(text)
